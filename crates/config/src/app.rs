@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
+use serde::{Deserialize, Deserializer, de};
+
 use remora_lifecycle::Signal;
 use remora_lifecycle::process::Stop;
 use remora_model::validate_service_name;
 
 use super::env_names::EnvNames;
+use super::value_types::Argv;
 
 /// The app that runs beside the agent, with its start and stop settings.
 #[derive(Debug, Clone)]
@@ -58,19 +61,41 @@ pub enum OnChange {
     Signal(Signal),
 }
 
+impl FromStr for OnChange {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<OnChange, String> {
+        Ok(match text {
+            "nothing" => OnChange::Nothing,
+            "restart" => OnChange::Restart,
+            signal => OnChange::Signal(
+                signal.parse::<Signal>().map_err(|why| format!("{why}, nothing and restart"))?,
+            ),
+        })
+    }
+}
+
+impl<'de> Deserialize<'de> for OnChange {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        String::deserialize(from)?.parse().map_err(de::Error::custom)
+    }
+}
+
 /// A command before or after the app.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Step {
-    pub command: Vec<String>,
+    pub command: Argv,
     /// The cluster's lock that the step holds while it runs.
     pub lock: Option<String>,
 }
 
 /// A command that runs whenever the healthy instances of a service have changed.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ServiceWatch {
     pub service: String,
-    pub command: Vec<String>,
+    pub command: Argv,
 }
 
 /// A dependency that has to be available before the app starts.

@@ -40,7 +40,7 @@ pub use host::check_host;
 pub use load::{Origin, load, parse};
 pub use resolve::{Flags, resolve};
 pub use resolved::{HttpConfig, Resolved};
-pub use run::{ChangeAction, RunSection, StepSection};
+pub use run::RunSection;
 pub use schema::{File, RoleSetting, TemplateSection};
 pub use service::Service;
 pub use traces::{TRACES_PATH, TracesConfig, parse_collector_url};

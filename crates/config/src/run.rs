@@ -1,10 +1,9 @@
 //! The section `run`: the app beside the agent.
 
 use std::collections::BTreeMap;
-use std::str::FromStr;
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, de};
+use serde::Deserialize;
 
 use remora_lifecycle::Signal;
 use remora_lifecycle::process::{Scope, Stop};
@@ -37,65 +36,25 @@ pub struct RunSection {
     #[serde(deserialize_with = "texts")]
     pub wait_for: Vec<String>,
     pub wait_timeout: Option<Span>,
-    pub on_change: Option<ChangeAction>,
+    pub on_change: Option<OnChange>,
     pub splay: Option<Span>,
     pub drain: Option<Span>,
     pub stop_signal: Option<Signal>,
     pub signal_group: Option<bool>,
     pub grace: Option<Span>,
     #[serde(deserialize_with = "given")]
-    pub before: Vec<StepSection>,
+    pub before: Vec<Step>,
     #[serde(deserialize_with = "given")]
-    pub after: Vec<StepSection>,
+    pub after: Vec<Step>,
     #[serde(deserialize_with = "given")]
-    pub watch: Vec<WatchSection>,
-}
-
-/// An entry of `run.before` or `run.after`.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct StepSection {
-    pub command: Argv,
-    pub lock: Option<String>,
-}
-
-/// An entry of `run.watch`.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct WatchSection {
-    pub service: String,
-    pub command: Argv,
-}
-
-/// `nothing`, `restart`, or a signal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ChangeAction(OnChange);
-
-impl FromStr for ChangeAction {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<ChangeAction, String> {
-        Ok(ChangeAction(match text {
-            "nothing" => OnChange::Nothing,
-            "restart" => OnChange::Restart,
-            signal => OnChange::Signal(
-                signal.parse::<Signal>().map_err(|why| format!("{why}, nothing and restart"))?,
-            ),
-        }))
-    }
-}
-
-impl<'de> Deserialize<'de> for ChangeAction {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from)?.parse().map_err(de::Error::custom)
-    }
+    pub watch: Vec<ServiceWatch>,
 }
 
 impl RunSection {
     /// Overrides the settings that `flags` sets.
     fn overridden_by(self, flags: RunSection) -> RunSection {
         let list = |flags: Vec<String>, file| if flags.is_empty() { file } else { flags };
-        let steps = |flags: Vec<StepSection>, file| if flags.is_empty() { file } else { flags };
+        let steps = |flags: Vec<Step>, file| if flags.is_empty() { file } else { flags };
         RunSection {
             command: flags.command.or(self.command),
             once: flags.once.or(self.once),
@@ -153,7 +112,7 @@ pub(super) fn app(
         set_env: section.set_env,
         wait_for: dependencies(&section.wait_for)?,
         wait_timeout: time(section.wait_timeout, WAIT_TIMEOUT),
-        on_change: section.on_change.map_or(OnChange::Nothing, |action| action.0),
+        on_change: section.on_change.unwrap_or_default(),
         splay: time(section.splay, Duration::ZERO),
         drain: time(section.drain, DRAIN),
         stop: Stop {
@@ -161,11 +120,14 @@ pub(super) fn app(
             scope: if section.signal_group == Some(true) { Scope::Tree } else { Scope::Command },
             grace: time(section.grace, GRACE),
         },
-        before: steps("before", section.before)?,
-        after: steps("after", section.after)?,
-        watch: watches(section.watch)?,
+        before: section.before,
+        after: section.after,
+        watch: section.watch,
         api: own_api(http),
     };
+    check_steps("before", &spec.before)?;
+    check_steps("after", &spec.after)?;
+    check_watches(&spec.watch)?;
     let steps = spec.before.iter().chain(&spec.after);
     if spec.api.is_none() && (!spec.watch.is_empty() || steps.clone().any(|s| s.lock.is_some())) {
         let why = "needs a listener without TLS in http.listen, for locks and watches";
@@ -196,28 +158,21 @@ fn dependencies(names: &[String]) -> Result<Vec<Dependency>, ConfigError> {
     parsed.collect()
 }
 
-fn steps(list: &str, sections: Vec<StepSection>) -> Result<Vec<Step>, ConfigError> {
-    let steps =
-        sections.into_iter().enumerate().map(|(i, StepSection { command, lock })| {
-            match lock.as_deref() {
-                Some("") => {
-                    let key = format!("run.{list}[{i}].lock");
-                    Err(ConfigError::setting(key, "a name must not be empty"))
-                }
-                _ => Ok(Step { command: command.0, lock }),
-            }
-        });
-    steps.collect()
+fn check_steps(list: &str, steps: &[Step]) -> Result<(), ConfigError> {
+    if let Some(i) = steps.iter().position(|step| step.lock.as_deref() == Some("")) {
+        let key = format!("run.{list}[{i}].lock");
+        return Err(ConfigError::setting(key, "a name must not be empty"));
+    }
+    Ok(())
 }
 
-fn watches(sections: Vec<WatchSection>) -> Result<Vec<ServiceWatch>, ConfigError> {
-    let watches = sections.into_iter().enumerate().map(|(i, WatchSection { service, command })| {
-        validate_service_name(&service).map_err(|error| {
+fn check_watches(watches: &[ServiceWatch]) -> Result<(), ConfigError> {
+    for (i, watch) in watches.iter().enumerate() {
+        validate_service_name(&watch.service).map_err(|error| {
             ConfigError::setting(format!("run.watch[{i}].service"), error.to_string())
         })?;
-        Ok(ServiceWatch { service, command: command.0 })
-    });
-    watches.collect()
+    }
+    Ok(())
 }
 
 /// Returns the address at which commands on this host reach the agent without TLS.

@@ -21,8 +21,8 @@ const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration:
 /// Returns the arguments with which the step runs.
 pub(super) fn argv(step: &Step) -> Vec<String> {
     match &step.lock {
-        Some(lock) => wrap_in_remora(&["lock", lock], &step.command),
-        None => step.command.clone(),
+        Some(lock) => wrap_in_remora(&["lock", lock], &step.command.0),
+        None => step.command.0.clone(),
     }
 }
 
@@ -46,7 +46,7 @@ pub(super) async fn watch_services(spec: &AppSpec, gates: &ReadinessGates) {
 }
 
 async fn run_watch(spec: &AppSpec, watch: &ServiceWatch) {
-    let argv = wrap_in_remora(&["watch", "service", &watch.service], &watch.command);
+    let argv = wrap_in_remora(&["watch", "service", &watch.service], &watch.command.0);
     let mut backoff = Backoff::new(RESTART_BACKOFF.0, RESTART_BACKOFF.1);
     loop {
         let ended = run_in_background(&argv, spec).await;

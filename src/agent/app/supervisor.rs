@@ -75,7 +75,7 @@ impl<'s> Supervisor<'s> {
             self.foreground.signals.add_job_control()?;
         }
         for step in &spec.before {
-            let text = format!("the command waits for {}", step.command.join(" "));
+            let text = format!("the command waits for {}", step.command.0.join(" "));
             self.set_status(Level::Warning, &text);
             match self.run_step(step).await? {
                 Termination::Exited(0) => {}
@@ -137,7 +137,7 @@ impl<'s> Supervisor<'s> {
         let stop = steps::stop(step, self.spec.stop.grace);
         let command = command::build(&steps::argv(step), stop, self.spec, &self.inputs.keys)?;
         self.foreground.start(command, Role::Step).await?;
-        let command = step.command.join(" ");
+        let command = step.command.0.join(" ");
         if self.foreground.wait().await == Termination::StopRequested {
             return Ok(Termination::StopRequested);
         }

@@ -1,6 +1,6 @@
 //! `remora run`: runs an agent and an app together, as one process tree.
 
-use remora_config::{Argv, ChangeAction, EnvNames, Flags, RunSection, Span, StepSection};
+use remora_config::{Argv, EnvNames, Flags, OnChange, RunSection, Span, Step};
 use remora_lifecycle::Signal;
 use remora_text::units::UnitError;
 
@@ -63,7 +63,7 @@ struct ChangeArgs {
     /// Action when the command's files or variables have changed: nothing, restart, or a signal
     /// such as hup [default: nothing]
     #[arg(long, value_name = "ACTION")]
-    on_change: Option<ChangeAction>,
+    on_change: Option<OnChange>,
     /// Delay that action by a random time up to this, so that not all hosts act at once [default:
     /// 0s]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
@@ -121,9 +121,9 @@ pub(super) fn run(args: Args) -> Result<Exit> {
     agent.run(flags)
 }
 
-fn steps(commands: &[String], lock: Option<String>) -> Vec<StepSection> {
+fn steps(commands: &[String], lock: Option<String>) -> Vec<Step> {
     let shell = |command: &String| Argv(["sh", "-c", command].map(str::to_owned).into());
     let locks = std::iter::once(lock).chain(std::iter::repeat(None));
     let steps = commands.iter().zip(locks);
-    steps.map(|(command, lock)| StepSection { command: shell(command), lock }).collect()
+    steps.map(|(command, lock)| Step { command: shell(command), lock }).collect()
 }
