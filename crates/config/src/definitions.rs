@@ -9,7 +9,7 @@ use remora_consul::{DecodeError, Definition, DefinitionFile, UNKNOWN_KEY};
 use remora_model::CheckDef;
 
 use super::error::ConfigError;
-use super::service::{Service, parse_service};
+use super::service::Service;
 use super::yaml;
 
 /// The extensions of files that define services. Consul reads the first two.
@@ -27,7 +27,7 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<DefinitionFile, Conf
     if known_extension(file) == Some("hcl") {
         return consuls;
     }
-    let own = match parse_service(file, text) {
+    let own = match yaml::parse_as::<Service>(file, text) {
         Ok(Service { def, checks }) => {
             let definitions = vec![Definition::Service(def, checks)];
             return Ok(DefinitionFile { definitions, dropped_upstreams: Vec::new() });

@@ -1,7 +1,6 @@
 //! The schema of a service under `services:` and in files of `remora register -f`.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use serde::Deserialize;
 
@@ -12,9 +11,7 @@ use remora_model::{
 };
 
 use super::check::Check;
-use super::error::ConfigError;
 use super::value_types::{given, texts};
-use super::yaml;
 
 /// A service as written. Consul's keys are accepted too.
 #[derive(Debug, Clone, Deserialize)]
@@ -127,9 +124,4 @@ fn meta(meta: &SortedMap<String>) -> Result<(), String> {
         return Err(format!("meta: {key:?} is not a valid key: use letters, digits, '-' or '_'"));
     }
     Ok(())
-}
-
-/// Parses a file that defines one service, in YAML or JSON.
-pub fn parse_service(file: &Path, text: &str) -> Result<Service, ConfigError> {
-    yaml::parse_as(file, text)
 }
