@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use remora_admin_api::{AgentStatus, CallerInfo, Permission, Report, ServiceSummary};
 
-use crate::{Client, Document, Result, escape};
+use crate::{Client, Document, Error, Result, escape};
 
 /// What a probe of `/readyz` checks.
 #[derive(Debug, Clone, Copy)]
@@ -78,6 +78,18 @@ impl Client {
             Probe::LinearizableRead => "/readyz/linearizable_read",
         };
         self.fetch(path).await?.check()
+    }
+
+    /// Returns the checks of a probe that have failed, or none if the probe passes.
+    pub async fn probe_failures(&self, probe: Probe) -> Result<Option<Vec<String>>> {
+        match self.probe(probe).await {
+            Ok(()) => Ok(None),
+            Err(Error::Rejected { message, .. }) => {
+                let failed = message.lines().filter_map(|line| line.strip_prefix("[-]"));
+                Ok(Some(failed.map(str::to_owned).collect()))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the metrics in the text format.

@@ -45,12 +45,8 @@ async fn check(args: &Args) -> Result {
     // The agent can serve its app even while the cluster has no leader. A server passes the first
     // probe before it has registered.
     for probe in [Probe::WithoutLeader, Probe::Registered] {
-        if let Err(error) = api.probe(probe).await {
-            if error.status().is_none() {
-                return Err(error.into());
-            }
-            let failed = error.message().lines().filter_map(|line| line.strip_prefix("[-]"));
-            return Err(anyhow!("not ready: {}", failed.collect::<Vec<_>>().join("; ")).into());
+        if let Some(failed) = api.probe_failures(probe).await? {
+            return Err(anyhow!("not ready: {}", failed.join("; ")).into());
         }
     }
     Ok(())
