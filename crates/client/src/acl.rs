@@ -74,6 +74,10 @@ impl ObjectKind {
             _ => "ID",
         }
     }
+
+    pub fn id_of(self, object: &Object) -> Option<&str> {
+        object.get(self.id_field())?.as_str()
+    }
 }
 
 #[derive(Deserialize)]

@@ -33,7 +33,7 @@ impl Item {
             Value::Object(body) => body,
             _ => Map::new(),
         };
-        let id = body.get(kind.id_field()).and_then(Value::as_str).unwrap_or_default().to_owned();
+        let id = kind.id_of(&body).unwrap_or_default().to_owned();
         let derived = ["ID", "AccessorID", "Hash", "CreateTime", "CreateIndex", "ModifyIndex"];
         let editions = ["Namespace", "Partition", "AuthMethodNamespace", "Legacy"];
         body.retain(|name, value| {

@@ -74,7 +74,7 @@ impl Kind {
 
     async fn complete_id(self, api: &Client, prefix: &str) -> Result<String> {
         let entries = api.objects(self.object).await?;
-        let ids = entries.iter().filter_map(|entry| entry.get(self.object.id_field())?.as_str());
+        let ids = entries.iter().filter_map(|entry| self.object.id_of(entry));
         let found: Vec<&str> = ids.filter(|id| id.starts_with(prefix)).collect();
         match found.as_slice() {
             [id] => Ok((*id).to_owned()),
@@ -122,7 +122,7 @@ impl Kind {
     }
 
     pub(super) fn id_of(self, entry: &Object) -> String {
-        entry.get(self.object.id_field()).and_then(Value::as_str).unwrap_or_default().to_owned()
+        self.object.id_of(entry).unwrap_or_default().to_owned()
     }
 }
 
