@@ -127,7 +127,7 @@ impl Item {
 }
 
 /// Returns whether a value is Go's zero value, which releases of Consul omit or not.
-fn is_blank(value: &Value) -> bool {
+pub(super) fn is_blank(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(is_set) => !is_set,

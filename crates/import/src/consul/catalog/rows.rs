@@ -9,6 +9,8 @@ use remora_client::is_maintenance;
 use remora_model::{CheckDef, CheckKind, Meta, ServiceDef, catalog_limits, limits};
 use remora_state::{IMPORT_MARK, LEFT, PRESENCE_CHECK};
 
+use crate::consul::items::is_blank;
+
 const NODE_FIELDS: [&str; 6] = ["ID", "Node", "Address", "TaggedAddresses", "Meta", "Locality"];
 const INSTANCE_FIELDS: [&str; 12] = [
     "ID",
@@ -63,13 +65,7 @@ pub(super) struct Node {
 }
 
 fn is_empty(value: &Value) -> bool {
-    match value {
-        Value::Null | Value::Bool(false) => true,
-        Value::String(text) => text.is_empty(),
-        Value::Array(items) => items.is_empty(),
-        Value::Object(fields) => fields.is_empty(),
-        Value::Bool(true) | Value::Number(_) => false,
-    }
+    is_blank(value) && !value.is_number()
 }
 
 impl Row {
