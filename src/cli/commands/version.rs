@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::cli::Result;
-use crate::cli::console::output::{self, OutputArgs};
+use crate::cli::console::output::OutputArgs;
 
 #[derive(Serialize)]
 struct Build {
@@ -25,10 +25,7 @@ pub(super) fn run(args: OutputArgs) -> Result {
     // `scripts/build` sets the variable. A build script would run git in every build.
     let commit = option_env!("REMORA_COMMIT").filter(|commit| !commit.is_empty());
     let build = Build { version: env!("CARGO_PKG_VERSION"), commit };
-    if args.json {
-        return output::print_json(&build);
-    }
-    output::print(&build.describe())
+    args.print(&build, &build.describe())
 }
 
 #[cfg(test)]
