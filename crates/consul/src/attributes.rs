@@ -129,19 +129,12 @@ fn checked(given: Vec<NamedPort>) -> Result<Vec<remora_model::NamedPort>, String
 pub struct PortJson {
     name: String,
     port: u16,
-    #[serde(rename = "Default")]
-    is_default: bool,
+    default: bool,
 }
 
 pub fn ports(def: &ServiceDef) -> Vec<PortJson> {
     let ports = def.ports().into_iter();
-    ports
-        .map(|remora_model::NamedPort { name, port, default }| PortJson {
-            name,
-            port,
-            is_default: default,
-        })
-        .collect()
+    ports.map(|port| PortJson { name: port.name, port: port.port, default: port.default }).collect()
 }
 
 /// A region and zone in a response.

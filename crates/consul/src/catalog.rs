@@ -154,16 +154,12 @@ impl CacheableQuery for Services {
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
-        let services: BTreeMap<Arc<str>, Vec<Arc<str>>> = match self.is_unrestricted() {
+        let mut services: BTreeMap<Arc<str>, Vec<Arc<str>>> = match self.is_unrestricted() {
             true => acl_filter.state.services().into_iter().collect(),
             false => services_of(&self.select(acl_filter)?),
         };
-        let shown: BTreeMap<&str, Vec<&str>> = services
-            .iter()
-            .filter(|(name, _)| acl_filter.service(name))
-            .map(|(name, tags)| (&**name, tags.iter().map(|tag| &**tag).collect()))
-            .collect();
-        Ok(CachedBody::json(&shown, self.pretty))
+        services.retain(|name, _| acl_filter.service(name));
+        Ok(CachedBody::json(&services, self.pretty))
     }
 
     fn signal(&self, acl_filter: &AclFilter<'_>) -> Result<u64, ConsulError> {

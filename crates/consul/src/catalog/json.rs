@@ -132,7 +132,7 @@ impl Serialize for ServiceJson<'_> {
         let mut fields = serializer.serialize_struct("NodeService", 16)?;
         fields.serialize_field("ID", &*def.id)?;
         fields.serialize_field("Service", &*def.name)?;
-        fields.serialize_field("Tags", &Tags(&def.tags))?;
+        fields.serialize_field("Tags", &def.tags[..])?;
         fields.serialize_field("Address", &*def.address)?;
         if !def.tagged_addresses.is_empty() {
             fields.serialize_field("TaggedAddresses", &addresses(&def.tagged_addresses))?;
@@ -166,7 +166,7 @@ pub struct AgentServiceJson<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     service: &'a str,
-    tags: Tags<'a>,
+    tags: &'a [Arc<str>],
     meta: MetaJson<'a>,
     port: i32,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -191,7 +191,7 @@ impl<'a> AgentServiceJson<'a> {
         AgentServiceJson {
             id: &def.id,
             service: &def.name,
-            tags: Tags(&def.tags),
+            tags: &def.tags,
             meta: MetaJson(&def.meta),
             port: def.port,
             ports: attributes::ports(def),
@@ -211,14 +211,6 @@ impl<'a> AgentServiceJson<'a> {
     }
 }
 
-struct Tags<'a>(&'a [Arc<str>]);
-
-impl Serialize for Tags<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.0.iter().map(|tag| &**tag))
-    }
-}
-
 /// A row of `catalog/service/:name`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -234,7 +226,7 @@ pub struct ServiceNodeJson<'a> {
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
     service_name: &'a str,
-    service_tags: Tags<'a>,
+    service_tags: &'a [Arc<str>],
     service_address: &'a str,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     service_tagged_addresses: Addresses<'a>,
@@ -267,7 +259,7 @@ impl<'a> ServiceNodeJson<'a> {
             service_kind: "",
             service_id: &def.id,
             service_name: &def.name,
-            service_tags: Tags(&def.tags),
+            service_tags: &def.tags,
             service_address: &def.address,
             service_tagged_addresses: addresses(&def.tagged_addresses),
             service_weights: def.weights.into(),
@@ -331,7 +323,7 @@ impl Serialize for CheckJson<'_> {
         fields.serialize_field("ServiceID", def.service_id.as_deref().unwrap_or_default())?;
         fields.serialize_field("ServiceName", self.instance.map_or("", |def| &def.name))?;
         let tags = self.instance.map_or(&[][..], |def| &def.tags);
-        fields.serialize_field("ServiceTags", &Tags(tags))?;
+        fields.serialize_field("ServiceTags", tags)?;
         fields.serialize_field("Type", def.type_name())?;
         fields.serialize_field("Interval", &interval)?;
         fields.serialize_field("Timeout", &timeout)?;

@@ -1,5 +1,7 @@
 //! The JSON shape of a session.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 
 use remora_model::Index;
@@ -18,10 +20,10 @@ pub struct SessionJson<'a> {
     behavior: &'static str,
     #[serde(rename = "TTL")]
     ttl: &'a str,
-    node_checks: Vec<&'a str>,
+    node_checks: &'a [Arc<str>],
     service_checks: Option<Vec<ServiceCheckJson<'a>>>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    checks: Vec<&'a str>,
+    #[serde(skip_serializing_if = "<[Arc<str>]>::is_empty")]
+    checks: &'a [Arc<str>],
     create_index: Index,
     modify_index: Index,
 }
@@ -50,9 +52,9 @@ impl<'a> SessionJson<'a> {
                 Behavior::Delete => "delete",
             },
             ttl: &def.ttl_text,
-            node_checks: def.node_checks.iter().map(|id| &**id).collect(),
+            node_checks: &def.node_checks,
             service_checks: def.service_checks.is_some().then(|| of_services.collect()),
-            checks: def.checks.iter().map(|id| &**id).collect(),
+            checks: &def.checks,
             create_index: *index,
             modify_index: *index,
         }
