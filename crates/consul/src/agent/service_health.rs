@@ -1,10 +1,12 @@
 //! `/v1/agent/health/service`: health of this agent's instances as an HTTP status.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use axum::body::Body;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde::Serialize;
-use serde::ser::SerializeSeq as _;
 
 use remora_access::{Level, RequiredPermission, Resource};
 use remora_cluster::Consistency;
@@ -13,7 +15,7 @@ use remora_registration::Registration;
 use remora_state::{CheckRow, InstanceRow, State};
 
 use super::{is_registered, own};
-use crate::catalog::json::AgentServiceJson;
+use crate::catalog::json::{AgentServiceJson, node_and_instance};
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::{params, response};
@@ -64,44 +66,7 @@ impl Condition {
 struct Report<'a> {
     aggregated_status: &'static str,
     service: Option<AgentServiceJson<'a>>,
-    checks: Option<Checks<'a>>,
-}
-
-struct Checks<'a> {
-    rows: Vec<&'a CheckRow>,
-    state: &'a State,
-    registration: &'a Registration,
-}
-
-impl Serialize for Checks<'_> {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut seq = serializer.serialize_seq(Some(self.rows.len()))?;
-        for row in &self.rows {
-            let node = self.state.node(row.node.as_str());
-            let node = node.map_or(row.node.as_str(), |node| &*node.def.name);
-            let id = row.def.service_id.as_deref();
-            let instance = id.and_then(|id| self.state.instance(&row.node, id));
-            let tags = instance.map(|instance| &*instance.def.tags);
-            let tags = tags.filter(|tags| !tags.is_empty());
-            let newest = self.registration.newest_output(&row.def.id);
-            seq.serialize_element(&AgentCheckJson {
-                node,
-                check_id: &row.def.id,
-                name: &row.def.name,
-                status: row.status,
-                notes: &row.def.notes,
-                output: newest.as_deref().unwrap_or(&row.output),
-                service_id: id.unwrap_or_default(),
-                service_name: instance.map_or("", |instance| &instance.def.name),
-                service_tags: tags.map(|tags| tags.iter().map(|tag| &**tag).collect()),
-                r#type: "",
-                definition: EmptyDefinition::default(),
-                create_index: 0,
-                modify_index: 0,
-            })?;
-        }
-        seq.end()
-    }
+    checks: Option<Vec<AgentCheckJson<'a>>>,
 }
 
 /// A check as only this endpoint encodes it: its definition and its indexes are always empty.
@@ -114,15 +79,37 @@ struct AgentCheckJson<'a> {
     name: &'a str,
     status: Health,
     notes: &'a str,
-    output: &'a str,
+    output: Cow<'a, str>,
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
     service_name: &'a str,
-    service_tags: Option<Vec<&'a str>>,
+    service_tags: Option<&'a [Arc<str>]>,
     r#type: &'static str,
     definition: EmptyDefinition,
     create_index: u64,
     modify_index: u64,
+}
+
+impl<'a> AgentCheckJson<'a> {
+    fn new(state: &'a State, row: &'a CheckRow, registration: &Registration) -> Self {
+        let (node, instance) = node_and_instance(state, row);
+        let newest = registration.newest_output(&row.def.id);
+        AgentCheckJson {
+            node,
+            check_id: &row.def.id,
+            name: &row.def.name,
+            status: row.status,
+            notes: &row.def.notes,
+            output: newest.map_or(Cow::Borrowed(row.output.as_str()), Cow::Owned),
+            service_id: row.def.service_id.as_deref().unwrap_or_default(),
+            service_name: instance.map_or("", |def| &def.name),
+            service_tags: instance.map(|def| &*def.tags).filter(|tags| !tags.is_empty()),
+            r#type: "",
+            definition: EmptyDefinition::default(),
+            create_index: 0,
+            modify_index: 0,
+        }
+    }
 }
 
 /// The empty definition of a check, as Go encodes it.
@@ -179,10 +166,11 @@ fn report<'a>(
     let rows = checks(state, row);
     let condition = Condition::of(&rows);
     let registration = &call.frontend.registration;
+    let checks = rows.into_iter().map(|row| AgentCheckJson::new(state, row, registration));
     let report = Report {
         aggregated_status: condition.word(),
         service: Some(AgentServiceJson::new(row, &call.frontend.config.datacenter)),
-        checks: Some(Checks { rows, state, registration }),
+        checks: Some(checks.collect()),
     };
     (condition, report)
 }

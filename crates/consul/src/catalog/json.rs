@@ -301,11 +301,19 @@ impl<'a> CheckJson<'a> {
 
     /// Looks up the node and the instance of the check.
     pub fn of(state: &'a State, row: &'a CheckRow) -> CheckJson<'a> {
-        let node = state.node(row.node.as_str()).map_or(row.node.as_str(), |n| &*n.def.name);
-        let id = row.def.service_id.as_deref();
-        let instance = id.and_then(|id| state.instance(&row.node, id)).map(|i| &i.def);
+        let (node, instance) = node_and_instance(state, row);
         CheckJson::new(row, node, instance)
     }
+}
+
+/// Returns the name of a check's node as it was registered, and the check's instance.
+pub fn node_and_instance<'a>(
+    state: &'a State,
+    row: &'a CheckRow,
+) -> (&'a str, Option<&'a ServiceDef>) {
+    let node = state.node(row.node.as_str()).map_or(row.node.as_str(), |node| &*node.def.name);
+    let instance = row.def.service_id.as_deref().and_then(|id| state.instance(&row.node, id));
+    (node, instance.map(|instance| &instance.def))
 }
 
 impl Serialize for CheckJson<'_> {

@@ -4,7 +4,7 @@ use remora_filter::{Datum, Row};
 use remora_model::ServiceDef;
 use remora_state::{CheckRow, InstanceRow, InstanceView, NodeRow, State};
 
-use crate::catalog::json::interval_and_timeout;
+use crate::catalog::json::{interval_and_timeout, node_and_instance};
 
 /// An instance as agents, and the nodes of the catalog, show it.
 pub struct Service<'a>(pub &'a InstanceRow);
@@ -106,9 +106,7 @@ impl<'a> Check<'a> {
 
     /// Looks up the node and the instance of the check.
     pub fn of(state: &'a State, row: &'a CheckRow) -> Check<'a> {
-        let node = state.node(row.node.as_str()).map_or(row.node.as_str(), |n| &*n.def.name);
-        let id = row.def.service_id.as_deref();
-        let instance = id.and_then(|id| state.instance(&row.node, id)).map(|i| &i.def);
+        let (node, instance) = node_and_instance(state, row);
         Check::new(row, node, instance)
     }
 }
