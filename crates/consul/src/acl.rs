@@ -11,7 +11,6 @@ mod token;
 
 use axum::body::Body;
 use http::StatusCode;
-use serde::Serialize;
 use serde_json::json;
 use uuid::Uuid;
 
@@ -185,12 +184,6 @@ async fn admit_again(call: &ConsulRequest<'_>, options: &Options) -> Result<(), 
         0 => Ok(()),
         _ => call.admit(call.route.permission(call.method)).await,
     }
-}
-
-fn shown<T: Serialize>(call: &ConsulRequest<'_>, view: &View, value: &T) -> HttpResult {
-    let mut response = response::json(value, call.pretty());
-    response::add_freshness(response.headers_mut(), &view.freshness);
-    Ok(response)
 }
 
 /// Returns Consul's response for a missing item, which has the text of an unknown token.

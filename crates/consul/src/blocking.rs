@@ -87,6 +87,15 @@ pub struct View {
     pub freshness: QueryMeta,
 }
 
+impl View {
+    /// Returns `value` as JSON, with the headers that report this view's index and freshness.
+    pub fn respond<T: Serialize>(&self, call: &ConsulRequest<'_>, value: &T) -> Response<Body> {
+        let mut response = response::json(value, call.pretty());
+        response::add_freshness(response.headers_mut(), &self.freshness);
+        response
+    }
+}
+
 /// Reads the state. With `options.index`, then waits until the query's index rises above it, the
 /// time runs out, or the agent stops. `topics` are all topics that can raise that index.
 pub async fn read(
@@ -220,13 +229,6 @@ pub fn freshness(
         _ => frontend.cluster.cluster_status().last_contact,
     };
     QueryMeta { index, known_leader, last_contact, effective }
-}
-
-/// Encodes rows, with the freshness of their view.
-pub fn respond<T: Serialize>(call: &ConsulRequest<'_>, view: &View, rows: &T) -> Response<Body> {
-    let mut response = response::json(rows, call.pretty());
-    response::add_freshness(response.headers_mut(), &view.freshness);
-    response
 }
 
 /// Checks that there is a leader, unless the client accepts stale data.

@@ -8,7 +8,7 @@ use remora_access::{Level, RequiredPermission, Resource};
 use remora_model::limits;
 use remora_state::State;
 
-use super::blocking::{self, Class, QueryIndex, respond};
+use super::blocking::{self, Class, QueryIndex};
 use super::http::decode::{self, DecodeError};
 use super::http::error::ConsulError;
 use super::http::params::{self, Options};
@@ -34,7 +34,7 @@ pub async fn nodes(call: ConsulRequest<'_>) -> HttpResult {
     let view = blocking::read(call.frontend, Class::Keys, &options, Vec::new, mark)
         .await
         .map_err(ConsulError::with_index)?;
-    Ok(respond(&call, &view, &[(); 0]))
+    Ok(view.respond(&call, &[(); 0]))
 }
 
 /// Responds as for a node without measurements.

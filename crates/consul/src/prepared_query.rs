@@ -19,7 +19,7 @@ use remora_state::{Command, CommandRejected, Outcome, QueryRejected, QueryRow, S
 
 use super::acl::is_import;
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody};
-use super::blocking::{self, Class, QueryIndex, View, respond};
+use super::blocking::{self, Class, QueryIndex, View};
 use super::catalog::json::HealthJson;
 use super::http::auth::AclFilter;
 use super::http::error::ConsulError;
@@ -225,7 +225,7 @@ async fn explain(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
     may_read(&acl_filter, &row)?;
     let query = QueryJson::new(&row);
     let explained = ExplainResponse { query, inline: inline(&view.freshness) };
-    Ok(respond(call, &view, &explained))
+    Ok(view.respond(call, &explained))
 }
 
 async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
@@ -259,7 +259,7 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
         failovers: 0,
         inline: inline(&view.freshness),
     };
-    Ok(respond(call, &view, &executed))
+    Ok(view.respond(call, &executed))
 }
 
 /// Returns whether only instances in a service mesh are requested, of which there are none.

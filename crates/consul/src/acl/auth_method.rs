@@ -15,7 +15,7 @@ use remora_cluster::Consistency;
 use remora_go::duration;
 use remora_model::{Index, limits};
 
-use super::{change, delete, fields, listed, read, shown, undecoded};
+use super::{change, delete, fields, listed, read, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::ConsulError;
@@ -91,7 +91,7 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
         _ => {
             let view = read(call).await?;
             match view.state.acl().auth_methods().find_method(&name) {
-                Some(method) => shown(call, &view, &AuthMethodJson::new(method)),
+                Some(method) => Ok(view.respond(call, &AuthMethodJson::new(method))),
                 None => Ok(response::empty(StatusCode::NOT_FOUND)),
             }
         }

@@ -9,7 +9,7 @@ use remora_auth_method::{Config, rule_error};
 use remora_cluster::Consistency;
 use remora_model::Index;
 
-use super::{change, delete, fields, id, id_of, is_import, listed, read, shown, undecoded};
+use super::{change, delete, fields, id, id_of, is_import, listed, read, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::ConsulError;
@@ -76,7 +76,7 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
             let id = id(&name, "binding rule").map_err(ConsulError::with_index)?;
             let view = read(call).await?;
             match view.state.acl().auth_methods().rule(id) {
-                Some(rule) => shown(call, &view, &BindingRuleJson::new(rule)),
+                Some(rule) => Ok(view.respond(call, &BindingRuleJson::new(rule))),
                 None => Ok(response::empty(StatusCode::NOT_FOUND)),
             }
         }

@@ -7,7 +7,7 @@ use remora_access::{AclCommand, AclRow, PolicyPut};
 use remora_model::AclId;
 
 use super::json::{PolicyJson, PolicyStub};
-use super::{change, delete, fields, id, id_of, links, listed, missing, read, shown, undecoded};
+use super::{change, delete, fields, id, id_of, links, listed, missing, read, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::DecodeError;
 use crate::http::error::ConsulError;
@@ -34,7 +34,7 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
             let id = id(&name, "policy").map_err(ConsulError::with_index)?;
             let view = read(call).await?;
             match view.state.acl().policy(id) {
-                Some(policy) => shown(call, &view, &PolicyJson::new(policy)),
+                Some(policy) => Ok(view.respond(call, &PolicyJson::new(policy))),
                 None => missing(&view),
             }
         }
@@ -45,7 +45,7 @@ pub(super) async fn named(call: &ConsulRequest<'_>) -> HttpResult {
     let name = call.required("Bad request: Missing policy Name")?;
     let view = read(call).await?;
     match view.state.acl().policy_named(&name) {
-        Some(policy) => shown(call, &view, &PolicyJson::new(policy)),
+        Some(policy) => Ok(view.respond(call, &PolicyJson::new(policy))),
         None => missing(&view),
     }
 }

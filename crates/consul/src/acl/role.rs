@@ -6,7 +6,7 @@ use http::{Method, StatusCode};
 use remora_access::{AclCommand, AclRow, Links, RolePut};
 
 use super::json::RoleJson;
-use super::{change, delete, fields, id, id_of, links, listed, read, shown, undecoded};
+use super::{change, delete, fields, id, id_of, links, listed, read, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::DecodeError;
 use crate::http::error::ConsulError;
@@ -41,7 +41,7 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
             let view = read(call).await?;
             let acl = view.state.acl();
             match acl.role(id) {
-                Some(role) => shown(call, &view, &RoleJson::new(acl, role)),
+                Some(role) => Ok(view.respond(call, &RoleJson::new(acl, role))),
                 None => Ok(response::empty(StatusCode::NOT_FOUND)),
             }
         }
@@ -53,7 +53,7 @@ pub(super) async fn named(call: &ConsulRequest<'_>) -> HttpResult {
     let view = read(call).await?;
     let acl = view.state.acl();
     match acl.role_named(&name) {
-        Some(role) => shown(call, &view, &RoleJson::new(acl, role)),
+        Some(role) => Ok(view.respond(call, &RoleJson::new(acl, role))),
         None => Ok(response::empty(StatusCode::NOT_FOUND)),
     }
 }

@@ -16,7 +16,7 @@ use remora_model::{AclId, limits};
 use remora_state::{Outcome, State};
 
 use super::json::{Bootstrapped, Expanded, TokenJson, ends};
-use super::{change, delete, draw, fields, id, is_import, links, missing, read, shown, undecoded};
+use super::{change, delete, draw, fields, id, is_import, links, missing, read, undecoded};
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult, whole};
@@ -73,7 +73,7 @@ pub(super) async fn list(call: &ConsulRequest<'_>) -> HttpResult {
     let rows = tokens.into_iter().zip(secrets);
     let rows: Vec<_> =
         rows.map(|(token, secret)| TokenJson::new(acl, token, Some(secret))).collect();
-    shown(call, &view, &rows)
+    Ok(view.respond(call, &rows))
 }
 
 /// Returns the caller's own token.
@@ -84,7 +84,7 @@ pub(super) async fn read_self(call: &ConsulRequest<'_>) -> HttpResult {
         return missing(&view);
     };
     let secret = call.secret.clone().unwrap_or_else(|| HIDDEN.to_owned());
-    shown(call, &view, &TokenJson::new(view.state.acl(), token, Some(secret)))
+    Ok(view.respond(call, &TokenJson::new(view.state.acl(), token, Some(secret))))
 }
 
 pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
@@ -115,10 +115,10 @@ async fn get(call: &ConsulRequest<'_>, id: AclId) -> HttpResult {
     };
     let json = TokenJson::new(acl, token, Some(secret(call, &view.state, id).await));
     if !call.params.has("expanded") {
-        return shown(call, &view, &json);
+        return Ok(view.respond(call, &json));
     }
     let agent = call.frontend.cluster.name().as_str();
-    shown(call, &view, &Expanded::new(acl, token, json, agent))
+    Ok(view.respond(call, &Expanded::new(acl, token, json, agent)))
 }
 
 /// Returns the secret of a token if the caller may write ACLs, and `HIDDEN` otherwise. With the
