@@ -29,14 +29,7 @@ pub(super) fn take(
         ));
     }
     let policies = named(fields, "Policies", kind)?;
-    let policies = policies.into_iter().map(|(link, name)| match (link.as_str(), &*name) {
-        ("", name) => acl
-            .policy_named(name)
-            .map(|policy| policy.id)
-            .ok_or_else(|| ConsulError::internal(format!("No such ACL policy with name {name:?}"))),
-        (link, _) => looked_up(link, "policy"),
-    });
-    let policies = deduplicated(policies.collect::<Result<_, _>>()?);
+    let policies = resolve(policies, "policy", |name| Some(acl.policy_named(name)?.id))?;
     let mut services = Vec::new();
     for mut item in
         fields.objects(&["ServiceIdentities"], "structs.ACLServiceIdentity").map_err(wrong)?
@@ -70,20 +63,27 @@ pub(super) fn take(
 
 pub(super) fn roles(fields: &mut Fields, acl: &Acl) -> Result<Vec<AclId>, ConsulError> {
     let roles = named(fields, "Roles", "Token")?;
-    let role = |(link, name): (String, String)| match (link.as_str(), &*name) {
-        ("", name) => acl
-            .role_named(name)
-            .map(|role| role.id)
-            .ok_or_else(|| ConsulError::internal(format!("No such ACL role with name {name:?}"))),
-        (link, _) => looked_up(link, "role"),
-    };
-    roles.into_iter().map(role).collect::<Result<_, _>>().map(deduplicated)
+    resolve(roles, "role", |name| Some(acl.role_named(name)?.id))
 }
 
-/// Removes duplicates: a client may link to one item by its id and by its name.
-fn deduplicated(links: Vec<AclId>) -> Vec<AclId> {
+/// Returns the ids of links, without duplicates: a client may link to one item by its id and by its
+/// name.
+fn resolve(
+    links: Vec<(String, String)>,
+    kind: &str,
+    find_name: impl Fn(&str) -> Option<AclId>,
+) -> Result<Vec<AclId>, ConsulError> {
+    let mut ids = Vec::new();
+    for (link, name) in links {
+        let unknown = || ConsulError::internal(format!("No such ACL {kind} with name {name:?}"));
+        ids.push(match link.as_str() {
+            "" => find_name(&name).ok_or_else(unknown)?,
+            link => looked_up(link, kind)?,
+        });
+    }
     let mut known = BTreeSet::new();
-    links.into_iter().filter(|id| known.insert(*id)).collect()
+    ids.retain(|id| known.insert(*id));
+    Ok(ids)
 }
 
 /// Reads pairs of an id and a name, one of which the client gives.
