@@ -124,9 +124,7 @@ pub fn is_import(call: &ConsulRequest<'_>) -> bool {
 
 /// Returns a random id, which also serves as a secret.
 fn draw() -> AclId {
-    use rand::RngExt as _;
-    let bytes = remora_lifecycle::rng::Rng.random();
-    AclId(uuid::Builder::from_random_bytes(bytes).into_uuid().as_u128())
+    AclId(crate::random_uuid())
 }
 
 /// A list of all items of one kind, as a cacheable query. All kinds share one index.

@@ -36,11 +36,13 @@ use std::time::{Duration, SystemTime};
 
 use axum::Router;
 use prometheus_client::metrics::gauge::Gauge;
+use rand::RngExt as _;
 use tokio::sync::Semaphore;
 
 use remora_cluster::Cluster;
 use remora_forward::Forwarder;
 use remora_http::HttpMetrics;
+use remora_lifecycle::rng::Rng;
 use remora_lifecycle::{AgentControl, Shutdown, TaskContext};
 use remora_model::limits;
 use remora_registration::Registration;
@@ -227,4 +229,9 @@ fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
         user_events,
         cache,
     })
+}
+
+/// Returns a random UUID, for the id of a new item.
+fn random_uuid() -> u128 {
+    uuid::Builder::from_random_bytes(Rng.random()).into_uuid().as_u128()
 }

@@ -7,13 +7,10 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::{Method, StatusCode};
-use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
-use uuid::Builder;
 
 use remora_access::{Level, RequiredPermission, Resource};
 use remora_go::strconv::{atoi, parse_bool};
-use remora_lifecycle::rng::Rng;
 use remora_model::{Folded, QueryId, limits};
 use remora_state::{Command, CommandRejected, Outcome, QueryRejected, QueryRow, State, Topic};
 
@@ -54,7 +51,7 @@ async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     }
     let mut def = read.check(call.frontend.cluster.snapshot().identity().level)?;
     for _ in 0..ID_ATTEMPTS {
-        def.id = QueryId(Builder::from_random_bytes(Rng.random()).into_uuid().as_u128());
+        def.id = QueryId(crate::random_uuid());
         let command = Command::QueryPut { def: def.clone(), new: true };
         match call.frontend.cluster.propose_for(&call.requester, command).await? {
             Outcome::Refused(CommandRejected::Query(QueryRejected::Exists(_))) => {}

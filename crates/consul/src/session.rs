@@ -7,11 +7,9 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::StatusCode;
-use rand::RngExt as _;
-use uuid::{Builder, Uuid};
+use uuid::Uuid;
 
 use remora_cluster::{Consistency, KeepAlive, TtlStatus};
-use remora_lifecycle::rng::Rng;
 use remora_model::{Folded, SessionId, limits};
 use remora_state::{Command, CommandRejected, Outcome, SessionRow, State, Topic};
 
@@ -43,7 +41,7 @@ pub async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let name = call.frontend.cluster.name();
     let mut def = body::decode(&body, name.as_str(), call.frontend.config.session_ttl_min)?;
     for _ in 0..ID_ATTEMPTS {
-        def.id = SessionId(Builder::from_random_bytes(Rng.random()).into_uuid().as_u128());
+        def.id = SessionId(crate::random_uuid());
         let command = Command::SessionCreate(def.clone());
         return match call.frontend.cluster.propose_for(&call.requester, command).await? {
             Outcome::Refused(CommandRejected::SessionExists(_)) => continue,

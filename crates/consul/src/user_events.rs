@@ -3,14 +3,12 @@
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use rand::RngExt as _;
 use serde::Serialize;
-use uuid::{Builder, Uuid};
+use uuid::Uuid;
 
 use remora_access::Resource;
 use remora_cluster::Consistency;
 use remora_go::regexp::PatternBudget;
-use remora_lifecycle::rng::Rng;
 use remora_model::limits;
 use remora_state::{Command, CommandRejected, EventDef, Outcome, State, Topic};
 
@@ -57,7 +55,7 @@ pub async fn fire(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let payload = whole(body, limits::HTTP_BODY).await?;
     let filter = |name: &str| call.params.get(name).unwrap_or_default().to_owned();
     let event = EventDef {
-        id: Builder::from_random_bytes(Rng.random()).into_uuid().as_u128(),
+        id: crate::random_uuid(),
         name,
         payload,
         node: filter("node"),
