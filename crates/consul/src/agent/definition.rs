@@ -88,7 +88,7 @@ type RawWeights = Option<(i64, i64)>;
 fn read_service(
     fields: &mut Fields,
 ) -> Result<(ServiceDef, RawWeights, Vec<RawCheck>), DecodeError> {
-    let (def, _) = service_def(fields, "Name")?;
+    let def = service_def(fields, "Name")?;
     let weights = match fields.object(&["Weights"], "structs.Weights")? {
         None => None,
         Some(mut given) => {

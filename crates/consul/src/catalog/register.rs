@@ -86,8 +86,6 @@ struct Entry {
     node: NodeDef,
     skip_node_update: bool,
     service: Option<ServiceDef>,
-    /// True if the client gave an id for the service.
-    service_id: bool,
     checks: Vec<Check>,
 }
 
@@ -112,8 +110,7 @@ impl Entry {
             datacenter: fields.string(&["Datacenter"])?,
             node,
             skip_node_update: fields.boolean(&["SkipNodeUpdate"])?,
-            service_id: service.as_ref().is_some_and(|(_, with_id)| *with_id),
-            service: service.map(|(def, _)| def),
+            service,
             checks: checks.into_iter().map(check).collect::<Result<_, _>>()?,
         };
         fields.skip(&["WriteRequest", "Token"]);
@@ -138,10 +135,10 @@ impl Entry {
         if let Some(service) = &self.service {
             catalog_limits::check_service(service)?;
             if service.name.is_empty() {
-                return Err(ConsulError::internal(if self.service_id {
-                    "Must provide service name (Service.Service) when service ID is provided"
-                } else {
+                return Err(ConsulError::internal(if service.id.is_empty() {
                     "Must provide service name (Service.Service)"
+                } else {
+                    "Must provide service name (Service.Service) when service ID is provided"
                 }));
             }
             if matches!(&*service.address, "0.0.0.0" | "::" | "[::]") {
@@ -194,11 +191,10 @@ pub fn node_id_error(id: &str) -> Option<&'static str> {
     }
 }
 
-/// Decodes a service. Returns its definition, and whether the client gave an id. Without an id, the
-/// name is used.
-pub fn service(mut fields: Fields) -> Result<(ServiceDef, bool), DecodeError> {
+/// Decodes a service. Without an id, the name is used.
+pub fn service(mut fields: Fields) -> Result<ServiceDef, DecodeError> {
     let attributes = Attributes::read(&mut fields)?;
-    let (mut def, has_id) = service_def(&mut fields, "Service")?;
+    let mut def = service_def(&mut fields, "Service")?;
     if let Some(mut weights) = fields.object(&["Weights"], "structs.Weights")? {
         let share = |number: Option<i64>| number.unwrap_or_default().clamp(0, 65_535) as u16;
         let passing = share(weights.integer(&["Passing"])?);
@@ -213,15 +209,12 @@ pub fn service(mut fields: Fields) -> Result<(ServiceDef, bool), DecodeError> {
     fields.skip(&["Kind", "Proxy", "Connect", "PeerName"]);
     fields.skip(&["CreateIndex", "ModifyIndex"]);
     fields.finish()?;
-    Ok((def, has_id))
+    Ok(def)
 }
 
 /// Takes the fields that a service has in both the catalog's and the agent's API. `name_field` is
-/// the one with its name. Also returns whether the client gave an id.
-pub fn service_def(
-    fields: &mut Fields,
-    name_field: &str,
-) -> Result<(ServiceDef, bool), DecodeError> {
+/// the one with its name.
+pub fn service_def(fields: &mut Fields, name_field: &str) -> Result<ServiceDef, DecodeError> {
     let (id, name) = (fields.string(&["ID"])?, fields.string(&[name_field])?);
     let mut def = ServiceDef::new(if id.is_empty() { &name } else { &id }, &name);
     def.tags = fields.strings(&["Tags"])?.into_iter().map(Arc::from).collect();
@@ -230,7 +223,7 @@ pub fn service_def(
     def.port = port(fields)?;
     def.enable_tag_override = fields.boolean(&["EnableTagOverride"])?;
     def.tagged_addresses = tagged_addresses(fields)?;
-    Ok((def, !id.is_empty()))
+    Ok(def)
 }
 
 /// Returns the port as the client sent it, limited to the range of an `i32`.

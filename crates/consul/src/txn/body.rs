@@ -191,7 +191,7 @@ fn instance(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     fields.finish()?;
     let index = of.unsigned(&["ModifyIndex"])?;
     of.skip(&["ContentHash", "Datacenter", "Namespace", "Partition"]);
-    let (def, _) = register::service(of)?;
+    let def = register::service(of)?;
     let flaw = match &*def.address {
         _ if verb == "get" => None,
         _ if def.name.is_empty() => Some("Must provide service name with ID"),
