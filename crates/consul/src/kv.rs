@@ -123,15 +123,10 @@ fn shown(
     content: &CachedBody,
     freshness: &QueryMeta,
 ) -> Response<Body> {
-    let mut response = match (response::content(content), content) {
-        (Some(response), _) => response,
-        (None, CachedBody::Nothing { omitted }) => {
-            let mut response = nothing(call, options, key);
-            response::add_omitted(response.headers_mut(), *omitted);
-            response
-        }
-        (None, _) => nothing(call, options, key),
-    };
+    let mut response = response::content(content).unwrap_or_else(|| nothing(call, options, key));
+    if let CachedBody::Nothing { omitted } = content {
+        response::add_omitted(response.headers_mut(), *omitted);
+    }
     // A redirect has no freshness headers.
     if response.status() != StatusCode::MOVED_PERMANENTLY {
         response::add_freshness(response.headers_mut(), freshness);

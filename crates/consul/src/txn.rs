@@ -33,7 +33,7 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     AuditEntry::record(|entry| {
         wanted.iter().flat_map(|wanted| &wanted.op).for_each(|op| entry.add_consul_op(op));
     });
-    if wanted.iter().all(DecodedOp::is_read) {
+    if wanted.iter().all(|op| op.reads) {
         return read(&call, options, &wanted).await;
     }
     let ops: Option<Vec<ConsulTxnOp>> =

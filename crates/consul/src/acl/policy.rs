@@ -4,7 +4,6 @@ use axum::body::Body;
 use http::Method;
 
 use remora_access::{AclCommand, AclRow, PolicyPut};
-use remora_model::AclId;
 
 use super::json::{PolicyJson, PolicyStub};
 use super::{change, delete, fields, id, id_of, links, listed, missing, read, undecoded};
@@ -66,11 +65,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     links::check_datacenters(call, &datacenters)?;
     let new = path.is_none();
     let put = PolicyPut { id, new, name, description, text: text.into(), datacenters };
-    respond(call, id, change(call, AclCommand::PolicyPut(put)).await?)
-}
-
-fn respond(call: &ConsulRequest<'_>, id: AclId, row: AclRow) -> HttpResult {
-    match row {
+    match change(call, AclCommand::PolicyPut(put)).await? {
         AclRow::Policy(policy) => Ok(response::json(&PolicyJson::new(&policy), call.pretty())),
         other => Err(ConsulError::internal(format!(
             "unexpected outcome of writing policy {id}: {other:?}"

@@ -7,7 +7,6 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use remora_access::Caller;
 use remora_model::Index;
 use remora_state::{State, Topic};
 
@@ -140,11 +139,7 @@ impl CacheEntry {
     /// Checks that the caller may make the query, according to this state.
     pub fn admit(&self, state: &State) -> Result<(), ConsulError> {
         let hidden = AtomicBool::new(false);
-        self.query.admit(&AclFilter::new(state, self.caller(), &hidden)?)
-    }
-
-    fn caller(&self) -> &Caller {
-        self.key.caller()
+        self.query.admit(&AclFilter::new(state, self.key.caller(), &hidden)?)
     }
 
     /// Returns the cached response if it is valid for this state.
@@ -152,7 +147,7 @@ impl CacheEntry {
         self.used.store(true, Ordering::Relaxed);
         if state.requires_authentication() {
             // A token expires without a change of the state.
-            state.authorizer_or_anonymous(self.caller()).inspect_err(|_| self.deny(state))?;
+            state.authorizer_or_anonymous(self.key.caller()).inspect_err(|_| self.deny(state))?;
         }
         let latest = self.latest.lock().found();
         Ok(latest.filter(|latest| latest.stamp == self.stamp(state)))
@@ -181,7 +176,7 @@ impl CacheEntry {
     ) -> Result<Arc<QueryResult>, ConsulError> {
         let hidden = AtomicBool::new(false);
         let mark = self.query.mark(state);
-        let (content, signal) = AclFilter::new(state, self.caller(), &hidden)
+        let (content, signal) = AclFilter::new(state, self.key.caller(), &hidden)
             .and_then(|acl_filter| {
                 self.query.admit(&acl_filter)?;
                 Ok((self.query.answer(&acl_filter)?, self.query.signal(&acl_filter)?))

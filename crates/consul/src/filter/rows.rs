@@ -15,10 +15,7 @@ impl Row for Service<'_> {
         match name {
             "Service" => Datum::Text(&def.name),
             // `catalog/service` shows the same fields under longer names.
-            "ID" | "Address" | "EnableTagOverride" | "Meta" | "Port" | "SocketPath"
-            | "TaggedAddresses" | "Tags" | "Weights" => of_service(def, name),
-            "Proxy" => Datum::Part(Box::new(Proxy)),
-            _ => Datum::Nothing,
+            _ => of_service(def, name),
         }
     }
 }

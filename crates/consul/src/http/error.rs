@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use axum::body::Body;
-use http::{HeaderValue, Response, StatusCode};
+use http::{Response, StatusCode};
 
 use remora_access::{AclError, Denied};
 use remora_cluster::{ProposeError, ReadError};
@@ -241,7 +241,6 @@ impl From<BodyError> for ConsulError {
 pub fn plain(status: StatusCode, text: &'static str) -> Response<Body> {
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = status;
-    let text = HeaderValue::from_static("text/plain; charset=utf-8");
-    response.headers_mut().insert(http::header::CONTENT_TYPE, text);
+    response.headers_mut().insert(http::header::CONTENT_TYPE, response::TEXT);
     response
 }

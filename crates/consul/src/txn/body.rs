@@ -17,7 +17,7 @@ pub struct DecodedOp {
     pub op: Result<ConsulTxnOp, InvalidOp>,
     /// True if the verb is a read. An unknown verb counts as a read for keys, and as a write for
     /// other rows.
-    reads: bool,
+    pub reads: bool,
     /// The key or node, as the client wrote it.
     pub name: String,
     /// The session, as the client wrote it.
@@ -39,12 +39,6 @@ impl InvalidOp {
 
     fn late(what: impl Into<String>) -> InvalidOp {
         InvalidOp { what: what.into(), early: false }
-    }
-}
-
-impl DecodedOp {
-    pub fn is_read(&self) -> bool {
-        self.reads
     }
 }
 

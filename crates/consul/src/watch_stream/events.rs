@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::Stream;
 use futures::stream::unfold;
-use prometheus_client::metrics::gauge::Gauge;
 use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -40,7 +39,6 @@ pub struct EventStream {
     until: Option<Instant>,
     ended: bool,
     _permit: OwnedSemaphorePermit,
-    _counted: OpenStreamGuard,
 }
 
 /// One pass over all subscriptions, which began at this position of the state.
@@ -54,12 +52,9 @@ struct Round {
     held: Option<(usize, Arc<QueryResult>)>,
 }
 
-/// Counts a stream as open until it is dropped.
-struct OpenStreamGuard(Gauge);
-
-impl Drop for OpenStreamGuard {
+impl Drop for EventStream {
     fn drop(&mut self) {
-        self.0.dec();
+        self.frontend.limits.streams.dec();
     }
 }
 
@@ -74,7 +69,6 @@ impl EventStream {
         permit: OwnedSemaphorePermit,
     ) -> EventStream {
         frontend.limits.streams.inc();
-        let counted = OpenStreamGuard(frontend.limits.streams.clone());
         let round = Round {
             position: Cursor::of(&frontend.cluster.snapshot()),
             keys: true,
@@ -93,7 +87,6 @@ impl EventStream {
             until,
             ended: false,
             _permit: permit,
-            _counted: counted,
         }
     }
 
