@@ -223,12 +223,7 @@ impl RecordSet {
     /// Writes a random choice of the records into the message, as many as fit and as `limit`
     /// allows. The probability of an early place is proportional to the weight. Returns false if a
     /// record didn't fit.
-    pub fn write(&mut self, message: &mut Message<'_>, limit: usize, rng: &mut SmallRng) -> bool {
-        self.write_for(Owner::QUESTION, Section::Answer, message, limit, rng)
-    }
-
-    /// Writes the records as [`RecordSet::write`] does, for another owner and section.
-    pub fn write_for(
+    pub fn write(
         &mut self,
         owner: Owner<'_>,
         section: Section,

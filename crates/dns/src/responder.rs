@@ -286,14 +286,14 @@ impl ActiveQuery<'_> {
                 let of_apex = queried.labels.is(queried.domain);
                 let of = if of_apex { owner } else { Owner::QUESTION };
                 let (section, most) = (Section::Answer, self.records());
-                let whole = answers.write_for(of, section, &mut message, most, rng);
+                let whole = answers.write(of, section, &mut message, most, rng);
                 flags.truncated = !whole && self.channel.can_retry_over_tcp();
                 Rcode::NoError
             }
             Found::Zone(servers) => {
                 message.soa(Section::Answer, owner, owner, soa);
                 let section = Section::Authority;
-                servers.write_for(owner, section, &mut message, usize::MAX, rng);
+                servers.write(owner, section, &mut message, usize::MAX, rng);
                 Rcode::NoError
             }
             Found::Empty => {
@@ -376,7 +376,8 @@ impl ActiveQuery<'_> {
             message.soa(Section::Authority, apex, apex, soa);
         } else if matches!(self.query.question.qtype, rtype::PTR | rtype::ANY) && !names.is_empty()
         {
-            let whole = names.write(&mut message, usize::MAX, rng);
+            let whole =
+                names.write(Owner::QUESTION, Section::Answer, &mut message, usize::MAX, rng);
             flags.truncated = !whole && self.channel.can_retry_over_tcp();
         } else {
             message.soa(Section::Authority, self.nodata_soa_owner(apex), apex, soa);

@@ -144,25 +144,22 @@ impl TcpConnections {
         forwarded: &mut ForwardedAnswers<'d>,
     ) -> io::Result<bool> {
         let (kind, ours) = self.answer(&packet);
-        let foreign = match kind {
+        match kind {
             ResponseKind::Silent => return Ok(false),
-            ResponseKind::Answered { .. } => None,
-            ResponseKind::Forward { .. } => Some(true),
-            ResponseKind::Outside { .. } => Some(false),
-        };
-        match foreign {
-            None => write(writer, &ours).await?,
-            Some(foreign) => forwarded.push(Box::pin(async move {
-                let forwarder = &self.front.forwarder;
-                let asked = ClientQuery { packet: &packet, from, channel: Channel::Tcp };
-                let begun = Instant::now();
-                let answer = match foreign {
-                    true => forwarder.forward(asked, ours).await,
-                    false => forwarder.complete(asked, ours).await,
-                };
-                self.front.counts.forwards.observe(begun.elapsed().as_secs_f64());
-                answer
-            })),
+            ResponseKind::Answered { .. } => write(writer, &ours).await?,
+            ResponseKind::Forward { .. } | ResponseKind::Outside { .. } => {
+                forwarded.push(Box::pin(async move {
+                    let forwarder = &self.front.forwarder;
+                    let asked = ClientQuery { packet: &packet, from, channel: Channel::Tcp };
+                    let begun = Instant::now();
+                    let answer = match kind {
+                        ResponseKind::Forward { .. } => forwarder.forward(asked, ours).await,
+                        _ => forwarder.complete(asked, ours).await,
+                    };
+                    self.front.counts.forwards.observe(begun.elapsed().as_secs_f64());
+                    answer
+                }))
+            }
         }
         Ok(true)
     }
