@@ -137,9 +137,7 @@ fn distinct(ops: &[RequestOp]) -> Result<Writes, EtcdError> {
         if let Some(Request::RequestTxn(inner)) = &op.request {
             let (success, failure) = (distinct(&inner.success)?, distinct(&inner.failure)?);
             // Only one branch is executed: both may write the same key.
-            let other: Vec<&Key> = failure.puts.difference(&success.puts).collect();
-            all.are_free(success.puts.iter().chain(other))?;
-            all.are_kept(&failure.puts)?;
+            all.are_free(success.puts.union(&failure.puts))?;
             all.puts.extend(success.puts.into_iter().chain(failure.puts));
             let deletions = success.deletions.into_iter().chain(failure.deletions);
             deletions.for_each(|(start, end)| all.delete_between(start, end));
@@ -160,11 +158,6 @@ impl Writes {
         let mut keys = keys.into_iter();
         let taken = keys.any(|key| self.puts.contains(key) || self.is_deleted(key));
         if taken { Err(duplicate()) } else { Ok(()) }
-    }
-
-    /// Returns an error if one of the keys is deleted.
-    fn are_kept(&self, keys: &BTreeSet<Key>) -> Result<(), EtcdError> {
-        if keys.iter().any(|key| self.is_deleted(key)) { Err(duplicate()) } else { Ok(()) }
     }
 
     /// Adds a deletion. Its end is compared literally: a zero byte, which elsewhere means all keys
