@@ -13,7 +13,7 @@ use super::ast::{Expression, Match, Operator};
 
 /// Parses a filter that is not empty. The error has one line per problem.
 pub fn parse(text: &str) -> Result<Expression, String> {
-    let mut parser = Parser::new(text);
+    let mut parser = Parser { text, ..Parser::default() };
     let tree = parser.input();
     match (parser.errors.is_empty(), tree) {
         (true, Some(tree)) => Ok(tree),
@@ -22,6 +22,7 @@ pub fn parse(text: &str) -> Result<Expression, String> {
     }
 }
 
+#[derive(Default)]
 struct Parser<'a> {
     text: &'a str,
     at: usize,
@@ -40,19 +41,6 @@ const SPACE: &str = " \t\r\n";
 const WHITE: &str = r"[ \t\r\n]";
 
 impl<'a> Parser<'a> {
-    fn new(text: &'a str) -> Parser<'a> {
-        Parser {
-            text,
-            at: 0,
-            farthest: 0,
-            expected: BTreeSet::new(),
-            end_expected: false,
-            in_lookahead: false,
-            errors: Vec::new(),
-            depth: 0,
-        }
-    }
-
     fn rest(&self) -> &'a str {
         self.text.get(self.at..).unwrap_or_default()
     }
