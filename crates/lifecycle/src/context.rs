@@ -12,6 +12,18 @@ pub struct TaskContext {
 }
 
 impl TaskContext {
+    /// Spawns a task that is cancelled when the shutdown begins.
+    pub fn spawn_until_shutdown(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let shutdown = self.shutdown.clone();
+        self.tasks.spawn(name, async move {
+            shutdown.or(task).await;
+        });
+    }
+
     /// Returns the context of tasks that can be shut down before those of this one.
     pub fn child(&self) -> TaskContext {
         TaskContext {

@@ -228,15 +228,12 @@ const NO_SERVER: &str = "no server is reachable: reads may be stale, writes fail
 
 /// Spawns the tasks that track the servers' stability and log events of the cluster.
 pub fn watch(cluster: &Cluster, context: &TaskContext) {
-    let (watched, stop) = (cluster.clone(), context.shutdown.clone());
-    context.tasks.spawn("server stability", async move {
-        stop.or(watched.server_stability.watch(&watched.replica)).await;
+    let watched = cluster.clone();
+    context.spawn_until_shutdown("server stability", async move {
+        watched.server_stability.watch(&watched.replica).await;
     });
-    let (watched, status_board, stop) =
-        (cluster.clone(), context.status_board.clone(), context.shutdown.clone());
-    context.tasks.spawn("cluster events", async move {
-        stop.or(run(watched, status_board)).await;
-    });
+    let events = run(cluster.clone(), context.status_board.clone());
+    context.spawn_until_shutdown("cluster events", events);
 }
 
 /// Logs the events of the cluster. Runs on every agent once it has joined.

@@ -40,19 +40,14 @@ impl CertRenewal {
             "Seconds until this agent's certificate expires; negative once expired",
             Gauge::default(),
         );
-        let TaskContext { tasks, shutdown, .. } = self.context.clone();
-        let (tls, replica, agent_credentials) =
-            (self.tls.clone(), self.replica.clone(), self.agent_credentials.clone());
-        let stop = shutdown.clone();
-        tasks.spawn("members' certificates", async move {
-            stop.or(recheck(&tls, &replica, &agent_credentials)).await;
-        });
-        tasks.spawn("own certificate", async move {
-            shutdown.or(self.run(&left)).await;
-        });
+        let context = self.context.clone();
+        let members =
+            recheck(self.tls.clone(), self.replica.clone(), self.agent_credentials.clone());
+        context.spawn_until_shutdown("members' certificates", members);
+        context.spawn_until_shutdown("own certificate", self.run(left));
     }
 
-    async fn run(&self, left: &Gauge) {
+    async fn run(self, left: Gauge) {
         let mut jitter: f64 = rng::random();
         let pause = self.agent_credentials.lifetimes().leaf / 50;
         // Without a valid certificate the agent is cut off, and its servers may start later than it
@@ -111,7 +106,7 @@ fn seconds_left(ends: Option<SystemTime>, now: SystemTime) -> i64 {
 
 /// Closes the connections of removed members at once, in both directions. Also removes the
 /// bootstrap key once its token has been retired.
-async fn recheck(tls: &PeerTls, replica: &Replica, agent_credentials: &AgentCredentials) {
+async fn recheck(tls: PeerTls, replica: Replica, agent_credentials: Arc<AgentCredentials>) {
     let mut watch = replica.watch([Topic::Members]);
     loop {
         tls.recheck();

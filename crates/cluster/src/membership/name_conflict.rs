@@ -61,18 +61,15 @@ impl NameConflict {
 
 /// Spawns the task of a server that reports the conflicts in the state.
 pub fn watch_conflicts(replica: &Replica, context: &TaskContext) {
-    let replica = replica.clone();
-    let TaskContext { tasks, shutdown, status_board, .. } = context.clone();
-    tasks.spawn("name conflicts", async move {
-        shutdown.or(report_conflicts(&replica, &status_board)).await;
-    });
+    let report = report_conflicts(replica.clone(), context.status_board.clone());
+    context.spawn_until_shutdown("name conflicts", report);
 }
 
 /// The last attempt for each name: its cluster time, and when this server first saw it. Only the
 /// leader has the current cluster time.
 type Attempts = BTreeMap<NodeId, (ClusterTime, Instant)>;
 
-async fn report_conflicts(replica: &Replica, status_board: &StatusBoard) {
+async fn report_conflicts(replica: Replica, status_board: StatusBoard) {
     let mut watch = replica.watch([Topic::Claims]);
     let mut attempts = Attempts::new();
     let mut repeats = Repeats::default();

@@ -45,10 +45,7 @@ impl ReadBatcher {
         replica: Replica,
     ) -> ReadBatcher {
         let (queue, waiting) = mpsc::channel(limits::READS);
-        let shutdown = context.shutdown.clone();
-        context.tasks.spawn("reads", async move {
-            shutdown.or(gather(waiting, &client, &replica)).await;
-        });
+        context.spawn_until_shutdown("reads", gather(waiting, client, replica));
         ReadBatcher { queue }
     }
 
@@ -77,8 +74,8 @@ fn stopped() -> ReadError {
 
 async fn gather(
     mut queue: mpsc::Receiver<PendingRead>,
-    client: &Weak<impl LeaderClient>,
-    replica: &Replica,
+    client: Weak<impl LeaderClient>,
+    replica: Replica,
 ) {
     let mut batch = Vec::new();
     while !batch.is_empty() || queue.recv_many(&mut batch, limits::READS).await > 0 {
@@ -86,7 +83,7 @@ async fn gather(
         let (Some(client), Some(first)) = (client.upgrade(), batch.first()) else { return };
         // The requests to the leader belong to the first read that is traced.
         let scope = Scope::first(batch.iter().map(|waiting| &waiting.scope));
-        let answer = scope.run(retry::read_until(&*client, replica, first.until)).await;
+        let answer = scope.run(retry::read_until(&*client, &replica, first.until)).await;
         // Reads with a later deadline may still find a leader.
         let kept = match answer {
             Err(ReadError::NoLeader | ReadError::NoQuorum) => {

@@ -62,10 +62,7 @@ pub type Route = Arc<dyn Fn(Vec<Heartbeat>) -> BoxFuture<'static, Answer> + Send
 impl ReadIndexBatcher {
     pub fn start(context: &TaskContext, route: Route) -> ReadIndexBatcher {
         let (queue, waiting) = mpsc::channel(limits::READ_INDEX_REQUESTS);
-        let shutdown = context.shutdown.clone();
-        context.tasks.spawn("confirms", async move {
-            shutdown.or(gather(waiting, route)).await;
-        });
+        context.spawn_until_shutdown("confirms", gather(waiting, route));
         ReadIndexBatcher { queue }
     }
 

@@ -61,8 +61,8 @@ fn compare<T: PartialEq + Display>(
 /// Keeps the warning on the status board up to date.
 pub async fn report(
     configured_settings: ConfiguredSettings,
-    replica: &Replica,
-    status_board: &StatusBoard,
+    replica: Replica,
+    status_board: StatusBoard,
 ) {
     let mut watch = replica.watch([Topic::Members]);
     loop {

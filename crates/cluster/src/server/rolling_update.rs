@@ -4,6 +4,7 @@
 //! lookups, from one that it cannot reach, where the next stop would end the quorum. So a clean
 //! stop leaves a mark in the data directory, which stays until the update may go on.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -57,14 +58,14 @@ fn may_continue(voters: usize, working: usize, is_oldest: bool) -> bool {
 }
 
 /// Removes the mark of the last stop, once the update may go on.
-pub async fn clear_mark(server: &Server, identity_store: &IdentityStore) {
+pub async fn clear_mark(server: Arc<Server>, identity_store: IdentityStore) {
     if !identity_store.files().has_restart_mark() {
         return;
     }
-    while obstacle(server).await.is_some() {
+    while obstacle(&server).await.is_some() {
         sleep(CHECK_INTERVAL).await;
     }
-    set_mark(identity_store, false).await;
+    set_mark(&identity_store, false).await;
 }
 
 pub async fn set_mark(identity_store: &IdentityStore, is_set: bool) {

@@ -60,55 +60,30 @@ pub struct ServerTasks {
 
 impl ServerTasks {
     pub fn spawn(self, closing: Shutdown) {
-        let ServerTasks {
-            server,
-            is_bootstrapping,
-            agent_credentials,
-            own,
-            join,
-            configured_settings,
-            root_password,
-            timings,
-            identity_store,
-            replicas_differ,
-            writes,
-            context,
-        } = self;
+        let ServerTasks { server, timings, identity_store, context, .. } = self;
         let TaskContext { tasks, shutdown, readiness_gates, status_board } = context.clone();
         let (expiry, stop) = (server.clone(), shutdown.clone());
         tasks.spawn("deadlines", async move {
             stop.or(expiry.leader_tasks.run()).await;
         });
-        let (membership, stop) = (server.clone(), shutdown.clone());
-        tasks.spawn("membership", async move {
-            stop.or(voters::run(membership, timings, is_bootstrapping)).await;
-        });
-        let (mover, stop) = (server.clone(), shutdown.clone());
-        let (addresses, own_addr) = (server_addresses(&server), own.peer_addr);
-        tasks.spawn("moved servers", async move {
-            stop.or(detect_move(&mover, addresses, own_addr)).await;
-        });
+        let membership = voters::run(server.clone(), timings, self.is_bootstrapping);
+        context.spawn_until_shutdown("membership", membership);
+        let moved = detect_move(server.clone(), server_addresses(&server), self.own.peer_addr);
+        context.spawn_until_shutdown("moved servers", moved);
         let (announcer, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
         tasks.spawn("announce", async move {
-            stop.or(announce(&announcer, &own, &join, &board, &stop)).await;
+            stop.or(announce(&announcer, &self.own, &self.join, &board, &stop)).await;
         });
-        let (watcher, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
-        tasks.spawn("disk", async move {
-            stop.or(watch_disk(&watcher, &board)).await;
-        });
-        let (replica, board, stop) =
-            (server.replica.clone(), status_board.clone(), shutdown.clone());
-        tasks.spawn("settings", async move {
-            stop.or(settings_drift::report(configured_settings, &replica, &board)).await;
-        });
-        let (proposer, stop) = (server.clone(), shutdown.clone());
-        tasks.spawn("checkpoints", async move {
-            stop.or(consistency_check::propose(&proposer, timings)).await;
-        });
+        context.spawn_until_shutdown("disk", watch_disk(server.clone(), status_board.clone()));
+        let replica = server.replica.clone();
+        let drift = settings_drift::report(self.configured_settings, replica, status_board.clone());
+        context.spawn_until_shutdown("settings", drift);
+        let checkpoints = consistency_check::propose(server.clone(), timings);
+        context.spawn_until_shutdown("checkpoints", checkpoints);
         let (replica, store, board, stop) =
             (server.clone(), identity_store.clone(), status_board.clone(), shutdown.clone());
         tasks.spawn("replicas", async move {
-            stop.or(consistency_check::run(&replica, &store, &board, &replicas_differ, &stop))
+            stop.or(consistency_check::run(&replica, &store, &board, &self.replicas_differ, &stop))
                 .await;
         });
         let (waiting, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
@@ -117,22 +92,18 @@ impl ServerTasks {
                 // A ready server has closed the cluster, if it could. `run` reports a failure.
                 let _ = stop.or(close(&waiting)).await;
                 readiness_gates.open(Gate::Synced);
-                stop.or(closing::run(&waiting, root_password, &board)).await;
+                stop.or(closing::run(&waiting, self.root_password, &board)).await;
             }
         });
-        let (subject, store, stop) = (server.clone(), identity_store.clone(), shutdown.clone());
-        tasks.spawn("peers noted", async move {
-            stop.or(save_peers(&subject, &store)).await;
-        });
-        let (subject, store, stop) = (server.clone(), identity_store.clone(), shutdown.clone());
-        tasks.spawn("rolling update", async move {
-            stop.or(rolling_update::clear_mark(&subject, &store)).await;
-        });
-        guard_membership(&server, identity_store.clone(), agent_credentials, context);
+        let peers = save_peers(server.clone(), identity_store.clone());
+        context.spawn_until_shutdown("peers noted", peers);
+        let clear_mark = rolling_update::clear_mark(server.clone(), identity_store.clone());
+        context.spawn_until_shutdown("rolling update", clear_mark);
+        guard_membership(&server, identity_store.clone(), self.agent_credentials, context);
         tasks.spawn("server stop", async move {
             shutdown.begun().await;
             let has_leader = server.cluster_status().leader.is_some();
-            shutdown::stop(&server, &writes).await;
+            shutdown::stop(&server, &self.writes).await;
             closing.begin();
             if has_leader {
                 rolling_update::set_mark(&identity_store, true).await;
@@ -209,7 +180,7 @@ async fn ended(server: &Server) {
 }
 
 /// Saves the other servers' addresses, for a start at which the log is lost.
-async fn save_peers(server: &Server, identity_store: &IdentityStore) {
+async fn save_peers(server: Arc<Server>, identity_store: IdentityStore) {
     let mut watch = server.replica.watch([Topic::Members]);
     // The member table is empty until the log has been replayed.
     if !server.until_synced().await {
@@ -235,7 +206,7 @@ fn server_addresses(server: &Server) -> BTreeMap<NodeId, SocketAddr> {
 
 /// Pauses the expiry of nodes if no server is left at the address that it had before this start.
 /// Edges then have to find the servers by their names, which caches of DNS delay.
-async fn detect_move(server: &Server, before: BTreeMap<NodeId, SocketAddr>, own: SocketAddr) {
+async fn detect_move(server: Arc<Server>, before: BTreeMap<NodeId, SocketAddr>, own: SocketAddr) {
     if before.get(&server.id()).is_none_or(|addr| *addr == own) {
         return;
     }
@@ -253,7 +224,7 @@ async fn detect_move(server: &Server, before: BTreeMap<NodeId, SocketAddr>, own:
 }
 
 /// Shows a full disk on the status board, and logs when the disk becomes full or has room again.
-async fn watch_disk(server: &Server, status_board: &StatusBoard) {
+async fn watch_disk(server: Arc<Server>, status_board: StatusBoard) {
     let mut was_full = false;
     loop {
         let full = server.raft.is_full();

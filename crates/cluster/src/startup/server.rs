@@ -117,10 +117,7 @@ impl Startup {
             identity_store: identity_store.clone(),
             status_board: self.context.status_board.clone(),
         };
-        let stop = self.context.shutdown.clone();
-        self.context.tasks.spawn("bootstrap", async move {
-            stop.or(bootstrap_wait.run()).await;
-        });
+        self.context.spawn_until_shutdown("bootstrap", bootstrap_wait.run());
     }
 
     async fn begin_cluster(&self, server: &Server) -> Result<(), ClusterError> {

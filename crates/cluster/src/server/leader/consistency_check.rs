@@ -71,7 +71,7 @@ impl ChecksumReports {
 
 /// Logs checkpoints while this server leads. One is due after a number of entries, or after some
 /// time if anything has changed.
-pub async fn propose(server: &Server, timings: RaftTimings) {
+pub async fn propose(server: Arc<Server>, timings: RaftTimings) {
     let mut last = (Instant::now(), server.replica.snapshot());
     loop {
         sleep(INTERVAL).await;
