@@ -3,12 +3,11 @@
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use rand::seq::SliceRandom;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -35,7 +34,7 @@ use crate::peer::messages::health::Liveness;
 use crate::peer::messages::join::nonce_hash;
 use crate::peer::messages::{Forwarding, Heartbeat, ReadIndex, ReadIndexUnavailable};
 use crate::peer::read_batch::ReadBatcher;
-use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
+use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency, route_through};
 use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, SUBJECT};
 use crate::replication::downstream::{SERVERS_REPLACED, SOURCE_LOST, UpstreamState};
@@ -84,7 +83,10 @@ impl Edge {
         context: &TaskContext,
     ) -> Arc<Edge> {
         Arc::new_cyclic(|edge| Edge {
-            read_index_batcher: Edge::batch_read_indexes(edge.clone(), context),
+            read_index_batcher: ReadIndexBatcher::start(
+                context,
+                route_through(edge.clone(), Edge::confirm_once),
+            ),
             read_batcher: ReadBatcher::start(context, edge.clone(), replica.clone()),
             me,
             server_index: AtomicUsize::new(rng::random_range(0..limits::SERVERS)),
@@ -97,18 +99,6 @@ impl Edge {
             token_cache,
             since: Instant::now(),
         })
-    }
-
-    fn batch_read_indexes(edge: Weak<Edge>, context: &TaskContext) -> ReadIndexBatcher {
-        let route = move |heartbeats| {
-            let edge = edge.clone();
-            async move {
-                let edge = edge.upgrade().ok_or(ReadIndexUnavailable::NotYet)?;
-                edge.confirm_once(heartbeats).await
-            }
-            .boxed()
-        };
-        ReadIndexBatcher::start(context, Arc::new(route))
     }
 
     pub fn id(&self) -> NodeId {
@@ -132,7 +122,7 @@ impl Edge {
     }
 
     async fn confirm_once(
-        &self,
+        self: Arc<Self>,
         heartbeats: Vec<Heartbeat>,
     ) -> Result<ReadIndex, ReadIndexUnavailable> {
         let call = calls::read_index(heartbeats, Forwarding::Cluster);

@@ -7,10 +7,11 @@
 //! So the leader's load grows with the number of agents, not with that of instances.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
@@ -58,6 +59,18 @@ pub struct ReadIndexBatcher {
 
 /// One attempt to have the leader confirmed. Idempotent.
 pub type Route = Arc<dyn Fn(Vec<Heartbeat>) -> BoxFuture<'static, Answer> + Send + Sync>;
+
+/// Returns the route through a backend. The reference is weak because the backend owns the batcher.
+pub fn route_through<B, F>(backend: Weak<B>, confirm: fn(Arc<B>, Vec<Heartbeat>) -> F) -> Route
+where
+    B: Send + Sync + 'static,
+    F: Future<Output = Answer> + Send + 'static,
+{
+    Arc::new(move |heartbeats| match backend.upgrade() {
+        Some(backend) => confirm(backend, heartbeats).boxed(),
+        None => ready(Err(ReadIndexUnavailable::NotYet)).boxed(),
+    })
+}
 
 impl ReadIndexBatcher {
     pub fn start(context: &TaskContext, route: Route) -> ReadIndexBatcher {

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
@@ -39,7 +38,7 @@ use crate::peer::messages::{
     Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
 };
 use crate::peer::read_batch::ReadBatcher;
-use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency};
+use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency, route_through};
 use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, RaftRole};
 use crate::peer::{calls, raft_transport};
@@ -100,7 +99,10 @@ impl Server {
         let leader_tasks =
             LeaderTasks::new(raft.clone(), replica.clone(), max_expiry_pause, &metrics);
         Arc::new_cyclic(|server| Server {
-            read_index_batcher: Server::batch_read_indexes(server.clone(), context),
+            read_index_batcher: ReadIndexBatcher::start(
+                context,
+                route_through(server.clone(), Server::confirm_once),
+            ),
             read_batcher: ReadBatcher::start(context, server.clone(), replica.clone()),
             me,
             raft,
@@ -118,18 +120,6 @@ impl Server {
             needs_servers: Mutex::default(),
             since: Instant::now(),
         })
-    }
-
-    fn batch_read_indexes(server: Weak<Server>, context: &TaskContext) -> ReadIndexBatcher {
-        let route = move |heartbeats| {
-            let server = server.clone();
-            async move {
-                let server = server.upgrade().ok_or(ReadIndexUnavailable::NotYet)?;
-                server.confirm_once(heartbeats).await
-            }
-            .boxed()
-        };
-        ReadIndexBatcher::start(context, Arc::new(route))
     }
 
     pub fn id(&self) -> NodeId {
@@ -367,7 +357,7 @@ impl Server {
     }
 
     async fn confirm_once(
-        &self,
+        self: Arc<Self>,
         heartbeats: Vec<Heartbeat>,
     ) -> Result<ReadIndex, ReadIndexUnavailable> {
         let leader = self.leader(&self.raft.status().borrow());
