@@ -13,17 +13,16 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use remora_access::Caller;
-use remora_lifecycle::{Backoff, Level, Repeats, Shutdown, TaskContext, rng};
+use remora_lifecycle::{Backoff, Repeats, Shutdown, TaskContext, rng};
 use remora_model::{Member, NodeId, Role, limits};
 use remora_replica::Replica;
 use remora_rpc::{ConnectionPool, RpcChannel, StreamReceiver};
-use remora_state::{Admission, Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
+use remora_state::{Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
 
 use super::history;
 use super::local_node::LocalNode;
 use super::receiver::Upstream;
-use super::rejoin::REJOIN_FAILED;
-use crate::membership::credentials::AgentCredentials;
+use super::rejoin::Rejoin;
 use crate::membership::join_client::request_join;
 use crate::membership::member_row::contact;
 use crate::membership::token_cache::TokenCache;
@@ -308,12 +307,8 @@ impl Edge {
     /// Keeps this agent's row in the member table up to date. An agent with a disk can restart at
     /// another address or with another release without joining again, and any agent may have been
     /// silent for too long. Joins again if the cluster has forgotten this agent.
-    pub async fn stay_admitted(
-        &self,
-        agent_credentials: &AgentCredentials,
-        admission: Admission,
-        context: TaskContext,
-    ) {
+    pub async fn stay_admitted(&self, rejoin: &Rejoin) {
+        let Rejoin { agent_credentials, admission, status_board, .. } = rejoin;
         let mut watch = self.replica.watch([Topic::Members, Topic::Claims]);
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
         let (nonce, mut repeats) = (nonce_hash(admission.nonce), Repeats::default());
@@ -322,7 +317,7 @@ impl Edge {
             let own = state.agent(self.id());
             let mine = own.is_some_and(|own| own.nonce == nonce);
             let may_update = mine && self.holds_name(&state);
-            if let Some(contact) = contact(&state, self.id(), &admission).filter(|_| may_update) {
+            if let Some(contact) = contact(&state, self.id(), admission).filter(|_| may_update) {
                 match retry::propose_and_wait(self, &self.replica, &contact).await {
                     Ok((Outcome::Done, _)) => backoff.reset(),
                     _ => sleep(backoff.next_delay()).await,
@@ -346,23 +341,15 @@ impl Edge {
                 watch.changed().await;
                 continue;
             }
-            match request_join(agent_credentials, &self.pool, addr, &admission).await {
+            match request_join(agent_credentials, &self.pool, addr, admission).await {
                 Ok(admitted) => {
                     self.set_id(admitted.node);
-                    context.status_board.clear(SUBJECT);
+                    status_board.clear(SUBJECT);
                     // Check the table again once it has the new row.
                     watch.changed().await;
                 }
                 Err(rejection) => {
-                    let why = rejection.to_string();
-                    if repeats.is_new(&why) {
-                        tracing::warn!(why, "{REJOIN_FAILED}");
-                    }
-                    context.status_board.set(
-                        SUBJECT,
-                        Level::Warning,
-                        format!("not rejoined the cluster: {why}"),
-                    );
+                    rejoin.report(SUBJECT, &rejection, &mut repeats);
                     sleep(backoff.next_delay()).await;
                 }
             }

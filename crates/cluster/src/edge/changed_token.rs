@@ -64,8 +64,9 @@ pub async fn apply(rejoin: &Rejoin, token: Option<TokenId>) {
 async fn join(rejoin: &Rejoin, token: TokenId) -> Result<(), Denial> {
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
     let mut repeats = Repeats::default();
+    let Edge { pool, replica, .. } = &*rejoin.edge;
     let present = |addr| async move {
-        match request_join(&rejoin.agent_credentials, &rejoin.pool, addr, &rejoin.admission).await {
+        match request_join(&rejoin.agent_credentials, pool, addr, &rejoin.admission).await {
             Err(JoinRejection::Refused(denial)) if denial != Denial::TooManyAttempts => {
                 Ok(Err(denial))
             }
@@ -73,7 +74,7 @@ async fn join(rejoin: &Rejoin, token: TokenId) -> Result<(), Denial> {
         }
     };
     loop {
-        match ask_servers(&rejoin.pool, &rejoin.replica, &rejoin.join, present).await {
+        match ask_servers(pool, replica, &rejoin.join, present).await {
             Ok(decision) => return decision.map(|admitted| rejoin.edge.set_id(admitted.node)),
             Err(rejection) => {
                 let why = rejection.to_string();

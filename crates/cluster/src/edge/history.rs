@@ -5,7 +5,6 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use remora_model::limits;
-use remora_replica::Replica;
 use remora_state::{HistoryPage, HistoryQuery};
 
 use super::Edge;
@@ -18,10 +17,9 @@ pub const TIMEOUT: Duration = Duration::from_secs(4);
 /// Reads past revisions through the upstream. Retries for up to `limits::LEADER_TIMEOUT`.
 pub async fn read_via_upstream(
     edge: &Edge,
-    replica: &Replica,
     query: &HistoryQuery,
 ) -> Result<HistoryPage, ReadError> {
-    let seen = replica.snapshot().applied().index;
+    let seen = edge.replica.snapshot().applied().index;
     let asked = async {
         let mut pauses = pauses();
         loop {

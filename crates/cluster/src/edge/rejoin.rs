@@ -6,8 +6,6 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard};
-use remora_replica::Replica;
-use remora_rpc::ConnectionPool;
 use remora_state::Admission;
 
 use super::Edge;
@@ -17,14 +15,12 @@ use crate::membership::name_conflict::NameConflict;
 
 const SUBJECT: &str = "cluster/admission";
 /// Logged for an agent that has to join again.
-pub const REJOIN_FAILED: &str = "the cluster has removed this agent, and does not admit it again";
+const REJOIN_FAILED: &str = "the cluster has removed this agent, and does not admit it again";
 
 /// The task that joins again when servers reject this edge's or relay's certificate.
 pub struct Rejoin {
     pub edge: Arc<Edge>,
     pub agent_credentials: Arc<AgentCredentials>,
-    pub pool: ConnectionPool,
-    pub replica: Replica,
     pub join: Vec<String>,
     pub admission: Admission,
     pub status_board: StatusBoard,
@@ -55,25 +51,27 @@ impl Rejoin {
                     sleep(conflict.report(&rejection.to_string())).await;
                 }
                 Err(rejection) => {
-                    let why = rejection.to_string();
-                    if repeats.is_new(&why) {
-                        tracing::warn!(why, "{REJOIN_FAILED}");
-                    }
-                    self.status_board.set(
-                        SUBJECT,
-                        Level::Warning,
-                        format!("not rejoined the cluster: {why}"),
-                    );
+                    self.report(SUBJECT, &rejection, &mut repeats);
                     sleep(backoff.next_delay()).await;
                 }
             }
         }
     }
 
+    /// Shows on the status board why this agent is not admitted, and logs each reason once.
+    pub fn report(&self, subject: &str, rejection: &JoinRejection, repeats: &mut Repeats) {
+        let why = rejection.to_string();
+        if repeats.is_new(&why) {
+            tracing::warn!(why, "{REJOIN_FAILED}");
+        }
+        self.status_board.set(subject, Level::Warning, format!("not rejoined the cluster: {why}"));
+    }
+
     /// Asks the known servers, and those behind the names in `join`, to admit this agent.
     async fn join_again(&self) -> Result<(), JoinRejection> {
-        let ask = |addr| request_join(&self.agent_credentials, &self.pool, addr, &self.admission);
-        let admitted = ask_servers(&self.pool, &self.replica, &self.join, ask).await?;
+        let Edge { pool, replica, .. } = &*self.edge;
+        let ask = |addr| request_join(&self.agent_credentials, pool, addr, &self.admission);
+        let admitted = ask_servers(pool, replica, &self.join, ask).await?;
         self.edge.set_id(admitted.node);
         Ok(())
     }

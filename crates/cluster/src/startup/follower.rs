@@ -65,25 +65,23 @@ impl Startup {
     /// Spawns the tasks that keep the agent's name and its row in the member table.
     fn keep_membership(self, edge: Arc<Edge>, admission: Admission) {
         let writes = self.peer_service.writes.clone();
-        let Startup { agent_credentials, pool, replica, config, context, closing, .. } = self;
+        let Startup { agent_credentials, config, context, closing, .. } = self;
         let rejoin = Rejoin {
             edge: edge.clone(),
             agent_credentials: agent_credentials.clone(),
-            pool,
-            replica,
             join: config.join,
-            admission: admission.clone(),
+            admission,
             status_board: context.status_board.clone(),
         };
         // An agent without a data directory has just joined with its token.
         let token = config.data_dir.and(agent_credentials.token().map(JoinToken::id));
         let tasks = context.tasks.clone();
         tasks.spawn("edge admission", async move {
-            let addr = admission.peer_addr.ip();
+            let addr = rejoin.admission.peer_addr.ip();
             let membership = async {
                 tokio::join!(
                     rejoin.run(),
-                    edge.stay_admitted(&agent_credentials, admission, context.clone()),
+                    edge.stay_admitted(&rejoin),
                     edge.keep_name(addr, &context.status_board),
                     deleted_policies::report(&edge, &context.status_board),
                     changed_token::apply(&rejoin, token),
