@@ -25,8 +25,6 @@ pub enum ClusterError {
     Damaged(remora_raft::OpenError),
     #[error("cannot bootstrap the cluster: {0}")]
     Bootstrap(String),
-    #[error("the cluster rejected this agent: {0}")]
-    Refused(String),
 }
 
 impl ClusterError {
@@ -43,8 +41,7 @@ impl ClusterError {
             ClusterError::Bind(_)
             | ClusterError::File { .. }
             | ClusterError::Log(_)
-            | ClusterError::Bootstrap(_)
-            | ClusterError::Refused(_) => false,
+            | ClusterError::Bootstrap(_) => false,
         }
     }
 }
