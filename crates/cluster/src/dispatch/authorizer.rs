@@ -80,12 +80,10 @@ impl RequestAuthorizer {
         match request {
             PeerRequest::Hello(other) => self.introduce(caller, other),
             PeerRequest::Join(join_request) => {
-                let server = match self.peer_service.server() {
-                    Ok(server) => server,
-                    Err(refused) => return ready(Err(refused)).boxed(),
-                };
+                let server = self.peer_service.server();
                 let join_server = self.join_server.clone();
                 let admit = async move {
+                    let server = server?;
                     let reply = join_server.admit(&server, caller, *join_request).await;
                     Ok(messages::encode(&reply))
                 };
@@ -118,12 +116,10 @@ impl RequestAuthorizer {
 
     /// Tells a member whether a join token has its policies and services.
     fn compare_token(&self, caller: PeerCaller, token: TokenId) -> Answer {
-        let server = match self.peer_service.server() {
-            Ok(server) => server,
-            Err(refused) => return ready(Err(refused)).boxed(),
-        };
+        let server = self.peer_service.server();
         let member = caller.peer.map(|peer| peer.id).unwrap_or_default();
         let compare = async move {
+            let server = server?;
             Ok(messages::encode(&token_comparison::compare(&server, member, token).await))
         };
         compare.boxed()
