@@ -291,24 +291,19 @@ impl AgentCredentials {
     }
 
     fn key<'a>(&self, held: &'a mut CurrentCredentials) -> Result<&'a Key, IdentityError> {
-        if held.key.is_none() {
-            let known = match self.dir() {
-                Some(dir) => dir.load_key()?,
-                None => None,
-            };
-            let key = match known {
-                Some(key) => key,
-                None => {
-                    let key = Key::generate()?;
-                    if let Some(dir) = self.dir() {
-                        dir.store_key(&key)?;
-                    }
-                    key
-                }
-            };
+        if held.key.is_none()
+            && let Some(dir) = self.dir()
+        {
+            held.key = dir.load_key()?;
+        }
+        if let Some(key) = held.key.take() {
             return Ok(held.key.insert(key));
         }
-        held.key.as_ref().ok_or_else(|| IdentityError::Crypto("no key".to_owned()))
+        let key = Key::generate()?;
+        if let Some(dir) = self.dir() {
+            dir.store_key(&key)?;
+        }
+        Ok(held.key.insert(key))
     }
 
     /// Adopts the membership that a cluster granted, if all its parts match. Durable on return.
@@ -413,13 +408,9 @@ impl AgentCredentials {
 
     /// Removes the bootstrap key from this agent, once its token has been retired.
     pub fn update_trust(&self, state: &State) -> Result<(), IdentityError> {
-        if state.is_bootstrapped() && state.identity().founding.is_none() {
-            return self.retire_bootstrap_key();
+        if !state.is_bootstrapped() || state.identity().founding.is_some() {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    fn retire_bootstrap_key(&self) -> Result<(), IdentityError> {
         let mut held = self.held.lock();
         let Some(authority) = held.authority.clone().filter(|a| a.includes_bootstrap_key()) else {
             return Ok(());
