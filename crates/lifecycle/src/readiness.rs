@@ -44,15 +44,9 @@ impl Gate {
 }
 
 /// The set of open gates. Clones share it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct ReadinessGates {
     open: Arc<watch::Sender<u8>>,
-}
-
-impl Default for ReadinessGates {
-    fn default() -> Self {
-        ReadinessGates { open: Arc::new(watch::Sender::new(0)) }
-    }
 }
 
 impl ReadinessGates {

@@ -40,7 +40,7 @@ impl Presence {
 }
 
 /// The agents whose nodes do not expire for now.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ExpiryPause {
     max: Duration,
     /// Until when each agent is awaited.
@@ -53,12 +53,7 @@ pub struct ExpiryPause {
 
 impl ExpiryPause {
     pub fn new(max: Duration) -> ExpiryPause {
-        ExpiryPause {
-            max,
-            awaited: BTreeMap::new(),
-            overdue: BTreeSet::new(),
-            expired: BTreeMap::new(),
-        }
+        ExpiryPause { max, ..ExpiryPause::default() }
     }
 
     /// Awaits each of these agents, because the servers have moved.
