@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use remora_model::{CheckDef, CheckKind, Health, Target};
 use remora_net::dial::Dialer;
 
-use super::{HealthError, exec, http, http2, udp};
+use super::{exec, http, http2, udp};
 
 /// A check that this agent runs itself.
 #[derive(Debug, Clone)]
@@ -49,52 +49,39 @@ impl Probe {
             Target::Http(_) | Target::Exec { .. } => exec::timed_out(self.timeout),
         }
     }
-}
 
-/// Runs probes, with the TLS configuration that all of them share.
-#[derive(Clone)]
-pub(super) struct Prober {
-    dialer: Dialer,
-}
-
-impl Prober {
-    pub(super) fn new() -> Result<Prober, HealthError> {
-        let dialer = Dialer::new().map_err(|error| HealthError::Client(error.to_string()))?;
-        Ok(Prober { dialer })
-    }
-
-    /// Runs a probe, which ends within its timeout.
-    pub(super) async fn run(&self, probe: &Probe) -> (Health, String) {
-        let until = Instant::now() + probe.timeout;
-        let result = match &probe.target {
+    /// Runs the probe, which ends within its timeout.
+    pub(super) async fn run(&self, dialer: &Dialer) -> (Health, String) {
+        let until = Instant::now() + self.timeout;
+        let result = match &self.target {
             // `exec` handles the timeout itself: it has to stop the program with all its children.
-            Target::Exec { argv } => return exec::run(argv, probe.timeout, probe.keep).await,
+            Target::Exec { argv } => return exec::run(argv, self.timeout, self.keep).await,
             // Only the status has to arrive in time: the body may go on.
-            Target::Http(target) => http::run(&self.dialer, target, probe.keep, until).await,
-            _ => timeout_at(until, self.probe_network(probe))
+            Target::Http(target) => http::run(dialer, target, self.keep, until).await,
+            _ => timeout_at(until, self.probe_network(dialer))
                 .await
-                .unwrap_or_else(|_| Err(probe.timeout_output())),
+                .unwrap_or_else(|_| Err(self.timeout_output())),
         };
         result.unwrap_or_else(|output| (Health::Critical, output))
     }
 
-    async fn probe_network(&self, probe: &Probe) -> Result<(Health, String), String> {
-        match &probe.target {
+    async fn probe_network(&self, dialer: &Dialer) -> Result<(Health, String), String> {
+        match &self.target {
             Target::Tcp { address, tls } => {
-                let opened = self.dialer.open(address, tls.as_ref(), &[]).await;
+                let opened = dialer.open(address, tls.as_ref(), &[]).await;
                 drop(opened.map_err(|error| error.to_string())?);
                 Ok((Health::Passing, format!("TCP connect {address}: Success")))
             }
             Target::Udp { address } => {
-                udp::run(address, probe.timeout).await?;
+                udp::run(address, self.timeout).await?;
                 Ok((Health::Passing, format!("UDP connect {address}: Success")))
             }
             Target::H2Ping { address, tls } => {
-                http2::ping(&self.dialer, address, tls.as_ref()).await?;
+                http2::ping(dialer, address, tls.as_ref()).await?;
                 Ok((Health::Passing, "HTTP2 ping was successful".to_owned()))
             }
             Target::Grpc { address, service, tls } => {
-                http2::grpc(&self.dialer, address, service, tls.as_ref()).await
+                http2::grpc(dialer, address, service, tls.as_ref()).await
             }
             Target::Http(_) | Target::Exec { .. } => {
                 Err("this check is not a network probe".to_owned())

@@ -10,11 +10,12 @@ use tokio::time::Instant;
 
 use remora_lifecycle::{Shutdown, TaskContext, Tasks};
 use remora_model::{CheckDef, Health, limits};
+use remora_net::dial::Dialer;
 use remora_telemetry::Metrics;
 
 use super::HealthError;
 use super::flap_filter::{FlapFilter, FlapOutcome};
-use super::probe::{Probe, Prober};
+use super::probe::Probe;
 use super::probe_times::ProbeTimes;
 
 /// Longest interval between the probes of an app that was just started.
@@ -45,7 +46,8 @@ struct Running {
 
 #[derive(Clone)]
 struct Shared {
-    prober: Prober,
+    /// Has the TLS configuration that all probes share.
+    dialer: Dialer,
     findings: mpsc::Sender<CheckUpdate>,
     permits: Arc<Semaphore>,
     shutdown: Shutdown,
@@ -64,7 +66,7 @@ impl Runner {
     ) -> Result<(Runner, mpsc::Receiver<CheckUpdate>), HealthError> {
         let (findings, received) = mpsc::channel(limits::PROBE_RESULTS);
         let shared = Shared {
-            prober: Prober::new()?,
+            dialer: Dialer::new().map_err(|error| HealthError::Client(error.to_string()))?,
             findings,
             permits: Arc::new(Semaphore::new(limits::PROBES_IN_FLIGHT)),
             shutdown: context.shutdown.clone(),
@@ -152,7 +154,7 @@ async fn watch(shared: Shared, def: CheckDef, probe: Probe, start: u64) {
         tokio::time::sleep_until(next).await;
         let Ok(permit) = shared.permits.acquire().await else { return };
         let probed = Instant::now();
-        let (result, output) = shared.prober.run(&probe).await;
+        let (result, output) = probe.run(&shared.dialer).await;
         drop(permit);
         shared.probes.inc();
         if result != Health::Passing {
