@@ -98,21 +98,17 @@ pub fn write(
 /// Reads a whole file to verify its checksum, and returns its metadata.
 pub fn check(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, FileChecksum)> {
     let mut reader = FileReader::open(disk, path)?;
-    let expected = read_head(&mut reader)?;
-    let mut checked = ChecksumReader { inner: reader, crc: crc32fast::Hasher::new() };
-    let meta = read_meta(&mut checked)?;
-    Ok((meta, checked.finish(expected)?))
+    let meta = read_meta(&mut reader)?;
+    Ok((meta, reader.finish()?))
 }
 
 /// Reads a whole snapshot, and fails if it is damaged. There is no size limit: the log before the
 /// snapshot is purged, so a server that rejected its own snapshot could never start again.
 pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, State, FileChecksum)> {
     let mut reader = FileReader::open(disk, path)?;
-    let expected = read_head(&mut reader)?;
-    let mut checked = ChecksumReader { inner: reader, crc: crc32fast::Hasher::new() };
-    let meta = read_meta(&mut checked)?;
+    let meta = read_meta(&mut reader)?;
     let garbled = |why: String| io::Error::from(SnapshotError::Garbled(why));
-    let mut decompressor = zstd::stream::Decoder::new(&mut checked)?;
+    let mut decompressor = zstd::stream::Decoder::new(&mut reader)?;
     let mut decoder = Decoder::new(SnapshotScope::Server);
     let mut chunk = vec![0; 64 * 1024];
     loop {
@@ -122,13 +118,12 @@ pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, State, Fi
     }
     drop(decompressor);
     let state = decoder.finish().map_err(|error| garbled(error.to_string()))?;
-    Ok((meta, state, checked.finish(expected)?))
+    Ok((meta, state, reader.finish()?))
 }
 
 /// Reads the head, and returns the expected checksum of the rest.
-fn read_head(reader: &mut impl Read) -> io::Result<u32> {
-    let mut head = [0; HEAD];
-    reader.read_exact(&mut head).map_err(|_| SnapshotError::Magic)?;
+fn read_head(bytes: &[u8]) -> io::Result<u32> {
+    let head = bytes.get(..HEAD).ok_or(SnapshotError::Magic)?;
     let rest = head.strip_prefix(MAGIC).ok_or(SnapshotError::Magic)?;
     let numbers = rest.split_first_chunk::<4>();
     let (version, crc) = numbers.ok_or(SnapshotError::Checksum)?;
@@ -181,18 +176,36 @@ impl Write for FileWriter<'_> {
     }
 }
 
+/// Reads what follows the head in pieces, and computes its checksum.
 struct FileReader<'a> {
     disk: &'a dyn Disk,
     path: &'a Path,
     /// Offset of the next piece.
     at: u64,
     chunk: Bytes,
+    crc: crc32fast::Hasher,
+    /// The checksum that the head states.
+    expected: u32,
 }
 
 impl FileReader<'_> {
     fn open<'a>(disk: &'a dyn Disk, path: &'a Path) -> io::Result<FileReader<'a>> {
         let chunk = Bytes::from(disk.read_at(path, 0, CHUNK_SIZE)?);
-        Ok(FileReader { disk, path, at: chunk.len() as u64, chunk })
+        let expected = read_head(&chunk)?;
+        let at = chunk.len() as u64;
+        let crc = crc32fast::Hasher::new();
+        Ok(FileReader { disk, path, at, chunk: chunk.slice(HEAD..), crc, expected })
+    }
+
+    /// Reads to the end, and compares the checksum.
+    fn finish(mut self) -> io::Result<FileChecksum> {
+        io::copy(&mut self, &mut io::sink())?;
+        let crc = self.crc.finalize();
+        if crc == self.expected {
+            Ok(FileChecksum { bytes: self.at, crc })
+        } else {
+            Err(SnapshotError::Checksum.into())
+        }
     }
 }
 
@@ -204,34 +217,8 @@ impl Read for FileReader<'_> {
         }
         let len = out.len().min(self.chunk.len());
         let from = self.chunk.split_to(len);
+        self.crc.update(&from);
         out.iter_mut().zip(from.iter()).for_each(|(to, from)| *to = *from);
-        Ok(len)
-    }
-}
-
-/// Computes the checksum of what is read through it.
-struct ChecksumReader<'a> {
-    inner: FileReader<'a>,
-    crc: crc32fast::Hasher,
-}
-
-impl ChecksumReader<'_> {
-    /// Reads to the end, and compares the checksum.
-    fn finish(mut self, expected: u32) -> io::Result<FileChecksum> {
-        io::copy(&mut self, &mut io::sink())?;
-        let (crc, bytes) = (self.crc.finalize(), self.inner.at);
-        if crc == expected {
-            Ok(FileChecksum { bytes, crc })
-        } else {
-            Err(SnapshotError::Checksum.into())
-        }
-    }
-}
-
-impl Read for ChecksumReader<'_> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let len = self.inner.read(out)?;
-        self.crc.update(out.get(..len).unwrap_or_default());
         Ok(len)
     }
 }
