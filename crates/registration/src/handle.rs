@@ -110,9 +110,8 @@ impl Registration {
         status: Health,
         output: String,
     ) -> Result<(), RegistrationError> {
-        let (answer, answered) = oneshot::channel();
         let output = truncate_note(output);
-        self.send(Request::Report { check: check.into(), status, output, answer }, answered).await
+        self.send(|answer| Request::Report { check: check.into(), status, output, answer }).await
     }
 
     /// Takes everything on this node out of service, before its app is stopped. The registrations
@@ -134,8 +133,7 @@ impl Registration {
     /// Makes the checks of all instances critical until their next result, because the process that
     /// they have checked is gone. The catalog follows before any later request.
     pub async fn reset_checks(&self) -> Result<(), RegistrationError> {
-        let (answer, answered) = oneshot::channel();
-        self.send(Request::ResetChecks(answer), answered).await
+        self.send(Request::ResetChecks).await
     }
 
     /// Withdraws this agent's registrations for a clean stop. The node is no longer healthy for
@@ -187,16 +185,12 @@ impl Registration {
     }
 
     async fn submit(&self, request: LocalRequest) -> Result<(), RegistrationError> {
-        let (answer, answered) = oneshot::channel();
-        self.send(Request::Local(request, answer), answered).await
+        self.send(|answer| Request::Local(request, answer)).await
     }
 
-    async fn send(
-        &self,
-        request: Request,
-        answered: oneshot::Receiver<Result<(), RegistrationError>>,
-    ) -> Result<(), RegistrationError> {
-        self.requests.send(request).await.map_err(|_| RegistrationError::Stopped)?;
+    async fn send(&self, request: impl FnOnce(Answer) -> Request) -> Result<(), RegistrationError> {
+        let (answer, answered) = oneshot::channel();
+        self.requests.send(request(answer)).await.map_err(|_| RegistrationError::Stopped)?;
         answered.await.unwrap_or(Err(RegistrationError::Stopped))
     }
 }

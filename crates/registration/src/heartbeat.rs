@@ -11,19 +11,13 @@ use remora_lifecycle::{Backoff, Level, TaskContext};
 
 const SUBJECT: &str = "presence/heartbeat";
 
-/// The outputs of the heartbeat task.
-pub(super) struct HeartbeatLoop {
-    /// Notified when the leader considers this agent dead.
-    pub(super) gone: Arc<Notify>,
-    pub(super) missed: Counter,
-}
-
-/// Sends heartbeats until the shutdown.
+/// Sends heartbeats until the shutdown. Notifies `gone` when the leader considers this agent dead.
 pub(super) async fn beat(
     cluster: Cluster,
     context: TaskContext,
     ttl: Duration,
-    heartbeat: HeartbeatLoop,
+    gone: Arc<Notify>,
+    missed: Counter,
 ) {
     let interval = ttl / 3;
     let mut backoff = Backoff::new((interval / 8).min(Duration::from_secs(1)), interval);
@@ -31,7 +25,7 @@ pub(super) async fn beat(
     let mut wait = Duration::ZERO;
     while context.shutdown.or(tokio::time::sleep(wait)).await.is_some() {
         if cluster.is_duplicate() {
-            heartbeat.gone.notify_one();
+            gone.notify_one();
             wait = backoff.next_delay();
             continue;
         }
@@ -44,17 +38,17 @@ pub(super) async fn beat(
                 interval
             }
             Ok(Ok(TtlStatus::Gone)) => {
-                heartbeat.gone.notify_one();
+                gone.notify_one();
                 backoff.next_delay()
             }
             Ok(Err(error)) => {
-                heartbeat.missed.inc();
+                missed.inc();
                 context.status_board.set(SUBJECT, Level::Warning, error.to_string());
                 backoff.next_delay()
             }
             Err(_) => {
                 let text = format!("no response within {interval:.1?}");
-                heartbeat.missed.inc();
+                missed.inc();
                 context.status_board.set(SUBJECT, Level::Warning, text);
                 backoff.next_delay()
             }

@@ -65,14 +65,12 @@ pub fn start(
     let (requests, received) = mpsc::channel(limits::REGISTRATION_QUEUE);
     let gone = Arc::new(Notify::new());
     // The heartbeats stop with the worker. After a withdrawal nothing may register the node again.
-    let heartbeat_context = TaskContext { shutdown: context.shutdown.child(), ..context.clone() };
+    let stop_heartbeats = context.shutdown.child();
+    let heartbeat_context = TaskContext { shutdown: stop_heartbeats.clone(), ..context.clone() };
     let registration_metrics = metrics::RegistrationMetrics::new(metrics);
-    let heartbeat = heartbeat::HeartbeatLoop {
-        gone: gone.clone(),
-        missed: registration_metrics.missed_beats.clone(),
-    };
+    let missed = registration_metrics.missed_beats.clone();
     let beats =
-        heartbeat::beat(cluster.clone(), heartbeat_context.clone(), presence_ttl, heartbeat);
+        heartbeat::beat(cluster.clone(), heartbeat_context, presence_ttl, gone.clone(), missed);
     let deferred_output = deferred_output::DeferredOutput::default();
     let inputs = worker::Inputs { requests: received, findings, gone };
     let worker = worker::Worker::new(
@@ -85,7 +83,7 @@ pub fn start(
     context.tasks.spawn("presence-heartbeat", beats);
     context.tasks.spawn("presence", async move {
         worker.run(inputs).await;
-        heartbeat_context.shutdown.begin();
+        stop_heartbeats.begin();
     });
     Ok(Registration::new(requests, deferred_output, probe_times, &readiness_gates))
 }
