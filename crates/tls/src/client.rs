@@ -28,20 +28,12 @@ pub fn client_tls(trust: Trust<'_>) -> Result<ClientConfig, rustls::Error> {
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()?
         .dangerous();
-    let config = match trust {
-        Trust::System => builder.with_custom_certificate_verifier(Verifier::new(
-            Authorities::system(),
-            Revocations::default(),
-        )),
-        Trust::Only(pem) => builder.with_custom_certificate_verifier(Verifier::new(
-            Authorities::of_text(pem)?,
-            Revocations::default(),
-        )),
-        Trust::Anything => {
-            builder.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate { provider }))
-        }
+    let verifier: Arc<dyn ServerCertVerifier> = match trust {
+        Trust::System => Verifier::new(Authorities::system(), Revocations::default()),
+        Trust::Only(pem) => Verifier::new(Authorities::of_text(pem)?, Revocations::default()),
+        Trust::Anything => Arc::new(AcceptAnyCertificate { provider }),
     };
-    let mut config = config.with_no_client_auth();
+    let mut config = builder.with_custom_certificate_verifier(verifier).with_no_client_auth();
     // A resumed session shows no certificate, so a check would keep passing after it has expired.
     config.resumption = Resumption::disabled();
     Ok(config)

@@ -189,43 +189,6 @@ fn refusal(error: webpki::Error) -> Error {
     refusal.into()
 }
 
-impl Verifier {
-    /// Verifies that the peer holds the certificate's key. Parses only the key: webpki cannot parse
-    /// every certificate that may be trusted.
-    fn verify_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let key = public_key(certificate)?;
-        let key = RawPublicKeyEntity::try_from(&key).map_err(refusal)?;
-        let algorithms = self.provider.signature_verification_algorithms.mapping.iter();
-        let algorithms = algorithms.filter(|(scheme, _)| *scheme == signed.scheme);
-        for algorithm in algorithms.flat_map(|(_, algorithms)| algorithms.iter()) {
-            if key.verify_signature(*algorithm, message, signed.signature()).is_ok() {
-                return Ok(HandshakeSignatureValid::assertion());
-            }
-        }
-        Err(CertificateError::BadSignature.into())
-    }
-
-    fn verify_tls13(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let (key, algorithms) =
-            (public_key(certificate)?, &self.provider.signature_verification_algorithms);
-        verify_tls13_signature_with_raw_key(message, &key, signed, algorithms)
-    }
-
-    fn schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
-}
-
 pub(crate) fn public_key(
     certificate: &CertificateDer<'_>,
 ) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
@@ -247,13 +210,24 @@ impl ServerCertVerifier for Verifier {
         Ok(ServerCertVerified::assertion())
     }
 
+    /// Verifies that the peer holds the certificate's key. Parses only the key: webpki cannot parse
+    /// every certificate that may be trusted.
     fn verify_tls12_signature(
         &self,
         message: &[u8],
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_signature(message, cert, signed)
+        let key = public_key(cert)?;
+        let key = RawPublicKeyEntity::try_from(&key).map_err(refusal)?;
+        let algorithms = self.provider.signature_verification_algorithms.mapping.iter();
+        let algorithms = algorithms.filter(|(scheme, _)| *scheme == signed.scheme);
+        for algorithm in algorithms.flat_map(|(_, algorithms)| algorithms.iter()) {
+            if key.verify_signature(*algorithm, message, signed.signature()).is_ok() {
+                return Ok(HandshakeSignatureValid::assertion());
+            }
+        }
+        Err(CertificateError::BadSignature.into())
     }
 
     fn verify_tls13_signature(
@@ -262,11 +236,13 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_tls13(message, cert, signed)
+        let (key, algorithms) =
+            (public_key(cert)?, &self.provider.signature_verification_algorithms);
+        verify_tls13_signature_with_raw_key(message, &key, signed, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.schemes()
+        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -291,7 +267,7 @@ impl ClientCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_signature(message, cert, signed)
+        ServerCertVerifier::verify_tls12_signature(self, message, cert, signed)
     }
 
     fn verify_tls13_signature(
@@ -300,10 +276,10 @@ impl ClientCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_tls13(message, cert, signed)
+        ServerCertVerifier::verify_tls13_signature(self, message, cert, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.schemes()
+        ServerCertVerifier::supported_verify_schemes(self)
     }
 }
