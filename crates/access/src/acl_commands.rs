@@ -273,22 +273,17 @@ impl Acl {
 
     fn changed(&self, command: &AclCommand, when: When) -> Result<AclDecision, AclError> {
         match command {
-            AclCommand::Enable { default, created } => {
-                return Ok(self.enable(*default, *created, when));
-            }
-            AclCommand::Disable if !self.enabled() => return Ok(AclDecision::default()),
+            AclCommand::Enable { default, created } => Ok(self.enable(*default, *created, when)),
+            AclCommand::Disable if !self.enabled() => Ok(AclDecision::default()),
             AclCommand::Disable => {
                 let switch = AclSwitch { enabled: false, ..self.switch };
-                return Ok(single_change(AclChange::Switch(switch)));
+                Ok(single_change(AclChange::Switch(switch)))
             }
             AclCommand::Expire => {
                 let ended: Vec<AclId> = self.ended(when.stamp).collect();
-                return Ok(delete_tokens(&ended));
+                Ok(delete_tokens(&ended))
             }
-            _ if !self.enabled() => return Err(E::Disabled),
-            _ => {}
-        }
-        match command {
+            _ if !self.enabled() => Err(E::Disabled),
             AclCommand::Bootstrap(_) if self.switch.bootstrapped != 0 => {
                 Err(E::Bootstrapped(self.switch.bootstrapped))
             }
@@ -307,9 +302,6 @@ impl Acl {
                 None => AclDecision::default(),
             }),
             AclCommand::AuthMethod(command) => self.decide_login(command, when),
-            AclCommand::Enable { .. } | AclCommand::Disable | AclCommand::Expire => {
-                Ok(AclDecision::default())
-            }
         }
     }
 
