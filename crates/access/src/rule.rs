@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use remora_model::prefix_end;
+
 /// The kind of resource that a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Resource {
@@ -200,7 +202,8 @@ impl Rules {
         named.flat_map(|named| {
             let exact =
                 named.exact.keys().flat_map(|key| [key.clone(), [key, &b"\0"[..]].concat()]);
-            let prefix = named.prefix.keys().flat_map(|prefix| [Some(prefix.clone()), end(prefix)]);
+            let prefix =
+                named.prefix.keys().flat_map(|prefix| [Some(prefix.clone()), prefix_end(prefix)]);
             exact.chain(prefix.flatten())
         })
     }
@@ -224,14 +227,6 @@ fn longest(prefixes: &Names, name: &[u8]) -> Option<(usize, Level)> {
         }
         upto = upto.get(..same)?;
     }
-}
-
-/// Returns the first byte string after all those with that prefix.
-fn end(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
-    let mut end = prefix.get(..=last)?.to_vec();
-    *end.last_mut()? += 1;
-    Some(end)
 }
 
 /// Returns the more specific of two matches.

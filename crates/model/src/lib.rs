@@ -33,6 +33,6 @@ pub use lock_key::{lease_of_lock_key, lock_key};
 pub use log_mark::LogMark;
 pub use member::{Member, Role, ServerFault};
 pub use name::{Folded, NameError, NodeName, fold, validate_service_name};
-pub use range::KeyRange;
+pub use range::{KeyRange, prefix_end};
 pub use sorted_map::SortedMap;
 pub use text::{TextError, bare, decode_text, read_text, without_line_end};

@@ -95,7 +95,7 @@ impl KeyRange {
 }
 
 /// Returns the first byte string after all that start with `prefix`; none after `ff ff …`.
-fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|b| *b != 0xff)?;
     let mut end = prefix.get(..=last)?.to_vec();
     *end.last_mut()? += 1;
