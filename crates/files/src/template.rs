@@ -52,8 +52,8 @@ pub(super) enum WriteOutcome {
     Unchanged,
     Staged(StagedFile),
     Committed(WriteMethod),
-    Waiting(BTreeSet<String>),
-    TooFewInstances(String),
+    /// Keys or instances are missing, and the text says which.
+    Waiting(String),
     /// The new text is too small. It has `new` bytes, and the old one `old`.
     TooSmall {
         old: u64,
@@ -102,14 +102,14 @@ impl TemplateJob {
             let mut reads = Reads { rows: rendering.reads, files: host.take_files(), digest: None };
             let text = match rendering.outcome {
                 Outcome::Text(text) => text,
-                Outcome::Waiting(keys) => return (reads, WriteOutcome::Waiting(keys)),
+                Outcome::Waiting(keys) => return (reads, WriteOutcome::Waiting(missing(&keys))),
                 Outcome::Failed(error) => return (reads, failed(&error)),
             };
             let hasher = BuildHasherDefault::<DefaultHasher>::new();
             reads.digest = Some(hasher.hash_one((&spec.destination, &text)));
             let min = spec.guard.min_instances;
             if let Some(missing) = missing_instances(min, &reads.rows, &state) {
-                return (reads, WriteOutcome::TooFewInstances(missing));
+                return (reads, WriteOutcome::Waiting(missing));
             }
             if let Some(limit) = shrink
                 && let Ok(old) = fs::metadata(&spec.destination).map(|old| old.len())
@@ -167,12 +167,11 @@ impl FileJob for TemplateJob {
                 self.shrink_guard.record_large_enough();
                 (RunResult::Done, 0)
             }
-            WriteOutcome::TooFewInstances(missing) => (RunResult::Waiting(missing), 0),
+            WriteOutcome::Waiting(missing) => (RunResult::Waiting(missing), 0),
             WriteOutcome::TooSmall { old, new, limit } => {
                 let until = self.shrink_guard.record_too_small(limit, Instant::now());
                 (RunResult::Held { why: too_small(old, new, limit), until }, 0)
             }
-            WriteOutcome::Waiting(keys) => (RunResult::Waiting(missing(&keys)), 0),
             WriteOutcome::Failed(what) => (RunResult::Failed(what), 0),
             WriteOutcome::Staged(_) => {
                 (RunResult::Failed("the check gave no result".to_owned()), 0)

@@ -170,7 +170,14 @@ impl Runner {
                 }
             };
             let (watch, files) = (&mut watch, &report.files);
-            let idle = self.idle(&mut job, watch, files, &mut debounce, retry, &mut pending_write);
+            // Wait until the next run is due, and handle the reload's rollback requests meanwhile.
+            let idle = async {
+                while let Some(rollback) =
+                    self.next(watch, files, &mut debounce, retry, &mut pending_write).await
+                {
+                    self.roll_back(&mut job, rollback).await;
+                }
+            };
             if stop.or(idle).await.is_none() {
                 return;
             }
@@ -198,21 +205,6 @@ impl Runner {
     fn reads_own_service(&self, topics: &BTreeSet<Topic>, state: &State) -> bool {
         let own = app_instances(state, &self.cluster.name().folded());
         own.iter().any(|it| topics.contains(&Topic::Service(Folded::new(&it.instance.def.name))))
-    }
-
-    /// Waits until the next run is due, and handles the rollback requests of the reload meanwhile.
-    async fn idle(
-        &mut self,
-        job: &mut impl FileJob,
-        watch: &mut Watch,
-        files: &ReadFiles,
-        debounce: &mut Debounce,
-        retry: Option<Instant>,
-        pending_write: &mut Option<PendingWrite>,
-    ) {
-        while let Some(rollback) = self.next(watch, files, debounce, retry, pending_write).await {
-            self.roll_back(job, rollback).await;
-        }
     }
 
     /// Returns `None` when the next run is due, or a rollback that has to come first. Sets
