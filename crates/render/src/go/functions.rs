@@ -21,7 +21,7 @@ use std::rc::Rc;
 
 use super::machine::{Machine, Stop};
 use super::types::Type;
-use super::value::{List, Map, Value};
+use super::value::{Map, Value};
 
 pub(super) use binary::explain;
 pub(super) use scratch::{SCRATCH, scratch_method};
@@ -118,10 +118,7 @@ impl Arguments {
 
     fn items(&self, at: usize) -> &[Value] {
         match self.get(at) {
-            Value::List(list) => {
-                let list: &List = list;
-                &list.items
-            }
+            Value::List(list) => &list.items,
             _ => &[],
         }
     }

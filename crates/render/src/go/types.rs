@@ -30,6 +30,9 @@ pub(super) enum Type {
     Map(&'static Type, &'static Type),
 }
 
+pub(super) const ANY: Type = Type::Any;
+pub(super) const INT: Type = Type::Int;
+pub(super) const TEXT: Type = Type::Text;
 pub(super) const TEXTS: Type = Type::List(&Type::Text);
 /// Tags of a service, which have the method `Contains`.
 pub(super) const TAGS: Type = Type::Named("dependency.ServiceTags", &TEXTS);

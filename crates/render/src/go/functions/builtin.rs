@@ -11,10 +11,8 @@ use crate::go::expression::key_of;
 use crate::go::machine::Stop;
 use crate::go::print::{print, printed};
 use crate::go::printf::printf;
-use crate::go::types::Type;
+use crate::go::types::{ANY, Type};
 use crate::go::value::Value;
-
-const ANY: Type = Type::Any;
 
 pub(super) static FUNCTIONS: &[Function] = &[
     deciding("and", false),

@@ -13,10 +13,9 @@ use super::{Arguments, Function, function, missing};
 use crate::dependencies::Dependency;
 use crate::functions::OWN_NODE;
 use crate::go::machine::{Machine, Stop};
-use crate::go::types::{TAGS, Type};
+use crate::go::types::{TAGS, TEXT, Type};
 use crate::go::value::Value;
 
-const TEXT: Type = Type::Text;
 pub(super) const SNIPPET: Type = Type::Pointer("dependency.CatalogSnippet");
 const NODE_SERVICE: Type = Type::Pointer("dependency.CatalogNodeService");
 const NODE: Type = Type::Pointer("dependency.Node");

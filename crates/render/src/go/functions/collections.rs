@@ -11,11 +11,8 @@ use super::{Arguments, Function, function};
 use crate::escape::encode_all;
 use crate::go::builder::Builder;
 use crate::go::machine::{Machine, Stop};
-use crate::go::types::{CHANNEL, DICT, LIST, TEXTS, Type};
-use crate::go::value::{Key, List, Map, Record, Value};
-
-const ANY: Type = Type::Any;
-const TEXT: Type = Type::Text;
+use crate::go::types::{ANY, CHANNEL, DICT, LIST, TEXT, TEXTS, Type};
+use crate::go::value::{Key, Map, Record, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("scratch", &[], |_, _| Ok(Value::Record(Rc::new(Scratch)))),
@@ -137,7 +134,6 @@ fn by_tag(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let mut groups: BTreeMap<Key, Vec<Value>> = BTreeMap::new();
     for row in rows(a, &[INSTANCES, Type::List(&SNIPPET)])? {
         let Value::List(tags) = field(row, "Tags") else { continue };
-        let tags: &List = &tags;
         for tag in tags.items.iter().filter_map(Value::as_text) {
             m.spend(0)?;
             groups.entry(Key::Text(tag.clone())).or_default().push(row.clone());

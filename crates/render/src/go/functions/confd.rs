@@ -16,14 +16,12 @@ use super::records::PlainRecord;
 use crate::go::decode;
 use crate::go::letters::{lower, upper};
 use crate::go::machine::{Machine, Stop};
-use crate::go::types::{DICT, LIST, TEXTS, Type};
+use crate::go::types::{DICT, INT, LIST, TEXT, TEXTS, Type};
 use crate::go::value::{Key, Value};
 
 use super::text::{decoded, parts, replace_text};
 use super::{Arguments, Function, collections, convert, function, keys, missing, paths};
 
-const INT: Type = Type::Int;
-const TEXT: Type = Type::Text;
 const ONE: &[Type] = &[TEXT];
 const TWO: &[Type] = &[TEXT, TEXT];
 const INTS: &[Type] = &[INT, INT];

@@ -6,10 +6,8 @@ use crate::binary::Origin;
 use crate::escape;
 use crate::go::machine::{Machine, Stop};
 use crate::go::time::{RFC3339, Time};
-use crate::go::types::Type;
+use crate::go::types::{TEXT, Type};
 use crate::go::value::Value;
-
-const TEXT: Type = Type::Text;
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("env", &[TEXT], |m, a| Ok(Value::text(variable(m, a.text(0)).unwrap_or_default()))),

@@ -9,10 +9,9 @@ use remora_state::KeyRow;
 use super::queries::Query;
 use super::{Function, function};
 use crate::go::machine::{Machine, Stop};
-use crate::go::types::Type;
+use crate::go::types::{TEXT, Type};
 use crate::go::value::{Record, Value};
 
-const TEXT: Type = Type::Text;
 const PAIR: Type = Type::Pointer("dependency.KeyPair");
 /// The result type of `ls` and `tree`.
 pub(super) const PAIRS: Type = Type::List(&PAIR);

@@ -9,13 +9,11 @@ use super::{Arguments, Dialect, Function, function};
 use crate::escape;
 use crate::go::machine::{Machine, Stop};
 use crate::go::parser::parse;
-use crate::go::types::Type;
+use crate::go::types::{INT, TEXT, Type};
 use crate::go::value::Value;
 use crate::host::{HostAddress, is_within};
 use crate::syntax::Delimiters;
 
-const INT: Type = Type::Int;
-const TEXT: Type = Type::Text;
 const ADDRESS: Type = Type::Struct("sockaddr.IfAddr");
 const ADDRESSES: Type = Type::List(&ADDRESS);
 

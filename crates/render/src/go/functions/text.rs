@@ -9,11 +9,10 @@ use crate::binary::Origin;
 use crate::digests;
 use crate::go::letters::{lower, single, upper};
 use crate::go::machine::{Machine, Stop};
-use crate::go::types::{TEXT_MAP, Type};
+use crate::go::types::{TEXT, TEXT_MAP, Type};
 use crate::go::value::{Key, Value};
 use crate::replace::replace_matches;
 
-const TEXT: Type = Type::Text;
 const ONE: &[Type] = &[TEXT];
 const TWO: &[Type] = &[TEXT, TEXT];
 const BYTES: &[Type] = &[Type::Bytes];

@@ -6,11 +6,9 @@ use crate::go::functions::host::now;
 use crate::go::functions::{Arguments, Function, function};
 use crate::go::machine::{Machine, Stop};
 use crate::go::time::Time;
-use crate::go::types::Type;
+use crate::go::types::{ANY, TEXT, Type};
 use crate::go::value::Value;
 
-const ANY: Type = Type::Any;
-const TEXT: Type = Type::Text;
 const TIME: Type = Type::Time;
 const DAY: &str = "2006-01-02";
 const SECOND: i64 = 1_000_000_000;

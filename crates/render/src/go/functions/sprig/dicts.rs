@@ -1,17 +1,13 @@
 //! Sprig's functions for maps with texts as keys.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
 use super::text_of;
 use crate::go::functions::{Arguments, Function, collections, function, scratch};
 use crate::go::machine::{Machine, Stop};
 use crate::go::print::check_nesting;
-use crate::go::types::{DICT, Type};
-use crate::go::value::{Key, Map, Value};
-
-const ANY: Type = Type::Any;
-const TEXT: Type = Type::Text;
+use crate::go::types::{ANY, DICT, TEXT};
+use crate::go::value::{Key, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
     function("dict", &[], |m, a| {
@@ -119,7 +115,6 @@ fn copied(m: &mut Machine<'_>, value: &Value, depth: usize) -> Result<Value, Sto
             Value::list_of(list.kind, items?)
         }
         Value::Map(map) if !map.is_nil => {
-            let map: &Rc<Map> = map;
             let mut entries = BTreeMap::new();
             for (key, item) in map.entries.borrow().iter() {
                 entries.insert(key.clone(), copied(m, item, depth + 1)?);

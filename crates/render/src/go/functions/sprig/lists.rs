@@ -5,10 +5,9 @@ use super::string_of;
 use crate::go::compare::is_same;
 use crate::go::functions::{Arguments, Function, collections, function};
 use crate::go::machine::{Machine, Stop};
-use crate::go::types::{LIST, TEXTS, Type};
+use crate::go::types::{ANY, LIST, TEXTS, Type};
 use crate::go::value::Value;
 
-const ANY: Type = Type::Any;
 const ONE: &[Type] = &[ANY];
 const TWO: &[Type] = &[ANY, ANY];
 
@@ -166,7 +165,6 @@ fn chunk(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 fn texts(m: &mut Machine<'_>, value: &Value) -> Result<Vec<Value>, Stop> {
     let one = std::slice::from_ref(value);
     let items = match value {
-        Value::List(list) if list.kind == TEXTS => &list.items,
         Value::List(list) => &list.items,
         _ => one,
     };

@@ -5,11 +5,9 @@ use remora_go::strconv::parse_int;
 use super::text_of;
 use crate::go::functions::{Arguments, Function, function};
 use crate::go::machine::{Machine, Stop};
-use crate::go::types::Type;
+use crate::go::types::{ANY, INT, Type};
 use crate::go::value::Value;
 
-const ANY: Type = Type::Any;
-const INT: Type = Type::Int;
 const ONE: &[Type] = &[ANY];
 const TWO: &[Type] = &[ANY, ANY];
 

@@ -9,13 +9,10 @@ use crate::go::functions::{Arguments, Function, function};
 use crate::go::letters::{lower, upper};
 use crate::go::machine::{Machine, Stop, check_text_len};
 use crate::go::print::{Verb, write_value};
-use crate::go::types::{TEXT_MAP, TEXTS, Type};
+use crate::go::types::{ANY, INT, TEXT, TEXT_MAP, TEXTS, Type};
 use crate::go::value::{Key, Value};
 
-const ANY: Type = Type::Any;
 const BYTES: Type = Type::Bytes;
-const INT: Type = Type::Int;
-const TEXT: Type = Type::Text;
 const ONE: &[Type] = &[TEXT];
 const TWO: &[Type] = &[TEXT, TEXT];
 const THREE: &[Type] = &[TEXT, TEXT, TEXT];

@@ -7,11 +7,9 @@ use crate::go::functions::convert::to_json;
 use crate::go::functions::host::variable;
 use crate::go::functions::{Function, function};
 use crate::go::machine::check_text_len;
-use crate::go::types::Type;
+use crate::go::types::{ANY, TEXT, Type};
 use crate::go::value::Value;
 
-const ANY: Type = Type::Any;
-const TEXT: Type = Type::Text;
 const ONE: &[Type] = &[ANY];
 
 pub(super) static FUNCTIONS: &[Function] = &[
