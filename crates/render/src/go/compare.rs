@@ -37,22 +37,16 @@ pub(super) fn is_equal(a: &Value, b: &Value) -> Result<bool, Stop> {
     if let (Some(a), Some(b)) = (a.as_bytes(), b.as_bytes()) {
         return Ok(a == b);
     }
-    let is_nil = |value: &Value| match value {
-        Value::Nil => true,
-        Value::List(list) => list.is_nil,
-        Value::Map(map) => map.is_nil,
-        _ => false,
-    };
     match (a, b) {
         (Value::Bool(a), Value::Bool(b)) => Ok(a == b),
         (Value::Float(a), Value::Float(b)) => Ok(a == b),
         (Value::Time(a), Value::Time(b)) => Ok(a == b),
         (Value::Record(a), Value::Record(b)) => Ok(Rc::ptr_eq(a, b)),
-        (Value::Nil, other) | (other, Value::Nil) => Ok(is_nil(other)),
+        (Value::Nil, other) | (other, Value::Nil) => Ok(other.is_nil()),
         (Value::List(_), Value::List(_)) | (Value::Map(_), Value::Map(_))
-            if is_nil(a) || is_nil(b) =>
+            if a.is_nil() || b.is_nil() =>
         {
-            Ok(is_nil(a) == is_nil(b))
+            Ok(a.is_nil() == b.is_nil())
         }
         _ => Err(not_comparable(a, b)),
     }

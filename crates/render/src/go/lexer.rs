@@ -232,10 +232,7 @@ impl<'a> Lexer<'a> {
         let Some(quoted) = end.and_then(|end| self.rest().get(..end + 2)) else {
             return self.fail(format!("unterminated string: `{quote}` is missing"));
         };
-        let bytes = match literal::string(quoted) {
-            Ok(bytes) => bytes,
-            Err(what) => return self.fail(what),
-        };
+        let bytes = literal::string(quoted).or_else(|what| self.fail(what))?;
         self.skip(quoted.len());
         Ok(match String::from_utf8(bytes) {
             Ok(text) => TokenKind::Text(text.into()),
@@ -261,10 +258,7 @@ impl<'a> Lexer<'a> {
             let word = rest.split(|c| !is_name_char(c) && c != '.').next().unwrap_or_default();
             return self.fail(format!("`{word}` is not a number"));
         }
-        let number = match literal::number(text) {
-            Ok(number) => number,
-            Err(what) => return self.fail(what),
-        };
+        let number = literal::number(text).or_else(|what| self.fail(what))?;
         self.skip(len);
         Ok(TokenKind::Number(number))
     }

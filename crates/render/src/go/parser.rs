@@ -335,9 +335,6 @@ impl Parser {
         tokens: &mut Tokens,
         is_loop: bool,
     ) -> Result<(Vec<Arc<str>>, bool), SyntaxError> {
-        if !matches!(tokens.rest.front().map(|token| &token.word), Some(TokenKind::Variable(_))) {
-            return Ok((Vec::new(), false));
-        }
         let mut ahead = tokens.rest.iter().map(|token| &token.word);
         let mut variables = Vec::new();
         while let Some(TokenKind::Variable(name)) = ahead.next() {

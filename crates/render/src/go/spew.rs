@@ -5,7 +5,6 @@ use remora_go::quote::quoted;
 use super::builder::Builder;
 use super::machine::{Stop, check_text_len};
 use super::print::{Verb, check_nesting, write_value};
-use super::types::Type;
 use super::value::Value;
 
 pub(super) fn dump(values: &[Value]) -> Result<String, Stop> {
@@ -20,10 +19,9 @@ pub(super) fn dump(values: &[Value]) -> Result<String, Stop> {
 fn write(out: &mut Builder, value: &Value, depth: usize) -> Result<(), Stop> {
     check_nesting(depth)?;
     check_text_len(out.len())?;
-    let kind = match value.kind() {
-        None => return write_nil(out),
-        Some(Type::Pointer(name)) => format!("*{name}"),
-        Some(kind) => kind.to_string(),
+    let Some(kind) = value.kind() else {
+        out.push_str("(interface {}) <nil>");
+        return Ok(());
     };
     out.push_str(&format!("({kind}) "));
     let indent = " ".repeat(depth + 1);
@@ -70,10 +68,5 @@ fn write(out: &mut Builder, value: &Value, depth: usize) -> Result<(), Stop> {
         }
         plain => write_value(out, plain, &Verb::plain('v'), 0)?,
     }
-    Ok(())
-}
-
-fn write_nil(out: &mut Builder) -> Result<(), Stop> {
-    out.push_str("(interface {}) <nil>");
     Ok(())
 }

@@ -18,12 +18,6 @@ type Entries = Vec<(String, Value)>;
 
 /// Returns the entries of a map or struct, without those that have no value.
 fn entries(value: &Value) -> Result<Option<Entries>, Stop> {
-    let has_value = |value: &Value| match value {
-        Value::Nil => false,
-        Value::List(list) => !list.is_nil,
-        Value::Map(map) => !map.is_nil,
-        _ => true,
-    };
     let mut entries = match value {
         Value::Map(map) => {
             let entries = map.entries.borrow();
@@ -39,7 +33,7 @@ fn entries(value: &Value) -> Result<Option<Entries>, Stop> {
         }
         _ => return Ok(None),
     };
-    entries.retain(|(_, value)| has_value(value));
+    entries.retain(|(_, value)| !value.is_nil());
     Ok(Some(entries))
 }
 

@@ -155,6 +155,16 @@ impl Value {
         self.kind().map_or_else(|| "<nil>".to_owned(), |kind| kind.to_string())
     }
 
+    /// Returns whether this is nil, a nil list or a nil map.
+    pub(super) fn is_nil(&self) -> bool {
+        match self {
+            Value::Nil => true,
+            Value::List(list) => list.is_nil,
+            Value::Map(map) => map.is_nil,
+            _ => false,
+        }
+    }
+
     /// Returns the zero value of a type: what a map gives for a key that it lacks.
     pub(super) fn zero(kind: Type) -> Value {
         match kind {
