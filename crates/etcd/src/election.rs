@@ -123,6 +123,8 @@ pub(super) fn observe(
                 let rest = Some((ctx, prefix, watch, last_sent));
                 return Some((Ok(LeaderResponse { header, kv }), rest));
             }
+            // The wait may be long, and must not keep old keys in memory.
+            drop(state);
             tokio::select! {
                 () = watch.changed() => {}
                 () = ctx.frontend.context.shutdown.begun() => {

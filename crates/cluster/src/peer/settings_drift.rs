@@ -74,6 +74,8 @@ pub async fn report(
             Some(text) => status_board.set(SUBJECT, Level::Warning, text),
             None => status_board.clear(SUBJECT),
         }
+        // The wait may be long, and must not keep old keys in memory.
+        drop(state);
         watch.changed().await;
     }
 }

@@ -1,4 +1,6 @@
-//! Reads of old revisions through an edge, which asks a server for them.
+//! Old versions of the state: an edge asks a server for them, and no task keeps one.
+
+use std::sync::Arc;
 
 use remora_model::KeyRange;
 use remora_state::{CommandRejected, EventsQuery, HistoryPage, HistoryQuery};
@@ -33,4 +35,16 @@ async fn an_edge_behind_a_relay_reads_history_from_a_server() {
     for agent in [edge, relay, server] {
         agent.stop().await;
     }
+}
+
+#[tokio::test]
+async fn no_idle_task_keeps_a_replaced_state_in_memory() {
+    let world = World::new();
+    let server = Agent::start(world.server("s1", &[])).await;
+    let at_start = Arc::downgrade(&server.cluster.snapshot());
+    server.synced().await;
+    let when_synced = Arc::downgrade(&server.cluster.snapshot());
+    server.put("k", "v").await;
+    until("both are freed", || at_start.strong_count() + when_synced.strong_count() == 0).await;
+    server.stop().await;
 }

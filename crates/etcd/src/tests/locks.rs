@@ -455,6 +455,23 @@ async fn observe_starts_with_all_acknowledged_writes() {
 }
 
 #[tokio::test]
+async fn a_waiting_observer_keeps_no_replaced_state_in_memory() {
+    let cluster = Cluster::solo(NodeName::new("n1").expect("a node name"));
+    let api = api_of(cluster.clone());
+    grant(&api, 1).await;
+    ask(&api, "election/campaign", json!({"name": b64("boss"), "lease": 1})).await;
+    let request = http::Request::post("/v3/election/observe")
+        .body(axum::body::Body::from(json!({"name": b64("boss")}).to_string()))
+        .unwrap();
+    let mut observed = api.clone().oneshot(request).await.unwrap().into_body();
+    observed.frame().await.unwrap().unwrap();
+    assert!(observed.frame().now_or_never().is_none());
+    let state = std::sync::Arc::downgrade(&cluster.snapshot());
+    grant(&api, 2).await;
+    assert_eq!(state.strong_count(), 0);
+}
+
+#[tokio::test]
 async fn members_are_the_servers() {
     let api = api();
     let (status, list) = ask(&api, "cluster/member/list", json!({"linearizable": true})).await;

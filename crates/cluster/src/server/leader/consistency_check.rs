@@ -69,20 +69,34 @@ impl ChecksumReports {
     }
 }
 
+/// How far the log was at some time. The state itself would keep all replaced keys in memory.
+struct Position {
+    time: Instant,
+    applied: u64,
+    /// The index of the last change.
+    changed: u64,
+}
+
+impl Position {
+    fn of(state: &State) -> Position {
+        Position { time: Instant::now(), applied: state.applied().index, changed: state.index() }
+    }
+}
+
 /// Logs checkpoints while this server leads. One is due after a number of entries, or after some
 /// time if anything has changed.
 pub async fn propose(server: Arc<Server>, timings: RaftTimings) {
-    let mut last = (Instant::now(), server.replica.snapshot());
+    let mut last = Position::of(&server.replica.snapshot());
     loop {
         sleep(INTERVAL).await;
-        let state = server.replica.snapshot();
-        let grown = state.applied().index.saturating_sub(last.1.applied().index);
+        let now = Position::of(&server.replica.snapshot());
+        let grown = now.applied.saturating_sub(last.applied);
         let enough = timings.compare_entries > 0 && grown >= timings.compare_entries;
-        let due = enough || last.0.elapsed() >= timings.compare_after;
-        if !due || state.index() == last.1.index() || !server.raft.status().borrow().leads() {
+        let due = enough || last.time.elapsed() >= timings.compare_after;
+        if !due || now.changed == last.changed || !server.raft.status().borrow().leads() {
             continue;
         }
-        last = (Instant::now(), state);
+        last = now;
         if let Err(error) = server.raft.propose(Command::Checkpoint).await {
             tracing::debug!(%error, "cannot log a checkpoint");
         }
