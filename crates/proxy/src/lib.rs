@@ -19,7 +19,7 @@
 //! | `listener` | accepts clients, and parses HTTP/1, HTTP/2 and UDP |
 //! | `manager` | starts and stops listeners and upstreams when the config changes |
 //!
-//! A request enters at `listener` and goes down the table. An *instance* is a row of the catalog,
+//! A request enters at `listener` and goes up the table. An *instance* is a row of the catalog,
 //! and an *endpoint* is the address at which the proxy reaches it.
 
 mod balance;
