@@ -31,11 +31,8 @@ use nodes::NodeSources;
 /// Returns the routes, and starts to record health changes.
 pub fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     let changes = HealthChanges::default();
-    let (recording, stop) =
-        (changes.clone().follow(parts.cluster.clone()), parts.context.shutdown.clone());
-    parts.context.tasks.spawn("health changes", async move {
-        stop.or(recording).await;
-    });
+    let recording = changes.clone().follow(parts.cluster.clone());
+    parts.context.spawn_until_shutdown("health changes", recording);
     Router::new()
         .route("/status/services", get(list_services))
         .route("/status/changes", get(list_changes))

@@ -37,10 +37,7 @@ pub(super) fn route(parts: &Arc<AdminParts>) -> MethodRouter<Arc<AdminParts>> {
     let history = Arc::new(Mutex::new(History::default()));
     let begun = Instant::now();
     let recording = record(parts.clone(), history.clone(), begun);
-    let shutdown = parts.context.shutdown.clone();
-    parts.context.tasks.spawn("traffic history", async move {
-        shutdown.or(recording).await;
-    });
+    parts.context.spawn_until_shutdown("traffic history", recording);
     let parts = parts.clone();
     get(move || async move {
         let (intervals, report) = {

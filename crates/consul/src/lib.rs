@@ -187,29 +187,22 @@ fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
         context,
     } = handles;
     let cache = ResponseCache::new(cluster.clone(), &metrics);
-    context.tasks.spawn("response cache", {
-        let (cache, stop) = (cache.clone(), context.shutdown.clone());
-        async move {
-            stop.or(cache.clear_on_permission_change()).await;
-        }
+    context.spawn_until_shutdown("response cache", {
+        let cache = cache.clone();
+        async move { cache.clear_on_permission_change().await }
     });
     let help = "Open streams of /v1/watch";
     let streams = metrics.register("consul_streams", help, Gauge::default());
     let user_events = Arc::new(UserEvents::default());
-    context.tasks.spawn("events", {
+    context.spawn_until_shutdown("events", {
         let (user_events, cluster) = (user_events.clone(), cluster.clone());
-        let (readiness_gates, stop) = (context.readiness_gates.clone(), context.shutdown.clone());
-        async move {
-            stop.or(user_events.follow(&cluster, &readiness_gates)).await;
-        }
+        let readiness_gates = context.readiness_gates.clone();
+        async move { user_events.follow(&cluster, &readiness_gates).await }
     });
     let leader_loss = Arc::new(LeaderLossNotifier::default());
-    context.tasks.spawn("leader lookout", {
+    context.spawn_until_shutdown("leader lookout", {
         let (leader_loss, cluster) = (leader_loss.clone(), cluster.clone());
-        let stop = context.shutdown.clone();
-        async move {
-            stop.or(leader_loss.watch(&cluster)).await;
-        }
+        async move { leader_loss.watch(&cluster).await }
     });
     Arc::new(ConsulContext {
         config,
