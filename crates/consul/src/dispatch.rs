@@ -8,7 +8,6 @@ use std::time::Instant;
 
 use axum::body::Body;
 use axum::extract::State;
-use bytes::Bytes;
 use futures::FutureExt as _;
 use http::header::ALLOW;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -23,7 +22,7 @@ use crate::catalog::{self, health};
 use crate::http::error::{ConsulError, plain};
 use crate::http::forward::ForwardedRequest;
 use crate::http::params::{self, Mode, Params};
-use crate::http::request::{ConsulRequest, HttpResult, failed_read, moved, whole};
+use crate::http::request::{ConsulRequest, HttpResult, failed_read, moved};
 use crate::http::{auth, gzip, response};
 use crate::placement::{Placement, key_ranges, placement};
 use crate::routes::{self, AclPath, Endpoint, Found, Route};
@@ -164,30 +163,29 @@ async fn serve_on_edge(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     if !is_needed {
         return match serve_locally(call.clone(), body).await {
             // The policies may change while a query waits. Requests that fail so have no body.
-            Err(failure) if failure.not_held => forward(call, &request, Bytes::new()).await,
+            Err(failure) if failure.not_held => forward(call, &request, Body::empty()).await,
             result => result,
         };
     }
-    if call.method != Method::GET {
-        let body = whole(body, limits::FORWARDED_BODY).await?;
-        // Only now, because a disconnect goes unnoticed while the body is unread.
-        if call.route.endpoint == Endpoint::Kv && kv::is_release(&call) {
-            SentAt::stamp(&call.frontend.cluster, &mut request.headers).await?;
-        }
-        return forward(call, &request, body).await;
+    if call.route.endpoint == Endpoint::Kv && kv::is_release(&call) {
+        // A disconnect goes unnoticed while the body is unread. The server has its own limit.
+        let limit = call.frontend.config.kv_value_limit.max(limits::HTTP_BODY);
+        let value = kv::read_value(body, limit).await?;
+        SentAt::stamp(&call.frontend.cluster, &mut request.headers).await?;
+        return forward(call, &request, value.into()).await;
     }
     let accepts_stale = matches!(params::consistency(&call.params), Ok((Mode::Stale, _)));
     let Some(ranges) = key_ranges(&call).filter(|_| accepts_stale) else {
-        return forward(call, &request, Bytes::new()).await;
+        return forward(call, &request, body).await;
     };
-    let build = || request.build(Body::empty());
+    let build = || request.build();
     match request.forwarder.read_stale(build, request.lifetime(), &ranges).await {
         Some(response) => Ok(request.finish(response)),
         None => serve_locally(call, body).await,
     }
 }
 
-async fn forward(call: ConsulRequest<'_>, request: &ForwardedRequest, body: Bytes) -> HttpResult {
+async fn forward(call: ConsulRequest<'_>, request: &ForwardedRequest, body: Body) -> HttpResult {
     let is_consistent_read = call.method == Method::GET
         && matches!(params::consistency(&call.params), Ok((Mode::Consistent, _)));
     let result = tokio::select! {

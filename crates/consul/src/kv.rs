@@ -286,7 +286,7 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     write(&call, command).await
 }
 
-async fn read_value(body: Body, limit: usize) -> Result<Bytes, ConsulError> {
+pub async fn read_value(body: Body, limit: usize) -> Result<Bytes, ConsulError> {
     let advice = " Remora's setting is limits.value.";
     let value = whole(body, limit).await;
     value.map_err(|error| ConsulError::of_body(error, "kv_max_value_size", advice))

@@ -79,7 +79,7 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         if !is_forwardable(&call) {
             return Err(operator::failed(error));
         }
-        return ForwardedRequest::new(&call).upload(body).await;
+        return ForwardedRequest::new(&call).send(body).await;
     }
     let Ok(_permit) = call.frontend.limits.restores.try_acquire() else {
         return Err(ConsulError::new(

@@ -7,7 +7,6 @@ mod subscription;
 use std::future::ready;
 
 use axum::body::{Body, BodyDataStream};
-use bytes::Bytes;
 use futures::stream::once;
 use futures::{FutureExt as _, StreamExt as _};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -80,7 +79,7 @@ async fn resume_on_server(request: Option<ForwardedRequest>, position: Cursor) -
     let resumed = async {
         let mut request = request?;
         request.headers.insert(LAST_EVENT, HeaderValue::from_str(&position.to_string()).ok()?);
-        request.send(Bytes::new()).await.ok().filter(|response| response.status().is_success())
+        request.send(Body::empty()).await.ok().filter(|response| response.status().is_success())
     };
     // Otherwise the stream ends, and the client gets the error when it reconnects.
     resumed.await.map(Response::into_body).unwrap_or_default().into_data_stream()

@@ -22,7 +22,7 @@ use remora_access::{Call, Caller};
 use remora_cluster::{Credential, ReadError};
 use remora_etcd_proto::RangeRequest;
 use remora_forward::{
-    ForwardError, FromEdge, Lifetime, NOT_FORWARDED, SentAt, ServerStopping, Subject,
+    ForwardError, ForwardedBody, FromEdge, Lifetime, NOT_FORWARDED, SentAt, ServerStopping, Subject,
 };
 use remora_http::AuditEntry;
 
@@ -109,17 +109,14 @@ impl<'a> ForwardedCall<'a> {
         Ok(Some(ForwardedCall { frontend, call, lifetime, head, audit }))
     }
 
-    fn request(&self, body: &Bytes) -> Request<Body> {
-        Request::from_parts(self.head.clone(), Body::from(body.clone()))
-    }
-
     /// Forwards a call with its encoded `body`. A stopping server ends the calls that wait for a
     /// lock or an election, which then wait at another one. That is safe, because calls with one
     /// lease share one entry.
-    pub async fn send(self, body: &Bytes) -> Result<Response<Body>, EtcdError> {
+    pub async fn send(self, body: ForwardedBody) -> Result<Response<Body>, EtcdError> {
         let is_waiter = matches!(self.call, Call::Lock | Call::Campaign);
         loop {
-            let response = self.frontend.forwarder.send(|| self.request(body), self.lifetime).await;
+            let request = || body.attach(Request::from_parts(self.head.clone(), ()));
+            let response = self.frontend.forwarder.send(request, self.lifetime).await;
             let response = response.map_err(|error| etcd_error(self.call, error))?;
             // A gRPC error has its status in the headers.
             let has_failed = !response.status().is_success()
@@ -140,7 +137,7 @@ impl<'a> ForwardedCall<'a> {
         body: &Bytes,
     ) -> Result<Option<Response<Body>>, EtcdError> {
         let forwarder = &self.frontend.forwarder;
-        let build = || self.request(body);
+        let build = || Request::from_parts(self.head.clone(), Body::from(body.clone()));
         match kv::query(request) {
             Ok(query) if request.serializable && query.revision <= 0 => {
                 Ok(forwarder.read_stale(build, self.lifetime, &[query.range]).await)

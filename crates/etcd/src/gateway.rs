@@ -124,7 +124,7 @@ async fn try_forward(
             let request = json::read(&body.whole, max)?;
             streamed(leader, or_error(forwarded.observe(request).await)).await
         }
-        _ => forwarded.send(&body.whole).await,
+        _ => forwarded.send(body.whole.clone().into()).await,
     };
     response.map(Some)
 }

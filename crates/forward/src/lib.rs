@@ -4,6 +4,7 @@
 //! errors. The server responds as it does to its own clients, with the permissions of the request's
 //! token. The permissions of the server and of the edge add nothing.
 
+mod body;
 mod sent_at;
 mod server;
 mod subject;
@@ -24,6 +25,7 @@ use remora_model::{KeyRange, limits};
 
 use tunnel::Tunnel;
 
+pub use body::ForwardedBody;
 pub use sent_at::SentAt;
 pub use server::{FromEdge, NOT_FORWARDED, serve_edges};
 pub use subject::Subject;
@@ -89,7 +91,7 @@ impl Forwarder {
     }
 
     /// Forwards a request that must not run twice. `request` is called again if a stopping server
-    /// has refused it. Such a server does not wait for uploads, so read the client's body first.
+    /// has refused it: see [`ForwardedBody`].
     pub async fn send(
         &self,
         request: impl FnMut() -> Request<Body>,

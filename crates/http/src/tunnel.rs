@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::future::{BoxFuture, join};
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
-use http::{Request, Response};
+use http::{HeaderName, HeaderValue, Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
 use hyper::rt::Executor;
@@ -32,6 +32,10 @@ use crate::response::budgeted;
 /// An agent that does not answer a ping for `SILENCE` is gone.
 const PING: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(3);
+
+/// Marks a request whose whole body is in the edge's memory. No client can delay that body, so a
+/// stopping server waits for it.
+const BUFFERED: HeaderName = HeaderName::from_static("x-remora-buffered");
 
 /// Applies the settings of both ends, whose builders share no trait. Many clients use one tunnel,
 /// so nothing that one of them does may stall or close it.
@@ -92,12 +96,17 @@ where
         Ok((TunnelSender(sender), driver))
     }
 
-    /// Sends a request. Its URI needs a scheme and an authority.
+    /// Sends a request. Its URI needs a scheme and an authority. A body with an exact size must not
+    /// depend on a client.
     pub async fn send(
         &mut self,
         mut request: Request<B>,
     ) -> Result<Response<Incoming>, TunnelError> {
         request_report(request.headers_mut());
+        request.headers_mut().remove(BUFFERED);
+        if request.body().size_hint().exact().is_some() {
+            request.headers_mut().insert(BUFFERED, HeaderValue::from_static("true"));
+        }
         let mut response = self.0.try_send_request(request).await.map_err(|mut error| {
             tracing::debug!(error = %error.error(), "the server has not responded to a request");
             let cause = error.error().source().and_then(|it| it.downcast_ref::<h2::Error>());
@@ -144,9 +153,13 @@ pub async fn serve_tunnel(
     let counted = work.clone();
     let answer = service_fn(move |request: Request<Incoming>| {
         let refusal = audit.routes.refusal(&request);
+        let share = request.headers().contains_key(BUFFERED).then(|| counted.begin());
         let answering =
             audit.serve(request, |request| in_progress(counted.call(&handler, request)));
-        answering.map_ok(move |response| budgeted(response, refusal, None))
+        answering.map_ok(move |response| {
+            drop(share);
+            budgeted(response, refusal, None)
+        })
     });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));
     let ended = tokio::select! {
@@ -167,7 +180,9 @@ pub async fn serve_tunnel(
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::Empty;
+    use std::convert::Infallible;
+
+    use http_body_util::{BodyExt as _, Empty, Full};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
     use super::*;
@@ -189,6 +204,32 @@ mod tests {
             server.write_all(&[GOAWAY, &id.to_be_bytes(), &[0; 4]].concat()).await.unwrap();
         }
         server.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stopping_server_waits_for_a_buffered_body_on_a_slow_link() {
+        let shutdown = Shutdown::default();
+        let stop = shutdown.clone();
+        let service = tower::service_fn(move |request: Request<axum::body::Body>| {
+            stop.begin();
+            async move {
+                request.into_body().collect().await.unwrap();
+                Ok::<_, Infallible>(Response::new(axum::body::Body::empty()))
+            }
+        });
+        let handler = Handler::new(service, crate::Routes(&[]));
+        let (client, server) = duplex(4096);
+        tokio::spawn(serve_tunnel(Box::new(server), "edge".into(), handler, None, shutdown));
+        let (mut sender, driver) = TunnelSender::open(Box::new(client)).await.unwrap();
+        // Each poll moves at most the 4 KiB that the link holds, so the body takes a second.
+        tokio::spawn(async move {
+            let mut driver = pin!(driver);
+            while futures::poll!(&mut driver).is_pending() {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        });
+        let request = Request::put("http://localhost/").body(Full::from(vec![0; 20 * 4096]));
+        assert_eq!(sender.send(request.unwrap()).await.unwrap().status(), 200);
     }
 
     #[tokio::test(start_paused = true)]

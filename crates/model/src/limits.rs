@@ -122,9 +122,6 @@ pub const HTTP2_STREAMS: u32 = 16 * 1024;
 /// Flow-control window of a request that an edge forwards. The windows of all [`HTTP2_STREAMS`] fit
 /// into that of their connection, so stalled clients cannot use it up.
 pub const TUNNEL_STREAM_WINDOW: u32 = i32::MAX as u32 / HTTP2_STREAMS;
-/// Maximum size of a request body that an edge forwards. Only the server knows its own limits, so
-/// this is above the highest that it can have.
-pub const FORWARDED_BODY: usize = CONFIGURABLE_MAX + 2 * ETCD_MESSAGE_ROOM;
 /// Maximum replaced connections of each kind on which an edge keeps forwarded requests open.
 pub const TUNNELS_DRAINING: usize = 3;
 /// Maximum size of an HTTP/2 frame from a client (the lowest limit that the protocol allows).

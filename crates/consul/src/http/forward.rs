@@ -1,18 +1,14 @@
 //! A request that an edge passes on to a server.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use bytes::Bytes;
-use futures::TryFutureExt as _;
-use futures::future::lazy;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use remora_forward::{Forwarder, Lifetime};
+use remora_forward::{ForwardedBody, Forwarder, Lifetime};
+use remora_model::limits;
 use remora_state::is_near_agent;
 
 use super::auth::{FILTERED, request_token};
@@ -36,6 +32,8 @@ pub struct ForwardedRequest {
     /// The end of a blocking query's wait, or of a stream.
     deadline: Option<Instant>,
     is_stream: bool,
+    /// The largest body that this agent would read for a request of its own.
+    max_buffered: usize,
 }
 
 impl ForwardedRequest {
@@ -53,6 +51,7 @@ impl ForwardedRequest {
             let blocking = Options::of_agent(&call.params).ok().filter(|options| options.index > 0);
             blocking.map(|options| Instant::now() + options.wait)
         };
+        let config = &call.frontend.config;
         ForwardedRequest {
             forwarder: call.frontend.forwarder.clone(),
             method: call.method.clone(),
@@ -62,40 +61,29 @@ impl ForwardedRequest {
             near: is_near_agent(&near(call)).then(|| call.frontend.cluster.name().to_string()),
             deadline,
             is_stream,
+            max_buffered: limits::HTTP_BODY.max(config.kv_value_limit).max(config.txn_body_limit),
         }
     }
 
     /// Sends the request to a server. A GET has no body.
-    pub async fn send(&self, body: Bytes) -> Result<Response<Body>, ConsulError> {
+    pub async fn send(&self, body: Body) -> Result<Response<Body>, ConsulError> {
         let response = if self.method == Method::GET {
-            self.forwarder.read(|| self.build(Body::empty()), self.lifetime()).await
+            self.forwarder.read(|| self.build(), self.lifetime()).await
         } else {
-            self.forwarder.send(|| self.build(body.clone().into()), Lifetime::Short).await
+            let body = ForwardedBody::read(body, self.max_buffered).await?;
+            self.forwarder.send(|| body.attach(self.build()), Lifetime::Short).await
         };
         Ok(self.finish(response?))
-    }
-
-    /// Streams a body that is too large to keep. The first attempt that reads it takes it, and any
-    /// later one fails.
-    pub async fn upload(&self, body: Body) -> Result<Response<Body>, ConsulError> {
-        let unread = Arc::new(Mutex::new(Some(body.into_data_stream())));
-        let request = || {
-            let unread = unread.clone();
-            let body = lazy(move |_| {
-                unread.lock().take().ok_or_else(|| axum::Error::new("the upload was interrupted"))
-            });
-            self.build(Body::from_stream(body.try_flatten_stream()))
-        };
-        Ok(self.finish(self.forwarder.send(request, Lifetime::Short).await?))
     }
 
     pub fn lifetime(&self) -> Lifetime {
         if self.is_stream || self.deadline.is_some() { Lifetime::Long } else { Lifetime::Short }
     }
 
-    pub fn build(&self, body: Body) -> Request<Body> {
+    /// Returns the request of one attempt, without a body.
+    pub fn build(&self) -> Request<Body> {
         let remaining = self.deadline.map(|end| end.saturating_duration_since(Instant::now()));
-        let mut request = Request::new(body);
+        let mut request = Request::new(Body::empty());
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = with_overrides(&self.uri, self.near.as_deref(), remaining);
         *request.headers_mut() = self.headers.clone();

@@ -20,6 +20,7 @@ use tower::{BoxError, Service};
 
 use remora_access::Call;
 use remora_etcd_proto::RangeRequest;
+use remora_forward::ForwardedBody;
 use remora_forward::FromEdge;
 use remora_http::collect;
 use remora_model::limits;
@@ -146,7 +147,8 @@ async fn send(
     forwarded: ForwardedCall<'_>,
     body: Body,
 ) -> Result<Response<Body>, EtcdError> {
-    let messages = |body| RequestMessages::new(body, frontend.config.message_limit());
+    let max = frontend.config.message_limit();
+    let messages = |body| RequestMessages::new(body, max);
     let responses = match call {
         Call::Watch => encoded(forwarded.watch(messages(body).decoded()).await?),
         Call::LeaseKeepAlive => encoded(forwarded.keep_alive(messages(body).decoded()).await?),
@@ -155,8 +157,9 @@ async fn send(
             encoded(forwarded.observe(request).await?)
         }
         _ => {
-            let response = forwarded.send(&read_body(frontend, body).await?).await?;
-            return Ok(forward::with_final_status(response));
+            let body = ForwardedBody::read(body, 2 * max).await;
+            let body = body.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))?;
+            return forwarded.send(body).await.map(forward::with_final_status);
         }
     };
     Ok(response_body::streamed(responses))
@@ -185,13 +188,6 @@ fn refuse_compression(headers: &HeaderMap) -> Option<Response<Body>> {
     Some(response)
 }
 
-/// Reads the body of a unary call, so that it can be forwarded more than once.
-async fn read_body(frontend: &EtcdContext, body: Body) -> Result<Bytes, EtcdError> {
-    let max = frontend.config.message_limit();
-    let encoded = collect(body, limits::FORWARDED_BODY, limits::HTTP_BODY_TIMEOUT).await;
-    encoded.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))
-}
-
 /// Reads the body of a range call, and decodes it as the service does. An invalid message counts as
 /// an empty one, so that a server reports the error.
 async fn read_range_request(
@@ -199,7 +195,8 @@ async fn read_range_request(
     body: Body,
 ) -> Result<(RangeRequest, Bytes), EtcdError> {
     let max = frontend.config.message_limit();
-    let encoded = read_body(frontend, body).await?;
+    let encoded = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await;
+    let encoded = encoded.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))?;
     let message = RequestMessages::new(Body::from(encoded.clone()), max).single().await;
     Ok((message.and_then(decode).unwrap_or_default(), encoded))
 }

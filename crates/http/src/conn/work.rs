@@ -31,6 +31,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 pub struct Work(Arc<AtomicUsize>);
 
 impl Work {
+    /// Counts one piece of work until the result is dropped.
+    pub fn begin(&self) -> Share {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Share { work: self.clone(), is_counted: AtomicBool::new(true) }
+    }
+
     /// Calls the handler, and counts it until it responds.
     pub fn call<B>(
         &self,
@@ -41,8 +47,7 @@ impl Work {
         B: http_body::Body<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<axum::BoxError>,
     {
-        let share = Arc::new(Share { work: self.clone(), is_counted: AtomicBool::new(false) });
-        share.set_counted(true);
+        let share = Arc::new(self.begin());
         let request =
             request.map(|body| Body::new(TrackedBody { body, share: Arc::downgrade(&share) }));
         handler.call(request).map(move |response| {
@@ -77,7 +82,7 @@ impl Work {
 }
 
 /// One handler's part of the count. The handler's future owns it; a body may outlive that.
-struct Share {
+pub struct Share {
     work: Work,
     is_counted: AtomicBool,
 }
