@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::balance::{RecentRequests, RecentSummary};
 
-/// The traffic of an upstream between two calls of [`Proxy::take_traffic`].
+/// The traffic of an upstream between two calls of `Proxy::take_traffic`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Attempts at an instance, and clients that got none. Connections over TCP, sessions over UDP.
