@@ -207,6 +207,32 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_body_fails_if_its_stream_is_reset_for_any_reason() {
+        let (bodies, mut received) = mpsc::unbounded();
+        let service = tower::service_fn(move |request: Request<axum::body::Body>| {
+            bodies.unbounded_send(request.into_body()).unwrap();
+            std::future::pending::<Result<Response<axum::body::Body>, Infallible>>()
+        });
+        let handler = Handler::new(service, crate::Routes(&[]));
+        let (client, server) = duplex(4096);
+        let shutdown = Shutdown::default();
+        tokio::spawn(serve_tunnel(Box::new(server), "edge".into(), handler, None, shutdown));
+        let (mut sender, connection) = h2::client::handshake(client).await.unwrap();
+        tokio::spawn(connection);
+        for reset in [None, Some(h2::Reason::CANCEL), Some(h2::Reason::NO_ERROR)] {
+            let request = Request::put("http://localhost/").body(()).unwrap();
+            let (_response, mut upload) = sender.send_request(request, false).unwrap();
+            upload.send_data(Bytes::from("half"), false).unwrap();
+            let body = received.next().await.unwrap();
+            match reset {
+                Some(reason) => upload.send_reset(reason),
+                None => upload.send_trailers(http::HeaderMap::new()).unwrap(),
+            }
+            assert_eq!(body.collect().await.is_err(), reset.is_some(), "{reset:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_stopping_server_waits_for_a_buffered_body_on_a_slow_link() {
         let shutdown = Shutdown::default();
         let stop = shutdown.clone();

@@ -15,7 +15,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use futures::FutureExt as _;
-use http::{Request, Response};
+use http::{Request, Response, Version};
 use http_body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep};
 
@@ -48,8 +48,9 @@ impl Work {
         B::Error: Into<axum::BoxError>,
     {
         let share = Arc::new(self.begin());
-        let request =
-            request.map(|body| Body::new(TrackedBody { body, share: Arc::downgrade(&share) }));
+        let is_http2 = request.version() == Version::HTTP_2;
+        let request = request
+            .map(|body| Body::new(TrackedBody { body, is_http2, share: Arc::downgrade(&share) }));
         handler.call(request).map(move |response| {
             drop(share);
             response
@@ -106,9 +107,11 @@ impl Drop for Share {
     }
 }
 
-/// A request body. From the first wait for it until its end, its handler is not counted.
+/// A request body. From the first wait for it until its end, its handler is not counted. It fails
+/// unless the client has completed it.
 struct TrackedBody<B> {
     body: B,
+    is_http2: bool,
     share: Weak<Share>,
 }
 
@@ -120,14 +123,14 @@ impl<B> TrackedBody<B> {
     }
 }
 
-impl<B: http_body::Body + Unpin> http_body::Body for TrackedBody<B> {
+impl<B: http_body::Body<Error: Into<axum::BoxError>> + Unpin> http_body::Body for TrackedBody<B> {
     type Data = B::Data;
-    type Error = B::Error;
+    type Error = axum::BoxError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+    ) -> Poll<Option<Result<Frame<B::Data>, Self::Error>>> {
         let tracked = self.get_mut();
         let frame = Pin::new(&mut tracked.body).poll_frame(cx);
         match &frame {
@@ -135,7 +138,12 @@ impl<B: http_body::Body + Unpin> http_body::Body for TrackedBody<B> {
             Poll::Ready(Some(Ok(_))) if !tracked.body.is_end_stream() => {}
             Poll::Ready(_) => tracked.set_counted(true),
         }
-        frame
+        // hyper takes a reset with NO_ERROR for the end of the body, and the part that has arrived
+        // would be stored.
+        if tracked.is_http2 && matches!(frame, Poll::Ready(None)) && !tracked.body.is_end_stream() {
+            return Poll::Ready(Some(Err("the client has reset the stream".into())));
+        }
+        frame.map_err(Into::into)
     }
 
     fn is_end_stream(&self) -> bool {
