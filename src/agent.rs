@@ -199,8 +199,9 @@ impl Agent {
             agent_control,
             context: frontends.clone(),
         };
+        let max_body = consul.max_body().max(resolved.etcd.max_body());
         let router = api_router(remora_consul::router(consul, handles), resolved.etcd, pages);
-        http.serve(&router, &cluster, &tracer, &frontends);
+        http.serve(&router, max_body, &cluster, &tracer, &frontends);
         tracing::info!(node = %cluster.name(), "agent is listening");
         Ok(Agent {
             core,

@@ -94,6 +94,7 @@ impl Listeners {
     pub(super) fn serve(
         self,
         router: &GrpcRouter,
+        max_body: usize,
         cluster: &Cluster,
         tracer: &Tracer,
         context: &TaskContext,
@@ -109,6 +110,7 @@ impl Listeners {
         remora_forward::serve_edges(
             cluster,
             Handler::new(for_edges, ROUTES),
+            max_body,
             audit.clone(),
             context,
         );

@@ -258,15 +258,20 @@ fn no_forwarded_request_delays_the_stop_of_either_end() {
 
 #[test]
 fn an_upload_at_an_edge_outlasts_the_restart_of_its_server() {
-    let RestrictedCluster { mut server, edge, manager, .. } =
-        RestrictedCluster::start_with(|it| it);
+    let RestrictedCluster { mut server, edge, manager, .. } = RestrictedCluster::start_with(|it| {
+        if it.server { it.with("limits: { value: 3MiB }") } else { it }
+    });
     let address = edge.spec.loopback.http();
+    let above_the_edges_limit = vec![b'x'; 3 << 20];
+    let backup = server.client().with_token(&manager).get("/v1/snapshot").unwrap().body;
     let mut call = send(&address, &grpc("/etcdserverpb.KV/Put", &manager, b"\x0a\x01k", 0));
     let uploads = [
-        ("PUT /v1/kv/k", "value"),
-        ("PUT /v1/txn", r#"[{"KV":{"Verb":"set","Key":"k"}}]"#),
-        ("PUT /v1/catalog/register", r#"{"Node":"n","Address":"127.0.0.9"}"#),
-        ("POST /v3/kv/put", r#"{"key":"aw=="}"#),
+        ("PUT /v1/kv/k", &b"value"[..]),
+        ("PUT /v1/kv/large", &above_the_edges_limit),
+        ("PUT /v1/txn", br#"[{"KV":{"Verb":"set","Key":"k"}}]"#),
+        ("PUT /v1/catalog/register", br#"{"Node":"n","Address":"127.0.0.9"}"#),
+        ("POST /v3/kv/put", br#"{"key":"aw=="}"#),
+        ("PUT /v1/snapshot", &backup),
     ];
     let uploads = uploads.map(|(request, body)| {
         let headers = format!("Content-Length: {}\r\nExpect: 100-continue\r\n", body.len());
@@ -277,12 +282,39 @@ fn an_upload_at_an_edge_outlasts_the_restart_of_its_server() {
     stop(&mut server);
     server.start_again();
     for (request, body, mut connection) in uploads {
-        connection.write_all(body.as_bytes()).unwrap();
+        connection.write_all(body).unwrap();
         let status = read_bytes(&mut connection, 12);
         assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200", "{request}");
     }
     call.write_all(&frame(DATA, END_STREAM, b"")).unwrap();
     wait_for_grpc_response(&mut call, "Put");
+}
+
+#[test]
+fn a_download_at_an_edge_outlasts_its_server() {
+    let mut agents = RestrictedCluster::start_with(|it| it);
+    prepare(&agents.manager());
+    let token = &agents.manager;
+    let downloads = [
+        get("/v1/kv/?recurse", token),
+        get("/v1/snapshot", token),
+        post("/v3/kv/range", token, r#"{"key":"AA==","range_end":"AA=="}"#),
+        post("/v3/kv/deleterange", token, r#"{"key":"AA==","range_end":"AA==","prev_kv":true}"#),
+    ];
+    let downloads = downloads.map(|request| {
+        let mut connection = send(&agents.edge.spec.loopback.http(), &request);
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            head.push(read_bytes(&mut connection, 1)[0].to_ascii_lowercase().into());
+        }
+        let len = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+        (len.expect(&head).parse().unwrap(), connection)
+    });
+    stop(&mut agents.server);
+    for (len, mut connection) in downloads {
+        assert!(len > 6 << 20, "{len} bytes fit into the buffers of the sockets");
+        read_bytes(&mut connection, len);
+    }
 }
 
 #[test]

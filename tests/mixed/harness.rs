@@ -136,7 +136,7 @@ impl Agent {
             }
         });
         let routes = Routes(&[remora_consul::ROUTE_RULES, remora_etcd::ROUTE_RULES]);
-        remora_forward::serve_edges(&cluster, Handler::new(for_edges, routes), None, &context);
+        remora_forward::serve_edges(&cluster, Handler::new(for_edges, routes), 0, None, &context);
         Agent { router, forwarding, cluster, context }
     }
 

@@ -168,11 +168,10 @@ async fn serve_on_edge(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         };
     }
     if call.route.endpoint == Endpoint::Kv && kv::is_release(&call) {
-        // A disconnect goes unnoticed while the body is unread. The server has its own limit.
-        let limit = call.frontend.config.kv_value_limit.max(limits::HTTP_BODY);
-        let value = kv::read_value(body, limit).await?;
+        // A disconnect goes unnoticed while the body is unread.
+        let body = request.read_body(body).await?;
         SentAt::stamp(&call.frontend.cluster, &mut request.headers).await?;
-        return forward(call, &request, value.into()).await;
+        return request.write(body).await.map_err(|failure| call.failed_read(failure));
     }
     let accepts_stale = matches!(params::consistency(&call.params), Ok((Mode::Stale, _)));
     let Some(ranges) = key_ranges(&call).filter(|_| accepts_stale) else {

@@ -80,6 +80,13 @@ pub struct Config {
     pub agent_settings: AgentSettings,
 }
 
+impl Config {
+    /// Returns the size in bytes of the largest body that is accepted, except for a restore.
+    pub fn max_body(&self) -> usize {
+        limits::HTTP_BODY.max(self.kv_value_limit).max(self.txn_body_limit)
+    }
+}
+
 /// The settings of this agent that `agent/self` and `agent/host` show.
 #[derive(Debug, Clone)]
 pub struct AgentSettings {

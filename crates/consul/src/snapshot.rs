@@ -12,6 +12,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderValue, Method, Response, StatusCode};
 
 use remora_cluster::{Consistency, ExportError, RestoreError, RestoreOptions};
+use remora_forward::ForwardedBody;
 use remora_http::pieces;
 use remora_model::limits;
 use remora_state::State;
@@ -79,7 +80,7 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         if !is_forwardable(&call) {
             return Err(operator::failed(error));
         }
-        return ForwardedRequest::new(&call).send(body).await;
+        return ForwardedRequest::new(&call).write(ForwardedBody::read_upload(body).await?).await;
     }
     let Ok(_permit) = call.frontend.limits.restores.try_acquire() else {
         return Err(ConsulError::new(

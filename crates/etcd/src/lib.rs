@@ -87,6 +87,11 @@ impl Config {
     fn message_limit(&self) -> usize {
         self.request_limit + limits::ETCD_MESSAGE_ROOM
     }
+
+    /// Returns an upper bound in bytes for the body of a unary call.
+    pub fn max_body(&self) -> usize {
+        2 * self.message_limit()
+    }
 }
 
 /// State shared by all calls.

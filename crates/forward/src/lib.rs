@@ -20,6 +20,7 @@ use http::{Extensions, HeaderName, Request, Response, Uri, Version};
 use tokio::time::Instant;
 
 use remora_cluster::{Cluster, OwnToken, ReadError};
+use remora_http::BodyError;
 use remora_lifecycle::TaskContext;
 use remora_model::{KeyRange, limits};
 
@@ -88,6 +89,15 @@ impl Forwarder {
     /// forwards, and a server must not add its own.
     pub fn default_token(&self, request: &Extensions) -> Option<Arc<str>> {
         self.cluster.own_token(OwnToken::Default).filter(|_| request.get::<FromEdge>().is_none())
+    }
+
+    /// Reads the body of a write. `max` is this agent's own limit; the server's may be higher.
+    pub async fn read_body(&self, body: Body, max: usize) -> Result<ForwardedBody, BodyError> {
+        let server_max = async {
+            let response = self.read(server::limit_query, Lifetime::Short).await.ok()?;
+            response.headers().get(server::MAX_BODY)?.to_str().ok()?.parse().ok()
+        };
+        ForwardedBody::read(body, max, server_max).await
     }
 
     /// Forwards a request that must not run twice. `request` is called again if a stopping server

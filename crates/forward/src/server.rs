@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use futures::{FutureExt as _, TryFutureExt as _};
-use http::{HeaderName, HeaderValue, Request};
+use axum::response::IntoResponse as _;
+use futures::{FutureExt as _, TryFutureExt as _, future};
+use http::{HeaderName, HeaderValue, Method, Request};
 use tokio::sync::oneshot;
 use tower::service_fn;
 
@@ -23,6 +24,17 @@ pub struct FromEdge(pub NodeId);
 /// Marks the responses of a server that is stopping. The edge removes it.
 pub(crate) const STOPPING: HeaderName = HeaderName::from_static("x-remora-stopping");
 
+/// Answers [`limit_query`], in bytes. Older servers do not send it.
+pub(crate) const MAX_BODY: HeaderName = HeaderName::from_static("x-remora-max-body");
+
+/// Returns the request for the largest body that a server accepts. No client's request is forwarded
+/// with its path, `/`.
+pub(crate) fn limit_query() -> Request<Body> {
+    let mut request = Request::default();
+    *request.method_mut() = Method::OPTIONS;
+    request
+}
+
 /// The error for a forwarded request that concerns the agent which handles it.
 pub const NOT_FORWARDED: &str =
     "an agent forwards only requests about keys, sessions and the catalog";
@@ -32,6 +44,7 @@ pub const NOT_FORWARDED: &str =
 pub fn serve_edges(
     cluster: &Cluster,
     handler: Handler,
+    max_body: usize,
     audit: Option<AuditLog>,
     context: &TaskContext,
 ) {
@@ -45,17 +58,21 @@ pub fn serve_edges(
             let (handler, stopping) = (handler.clone(), shutdown.clone());
             let routes = handler.routes();
             let service = service_fn(move |mut request: Request<Body>| {
+                if request.uri().path() == "/" {
+                    return future::ok([(MAX_BODY, max_body)].into_response()).left_future();
+                }
                 request.extensions_mut().insert(FromEdge(edge));
                 if let Some(sent_at) = SentAt::parse(request.headers()) {
                     request.extensions_mut().insert(sent_at);
                 }
                 let stopping = stopping.clone();
-                handler.call(request).map_ok(move |mut response| {
+                let response = handler.call(request).map_ok(move |mut response| {
                     if stopping.has_begun() {
                         response.headers_mut().insert(STOPPING, HeaderValue::from_static("true"));
                     }
                     response
-                })
+                });
+                response.right_future()
             });
             let from_edge = Handler::new(service, routes);
             // The tunnel runs on a task of the cluster. This one makes a stopping server answer the

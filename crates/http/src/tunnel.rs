@@ -12,6 +12,7 @@ use futures::future::{BoxFuture, join};
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use http::{HeaderName, HeaderValue, Request, Response};
 use http_body::Body;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
@@ -27,14 +28,15 @@ use crate::audit_log::{AuditLog, AuditedClient, request_report, take_report};
 use crate::body::in_progress::in_progress;
 use crate::conn::work::Work;
 use crate::handler::Handler;
+use crate::read_ahead::ReadAhead;
 use crate::response::budgeted;
 
 /// An agent that does not answer a ping for `SILENCE` is gone.
 const PING: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Marks a request whose whole body is in the edge's memory. No client can delay that body, so a
-/// stopping server waits for it.
+/// Marks a request that is not [`Streamed`]. No client can delay it, so a stopping server waits for
+/// its body and for the end of its response.
 const BUFFERED: HeaderName = HeaderName::from_static("x-remora-buffered");
 
 /// Applies the settings of both ends, whose builders share no trait. Many clients use one tunnel,
@@ -56,6 +58,11 @@ macro_rules! configure {
 }
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The extension of a request whose body or response lasts as long as a client wants. The edge has
+/// the whole body of any other request, and reads its whole response before it passes that on.
+#[derive(Debug, Clone, Copy)]
+pub struct Streamed;
 
 /// Why a request through a tunnel has no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,15 +103,15 @@ where
         Ok((TunnelSender(sender), driver))
     }
 
-    /// Sends a request. Its URI needs a scheme and an authority. A body with an exact size must not
-    /// depend on a client.
+    /// Sends a request. Its URI needs a scheme and an authority.
     pub async fn send(
         &mut self,
         mut request: Request<B>,
-    ) -> Result<Response<Incoming>, TunnelError> {
+    ) -> Result<Response<axum::body::Body>, TunnelError> {
         request_report(request.headers_mut());
         request.headers_mut().remove(BUFFERED);
-        if request.body().size_hint().exact().is_some() {
+        let is_buffered = request.extensions().get::<Streamed>().is_none();
+        if is_buffered {
             request.headers_mut().insert(BUFFERED, HeaderValue::from_static("true"));
         }
         let mut response = self.0.try_send_request(request).await.map_err(|mut error| {
@@ -120,7 +127,14 @@ where
             }
         })?;
         take_report(response.headers_mut());
-        Ok(response)
+        if !is_buffered || response.body().is_end_stream() {
+            return Ok(response.map(axum::body::Body::new));
+        }
+        let (head, body) = response.into_parts();
+        let frames =
+            ReadAhead::read(BodyStream::new(body), |it| it.data_ref().map_or(0, Bytes::len));
+        let frames = frames.await.map_err(|_| TunnelError::Lost)?.into_stream();
+        Ok(Response::from_parts(head, axum::body::Body::new(StreamBody::new(frames))))
     }
 }
 
@@ -157,8 +171,12 @@ pub async fn serve_tunnel(
         let answering =
             audit.serve(request, |request| in_progress(counted.call(&handler, request)));
         answering.map_ok(move |response| {
-            drop(share);
-            budgeted(response, refusal, None)
+            // The body owns the share, so that it counts until the body is sent.
+            let holding = move |error: std::io::Error| {
+                let _ = &share;
+                error
+            };
+            budgeted(response, refusal, None).map(|body| body.map_err(holding))
         })
     });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));
@@ -182,7 +200,7 @@ pub async fn serve_tunnel(
 mod tests {
     use std::convert::Infallible;
 
-    use http_body_util::{BodyExt as _, Empty, Full};
+    use http_body_util::{Empty, Full};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
     use super::*;
@@ -233,29 +251,30 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stopping_server_waits_for_a_buffered_body_on_a_slow_link() {
+    async fn a_stopping_server_waits_for_buffered_bodies_on_a_slow_link() {
         let shutdown = Shutdown::default();
         let stop = shutdown.clone();
         let service = tower::service_fn(move |request: Request<axum::body::Body>| {
             stop.begin();
             async move {
                 request.into_body().collect().await.unwrap();
-                Ok::<_, Infallible>(Response::new(axum::body::Body::empty()))
+                Ok::<_, Infallible>(Response::new(axum::body::Body::from(vec![0; 1 << 20])))
             }
         });
         let handler = Handler::new(service, crate::Routes(&[]));
-        let (client, server) = duplex(4096);
+        let (client, server) = duplex(64 << 10);
         tokio::spawn(serve_tunnel(Box::new(server), "edge".into(), handler, None, shutdown));
         let (mut sender, driver) = TunnelSender::open(Box::new(client)).await.unwrap();
-        // Each poll moves at most the 4 KiB that the link holds, so the body takes a second.
+        // Each poll moves at most the 64 KiB that the link holds, so each body takes about a second.
         tokio::spawn(async move {
             let mut driver = pin!(driver);
             while futures::poll!(&mut driver).is_pending() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         });
-        let request = Request::put("http://localhost/").body(Full::from(vec![0; 20 * 4096]));
-        assert_eq!(sender.send(request.unwrap()).await.unwrap().status(), 200);
+        let request = Request::put("http://localhost/").body(Full::from(vec![0; 1 << 20]));
+        let response = sender.send(request.unwrap()).await.unwrap();
+        assert_eq!(response.into_body().collect().await.unwrap().to_bytes().len(), 1 << 20);
     }
 
     #[tokio::test(start_paused = true)]

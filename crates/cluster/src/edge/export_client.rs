@@ -3,8 +3,11 @@
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
+use tokio::time::{Instant, sleep};
 
+use remora_http::ReadAhead;
 use remora_model::limits;
 use remora_rpc::{RpcChannel, StreamReceiver};
 use remora_state::KeyHash;
@@ -14,14 +17,40 @@ use crate::peer::error::ReadError;
 use crate::peer::export::{Backup, ExportError, Frame, Request};
 use crate::peer::messages;
 
+const ATTEMPTS: usize = 3;
+/// Time for this agent and its relay to leave a stopping server.
+const REPEAT_PAUSE: Duration = Duration::from_millis(500);
+
 pub async fn key_hash(edge: &Edge, request: &Request) -> Result<KeyHash, ExportError> {
-    match begin(edge, request).await? {
+    match repeated(|| begin(edge, request)).await? {
         (Frame::KeyHash(hash), _) => Ok(hash),
         (frame, _) => Err(unexpected(frame)),
     }
 }
 
 pub async fn back_up(edge: &Edge, request: &Request) -> Result<Backup, ExportError> {
+    repeated(|| download(edge, request)).await
+}
+
+/// Repeats an export whose server or relay has gone away. It changes nothing, so that is safe.
+async fn repeated<T, F>(export: impl Fn() -> F) -> Result<T, ExportError>
+where
+    F: Future<Output = Result<T, ExportError>>,
+{
+    let deadline = Instant::now() + limits::LEADER_TIMEOUT;
+    for _ in 1..ATTEMPTS {
+        match export().await {
+            Err(ExportError::Broken(_)) => {}
+            // A stopping agent says so at once; the search for a leader takes until the deadline.
+            Err(ExportError::Read(_)) if Instant::now() < deadline => {}
+            result => return result,
+        }
+        sleep(REPEAT_PAUSE).await;
+    }
+    export().await
+}
+
+async fn download(edge: &Edge, request: &Request) -> Result<Backup, ExportError> {
     let (len, frames) = match begin(edge, request).await? {
         (Frame::Backup(len), frames) => (len, frames),
         (frame, _) => return Err(unexpected(frame)),
@@ -35,7 +64,11 @@ pub async fn back_up(edge: &Edge, request: &Request) -> Result<Backup, ExportErr
             Err(error) => Some((Err(error), None)),
         }
     });
-    Ok(Backup { len, pieces: pieces.boxed() })
+    let read = ReadAhead::read(pieces.boxed(), Bytes::len).await?;
+    if read.rest.is_none() && read.items.iter().map(|piece| piece.len() as u64).sum::<u64>() < len {
+        return Err(ExportError::Broken("the server has ended it early".to_owned()));
+    }
+    Ok(Backup { len, pieces: read.into_stream().boxed() })
 }
 
 /// Sends a request. Returns the first frame, and the stream of the following ones.

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use tokio::time::Instant;
 
 use remora_forward::{ForwardedBody, Forwarder, Lifetime};
-use remora_model::limits;
+use remora_http::Streamed;
 use remora_state::is_near_agent;
 
 use super::auth::{FILTERED, request_token};
@@ -51,7 +51,6 @@ impl ForwardedRequest {
             let blocking = Options::of_agent(&call.params).ok().filter(|options| options.index > 0);
             blocking.map(|options| Instant::now() + options.wait)
         };
-        let config = &call.frontend.config;
         ForwardedRequest {
             forwarder: call.frontend.forwarder.clone(),
             method: call.method.clone(),
@@ -61,19 +60,25 @@ impl ForwardedRequest {
             near: is_near_agent(&near(call)).then(|| call.frontend.cluster.name().to_string()),
             deadline,
             is_stream,
-            max_buffered: limits::HTTP_BODY.max(config.kv_value_limit).max(config.txn_body_limit),
+            max_buffered: call.frontend.config.max_body(),
         }
     }
 
     /// Sends the request to a server. A GET has no body.
     pub async fn send(&self, body: Body) -> Result<Response<Body>, ConsulError> {
-        let response = if self.method == Method::GET {
-            self.forwarder.read(|| self.build(), self.lifetime()).await
-        } else {
-            let body = ForwardedBody::read(body, self.max_buffered).await?;
-            self.forwarder.send(|| body.attach(self.build()), Lifetime::Short).await
-        };
-        Ok(self.finish(response?))
+        if self.method == Method::GET {
+            return Ok(self.finish(self.forwarder.read(|| self.build(), self.lifetime()).await?));
+        }
+        self.write(self.read_body(body).await?).await
+    }
+
+    pub async fn read_body(&self, body: Body) -> Result<ForwardedBody, ConsulError> {
+        Ok(self.forwarder.read_body(body, self.max_buffered).await?)
+    }
+
+    /// Sends the request to a server, where it runs at most once.
+    pub async fn write(&self, body: ForwardedBody) -> Result<Response<Body>, ConsulError> {
+        Ok(self.finish(self.forwarder.send(|| body.attach(self.build()), Lifetime::Short).await?))
     }
 
     pub fn lifetime(&self) -> Lifetime {
@@ -89,6 +94,9 @@ impl ForwardedRequest {
         *request.headers_mut() = self.headers.clone();
         // The body may have been dropped. The connection announces the length of the one it gets.
         request.headers_mut().remove(http::header::CONTENT_LENGTH);
+        if self.is_stream {
+            request.extensions_mut().insert(Streamed);
+        }
         request
     }
 

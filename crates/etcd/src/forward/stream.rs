@@ -25,6 +25,7 @@ use remora_etcd_proto::{
     WatchResponse,
 };
 use remora_forward::Lifetime;
+use remora_http::Streamed;
 use remora_model::{KeyRange, LeaseId, limits};
 
 use super::resume::{KeepAlives, Observer, Resumable, Verdict, Watches};
@@ -95,6 +96,7 @@ impl ForwardedCall<'_> {
         if head.uri.path() != S::PATH {
             gateway_to_grpc(&mut head, S::PATH);
         }
+        head.extensions.insert(Streamed);
         let frontend = frontend.clone();
         let mut forwarded =
             ForwardedStream { frontend, call, lifetime, head, state, requests, upstream: None };

@@ -20,7 +20,6 @@ use tower::{BoxError, Service};
 
 use remora_access::Call;
 use remora_etcd_proto::RangeRequest;
-use remora_forward::ForwardedBody;
 use remora_forward::FromEdge;
 use remora_http::collect;
 use remora_model::limits;
@@ -157,7 +156,7 @@ async fn send(
             encoded(forwarded.observe(request).await?)
         }
         _ => {
-            let body = ForwardedBody::read(body, 2 * max).await;
+            let body = frontend.forwarder.read_body(body, frontend.config.max_body()).await;
             let body = body.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))?;
             return forwarded.send(body).await.map(forward::with_final_status);
         }
