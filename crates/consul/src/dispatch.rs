@@ -14,7 +14,6 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 
 use remora_forward::{ForwardError, FromEdge, NOT_FORWARDED, SentAt};
 use remora_http::{AuditEntry, url};
-use remora_model::limits;
 use remora_telemetry::set_route;
 
 use crate::agent::{self, maintenance, members};
