@@ -1,5 +1,6 @@
 //! The web UI in a headless Chromium: its contents, its actions, and axe's accessibility rules.
 
+mod access;
 mod catalog;
 mod keys;
 mod traffic;

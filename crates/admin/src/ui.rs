@@ -52,9 +52,11 @@ static ASSETS: &[Asset] = &assets! {
     "style.css" STYLE
     "app.js" SCRIPT
     "api.js" SCRIPT
+    "diagnosis.js" SCRIPT
     "dialog.js" SCRIPT
     "dom.js" SCRIPT
     "format.js" SCRIPT
+    "login.js" SCRIPT
     "permissions.js" SCRIPT
     "route.js" SCRIPT
     "shell.js" SCRIPT
@@ -86,12 +88,16 @@ static ASSETS: &[Asset] = &assets! {
     "key-file.js" SCRIPT
     "key-history.js" SCRIPT
     "key-store.js" SCRIPT
+    "key-syntax.js" SCRIPT
     "key-text.js" SCRIPT
     "key-transfer.js" SCRIPT
     "locks.js" SCRIPT
     // Access, files and log
+    "access.css" STYLE
     "access.js" SCRIPT
     "access-dialogs.js" SCRIPT
+    "access-rules.js" SCRIPT
+    "access-store.js" SCRIPT
     "files.js" SCRIPT
     "log.js" SCRIPT
 };

@@ -218,6 +218,8 @@ def node_maintenance_and_sessions(browser, server, edge):
 def restricted_token(browser, server):
     api(server, "POST", "/admin/acl", {"enabled": True})
     root = json.loads(api(server, "PUT", "/v1/acl/bootstrap"))["SecretID"]
+    visit(browser, server)
+    press(browser, "Continue without a token")
     for page in ["services", "service/web", "service/web?node=s1&id=conf-s1", "nodes", "node/s1"]:
         visit(browser, server, page)
         shows(browser, "Not permitted")
@@ -236,6 +238,21 @@ def restricted_token(browser, server):
     disabled_because(browser, "Deregister", "service:write")
     disabled_because(browser, "Remove", "management")
     shows(browser, "session:read")
+
+
+def phone(browser, address):
+    for number in range(12):
+        service = {"Service": f"service-{number}", "Tags": ["blue", "primary", "v2"]}
+        check = {"Name": f"check-{number}", "ServiceID": service["Service"],
+                 "Status": ["passing", "warning", "critical"][number % 3]}
+        api(address, "PUT", "/v1/catalog/register",
+            {"Node": "far", "Address": "127.0.0.1", "Service": service, "Check": check})
+    browser.resize(360, 800)
+    visit(browser, address, "services")
+    shows(browser, "service-11", "critical", "0 of 1 healthy", within="tbody")
+    visible = browser.run("""[...document.querySelectorAll("tbody tr")]
+        .filter((row) => row.getBoundingClientRect().bottom <= innerHeight).length""")
+    assert visible >= 6, visible
 
 
 def nodes(browser, server, edge, second):

@@ -41,3 +41,11 @@ fn the_page_of_a_node_controls_it_as_far_as_agent_and_token_can() {
         ["s2", "s3"].map(|name| Agent::start(AgentSpec::server(name).joining(join.clone())));
     play("catalog", "nodes", &[&server, &edge, &others[0]]);
 }
+
+#[test]
+fn six_services_fit_on_a_phone() {
+    if !sandbox::enter() {
+        return;
+    }
+    play("catalog", "phone", &[&Agent::start(AgentSpec::server("s1"))]);
+}

@@ -21,6 +21,7 @@ from harness import (
     press,
     shows,
     text,
+    tick,
     use_token,
     visit,
 )
@@ -155,6 +156,7 @@ def access(browser, address):
     rules = f'service "web" {{ policy = "read" }}\nnode_prefix "" {{ policy = "read" }}\n# {HOSTILE}'
     api(address, "PUT", "/v1/acl/policy", {"Name": "web-reader", "Rules": rules}, root)
 
+    press(browser, "Continue without a token")
     for page in ["access", "", "services", "service/web", "nodes", "node/access", "keys", "keys/config%2Fcolor",
                  "locks", "upstreams", "files", "log"]:
         visit(browser, address, page)
@@ -171,13 +173,16 @@ def access(browser, address):
     disabled_because(browser, "Revoke", "built in", row="Anonymous")
     assert not accessibility_violations(browser)
     press(browser, "New token")
-    browser.until("document.querySelector('dialog[open] [name=grant]')?.matches(':invalid')")
-    fill(browser, "dialog [name=description]", "dashboard")
-    fill(browser, "dialog [name=grant]", "web-reader")
+    fill(browser, "dialog [name=Description]", "dashboard")
+    tick(browser, "web-reader")
     press(browser, "Create", "dialog")
     shows(browser, "Copy the secret now", within="dialog")
     secret = text(browser, "dialog code")
+    browser.run("navigator.clipboard.writeText = async (text) => { window.copied = text; }")
+    press(browser, "Copy", "dialog")
+    browser.until(f"window.copied === {js(secret)}")
     confirm(browser, "Close")
+    browser.until(f"!document.body.innerHTML.includes({js(secret)})")
     token = get(address, "/v1/acl/token/self", secret)
     assert [policy["Name"] for policy in token["Policies"]] == ["web-reader"], token
     assert token["ExpirationTime"], token

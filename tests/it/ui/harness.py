@@ -16,7 +16,8 @@ def api(address, method, path, body=None, token=None):
     """Returns the text of the response. A body that is not text or bytes is sent as JSON."""
     if body is not None and not isinstance(body, bytes):
         body = (body if isinstance(body, str) else json.dumps(body)).encode()
-    headers = {"X-Consul-Token": token} if token else {}
+    header = "Authorization" if path.startswith("/v3/") else "X-Consul-Token"
+    headers = {header: token} if token else {}
     request = urllib.request.Request(f"http://{address}{path}", body, headers, method=method)
     with urllib.request.urlopen(request, timeout=30) as response:
         return response.read().decode()
@@ -98,6 +99,13 @@ def fill(browser, selector, value):
     else:
         browser.run(f"{field}.focus(); {field}.select(); document.execCommand('delete')")
         browser.call("Input.insertText", text=value)
+
+
+def tick(browser, label):
+    """Toggles a checkbox of the dialog."""
+    found = f"[...document.querySelectorAll('dialog[open] label')].find((one) => one.innerText === {js(label)})"
+    browser.until(found)
+    browser.run(f"{found}.click()")
 
 
 def column(browser, title, within="main"):

@@ -259,6 +259,35 @@ def values(browser, address):
     assert stored(address)[b"binary"] == b"\xff\x00\r"
 
 
+def syntax(browser, address):
+    for at, (old, new, broken) in enumerate([
+        ('{"a": 1}', '{"a": 1,}', "JSON"),
+        ("a: [1]", "a: [1", "YAML"),
+        ('{"a": 1}', '{"a": 2}', None),
+        ('{"a": 1', '{"a": 2', None),
+        ("Back soon", "Back: at: noon", None),
+        ("5", "five", None),
+    ]):
+        key = b"value-%d" % at
+        put(address, key, old.encode())
+        open_key(browser, address, key)
+        replace(browser, old, new)
+        press(browser, "Save")
+        if broken:
+            shows(browser, f"was valid {broken}", "line", within="dialog .warning")
+            assert browser.run("document.activeElement.innerText") == "Cancel"
+        confirm(browser, "Save anyway" if broken else "Save")
+        assert stored(address)[key] == new.encode()
+
+    browser.call("Network.enable")
+    browser.call("Network.setBlockedURLs", urls=["*/status/syntax"])
+    put(address, b"unchecked", b"[1]")
+    open_key(browser, address, b"unchecked")
+    replace(browser, "1]", "2")
+    save(browser)
+    assert stored(address)[b"unchecked"] == b"[2"
+
+
 def transfer(browser, address):
     contents = [bytes(range(256)), b"", b"a\r\nb\n", b"\xef\xbb\xbf1e400"]
     pairs = {key: (contents[at % 4], MAX_FLAGS - at) for at, key in enumerate(ODD_NAMES)}
@@ -359,6 +388,8 @@ def permissions(browser, address):
     rules = 'key_prefix "app/" { policy = "read" } key_prefix "app/own/" { policy = "write" }'
     api(address, "PUT", "/v1/acl/policy", {"Name": "app", "Rules": rules}, manager)
     token = json.loads(api(address, "PUT", "/v1/acl/token", {"Policies": [{"Name": "app"}]}, manager))["SecretID"]
+    visit(browser, address)
+    press(browser, "Continue without a token")
     for page in ("locks", "keys/app%2Fleader", "keys"):
         visit(browser, address, page)
         shows(browser, "Not permitted")
@@ -398,14 +429,20 @@ def etcd_users(browser, address):
     etcd(address, "auth/enable")
     token = etcd(address, "auth/authenticate", name="app", password="secret")["token"]
     visit(browser, address, "keys")
-    shows(browser, "Not permitted", "authentication required")
-    use_token(browser, token)
+    fill(browser, ".login [name=user]", "app")
+    press(browser, "Log in")
+    shows(browser, "authentication failed", within=".login")
+    fill(browser, ".login [name=password]", "secret")
+    press(browser, "Log in")
     lists(browser, "app/")
     shows(browser, "1 visible key")
     open_key(browser, address, b"app/x")
     replace(browser, "old", "new")
     save(browser)
     assert api(address, "GET", "/v1/kv/app/x?raw", token=token) == "new"
+    root = etcd(address, "auth/authenticate", name="root", password="secret")["token"]
+    api(address, "POST", "/v3/auth/user/delete", {"name": "app"}, root)
+    shows(browser, "invalid or has expired", within=".login")
 
 
 if __name__ == "__main__":

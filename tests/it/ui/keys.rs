@@ -24,6 +24,11 @@ fn an_edit_changes_only_what_the_user_changed() {
 }
 
 #[test]
+fn breaking_json_or_yaml_warns_but_never_prevents_saving() {
+    play("syntax");
+}
+
+#[test]
 fn export_and_import_keep_every_byte() {
     play("transfer");
 }

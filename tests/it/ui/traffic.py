@@ -131,6 +131,24 @@ def register(address, node, service, instance, check=None):
     api(address, "PUT", "/v1/catalog/register", body | ({"Check": check} if check else {}))
 
 
+def problem_counts(browser, address):
+    # Three causes, and one effect that is listed under two of them.
+    for node in ["rack-1", "rack-2"]:
+        register(address, node, "db", "db", {"Name": "disk", "Status": "critical"})
+    register(address, "rack-3", "web", "web", {"Name": "slow", "Status": "warning", "ServiceID": "web"})
+    visit(browser, address)
+    shows(browser, "4 problems: 3 critical, 1 warning", within=".page-header")
+    assert get(address, "/status/problems")["headline"] == text(browser, "h1") + " (3 critical, 1 warning)"
+    assert text(browser, "nav b") == "4"
+    shows(browser, "4, causes first", "1 service critical", "2 nodes critical")
+
+    # The agent lists only 20 effects of a cause.
+    for number in range(30):
+        register(address, "rack-3", f"app-{number}", f"app-{number}", {"Name": "disk", "Status": "critical"})
+    shows(browser, "At least 24 problems", within=".page-header")
+    shows(browser, "24+", within="nav b")
+
+
 def controls(browser, address):
     visit(browser, address)
     shows(browser, "1 of 1 server alive", "If this one server fails, writes fail", within=".tiles")
@@ -221,6 +239,7 @@ def permissions(browser, address):
     api(address, "POST", "/admin/acl", {"enabled": True, "default_policy": "deny"})
     root = json.loads(api(address, "PUT", "/v1/acl/bootstrap"))["SecretID"]
     visit(browser, address)
+    press(browser, "Continue without a token")
     shows(browser, "Not permitted", "agent:read")
     shows(browser, "Not permitted to see every service", within=".tiles")
     lacks(browser, "requests/s")

@@ -50,3 +50,11 @@ fn a_dead_server_comes_first_with_the_services_that_it_took_down() {
     cluster.servers[2].kill();
     play("traffic", "dead_server", &[&cluster.servers[0]]);
 }
+
+#[test]
+fn all_counts_of_problems_agree() {
+    if !sandbox::enter() {
+        return;
+    }
+    play("traffic", "problem_counts", &[&Agent::start(AgentSpec::server("s1"))]);
+}

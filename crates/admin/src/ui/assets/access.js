@@ -1,6 +1,7 @@
 // ACL tokens, policies and roles.
 
-import { newTokenDialog, revokeDialog, tokenName } from "./access-dialogs.js";
+import { createDialog, deleteDialog, editDialog, isOwnToken } from "./access-dialogs.js";
+import { nameOf } from "./access-store.js";
 import { live, status } from "./api.js";
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
@@ -13,6 +14,7 @@ import {
 } from "./widgets.js";
 
 const ANONYMOUS = "00000000-0000-0000-0000-000000000002";
+const BUILT_IN_POLICIES = ["00000000-0000-0000-0000-000000000001", "00000000-0000-0000-0000-000000000002"];
 /** Lists of thousands of tokens are not requested for each write to the cluster. */
 const REFRESH_MS = 3000;
 
@@ -35,13 +37,25 @@ const grantColumn = {
 };
 const descriptionColumn = { title: "Description", kind: "wide", cell: ({ Description }) => Description };
 const hasPolicy = (holder, id) => holder.Policies?.some(({ ID }) => ID === id);
-const isOwnToken = (token) => token.AccessorID === caller().data.accessor;
-const writeBlocker = () => denied("acl") ?? noLeader();
 
 function revokeBlocker(token) {
   if (token.AccessorID === ANONYMOUS) return "The anonymous token is built in";
   if (isOwnToken(token)) return "This page uses the token, and a token cannot revoke itself";
-  return writeBlocker();
+  return noLeader();
+}
+
+const createAction = (kind) =>
+  !denied("acl") && action(`New ${kind}`, () => createDialog(kind), { primary: true, disabled: noLeader() });
+
+function itemActions(kind, item) {
+  if (denied("acl")) return null;
+  if (BUILT_IN_POLICIES.includes(item.ID)) return muted("built in");
+  const verb = kind === "token" ? "Revoke" : "Delete";
+  const disabled = kind === "token" ? revokeBlocker(item) : noLeader();
+  return [
+    action("Edit", () => editDialog(kind, item), { disabled: noLeader() }),
+    action(verb, () => deleteDialog(kind, item, verb), { danger: true, disabled }),
+  ];
 }
 
 const tokenTable = (rows) => table({
@@ -55,7 +69,7 @@ const tokenTable = (rows) => table({
     {
       title: "Token",
       kind: "wide",
-      sort: tokenName,
+      sort: nameOf,
       cell: (token) => [
         h("b", null, token.Description), " ", isOwnToken(token) && badge("neutral", "in use here"),
         h("div", null, muted(mono(token.AccessorID))),
@@ -69,7 +83,7 @@ const tokenTable = (rows) => table({
       sort: ({ ExpirationTime: time }) => (time ? Date.parse(time) : Infinity),
       cell: ({ ExpirationTime: time }) => (time ? relativeTime(time) : muted("no expiry")),
     },
-    { cell: (token) => action("Revoke", () => revokeDialog(token), { danger: true, disabled: revokeBlocker(token) }) },
+    { cell: (token) => itemActions("token", token) },
   ],
 });
 
@@ -84,6 +98,7 @@ const policyTable = (rows) => table({
   columns: [
     { title: "Policy", sort: ({ Name }) => Name, cell: ({ ID, Name }) => link(href("access", ID), Name) },
     descriptionColumn,
+    { cell: (policy) => itemActions("policy", policy) },
   ],
 });
 
@@ -99,6 +114,7 @@ const roleTable = (rows) => table({
     { title: "Role", sort: ({ Name }) => Name, cell: ({ Name }) => h("b", null, Name) },
     descriptionColumn,
     grantColumn,
+    { cell: (role) => itemActions("role", role) },
   ],
 });
 
@@ -109,8 +125,9 @@ function policyPage(id) {
     return [pageHeader({ title: "Policy", crumbs }), card({}, empty("This policy does not exist."))];
   }
   const entry = read(`policy/${encodeURIComponent(id)}`);
+  const actions = entry.data && itemActions("policy", entry.data);
   return [
-    pageHeader({ title: entry.data?.Name ?? "Policy", crumbs, lead: entry.data?.Description }),
+    pageHeader({ title: entry.data?.Name ?? "Policy", crumbs, lead: entry.data?.Description, actions }),
     loaded(entry, ({ Rules, Datacenters }) => [
       card({ title: "Rules" },
         Rules.trim() ? padded(output(Rules.trim(), "Rules")) : empty("This policy has no rules."),
@@ -139,12 +156,9 @@ export function access({ subject }) {
   if (reason) return [pageHeader({ title: "Access" }), card({}, empty(reason))];
   if (subject) return policyPage(subject);
   return [
-    pageHeader({
-      title: "Access",
-      actions: action("New token", newTokenDialog, { primary: true, disabled: writeBlocker() }),
-    }),
-    card({ title: "Tokens" }, loaded(read("tokens"), tokenTable)),
-    card({ title: "Policies" }, loaded(read("policies"), policyTable)),
-    card({ title: "Roles" }, loaded(read("roles"), roleTable)),
+    pageHeader({ title: "Access", lead: denied("acl") && `Read-only. ${denied("acl")}` }),
+    card({ title: "Tokens", actions: createAction("token") }, loaded(read("tokens"), tokenTable)),
+    card({ title: "Policies", actions: createAction("policy") }, loaded(read("policies"), policyTable)),
+    card({ title: "Roles", actions: createAction("role") }, loaded(read("roles"), roleTable)),
   ];
 }

@@ -1,7 +1,8 @@
 // The frame around the pages: navigation, the age of the data, and the credential.
 
 import { access } from "./access.js";
-import { connection, follow, hasToken, live, status } from "./api.js";
+import { connection, follow, hasToken, status } from "./api.js";
+import { diagnose } from "./diagnosis.js";
 import { action } from "./dialog.js";
 import { draw, h, onDraw, patch, svg } from "./dom.js";
 import { files } from "./files.js";
@@ -9,6 +10,7 @@ import { duration } from "./format.js";
 import { keys } from "./keys.js";
 import { locks } from "./locks.js";
 import { log } from "./log.js";
+import { login, needsLogin } from "./login.js";
 import { node } from "./node.js";
 import { nodes } from "./nodes.js";
 import { overview } from "./overview.js";
@@ -73,20 +75,18 @@ function freshness() {
 }
 
 function navigation(current, diagnosis) {
-  const count = diagnosis ? diagnosis.problems.length + diagnosis.omitted : 0;
+  const count = diagnosis?.count;
   const tab = ([path, title, , outline]) =>
     h("a", { href: href(path), "aria-current": path === current && "page" }, icon(outline), title,
-      path === "" && count > 0 && h("b", { class: diagnosis.verdict, title: "Causes of problems" }, count));
+      path === "" && count && h("b", { class: diagnosis.verdict, title: count.summary }, count.total));
   return h("nav", { "aria-label": "Pages" },
     Object.entries(GROUPS).map(([name, tabs]) => [h("span", null, name), tabs.map(tab)]));
 }
 
 function content(page, current) {
   if (!connection.updated) return !connection.error && loaded({});
-  return loaded(caller(), ({ valid }) => {
-    if (!valid && hasToken()) {
-      return banner("critical", "The token is invalid or has expired. Press Token to enter another one.");
-    }
+  return loaded(caller(), (info) => {
+    if (needsLogin(info)) return login();
     try {
       return page.view(current);
     } catch (error) {
@@ -108,7 +108,7 @@ function render() {
   const current = route();
   const page = PAGES.get(current.page) ?? NOT_FOUND;
   const [level, label, warning] = freshness();
-  const diagnosis = live("/status/problems", connection.updated, { every: 2000 }).data;
+  const diagnosis = diagnose().data;
   patch(document.getElementById("app"), h("div", { id: "app" },
     h("header", null,
       h("a", { class: "brand", href: href("") }, icon("M1 8c3-4 8-4 11 0l3-3v6l-3-3C9 12 4 12 1 8z"), "Remora"),

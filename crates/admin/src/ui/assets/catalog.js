@@ -2,7 +2,7 @@
 
 import { live, status } from "./api.js";
 import { h } from "./dom.js";
-import { duration, number } from "./format.js";
+import { duration, number, plural } from "./format.js";
 import { PAGE_SIZE, tableState } from "./table.js";
 import { badge, card, empty, healthBar, muted, output, relativeTime, tags } from "./widgets.js";
 
@@ -59,9 +59,16 @@ export const pagedTable = ({ data: page, stale }, ...filters) => ({
 /** @type {(name: string, label?: string) => Node} */
 export const statusBadge = (name, label = name) => badge(LEVELS[name] ?? name, label);
 
-/** @type {(page?: Object) => Node[]} The number of rows in each status. */
-export const statusTotals = (page) =>
-  Object.entries(page?.statuses ?? {}).map(([name, count]) => statusBadge(name, `${number(count)} ${name}`));
+/**
+ * Returns `2 services critical`. Without its noun, it would read as a count of problems.
+ * @type {(noun: string, status: string, count: number) => string}
+ */
+export const describeStatus = (noun, name, count) =>
+  `${plural(count, noun)} ${name === "maintenance" ? "in " : ""}${name}`;
+
+/** @type {(noun: string, page?: Object) => Node[]} The number of rows in each status. */
+export const statusTotals = (noun, page) =>
+  Object.entries(page?.statuses ?? {}).map(([name, count]) => statusBadge(name, describeStatus(noun, name, count)));
 
 /** @type {(counts: Object) => Node} How many instances receive traffic, as a bar and in words. */
 export function instanceHealth(counts) {

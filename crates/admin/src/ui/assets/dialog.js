@@ -14,12 +14,13 @@ const CHANGED = "Nothing was done: the situation has changed since the dialog op
  * @property {import("./dom.js").Content} text What will happen.
  * @property {import("./dom.js").Content} [details] Blocks below the text.
  * @property {Object[]} [fields] `name`, `label`, `hint`, and the attributes of an input. With `options`
- *   a menu, in which nothing is chosen unless it has a `value`; with `rows` a text area.
+ *   a menu, in which nothing is chosen unless it has a `value`; with `rows` a text area. Or an element.
  * @property {string} verb The label of the button that confirms.
  * @property {boolean} [danger]
  * @property {(values: Object) => string} [line] The equivalent command, from `shell.js`.
  * @property {(values: Object) => Promise<*>} run Resolves to a sentence that reports the outcome, or to
  *   an element that the dialog then shows. If it rejects, the dialog stays open with the error.
+ * @property {(error: Error) => void} [onError] Points to the cause of that error in the fields.
  */
 
 /**
@@ -60,8 +61,12 @@ function control(description) {
     }));
 }
 
-const field = ({ label, hint, ...props }) =>
-  h("label", null, h("span", null, label), control(props), hint && h("small", null, hint));
+/** @type {(description: Object) => Node} One of the `fields` of a `Dialog`. */
+export function field(description) {
+  if (description instanceof Node) return description;
+  const { label, hint, ...props } = description;
+  return h("label", null, h("span", null, label), control(props), hint && h("small", null, hint));
+}
 
 /**
  * @param {Dialog} description
@@ -70,7 +75,7 @@ const field = ({ label, hint, ...props }) =>
  * @param {string} [warning]
  */
 function ask(description, describeAgain, warning) {
-  const { title, text, details, fields = [], verb, danger, line, run } = description;
+  const { title, text, details, fields = [], verb, danger, line, run, onError } = description;
   const promised = statement(description);
   const dialog = document.querySelector("dialog");
   const heading = h("h2", { id: "dialog-title" }, title);
@@ -109,6 +114,7 @@ function ask(description, describeAgain, warning) {
     } catch (error) {
       failure.textContent = error.message;
       confirm.disabled = false;
+      onError?.(error);
       if (!isShown()) notify(error.message, true);
     }
     refresh();

@@ -7,7 +7,9 @@ import { fromText, label, toText } from "./key-bytes.js";
 import {
   cannotWrite, commandFor, commit, deleteFolderTxn, deleteTxn, folderUrl, keyUrl, listingPath, putTxn,
 } from "./key-store.js";
+import { syntaxWarning } from "./key-syntax.js";
 import { remora } from "./shell.js";
+import { banner } from "./widgets.js";
 
 /** @typedef {import("./key-bytes.js").Bytes} Bytes */
 
@@ -57,25 +59,29 @@ export function newKey(title, name, disabled) {
  * The dialog that replaces a value by compare-and-set.
  * @param {{key: Bytes, value: Bytes, revision: number}} write `revision` is 0 for a deleted key.
  * @param {Object | undefined} entry The key as `/status/keys` lists it.
- * @param {{verb: string, details: *, done?: () => void}} parts
- * @returns {import("./dialog.js").Dialog}
+ * @param {{verb: string, before: Bytes, details: *, done?: () => void}} parts `before` is the old value.
+ * @returns {Promise<import("./dialog.js").Dialog>}
  */
-export const writeDialog = (write, entry, { verb, details, done }) => ({
-  title: `${verb} ${label(write.key)}`,
-  text: write.revision === 0
-    ? "The key is created again, without flags or a lease."
-    : [`The value is replaced only if the key is still at revision ${write.revision}. `,
-      "Its flags, lease and lock stay. ",
-      entry?.session && "A session holds its lock, which does not prevent this write."],
-  details,
-  verb,
-  line: () => putCommand(write, entry),
-  run: async () => {
-    await commit(putTxn([write]), "Another client has changed this key. Nothing was written.");
-    done?.();
-    return `Saved ${label(write.key)}`;
-  },
-});
+export async function writeDialog(write, entry, { verb, before, details, done }) {
+  const warning = await syntaxWarning(before, write.value);
+  return {
+    title: `${verb} ${label(write.key)}`,
+    text: write.revision === 0
+      ? "The key is created again, without flags or a lease."
+      : [`The value is replaced only if the key is still at revision ${write.revision}. `,
+        "Its flags, lease and lock stay. ",
+        entry?.session && "A session holds its lock, which does not prevent this write."],
+    details: [banner("warning", warning), details],
+    verb: warning ? `${verb} anyway` : verb,
+    danger: Boolean(warning),
+    line: () => putCommand(write, entry),
+    run: async () => {
+      await commit(putTxn([write]), "Another client has changed this key. Nothing was written.");
+      done?.();
+      return `Saved ${label(write.key)}`;
+    },
+  };
+}
 
 /** @type {(entry: Object, isPermitted: boolean) => Node} `entry` is the key as `/status/keys` lists it. */
 export function deleteKey({ key64, revision, size, session }, isPermitted) {

@@ -73,7 +73,7 @@ async function loadVersions(current, count) {
 function versionList({ versions, end, hasMore }, current, listing, count) {
   const restore = ({ value }) => () =>
     writeDialog({ ...current, value }, listing.entries[0],
-      { verb: "Restore", details: valueDiff(current.value, value) });
+      { verb: "Restore", before: current.value, details: valueDiff(current.value, value) });
   const item = (row) => h("div", { class: "version", key: row.revision },
     h("h3", null, `Revision ${row.revision}`),
     muted(`version ${row.version}, ${bytes(row.value.length)}`, row.isWhole && ", whole value"),

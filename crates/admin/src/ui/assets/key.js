@@ -67,11 +67,12 @@ function discard(key) {
 function draftControls(key, draft, current, listing) {
   const isConflict = current?.revision !== draft.base.revision;
   const verb = isConflict ? "Overwrite" : "Save";
-  const describe = () => {
+  const describe = async () => {
     const write = { key, value: editedValue(draft), revision: current?.revision ?? 0 };
     const details = valueDiff(current?.value ?? "", write.value);
-    const dialog = writeDialog(write, listing.entries[0], { verb, details, done: () => discard(key) });
-    return { ...dialog, danger: isConflict };
+    const before = (current ?? draft.base).value;
+    const dialog = await writeDialog(write, listing.entries[0], { verb, before, details, done: () => discard(key) });
+    return { ...dialog, danger: dialog.danger || isConflict };
   };
   const event = current ? `wrote revision ${current.revision}` : "deleted this key";
   const disabled = cannotWrite(listing.writable, "this key");

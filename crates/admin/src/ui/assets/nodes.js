@@ -43,7 +43,7 @@ const nodeTable = (entry) =>
 export function nodes() {
   const entry = catalog("nodes", {}, urlSelection("node"));
   return [
-    pageHeader({ title: "Nodes", status: statusTotals(entry.data), actions: newJoinToken() }),
+    pageHeader({ title: "Nodes", status: statusTotals("node", entry.data), actions: newJoinToken() }),
     card({ key: "nodes" }, loaded(entry, () => nodeTable(entry))),
   ];
 }

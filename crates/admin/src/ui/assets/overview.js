@@ -1,7 +1,9 @@
 // The overview: the verdict, key figures, traffic, problems under their causes, and recent changes.
 
-import { connection, live, status } from "./api.js";
+import { live, status } from "./api.js";
+import { describeStatus } from "./catalog.js";
 import { chart, chartRow, rates, traffic } from "./charts.js";
+import { diagnose } from "./diagnosis.js";
 import { h, svg } from "./dom.js";
 import { bytes, number, plural } from "./format.js";
 import { hiddenBy } from "./permissions.js";
@@ -12,12 +14,12 @@ import {
   relativeTime, tiles,
 } from "./widgets.js";
 
-const POLL_MS = 2000;
 /** The changes that are listed until the user asks for all. */
 const FIRST_CHANGES = 8;
 const QUOTA_WARNING = 0.8;
 
-const polled = (path) => live(path, connection.updated, { every: POLL_MS });
+/** Follows each diagnosis, so that the tiles and the problems describe the same moment. */
+const polled = (path) => live(path, diagnose().data);
 
 /** A figure with a smaller remark, such as "2 of 3 alive". */
 const figure = (value, remark) => [value, " ", h("small", null, remark)];
@@ -69,7 +71,7 @@ function catalogTile(label, resource) {
   const total = data.total - left;
   const levelOf = (name) => (name === "unreachable" ? "critical" : name);
   const remarks = Object.entries(others).map(([name, count]) =>
-    h("span", { class: `remark ${levelOf(name)}` }, `${number(count)} ${name}`));
+    h("span", { class: `remark ${levelOf(name)}` }, describeStatus(resource, name, count)));
   const critical = (others.critical ?? 0) + (others.unreachable ?? 0);
   return {
     ...tile,
@@ -168,13 +170,14 @@ function changesCard(showsAll) {
       : empty(hidden ?? "No health has changed since this agent started.")));
 }
 
-function verdictBadge({ verdict, complete }) {
+function verdictBadge({ verdict, complete, count }) {
+  if (count) return badge(verdict, count.summary);
   return verdict === "passing" && !complete ? badge("neutral", "partial view") : badge(verdict);
 }
 
 /** @type {(route: import("./route.js").Route) => import("./dom.js").Content} */
 export function overview({ params }) {
-  const diagnosis = polled("/status/problems");
+  const diagnosis = diagnose();
   const { data } = diagnosis;
   return [
     pageHeader({
@@ -186,7 +189,7 @@ export function overview({ params }) {
       tiles([quorumTile(), catalogTile("Services", "service"), catalogTile("Nodes", "node"), quotaTile()])),
     loaded(traffic(), charts),
     h("div", { class: "findings", key: "findings" },
-      card({ title: "Problems", note: data?.problems.length > 0 && "causes first" },
+      card({ title: "Problems", note: data?.count && `${data.count.total}, causes first` },
         loaded(diagnosis, problems)),
       changesCard(params.get("changes") === "all")),
   ];

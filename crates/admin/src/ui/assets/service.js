@@ -48,7 +48,7 @@ export function service({ subject: name, params }) {
     pageHeader({
       title: name,
       crumbs: [[href("services"), "Services"]],
-      status: statusTotals(entry.data),
+      status: statusTotals("instance", entry.data),
       lead: entry.data?.rows.some(({ source }) => source === "system") && BUILT_IN,
     }),
     card({ key: "instances" }, loaded(entry, () => instanceTable(entry, "node"))),

@@ -32,7 +32,7 @@ const serviceTable = (entry) =>
 export function services() {
   const entry = catalog("services", {}, urlSelection("service"));
   return [
-    pageHeader({ title: "Services", status: statusTotals(entry.data) }),
+    pageHeader({ title: "Services", status: statusTotals("service", entry.data) }),
     card({ key: "services" }, loaded(entry, () => serviceTable(entry))),
   ];
 }

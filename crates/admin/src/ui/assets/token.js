@@ -1,14 +1,17 @@
-// The dialog that sets this tab's credential.
+// Sets this tab's credential, from the login or from the dialog in the header.
 
 import { hasToken, json, setToken } from "./api.js";
 import { caller } from "./permissions.js";
+
+export const TOKEN_SCOPE = "The token is sent with every request of this tab, and forgotten when the tab is closed.";
 
 async function resolveSecret({ secret, user, password }) {
   if (!user) return secret.trim();
   return (await json("POST", "/v3/auth/authenticate", { name: user, password }, { secret: "" })).token;
 }
 
-async function useToken(values) {
+/** @type {(values: Object) => Promise<string>} Takes the values of `credentialFields`. */
+export async function useToken(values) {
   const secret = await resolveSecret(values);
   if (!secret) {
     setToken("");
@@ -23,22 +26,22 @@ async function useToken(values) {
   return "The token is in use";
 }
 
+/** @returns {Object[]} */
+export function credentialFields() {
+  const { acls, users } = caller().data ?? {};
+  return [
+    { name: "secret", label: users && !acls ? "An etcd token" : "SecretID of an ACL token", type: "password" },
+    users && { name: "user", label: "Or the name of an etcd user" },
+    users && { name: "password", label: "The user's password", type: "password" },
+  ].filter(Boolean);
+}
+
 /** @returns {import("./dialog.js").Dialog} */
 export function tokenDialog() {
-  const hasUsers = caller().data?.users;
   return {
     title: "Token",
-    text: "It is sent with every request of this tab, and forgotten when the tab is closed.",
-    fields: [
-      {
-        name: "secret",
-        label: "SecretID of an ACL token",
-        type: "password",
-        hint: hasToken() && "Leave it empty to stop using the current token.",
-      },
-      hasUsers && { name: "user", label: "Or the name of an etcd user" },
-      hasUsers && { name: "password", label: "The user's password", type: "password" },
-    ],
+    text: [TOKEN_SCOPE, hasToken() && " Leave it empty to log out."],
+    fields: credentialFields(),
     verb: "Use it",
     run: useToken,
   };

@@ -147,7 +147,7 @@ export const button = (label, onclick, props) => h("button", { type: "button", o
 
 /** @type {(line: string) => Node} A command line from `shell.js`, with a button that copies it. */
 export const command = (line) =>
-  h("div", { class: "command" }, h("code", null, line), button("Copy", () => copy(line)));
+  h("div", { class: "command" }, h("code", { tabindex: 0 }, line), button("Copy", () => copy(line)));
 
 /**
  * A menu that follows `value`.
