@@ -1,4 +1,4 @@
-"""Tests the Helm chart and docs/kubernetes.md on a real Kubernetes.
+"""Tests the Helm chart and docs/guides/kubernetes.md on a real Kubernetes.
 
 It starts the local cluster of scripts/kube, which needs root, and makes an image of the binary. It uses
 another cluster only if --kubeconfig specifies one. Each scenario has its own namespace, which enforces

@@ -13,7 +13,7 @@ from pathlib import Path
 from kubernetes_tests.commands import ROOT, run
 
 KUBE = ROOT / "scripts/kube"
-# The name in docs/kubernetes.md. It is imported, never pulled.
+# The name in docs/guides/kubernetes.md. It is imported, never pulled.
 LOCAL_IMAGE = "registry.example/remora:0.2.0"
 
 

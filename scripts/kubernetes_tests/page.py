@@ -1,4 +1,4 @@
-"""Executes docs/kubernetes.md, or some of its sections, with the real helm and kubectl."""
+"""Executes docs/guides/kubernetes.md, or some of its sections, with the real helm and kubectl."""
 
 import re
 import runpy
@@ -9,7 +9,7 @@ from kubernetes_tests.cluster import LOCAL_IMAGE
 from kubernetes_tests.commands import ROOT, Failure, expect, run
 from kubernetes_tests.namespace import Namespace
 
-PAGE = ROOT / "docs/kubernetes.md"
+PAGE = ROOT / "docs/guides/kubernetes.md"
 # The image is in the cluster already. Background jobs, such as port-forward, end with the page.
 PREAMBLE = """
 exec 3> line 2>&1
@@ -59,7 +59,7 @@ def run_page(namespace: Namespace, *headings: str) -> None:
 
 
 def docs(namespace: Namespace) -> None:
-    """All of docs/kubernetes.md works as printed."""
+    """All of docs/guides/kubernetes.md works as printed."""
     run_page(namespace)
 
 

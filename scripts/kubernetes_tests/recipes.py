@@ -1,4 +1,4 @@
-"""Scenarios that follow a recipe of docs/kubernetes.md, and check more than the page does."""
+"""Scenarios that follow a recipe of docs/guides/kubernetes.md, and check more than the page does."""
 
 import json
 from functools import partial

@@ -14,7 +14,7 @@ CHART = ROOT / "charts/remora"
 @dataclass(frozen=True)
 class Release:
     namespace: Namespace
-    # The names of docs/kubernetes.md.
+    # The names of docs/guides/kubernetes.md.
     name: str = "remora"
     fullname: str = "remora-remora"
 

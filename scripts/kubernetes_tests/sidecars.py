@@ -1,4 +1,4 @@
-"""Scenarios about the sidecar of docs/kubernetes.md."""
+"""Scenarios about the sidecar of docs/guides/kubernetes.md."""
 
 import copy
 import json

@@ -191,7 +191,7 @@ fn no_secret_is_created_that_would_not_work() {
     assert_eq!(mock.objects.lock().secrets, existing);
 }
 
-/// Starts a server in the mock's pod, with the auth method and the rule of docs/kubernetes.md.
+/// Starts a server in the mock's pod, with the auth method and rule of docs/guides/kubernetes.md.
 fn start_server(mock: &Mock, use_service_account: bool) -> Agent {
     let file = mock.account.path().join("management");
     fs::write(&file, MANAGEMENT).unwrap();

@@ -12,7 +12,7 @@ groups:
           description: >-
             See why it ended: `systemctl status remora` or the log of its container. `remora members` at
             another agent shows whether the cluster misses it, too.
-          runbook: docs/operations.md#let-a-supervisor-restart-the-agent
+          runbook: docs/guides/servers.md#let-a-supervisor-restart-the-agent
       - alert: RemoraNoLeader
         expr: etcd_server_has_leader == 0
         for: 30s
@@ -22,7 +22,7 @@ groups:
           description: >-
             Run `remora status` on it: the first problem lists the servers to start. If most of them are lost
             for good, go on with one of the others by `remora recover`.
-          runbook: docs/operations.md#recover-from-a-lost-quorum
+          runbook: docs/guides/backup.md#recover-from-a-lost-quorum
       - alert: RemoraLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total[15m]) > 4
         labels: { severity: ticket }
@@ -31,7 +31,7 @@ groups:
           description: >-
             Look for a slow network between the servers or a slow disk: RemoraSlowDisk, and the log of the
             servers that lost the leadership.
-          runbook: docs/operations.md#frequent-leader-elections
+          runbook: docs/guides/troubleshooting.md#frequent-leader-elections
       - alert: RemoraDiskFull
         expr: remora_raft_disk_full == 1
         labels: { severity: page }
@@ -40,7 +40,7 @@ groups:
           description: >-
             Enlarge the volume, or delete the directory `lost` in the data directory. Delete nothing else
             there. Writes work again without a restart.
-          runbook: docs/operations.md#fix-a-full-disk
+          runbook: docs/guides/troubleshooting.md#fix-a-full-disk
       - alert: RemoraSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) > 0.1
         for: 10m
@@ -50,7 +50,7 @@ groups:
           description: >-
             Every write waits for it. Find who else writes to the disk (`iostat -x 1`), or move the data
             directory to a faster one.
-          runbook: docs/operations.md#move-a-server
+          runbook: docs/guides/servers.md#move-a-server
       - alert: RemoraQuota
         expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8
         for: 5m
@@ -59,7 +59,7 @@ groups:
           summary: "Keys and leases take {{ $value | humanizePercentage }} of their quota"
           description: >-
             Writes fail at 100 %. Delete keys, or raise the quota: `remora servers set --quota BYTES`.
-          runbook: docs/operations.md#fix-database-space-exceeded
+          runbook: docs/guides/troubleshooting.md#fix-database-space-exceeded
       - alert: RemoraServersDiffer
         expr: remora_cluster_replicas_differ == 1
         labels: { severity: page }
@@ -67,7 +67,7 @@ groups:
           summary: "The servers hold different data, says {{ $labels.instance }}"
           description: >-
             Save a backup from each server (`remora snapshot save`), and compare them before you write more.
-          runbook: docs/operations.md#servers-that-differ
+          runbook: docs/guides/troubleshooting.md#servers-that-differ
       - alert: RemoraWritesFail
         expr: rate(remora_cluster_proposal_failures_total[5m]) > 0
         for: 5m
@@ -76,7 +76,7 @@ groups:
           summary: "Writes through {{ $labels.instance }} have failed for 5 minutes"
           description: >-
             `remora status` on it says why: no leader, a full disk, or the quota.
-          runbook: docs/troubleshooting.md#writes-fail
+          runbook: docs/guides/troubleshooting.md#writes-fail
       - alert: RemoraCertificateNotRenewed
         expr: remora_cluster_certificate_seconds < 43200
         labels: { severity: ticket }
@@ -86,7 +86,7 @@ groups:
             An agent renews it long before. `remora status` on it says why it could not: most often it does
             not reach a server, or its clock is wrong. Once the certificate has expired, the others reject
             the agent until it has renewed it.
-          runbook: docs/troubleshooting.md#the-agent-does-not-join-the-cluster
+          runbook: docs/guides/troubleshooting.md#the-agent-does-not-join-the-cluster
 
   - name: remora-agents
     rules:
@@ -99,7 +99,7 @@ groups:
           description: >-
             It answers lookups from memory, and they get out of date. Check the way to port 8300 of the
             servers, then `remora status` on it.
-          runbook: docs/operations.md#monitor
+          runbook: docs/guides/monitoring.md
       - alert: RemoraHeartbeatsMissed
         expr: increase(remora_presence_missed_beats_total[5m]) > 10
         labels: { severity: ticket }
@@ -108,7 +108,7 @@ groups:
           description: >-
             If they stay away, its services count as critical. Look for lost packets or a loaded machine
             between it and the leader (`remora servers`).
-          runbook: docs/troubleshooting.md#my-service-is-not-found
+          runbook: docs/guides/troubleshooting.md#my-service-is-not-found
       - alert: RemoraServiceWithoutInstance
         expr: remora_proxy_endpoints == 0
         for: 1m
@@ -117,7 +117,7 @@ groups:
           summary: "Apps on {{ $labels.instance }} call {{ $labels.service }}, which has no healthy instance"
           description: >-
             `remora checks {{ $labels.service }}` shows the output of the checks that fail.
-          runbook: docs/troubleshooting.md#my-service-is-not-found
+          runbook: docs/guides/troubleshooting.md#my-service-is-not-found
       - alert: RemoraUpstreamErrors
         expr: >-
           sum by (instance, service) (rate(remora_proxy_requests_total{class="5xx"}[5m]))
@@ -128,7 +128,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the calls from {{ $labels.instance }} to {{ $labels.service }} fail"
           description: >-
             `remora upstreams {{ $labels.service }}` on it shows which instances fail, and with which error.
-          runbook: docs/troubleshooting.md#connections-to-the-service-fail
+          runbook: docs/guides/troubleshooting.md#connections-to-the-service-fail
       - alert: RemoraUpstreamFull
         expr: rate(remora_proxy_refused_total[5m]) > 0
         for: 5m
@@ -138,7 +138,7 @@ groups:
           description: >-
             See with `remora top` whether the instances have become slow. If they are well, raise
             `max_connections` of the upstream.
-          runbook: docs/load-balancing.md
+          runbook: docs/guides/load-balancing.md
       - alert: RemoraFileWaits
         expr: remora_files_waiting == 1
         for: 10m
@@ -147,7 +147,7 @@ groups:
           summary: "{{ $labels.file }} on {{ $labels.instance }} waits for a key or an instance"
           description: >-
             `remora status` on it names what is missing. The old file stays in use.
-          runbook: docs/troubleshooting.md#the-agent-is-not-ready
+          runbook: docs/guides/troubleshooting.md#the-agent-is-not-ready
       - alert: RemoraFileFails
         expr: increase(remora_files_failures_total[10m]) > 0
         for: 10m
@@ -156,7 +156,7 @@ groups:
           summary: "{{ $labels.file }} on {{ $labels.instance }} cannot be rendered or written"
           description: >-
             `remora status` on it has the error, with the line of the template. The old file stays in use.
-          runbook: docs/templates.md
+          runbook: docs/guides/templates.md
       - alert: RemoraReloadFails
         expr: increase(remora_files_reload_failures_total[10m]) > 0
         for: 10m
@@ -165,7 +165,7 @@ groups:
           summary: "A program on {{ $labels.instance }} does not reload its new files"
           description: >-
             `remora status` on it has the output of the reload command. The program still uses the old file.
-          runbook: docs/templates.md
+          runbook: docs/guides/templates.md
       - alert: RemoraTlsFilesInvalid
         expr: remora_http_tls_stale == 1
         labels: { severity: ticket }
@@ -173,7 +173,7 @@ groups:
           summary: "{{ $labels.instance }} cannot use the new files of http.tls"
           description: >-
             The old ones stay in use. `remora status` on it names the file and the reason.
-          runbook: docs/security.md
+          runbook: docs/guides/tls.md
       - alert: RemoraTlsCertificateEnds
         expr: remora_http_tls_certificate_seconds < 1209600
         labels: { severity: ticket }
@@ -181,7 +181,7 @@ groups:
           summary: "The http.tls certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
           description: >-
             Put a new certificate in the place of the old one. The agent takes it without a restart.
-          runbook: docs/security.md
+          runbook: docs/guides/tls.md
       - alert: RemoraDnsLimited
         expr: rate(remora_dns_limited_total[5m]) > 1
         for: 5m
@@ -190,4 +190,4 @@ groups:
           summary: "{{ $labels.instance }} drops DNS queries of clients that send too many"
           description: >-
             Find the client in the network's logs. If its rate is right, raise `dns.rate_limit`.
-          runbook: docs/dns.md
+          runbook: docs/guides/dns.md

@@ -49,7 +49,7 @@ fn the_c_library_resolves_services_and_forwarded_names() {
     let at = format!("{}:53", spec.loopback.0);
     let agent = Agent::start(spec.with_args(&["--dns", &at]));
     register(&agent, "web", "10.4.4.4");
-    // The `resolv.conf` of docs/dns.md, with another address.
+    // The `resolv.conf` of docs/guides/dns.md, with another address.
     let resolv = agent.path("resolv.conf");
     let text = format!("nameserver {}\nsearch service.remora\n", agent.spec.loopback.0);
     fs::write(&resolv, text).unwrap();

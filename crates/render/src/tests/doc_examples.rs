@@ -1,4 +1,4 @@
-//! The examples in docs/templates.md, and whether it names everything.
+//! The examples in docs/reference/templates.md, and whether it names everything.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use remora_model::Health;
 use super::World;
 use crate::{Host, HostAddress, OWN_NODE, Template};
 
-const PAGE: &str = include_str!("../../../../docs/templates.md");
+const PAGE: &str = include_str!("../../../../docs/reference/templates.md");
 
 /// The files that add functions, filters and tests to the engine.
 const SOURCES: [&str; 5] = [
@@ -153,5 +153,5 @@ fn every_function_and_filter_has_an_example() {
     let is_missing =
         |name: &&&str| !Regex::new(&format!(r"\b{name}\b")).unwrap().is_match(&examples);
     let missing: Vec<_> = names.iter().filter(is_missing).collect();
-    assert!(missing.is_empty(), "docs/templates.md has no example of {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/templates.md has no example of {missing:?}");
 }
