@@ -65,9 +65,9 @@ struct Tokens {
     shop: String,
 }
 
-/// Enables ACLs with `examples/acl/close.sh`. Returns the tokens that the script creates.
+/// Enables ACLs with `examples/acl/enable.sh`. Returns the tokens that the script creates.
 fn enable_acl(agent: &Agent) -> Tokens {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/acl/close.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/acl/enable.sh");
     let bin = Path::new(paths::program()).parent().unwrap().display();
     let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
     let mut command = Command::new(script);

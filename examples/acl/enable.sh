@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Enables ACLs: afterwards anyone may look up services, and everything else needs a token.
-# Asks the agent at REMORA_HTTP_ADDR (127.0.0.1:8500), and prints each token with what it is for.
+# Uses the agent at REMORA_HTTP_ADDR (127.0.0.1:8500), and prints each token with its name.
 set -euo pipefail
 
 secret() { awk '$1 == "SecretID:" { print $2 }'; }
