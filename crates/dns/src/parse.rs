@@ -192,9 +192,20 @@ impl<'a> Record<'a> {
             let (code, len) = (options.u16()?, options.u16()?);
             let data = options.take(usize::from(len))?;
             if code == OPTION_SUBNET {
-                subnet = Some(data).filter(|data| data.len() >= 4 && data.len() <= 20);
+                subnet = Some(data).filter(|data| is_valid_subnet(data));
             }
         }
         Some(Edns { size: self.class, version, dnssec_ok: flags & 0x80 != 0, subnet })
+    }
+}
+
+/// Returns whether a client subnet has a known family, and an address as long as its prefix (RFC
+/// 7871, section 6). The response repeats the option, and would be malformed with any other.
+fn is_valid_subnet(option: &[u8]) -> bool {
+    match option {
+        [0, 1, prefix @ ..=32, _, address @ ..] | [0, 2, prefix @ ..=128, _, address @ ..] => {
+            address.len() == usize::from(prefix.div_ceil(8))
+        }
+        _ => false,
     }
 }

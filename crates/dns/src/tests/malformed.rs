@@ -127,6 +127,24 @@ async fn every_answer_to_an_opt_has_one() {
     }
 }
 
+#[tokio::test]
+async fn a_malformed_subnet_is_not_repeated() {
+    let mut fixture = Fixture::new(&Config::default()).await;
+    for (subnet, is_valid) in [
+        ("00010000", true),
+        ("00021100200180", true),
+        ("63000000000000", false),
+        ("00012000c00002", false),
+        ("00010800c00002", false),
+        ("00012800c000020101", false),
+    ] {
+        let len = subnet.len() / 2;
+        let rest = format!("{FOO}00010001000029040000000000{:04x}0008{len:04x}{subnet}", len + 4);
+        let (_, out) = fixture.raw(&packet("0100", "0001000000000001", &rest), UDP);
+        assert_eq!(out.ends_with(&hex(&format!("0008{len:04x}{subnet}"))), is_valid, "{subnet}");
+    }
+}
+
 proptest! {
     #[test]
     fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
