@@ -17,6 +17,7 @@ mod problems;
 mod snapshot;
 mod status;
 mod status_stream;
+mod syntax;
 mod traffic;
 pub mod ui;
 
@@ -90,6 +91,7 @@ pub fn router(parts: AdminParts) -> Router {
         .route("/status", get(status::show))
         .route("/status/caller", get(caller::describe).post(caller::check))
         .route("/status/stream", get(status_stream::stream))
+        .route("/status/syntax", post(syntax::check))
         .route("/admin/agent/drain", post(drain::drain))
         .merge(agent::routes(&parts))
         .merge(health::routes(&parts))
