@@ -32,8 +32,8 @@ pub(in crate::cli) struct ApiArgs {
     /// Private key of the client certificate, PEM [env: REMORA_CLIENT_KEY, then CONSUL_CLIENT_KEY]
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// ACL token or login token to authenticate with [env: REMORA_TOKEN, then CONSUL_HTTP_TOKEN].
-    /// Without one, REMORA_USER and REMORA_PASSWORD log in as a user of etcd
+    /// ACL token or login token to authenticate with. Without one, REMORA_USER and REMORA_PASSWORD
+    /// log in as a user of etcd [env: REMORA_TOKEN, then CONSUL_HTTP_TOKEN]
     #[arg(long, value_name = "TOKEN")]
     token: Option<String>,
     /// File with that token [env: REMORA_TOKEN_FILE, then CONSUL_HTTP_TOKEN_FILE]

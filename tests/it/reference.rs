@@ -93,8 +93,9 @@ impl Help {
                 title = line.trim_end_matches(':').to_owned();
                 help.lists.push((title.clone(), Vec::new()));
             } else if title.is_empty() {
-                let space = if help.about.is_empty() { "" } else { " " };
-                help.about += &format!("{space}{item}");
+                // clap prints each paragraph as one line, the first without its period.
+                let period = if help.about.is_empty() { "" } else { ". " };
+                help.about += &format!("{period}{}", item.trim_end_matches('.'));
             } else if title == "Usage" {
                 help.usage.push(item.to_owned());
             } else if title == "Examples" {
@@ -179,7 +180,9 @@ impl Sections {
     }
 
     fn add_details(&mut self, name: &str, help: &Help, subcommands: &[&String]) {
-        let all = help.list("Arguments").iter().chain(help.list("Options"));
+        let all = help.lists.iter();
+        let all = all.filter(|(title, _)| title != "Commands" && title != "Connection options");
+        let all = all.flat_map(|(_, rows)| rows);
         let mut rows: Vec<Row> = all.filter(|row| row.0 != "-h, --help").cloned().collect();
         if rows.extract_if(.., |row| row.0 == "--json").count() == 0 {
             self.without_json.push(format!("`{name}`"));

@@ -172,7 +172,7 @@ pub async fn remove_mirror(target: &Target<'_>, dry_run: bool) -> Result<Vec<Str
     let diff = diff_nodes(present.keys(), &Nodes::new(), &present, Overwrite::Mirrored, &removable);
     if !dry_run && let Some(failure) = write::apply(target, &diff.writes).await?.first() {
         let why = printable(&format!("{}: {}", failure.name, failure.reason()));
-        return Err(anyhow!("cannot remove {why}; stop the follower, and try again"));
+        return Err(anyhow!("cannot remove {why}; stop the importer, and try again"));
     }
     Ok(diff.writes.into_iter().map(|write| write.name).collect())
 }
