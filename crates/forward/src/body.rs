@@ -75,7 +75,8 @@ impl ForwardedBody {
     /// Buffers a body that has no limit, as far as [`ReadAhead`] has memory. The caller has
     /// authorized its request.
     pub async fn read_upload(body: Body) -> Result<ForwardedBody, BodyError> {
-        let read = ReadAhead::read(pieces(body, limits::HTTP_BODY_TIMEOUT).boxed(), Bytes::len);
+        let read =
+            ReadAhead::read_backup(pieces(body, limits::HTTP_BODY_TIMEOUT).boxed(), Bytes::len);
         let read = read.await?;
         if read.rest.is_some() {
             return Ok(Self::streamed(read.into_stream().boxed(), None));

@@ -13,7 +13,8 @@ use remora_model::limits;
 use crate::max_response_size;
 
 /// One permit for each byte.
-static BUDGET: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(max_response_size()));
+static RESPONSES: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(max_response_size()));
+static BACKUPS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(max_response_size()));
 
 /// The first items of a stream, or all of them. They count against the budget while this exists.
 pub struct ReadAhead<T, S> {
@@ -25,8 +26,13 @@ pub struct ReadAhead<T, S> {
 
 impl<T, E, S: Stream<Item = Result<T, E>> + Unpin> ReadAhead<T, S> {
     /// Reads until the stream ends or the budget is used up. `size_of` returns bytes.
-    pub async fn read(source: S, size_of: fn(&T) -> usize) -> Result<Self, E> {
-        Self::read_within(&BUDGET, source, size_of).await
+    pub(crate) async fn read(source: S, size_of: fn(&T) -> usize) -> Result<Self, E> {
+        Self::read_within(&RESPONSES, source, size_of).await
+    }
+
+    /// Reads within a budget that only operators can use up. `size_of` returns bytes.
+    pub async fn read_backup(source: S, size_of: fn(&T) -> usize) -> Result<Self, E> {
+        Self::read_within(&BACKUPS, source, size_of).await
     }
 
     async fn read_within(

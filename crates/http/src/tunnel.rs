@@ -11,7 +11,7 @@ use futures::channel::mpsc;
 use futures::future::{BoxFuture, join};
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use http::{HeaderName, HeaderValue, Request, Response};
-use http_body::Body;
+use http_body::{Body, Frame};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use hyper::body::Incoming;
 use hyper::rt::Executor;
@@ -35,8 +35,9 @@ use crate::response::budgeted;
 const PING: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Marks a request that is not [`Streamed`]. No client can delay it, so a stopping server waits for
-/// its body and for the end of its response.
+/// Marks a request that is not [`Streamed`]. No client can delay its body, so a stopping server
+/// waits for that. It waits for the response only while that moves: an edge whose buffer is full
+/// reads at its client's pace.
 const BUFFERED: HeaderName = HeaderName::from_static("x-remora-buffered");
 
 /// Applies the settings of both ends, whose builders share no trait. Many clients use one tunnel,
@@ -170,13 +171,14 @@ pub async fn serve_tunnel(
         let share = request.headers().contains_key(BUFFERED).then(|| counted.begin());
         let answering =
             audit.serve(request, |request| in_progress(counted.call(&handler, request)));
+        let counted = counted.clone();
         answering.map_ok(move |response| {
-            // The body owns the share, so that it counts until the body is sent.
-            let holding = move |error: std::io::Error| {
-                let _ = &share;
-                error
+            let work = share.map(|_| counted);
+            let note_progress = move |frame: Frame<Bytes>| {
+                work.iter().for_each(Work::note_progress);
+                frame
             };
-            budgeted(response, refusal, None).map(|body| body.map_err(holding))
+            budgeted(response, refusal, None).map(|body| body.map_frame(note_progress))
         })
     });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));
@@ -275,6 +277,25 @@ mod tests {
         let request = Request::put("http://localhost/").body(Full::from(vec![0; 1 << 20]));
         let response = sender.send(request.unwrap()).await.unwrap();
         assert_eq!(response.into_body().collect().await.unwrap().to_bytes().len(), 1 << 20);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stopping_server_does_not_wait_for_a_stalled_response() {
+        let service = tower::service_fn(async |_: Request<axum::body::Body>| {
+            Ok::<_, Infallible>(Response::new(axum::body::Body::from(vec![0; 4 << 20])))
+        });
+        let handler = Handler::new(service, crate::Routes(&[]));
+        let (client, server) = duplex(4096);
+        let shutdown = Shutdown::default();
+        let serving =
+            serve_tunnel(Box::new(server), "edge".into(), handler, None, shutdown.clone());
+        let serving = tokio::spawn(serving);
+        let (mut sender, connection) = h2::client::handshake(client).await.unwrap();
+        tokio::spawn(connection);
+        let request = Request::get("http://localhost/").header(BUFFERED, "true").body(()).unwrap();
+        let _unread = sender.send_request(request, true).unwrap().0.await.unwrap();
+        shutdown.begin();
+        timeout(2 * limits::HTTP_STOP_GRACE, serving).await.unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]

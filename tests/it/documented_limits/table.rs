@@ -73,7 +73,7 @@ pub fn documented() -> Vec<Limit> {
         INCOMPLETE_BODIES "Partly received bodies per agent"
         REQUEST_MEMORY_DIVISOR "Share of memory for large requests in progress"
         REQUEST_SMALL "Request size exempt from that budget"
-        RESPONSE_MEMORY_DIVISOR "Share of memory for each of two budgets for unsent responses, and for the transfers that an edge buffers"
+        RESPONSE_MEMORY_DIVISOR "Share of memory for each of two budgets for unsent responses"
         RESPONSE_SMALL "Response size exempt from both budgets"
         RESPONSE_MEDIUM "Response size in the first budget"
         RESPONSE_RATE "Minimum that a client reads per second"

@@ -17,6 +17,7 @@ use crate::peer::error::ReadError;
 use crate::peer::export::{Backup, ExportError, Frame, Request};
 use crate::peer::messages;
 
+/// Attempts of an export that breaks off, however long each has taken.
 const ATTEMPTS: usize = 3;
 /// Time for this agent and its relay to leave a stopping server.
 const REPEAT_PAUSE: Duration = Duration::from_millis(500);
@@ -37,17 +38,20 @@ async fn repeated<T, F>(export: impl Fn() -> F) -> Result<T, ExportError>
 where
     F: Future<Output = Result<T, ExportError>>,
 {
-    let deadline = Instant::now() + limits::LEADER_TIMEOUT;
-    for _ in 1..ATTEMPTS {
+    let mut deadline = Instant::now() + limits::LEADER_TIMEOUT;
+    let mut attempts = 1;
+    loop {
         match export().await {
-            Err(ExportError::Broken(_)) => {}
-            // A stopping agent says so at once; the search for a leader takes until the deadline.
+            Err(ExportError::Broken(_)) if attempts < ATTEMPTS => {
+                attempts += 1;
+                deadline = Instant::now() + limits::LEADER_TIMEOUT;
+            }
+            // An agent that stops or starts refuses at once.
             Err(ExportError::Read(_)) if Instant::now() < deadline => {}
             result => return result,
         }
         sleep(REPEAT_PAUSE).await;
     }
-    export().await
 }
 
 async fn download(edge: &Edge, request: &Request) -> Result<Backup, ExportError> {
@@ -64,7 +68,7 @@ async fn download(edge: &Edge, request: &Request) -> Result<Backup, ExportError>
             Err(error) => Some((Err(error), None)),
         }
     });
-    let read = ReadAhead::read(pieces.boxed(), Bytes::len).await?;
+    let read = ReadAhead::read_backup(pieces.boxed(), Bytes::len).await?;
     if read.rest.is_none() && read.items.iter().map(|piece| piece.len() as u64).sum::<u64>() < len {
         return Err(ExportError::Broken("the server has ended it early".to_owned()));
     }

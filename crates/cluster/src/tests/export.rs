@@ -52,18 +52,10 @@ async fn an_edge_behind_a_relay_exports_a_servers_state() {
     let ours = whole(edge.cluster.back_up(&nobody).await.unwrap()).await;
     assert_eq!(ours, whole(server.cluster.back_up(&nobody).await.unwrap()).await);
 
-    // If the connection breaks, the client can see that the backup is incomplete.
-    let mut cut = edge.cluster.back_up(&nobody).await.unwrap();
-    let mut come = cut.pieces.next().await.unwrap().unwrap().len();
+    // The edge has all of it before its client gets the first piece.
+    let unread = edge.cluster.back_up(&nobody).await.unwrap();
     relay.stop().await;
-    let mut broken = false;
-    while let Some(piece) = cut.pieces.next().await {
-        match piece {
-            Ok(piece) => come += piece.len(),
-            Err(_) => broken = true,
-        }
-    }
-    assert!(broken || (come as u64) < cut.len, "{come} of {} bytes", cut.len);
+    assert!(!whole(unread).await.is_empty());
     for agent in [edge, server] {
         agent.stop().await;
     }

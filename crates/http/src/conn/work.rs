@@ -28,13 +28,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Counts the handlers of one connection that are running and do not wait for their client.
 #[derive(Clone, Default)]
-pub struct Work(Arc<AtomicUsize>);
+pub struct Work(Arc<Activity>);
+
+#[derive(Default)]
+struct Activity {
+    running: AtomicUsize,
+    has_progressed: AtomicBool,
+}
 
 impl Work {
     /// Counts one piece of work until the result is dropped.
     pub fn begin(&self) -> Share {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.0.running.fetch_add(1, Ordering::Relaxed);
         Share { work: self.clone(), is_counted: AtomicBool::new(true) }
+    }
+
+    /// Starts the grace period again.
+    pub fn note_progress(&self) {
+        self.0.has_progressed.store(true, Ordering::Relaxed);
     }
 
     /// Calls the handler, and counts it until it responds.
@@ -75,7 +86,8 @@ impl Work {
         let mut idle_since = Instant::now();
         while idle_since.elapsed() < limits::HTTP_STOP_GRACE {
             sleep(POLL_INTERVAL).await;
-            if self.0.load(Ordering::Relaxed) > 0 {
+            let has_progressed = self.0.has_progressed.swap(false, Ordering::Relaxed);
+            if has_progressed || self.0.running.load(Ordering::Relaxed) > 0 {
                 idle_since = Instant::now();
             }
         }
@@ -94,9 +106,9 @@ impl Share {
             return;
         }
         if is_counted {
-            self.work.0.fetch_add(1, Ordering::Relaxed);
+            self.work.0.running.fetch_add(1, Ordering::Relaxed);
         } else {
-            self.work.0.fetch_sub(1, Ordering::Relaxed);
+            self.work.0.running.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
