@@ -95,6 +95,8 @@ pub enum RequiredPermission<'a> {
     User,
     /// To have the role root, or a token that may write ACLs.
     Root,
+    /// Like `Root`, or to have a token with the rule `backup = "read"`.
+    Backup,
     Read(&'a KeyRange),
     Write(&'a KeyRange),
     /// To be that user, or root.
@@ -314,7 +316,7 @@ impl Authorizer<'_> {
 fn user_may(accounts: &UserTable, name: &str, user: &User, need: RequiredPermission<'_>) -> bool {
     match need {
         RequiredPermission::User => true,
-        RequiredPermission::Root => false,
+        RequiredPermission::Root | RequiredPermission::Backup => false,
         RequiredPermission::Read(range) => accounts.reads(user, range),
         RequiredPermission::Write(range) => accounts.writes(user, range),
         RequiredPermission::Oneself(other) => name == other,
@@ -338,8 +340,10 @@ fn token_may(grants: &EffectiveRules, need: RequiredPermission<'_>) -> bool {
             let opened = grants.default_allow && !grants.users_enabled;
             !grants.is_anonymous() || opened
         }
+        RequiredPermission::Backup if grants.rules.iter().any(|rules| rules.reads_backups) => true,
         // A token that may write ACLs can grant itself everything. Consul calls that management.
         RequiredPermission::Root
+        | RequiredPermission::Backup
         | RequiredPermission::Oneself(_)
         | RequiredPermission::RoleOf(_) => grants.allows(Resource::Acl, b"", Level::Write),
         RequiredPermission::Read(range) => grants.allows_range(range, Level::Read),
@@ -355,6 +359,7 @@ fn lacks(grants: &EffectiveRules, need: RequiredPermission<'_>) -> Option<Missin
     let (resource, level, name) = match need {
         RequiredPermission::User => return None,
         RequiredPermission::Root
+        | RequiredPermission::Backup
         | RequiredPermission::Oneself(_)
         | RequiredPermission::RoleOf(_) => (Resource::Acl, Level::Write, String::new()),
         RequiredPermission::Read(range) => (Resource::Key, Level::Read, text(range)),

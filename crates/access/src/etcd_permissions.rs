@@ -9,6 +9,8 @@ pub enum CallPermission {
     User,
     /// The caller must have the role root.
     Root,
+    /// Like `Root`, or the caller has a token that may read backups.
+    Backup,
     /// Depends on the message: on the keys, the user or the role in it.
     Message,
 }
@@ -59,7 +61,7 @@ calls! {
     Defragment: Root,
     Hash: Root,
     HashKv: Root,
-    Snapshot: Root,
+    Snapshot: Backup,
     MoveLeader: Root,
     Downgrade: Root,
     AuthEnable: Root,

@@ -23,6 +23,8 @@ pub fn parse(text: &str) -> Result<Rules, RulesError> {
     for Item { names, value, .. } in hcl::read(text, Grammar::Policies)? {
         let Some((first, rest)) = names.split_first() else { continue };
         let first = first.to_ascii_lowercase();
+        // Other values are ignored, as by releases without this rule, which apply the same log.
+        rules.reads_backups |= first == BACKUP && is_backup_rule(rest, &value);
         let (word, prefix) = match first.strip_suffix("_prefix") {
             Some(word) => (word, true),
             None => (first.as_str(), false),
@@ -39,6 +41,12 @@ pub fn parse(text: &str) -> Result<Rules, RulesError> {
         }
     }
     Ok(rules)
+}
+
+pub(super) const BACKUP: &str = "backup";
+
+pub(super) fn is_backup_rule(names: &[String], value: &Value) -> bool {
+    names.is_empty() && matches!(value, Value::Text(word) if word == "read")
 }
 
 /// Resources of other Consul editions or of its service mesh, which Remora does not have.

@@ -3,7 +3,7 @@
 //! The parser itself cannot refuse more: it runs when the log is applied, also on stored policies.
 
 use super::hcl::{self, Grammar, Item, Value};
-use super::policy::{RulesError, misspelt, named};
+use super::policy::{BACKUP, RulesError, is_backup_rule, misspelt, named};
 use super::rule::Resource;
 
 /// Checks the rules of a policy that is about to be written. Syntax errors are left to the parser.
@@ -22,6 +22,9 @@ pub fn check_rules(text: &str) -> Result<(), RulesError> {
                 levels.push((resource, &item.value));
             }
             Some(_) => named(rest, &item.value, &mut |name, body| check_body(item, name, body))?,
+            None if word == BACKUP && !is_backup_rule(rest, &item.value) => {
+                return Err(error(item.line, "the only rule for backups is `backup = \"read\"`"));
+            }
             // Identities belong to the service mesh, so there is nothing to deny.
             None if word != "identity" && restricts(&item.value, &items) => {
                 let why =
@@ -111,6 +114,7 @@ mod tests {
             ),
             (r#"secrets "a" { policy = "deny" }"#, "`secrets` is not supported"),
             (r#"keys "a" { policy = "deny" }"#, "write `key`"),
+            (r#"backup = "deny""#, "the only rule for backups"),
         ] {
             let error = check_rules(text).expect_err(text).to_string();
             assert!(error.contains(expected), "{text}: {error}");

@@ -56,4 +56,6 @@ pub enum RoutePermission {
     Requires(Resource, Level, NameSource),
     /// The role root, or a token that may write ACLs.
     Management,
+    /// Like `Management`, or a token that may read backups.
+    Backup,
 }

@@ -137,7 +137,12 @@ struct ResourceRules {
 
 /// The rules of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Rules(BTreeMap<Resource, ResourceRules>);
+pub struct Rules {
+    resources: BTreeMap<Resource, ResourceRules>,
+    /// Set by `backup = "read"`. It is no [`Resource`], because neither the default policy nor the
+    /// built-in read-only policy may grant it.
+    pub(super) reads_backups: bool,
+}
 
 impl Rules {
     /// Adds a rule for exactly that name.
@@ -153,18 +158,18 @@ impl Rules {
     }
 
     pub fn add(&mut self, resource: Resource, name: &str, level: Level) {
-        let names = &mut self.0.entry(resource).or_default().exact;
+        let names = &mut self.resources.entry(resource).or_default().exact;
         put(names, resource.folded(name.as_bytes()), level);
     }
 
     pub fn add_prefix(&mut self, resource: Resource, prefix: &str, level: Level) {
-        let names = &mut self.0.entry(resource).or_default().prefix;
+        let names = &mut self.resources.entry(resource).or_default().prefix;
         put(names, resource.folded(prefix.as_bytes()), level);
     }
 
     /// Returns the rule that matches the name most specifically.
     pub fn find(&self, resource: Resource, name: &[u8]) -> Option<(Specificity, Level)> {
-        let named = self.0.get(&resource)?;
+        let named = self.resources.get(&resource)?;
         let folded;
         let name = if resource.folds() {
             folded = resource.folded(name);
@@ -181,24 +186,24 @@ impl Rules {
 
     /// Returns whether a rule denies some name of the resource.
     pub(super) fn denies_any(&self, resource: Resource) -> bool {
-        let Some(named) = self.0.get(&resource) else { return false };
+        let Some(named) = self.resources.get(&resource) else { return false };
         named.exact.values().chain(named.prefix.values()).any(|level| *level == Level::Deny)
     }
 
     /// Returns whether a rule is about the resource.
     pub(super) fn matches_any(&self, resource: Resource) -> bool {
-        self.0.contains_key(&resource)
+        self.resources.contains_key(&resource)
     }
 
     /// Returns whether every name of the resource has a rule.
     pub(super) fn matches_every(&self, resource: Resource) -> bool {
-        self.0.get(&resource).is_some_and(|named| named.prefix.contains_key(&[][..]))
+        self.resources.get(&resource).is_some_and(|named| named.prefix.contains_key(&[][..]))
     }
 
     /// Returns the names at which the applicable rule can change, in no order. All names between
     /// two neighbours of them are treated like the lower one.
     pub fn edges(&self, resource: Resource) -> impl Iterator<Item = Vec<u8>> + '_ {
-        let named = self.0.get(&resource).into_iter();
+        let named = self.resources.get(&resource).into_iter();
         named.flat_map(|named| {
             let exact =
                 named.exact.keys().flat_map(|key| [key.clone(), [key, &b"\0"[..]].concat()]);

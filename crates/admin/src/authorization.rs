@@ -8,7 +8,7 @@ use axum::extract::{Query, Request, State};
 use axum::middleware::Next;
 use axum::response::IntoResponse as _;
 use http::header::CACHE_CONTROL;
-use http::{HeaderValue, Response};
+use http::{HeaderValue, Method, Response};
 
 use remora_access::{ANONYMOUS, Caller, Denied, Level, RequiredPermission, Resource};
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential, OwnToken};
@@ -23,6 +23,10 @@ use super::{AdminParts, reject_forwarded};
 enum Right {
     /// A management token.
     Operator,
+    /// A management token, or `read` on a resource without names.
+    List(Resource),
+    /// A management token, or `backup = "read"`.
+    Backup,
     /// `agent:write` on this agent.
     ControlAgent,
     /// `node:write` on this node, like node maintenance, which has the same effect.
@@ -30,10 +34,13 @@ enum Right {
 }
 
 impl Right {
-    fn of(path: &str) -> Option<Right> {
+    fn of(method: &Method, path: &str) -> Option<Right> {
         Some(match path.strip_prefix("/admin/")? {
             "agent/drain" => Right::Drain,
             "agent/eject" | "agent/readmit" | "agent/render" => Right::ControlAgent,
+            "servers" if method == Method::GET => Right::List(Resource::Operator),
+            "acl" | "join-tokens" if method == Method::GET => Right::List(Resource::Acl),
+            "snapshot" if method == Method::GET => Right::Backup,
             _ => Right::Operator,
         })
     }
@@ -48,7 +55,11 @@ impl Right {
         authorizer.may(match self {
             Right::ControlAgent => write(Resource::Agent),
             Right::Drain if has_node_rules => write(Resource::Node),
-            Right::Drain | Right::Operator => RequiredPermission::Root,
+            Right::List(resource) if authorizer.may(RequiredPermission::Root).is_err() => {
+                RequiredPermission::Rule(resource, "", Level::Read)
+            }
+            Right::Backup => RequiredPermission::Backup,
+            Right::Drain | Right::List(_) | Right::Operator => RequiredPermission::Root,
         })
     }
 }
@@ -59,7 +70,7 @@ pub(super) async fn authorize_request(
     request: Request,
     next: Next,
 ) -> Response<Body> {
-    let Some(right) = Right::of(request.uri().path()) else {
+    let Some(right) = Right::of(request.method(), request.uri().path()) else {
         return next.run(request).await;
     };
     let mut response = match admit(&parts, right, request).await {
@@ -100,7 +111,7 @@ async fn authorize(
     // A hook does not retry, so a drain waits.
     let state = match right {
         Right::Drain => cluster.synced().await?,
-        Right::Operator | Right::ControlAgent => cluster.read(Consistency::Local).await?,
+        _ => cluster.read(Consistency::Local).await?,
     };
     let takes_default_token = right == Right::Drain && !state.accounts().enabled();
     let credential = match (credential, cluster.own_token(OwnToken::Default)) {

@@ -116,6 +116,17 @@ impl Client {
         self.get(&format!("{}/name/{}", kind.routes().0, escape(name))).await
     }
 
+    /// Returns the policy with this name and its rules. It searches the list, because a read by
+    /// name has one status for a missing policy and for a denial.
+    pub async fn find_policy(&self, name: &str) -> Result<Option<Object>> {
+        let policies = self.objects(ObjectKind::Policy).await?;
+        let mut names = policies.iter().filter_map(|policy| policy.get("Name")?.as_str());
+        match names.find(|found| found.eq_ignore_ascii_case(name)) {
+            Some(name) => self.object_named(ObjectKind::Policy, name).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
     pub async fn create_object(&self, kind: ObjectKind, object: &Object) -> Result<Object> {
         self.send_json(Method::PUT, kind.routes().0, object).await?.json()
     }

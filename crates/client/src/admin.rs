@@ -92,8 +92,9 @@ impl Client {
     /// Fails if the agent is not a server, or the caller is not an operator. The agent would reject
     /// an upload without reading it, and its reason would be lost with the connection.
     pub async fn check_may_restore(&self) -> Result {
-        match self.servers().await {
-            Err(error) if error.is_refusal() || error.status().is_none() => Err(error),
+        // An empty upload passes the same checks as a real one, and then fails as invalid.
+        match self.send(Method::PUT, "/admin/import/etcd?dry_run=true", Vec::new()).await?.check() {
+            Err(error) if error.is_refusal() => Err(error),
             _ => Ok(()),
         }
     }

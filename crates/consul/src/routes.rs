@@ -256,7 +256,7 @@ use Methods as M;
 use NameSource::{Agent, Message, Path};
 use Operator as Op;
 use Resource as R;
-use RoutePermission::{Management, Open, Rows, ValidToken};
+use RoutePermission::{Backup, Management, Open, Rows, ValidToken};
 
 /// The routes in the order of the search: frequent ones first, and longer paths before their
 /// prefixes.
@@ -371,7 +371,7 @@ pub const ROUTES: &[Route] = &[
     mesh_route("/v1/peering/", M::Every, Mesh::CrossCluster("peerings")),
     mesh_route("/v1/partitions", M::Get, Mesh::CrossCluster("partitions")),
     mesh_route("/v1/partition/", M::Every, Mesh::CrossCluster("partitions")),
-    route("/v1/snapshot", M::GetPut, E::Snapshot, "snapshot", Management),
+    route("/v1/snapshot", M::GetPut, E::Snapshot, "snapshot", Backup).changed_by(Management),
     route("/v1/txn", M::Put, E::Txn, "txn", writes(R::Key, Message)),
     route("/v1/session/create", M::Put, E::SessionCreate, "session", writes(R::Session, Message)),
     route(

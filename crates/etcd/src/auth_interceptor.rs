@@ -110,6 +110,7 @@ impl CallContext {
             CallPermission::Open | CallPermission::Message => return Ok(ctx),
             CallPermission::User => RequiredPermission::User,
             CallPermission::Root => RequiredPermission::Root,
+            CallPermission::Backup => RequiredPermission::Backup,
         };
         // The read fails while the agent has no state yet, because that state may forbid the call.
         let state = ctx.frontend.cluster.read(Consistency::Local).await?;

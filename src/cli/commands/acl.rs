@@ -4,6 +4,7 @@ mod entries;
 mod links;
 mod named;
 mod policy;
+pub(super) mod presets;
 mod role;
 mod token;
 

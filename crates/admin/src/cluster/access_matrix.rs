@@ -97,9 +97,10 @@ impl Harness {
                     let (status, response) = self.ask_as(token, method, &path, body).await;
                     let text = response.as_str().unwrap_or_default();
                     let denied = status == 403 && text.starts_with(why);
-                    // That token has `node:write`.
-                    let may_drain = path == "/admin/agent/drain" && *token == WEAK;
-                    let is_expected = if may_drain { status == 200 } else { denied };
+                    // That token has `node:write` and `operator:write`.
+                    let is_granted = matches!(&*path, "/admin/agent/drain" | "/admin/servers");
+                    let is_expected =
+                        if is_granted && *token == WEAK { status == 200 } else { denied };
                     assert!(is_expected, "{method} {path} with {token:?}: {status} {response}");
                 }
                 for token in allowed {
@@ -200,4 +201,29 @@ async fn with_acls_enabled_the_status_is_filtered() {
     assert!(names(&page) == 1 && page["board"].is_null(), "{page}");
     let page = agent(MANAGER).await.1;
     assert!(names(&page) == 1 && page["board"].is_array(), "{page}");
+}
+
+#[tokio::test]
+async fn a_rule_for_reading_opens_only_its_lists() {
+    for (rules, expected) in [
+        (r#"operator = "read""#, &["GET /admin/servers"][..]),
+        (r#"acl = "read""#, &["GET /admin/join-tokens", "GET /admin/acl"]),
+        (r#"backup = "read""#, &["GET /admin/snapshot"]),
+    ] {
+        let harness = harness();
+        harness.with_tokens().await;
+        let policy = PolicyPut::made(AclId(80), "reader", rules);
+        harness.propose(Command::Acl(AclCommand::PolicyPut(policy))).await;
+        harness.propose(put_token(81, READER, AclId(80))).await;
+        let mut allowed = Vec::new();
+        for (path, methods, body) in ENDPOINTS.into_iter().chain(AGENT_ENDPOINTS) {
+            let path = path.replace("{id}", "9").replace("{node}", "ghost");
+            for method in methods.split(' ') {
+                if harness.ask_as(READER, method, &path, body).await.0 != 403 {
+                    allowed.push(format!("{method} {path}"));
+                }
+            }
+        }
+        assert_eq!(allowed, expected, "{rules}");
+    }
 }

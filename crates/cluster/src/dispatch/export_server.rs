@@ -73,13 +73,13 @@ async fn answer(
             let reached = timeout(limits::EXPORT_CATCH_UP, server.replica.wait_for(request.seen));
             reached.await.map_err(|_| ReadError::NotSynced)?;
             let state = server.replica.snapshot();
-            check_permission(server, &state, request.caller)?;
+            check_permission(server, &state, request.caller, RequiredPermission::Root)?;
             let hash = scans.key_hash(state, revision).await?;
             Ok(send(stream, &Frame::KeyHash(hash)).await)
         }
         ExportKind::Backup => {
             let state = retry::read(server, &server.replica).await?;
-            check_permission(server, &state, request.caller)?;
+            check_permission(server, &state, request.caller, RequiredPermission::Backup)?;
             let mut backup = scans.back_up(state).await?;
             let sent = async {
                 send(stream, &Frame::Backup(backup.len)).await?;
@@ -94,15 +94,19 @@ async fn answer(
     }
 }
 
-/// Checks that the caller is root, which both exports need. A server does not trust an edge's
-/// authentication, and verifies the token itself.
-fn check_permission(server: &Server, state: &State, caller: Caller) -> Result<(), CommandRejected> {
+/// A server does not trust an edge's authentication, and verifies the token itself.
+fn check_permission(
+    server: &Server,
+    state: &State,
+    caller: Caller,
+    need: RequiredPermission<'_>,
+) -> Result<(), CommandRejected> {
     let caller = match caller {
         Caller::UnresolvedToken(token) => server.authenticator.resolve_token(&token).caller,
         Caller::Nobody => Caller::Nobody,
         Caller::InvalidToken | Caller::User { .. } | Caller::TokenHash(_) => Caller::InvalidToken,
     };
-    Ok(state.authorize(&caller, RequiredPermission::Root)?)
+    Ok(state.authorize(&caller, need)?)
 }
 
 /// Forwards an export frame by frame, no faster than the receiver takes the frames.

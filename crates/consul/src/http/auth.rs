@@ -157,6 +157,7 @@ impl ConsulRequest<'_> {
                 authorizer.may(RequiredPermission::Rule(resource, &name, level))?;
             }
             RoutePermission::Management => authorizer.may(RequiredPermission::Root)?,
+            RoutePermission::Backup => authorizer.may(RequiredPermission::Backup)?,
         }
         Ok(())
     }

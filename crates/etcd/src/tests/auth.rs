@@ -452,7 +452,9 @@ async fn grpc_calls_require_the_same_permissions() {
     let (api, root, bob) = harness().await;
     done(&api, &root, "auth/user/add", json!({"name": "ann", "options": {"no_password": true}}))
         .await;
-    let same = |call: &&Call| matches!(call.right(), CallPermission::User | CallPermission::Root);
+    let same = |call: &&Call| {
+        matches!(call.right(), CallPermission::User | CallPermission::Root | CallPermission::Backup)
+    };
     let mut walked = 0;
     for call in Call::ALL.iter().copied().filter(|call| same(&call)) {
         if code(&api, call, "", None).await == "12" {

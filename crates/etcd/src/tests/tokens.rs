@@ -98,7 +98,8 @@ async fn walk_rpc(api: &GrpcRouter, call: Call, callers: &Callers<'_>) {
     let denied = ["7", "3", "2"];
     for token in [""].iter().chain([&APP]).chain(&callers.users) {
         let code = code(api, call, token, None).await;
-        let closed = call.right() == CallPermission::Root || token.is_empty();
+        let closed = matches!(call.right(), CallPermission::Root | CallPermission::Backup)
+            || token.is_empty();
         assert_eq!(denied.contains(&&*code), closed && code != "12", "{call:?} by {token}: {code}");
     }
     for master in &callers.masters {

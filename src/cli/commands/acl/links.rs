@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use remora_client::{Client, Object};
 
+use super::presets::Preset;
 use crate::cli::Result;
 
 /// The flags that link policies and identities. A given list replaces the existing one.
@@ -15,6 +16,10 @@ pub(super) struct LinkArgs {
     /// ID of a policy; may be repeated
     #[arg(long, value_name = "ID")]
     policy_id: Vec<String>,
+    /// Ready policy, created as remora-NAME: `monitoring` reads health and metrics, `operator` also
+    /// servers, sessions and ACLs, and `backup` saves backups; may be repeated
+    #[arg(long, value_name = "NAME")]
+    preset: Vec<Preset>,
     /// Service that may be registered and may find others; may be repeated
     #[arg(long, value_name = "SERVICE")]
     service_identity: Vec<String>,
@@ -26,7 +31,11 @@ pub(super) struct LinkArgs {
 impl LinkArgs {
     /// Adds the lists that were given to the body of a request.
     pub(super) async fn add_to(&self, entry: &mut Object, api: &Client) -> Result {
-        add_list(entry, "Policies", named(&self.policy_name, &self.policy_id));
+        let mut policies = self.policy_name.clone();
+        for preset in &self.preset {
+            policies.push(preset.install(api).await?);
+        }
+        add_list(entry, "Policies", named(&policies, &self.policy_id));
         // Consul's command line takes the datacenters after a colon.
         let service = |text: &String| match text.split_once(':') {
             Some((name, datacenters)) => {
