@@ -10,6 +10,7 @@ mod port_users;
 mod signals;
 mod temp_data_dir;
 mod trace_exporter;
+mod unit_state;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -41,6 +42,7 @@ use frontends::Frontends;
 use insecure_listeners::InsecureListeners;
 use listeners::Listeners;
 use trace_exporter::TraceExporter;
+use unit_state::UnitState;
 
 pub use app::StartError;
 pub use control_loop::ConfigSource;
@@ -70,6 +72,7 @@ pub struct Agent {
     files: Files,
     listeners: ListenerStatus,
     traces: TraceExporter,
+    unit_state: UnitState,
     /// Requests of clients to reload the config or to leave the cluster.
     control_requests: mpsc::Receiver<PendingRequest>,
     /// The agent has left the cluster, so there is nothing to withdraw.
@@ -79,8 +82,8 @@ pub struct Agent {
 }
 
 /// Runs an agent, and the app beside it if the config has one. Returns the exit code.
-pub async fn run(mut resolved: Resolved, source: &ConfigSource) -> Result<u8> {
-    let app = resolved.app.take();
+pub async fn run(resolved: Resolved, source: &ConfigSource) -> Result<u8> {
+    let app = resolved.app.clone();
     let mut signals = Signals::listen().context("cannot listen for signals")?;
     let has_command = app.as_ref().is_some_and(|app| app.once || !app.command.is_empty());
     // A signal for the app must not end the agent, even before the app runs.
@@ -203,7 +206,9 @@ impl Agent {
         let router = api_router(remora_consul::router(consul, handles), resolved.etcd, pages);
         http.serve(&router, max_body, &cluster, &tracer, &frontends);
         tracing::info!(node = %cluster.name(), "agent is listening");
+        let has_app = resolved.app.is_some_and(|app| !app.command.is_empty());
         Ok(Agent {
+            unit_state: UnitState::start(has_app, &listing, &frontends),
             core,
             frontends,
             cluster,
@@ -241,6 +246,7 @@ impl Agent {
     /// `has_clients` is false once the app has exited: no client of the upstreams is left to wait
     /// for.
     async fn stop_once(self, has_clients: bool) {
+        self.unit_state.stopping();
         let mut again = match Signals::listen() {
             Ok(signals) => signals,
             Err(_) => return self.close(has_clients).await,

@@ -11,6 +11,7 @@ mod reserved_port;
 mod resolv_conf;
 mod resolve;
 mod rewind;
+pub mod service_manager;
 mod socket_store;
 mod source_limit;
 

@@ -33,7 +33,7 @@ impl Listing {
     }
 
     /// Returns false while a check of the app is critical.
-    pub(super) fn is_healthy(&self) -> bool {
+    pub(in crate::agent) fn is_healthy(&self) -> bool {
         let state = self.cluster.snapshot();
         let own = app_instances(&state, &self.cluster.name().folded());
         own.iter().flat_map(|view| view.checks).all(|check| check.status != Health::Critical)

@@ -31,6 +31,7 @@ impl Agent {
             result = self.run(source, signals) => result.map(|()| Termination::StopRequested),
             () = watch_services(spec, &gates) => Ok(Termination::StopRequested),
         };
+        self.unit_state.stopping();
         // The `after` steps are skipped if a `before` step failed, or if a stop came before the app
         // had started.
         let has_run = supervisor.has_started || matches!(termination, Ok(Termination::Exited(0)));

@@ -18,7 +18,7 @@ use super::inputs::{InputSource, Inputs};
 use super::listing::Listing;
 use super::reaction::Reaction;
 use super::{SUBJECT, command, dependencies, steps};
-use crate::agent::Agent;
+use crate::agent::{Agent, UnitState};
 
 const NOT_STARTED: &str = "the command was not started";
 
@@ -33,6 +33,7 @@ pub(super) struct Supervisor<'s> {
     /// The subscription to the keys behind the variables. It makes an agent with policies replicate
     /// these keys.
     keys: Watch,
+    unit_state: UnitState,
     pub(super) foreground: Foreground,
     /// True once the app itself has been started, so that it may have clients.
     pub(super) has_started: bool,
@@ -52,6 +53,7 @@ impl<'s> Supervisor<'s> {
             inputs: Inputs::default(),
             keys: agent.cluster.watch(topics(&spec.env)),
             foreground: Foreground::new(signals, spec.stop),
+            unit_state: agent.unit_state.clone(),
             has_started: false,
         }
     }
@@ -111,6 +113,7 @@ impl<'s> Supervisor<'s> {
     pub(super) async fn start(&mut self, command: Command) -> Result<()> {
         self.foreground.start(command, Role::App).await?;
         self.has_started = true;
+        self.unit_state.app_started();
         self.report_running();
         Ok(())
     }
