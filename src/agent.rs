@@ -145,6 +145,7 @@ impl Agent {
         let (traces, tracer) = TraceExporter::start(resolved.traces, &metrics)?;
         resolved.cluster.tracer = tracer.clone();
         let peer = resolved.cluster.advertise;
+        let api_issuer = resolved.http.issuer.clone();
         let http = Listeners::bind(resolved.http, resolved.sidecar, &metrics)?;
         // Sockets are bound early, so that connections of local apps wait while the agent restarts
         // instead of being refused.
@@ -154,6 +155,9 @@ impl Agent {
         let upstreams = remora_proxy::bind(resolved.proxy, shared)?;
 
         let cluster = remora_cluster::start(resolved.cluster, core.clone(), &metrics).await?;
+        if let Some(issuer) = &api_issuer {
+            cluster.share_authority(issuer);
+        }
         let (own, context) = (cluster.clone(), frontends.clone());
         let registration =
             remora_registration::start(resolved.registration, own, context, &metrics)?;
@@ -189,6 +193,7 @@ impl Agent {
                 listing: listing.clone(),
             }),
             has_ui: http.has_ui,
+            api_issuer,
         };
         let (agent_control, control_requests) = AgentControl::new();
         let consul = with_addresses(resolved.consul, &http, &dns);

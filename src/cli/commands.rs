@@ -2,6 +2,7 @@
 
 mod acl;
 mod agent;
+mod ca;
 mod check_config;
 mod checks;
 mod completion;
@@ -68,6 +69,8 @@ pub(super) enum Command {
     JoinToken(join_token::Args),
     /// Enable and disable ACLs, and manage tokens, policies and roles
     Acl(acl::Args),
+    /// Print the CA certificate of the servers' API, for clients
+    Ca(ca::Args),
     /// Remove an agent from the cluster and revoke its certificate
     Revoke(revoke::Args),
     /// Remove a failed agent
@@ -140,6 +143,7 @@ pub(super) fn run(command: Command) -> Result<Exit> {
         Command::Servers(args) => block_on(servers::run(&args)),
         Command::JoinToken(args) => block_on(join_token::run(&args)),
         Command::Acl(args) => block_on(acl::run(&args)),
+        Command::Ca(args) => block_on(ca::run(&args)),
         Command::Revoke(args) => block_on(revoke::run(&args)),
         Command::Services(args) => block_on(services::run(&args)),
         Command::Checks(args) => block_on(checks::run(&args)),

@@ -14,6 +14,7 @@ pub(super) const EXAMPLES: &[&str] = &[
     "remora etcd --name s1 --data-dir /var/lib/etcd --listen-client-urls http://127.0.0.1:2379",
     "remora ready --wait 30s",
     "remora drain",
+    "remora ca",
     "remora leave",
     "remora reload",
     "remora check-config /etc/remora/remora.yaml",

@@ -41,6 +41,7 @@ use remora_admin_api::ListenerInfo;
 use remora_cluster::{Cluster, Credential};
 use remora_forward::{Forwarder, FromEdge, NOT_FORWARDED};
 use remora_http::{HttpMetrics, RouteRules};
+use remora_identity::ApiIssuer;
 use remora_lifecycle::TaskContext;
 use remora_telemetry::{Format, Metrics, prometheus};
 
@@ -67,6 +68,8 @@ pub struct AdminParts {
     pub frontends: Box<dyn Frontends>,
     /// True if the agent serves the web UI. Browsers are then redirected to it from `/`.
     pub has_ui: bool,
+    /// Set if this server issues the certificate of its API.
+    pub api_issuer: Option<Arc<ApiIssuer>>,
 }
 
 impl AdminParts {
@@ -89,6 +92,7 @@ pub fn router(parts: AdminParts) -> Router {
         .route("/readyz/{check}", ready)
         .route("/metrics", any(metrics))
         .route("/status", get(status::show))
+        .route("/status/ca", get(api_authority))
         .route("/status/caller", get(caller::describe).post(caller::check))
         .route("/status/stream", get(status_stream::stream))
         .route("/status/syntax", post(syntax::check))
@@ -125,6 +129,19 @@ async fn home(State(parts): State<Arc<AdminParts>>, headers: HeaderMap) -> Respo
     }
     let text = "Remora agent. Consul's HTTP API is under /v1/, etcd's under /v3/; see /status.\n";
     build_response(&parts, StatusCode::OK, TEXT, text)
+}
+
+/// Responds with the certificate that clients of the API trust, in PEM.
+async fn api_authority(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
+    let (status, text) = match parts.api_issuer.as_deref().map(ApiIssuer::authority) {
+        Some(Ok(authority)) => (StatusCode::OK, authority.certificate_pem().to_owned()),
+        Some(Err(error)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+        None => (
+            StatusCode::CONFLICT,
+            "this agent issues no certificate: ask a server with http.tls.auto\n".to_owned(),
+        ),
+    };
+    build_response(&parts, status, TEXT, text)
 }
 
 /// Returns all metrics in the format that the scraper prefers.

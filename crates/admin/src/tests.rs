@@ -37,6 +37,7 @@ pub(super) fn pages_with(cluster: Cluster, frontends: Recorder) -> (Router, Task
     let metrics = Metrics::default();
     let listener = super::ListenerInfo::new("http", "127.0.0.1:8500".to_owned(), false);
     let parts = super::AdminParts {
+        api_issuer: None,
         datacenter: "dc1".to_owned(),
         forwarder: remora_forward::Forwarder::new(&cluster, &context),
         cluster,

@@ -54,6 +54,17 @@ impl Client {
         self.get("/status/caller").await
     }
 
+    /// Returns the CA certificate of the servers' API, in PEM.
+    pub async fn api_authority(&self) -> Result<Vec<u8>> {
+        let reply = self.fetch("/status/ca").await?;
+        reply.check()?;
+        if reply.body.starts_with(b"-----BEGIN") {
+            Ok(reply.body)
+        } else {
+            Err(self.unexpected_response())
+        }
+    }
+
     pub async fn has_permission(&self, permission: Permission) -> Result<bool> {
         let [is_allowed] =
             self.send_json(Method::POST, "/status/caller", &[permission]).await?.json()?;

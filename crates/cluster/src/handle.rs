@@ -229,6 +229,12 @@ impl Cluster {
         self.agent_credentials.ends()
     }
 
+    /// Lets an issuer of API certificates derive its authority from the cluster's, on a server.
+    pub fn share_authority(&self, issuer: &remora_identity::ApiIssuer) {
+        let credentials = self.agent_credentials.clone();
+        issuer.derive_from(Box::new(move || credentials.authority()));
+    }
+
     /// Returns since when a server has been up or down without a break, but no longer than this
     /// agent has observed it.
     pub fn stable_since(&self, server: NodeId) -> SystemTime {

@@ -10,16 +10,16 @@ use remora_model::{NodeName, SortedMap, limits};
 use remora_raft::LogSizes;
 use remora_state::{LEVEL, Settings};
 use remora_telemetry::Tracer;
-use remora_tls::TlsFiles;
 
 use super::acl;
 use super::client_urls;
-use super::error::{ConfigError, check_exposure};
+use super::error::ConfigError;
 use super::file_output::file_outputs;
+use super::listeners;
 use super::name::name;
 use super::ports::check_conflicts;
 use super::previous_run::PreviousRun;
-use super::resolved::{HttpConfig, Resolved};
+use super::resolved::Resolved;
 use super::run::RunSection;
 use super::schema::{
     ClusterSection, File, HttpSection, LimitsSection, RoleSetting, TemplateSection,
@@ -32,10 +32,6 @@ use super::value_types::{Advertise, HttpListen, Listen};
 /// The default address for other agents. It is on all interfaces, because each peer has to
 /// authenticate with a certificate of the cluster.
 const PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8300);
-const HTTP: [SocketAddr; 2] = [
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8500),
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2379),
-];
 const PRESENCE_TTL: Duration = Duration::from_secs(5);
 
 /// The settings of the command line and of the environment. They take precedence over the file.
@@ -77,10 +73,11 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     let node = name(flags.node.as_ref().or(file.node.as_ref()), previous.as_ref())?;
     let datacenter = flags.datacenter.as_ref().or(file.datacenter.as_ref());
     let datacenter = datacenter.map_or("dc1", String::as_str).to_owned();
-    let http = http(&file.http, &file.upstreams)?;
+    listeners::check(&file.http, &file.upstreams)?;
     let etcd = etcd(&file.limits)?;
     let dns = super::dns::dns(file.dns.clone(), &flags.dns, datacenter.clone())?;
     let (cluster, registration) = members(&file, flags, node, previous.as_ref())?;
+    let http = listeners::resolve(&file.http, &cluster)?;
     let resolved = Resolved {
         app: super::run::app(file.run.take(), flags.run.clone(), &http.listen)?,
         registration,
@@ -380,7 +377,7 @@ fn lifetimes(ttl: Option<Duration>) -> Result<Lifetimes, ConfigError> {
 
 fn client_urls(section: &HttpSection, agent: IpAddr) -> Vec<String> {
     match &*section.advertise {
-        [] => client_urls::of_clients(&listeners(section), agent),
+        [] => client_urls::of_clients(&listeners::addresses(section), agent),
         configured => configured.to_vec(),
     }
 }
@@ -393,52 +390,6 @@ fn node_meta(file: &File) -> Result<SortedMap<String>, ConfigError> {
         locality.put(&mut meta);
     }
     Ok(meta)
-}
-
-fn listeners(section: &HttpSection) -> Vec<HttpListen> {
-    section.listen.clone().unwrap_or_else(|| HTTP.map(HttpListen::Plain).to_vec())
-}
-
-fn http(section: &HttpSection, upstreams: &[UpstreamSection]) -> Result<HttpConfig, ConfigError> {
-    let listen = listeners(section);
-    for (i, listen) in listen.iter().enumerate() {
-        let key = format!("http.listen[{i}]");
-        match listen {
-            HttpListen::Plain(addr) => {
-                let allow = "https:// with http.tls secures it, `http.insecure: true` allows it";
-                check_exposure(&key, *addr, section.insecure, allow)?;
-            }
-            HttpListen::Secure(_) if section.tls.is_none() => {
-                let message = "https:// needs http.tls: { cert: FILE, key: FILE }";
-                return Err(ConfigError::setting(key, message));
-            }
-            HttpListen::Secure(_) | HttpListen::Unix(_) => {}
-        }
-    }
-    let is_secure = |listen: &HttpListen| matches!(listen, HttpListen::Secure(_));
-    let secure_upstream = upstreams.iter().position(|upstream| is_secure(&upstream.listen));
-    if let Some(i) = secure_upstream
-        && section.tls.is_none()
-    {
-        let message = "https:// needs http.tls: { cert: FILE, key: FILE }";
-        return Err(ConfigError::setting(format!("upstreams[{i}].listen"), message));
-    }
-    if section.tls.is_some() && secure_upstream.is_none() && !listen.iter().any(is_secure) {
-        let message = "no address of http.listen begins with https://, so it secures nothing";
-        return Err(ConfigError::setting("http.tls", message));
-    }
-    if section.tls.as_ref().is_some_and(|tls| tls.client_crl.is_some() && tls.client_ca.is_none()) {
-        let message = "needs http.tls.client_ca: without it no client presents a certificate";
-        return Err(ConfigError::setting("http.tls.client_crl", message));
-    }
-    let tls = section.tls.clone().map(|tls| TlsFiles {
-        cert: tls.cert,
-        key: tls.key,
-        client_ca: tls.client_ca,
-        client_crl: tls.client_crl,
-    });
-    let (hosts, audit_log) = (section.hosts.clone(), section.audit_log.clone());
-    Ok(HttpConfig { listen, tls, hosts, ui: section.ui.unwrap_or(true), audit_log })
 }
 
 #[cfg(test)]

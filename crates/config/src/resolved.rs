@@ -1,7 +1,9 @@
 //! The result of resolving a config: what each crate is started with.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use remora_identity::ApiIssuer;
 use remora_tls::TlsFiles;
 
 use super::app::AppSpec;
@@ -32,6 +34,8 @@ pub struct HttpConfig {
     pub listen: Vec<HttpListen>,
     /// Set if any of `listen` uses TLS.
     pub tls: Option<TlsFiles>,
+    /// The source of the certificate in `tls`, if the server issues its own.
+    pub issuer: Option<Arc<ApiIssuer>>,
     pub hosts: Vec<String>,
     /// True if the web UI is served.
     pub ui: bool,

@@ -78,10 +78,14 @@ impl File {
     /// Returns every path in the config, with its key.
     pub(super) fn paths(&mut self) -> Vec<(&'static str, &mut PathBuf)> {
         let http = self.http.tls.iter_mut().flat_map(|tls| {
-            let ca = tls.client_ca.as_mut().map(|path| ("http.tls.client_ca", path));
-            let crl = tls.client_crl.as_mut().map(|path| ("http.tls.client_crl", path));
-            let own = [("http.tls.cert", &mut tls.cert), ("http.tls.key", &mut tls.key)];
-            own.into_iter().chain(ca).chain(crl)
+            let files = [
+                ("http.tls.cert", &mut tls.cert),
+                ("http.tls.key", &mut tls.key),
+                ("http.tls.ca_key", &mut tls.ca_key),
+                ("http.tls.client_ca", &mut tls.client_ca),
+                ("http.tls.client_crl", &mut tls.client_crl),
+            ];
+            files.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)))
         });
         let templates = self.templates.iter_mut().flat_map(|template| {
             let source = template.source.as_mut().map(|path| ("templates[].source", path));
@@ -247,8 +251,12 @@ pub struct HttpSection {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsSection {
-    pub cert: PathBuf,
-    pub key: PathBuf,
+    pub cert: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    /// True if the server issues its own certificate.
+    #[serde(default, deserialize_with = "given")]
+    pub auto: bool,
+    pub ca_key: Option<PathBuf>,
     pub client_ca: Option<PathBuf>,
     pub client_crl: Option<PathBuf>,
 }

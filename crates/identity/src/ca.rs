@@ -46,7 +46,7 @@ impl BootstrapAuthority {
         now: SystemTime,
     ) -> Result<Vec<Vec<u8>>, IdentityError> {
         let holder = Holder { cluster: 0, role: Role::Server, node: NodeId(0) };
-        let params = leaf_params(&holder, lifetimes, now)?;
+        let params = agent_params(&holder, lifetimes, now)?;
         let leaf = certify(&params, key, &bootstrap_params(), &self.key)?;
         Ok(vec![leaf, self.cert.clone()])
     }
@@ -149,7 +149,7 @@ impl CertificateAuthority {
     ) -> Result<Vec<Vec<u8>>, IdentityError> {
         let key = requested_key(request)?;
         let holder = Holder { cluster: self.cluster, role, node };
-        let params = leaf_params(&holder, lifetimes, now)?;
+        let params = agent_params(&holder, lifetimes, now)?;
         let mut chain = vec![certify(&params, &key, &signing_params(self.cluster), &self.signing)?];
         chain.extend(self.above());
         Ok(chain)
@@ -264,7 +264,7 @@ fn requested_key(request: &[u8]) -> Result<rcgen::PublicKey, IdentityError> {
     if is_p256 { Ok(key) } else { Err(refused("its key is not on P-256".to_owned())) }
 }
 
-fn certify(
+pub(super) fn certify(
     params: &CertificateParams,
     key: &impl PublicKeyData,
     issuer: &CertificateParams,
@@ -279,7 +279,7 @@ fn certify(
 /// Returns the parameters of a certificate above the leaves. Its dates do not matter, because
 /// trusted keys are pinned. So it is valid from 2000 to the last date of X.509 (RFC 5280, 4.1.2.5),
 /// and a cluster that was bootstrapped with a wrong clock keeps working.
-fn key_params(name: String, path_len: u8) -> CertificateParams {
+pub(super) fn key_params(name: String, path_len: u8) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.not_before = date_time_ymd(2000, 1, 1);
     params.not_after = date_time_ymd(9999, 12, 31) + Duration::from_secs(24 * 3600 - 1);
@@ -303,8 +303,23 @@ fn signing_params(cluster: u128) -> CertificateParams {
     key_params(format!("remora signing {cluster:032x}"), 0)
 }
 
-fn leaf_params(
+fn agent_params(
     holder: &Holder,
+    lifetimes: &Lifetimes,
+    now: SystemTime,
+) -> Result<CertificateParams, IdentityError> {
+    let name = holder.to_string().try_into();
+    let name = name.map_err(|error: rcgen::Error| {
+        IdentityError::crypto("no certificate can be issued", error)
+    })?;
+    let mut params = leaf_params(vec![SanType::URI(name)], lifetimes, now)?;
+    params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+    Ok(params)
+}
+
+/// Returns the parameters of a TLS server's certificate.
+pub(super) fn leaf_params(
+    names: Vec<SanType>,
     lifetimes: &Lifetimes,
     now: SystemTime,
 ) -> Result<CertificateParams, IdentityError> {
@@ -318,18 +333,15 @@ fn leaf_params(
     if let Some(first) = serial.first_mut() {
         *first = *first & 0x7f | 0x40;
     }
-    let name = holder.to_string().try_into();
-    let name = name.map_err(|error: rcgen::Error| failed(&error.to_string()))?;
     let mut params = CertificateParams::default();
     params.not_before = begins.into();
     params.not_after = ends.into();
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     params.distinguished_name = DistinguishedName::new();
-    params.subject_alt_names = vec![SanType::URI(name)];
+    params.subject_alt_names = names;
     params.use_authority_key_identifier_extension = true;
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages =
-        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     Ok(params)
 }

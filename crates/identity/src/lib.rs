@@ -1,12 +1,13 @@
 //! Agent identity: join tokens, the certificate authority, certificates, and identity files.
 //!
-//! Nothing here opens a socket or speaks TLS, and time is always an argument. The chain of trust: a
+//! Nothing here opens a socket, and every decision takes the time as an argument. The chain of trust: a
 //! *root* key, pinned by members, certifies a *signing* key, which signs the *leaf* certificates of
 //! members. If the cluster was bootstrapped with an offline server token, the *bootstrap* key
 //! (`founding` in the state) is derived from that token, and certifies the root as well. So agents
 //! that know only the token's digest can verify the chain.
 
 mod agent_cert;
+mod api_certificates;
 mod ca;
 mod data_dir;
 mod error;
@@ -26,6 +27,7 @@ mod verify;
 use std::time::Duration;
 
 pub use agent_cert::{AgentCertificate, is_due};
+pub use api_certificates::{ApiAuthority, ApiIssuer};
 pub use ca::{BootstrapAuthority, CertificateAuthority, requested_spki};
 pub use data_dir::{
     BootstrapPledge, BootstrapPromise, DataDir, Identity, LocalMember, LostMembership,

@@ -71,6 +71,9 @@ fn tls_text(error: &rustls::Error) -> String {
 fn chain_text(error: &webpki::Error) -> Option<&'static str> {
     use webpki::Error as E;
     Some(match error {
+        E::CaUsedAsEndEntity => {
+            "the certificate is an authority's (basicConstraints CA:TRUE): issue it with CA:FALSE"
+        }
         E::EndEntityUsedAsCa => {
             "the certificate's issuer may not sign certificates (basicConstraints, keyUsage)"
         }

@@ -45,6 +45,12 @@ pub struct Pem {
     owner: u32,
 }
 
+/// Reads a private key as DER. Fails if its file is too permissive, like that of a listener's key.
+pub fn read_private_key(setting: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>, PemError> {
+    let pem = Pem::read(setting, file)?.check_mode(rustix::process::geteuid().as_raw())?;
+    Ok(Zeroizing::new(pem.private_key()?.1.secret_der().to_vec()))
+}
+
 /// The UTF-8 byte order mark, with which some editors begin a file.
 const BOM: &[u8] = b"\xef\xbb\xbf";
 

@@ -1,5 +1,6 @@
 //! TLS for HTTP listeners, reloaded when its files change.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -12,7 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use rustix::process::geteuid;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs as provider;
-use rustls::server::NoServerSessionStorage;
+use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::SingleCertAndKey;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -28,13 +29,19 @@ use crate::client_name::{ClientName, common_name};
 use crate::pem::{Pem, PemError};
 use crate::verify::Verifier;
 
-/// The files of the certificate, its key and the clients' authority. All are PEM; the revocation
-/// list may also be DER.
+/// Where a listener's certificate comes from.
+#[derive(Debug, Clone)]
+pub enum CertificateSource {
+    /// PEM files: the certificate followed by its intermediate certificates, and its key.
+    Files { cert: PathBuf, key: PathBuf },
+    /// An issuer that is asked at each handshake, and renews the certificate by itself.
+    Issuer(Arc<dyn ResolvesServerCert>),
+}
+
+/// The certificate and the clients' authority. Files are PEM; the revocation list may also be DER.
 #[derive(Debug, Clone)]
 pub struct TlsFiles {
-    /// The certificate, followed by its intermediate certificates.
-    pub cert: PathBuf,
-    pub key: PathBuf,
+    pub certificate: CertificateSource,
     /// Clients must present a certificate that one of these authorities has issued.
     pub client_ca: Option<PathBuf>,
     /// Revoked certificates of clients, which are rejected although `client_ca` has issued them.
@@ -75,8 +82,19 @@ struct LoadedConfig {
 
 impl LoadedConfig {
     fn warn_if_exposed(&self, files: &TlsFiles) {
-        if self.exposed {
-            tracing::warn!(key = %files.key.display(), "http.tls.key: others can read it");
+        if self.exposed
+            && let CertificateSource::Files { key, .. } = &files.certificate
+        {
+            tracing::warn!(key = %key.display(), "http.tls.key: others can read it");
+        }
+    }
+}
+
+impl fmt::Display for CertificateSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CertificateSource::Files { cert, .. } => write!(f, "{}", cert.display()),
+            CertificateSource::Issuer(_) => f.write_str("auto"),
         }
     }
 }
@@ -131,11 +149,15 @@ impl ServerTls {
                 "1 while the http.tls files are invalid and the last good ones stay in use",
                 Gauge::default(),
             ),
-            seconds: metrics.register(
-                "http_tls_certificate_seconds",
-                "Seconds until the http.tls certificate expires; negative once expired",
-                Gauge::default(),
-            ),
+            seconds: match files.certificate {
+                CertificateSource::Files { .. } => metrics.register(
+                    "http_tls_certificate_seconds",
+                    "Seconds until the http.tls certificate expires; negative once expired",
+                    Gauge::default(),
+                ),
+                // Short lifetimes would keep every alert on this metric firing.
+                CertificateSource::Issuer(_) => Gauge::default(),
+            },
         };
         Ok(ServerTls {
             files: Arc::new(files),
@@ -206,7 +228,7 @@ impl ServerTls {
                     if let Ok(Some(loaded)) = made {
                         loaded.warn_if_exposed(&self.files);
                         *self.current.lock() = loaded;
-                        tracing::info!(cert = %self.files.cert.display(), "http.tls: changed");
+                        tracing::info!(cert = %self.files.certificate, "http.tls: changed");
                         self.tls_metrics.reloads.get_or_create(&[("outcome", "taken")]).inc();
                         self.report(&context, None);
                     }
@@ -240,7 +262,7 @@ impl ServerTls {
         }
         if *reported != text {
             if let Some(text) = &text {
-                tracing::warn!(cert = %self.files.cert.display(), "http.tls.cert: {text}");
+                tracing::warn!(cert = %self.files.certificate, "http.tls.cert: {text}");
             }
             *reported = text;
         }
@@ -334,10 +356,14 @@ impl FileWatch {
 
 /// The files' contents.
 struct Contents {
-    cert: Pem,
-    key: Pem,
+    certificate: Certificate,
     client_ca: Option<Pem>,
     client_crl: Option<Pem>,
+}
+
+enum Certificate {
+    Files { cert: Pem, key: Pem },
+    Issuer(Arc<dyn ResolvesServerCert>),
 }
 
 fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Fingerprint {
@@ -358,23 +384,38 @@ impl Contents {
         let (ca, crl) = (files.client_ca.as_ref(), files.client_crl.as_ref());
         let list = |file| Pem::read_at_most(limits::CRL_FILE, "http.tls.client_crl", file);
         Ok(Contents {
-            key: Pem::read("http.tls.key", &files.key)?.check_mode(geteuid().as_raw())?,
-            cert: Pem::read("http.tls.cert", &files.cert)?,
+            certificate: match &files.certificate {
+                CertificateSource::Files { cert, key } => Certificate::Files {
+                    key: Pem::read("http.tls.key", key)?.check_mode(geteuid().as_raw())?,
+                    cert: Pem::read("http.tls.cert", cert)?,
+                },
+                CertificateSource::Issuer(issuer) => Certificate::Issuer(issuer.clone()),
+            },
             client_ca: ca.map(|file| Pem::read("http.tls.client_ca", file)).transpose()?,
             client_crl: crl.map(|file| list(file)).transpose()?,
         })
     }
 
     fn fingerprint(&self) -> Fingerprint {
-        let clients = [self.client_ca.as_ref(), self.client_crl.as_ref()];
-        let files = [&self.cert, &self.key].into_iter().chain(clients.into_iter().flatten());
-        fingerprint(files.map(|pem| pem.text.as_slice()))
+        let mut files: Vec<&Pem> = self.client_ca.iter().chain(&self.client_crl).collect();
+        if let Certificate::Files { cert, key } = &self.certificate {
+            files.extend([cert, key]);
+        }
+        fingerprint(files.iter().map(|pem| pem.text.as_slice()))
     }
 
     fn load(&self) -> Result<LoadedConfig, PemError> {
         let provider = Arc::new(provider::default_provider());
-        let presented = self.cert.certified(&self.key, &provider)?;
-        let dates = presented.cert.first().and_then(|leaf| validity(leaf));
+        let (resolver, ends, exposed): (Arc<dyn ResolvesServerCert>, _, _) = match &self.certificate
+        {
+            Certificate::Files { cert, key } => {
+                let presented = cert.certified(key, &provider)?;
+                let ends =
+                    presented.cert.first().and_then(|leaf| validity(leaf)).map(|(_, ends)| ends);
+                (Arc::new(SingleCertAndKey::from(presented)), ends, key.is_exposed())
+            }
+            Certificate::Issuer(issuer) => (issuer.clone(), None, false),
+        };
         let builder = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| PemError::Provider(error.to_string()))?;
@@ -387,13 +428,12 @@ impl Contents {
                 builder.with_client_cert_verifier(Verifier::new(authorities, revocations))
             }
         };
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(presented)));
+        let mut config = builder.with_cert_resolver(resolver);
         if self.client_ca.is_some() {
             // The client's certificate is not verified again when a session is resumed.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
-        let (ends, exposed) = (dates.map(|(_, ends)| ends), self.key.is_exposed());
         Ok(LoadedConfig { config: Arc::new(config), ends, exposed })
     }
 }

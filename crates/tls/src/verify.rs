@@ -74,8 +74,14 @@ impl Verifier {
             |path: &VerifiedPath<'_>| self.verify_path(path, others, escapes_constraints, &rules);
         let der = CertificateDer::from(copy.der.as_slice());
         let end_entity = EndEntityCert::try_from(&der)?;
-        rules.find_path(&end_entity, &intermediates, &self.authorities.anchors, None, &accept)?;
-        chain::verify_key_usage(&leaf, side)
+        match rules.find_path(&end_entity, &intermediates, &self.authorities.anchors, None, &accept)
+        {
+            // A self-signed certificate usually has CA:TRUE. Its fault is that it is not configured.
+            Err(webpki::Error::CaUsedAsEndEntity) if leaf.issuer() == leaf.subject() => {
+                Err(webpki::Error::UnknownIssuer)
+            }
+            found => found.and_then(|_| chain::verify_key_usage(&leaf, side)),
+        }
     }
 
     /// Verifies a path that webpki has found: its root, its issuers' rights, and revocation.
@@ -178,8 +184,7 @@ fn refusal(error: webpki::Error) -> Error {
             CertificateError::NotValidYetContext { time, not_before }
         }
         E::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
-        // An authority's own certificate is trusted only if it is configured.
-        E::UnknownIssuer | E::CaUsedAsEndEntity => CertificateError::UnknownIssuer,
+        E::UnknownIssuer => CertificateError::UnknownIssuer,
         E::CertRevoked => CertificateError::Revoked,
         E::InvalidSignatureForPublicKey => CertificateError::BadSignature,
         E::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,

@@ -29,7 +29,7 @@ pub(super) fn run(args: &Args) -> Result {
     if let Some(files) = &resolved.http.tls {
         let ends = files.check().map_err(|error| invalid(error.into()))?;
         if let Some(ends) = ends {
-            let cert = files.cert.display();
+            let cert = &files.certificate;
             return Err(invalid(Error::msg(format!("http.tls.cert: {cert}: {ends}"))));
         }
     }

@@ -35,6 +35,7 @@ pub(super) fn harness() -> Harness {
     let cluster = Cluster::solo_trusting(NodeName::new("n1").expect("a name"), trust);
     let (context, metrics) = (TaskContext::default(), Metrics::default());
     let parts = crate::AdminParts {
+        api_issuer: None,
         datacenter: "dc1".to_owned(),
         cluster: cluster.clone(),
         forwarder: remora_forward::Forwarder::new(&cluster, &context),

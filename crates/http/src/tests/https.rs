@@ -62,8 +62,10 @@ struct Site {
 
 fn files(dir: &Path, client_ca: bool) -> TlsFiles {
     TlsFiles {
-        cert: dir.join("cert.pem"),
-        key: dir.join("key.pem"),
+        certificate: remora_tls::CertificateSource::Files {
+            cert: dir.join("cert.pem"),
+            key: dir.join("key.pem"),
+        },
         client_ca: client_ca.then(|| dir.join("ca.pem")),
         client_crl: None,
     }

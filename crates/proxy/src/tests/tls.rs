@@ -22,15 +22,12 @@ fn server_tls() -> (String, ServerTls) {
     let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, "server");
     let dir = tempfile::tempdir().unwrap();
-    let files = TlsFiles {
-        cert: dir.path().join("cert.pem"),
-        key: dir.path().join("key.pem"),
-        client_ca: None,
-        client_crl: None,
-    };
-    fs::write(&files.cert, params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
-    fs::write(&files.key, key.serialize_pem()).unwrap();
-    fs::set_permissions(&files.key, fs::Permissions::from_mode(0o600)).unwrap();
+    let [cert, key_file] = ["cert.pem", "key.pem"].map(|name| dir.path().join(name));
+    fs::write(&cert, params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
+    fs::write(&key_file, key.serialize_pem()).unwrap();
+    fs::set_permissions(&key_file, fs::Permissions::from_mode(0o600)).unwrap();
+    let certificate = remora_tls::CertificateSource::Files { cert, key: key_file };
+    let files = TlsFiles { certificate, client_ca: None, client_crl: None };
     (authority, ServerTls::open(files, &Metrics::default()).unwrap())
 }
 
