@@ -9,6 +9,7 @@ mod listeners;
 mod port_users;
 mod signals;
 mod temp_data_dir;
+mod token_gate;
 mod trace_exporter;
 mod unit_state;
 

@@ -1,19 +1,26 @@
 //! The HTTP listeners: bound before anything starts, served once everything runs.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use anyhow::{Result, anyhow};
+use axum::Extension;
+use axum::middleware::from_fn_with_state;
+use tower::Layer as _;
 
 use remora_admin_api::ListenerInfo;
 use remora_cluster::Cluster;
 use remora_config::{HttpConfig, HttpListen};
 use remora_etcd::GrpcRouter;
 use remora_http::{
-    AuditLog, Handler, HostRules, HttpListener, Limits, Routes, Traced, UnixSocketListener, serve,
+    AuditLog, ControlSocket, Handler, HostRules, HttpListener, Limits, Routes, Traced,
+    UnixSocketListener, serve,
 };
 use remora_lifecycle::{Gate, TaskContext};
 use remora_telemetry::{Metrics, Tracer};
 use remora_tls::ServerTls;
+
+use super::token_gate::require_token;
 
 const SETTING: &str = "http.listen";
 const ROUTES: Routes =
@@ -29,14 +36,26 @@ pub(super) struct Listeners {
     pub(super) has_ui: bool,
     /// True if local programs may drain the agent without a token.
     trusts_local_clients: bool,
+    requires_token: bool,
 }
 
 struct BoundListener {
     socket: HttpListener,
     /// The listener's entry in the status.
     listener: ListenerInfo,
-    /// True if only this host reaches the listener, which includes web pages in a local browser.
-    loopback: bool,
+    audience: Audience,
+}
+
+/// Who can connect to a listener.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Audience {
+    Network,
+    /// Only this host, which includes web pages in a local browser.
+    Loopback,
+    /// The agent's user and group, through a unix socket.
+    Group,
+    /// The same, and they control the agent without a token.
+    Control,
 }
 
 impl Listeners {
@@ -55,16 +74,11 @@ impl Listeners {
                     let tls = tls.clone().ok_or_else(|| anyhow!("{SETTING}: needs http.tls"))?;
                     bind_tcp(addr, &all, Some(tls))?
                 }
-                HttpListen::Unix(path) => {
-                    let listener = remora_net::bind_unix(SETTING, &path)?;
-                    let address = format!("unix:{}", path.display());
-                    BoundListener {
-                        socket: HttpListener::Unix(UnixSocketListener::new(listener, path)),
-                        listener: ListenerInfo::new("http", address, false),
-                        loopback: false,
-                    }
-                }
+                HttpListen::Unix(path) => bind_unix(SETTING, path, Audience::Group)?,
             });
+        }
+        if let Some(path) = config.control_socket {
+            bound.push(bind_unix("http.control_socket", path, Audience::Control)?);
         }
         let audit = config.audit_log.map(|path| {
             AuditLog::open(&path, metrics)
@@ -78,6 +92,7 @@ impl Listeners {
             audit,
             has_ui: config.ui,
             trusts_local_clients: is_sidecar,
+            requires_token: config.require_token,
         })
     }
 
@@ -117,7 +132,8 @@ impl Listeners {
         if let Some(tls) = self.tls {
             context.tasks.spawn("http tls", tls.follow(context.clone()));
         }
-        for BoundListener { socket, loopback, listener } in self.bound {
+        for BoundListener { socket, audience, listener } in self.bound {
+            let loopback = audience == Audience::Loopback;
             let rules = HostRules {
                 loopback,
                 names: self.hosts.clone(),
@@ -132,14 +148,18 @@ impl Listeners {
             let is_secure = matches!(socket, HttpListener::Secure(..));
             let scheme = if is_secure { "https" } else { "http" };
             let router = Traced::new(tracer.clone(), cluster.redactor(), ROUTES, scheme, router);
-            let serving = serve(
-                socket,
-                Handler::new(router, ROUTES),
-                rules,
-                Limits::default(),
-                audit.clone(),
-                context.clone(),
-            );
+            let handler = match audience {
+                Audience::Network if self.requires_token => {
+                    let gate = from_fn_with_state((cluster.clone(), ROUTES), require_token);
+                    Handler::new(gate.layer(router), ROUTES)
+                }
+                Audience::Control => Handler::new(Extension(ControlSocket).layer(router), ROUTES),
+                Audience::Network | Audience::Loopback | Audience::Group => {
+                    Handler::new(router, ROUTES)
+                }
+            };
+            let serving =
+                serve(socket, handler, rules, Limits::default(), audit.clone(), context.clone());
             context.tasks.spawn("http", serving);
         }
         context.readiness_gates.open(Gate::Listening);
@@ -154,5 +174,16 @@ fn bind_tcp(addr: SocketAddr, all: &[SocketAddr], tls: Option<ServerTls>) -> Res
         Some(tls) => (HttpListener::Secure(socket, tls), format!("https://{addr}"), false),
         None => (HttpListener::Plain(socket), addr.to_string(), !loopback),
     };
-    Ok(BoundListener { socket, listener: ListenerInfo::new("http", address, insecure), loopback })
+    let audience = if loopback { Audience::Loopback } else { Audience::Network };
+    Ok(BoundListener { socket, listener: ListenerInfo::new("http", address, insecure), audience })
+}
+
+fn bind_unix(setting: &str, path: PathBuf, audience: Audience) -> Result<BoundListener> {
+    let socket = remora_net::bind_unix(setting, &path)?;
+    let listener = ListenerInfo::new("http", format!("unix:{}", path.display()), false);
+    Ok(BoundListener {
+        socket: HttpListener::Unix(UnixSocketListener::new(socket, path)),
+        listener,
+        audience,
+    })
 }

@@ -1,6 +1,7 @@
 //! The flags and environment variables that select an agent and authenticate to it.
 
 use std::ffi::OsString;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
@@ -14,12 +15,14 @@ use remora_tls::ClientFiles;
 use super::{CliError, Result, referral, translated_arguments};
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8500";
+/// Where the configs of `remora init` and `remora app` put `http.control_socket`.
+pub(in crate::cli) const CONTROL_SOCKET: &str = "/run/remora/control.sock";
 
 /// The flags that select an agent and authenticate to it.
 #[derive(clap::Args, Clone)]
 pub(in crate::cli) struct ApiArgs {
     /// Address of the agent: host:port, https://host:port or unix:/path [env: REMORA_HTTP_ADDR,
-    /// then CONSUL_HTTP_ADDR] [default: 127.0.0.1:8500]
+    /// then CONSUL_HTTP_ADDR] [default: the control socket if you may open it, else 127.0.0.1:8500]
     #[arg(long, value_name = "ADDR")]
     http_addr: Option<String>,
     /// CA certificates for the agent's certificate, PEM [default: the system's] [env:
@@ -97,7 +100,7 @@ impl ApiArgs {
             .clone()
             .or_else(|| env_var("REMORA_HTTP_ADDR"))
             .or_else(|| env_var("CONSUL_HTTP_ADDR"))
-            .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
+            .unwrap_or_else(default_address);
         let files = self.client_files(env_var).map_err(|error| CliError::usage(anyhow!(error)))?;
         let ssl = env_var("CONSUL_HTTP_SSL").is_some_and(|value| is_true(&value));
         let token = self.resolve_token(env_var)?;
@@ -169,6 +172,13 @@ impl ApiArgs {
             (None, Some((name, _))) => return Err(format!("{name} needs --cert-file as well")),
         };
         Ok(ClientFiles { ca, pair, skip_verify: false })
+    }
+}
+
+fn default_address() -> String {
+    match UnixStream::connect(CONTROL_SOCKET) {
+        Ok(_) => format!("unix:{CONTROL_SOCKET}"),
+        Err(_) => DEFAULT_ADDRESS.to_owned(),
     }
 }
 

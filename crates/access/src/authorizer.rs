@@ -11,7 +11,7 @@ use super::acl::Acl;
 use super::effective_rules::EffectiveRules;
 use super::key_parts;
 use super::route_permission::Area;
-use super::rule::{Level, Resource};
+use super::rule::{Level, Resource, Rules};
 use super::users::{User, UserTable};
 
 /// The identity behind a request. It is replicated with a proposed command, and authorized when the
@@ -32,6 +32,10 @@ pub enum Caller {
     },
     /// The request has the secret with that digest.
     TokenHash(Digest),
+    /// A client of the control socket of the agent with this name. It cannot be encoded or decoded,
+    /// so no other agent can be made to believe it.
+    #[serde(skip)]
+    Host(Arc<str>),
 }
 
 impl fmt::Debug for Caller {
@@ -42,6 +46,7 @@ impl fmt::Debug for Caller {
             Caller::InvalidToken => f.write_str("InvalidToken"),
             Caller::User { name, generation } => write!(f, "User({name:?}, {generation:?})"),
             Caller::TokenHash(digest) => write!(f, "TokenHash({digest})"),
+            Caller::Host(node) => write!(f, "Host({node:?})"),
         }
     }
 }
@@ -156,6 +161,7 @@ impl<'a> Scope<'a> {
             Ok(Authorizer(CallerState::Unauthenticated { why, anonymous_rules }))
         };
         match caller {
+            Caller::Host(node) => Ok(Authorizer(CallerState::Token(host_rules(node, users)))),
             Caller::Nobody if users => unauthenticated(Denied::Nobody),
             Caller::Nobody => Ok(Authorizer(CallerState::Token(anonymous()))),
             Caller::TokenHash(digest) if tokens => {
@@ -310,6 +316,24 @@ impl Authorizer<'_> {
             CallerState::Token(grants) => grants.holder,
             _ => None,
         }
+    }
+}
+
+/// Returns the rights at an agent's control socket: to read what the agent holds, and to control the
+/// agent. Changes are made in the agent's own name, so its join token limits them.
+fn host_rules(node: &str, users_enabled: bool) -> EffectiveRules {
+    let rules = Rules::default()
+        .with_prefix(Resource::Key, "", Level::Read)
+        .with_prefix(Resource::Node, "", Level::Read)
+        .with_prefix(Resource::Operator, "", Level::Read)
+        .with_prefix(Resource::Service, "", Level::Write)
+        .with(Resource::Node, node, Level::Write)
+        .with(Resource::Agent, node, Level::Write);
+    EffectiveRules {
+        rules: vec![Arc::new(rules)],
+        default_allow: false,
+        users_enabled,
+        holder: None,
     }
 }
 

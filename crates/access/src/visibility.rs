@@ -71,6 +71,7 @@ impl Scope<'_> {
         let index = self.acl.switch().index;
         let cache_key = match (caller, token) {
             _ if !self.acl.enabled() => CacheKey::Open,
+            (Caller::Host(_), _) => CacheKey::Open,
             (_, Some(token)) => CacheKey::Token(Some(token.accessor), index),
             (Caller::Nobody, None) => CacheKey::Token(None, index),
             _ => CacheKey::InvalidToken,

@@ -51,7 +51,8 @@ impl Right {
         // etcd's authentication leaves the catalog open, so there `node:write` proves nothing
         // unless the caller has an ACL token. The anonymous token's secret is public.
         let has_token = authorizer.token().is_some_and(|token| token != ANONYMOUS);
-        let has_node_rules = has_token || !state.accounts().enabled();
+        let has_node_rules =
+            has_token || matches!(caller, Caller::Host(_)) || !state.accounts().enabled();
         authorizer.may(match self {
             Right::ControlAgent => write(Resource::Agent),
             Right::Drain if has_node_rules => write(Resource::Node),
@@ -94,7 +95,7 @@ async fn admit(
     }
     let Query(token_param) =
         Query::<TokenParam>::try_from_uri(request.uri()).map_err(|why| why.into_response())?;
-    let credential = token_param.credential(request.headers());
+    let credential = token_param.credential(request.headers(), request.extensions());
     let requester = authorize(parts, right, credential).await;
     let requester = requester.map_err(|error| respond::<()>(parts, Err(error)))?;
     request.extensions_mut().insert(requester);

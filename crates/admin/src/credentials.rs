@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{FromRequestParts, Query};
-use http::HeaderMap;
 use http::request::Parts;
+use http::{Extensions, HeaderMap};
 use serde::Deserialize;
 
 use remora_access::Visibility;
 use remora_cluster::Credential;
-use remora_http::token;
+use remora_http::{ControlSocket, token};
 use remora_state::State;
 
 use super::AdminParts;
@@ -22,11 +22,15 @@ pub struct TokenParam {
 }
 
 impl TokenParam {
-    /// Returns the token from the parameter, or else from the headers.
-    pub fn credential(&self, headers: &HeaderMap) -> Credential {
+    /// Returns the token from the parameter, or else from the headers, or else what the listener
+    /// proves.
+    pub fn credential(&self, headers: &HeaderMap, request: &Extensions) -> Credential {
         let from_query = self.token.as_deref().filter(|token| !token.is_empty());
-        let sent = from_query.or_else(|| token(headers));
-        sent.map_or(Credential::Nothing, |token| Credential::Token(token.into()))
+        match from_query.or_else(|| token(headers)) {
+            Some(token) => Credential::Token(token.into()),
+            None if request.get::<ControlSocket>().is_some() => Credential::Host,
+            None => Credential::Nothing,
+        }
     }
 }
 
@@ -45,7 +49,7 @@ impl FromRequestParts<Arc<AdminParts>> for Reader {
         parts: &Arc<AdminParts>,
     ) -> Result<Reader, QueryRejection> {
         let Query(token_param) = Query::<TokenParam>::try_from_uri(&head.uri)?;
-        let sent = token_param.credential(&head.headers);
+        let sent = token_param.credential(&head.headers, &head.extensions);
         Ok(match (sent, parts.forwarder.default_token(&head.extensions)) {
             (Credential::Nothing, Some(token)) => {
                 Reader { credential: Credential::Token(token), has_default_token: true }

@@ -46,11 +46,16 @@ use remora_lifecycle::TaskContext;
 use remora_telemetry::{Format, Metrics, prometheus};
 
 pub use agent::Frontends;
+pub use credentials::TokenParam;
 pub use probes::closed_reason;
 
 /// What the HTTP server must know about these endpoints.
-pub const ROUTE_RULES: RouteRules =
-    RouteRules { probes: &["livez", "readyz", "metrics"], ..RouteRules::DEFAULT };
+pub const ROUTE_RULES: RouteRules = RouteRules {
+    probes: &["livez", "readyz", "metrics"],
+    // The web UI shows its login after it has asked who the caller is.
+    public: &["/", "/livez", "/readyz", "/ui", "/status/caller"],
+    ..RouteRules::DEFAULT
+};
 
 /// The name of the listener for other agents.
 pub const CLUSTER: &str = "cluster";

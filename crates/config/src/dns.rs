@@ -33,6 +33,9 @@ pub(super) fn dns(
     if weight_scale == 0 {
         return Err(ConfigError::setting("dns.weight_scale", "from 1 to 65535 are allowed"));
     }
+    if section.ignore_acls && section.token_file.is_some() {
+        return Err(ConfigError::setting("dns.token_file", "has no effect with dns.ignore_acls"));
+    }
     let ttl = section.ttl;
     Ok(remora_dns::Config {
         listen,
@@ -41,6 +44,7 @@ pub(super) fn dns(
         datacenter,
         node_ttl: ttl.node.map_or(default.node_ttl, |span| span.0),
         service_ttl: ttl.services.into_iter().map(|(name, span)| (name, span.0)).collect(),
+        ignore_acls: section.ignore_acls,
         only_passing: section.only_passing,
         a_record_limit: section.a_record_limit,
         udp_answer_limit: section.udp_answer_limit,

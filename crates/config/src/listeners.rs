@@ -77,6 +77,8 @@ pub(super) fn resolve(
         hosts: section.hosts.clone(),
         ui: section.ui.unwrap_or(true),
         audit_log: section.audit_log.clone(),
+        control_socket: section.control_socket.clone(),
+        require_token: section.require_token,
     })
 }
 

@@ -40,4 +40,6 @@ pub struct HttpConfig {
     /// True if the web UI is served.
     pub ui: bool,
     pub audit_log: Option<PathBuf>,
+    pub control_socket: Option<PathBuf>,
+    pub require_token: bool,
 }

@@ -120,6 +120,7 @@ impl File {
             ("acl.management_token_file", &mut self.acl.management_token_file),
             ("etcd.root_password_file", &mut self.etcd.root_password_file),
             ("http.audit_log", &mut self.http.audit_log),
+            ("http.control_socket", &mut self.http.control_socket),
             ("dns.token_file", &mut self.dns.token_file),
         ];
         let named = named.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)));
@@ -243,6 +244,11 @@ pub struct HttpSection {
     pub ui: Option<bool>,
     /// Where each request is recorded; `-` is standard output.
     pub audit_log: Option<PathBuf>,
+    /// A unix socket whose clients may inspect and control this agent without a token.
+    pub control_socket: Option<PathBuf>,
+    /// True if listeners beyond loopback serve only probes and logins without a valid credential.
+    #[serde(deserialize_with = "given")]
+    pub require_token: bool,
     #[serde(deserialize_with = "given")]
     pub insecure: bool,
 }
@@ -266,6 +272,8 @@ pub struct TlsSection {
 #[serde(deny_unknown_fields, default)]
 pub struct DnsSection {
     pub token_file: Option<PathBuf>,
+    #[serde(deserialize_with = "given")]
+    pub ignore_acls: bool,
     pub listen: Option<Vec<Listen>>,
     pub domains: Option<Vec<String>>,
     pub forward: Option<ForwardSetting>,

@@ -11,9 +11,13 @@ use axum::extract::State;
 use futures::FutureExt as _;
 use http::header::ALLOW;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
+use tokio::time::timeout_at;
 
+use remora_access::Caller;
 use remora_forward::{ForwardError, FromEdge, NOT_FORWARDED, SentAt};
 use remora_http::{AuditEntry, url};
+use remora_model::limits;
+use remora_state::{NotHeld, Topic};
 use remora_telemetry::set_route;
 
 use crate::agent::{self, maintenance, members};
@@ -128,7 +132,9 @@ async fn enter(
     if call.from_edge.is_some() && placement(&call) == Placement::Local {
         return Err(ConsulError::new(StatusCode::FORBIDDEN, NOT_FORWARDED));
     }
-    let mut response = if frontend.cluster.may_forward() {
+    let mut response = if matches!(call.requester.caller, Caller::Host(_)) {
+        serve_host(call, body).boxed().await?
+    } else if frontend.cluster.may_forward() {
         serve_on_edge(call, body).boxed().await?
     } else {
         serve_locally(call, body).await?
@@ -146,6 +152,29 @@ fn is_blocked(blocked: &[String], raw: &str) -> bool {
     !blocked.is_empty()
         && url::decode(raw, false)
             .is_ok_and(|path| blocked.iter().any(|closed| path.starts_with(closed.as_bytes())))
+}
+
+/// Serves a client of the control socket. It has no token to forward, so an edge with policies
+/// replicates the requested keys for as long as the request takes, as it would for a template.
+async fn serve_host(call: ConsulRequest<'_>, body: Body) -> HttpResult {
+    let cluster = &call.frontend.cluster;
+    let ranges = key_ranges(&call).unwrap_or_default();
+    let mut keys = cluster.watch(ranges.iter().map(|range| {
+        let topic = if range.end.is_empty() { Topic::Key } else { Topic::Prefix };
+        topic(range.key.clone())
+    }));
+    let deadline = tokio::time::Instant::now() + limits::LEADER_TIMEOUT;
+    while let Err(why @ NotHeld::Pending(_)) =
+        ranges.iter().try_for_each(|range| cluster.snapshot().holds_range(range))
+    {
+        timeout_at(deadline, keys.changed()).await.map_err(|_| why)?;
+    }
+    match serve_locally(call, body).await {
+        Err(failure) if failure.not_held => {
+            Err(ConsulError::new(StatusCode::FORBIDDEN, failure.text))
+        }
+        result => result,
+    }
 }
 
 /// Serves a request on an edge that may have policies: locally, or by a server.

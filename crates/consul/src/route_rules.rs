@@ -7,6 +7,7 @@ use crate::routes::KV;
 /// What the HTTP server must know about Consul's routes.
 pub const ROUTE_RULES: RouteRules = RouteRules {
     kind,
+    public: &["/v1/acl/login"],
     // Keys are bytes, so their paths are routed as they are.
     verbatim_prefixes: &[KV],
     // The legacy ACL API takes the secret of a token as an argument.

@@ -35,6 +35,8 @@ pub struct Config {
     pub service_ttl: Vec<(String, Duration)>,
     /// Leave out instances whose health is warning.
     pub only_passing: bool,
+    /// True if answers cover all that the agent replicates, whatever ACLs allow.
+    pub ignore_acls: bool,
     /// Most A and AAAA records in an answer.
     pub a_record_limit: Option<usize>,
     /// Most records in an answer over UDP.
@@ -61,6 +63,7 @@ impl Default for Config {
             node_ttl: Duration::ZERO,
             service_ttl: Vec::new(),
             only_passing: false,
+            ignore_acls: false,
             a_record_limit: None,
             udp_answer_limit: None,
             forward: Forward::Off,
@@ -89,6 +92,7 @@ impl Config {
             node_ttl: seconds(self.node_ttl),
             service_ttl: ServiceTtl::new(&self.service_ttl),
             only_passing: self.only_passing,
+            ignore_acls: self.ignore_acls,
             a_record_limit: self.a_record_limit.filter(|limit| *limit != 0),
             udp_answer_limit: self.udp_answer_limit.filter(|limit| *limit != 0),
             recursion: self.forward != Forward::Off,

@@ -122,7 +122,7 @@ impl Responder {
     /// Answers with the permissions of that caller from now on, as this state defines them.
     /// `caller` isn't called while ACLs are disabled.
     pub fn set_caller(&mut self, state: &State, caller: impl FnOnce() -> Caller) {
-        if !state.acl().enabled() && self.visibility.is_open() {
+        if (self.zone.ignore_acls || !state.acl().enabled()) && self.visibility.is_open() {
             return;
         }
         if let Some(visibility) = state.visibility(&caller(), &self.visibility) {

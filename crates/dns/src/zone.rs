@@ -17,6 +17,8 @@ pub struct Zone {
     pub service_ttl: ServiceTtl,
     /// Leave out instances whose health is warning.
     pub only_passing: bool,
+    /// True if answers cover all that the agent replicates, whatever ACLs allow.
+    pub ignore_acls: bool,
     /// Most A and AAAA records in an answer.
     pub a_record_limit: Option<usize>,
     /// Most records in an answer over UDP. The others are left out on purpose, so TC isn't set.

@@ -3,6 +3,7 @@
 // axum's layers nest deeper than the default allows.
 #![recursion_limit = "256"]
 
+mod admission;
 mod auth;
 mod auth_interceptor;
 mod election;
@@ -52,6 +53,7 @@ use remora_telemetry::Metrics;
 use event::Events;
 use metrics::EtcdMetrics;
 
+pub use admission::Protocol;
 pub use route_rules::ROUTE_RULES;
 pub use rpc::{GrpcRouter, Rpc};
 

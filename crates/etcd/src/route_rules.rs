@@ -9,6 +9,15 @@ pub const ROUTE_RULES: RouteRules = RouteRules {
     kind,
     refusal,
     probes: &["health", "grpc.health.v1.Health"],
+    // Clients read `/version` before they log in. It is the same text at every agent.
+    public: &[
+        "/health",
+        "/version",
+        "/grpc.health.v1.Health",
+        "/etcdserverpb.Auth/Authenticate",
+        "/v3/auth/authenticate",
+        "/v3beta/auth/authenticate",
+    ],
     ..RouteRules::DEFAULT
 };
 

@@ -25,8 +25,8 @@ use request_body::{RequestMessages, check_txn};
 use services::{Handler, Messages};
 
 pub(super) use response_body::encode;
-pub(super) use router::SERVICES;
 pub use router::{GrpcRouter, Rpc};
+pub(super) use router::{SERVICES, is_rpc};
 
 /// Handles a call on this agent.
 async fn serve(

@@ -34,7 +34,7 @@ pub use conn::h2_path::EscapePaths;
 pub use document::{ACCEPT_JSON, DocumentError, fetch_document};
 pub use grpc_status::{GRPC_CODES, GRPC_STATUS, grpc_status};
 pub use handler::Handler;
-pub use listener::{HttpListener, UnixSocketListener};
+pub use listener::{ControlSocket, HttpListener, UnixSocketListener};
 pub use metrics::{HttpMetrics, RequestTotals};
 pub use origin_check::{HostRules, OriginVerdict, TrustedLocalClient};
 pub use read_ahead::ReadAhead;

@@ -16,6 +16,10 @@ pub enum HttpListener {
     Unix(UnixSocketListener),
 }
 
+/// Marks a request that came through the agent's control socket.
+#[derive(Debug, Clone, Copy)]
+pub struct ControlSocket;
+
 /// A listening unix socket. Its file is removed when this is dropped.
 pub struct UnixSocketListener {
     listener: UnixListener,

@@ -17,6 +17,9 @@ pub struct RouteRules {
     pub refusal: fn(&str) -> Option<Refusal>,
     /// First path segments of health probes and metric scrapes. These are frequent, and not traced.
     pub probes: &'static [&'static str],
+    /// Paths that need no credential even where the listener requires one, with the paths
+    /// below them: probes, logins and static files.
+    pub public: &'static [&'static str],
     /// Prefixes below which paths are routed without being cleaned.
     pub verbatim_prefixes: &'static [&'static str],
     /// Lowercase parts of a path that a secret follows.
@@ -29,6 +32,7 @@ impl RouteRules {
         kind: |_| None,
         refusal: |_| None,
         probes: &[],
+        public: &[],
         verbatim_prefixes: &[],
         secret_prefixes: &[],
     };
@@ -83,6 +87,15 @@ impl Routes {
         let listed = self.0.iter().find_map(|rules| (rules.refusal)(request.uri().path()));
         let is_get = request.method() == Method::GET;
         listed.unwrap_or(if is_get { Refusal::Status } else { Refusal::Never })
+    }
+
+    /// Only the plain spelling of a path is public: escapes and `..` could lead to another route.
+    pub fn is_public(self, path: &str) -> bool {
+        let mut public = self.0.iter().flat_map(|rules| rules.public);
+        self.routed_path(path) == path
+            && public.any(|base| {
+                path.strip_prefix(base).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            })
     }
 
     pub(crate) fn is_probe(self, path: &str) -> bool {

@@ -104,7 +104,9 @@ fn check_permission(
     let caller = match caller {
         Caller::UnresolvedToken(token) => server.authenticator.resolve_token(&token).caller,
         Caller::Nobody => Caller::Nobody,
-        Caller::InvalidToken | Caller::User { .. } | Caller::TokenHash(_) => Caller::InvalidToken,
+        Caller::InvalidToken | Caller::User { .. } | Caller::TokenHash(_) | Caller::Host(_) => {
+            Caller::InvalidToken
+        }
     };
     Ok(state.authorize(&caller, need)?)
 }

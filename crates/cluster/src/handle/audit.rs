@@ -16,6 +16,7 @@ impl Cluster {
     pub(super) fn audit_caller(&self, entry: &AuditEntry, caller: &Caller) {
         match caller {
             Caller::User { name, .. } => entry.set_caller(Some(name.clone()), None),
+            Caller::Host(_) => entry.set_caller(Some("(control socket)".into()), None),
             other => entry.set_caller(None, self.accessor(other)),
         }
     }

@@ -49,6 +49,10 @@ impl Cluster {
         if *credential == Credential::Nothing || is_open() {
             return Ok(AuthenticatedCaller::nobody());
         }
+        if *credential == Credential::Host {
+            let caller = Caller::Host(self.name().as_str().into());
+            return Ok(AuthenticatedCaller { caller, sent: Caller::Nobody });
+        }
         let backend = self.backend_slot.backend().ok_or(ReadError::NotSynced)?;
         backend.authenticate(credential).await
     }

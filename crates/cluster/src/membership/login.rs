@@ -13,6 +13,8 @@ pub enum Credential {
     Token(Arc<str>),
     /// The name in the client certificate, which the listener has verified.
     Name(Arc<str>),
+    /// The permission to open the control socket, which the host has checked.
+    Host,
 }
 
 impl std::fmt::Debug for Credential {
@@ -21,6 +23,7 @@ impl std::fmt::Debug for Credential {
             Credential::Nothing => f.write_str("nothing"),
             Credential::Token(_) => f.write_str("a token"),
             Credential::Name(name) => write!(f, "a certificate of {name}"),
+            Credential::Host => f.write_str("the control socket"),
         }
     }
 }

@@ -147,7 +147,7 @@ impl Authenticator {
     /// Returns the caller that a client of this server has authenticated as.
     pub fn authenticate(&self, credential: &Credential) -> AuthenticatedCaller {
         AuthenticatedCaller::known(match credential {
-            Credential::Nothing => Caller::Nobody,
+            Credential::Nothing | Credential::Host => Caller::Nobody,
             Credential::Token(token) => self.resolve_token(token).caller,
             Credential::Name(name) => Caller::User { name: name.clone(), generation: None },
         })

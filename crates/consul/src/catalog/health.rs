@@ -159,13 +159,20 @@ impl CacheableQuery for ServiceChecksQuery {
 pub async fn node(call: &ConsulRequest<'_>) -> HttpResult {
     cached_query::of_catalog(call, "", || {
         let name = call.required("Missing node name")?;
-        Ok(Box::new(NodeChecksQuery { node: Folded::new(&name), which: CheckSelector::of(call)? }))
+        let node = Folded::new(&name);
+        Ok(Box::new(NodeChecksQuery {
+            is_own: node == call.node(),
+            node,
+            which: CheckSelector::of(call)?,
+        }))
     })
     .await
 }
 
 struct NodeChecksQuery {
     node: Folded,
+    /// Every agent holds all rows of its own node.
+    is_own: bool,
     which: CheckSelector,
 }
 
@@ -182,7 +189,7 @@ impl CacheableQuery for NodeChecksQuery {
     }
 
     fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
-        Ok(acl_filter.state.require_catalog()?)
+        if self.is_own { Ok(()) } else { Ok(acl_filter.state.require_catalog()?) }
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {

@@ -13,7 +13,7 @@ use remora_access::{
     RoutePermission,
 };
 use remora_cluster::{AuditOps, AuthenticatedCaller, Credential};
-use remora_http::{AuditEntry, token};
+use remora_http::{AuditEntry, ControlSocket, token};
 use remora_model::{CheckDef, Folded, Health, KeyRange, ServiceDef, Source};
 use remora_registration::RegistrationError;
 use remora_state::{CatalogOp, CheckKey, CheckRow, InstanceRow, SessionRow, State};
@@ -54,6 +54,10 @@ pub async fn authenticate(
     }
     let credential = request_token(params, &parts.headers);
     let has_token = credential.is_some();
+    if !has_token && parts.extensions.get::<ControlSocket>().is_some() {
+        let requester = frontend.cluster.authenticate(&Credential::Host).await?;
+        return Ok(RequestAuth { requester, secret: None, has_token });
+    }
     let own = || frontend.forwarder.default_token(&parts.extensions);
     let credential: Option<Arc<str>> = credential.map(Into::into).or_else(own);
     let secret = credential.as_deref().map(str::to_owned);

@@ -218,7 +218,7 @@ fn status_response(status: Status) -> Response<Body> {
 }
 
 /// Returns whether a request is gRPC: HTTP/2 with a content type of its own.
-fn is_rpc(version: Version, headers: &HeaderMap) -> bool {
+pub(crate) fn is_rpc(version: Version, headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE);
     version == Version::HTTP_2
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
