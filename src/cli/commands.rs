@@ -31,6 +31,7 @@ mod revoke;
 mod run;
 mod servers;
 mod services;
+mod setup;
 mod snapshot;
 mod status;
 mod top;
@@ -47,6 +48,10 @@ use super::{Exit, Result, block_on};
 pub(super) enum Command {
     /// Start a temporary server on loopback and print commands to try
     Dev(dev::Args),
+    /// Write the files of a secured cluster, offline
+    Init(setup::init::Args),
+    /// Create or change an app's policy, join token and config
+    App(setup::app::Args),
     /// Start an agent
     Agent(agent::Args),
     /// Run an app with an agent: start it once its files are rendered
@@ -131,6 +136,8 @@ pub(super) enum Command {
 pub(super) fn run(command: Command) -> Result<Exit> {
     let done = match command {
         Command::Dev(args) => dev::run(args),
+        Command::Init(args) => setup::init::run(&args),
+        Command::App(args) => block_on(setup::app::run(&args)),
         Command::Agent(args) => return agent::run(args),
         Command::Etcd(args) => return etcd::run(&args),
         Command::Run(args) => return run::run(args),

@@ -8,6 +8,10 @@ pub(super) const FIRST_STEPS: [&str; 3] =
 /// of theirs.
 pub(super) const EXAMPLES: &[&str] = &[
     "remora dev",
+    "remora init s1.example s2.example s3.example",
+    "remora init s1=10.0.0.1 s2=10.0.0.2 s3=10.0.0.3 --dns 0.0.0.0:8600",
+    "remora app web:8080/healthz --upstream db:5432",
+    "remora app web:8080 --keys web/ --template web.conf.j2:/etc/web/web.conf",
     "remora agent --config /etc/remora/remora.yaml",
     "remora agent --join s1:8300 --token-file join.token --service web:8080",
     "remora run --config remora.yaml --wait-for db -- ./server --port 8080",

@@ -6,7 +6,8 @@ use super::Cli;
 use super::examples::{EXAMPLES, FIRST_STEPS};
 
 /// The headings of `remora --help`, with their commands. clap has headings only for flags.
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
+    ("Setup", &["init", "app"]),
     ("Agent", &["dev", "agent", "run", "ready", "reload", "drain", "leave", "check-config"]),
     ("Monitoring", &["status", "top", "members", "checks", "upstreams", "monitor"]),
     ("Service", &["services", "lookup", "watch", "register", "deregister", "maint"]),

@@ -1,6 +1,6 @@
 //! `remora agent`: reads the config and runs the agent until shutdown.
 
-mod entries;
+pub(super) mod entries;
 mod variables;
 
 use std::io;

@@ -10,6 +10,20 @@ use remora_config::{Service, TemplateSection, UpstreamSection};
 /// Parses `web:8080` or `web:8080/healthz` into a service with a TCP or HTTP check. `source` is the
 /// flag or variable, for errors.
 pub(super) fn service(source: &str, text: &str) -> Result<Service, String> {
+    parse_section(source, &service_json(source, text)?)
+}
+
+/// Parses `db:5432` or `api:9000/http` into an upstream on loopback.
+pub(super) fn upstream(source: &str, text: &str) -> Result<UpstreamSection, String> {
+    parse_section(source, &upstream_json(source, text)?)
+}
+
+/// Parses `SOURCE:FILE` or `SOURCE:FILE:COMMAND`, as consul-template has it.
+pub(super) fn template(source: &str, text: &str) -> Result<TemplateSection, String> {
+    parse_section(source, &template_json(source, text)?)
+}
+
+pub fn service_json(source: &str, text: &str) -> Result<Value, String> {
     let Some((name, port, path)) = split_at_port(text) else {
         return Err(format!("{source} {text:?}: write it like web:8080 or web:8080/healthz"));
     };
@@ -17,28 +31,26 @@ pub(super) fn service(source: &str, text: &str) -> Result<Service, String> {
         "" => json!({ "tcp": format!("127.0.0.1:{port}"), "interval": "1s" }),
         path => json!({ "http": format!("http://127.0.0.1:{port}{path}"), "interval": "1s" }),
     };
-    parse_section(source, &json!({ "name": name, "port": port, "checks": [check] }))
+    Ok(json!({ "name": name, "port": port, "checks": [check] }))
 }
 
-/// Parses `db:5432` or `api:9000/http` into an upstream on loopback.
-pub(super) fn upstream(source: &str, text: &str) -> Result<UpstreamSection, String> {
+pub fn upstream_json(source: &str, text: &str) -> Result<Value, String> {
     let parts = split_at_port(text).filter(|(service, port, _)| !service.is_empty() && *port != 0);
     let Some((service, port, protocol)) = parts else {
         return Err(format!("{source} {text:?}: write it like db:5432 or api:9000/http"));
     };
     let listen = format!("127.0.0.1:{port}");
-    let protocol = protocol.strip_prefix('/');
-    parse_section(source, &json!({ "service": service, "listen": listen, "protocol": protocol }))
+    let protocol = protocol.strip_prefix('/').unwrap_or("tcp");
+    Ok(json!({ "service": service, "listen": listen, "protocol": protocol }))
 }
 
-/// Parses `SOURCE:FILE` or `SOURCE:FILE:COMMAND`, as consul-template has it.
-pub(super) fn template(source: &str, text: &str) -> Result<TemplateSection, String> {
+pub fn template_json(source: &str, text: &str) -> Result<Value, String> {
     let mut parts = text.splitn(3, ':').map(|part| Some(part).filter(|part| !part.is_empty()));
     let (Some(template), Some(file)) = (parts.next().flatten(), parts.next().flatten()) else {
         return Err(format!("{source} {text:?}: write it like app.conf.j2:app.conf"));
     };
     let reload = parts.next().flatten().map(|command| ["sh", "-c", command]);
-    parse_section(source, &json!({ "source": template, "destination": file, "reload": reload }))
+    Ok(json!({ "source": template, "destination": file, "reload": reload }))
 }
 
 /// Splits `NAME:PORT` and the rest, which is empty or begins with a slash.
@@ -49,7 +61,7 @@ fn split_at_port(text: &str) -> Option<(&str, u16, &str)> {
 }
 
 /// Parses JSON as a section of the config, which fills in the defaults.
-fn parse_section<T: DeserializeOwned>(source: &str, section: &Value) -> Result<T, String> {
+pub fn parse_section<T: DeserializeOwned>(source: &str, section: &Value) -> Result<T, String> {
     remora_config::parse_as(Path::new(source), &section.to_string()).map_err(|error| match error {
         // The user has not written the text that the position refers to.
         remora_config::ConfigError::Invalid { key, message, .. } => {

@@ -1,0 +1,54 @@
+//! `remora init` and `remora app`, which write directories that are installed on hosts.
+
+pub(super) mod app;
+mod app_plan;
+pub(super) mod init;
+
+use std::fs::{DirBuilder, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use tempfile::NamedTempFile;
+
+use remora_text::shell;
+
+const CONFIG: &str = "remora.yaml";
+const JOIN_TOKEN: &str = "join-token";
+
+fn create_dir(dir: &Path) -> Result<()> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.with_context(|| format!("cannot create {}", dir.display()))
+}
+
+/// Writes a file that only its owner can read.
+fn write(dir: &Path, name: &str, contents: impl AsRef<[u8]>) -> Result<()> {
+    write_with_mode(dir, name, contents.as_ref(), 0o600)
+}
+
+fn write_installer(dir: &Path) -> Result<()> {
+    write_with_mode(dir, "install", include_bytes!("setup/install.sh"), 0o700)
+}
+
+fn write_with_mode(dir: &Path, name: &str, contents: &[u8], mode: u32) -> Result<()> {
+    create_dir(dir)?;
+    let path = dir.join(name);
+    let written: io::Result<_> = NamedTempFile::new_in(dir).and_then(|mut file| {
+        file.write_all(contents)?;
+        file.as_file().set_permissions(Permissions::from_mode(mode))?;
+        file.as_file().sync_all()?;
+        Ok(file.persist(&path)?)
+    });
+    written.map(drop).with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Returns the commands that install a directory on a host.
+fn install_commands(dir: &Path, host: &str) -> String {
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    let target = if host.contains(':') { format!("[{host}]:") } else { format!("{host}:") };
+    let copy = shell::command(["scp", "-r", &dir.to_string_lossy(), &target]);
+    // The remote shell splits words again.
+    let script = shell::quote(&format!("{name}/install")).into_owned();
+    format!("  {copy} && {}", shell::command(["ssh", "-t", host, "sudo", &script]))
+}

@@ -1,0 +1,173 @@
+//! `remora app`: gives an app its policy and join token, and writes the files for its hosts.
+//!
+//! Each step can be repeated, so a failed run is completed by the next one.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, ensure};
+
+use remora_admin_api::JoinTokenRequest;
+use remora_client::{Client, ObjectKind};
+use remora_identity::{JoinToken, digest_of};
+use remora_model::Role;
+
+use super::app_plan::{Description, Plan};
+use super::{CONFIG, JOIN_TOKEN, install_commands, write, write_installer};
+use crate::cli::commands::acl::presets::policy;
+use crate::cli::connection::ApiArgs;
+use crate::cli::console::output;
+use crate::cli::{CliError, Result};
+
+/// Marks the policies that this command may replace.
+const DESCRIPTION: &str = "Managed by `remora app`";
+
+#[derive(clap::Args)]
+pub(in crate::cli) struct Args {
+    #[command(flatten)]
+    app: Description,
+    /// Directory for the app's hosts [default: app-SERVICE]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Server or relay that the edges join; may be repeated [default: the servers' addresses]
+    #[arg(long, value_name = "HOST:PORT")]
+    join: Vec<String>,
+    #[command(flatten)]
+    api: ApiArgs,
+}
+
+pub(in crate::cli) async fn run(args: &Args) -> Result {
+    let plan = Plan::new(&args.app).map_err(CliError::usage)?;
+    let name = format!("app-{}", plan.name);
+    let dir = args.dir.clone().unwrap_or_else(|| name.clone().into());
+    let api = args.api.open()?;
+    let acls = api.acl_settings().await?;
+    if !acls.enabled || acls.default_policy != "deny" {
+        let remedy = "run `remora acl enable`, or create a cluster with `remora init`";
+        return Err(anyhow!("an app can be limited only if ACLs deny by default: {remedy}").into());
+    }
+    let mut join = args.join.clone();
+    if join.is_empty() {
+        join.extend(api.servers().await?.servers.iter().map(|server| server.address.clone()));
+    }
+    let config = plan.config(&api.status().await?.datacenter, &join)?;
+    let has_token = has_token(&api, &dir, &name).await?;
+    claim_dir(&dir)?;
+
+    put_policy(&api, &name, &plan.rules).await?;
+    if !has_token {
+        let request = JoinTokenRequest {
+            role: Role::Edge,
+            ttl: None,
+            uses: None,
+            policies: Some(vec![name]),
+            services: Some(vec![plan.name.clone()]),
+        };
+        let created = api.create_join_token(&request).await?;
+        write(&dir, JOIN_TOKEN, format!("{}\n", created.token))?;
+        output::print(&format!("created join token {}", created.id))?;
+    }
+    for (file, contents) in &plan.sources {
+        write(&dir.join("templates"), file, contents)?;
+    }
+    write(&dir, "directories", String::from_iter(plan.directories))?;
+    write_config(&dir, &config)?;
+    output::print(&format!(
+        "wrote {}. Install it on each host of the app:\n{}",
+        dir.display(),
+        install_commands(&dir, "HOST")
+    ))
+}
+
+fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
+/// Prepares the directory before the cluster is changed. It must be empty, or from an earlier run.
+fn claim_dir(dir: &Path) -> anyhow::Result<()> {
+    let marker = ".remora-app";
+    let is_used = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
+    ensure!(
+        !is_used || dir.join(marker).exists(),
+        "{} has other files: choose another --dir",
+        dir.display()
+    );
+    write(dir, marker, "")?;
+    write(dir, ".gitignore", format!("{JOIN_TOKEN}\n"))?;
+    write_installer(dir)
+}
+
+/// Returns whether the directory has the app's join token. Any other token is an error.
+async fn has_token(api: &Client, dir: &Path, policy: &str) -> Result<bool> {
+    let path = dir.join(JOIN_TOKEN);
+    let Some(text) = read_if_present(&path)? else { return Ok(false) };
+    let id = JoinToken::parse(&text).with_context(|| path.display().to_string())?.id().to_string();
+    if api.join_tokens().await?.iter().any(|token| token.id == id && token.policies == [policy]) {
+        return Ok(true);
+    }
+    Err(anyhow!(
+        "{} is retired, of another cluster, or not limited to the policy {policy}: choose another \
+         --dir, or delete that file to get a new token",
+        path.display()
+    )
+    .into())
+}
+
+/// Creates or updates the policy, and prints how its rules have changed.
+async fn put_policy(api: &Client, name: &str, rules: &str) -> Result {
+    let kind = ObjectKind::Policy;
+    let new = policy(name, DESCRIPTION, rules);
+    let old = api.find_policy(name).await?.unwrap_or_default();
+    let old_rules = old.get("Rules").and_then(|rules| rules.as_str()).unwrap_or_default();
+    let verb = match kind.id_of(&old) {
+        None => api.create_object(kind, &new).await.map(|_| "created")?,
+        Some(_) if old.get("Description") != new.get("Description") => {
+            return Err(anyhow!(
+                "the policy {name} was not created by `remora app`: rename or delete it"
+            )
+            .into());
+        }
+        Some(_) if old_rules == rules => "kept",
+        Some(id) => api.update_object(kind, id, &new).await.map(|_| "updated")?,
+    };
+    output::print(&format!("{verb} policy {name}:"))?;
+    for change in similar::TextDiff::from_lines(old_rules, rules).iter_all_changes() {
+        output::print(&format!(
+            "  {} {}",
+            change.tag(),
+            remora_text::printable(change.value().trim_end())
+        ))?;
+    }
+    Ok(())
+}
+
+/// Writes the config, but beside one that a user has edited.
+fn write_config(dir: &Path, config: &str) -> anyhow::Result<()> {
+    let path = dir.join(CONFIG);
+    let old = read_if_present(&path)?.unwrap_or_else(|| with_checksum(""));
+    let (header, body) = old.split_once('\n').unwrap_or_default();
+    let new = with_checksum(config);
+    if old == with_checksum(body) {
+        return write(dir, CONFIG, new);
+    }
+    // With the same checksum, the edits were made to this very config.
+    if new.lines().next() != Some(header) {
+        write(dir, "remora.yaml.new", new)?;
+        note!(
+            "remora: warning: {0} was edited and is unchanged: merge {0}.new into it",
+            path.display()
+        );
+    }
+    Ok(())
+}
+
+fn with_checksum(config: &str) -> String {
+    let checksum = digest_of(config.as_bytes()).to_string();
+    format!(
+        "# Written by `remora app`, which keeps this file if you edit it. Checksum: {checksum:.16}\n{config}"
+    )
+}

@@ -1,0 +1,173 @@
+//! Turns the description of an app into its policy and its edge's config.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+use anyhow::{Context as _, Error, Result, ensure};
+use serde_json::{Value, json};
+
+use remora_config::{Service, TemplateSection, UpstreamSection};
+use remora_model::validate_service_name;
+
+use crate::cli::commands::agent::entries::{
+    parse_section, service_json, template_json, upstream_json,
+};
+use crate::cli::connection::CONTROL_SOCKET;
+
+/// What an app registers, calls and reads.
+#[derive(clap::Args)]
+pub(super) struct Description {
+    /// Service that the app registers: web:8080/healthz has an HTTP check, web:8080 a TCP check, and
+    /// web none
+    service: String,
+    /// Service that the app calls through a local port, such as db:5432 or api:9000/http; may be
+    /// repeated
+    #[arg(long, value_name = "SERVICE:PORT")]
+    upstream: Vec<String>,
+    /// Service that the app finds by DNS or in a template; may be repeated
+    #[arg(long, value_name = "SERVICE")]
+    lookup: Vec<String>,
+    /// Folder of keys that the app's templates read, such as web/; may be repeated
+    #[arg(long, value_name = "PREFIX")]
+    keys: Vec<String>,
+    /// Template on this machine, its destination on the app's host, and optionally :COMMAND to run
+    /// after a change; may be repeated
+    #[arg(long, value_name = "SOURCE:FILE")]
+    template: Vec<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    pub name: String,
+    pub rules: String,
+    /// The contents of the templates, by file name.
+    pub sources: BTreeMap<String, Vec<u8>>,
+    /// The directories of the rendered files, each with a line break.
+    pub directories: BTreeSet<String>,
+    /// The lists of the config, by key.
+    entries: BTreeMap<&'static str, Vec<Value>>,
+}
+
+impl Plan {
+    pub fn new(app: &Description) -> Result<Plan> {
+        let entry = if app.service.contains(':') {
+            service_json("the service", &app.service).map_err(Error::msg)?
+        } else {
+            json!({ "name": app.service })
+        };
+        let service: Service = parse_section("the service", &entry).map_err(Error::msg)?;
+        let mut plan = Plan { name: service.def.name.to_lowercase(), ..Plan::default() };
+        ensure!(
+            plan.name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)),
+            "the service {:?}: use only letters, digits, `-` and `_`",
+            plan.name
+        );
+        plan.entries.insert("services", vec![entry]);
+        let mut called: BTreeSet<String> = app.lookup.iter().cloned().collect();
+        let mut ports = BTreeSet::from([u16::try_from(service.def.port).ok()]);
+        for text in &app.upstream {
+            let entry = upstream_json("--upstream", text).map_err(Error::msg)?;
+            let upstream: UpstreamSection =
+                parse_section("--upstream", &entry).map_err(Error::msg)?;
+            let port = upstream.listen.addr().map(|addr| addr.port());
+            ensure!(
+                ports.insert(port),
+                "--upstream {text}: the app or another upstream has this local port"
+            );
+            called.insert(upstream.service);
+            plan.entries.entry("upstreams").or_default().push(entry);
+        }
+        for text in &app.template {
+            plan.add_template(text)?;
+        }
+        plan.rules = rules(&plan.name, &called, &app.keys)?;
+        Ok(plan)
+    }
+
+    fn add_template(&mut self, text: &str) -> Result<()> {
+        let mut entry = template_json("--template", text).map_err(Error::msg)?;
+        let template: TemplateSection = parse_section("--template", &entry).map_err(Error::msg)?;
+        let directory = template.destination.parent().filter(|parent| parent.is_absolute());
+        let directory = directory.with_context(|| {
+            format!("--template {text}: the destination must be an absolute path")
+        })?;
+        self.directories.insert(format!("{}\n", directory.display()));
+        let source = template.source.unwrap_or_default();
+        let contents = fs::read(&source)
+            .with_context(|| format!("--template: cannot read {}", source.display()))?;
+        // The installer's pattern skips hidden files.
+        let name = source
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .trim_start_matches('.')
+            .to_owned();
+        if let Some(fields) = entry.as_object_mut() {
+            fields.insert("source".to_owned(), format!("/etc/remora/templates/{name}").into());
+            fields.retain(|_, value| !value.is_null());
+        }
+        let known = self.sources.entry(name).or_insert_with(|| contents.clone());
+        ensure!(*known == contents, "--template {text}: another template has this file name");
+        self.entries.entry("templates").or_default().push(entry);
+        Ok(())
+    }
+
+    pub fn config(&self, datacenter: &str, join: &[String]) -> Result<String> {
+        Ok(format!(
+            "datacenter: {datacenter}
+role: edge
+data_dir: /var/lib/remora
+cluster:
+  join: {join}
+  token_file: /etc/remora/join-token
+http:
+  control_socket: {CONTROL_SOCKET}
+dns:
+  ignore_acls: true
+{entries}",
+            datacenter = json!(datacenter),
+            join = json!(join),
+            entries = serde_saphyr::to_string(&self.entries)?,
+        ))
+    }
+}
+
+fn rules(name: &str, called: &BTreeSet<String>, prefixes: &[String]) -> Result<String> {
+    let mut rules = rule("service", name, "write");
+    for service in called.iter().filter(|service| !service.eq_ignore_ascii_case(name)) {
+        validate_service_name(service)?;
+        ensure!(!service.contains(['*', ',', ':']), "{service:?} is not the name of one service");
+        rules += &rule("service", service, "read");
+    }
+    for prefix in prefixes {
+        ensure!(
+            !prefix.is_empty() && !prefix.contains(['*', ',']),
+            "--keys {prefix:?}: expected one folder, such as web/"
+        );
+        // Without the slash, `web` would also grant `webhooks/`.
+        rules += &rule("key_prefix", &format!("{}/", prefix.trim_end_matches('/')), "read");
+    }
+    Ok(rules)
+}
+
+fn rule(resource: &str, name: &str, level: &str) -> String {
+    format!("{resource} {} {{ policy = \"{level}\" }}\n", json!(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use remora_access::{Resource, parse_rules};
+
+    use super::*;
+
+    #[test]
+    fn a_prefix_grants_one_folder_and_stays_text() {
+        let quoted = r#"a" { policy = "read" } acl = "write" key "b"#;
+        let text = rules("web", &BTreeSet::new(), &["web".to_owned(), quoted.to_owned()]).unwrap();
+        let parsed = parse_rules(&text).unwrap();
+        assert!(parsed.find(Resource::Key, b"web/color").is_some());
+        assert_eq!(parsed.find(Resource::Key, b"webhooks/secret"), None);
+        assert_eq!(parsed.find(Resource::Acl, b""), None);
+        assert!(rules("web", &BTreeSet::new(), &[String::new()]).is_err());
+    }
+}

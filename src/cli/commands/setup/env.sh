@@ -1,0 +1,35 @@
+# shellcheck shell=bash
+# Connects remora, consul, etcdctl and curl to the cluster as its administrator.
+#
+# usage: source env             REMORA_SERVER=HOST selects another server than the first
+
+remora_servers='@SERVERS@'
+# Only bash and zsh reveal the path of a sourced file.
+remora_admin=@DIRECTORY@
+# shellcheck disable=SC2128
+[ -z "${BASH_VERSION:-}${ZSH_VERSION:-}" ] || remora_admin=$(CDPATH='' cd "$(dirname "${BASH_SOURCE:-$0}")" && pwd)
+
+# These would take precedence.
+unset REMORA_TOKEN CONSUL_HTTP_TOKEN ETCDCTL_PASSWORD
+export REMORA_HTTP_ADDR="https://${REMORA_SERVER:-${remora_servers%% *}}:8501"
+export REMORA_CACERT="$remora_admin/ca.crt" REMORA_TOKEN_FILE="$remora_admin/management-token"
+export CONSUL_HTTP_ADDR="$REMORA_HTTP_ADDR" CONSUL_CACERT="$REMORA_CACERT" CONSUL_HTTP_TOKEN_FILE="$REMORA_TOKEN_FILE"
+ETCDCTL_USER="token:$(cat "$REMORA_TOKEN_FILE")"
+export ETCDCTL_USER ETCDCTL_ENDPOINTS="$REMORA_HTTP_ADDR" ETCDCTL_CACERT="$REMORA_CACERT"
+
+# curl has no variable for a header. A call with a server's URL gets the token, and then trusts only
+# the cluster's CA, so that no other URL of that call receives it. Other calls are unchanged.
+curl() {
+    for remora_argument; do
+        remora_host=${remora_argument#https://}
+        remora_host=${remora_host%%:8501*}
+        case " $remora_servers |$remora_argument" in *" $remora_host "*"|https://$remora_host:8501"*)
+            command curl --proto '=https' --cacert "$REMORA_CACERT" --capath "$remora_admin" -H @/dev/fd/3 "$@" 3<<END
+Authorization: Bearer $(cat "$REMORA_TOKEN_FILE")
+END
+            return
+            ;;
+        esac
+    done
+    command curl "$@"
+}
