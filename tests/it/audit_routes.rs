@@ -20,7 +20,7 @@ use crate::edge_routes::requests::{self, Outcome, Sample};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const NO_SESSION: &str = "00000000-0000-0000-0000-0000000000fe";
-const ADMIN: [(&str, &str); 26] = [
+const ADMIN: [(&str, &str); 27] = [
     ("GET", "/"),
     ("GET", "/ui/"),
     ("GET", "/livez"),
@@ -28,6 +28,7 @@ const ADMIN: [(&str, &str); 26] = [
     ("GET", "/version"),
     ("GET", "/unknown"),
     ("GET", "/status"),
+    ("GET", "/status/ca"),
     ("GET", "/status/files"),
     ("GET", "/status/checks"),
     ("GET", "/status/traffic"),

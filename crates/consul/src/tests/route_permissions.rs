@@ -101,7 +101,7 @@ fn expected(auth_mode: AuthMode, caller_kind: CallerKind, permission: RoutePermi
         RoutePermission::Open | RoutePermission::ValidToken => (Area::Catalog, true),
         RoutePermission::Rows(resource) => (Area::of(resource, Level::Read), true),
         RoutePermission::Requires(resource, level, _) => (Area::of(resource, level), false),
-        RoutePermission::Management => (Area::Operator, false),
+        RoutePermission::Management | RoutePermission::Backup => (Area::Operator, false),
     };
     let closed_by_users = auth_mode.has_users() && area != Area::Catalog;
     if !known {

@@ -25,7 +25,7 @@ elif [ -n "$(ls -A /var/lib/remora 2>/dev/null)" ]; then
 fi
 
 # An invalid config must not replace a working one.
-sed "s|$etc/\(join-token\|management-token\|api-ca.key\|templates/\)|./\1|g" remora.yaml >.check.yaml
+sed -E "s#$etc/(join-token|management-token|api-ca.key|templates/)#./\\1#g" remora.yaml >.check.yaml
 trap 'rm -f .check.yaml' EXIT
 chmod -R go-rwx .
 remora check-config .check.yaml >/dev/null || fail "remora.yaml is invalid on this host; nothing was installed"

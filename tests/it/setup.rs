@@ -1,0 +1,191 @@
+//! The parts of a secured deployment. The deployment guide, with `tests/hosts/`, tests the whole.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::time::Duration;
+
+use remora_identity::JoinToken;
+use remora_testkit::{Agent, AgentSpec, dig, eventually, fails, run_ok};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+fn secured(spec: AgentSpec) -> Agent {
+    let server = Agent::start(spec.with("acl: { enabled: true }"));
+    run_ok(&server, "remora acl bootstrap > management");
+    server
+}
+
+fn as_admin(script: &str) -> String {
+    format!("set -e; export REMORA_TOKEN_FILE=management; {script}")
+}
+
+#[test]
+fn init_keeps_its_secrets_and_never_overwrites() {
+    let agent = Agent::start(AgentSpec::server("shell"));
+    let output = run_ok(&agent, "umask 0; remora init a b=10.0.0.2 fd00::3 --dns 0.0.0.0:53 2>&1");
+    for file in ["join-token", "management-token"] {
+        let secret = fs::read_to_string(agent.path("cluster/a").join(file)).unwrap();
+        assert!(!output.contains(secret.trim()), "{output}");
+    }
+    assert_eq!(run_ok(&agent, "find cluster -perm /077"), "");
+    let contents = "find cluster -type f | sort | xargs sha256sum";
+    let before = run_ok(&agent, contents);
+    assert!(fails(&agent, "remora init x y z").1.contains("never overwritten"));
+    assert_eq!(run_ok(&agent, contents), before);
+    run_ok(&agent, "remora init --dir one a && remora init --dir five a b c d e");
+    for dir in ["cluster/a", "cluster/b", "cluster/fd00--3", "one/a", "five/e"] {
+        run_ok(
+            &agent,
+            &format!("cd {dir} && sed s,/etc/remora/,, remora.yaml > c && remora check-config c"),
+        );
+    }
+}
+
+#[test]
+fn every_server_renews_its_certificate_under_one_authority() {
+    let with_tls = |spec: AgentSpec| {
+        let (plain, secure) = (spec.loopback.http(), format!("https://{}:8501", spec.loopback.0));
+        let spec = spec
+            .with_cluster("certificate_ttl: 20s")
+            .with_args(&["--http", &plain, "--http", &secure]);
+        AgentSpec { http: "tls: { auto: true }".to_owned(), ..spec }
+    };
+    let first = Agent::start(with_tls(AgentSpec::server("first")));
+    let join = vec![first.spec.loopback.peer()];
+    let second = Agent::start(with_tls(AgentSpec::server("second").joining(join.clone())));
+    run_ok(&first, "remora ca > ca.crt");
+    let address = format!("{}:8501", second.spec.loopback.0);
+    let request = format!(
+        "remora kv put a b --http-addr https://{address} --ca-file ca.crt && openssl s_client -connect {address} \
+         -CAfile ca.crt -x509_strict -verify_return_error < /dev/null | openssl x509 -noout -serial"
+    );
+    let mut serials = BTreeSet::new();
+    eventually("a renewal", TIMEOUT, || {
+        serials.insert(run_ok(&first, &request));
+        if serials.len() > 1 { Ok(()) } else { Err(format!("{serials:?}")) }
+    });
+    let mut edge = Agent::launch(with_tls(AgentSpec::edge("edge", join)));
+    assert_eq!(edge.ended().code(), Some(2));
+    assert!(edge.log().contains("http.tls.auto: needs `role: server`"), "{}", edge.log());
+}
+
+#[test]
+fn each_preset_allows_its_job_and_nothing_else() {
+    let server = secured(AgentSpec::server("server").with("services: [{ name: web, port: 80 }]"));
+    run_ok(&server, &as_admin("remora kv put a b; remora snapshot save saved"));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
+    let through_edge = format!(
+        "etcdctl --endpoints {} --user token:$REMORA_TOKEN snapshot save e",
+        edge.spec.loopback.http()
+    );
+    let table = [
+        ("remora lookup web", "operator monitoring"),
+        ("remora status --check", "operator monitoring"),
+        ("remora servers", "operator"),
+        ("remora join-token list", "operator"),
+        ("remora acl token list", "operator"),
+        ("remora snapshot save new", "backup"),
+        ("curl -f $REMORA_HTTP_ADDR/v1/snapshot?token=$REMORA_TOKEN", "backup"),
+        (&through_edge, "backup"),
+        ("curl -f -T saved $REMORA_HTTP_ADDR/v1/snapshot?token=$REMORA_TOKEN", ""),
+        ("remora kv get a", ""),
+        ("remora join-token", ""),
+        ("remora reload", ""),
+        ("remora maint --enable", ""),
+    ];
+    for preset in ["operator", "monitoring", "backup", "monitoring"] {
+        let create =
+            format!("remora acl token create --preset {preset} | awk '/^SecretID/ {{ print $2 }}'");
+        let token = run_ok(&server, &as_admin(&create));
+        eventually("the token at the edge", TIMEOUT, || {
+            let response = edge.client().with_token(token.trim()).get("/v1/acl/token/self")?;
+            if response.status == 200 { Ok(()) } else { Err(response.text()) }
+        });
+        for (command, allowed) in table {
+            let script = format!(
+                "export REMORA_TOKEN={token}{command} 2>&1 > /dev/null && echo allowed || true"
+            );
+            let output = run_ok(&server, &script);
+            assert_eq!(
+                output.ends_with("allowed\n"),
+                allowed.contains(preset),
+                "{preset}: {command}: {output}"
+            );
+        }
+    }
+    run_ok(
+        &server,
+        &as_admin(r#"remora acl policy update --name remora-backup --rules 'acl = "write"'"#),
+    );
+    let (_, error) = fails(&server, &as_admin("remora acl token create --preset backup"));
+    assert!(error.contains("other rules than the preset"), "{error}");
+}
+
+#[test]
+fn the_host_of_an_app_has_its_current_rights_and_no_more() {
+    let server = secured(AgentSpec::server("server").with("services: [{ name: db, port: 1 }]"));
+    run_ok(
+        &server,
+        &as_admin("remora kv put web/a 1; remora kv put other/a 2; remora app web --keys web"),
+    );
+    let token = fs::read_to_string(server.path("app-web/join-token")).unwrap();
+    let socket = server.path("control.sock");
+    let spec = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
+    let spec = AgentSpec {
+        token: JoinToken::parse(&token).unwrap(),
+        http: format!("listen: [{:?}], control_socket: {socket:?}", spec.loopback.http()),
+        ..spec
+    };
+    let edge = Agent::start(spec.with_dns("ignore_acls: true").with("services: [{ name: web }]"));
+    let on_host = |command: &str| format!("remora {command} --http-addr unix:{}", socket.display());
+    run_ok(&edge, r#"for n in web other; do echo "{{ key('$n/a') }}" > $n.j2; done"#);
+    assert_eq!(run_ok(&edge, &on_host("render web.j2")).trim(), "1");
+    for command in ["status --check", "reload", "maint --enable", "maint --disable"] {
+        run_ok(&edge, &on_host(command));
+    }
+    for command in [
+        "render other.j2",
+        "kv get other/a",
+        "kv put web/a 3",
+        "register --name db",
+        "acl token list",
+        "join-token",
+        "force-leave server",
+    ] {
+        assert_eq!(fails(&edge, &on_host(command)).0, Some(1), "{command}");
+    }
+    for command in ["remora reload", "remora render web.j2", "remora maint --enable"] {
+        assert_eq!(fails(&edge, command).0, Some(1), "{command}");
+    }
+    let lookup = || dig(edge.spec.loopback.0, "db.service.remora", "A");
+    assert!(lookup().is_empty());
+
+    run_ok(&server, &as_admin("remora app web --keys other/ --lookup db"));
+    assert_eq!(fs::read_to_string(server.path("app-web/join-token")).unwrap(), token);
+    eventually("the new rights", TIMEOUT, || lookup().pop().ok_or("no answer".to_owned()));
+    assert_eq!(run_ok(&edge, &on_host("render other.j2")).trim(), "2");
+    assert_eq!(fails(&edge, &on_host("render web.j2")).0, Some(1));
+}
+
+#[test]
+fn app_replaces_nothing_that_it_has_not_written() {
+    let server = secured(AgentSpec::server("server"));
+    run_ok(&server, &as_admin("remora app web:80; echo 'meta: { a: b }' >> app-web/remora.yaml"));
+    run_ok(
+        &server,
+        &as_admin(
+            "remora app web:81; grep meta: app-web/remora.yaml; grep 'port: 81' app-web/*.new",
+        ),
+    );
+    run_ok(&server, &as_admin("remora acl policy create --name app-db"));
+    for (command, expected) in [
+        ("remora app db", "was not created by `remora app`"),
+        ("remora app api --dir app-web", "not limited to the policy app-api"),
+        ("remora app api --dir .", "choose another --dir"),
+        ("remora app api --template missing:/etc/a", "cannot read missing"),
+    ] {
+        let (_, error) = fails(&server, &as_admin(command));
+        assert!(error.contains(expected), "{command}: {error}");
+    }
+    assert!(!run_ok(&server, &as_admin("remora acl policy list")).contains("app-api"));
+}
