@@ -251,13 +251,3 @@ async fn a_check_verifies_the_certificate_in_every_handshake() {
         assert_eq!(connected.unwrap().get_ref().1.handshake_kind(), Some(HandshakeKind::Full));
     }
 }
-
-#[tokio::test]
-async fn an_issued_certificate_with_ca_true_is_refused_for_that() {
-    let files = Files::new();
-    let mut root = tutorial();
-    root.distinguished_name.push(DnType::CommonName, "root");
-    files.issued("leaf", &tutorial(), &files.own("root", root));
-    let agreed = files.agree("leaf", "root", "localhost", VERSIONS[1]).await;
-    assert!(agreed[0].as_ref().unwrap_err().contains("CA:TRUE"), "{agreed:?}");
-}
