@@ -1,0 +1,70 @@
+"""The cluster that each program runs against, and the fault that it must survive."""
+
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+from benchmarks.client import Client, encode
+from benchmarks.fleet import Fleet, Server, await_, ready, request
+
+
+class Cluster(Fleet):
+    """Three servers, and an edge as the local agent of Consul's clients, which accept only one address."""
+
+    def start(self) -> None:
+        self.servers = self.cluster(3)
+        self.addresses = [server.address for server in self.servers]
+        self.edge = self.agent(3, False, range(3))
+        await_("the edge", lambda: ready(self.edge))
+        self.check_alive()
+
+    def leader(self) -> Server:
+        alive = [server for server in self.servers if not server.stopped]
+        return await_("a leader", lambda: next(filter(is_leader, alive), None))
+
+    def put(self, key: str, value: str) -> None:
+        with closing(Client(self.leader())) as client:
+            client.etcd("kv/put", {"key": encode(key), "value": encode(value)})
+
+    def register(self, service: dict[str, object]) -> None:
+        with closing(Client(self.edge)) as client:
+            client.fetch("PUT", "/v1/agent/service/register", service)
+
+    def kill_leader(self, check: Callable[[], object], seconds: float) -> int:
+        """Repeats `check`, which must never raise, from the kill until `seconds` after the election. Returns how often."""
+
+        def await_election() -> float:
+            self.leader()
+            return time.monotonic()
+
+        count = 0
+        self.leader().end(signal.SIGKILL)
+        with ThreadPoolExecutor(1) as pool:
+            elected_at = pool.submit(await_election)
+            while not count or not elected_at.done() or time.monotonic() < elected_at.result() + seconds:
+                check()
+                count += 1
+                time.sleep(0.05)  # Limits the load.
+        return count
+
+    def print_logs(self) -> None:
+        for log in sorted(Path(self.dir).glob("*.log")):
+            for line in log.read_text(errors="replace").splitlines()[-20:]:
+                print(f"{log.name}: {line}", file=sys.stderr)
+
+
+def is_leader(server: Server) -> bool:
+    return f'"{server.ip}:'.encode() in request(server.ip, "GET", "/v1/status/leader")[1]
+
+
+def output(*command: str) -> str:
+    """Returns what a command prints. Its failure is an OSError, which `await_` retries."""
+    done = subprocess.run(["timeout", "30", *command], capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise OSError(f"{command[0]} has exited with {done.returncode}: {done.stdout}{done.stderr}".strip())
+    return done.stdout.strip()
