@@ -30,7 +30,7 @@ use super::catalog::json::{AgentServiceJson, CheckJson};
 use super::filter::rows::{Check, Service};
 use super::filter::{Filter, schema};
 use super::http::error::ConsulError;
-use super::http::params::{self, Options};
+use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::{go_json, response};
 use crate::routes::AgentEndpoint;
@@ -62,7 +62,6 @@ pub fn is_registered(source: Source) -> bool {
 }
 
 pub async fn services(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let filter = Filter::of(&call.params, schema::SERVICE)?;
     let state = call.frontend.cluster.read(Consistency::Local).await?;
     let node = call.frontend.cluster.name().folded();
@@ -80,7 +79,6 @@ pub async fn services(call: ConsulRequest<'_>) -> HttpResult {
 }
 
 pub async fn checks(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let filter = Filter::bare(&call.params, schema::CHECK)?;
     let state = call.frontend.cluster.read(Consistency::Local).await?;
     let node = call.frontend.cluster.name().folded();
@@ -101,7 +99,6 @@ pub async fn checks(call: ConsulRequest<'_>) -> HttpResult {
 
 /// Returns one instance. With `hash`, waits until its definition has another hash.
 pub async fn service(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let options = Options::of_agent(&call.params)?;
     let id = call.name().into_owned();
     let node = call.frontend.cluster.name().folded();
@@ -145,7 +142,6 @@ fn content_hash(row: &InstanceRow, datacenter: &str) -> String {
 }
 
 pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let body = whole(body, limits::HTTP_BODY).await?;
     let (def, checks, dropped_upstreams) = definition::service(&body)?;
     let replace = call.params.get("replace-existing-checks");
@@ -162,7 +158,6 @@ pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 /// Deregisters an instance. This works from any agent: if the id is not on this agent, and never
 /// was, but on exactly one other node, the instance is removed there.
 pub async fn deregister(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let id = call.name();
     if id.is_empty() {
         return Err(ConsulError::internal("ServiceID missing"));
@@ -197,7 +192,6 @@ fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
 }
 
 pub async fn register_check(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let body = whole(body, limits::HTTP_BODY).await?;
     let def = definition::check(&body)?;
     call.may_check(&def)?;
@@ -211,7 +205,6 @@ pub async fn register_check(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 pub async fn deregister_check(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let id = call.name();
     if id.is_empty() {
         return Err(ConsulError::internal("CheckID missing"));
@@ -233,7 +226,6 @@ pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 async fn report_status(call: &ConsulRequest<'_>, status: Health, output: String) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let id = call.name();
     let reported = async {
         call.may_report(&id)?;

@@ -343,7 +343,6 @@ pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         &call.frontend.config.datacenter,
         &call.frontend.cluster.snapshot(),
     )?;
-    params::no_namespace(&call.params)?;
     call.propose(Command::Catalog(ops)).await?;
     Ok(response::json(&true, call.pretty()))
 }
@@ -351,7 +350,6 @@ pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 pub async fn deregister(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
     let op = register::deregister(&body, &call.frontend.config.datacenter)?;
-    params::no_namespace(&call.params)?;
     call.propose(Command::Catalog(vec![op])).await?;
     Ok(response::json(&true, call.pretty()))
 }

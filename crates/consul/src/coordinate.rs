@@ -11,7 +11,7 @@ use remora_state::State;
 use super::blocking::{self, Class, QueryIndex};
 use super::http::decode::{self, DecodeError};
 use super::http::error::ConsulError;
-use super::http::params::{self, Options};
+use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
 
@@ -45,7 +45,6 @@ pub fn node(call: &ConsulRequest<'_>) -> HttpResult {
 
 /// Validates a client's measurements and discards them.
 pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let body = whole(body, limits::HTTP_BODY).await?;
     let undecodable =
         |error: DecodeError| ConsulError::bad(format!("Request decode failed: {error}"));

@@ -26,7 +26,7 @@ use crate::http::error::{ConsulError, plain};
 use crate::http::forward::ForwardedRequest;
 use crate::http::params::{self, Mode, Params};
 use crate::http::request::{ConsulRequest, HttpResult, failed_read, moved};
-use crate::http::{auth, gzip, response};
+use crate::http::{auth, gzip, response, scope};
 use crate::placement::{Placement, key_ranges, placement};
 use crate::routes::{self, AclPath, Endpoint, Found, Route};
 use crate::{
@@ -108,6 +108,7 @@ async fn enter(
         return Ok(response);
     }
     let params = Params::parse(parts.uri.query()).map_err(|_| ConsulError::internal(""))?;
+    scope::check_request(&params, &parts.headers)?;
     let method = &parts.method;
     let cached = params.has("cached") && route.is_cached(&rest);
     let request_auth = auth::authenticate(frontend, route.permission(method), &params, parts)

@@ -9,3 +9,4 @@ pub mod gzip;
 pub mod params;
 pub mod request;
 pub mod response;
+pub mod scope;

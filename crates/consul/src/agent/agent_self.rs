@@ -16,7 +16,7 @@ use remora_state::State;
 use super::is_registered;
 use super::members::{CONSUL_VERSION, MemberJson, member};
 use crate::http::request::{ConsulRequest, HttpResult};
-use crate::http::{params, response};
+use crate::http::response;
 
 const REVISION: &str = concat!("remora-", env!("CARGO_PKG_VERSION"));
 /// The build date. It is unknown, so this is Go's zero time.
@@ -61,7 +61,6 @@ struct ConfigJson<'a> {
 type Stats = BTreeMap<&'static str, BTreeMap<&'static str, String>>;
 
 pub async fn itself(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let cluster = &call.frontend.cluster;
     let state = cluster.read(Consistency::Local).await?;
     let cluster_status = cluster.cluster_status();

@@ -9,7 +9,7 @@ use remora_state::{CatalogOp, Command};
 
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
-use crate::http::{params, response};
+use crate::http::response;
 use crate::operator::failed;
 
 /// The port on which agents listen for each other, for addresses without a port.
@@ -57,7 +57,6 @@ pub async fn join(call: ConsulRequest<'_>) -> HttpResult {
 /// Removes a failed member: a server from the cluster, an edge from the catalog and, with `prune`,
 /// from the cluster too. A member that is alive stays, as in Consul.
 pub async fn force_leave(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let name = call.name();
     let cluster = &call.frontend.cluster;
     let state = cluster.snapshot();

@@ -10,11 +10,10 @@ use remora_state::CheckRow;
 use super::{done, own};
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
-use crate::http::{params, response};
+use crate::http::response;
 
 /// Handles `agent/service/maintenance/:id`.
 pub async fn of_service(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let enable = enable(&call)?;
     let id = call.name();
     if id.is_empty() {
@@ -31,7 +30,6 @@ pub async fn of_service(call: ConsulRequest<'_>) -> HttpResult {
 
 /// Handles `agent/maintenance`.
 pub async fn of_node(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let enable = enable(&call)?;
     let node = call.frontend.cluster.name().folded();
     let def = check(CheckDef::NODE_MAINTENANCE, "Node", &call);

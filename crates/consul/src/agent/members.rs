@@ -13,7 +13,7 @@ use remora_state::{PRESENCE_CHECK, State};
 use crate::filter::{Filter, schema};
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
-use crate::http::{params, response};
+use crate::http::response;
 
 /// The version of Consul whose API this is. Clients read it to learn which features they can use.
 pub const CONSUL_VERSION: &str = "1.21.0";
@@ -60,7 +60,6 @@ impl Row for MemberJson<'_> {
 }
 
 pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     // Consul's own command requests the members of all segments.
     if call.params.get("segment").is_some_and(|segment| !matches!(segment, "" | "_all")) {
         let text = "Network segments are not supported in this version of Consul";

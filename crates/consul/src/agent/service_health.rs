@@ -18,7 +18,7 @@ use super::{is_registered, own};
 use crate::catalog::json::{AgentServiceJson, node_and_instance};
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
-use crate::http::{params, response};
+use crate::http::response;
 
 const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");
@@ -176,7 +176,6 @@ fn report<'a>(
 }
 
 pub async fn by_id(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let id = call.name();
     if id.is_empty() {
         return Err(ConsulError::internal("Bad request: Missing serviceID"));
@@ -193,7 +192,6 @@ pub async fn by_id(call: ConsulRequest<'_>) -> HttpResult {
 }
 
 pub async fn by_name(call: ConsulRequest<'_>) -> HttpResult {
-    params::no_namespace(&call.params)?;
     let name = call.name();
     if name.is_empty() {
         return Err(ConsulError::internal("Bad request: Missing service Name"));

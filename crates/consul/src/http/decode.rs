@@ -66,7 +66,7 @@ pub fn object(body: &[u8], of: &'static str) -> Result<Fields> {
 /// Like [`object`], for types with two names in Go's error texts: `whole` for the entire value, and
 /// `of` in front of its fields.
 pub fn object_of_type(body: &[u8], of: &'static str, whole: &str) -> Result<Fields> {
-    Fields::of(value(body)?, of, String::new(), &format!("value of type {whole}"))
+    Fields::of(value(body)?, of, String::new(), &format!("value of type {whole}"))?.check_scope()
 }
 
 /// Decodes a list of objects. Error texts call the list `whole`. `null` counts as an empty list,
@@ -75,9 +75,10 @@ pub fn objects(body: &[u8], of: &'static str, whole: &str) -> Result<Vec<Fields>
     let target = format!("value of type {of}");
     match value(body)? {
         Value::Null => Ok(Vec::new()),
-        Value::Array(items) => {
-            items.into_iter().map(|item| Fields::of(item, of, String::new(), &target)).collect()
-        }
+        Value::Array(items) => items
+            .into_iter()
+            .map(|item| Fields::of(item, of, String::new(), &target)?.check_scope())
+            .collect(),
         other => {
             let text =
                 format!("json: cannot unmarshal {} into Go value of type {whole}", kind(&other));
@@ -202,7 +203,18 @@ impl Fields {
         }
         path.push('.');
         let target = format!("{} of type {of}", self.field(name));
-        Ok(Fields { source: self.source.clone(), ..Fields::of(value, of, path, &target)? })
+        Fields { source: self.source.clone(), ..Fields::of(value, of, path, &target)? }
+            .check_scope()
+    }
+
+    /// In a file, such a member is an unknown key, which is reported with its line.
+    fn check_scope(self) -> Result<Fields> {
+        if !self.source.is_file() {
+            self.members
+                .iter()
+                .try_for_each(|(name, value)| super::scope::check_field(name, value))?;
+        }
+        Ok(self)
     }
 
     /// Returns an error about a position in a file.

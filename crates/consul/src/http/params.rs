@@ -151,18 +151,6 @@ pub fn same_datacenter(params: &Params<'_>, own: &str) -> Result<(), ConsulError
     }
 }
 
-/// Rejects namespaces, which the free edition of Consul does not have. Remora has that edition's
-/// API.
-pub fn no_namespace(params: &Params<'_>) -> Result<(), ConsulError> {
-    match params.get("ns") {
-        None | Some("") => Ok(()),
-        Some(_) => Err(ConsulError::bad(
-            "Bad request: Invalid query parameter: \"ns\" - Namespaces are a Consul Enterprise \
-             feature",
-        )),
-    }
-}
-
 /// Validates the header. A valid one has no effect, because responses are made from the state in
 /// memory.
 fn check_cache_control(header: Option<&str>) -> Result<(), ConsulError> {

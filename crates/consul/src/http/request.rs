@@ -52,14 +52,12 @@ impl ConsulRequest<'_> {
     pub fn options(&self) -> Result<Options, ConsulError> {
         let datacenter = &self.frontend.config.datacenter;
         let options = Options::parse(&self.params, self.cache_control(), datacenter)?;
-        params::no_namespace(&self.params)?;
         Ok(options)
     }
 
-    /// Rejects another datacenter and any namespace, for requests that have no query options.
+    /// Rejects another datacenter, for requests that have no query options.
     pub fn check_scope(&self) -> Result<(), ConsulError> {
-        params::same_datacenter(&self.params, &self.frontend.config.datacenter)?;
-        params::no_namespace(&self.params)
+        params::same_datacenter(&self.params, &self.frontend.config.datacenter)
     }
 
     pub fn cache_control(&self) -> Option<&str> {

@@ -150,25 +150,14 @@ fn target(mut fields: Fields) -> Result<QueryTarget, DecodeError> {
         }
         failover.finish()?;
     }
-    // Options of the enterprise edition and the service mesh. They name clusters that cannot be
-    // reached from here.
-    for name in ["SamenessGroup", "Peer"] {
-        refuse_text(&mut fields, name)?;
-    }
+    fields.skip(&["SamenessGroup", "Peer"]);
     fields.finish()?;
     Ok(target)
 }
 
 fn elsewhere(mut fields: Fields) -> Result<String, DecodeError> {
     let datacenter = fields.string(&["Datacenter"])?;
-    refuse_text(&mut fields, "Peer")?;
+    fields.skip(&["Peer"]);
     fields.finish()?;
     Ok(datacenter)
-}
-
-fn refuse_text(fields: &mut Fields, name: &'static str) -> Result<(), DecodeError> {
-    match fields.string(&[name])?.as_str() {
-        "" => Ok(()),
-        _ => Err(DecodeError::new(format!("{name} is not supported: there is one cluster"))),
-    }
 }
