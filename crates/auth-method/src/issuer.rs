@@ -7,11 +7,11 @@ use serde_json::Value;
 use tokio::time::timeout;
 use url::Url;
 
-use remora_http::fetch_document;
 use remora_kubernetes::ApiServer;
 use remora_model::limits;
 
 use super::config::Config;
+use super::document::fetch_document;
 use super::key::Key;
 
 /// The time for one fetch, discovery included. An edge waits `limits::LEADER_TIMEOUT` for a login.
@@ -88,9 +88,7 @@ impl Issuer {
     }
 
     async fn get(&self, url: &str) -> Result<String, String> {
-        let ca = (!self.ca.is_empty()).then_some(self.ca.as_str());
-        let fetched = fetch_document(url, ca, limits::PEM_FILE, FETCH_TIMEOUT).await;
-        fetched.map_err(|error| error.to_string())
+        fetch_document(url, &self.ca).await.map_err(|error| format!("{url} {error}"))
     }
 }
 

@@ -4,6 +4,7 @@
 mod binding;
 mod claims;
 mod config;
+mod document;
 mod issuer;
 mod jwt;
 mod key;

@@ -116,8 +116,8 @@ impl Client {
         self.get(&format!("{}/name/{}", kind.routes().0, escape(name))).await
     }
 
-    /// Returns the policy with this name and its rules. It searches the list, because a read by
-    /// name has one status for a missing policy and for a denial.
+    /// Returns the policy with this name and its rules. It searches the list, because older
+    /// agents have one status for a missing policy and for a denial.
     pub async fn find_policy(&self, name: &str) -> Result<Option<Object>> {
         let policies = self.objects(ObjectKind::Policy).await?;
         let mut names = policies.iter().filter_map(|policy| policy.get("Name")?.as_str());

@@ -184,7 +184,7 @@ async fn admit_again(call: &ConsulRequest<'_>, options: &Options) -> Result<(), 
     }
 }
 
-/// Returns Consul's response for a missing item, which has the text of an unknown token.
+/// Returns Consul's response for a missing token.
 fn missing(view: &View) -> HttpResult {
     let mut response = ConsulError::from(Denied::Token).into_response();
     response::add_freshness(response.headers_mut(), &view.freshness);

@@ -17,7 +17,7 @@ use crate::routes::Mesh;
 
 const DISABLED: &str = "Connect must be enabled in order to use this endpoint";
 /// The kinds of config entries that Consul knows.
-const KINDS: [&str; 18] = [
+const KINDS: [&str; 19] = [
     "api-gateway",
     "bound-api-gateway",
     "exported-services",
@@ -36,6 +36,7 @@ const KINDS: [&str; 18] = [
     "service-router",
     "service-splitter",
     "tcp-route",
+    "terminating-gateway",
 ];
 
 pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResult {

@@ -7,6 +7,7 @@
 mod answer_cache;
 mod cname;
 mod config;
+mod dual_stack;
 mod forward;
 mod forward_cache;
 mod forward_response;

@@ -8,6 +8,7 @@ use remora_model::Folded;
 use remora_state::{InstanceRow, InstanceView, NodeRow, State};
 
 use super::cname::{Aliases, Host};
+use super::dual_stack;
 use super::name::NameTarget;
 use super::record_set::{Bodies, HostNumbers, RecordSet};
 use super::txt;
@@ -69,7 +70,9 @@ impl<'a> Lookup<'a> {
     /// `a.b.service` is the service `b` with the tag `a` if such an instance exists, as in Consul.
     /// Otherwise the longest name of a service counts, and the labels before it are a tag.
     pub(super) fn find_dotted_service(&self, target: &NameTarget) -> Option<NameTarget> {
-        let NameTarget::Service { name, tag: Some(tag), srv_only } = target else { return None };
+        let NameTarget::Service { name, tag: Some(tag), srv_only, port } = target else {
+            return None;
+        };
         let exists = |name: &str| self.state.has_service(name) && self.visibility.service(name);
         let whole = format!("{tag}.{name}");
         let starts = tag.match_indices('.').map(|(dot, _)| dot + 1);
@@ -79,7 +82,12 @@ impl<'a> Lookup<'a> {
             return None;
         }
         let tag = before.strip_suffix('.').map(str::to_owned);
-        Some(NameTarget::Service { name: service.to_owned(), tag, srv_only: *srv_only })
+        Some(NameTarget::Service {
+            name: service.to_owned(),
+            tag,
+            srv_only: *srv_only,
+            port: port.clone(),
+        })
     }
 
     /// Returns what the token of a prepared query may read, if the query has a token.
@@ -94,8 +102,8 @@ impl<'a> Lookup<'a> {
             target if self.is_denied(target, qtype) || !self.is_held(target) => Found::Denied,
             NameTarget::Apex => self.apex(qtype),
             NameTarget::NameServer => self.name_server(qtype),
-            NameTarget::Service { name, tag, srv_only } => {
-                self.service(name, tag.as_deref(), *srv_only, qtype)
+            NameTarget::Service { name, tag, srv_only, port } => {
+                self.service(name, tag.as_deref(), port.as_deref(), *srv_only, qtype)
             }
             NameTarget::Node(name) => self.node(name, qtype),
             NameTarget::Query(name) => self.query(name, qtype),
@@ -217,7 +225,7 @@ impl<'a> Lookup<'a> {
                 return Found::records(answers);
             }
             (rtype::A | rtype::AAAA | rtype::ANY, Host::Ip(ip)) => {
-                self.addresses(&[ip], qtype, ttl)
+                self.addresses(&Vec::from_iter(dual_stack::of_node(node, ip)), qtype, ttl)
             }
             (rtype::A | rtype::AAAA | rtype::ANY | rtype::CNAME, Host::Name(name)) => {
                 Aliases::new(*self).canonical(&[name], qtype, ttl)

@@ -7,6 +7,7 @@ use remora_model::{Folded, Health};
 use remora_state::{InstanceView, NodeRow};
 
 use super::cname::{Aliases, Host};
+use super::dual_stack;
 use super::lookup::{Found, Lookup, texts, wanted};
 use super::name::NameTarget;
 use super::record_set::{Bodies, HostNumbers, RecordSet, Weight};
@@ -27,10 +28,12 @@ impl<'a> Lookup<'a> {
         &self,
         name: &str,
         tag: Option<&str>,
+        port: Option<&str>,
         srv_only: bool,
         qtype: u16,
     ) -> Found {
-        let views = self.healthy(name, tag);
+        let mut views = self.healthy(name, tag);
+        views.retain(|view| port_of(view, port).is_some());
         if views.is_empty() {
             let above = match tag {
                 Some(tag) => self.is_above_a_tag(name, tag),
@@ -42,7 +45,7 @@ impl<'a> Lookup<'a> {
         if srv_only && qtype != rtype::SRV {
             return Found::Empty;
         }
-        self.instances(&views, 0, qtype, self.zone.service_ttl.of(name))
+        self.instances(&views, 0, port, qtype, self.zone.service_ttl.of(name))
     }
 
     /// Returns the records of a prepared query's result. The query itself defines how instances are
@@ -63,7 +66,7 @@ impl<'a> Lookup<'a> {
         }
         let service = Folded::new(&def.target.service);
         let of_service = || self.zone.service_ttl.of(service.as_str());
-        self.instances(&views, first, qtype, def.ttl.map_or_else(of_service, seconds))
+        self.instances(&views, first, None, qtype, def.ttl.map_or_else(of_service, seconds))
     }
 
     /// Returns whether a query exists below the name. Names may contain dots: `b` is a parent of
@@ -74,9 +77,16 @@ impl<'a> Lookup<'a> {
 
     /// Returns the records of instances, however they were found. The first `first` instances come
     /// before the others.
-    fn instances(&self, views: &[InstanceView<'a>], first: usize, qtype: u16, ttl: u32) -> Found {
+    fn instances(
+        &self,
+        views: &[InstanceView<'a>],
+        first: usize,
+        port: Option<&str>,
+        qtype: u16,
+        ttl: u32,
+    ) -> Found {
         match qtype {
-            rtype::SRV => Found::records(self.srv(views, first, ttl)),
+            rtype::SRV => Found::records(self.srv(views, first, port, ttl)),
             rtype::A | rtype::AAAA | rtype::ANY | rtype::CNAME => {
                 Found::records(self.instance_addresses(views, first, qtype, ttl))
             }
@@ -134,11 +144,13 @@ impl<'a> Lookup<'a> {
         for (nth, view) in views.iter().enumerate() {
             let own = self.own_address(view);
             match own.unwrap_or_else(|| Host::parse(&view.node.def.address)) {
-                Host::Ip(ip) => {
-                    let weight = ips.entry(ip).or_default();
-                    *weight = weight.saturating_add(view.weight());
-                    if nth < first {
-                        near.insert(ip);
+                Host::Ip(main) => {
+                    for ip in dual_stack::of_instance(view, main) {
+                        let weight = ips.entry(ip).or_default();
+                        *weight = weight.saturating_add(view.weight());
+                        if nth < first {
+                            near.insert(ip);
+                        }
                     }
                 }
                 Host::Name(name) => _ = names.insert(name),
@@ -160,7 +172,13 @@ impl<'a> Lookup<'a> {
         answers
     }
 
-    fn srv(&self, views: &[InstanceView<'a>], first: usize, ttl: u32) -> RecordSet {
+    fn srv(
+        &self,
+        views: &[InstanceView<'a>],
+        first: usize,
+        port: Option<&str>,
+        ttl: u32,
+    ) -> RecordSet {
         let (answers, known) = (RecordSet::default(), HostNumbers::new());
         let mut srv = Srv { lookup: *self, answers, known, aliases: Aliases::new(*self), ttl };
         let mut seen = BTreeSet::new();
@@ -169,7 +187,8 @@ impl<'a> Lookup<'a> {
                 srv.answers.put_first();
             }
             let def = &view.instance.def;
-            if !seen.insert((&view.instance.node, &def.address, def.port)) {
+            let port = port_of(view, port).unwrap_or(0);
+            if !seen.insert((&view.instance.node, &def.address, port)) {
                 continue;
             }
             let (host, node) = match self.own_address(view) {
@@ -180,7 +199,6 @@ impl<'a> Lookup<'a> {
             let Some(host) = host else { continue };
             let share = view.weight();
             let weight = Weight { share, shown: share.saturating_mul(self.zone.weight_scale) };
-            let port = u16::try_from(def.port).unwrap_or(0);
             srv.answers.push_srv(ttl, weight, port, host, node);
         }
         srv.answers
@@ -206,7 +224,9 @@ impl Srv<'_> {
         let ttl = self.ttl;
         let bodies = || Bodies {
             addresses: match Host::parse(&node.def.address) {
-                Host::Ip(ip) => wire::address_body(ip, ttl),
+                Host::Ip(main) => dual_stack::of_node(node, main)
+                    .flat_map(|ip| wire::address_body(ip, ttl))
+                    .collect(),
                 Host::Name(_) => Vec::new(),
             },
             texts: texts(node, ttl),
@@ -235,6 +255,13 @@ impl Srv<'_> {
     fn name(&mut self, name: &str) -> Option<u32> {
         self.aliases.host(&mut self.answers, &mut self.known, name, rtype::ANY, self.ttl)
     }
+}
+
+/// Returns an instance's port with this name, or its default port.
+fn port_of(view: &InstanceView<'_>, name: Option<&str>) -> Option<u16> {
+    let def = &view.instance.def;
+    let Some(name) = name else { return Some(u16::try_from(def.port).unwrap_or(0)) };
+    def.ports().iter().find(|port| port.name.eq_ignore_ascii_case(name)).map(|port| port.port)
 }
 
 /// Returns whether `whole` ends with a dot and `end`, in any case.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::{Extensions, HeaderMap};
 
-use remora_access::{Authorizer, Call, CallPermission, Denied, RequiredPermission};
+use remora_access::{Authorizer, Call, CallPermission, RequiredPermission};
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
 use remora_forward::{FromEdge, SentAt};
 use remora_http::AuditEntry;
@@ -12,7 +12,7 @@ use remora_state::State;
 use remora_tls::ClientName;
 
 use super::EtcdContext;
-use super::error::{Code, EtcdError};
+use super::error::EtcdError;
 
 /// Returns the credential of a gRPC call: metadata `token`, else `authorization`, else the name in
 /// the client's certificate.
@@ -114,10 +114,8 @@ impl CallContext {
         };
         // The read fails while the agent has no state yet, because that state may forbid the call.
         let state = ctx.frontend.cluster.read(Consistency::Local).await?;
-        match state.authorize(&ctx.requester.caller, need) {
-            Ok(()) => Ok(ctx),
-            Err(denied) => Err(refused(call, denied)),
-        }
+        state.authorize(&ctx.requester.caller, need)?;
+        Ok(ctx)
     }
 
     /// Returns the caller's permissions in the state from which the call is answered.
@@ -139,19 +137,6 @@ impl CallContext {
         if let Some(entry) = &self.entry {
             change(entry);
         }
-    }
-}
-
-/// Returns the error of a denied call. Four maintenance calls have texts of their own (as of etcd
-/// 3.5).
-fn refused(call: Call, denied: Denied) -> EtcdError {
-    let error = EtcdError::from(denied);
-    match call {
-        Call::Hash | Call::HashKv | Call::Defragment | Call::Snapshot => {
-            let text = error.message.replacen("etcdserver: ", "auth: ", 1);
-            EtcdError::new(Code::Unknown, text)
-        }
-        _ => error,
     }
 }
 

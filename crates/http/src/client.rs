@@ -25,6 +25,8 @@ use remora_text::errors::{find_cause, os_error_text};
 
 use crate::url::decode;
 
+/// Kubernetes serves its keys only as the second type, and answers 406 without it.
+pub const ACCEPT_JSON: &str = "application/json, application/jwk-set+json";
 /// Most redirects to follow, as in Go's clients, and so in Consul's.
 const REDIRECTS: usize = 10;
 

@@ -5,7 +5,6 @@ mod blocking_body;
 mod body;
 pub mod client;
 mod conn;
-mod document;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod grpc_status;
@@ -29,9 +28,9 @@ mod tests;
 pub use audit_log::{AuditEntry, AuditLog};
 pub use blocking_body::written;
 pub use body::{BodyError, collect, pieces};
+pub use client::ACCEPT_JSON;
 pub use conn::h2_authority::is_placeholder as is_placeholder_authority;
 pub use conn::h2_path::EscapePaths;
-pub use document::{ACCEPT_JSON, DocumentError, fetch_document};
 pub use grpc_status::{GRPC_CODES, GRPC_STATUS, grpc_status};
 pub use handler::Handler;
 pub use listener::{ControlSocket, HttpListener, UnixSocketListener};

@@ -15,6 +15,8 @@ pub enum NameTarget {
         tag: Option<String>,
         /// `_name._tcp` without `service`: has SRV records only.
         srv_only: bool,
+        /// `<service>.service.<port>.port`: only the instances with this named port.
+        port: Option<String>,
     },
     Node(String),
     Addr(IpAddr),
@@ -35,11 +37,19 @@ pub fn target(labels: &[&str], datacenter: &str) -> NameTarget {
         // `<dc>` and `<dc>.dc`.
         ["dc"] => return NameTarget::EmptyNonTerminal,
         [rest @ .., dc, "dc"] | [rest @ .., dc] if ours(dc) => rest,
+        [.., "port"] => labels,
         _ => return NameTarget::Unknown,
     };
     match labels {
         [] | ["service" | "node" | "addr" | "query"] => NameTarget::EmptyNonTerminal,
         [rest @ .., "service"] => service(rest),
+        ["port"] | [_, "port"] => NameTarget::EmptyNonTerminal,
+        [rest @ .., "service", port, "port"] => match service(rest) {
+            NameTarget::Service { name, tag, srv_only, .. } => {
+                NameTarget::Service { name, tag, srv_only, port: Some((*port).to_owned()) }
+            }
+            other => other,
+        },
         [rest @ .., "node"] => NameTarget::Node(rest.join(".")),
         [hex, "addr"] => address(hex).map_or(NameTarget::Unknown, NameTarget::Addr),
         [rest @ .., "query"] => query(rest),
@@ -69,6 +79,7 @@ fn service(labels: &[&str]) -> NameTarget {
             name: (*name).to_owned(),
             tag: (!tag.is_empty()).then(|| tag.join(".")),
             srv_only: false,
+            port: None,
         },
         [] => NameTarget::EmptyNonTerminal,
     }
@@ -90,7 +101,7 @@ fn rfc2782(name: &str, protocol: &str, srv_only: bool) -> Option<NameTarget> {
     let name = name.strip_prefix('_').filter(|name| !name.is_empty())?.to_owned();
     let tag = protocol.strip_prefix('_').filter(|tag| !tag.is_empty())?;
     let tag = (tag != "tcp").then(|| tag.to_owned());
-    Some(NameTarget::Service { name, tag, srv_only })
+    Some(NameTarget::Service { name, tag, srv_only, port: None })
 }
 
 /// Parses eight hexadecimal digits as an IPv4 address, 32 as an IPv6 address.

@@ -1,12 +1,13 @@
 //! `/v1/acl/policy`: creates, reads, updates and deletes policies.
 
 use axum::body::Body;
-use http::Method;
+use http::{Method, StatusCode};
 
 use remora_access::{AclCommand, AclRow, PolicyPut};
 
 use super::json::{PolicyJson, PolicyStub};
-use super::{change, delete, fields, id, id_of, links, listed, missing, read, undecoded};
+use super::{change, delete, fields, id, id_of, links, listed, read, undecoded};
+use crate::blocking::View;
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::DecodeError;
 use crate::http::error::ConsulError;
@@ -47,6 +48,13 @@ pub(super) async fn named(call: &ConsulRequest<'_>) -> HttpResult {
         Some(policy) => Ok(view.respond(call, &PolicyJson::new(policy))),
         None => missing(&view),
     }
+}
+
+fn missing(view: &View) -> HttpResult {
+    let text = "Requested policy does not exist: ACL not found";
+    let mut response = ConsulError::new(StatusCode::NOT_FOUND, text).into_response();
+    response::add_freshness(response.headers_mut(), &view.freshness);
+    Ok(response)
 }
 
 /// Creates or updates a policy. `path`: the id in the URL, on an update.

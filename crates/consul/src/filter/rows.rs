@@ -40,12 +40,28 @@ fn of_service<'a>(def: &'a ServiceDef, name: &str) -> Datum<'a> {
         "EnableTagOverride" => Datum::Bool(def.enable_tag_override),
         "Meta" => Datum::TextMap(&def.meta),
         "Port" => Datum::Number(def.port.into()),
+        "Ports" => {
+            Datum::Parts(def.ports().into_iter().map(|port| Box::new(Port(port)) as _).collect())
+        }
         "SocketPath" => Datum::Text(def.socket_path()),
         "TaggedAddresses" => Datum::Addresses(&def.tagged_addresses),
         "Tags" => Datum::Texts(&def.tags),
         "Weights" => Datum::Part(Box::new(Weights(def.weights))),
         "Proxy" => Datum::Part(Box::new(Proxy)),
         _ => Datum::Nothing,
+    }
+}
+
+struct Port(remora_model::NamedPort);
+
+impl Row for Port {
+    fn field(&self, name: &str) -> Datum<'_> {
+        match name {
+            "Name" => Datum::Text(&self.0.name),
+            "Port" => Datum::Number(self.0.port.into()),
+            "Default" => Datum::Bool(self.0.default),
+            _ => Datum::Nothing,
+        }
     }
 }
 

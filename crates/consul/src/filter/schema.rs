@@ -7,6 +7,7 @@ use Kind::{Bool, Map, Number, Part, Parts, Text, Texts};
 const WORDS: Kind = Map(&Text);
 const ADDRESSES: Kind = Map(&Part(&[("Address", Text), ("Port", Number)]));
 const WEIGHTS: Kind = Part(&[("Passing", Number), ("Warning", Number)]);
+const PORTS: Kind = Parts(&[("Default", Bool), ("Name", Text), ("Port", Number)]);
 const CONNECT: Kind = Part(&[("Native", Bool)]);
 const MODE: Kind = Part(&[("Mode", Text)]);
 /// Fields of the service mesh. Filters may use them, but they are never set.
@@ -15,13 +16,18 @@ const PROXY: Kind = Part(&[
     ("DestinationServiceName", Text),
     ("LocalServiceAddress", Text),
     ("LocalServicePort", Number),
+    ("LocalServiceSocketPath", Text),
     ("MeshGateway", MODE),
+    ("Mode", Text),
+    ("TransparentProxy", Part(&[("DialedDirectly", Bool), ("OutboundListenerPort", Number)])),
     (
         "Upstreams",
         Parts(&[
             ("Datacenter", Text),
             ("DestinationName", Text),
             ("DestinationNamespace", Text),
+            ("DestinationPartition", Text),
+            ("DestinationPeer", Text),
             ("DestinationType", Text),
             ("LocalBindAddress", Text),
             ("LocalBindPort", Number),
@@ -38,7 +44,9 @@ pub const SERVICE: Fields = &[
     ("ID", Text),
     ("Kind", Text),
     ("Meta", WORDS),
+    ("PeerName", Text),
     ("Port", Number),
+    ("Ports", PORTS),
     ("Proxy", PROXY),
     ("Service", Text),
     ("SocketPath", Text),
@@ -49,11 +57,13 @@ pub const SERVICE: Fields = &[
 
 pub const CHECK: Fields = &[
     ("CheckID", Text),
+    ("ExposedPort", Number),
     ("Interval", Text),
     ("Name", Text),
     ("Node", Text),
     ("Notes", Text),
     ("Output", Text),
+    ("PeerName", Text),
     ("ServiceID", Text),
     ("ServiceName", Text),
     ("ServiceTags", Texts),
@@ -68,6 +78,7 @@ pub const NODE: Fields = &[
     ("ID", Text),
     ("Meta", WORDS),
     ("Node", Text),
+    ("PeerName", Text),
     ("TaggedAddresses", WORDS),
 ];
 
@@ -82,6 +93,7 @@ pub const SERVICE_NODE: Fields = &[
     ("ID", Text),
     ("Node", Text),
     ("NodeMeta", WORDS),
+    ("PeerName", Text),
     ("ServiceAddress", Text),
     ("ServiceConnect", CONNECT),
     ("ServiceEnableTagOverride", Bool),
@@ -90,6 +102,7 @@ pub const SERVICE_NODE: Fields = &[
     ("ServiceMeta", WORDS),
     ("ServiceName", Text),
     ("ServicePort", Number),
+    ("ServicePorts", PORTS),
     ("ServiceProxy", PROXY),
     ("ServiceSocketPath", Text),
     ("ServiceTaggedAddresses", ADDRESSES),

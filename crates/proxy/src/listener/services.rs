@@ -163,7 +163,7 @@ impl ServiceName {
         };
         let name = name.strip_suffix('.').unwrap_or(name);
         match zone.target(name) {
-            NameTarget::Service { name: service, tag, srv_only: false } => {
+            NameTarget::Service { name: service, tag, srv_only: false, port: None } => {
                 ServiceName { service, tag }
             }
             _ => ServiceName { service: name.to_owned(), tag: None },
