@@ -125,6 +125,7 @@ async fn start(
         meta: Default::default(),
         presence_ttl: Duration::from_secs(5),
         services: Vec::new(),
+        checks: Vec::new(),
         peer_port: 8300,
         exec_checks: false,
         data_dir: None,

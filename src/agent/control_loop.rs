@@ -160,8 +160,8 @@ impl Agent {
         // The steps that can fail without having changed anything come first.
         remora_files::check(&resolved.files).map_err(|error| error.to_string())?;
         let upstreams = self.upstreams.bind(resolved.proxy).map_err(|error| error.to_string())?;
-        let services = resolved.registration.services;
-        self.registration.configure(services).await.map_err(|error| error.to_string())?;
+        let remora_registration::Config { services, checks, .. } = resolved.registration;
+        self.registration.configure(services, checks).await.map_err(|error| error.to_string())?;
         self.upstreams.apply(upstreams);
         self.listeners.publish(&self.upstreams);
         self.files.update(&resolved.files).await.map_err(|error| error.to_string())?;
@@ -202,7 +202,7 @@ fn keys_changed(old: &File, new: &File) -> Vec<&'static str> {
     let keys = compare!(
         node, node_id, data_dir, datacenter, meta, locality, role, cluster, limits, sessions, acl,
         etcd, http, dns, traces, exec_checks, run;
-        reloaded: services, service_dir, upstreams, templates, files, reloads, warnings
+        reloaded: services, checks, service_dir, upstreams, templates, files, reloads, warnings
     );
     keys.into_iter().filter(|(_, changed)| *changed).map(|(key, _)| key).collect()
 }

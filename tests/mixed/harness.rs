@@ -97,6 +97,7 @@ impl Agent {
             meta: Default::default(),
             presence_ttl: Duration::from_secs(5),
             services: Vec::new(),
+            checks: Vec::new(),
             peer_port: 8300,
             exec_checks: false,
             data_dir: None,

@@ -44,6 +44,7 @@ impl Agent {
             meta: Default::default(),
             presence_ttl: PRESENCE_TTL,
             services: Vec::new(),
+            checks: Vec::new(),
             peer_port: config.advertise.port(),
             exec_checks: false,
             // Registrations would be persisted on the real disk.

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use remora_consul::{DecodeError, Definition, DefinitionFile, UNKNOWN_KEY};
 use remora_model::CheckDef;
 
+use super::check::Check;
 use super::error::ConfigError;
 use super::service::Service;
 use super::yaml;
@@ -63,6 +64,7 @@ fn known_extension(file: &Path) -> Option<&'static str> {
 /// Files with other extensions are ignored. Adds a warning for each dropped mesh upstream.
 pub(super) fn services_in(
     dir: &Path,
+    node_checks: &mut Vec<Check>,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<Service>, ConfigError> {
     let mut files =
@@ -81,6 +83,7 @@ pub(super) fn services_in(
         for definition in parsed.definitions {
             match definition {
                 Definition::Service(def, checks) => services.push(Service { def, checks }),
+                Definition::Check(def) if def.service_id.is_none() => node_checks.push(Check(def)),
                 Definition::Check(def) => checks.push((file.clone(), def)),
             }
         }
@@ -119,11 +122,7 @@ fn attach(services: &mut [Service], file: &Path, check: CheckDef) -> Result<(), 
         key: format!("check {:?}: ", check.name),
         message,
     };
-    let Some(id) = &check.service_id else {
-        let why =
-            "specifies no service, so it is a node check: `remora register -f` registers those";
-        return Err(wrong(why.to_owned()));
-    };
+    let id = &check.service_id.clone().unwrap_or_default();
     let Some(service) = services.iter_mut().find(|service| service.def.id == *id) else {
         return Err(wrong(format!("no file in this directory defines the service {id:?}")));
     };

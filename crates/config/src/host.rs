@@ -30,12 +30,15 @@ pub fn check_host(config: &Resolved) -> Result<(), ConfigError> {
         }
         check(&key, files.check.as_ref(), files.reload.as_ref())?;
     }
-    for (service, checks) in &config.registration.services {
+    let services = config.registration.services.iter();
+    let services =
+        services.map(|(service, checks)| (format!("services[{}].checks", service.id), checks));
+    for (key, checks) in services.chain([("checks".to_owned(), &config.registration.checks)]) {
         for check in checks {
             if let CheckKind::Probe { target, .. } = &check.kind
                 && let Target::Exec { argv } = &**target
             {
-                program(&format!("services[{}].checks", service.id), argv)?;
+                program(&key, argv)?;
             }
         }
     }

@@ -24,7 +24,11 @@ impl Origin {
     pub fn load(&self) -> Result<File, ConfigError> {
         let mut config = self.load_without_service_dir()?;
         if let Some(dir) = &config.service_dir {
-            config.services.append(&mut services_in(dir, &mut config.warnings)?);
+            config.services.append(&mut services_in(
+                dir,
+                &mut config.checks,
+                &mut config.warnings,
+            )?);
         }
         Ok(config)
     }

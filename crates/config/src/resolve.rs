@@ -297,6 +297,7 @@ fn members(
         meta: node_meta(file)?,
         presence_ttl,
         services: services.collect(),
+        checks: file.checks.iter().map(|check| check.0.clone()).collect(),
         peer_port: advertise.port(),
         exec_checks: file.exec_checks,
         data_dir: data_dir.clone(),

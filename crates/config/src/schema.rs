@@ -13,6 +13,7 @@ use remora_lifecycle::Signal;
 use remora_model::{NodeName, SortedMap};
 use remora_render::Format;
 
+use super::check::Check;
 use super::run::RunSection;
 use super::service::Service;
 use super::traces::TracesSection;
@@ -54,6 +55,9 @@ pub struct File {
     pub traces: Option<TracesSection>,
     #[serde(deserialize_with = "given")]
     pub services: Vec<Service>,
+    /// The checks of the node.
+    #[serde(deserialize_with = "given")]
+    pub checks: Vec<Check>,
     /// A directory of files that define more services, as in Consul.
     pub service_dir: Option<PathBuf>,
     /// True if checks may run programs. Consul's name for the key is accepted too.

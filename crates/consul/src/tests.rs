@@ -111,6 +111,7 @@ impl Api {
                 meta: Default::default(),
                 presence_ttl: Duration::from_secs(10),
                 services: Vec::new(),
+                checks: Vec::new(),
                 peer_port: 8300,
                 exec_checks: true,
                 data_dir: None,

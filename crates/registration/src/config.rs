@@ -8,10 +8,10 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use remora_model::{CheckDef, Health, NodeName, ServiceDef, SortedMap, Source};
-use remora_state::{NodeDef, PRESENT, presence_check};
+use remora_state::{NodeDef, PRESENT, State, presence_check};
 
-use super::check_ids::name_checks;
-use super::local_state::{Check, Edit, LocalState, Service};
+use super::local_state::{Check, Edit, LocalState};
+use super::reload::configure;
 use super::{RegistrationError, validate};
 
 /// The settings of this agent's node, and its configured services.
@@ -27,6 +27,8 @@ pub struct Config {
     pub presence_ttl: Duration,
     /// The services of the config file, each with its checks. Empty ids are assigned.
     pub services: Vec<(ServiceDef, Vec<CheckDef>)>,
+    /// The checks of the node, which apply to all of its instances.
+    pub checks: Vec<CheckDef>,
     /// The port of the service `consul`, whose instances are the servers.
     pub peer_port: u16,
     /// True if checks that are registered by API may run programs on this host.
@@ -64,34 +66,11 @@ impl Config {
             status: Health::Passing,
             output: PRESENT.to_owned(),
         }));
-        for (def, checks) in self.services {
-            add_configured(&mut local, def, checks)?;
+        for edit in configure(&local, &State::default(), &self.services, &self.checks)? {
+            local.edit(edit);
         }
         Ok(local)
     }
-}
-
-fn add_configured(
-    local: &mut LocalState,
-    def: ServiceDef,
-    checks: Vec<CheckDef>,
-) -> Result<(), RegistrationError> {
-    validate::service(&def)?;
-    let field = format!("services[{}]", def.id);
-    if local.service(&def.id).is_some() {
-        return Err(RegistrationError::invalid(field, "another service has this id"));
-    }
-    let checks = name_checks(&def, checks);
-    local.edit(Edit::PutService(Service { def, source: Source::Config }));
-    for def in checks {
-        validate::check(&def)?;
-        if local.check(&def.id).is_some() {
-            let reason = format!("another check has the id {:?}", def.id);
-            return Err(RegistrationError::invalid(field, reason));
-        }
-        local.edit(Edit::PutCheck(Check::new(def, Source::Config)));
-    }
-    validate::counts(local.service_count(), local.check_count())
 }
 
 /// Returns the tagged addresses of a node, under Consul's names.

@@ -154,8 +154,9 @@ impl Registration {
     pub async fn configure(
         &self,
         services: Vec<(ServiceDef, Vec<CheckDef>)>,
+        node_checks: Vec<CheckDef>,
     ) -> Result<(), RegistrationError> {
-        self.submit(LocalRequest::Configure(services)).await
+        self.submit(LocalRequest::Configure(services, node_checks)).await
     }
 
     async fn end(&self, request: LocalRequest) -> Result<(), RegistrationError> {

@@ -30,7 +30,7 @@ pub(super) enum LocalRequest {
     RegisterCheck(CheckDef),
     DeregisterCheck(Arc<str>),
     /// The services of the reloaded config file.
-    Configure(Configured),
+    Configure(Configured, Vec<CheckDef>),
     /// Takes everything on the node out of service. It stays in the catalog.
     Drain,
     /// Like `Drain`, until the agent stops.
@@ -71,7 +71,7 @@ fn edits_for(
         LocalRequest::Deregister(id) => deregister(local, state, id),
         LocalRequest::RegisterCheck(def) => register_check(local, def),
         LocalRequest::DeregisterCheck(id) => deregister_check(local, state, id),
-        LocalRequest::Configure(services) => configure(local, state, services),
+        LocalRequest::Configure(services, checks) => configure(local, state, services, checks),
         LocalRequest::Drain => Ok(vec![drain(DRAINING)]),
         LocalRequest::DrainUntilStop => Ok(vec![drain(DRAINED)]),
         LocalRequest::Restart(phase) => Ok(restart::edits(*phase)),

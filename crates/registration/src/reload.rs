@@ -19,10 +19,15 @@ pub(super) fn configure(
     local: &LocalState,
     state: &State,
     services: &Configured,
+    node_checks: &[CheckDef],
 ) -> Result<Vec<Edit>, RegistrationError> {
     let mut edits = Vec::new();
     // The ids in the config file.
     let mut named = RowIds::default();
+    let mut all_checks = Vec::new();
+    for def in node_checks {
+        all_checks.push(("checks".to_owned(), name_node_check(def.clone())?));
+    }
     for (def, checks) in services {
         validate::service(def)?;
         let field = format!("services[{}]", def.id);
@@ -37,20 +42,23 @@ pub(super) fn configure(
             kept.tags = row.def.tags.clone();
         }
         edits.push(Edit::PutService(Service { def: kept, source: Source::Config }));
-        for def in name_checks(def, checks.clone()) {
-            validate::check(&def)?;
-            let elsewhere = |old: &Check| old.def.service_id != def.service_id;
-            let taken = local.check(&def.id).is_some_and(elsewhere);
-            if taken || !named.checks.insert(def.id.clone()) {
-                let reason = format!("another check has the id {:?}", def.id);
-                return Err(RegistrationError::invalid(field, reason));
-            }
-            let new = Check::new(def, Source::Config);
-            edits.push(Edit::PutCheck(match local.check(&new.def.id) {
-                Some(old) => Check { status: old.status, output: old.output.clone(), ..new },
-                None => new,
-            }));
+        all_checks
+            .extend(name_checks(def, checks.clone()).into_iter().map(|def| (field.clone(), def)));
+    }
+    for (field, def) in all_checks {
+        validate::check(&def)?;
+        let elsewhere =
+            |old: &Check| old.def.service_id != def.service_id || old.source == Source::System;
+        let taken = local.check(&def.id).is_some_and(elsewhere);
+        if taken || !named.checks.insert(def.id.clone()) {
+            let reason = format!("another check has the id {:?}", def.id);
+            return Err(RegistrationError::invalid(field, reason));
         }
+        let new = Check::new(def, Source::Config);
+        edits.push(Edit::PutCheck(match local.check(&new.def.id) {
+            Some(old) => Check { status: old.status, output: old.output.clone(), ..new },
+            None => new,
+        }));
     }
     let of_config = |source| source == Source::Config;
     let left = local.services().filter(|service| of_config(service.source));
@@ -58,7 +66,7 @@ pub(super) fn configure(
         edits.push(Edit::RemoveService(service.def.id.clone()));
     }
     for check in local.checks().filter(|check| of_config(check.source)) {
-        let kept = check.def.service_id.as_ref().is_some_and(|id| named.services.contains(id));
+        let kept = check.def.service_id.as_ref().is_none_or(|id| named.services.contains(id));
         if kept && !named.checks.contains(&check.def.id) {
             edits.push(Edit::RemoveCheck(check.def.id.clone()));
         }
@@ -67,4 +75,20 @@ pub(super) fn configure(
     edits.iter().for_each(|edit| drop(after.edit(edit.clone())));
     validate::counts(after.service_count(), after.check_count())?;
     Ok(edits)
+}
+
+/// The id and the name of a node's check default to each other.
+fn name_node_check(mut def: CheckDef) -> Result<CheckDef, RegistrationError> {
+    if def.id.is_empty() {
+        def.id = def.name.clone();
+    } else if def.name.is_empty() {
+        def.name = def.id.clone();
+    }
+    if def.id.is_empty() {
+        return Err(RegistrationError::invalid(
+            "checks",
+            "a check of the node needs a name or an id",
+        ));
+    }
+    Ok(def)
 }

@@ -42,7 +42,7 @@ fn service_fields(def: &ServiceDef) -> Value {
     })
 }
 
-fn check(def: &CheckDef) -> Value {
+pub(super) fn check(def: &CheckDef) -> Value {
     let mut entry = match &def.kind {
         CheckKind::Ttl { ttl } => json!({ "ttl": duration(*ttl) }),
         CheckKind::Alias { node, service } => {

@@ -3,6 +3,8 @@
 //! A service is translated with all of its checks or not at all: without one of them, it would be
 //! healthy when it should not be.
 
+use std::slice;
+
 use serde_json::Value as Json;
 
 use remora_access::hcl::{Item, Value};
@@ -41,17 +43,22 @@ pub(super) fn translate(settings: &mut Settings, config: &mut Config) {
         config.set("exec_checks", true);
     }
     let mut services = read_services(settings);
-    attach_checks(settings, &mut services);
+    let mut node_checks = Vec::new();
+    for (place, mut check) in attach_checks(settings, &mut services) {
+        redact(settings, &place, "the node", slice::from_mut(&mut check));
+        let entry = service_yaml::check(&check);
+        let checked = check_scripts(slice::from_ref(&check), allows_scripts);
+        match checked.and_then(|()| validate("checks", Json::Array(vec![entry.clone()]))) {
+            Ok(()) => node_checks.push(entry),
+            Err(reason) => settings.note(&place, format!("{:?} is left out: {reason}", check.name)),
+        }
+    }
+    if !node_checks.is_empty() {
+        config.set("checks", node_checks);
+    }
     let mut entries = Vec::new();
     for mut service in services {
-        if secrets::redact(&mut service.checks) {
-            let reason = format!(
-                "a check of {:?} contains a credential, which is not copied: replace {}",
-                service.def.id,
-                secrets::PLACEHOLDER
-            );
-            settings.note(&service.place, reason);
-        }
+        redact(settings, &service.place, &format!("{:?}", service.def.id), &mut service.checks);
         match entry(&service, allows_scripts) {
             Ok(entry) => entries.push(entry),
             Err(reason) => {
@@ -65,19 +72,34 @@ pub(super) fn translate(settings: &mut Settings, config: &mut Config) {
     }
 }
 
-fn entry(service: &Service, allows_scripts: bool) -> Result<Json, String> {
+fn redact(settings: &mut Settings, place: &Place, owner: &str, checks: &mut [CheckDef]) {
+    if secrets::redact(checks) {
+        let reason = format!(
+            "a check of {owner} contains a credential, which is not copied: replace {}",
+            secrets::PLACEHOLDER
+        );
+        settings.note(place, reason);
+    }
+}
+
+fn check_scripts(checks: &[CheckDef], allows_scripts: bool) -> Result<(), String> {
     let is_script = |check: &CheckDef| match &check.kind {
         CheckKind::Probe { target, .. } => matches!(**target, Target::Exec { .. }),
         _ => false,
     };
-    if !service.is_complete {
-        return Err("one of its checks cannot be translated".to_owned());
-    }
-    if !allows_scripts && service.checks.iter().any(is_script) {
+    if !allows_scripts && checks.iter().any(is_script) {
         return Err("it has a script check, which these files do not allow: add \
                     `enable_local_script_checks = true` to them if Consul got it as a flag"
             .to_owned());
     }
+    Ok(())
+}
+
+fn entry(service: &Service, allows_scripts: bool) -> Result<Json, String> {
+    if !service.is_complete {
+        return Err("one of its checks cannot be translated".to_owned());
+    }
+    check_scripts(&service.checks, allows_scripts)?;
     let entry = service_yaml::service(&service.def, &service.checks);
     validate("services", Json::Array(vec![entry.clone()]))?;
     Ok(entry)
@@ -107,8 +129,9 @@ fn read_services(settings: &mut Settings) -> Vec<Service> {
     services
 }
 
-/// Adds the checks that are defined outside of a service to their services.
-fn attach_checks(settings: &mut Settings, services: &mut [Service]) {
+/// Adds the checks that are defined outside of a service to their services. Returns the node's.
+fn attach_checks(settings: &mut Settings, services: &mut [Service]) -> Vec<(Place, CheckDef)> {
+    let mut node_checks = Vec::new();
     for found in settings.take(&["check", "checks"]) {
         let id = text_of(&found.value, "serviceid").filter(|id| !id.is_empty());
         let service = services.iter_mut().find(|service| Some(&*service.def.id) == id);
@@ -116,16 +139,18 @@ fn attach_checks(settings: &mut Settings, services: &mut [Service]) {
         match (decoded, service) {
             (Some(Definition::Check(check)), Some(service)) => service.checks.push(check),
             (Some(Definition::Check(check)), None) => {
-                let reason = match id {
-                    Some(id) => format!("its service {id:?} is not translated"),
-                    None => "the config has no node checks; use `remora register -f`".to_owned(),
+                let Some(id) = id else {
+                    node_checks.push((found.place, check));
+                    continue;
                 };
+                let reason = format!("its service {id:?} is not translated");
                 settings.note(&found.place, format!("{:?} is left out: {reason}", check.name));
             }
             (_, Some(service)) => service.is_complete = false,
             (_, None) => {}
         }
     }
+    node_checks
 }
 
 /// Decodes one `service` or `check` as the agent does, and reports its keys that have no effect.

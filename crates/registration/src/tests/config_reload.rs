@@ -20,7 +20,7 @@ async fn a_reload_applies_the_file_and_keeps_api_services() {
     let mut same = ttl(90);
     same.id = "service:kept".into();
     let after = vec![(kept.clone(), vec![same, second]), (service("new"), vec![])];
-    harness.registration.configure(after).await.unwrap();
+    harness.registration.configure(after, vec![]).await.unwrap();
     for (id, there) in [("kept", true), ("gone", false), ("new", true), ("by-api", true)] {
         assert_eq!(harness.has(id), there, "{id}");
     }
@@ -31,7 +31,7 @@ async fn a_reload_applies_the_file_and_keeps_api_services() {
     assert_eq!(harness.status("second"), Some(Health::Critical));
     assert_eq!(harness.status("service:gone"), None);
     // A check that was removed from the file is deregistered.
-    harness.registration.configure(vec![(kept, vec![])]).await.unwrap();
+    harness.registration.configure(vec![(kept, vec![])], vec![]).await.unwrap();
     assert_eq!((harness.status("second"), harness.has("new")), (None, false));
     assert!(harness.has("by-api"));
 }
@@ -52,7 +52,7 @@ async fn a_reload_keeps_overridden_tags() {
         def.tags = vec!["primary".into()];
         harness.catalog(CatalogOp::PutInstance { node: node.clone(), def, source: Config }).await;
     }
-    harness.registration.configure(file).await.unwrap();
+    harness.registration.configure(file, vec![]).await.unwrap();
     let tags = |id| harness.state().instance(&node, id).unwrap().def.tags.join(",");
     assert_eq!((tags("pg").as_str(), tags("web").as_str()), ("primary", "of-the-file"));
 }
@@ -66,7 +66,7 @@ async fn an_invalid_reload_changes_nothing() {
     foreign.id = "service:by-api".into();
     let reserved = vec![(service("consul"), vec![])];
     for wrong in [twice, vec![(service("b"), vec![foreign])], reserved] {
-        let refused = harness.registration.configure(wrong).await;
+        let refused = harness.registration.configure(wrong, vec![]).await;
         let expected = matches!(
             refused,
             Err(RegistrationError::Invalid { .. } | RegistrationError::Reserved(_))

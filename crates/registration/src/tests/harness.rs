@@ -27,6 +27,7 @@ pub(super) fn config(services: Vec<(ServiceDef, Vec<CheckDef>)>) -> Config {
         meta: Default::default(),
         presence_ttl: Duration::from_secs(10),
         services,
+        checks: Vec::new(),
         peer_port: 8300,
         exec_checks: false,
         data_dir: None,
