@@ -13,6 +13,7 @@ use super::effective_rules::EffectiveRules;
 use super::policy;
 use super::rule::{Level, Resource, Rules};
 use super::table_diff::{changes, put_row};
+use super::templates::{NODE, SERVICE, Template};
 
 /// The policy that permits everything.
 pub const MANAGEMENT: AclId = AclId(1);
@@ -82,6 +83,7 @@ pub struct NodeIdentity {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Links {
     pub policies: Vec<AclId>,
+    /// Also the links to a [`Template`].
     pub services: Vec<ServiceIdentity>,
     pub nodes: Vec<NodeIdentity>,
 }
@@ -164,6 +166,9 @@ pub enum AclChange {
     Token(AclId, Option<Arc<AclToken>>),
     /// Sent from feature level 2 on.
     AuthMethod(AuthMethodChange),
+    /// Sent from feature level 5 on, like the next one.
+    TokenName(AclId, Option<Arc<String>>),
+    KeyListPolicy(bool),
 }
 
 /// The ids of rows by their names. While the changes of a restore are applied, two rows may have the
@@ -195,6 +200,8 @@ pub struct Acl {
     pub(super) roles: OrdMap<AclId, Arc<AclRole>>,
     pub(super) tokens: OrdMap<AclId, Arc<AclToken>>,
     pub(super) auth_methods: AuthMethods,
+    token_names: OrdMap<AclId, Arc<String>>,
+    key_list_policy: bool,
     /// Derived: the parsed rules of the policies.
     rules: OrdMap<AclId, Arc<Rules>>,
     /// Derived: the policies and the roles by name.
@@ -249,6 +256,16 @@ impl Acl {
 
     pub fn tokens(&self) -> impl Iterator<Item = &Arc<AclToken>> {
         self.tokens.values()
+    }
+
+    /// Returns the name of a token, which is empty if it has none.
+    pub fn token_name(&self, accessor: AclId) -> &str {
+        self.token_names.get(&accessor).map_or("", |name| name)
+    }
+
+    /// Returns whether tokens need the level `list` to list keys.
+    pub fn key_list_policy(&self) -> bool {
+        self.key_list_policy
     }
 
     pub fn auth_methods(&self) -> &AuthMethods {
@@ -307,7 +324,16 @@ impl Acl {
         let tokens = self.tokens.iter().map(|(id, row)| AclChange::Token(*id, Some(row.clone())));
         let auth_methods = self.auth_methods.changes().map(AclChange::AuthMethod);
         let first = [AclChange::Switch(self.switch)].into_iter();
-        first.chain(policies).chain(roles).chain(tokens).chain(auth_methods)
+        let names =
+            self.token_names.iter().map(|(id, name)| AclChange::TokenName(*id, Some(name.clone())));
+        let key_lists = self.key_list_policy.then_some(AclChange::KeyListPolicy(true));
+        first
+            .chain(policies)
+            .chain(roles)
+            .chain(tokens)
+            .chain(auth_methods)
+            .chain(names)
+            .chain(key_lists)
     }
 
     /// Returns the changes that turn an older version of the tables into this one.
@@ -319,6 +345,11 @@ impl Acl {
             .chain(changes(&old.roles, &self.roles, AclChange::Role))
             .chain(changes(&old.tokens, &self.tokens, AclChange::Token))
             .chain(self.auth_methods.changes_since(&old.auth_methods).map(AclChange::AuthMethod))
+            .chain(changes(&old.token_names, &self.token_names, AclChange::TokenName))
+            .chain(
+                (self.key_list_policy != old.key_list_policy)
+                    .then_some(AclChange::KeyListPolicy(self.key_list_policy)),
+            )
     }
 
     /// Applies a change. Nothing else modifies the tables.
@@ -339,6 +370,8 @@ impl Acl {
             }
             AclChange::Token(id, token) => self.apply_token(*id, token.as_ref()),
             AclChange::AuthMethod(change) => self.auth_methods.apply_change(change),
+            AclChange::TokenName(id, name) => _ = put_row(&mut self.token_names, id, name.as_ref()),
+            AclChange::KeyListPolicy(is_enabled) => self.key_list_policy = *is_enabled,
         }
     }
 
@@ -347,6 +380,7 @@ impl Acl {
             Some(token) => self.tokens.insert(id, token.clone()),
             None => {
                 self.auth_methods.forget_token(id);
+                self.token_names.remove(&id);
                 self.tokens.remove(&id)
             }
         };
@@ -381,7 +415,13 @@ impl Acl {
             }
         }
         let default_allow = self.switch.default == DefaultPolicy::Allow;
-        EffectiveRules { rules, default_allow, users_enabled, holder }
+        EffectiveRules {
+            rules,
+            default_allow,
+            users_enabled,
+            holder,
+            key_list_policy: self.key_list_policy,
+        }
     }
 
     /// Returns whether these policies grant read access to every key of the range. Where no rule
@@ -393,13 +433,16 @@ impl Acl {
     /// Returns the rules of these policies alone.
     pub(super) fn rules_of(&self, policies: &[AclId]) -> EffectiveRules {
         let rules = policies.iter().filter_map(|id| self.rules.get(id)).cloned().collect();
-        EffectiveRules { rules, default_allow: false, users_enabled: false, holder: None }
+        EffectiveRules { rules, ..EffectiveRules::default() }
     }
 
     fn gather(&self, links: &Links, rules: &mut Vec<Arc<Rules>>) {
         rules.extend(links.policies.iter().filter_map(|id| self.rules.get(id)).cloned());
-        rules.extend(links.services.iter().map(|identity| Arc::new(of_service(&identity.name))));
-        rules.extend(links.nodes.iter().map(|identity| Arc::new(of_node(&identity.name))));
+        for ServiceIdentity { name, .. } in &links.services {
+            let (template, variable) = Template::of_link(name).unwrap_or((&SERVICE, name));
+            rules.push(Arc::new(template.rules(variable)));
+        }
+        rules.extend(links.nodes.iter().map(|identity| Arc::new(NODE.rules(&identity.name))));
     }
 }
 
@@ -417,20 +460,4 @@ fn everything(level: Level) -> Rules {
     Resource::ALL
         .into_iter()
         .fold(Rules::default(), |rules, resource| rules.with_prefix(resource, "", level))
-}
-
-fn of_service(name: &str) -> Rules {
-    Rules::default()
-        .with(Resource::Service, name, Level::Write)
-        .with(Resource::Service, &format!("{name}-sidecar-proxy"), Level::Write)
-        .with_prefix(Resource::Service, "", Level::Read)
-        .with_prefix(Resource::Node, "", Level::Read)
-}
-
-fn of_node(name: &str) -> Rules {
-    Rules::default().with(Resource::Node, name, Level::Write).with_prefix(
-        Resource::Service,
-        "",
-        Level::Read,
-    )
 }

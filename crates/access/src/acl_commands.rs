@@ -12,9 +12,14 @@ use super::acl::{
     ANONYMOUS, Acl, AclChange, AclPolicy, AclRole, AclSwitch, AclToken, DefaultPolicy, Links,
     MANAGEMENT, READ_ONLY,
 };
-use super::auth_methods::{AuthMethod, AuthMethodCommand, BindingRule};
+use super::auth_methods::{AuthMethod, AuthMethodCommand, BindType, BindingRule};
 use super::policy::{self, RulesError};
 use super::rule::Resource;
+use super::templates::Template;
+
+/// The feature level of templated policies, token names, policy names with a slash, and the key list
+/// policy.
+pub const TEMPLATES_LEVEL: u32 = 5;
 
 /// The secret of a new token, on its way into the state.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,6 +133,41 @@ pub enum AclCommand {
     Reset(AclTokenPut),
     /// Sent from feature level 2 on.
     AuthMethod(AuthMethodCommand),
+    /// Like `TokenPut`, or like a login if it has a method, and sets the token's name.
+    NamedTokenPut {
+        name: String,
+        method: Option<Arc<str>>,
+        token: Box<AclTokenPut>,
+    },
+    KeyListPolicy(bool),
+}
+
+impl AclCommand {
+    /// Returns the token that the command writes, whose secret has to be encrypted.
+    pub fn token_mut(&mut self) -> Option<&mut AclTokenPut> {
+        match self {
+            AclCommand::Bootstrap(token)
+            | AclCommand::Reset(token)
+            | AclCommand::TokenPut(token) => Some(token),
+            AclCommand::AuthMethod(AuthMethodCommand::Login { token, .. })
+            | AclCommand::NamedTokenPut { token, .. } => Some(token),
+            _ => None,
+        }
+    }
+
+    /// Returns the feature level from which all agents understand the command.
+    pub fn level(&self) -> u32 {
+        match self {
+            AclCommand::NamedTokenPut { .. } | AclCommand::KeyListPolicy(_) => TEMPLATES_LEVEL,
+            AclCommand::AuthMethod(AuthMethodCommand::RulePut(put))
+                if put.rule.bind_type == BindType::TemplatedPolicy =>
+            {
+                TEMPLATES_LEVEL
+            }
+            AclCommand::AuthMethod(_) => 2,
+            _ => 0,
+        }
+    }
 }
 
 /// The row that a change has written, returned to the client.
@@ -239,11 +279,12 @@ impl From<RulesError> for AclError {
 
 use AclError as E;
 
-/// The index and the cluster time of a change.
+/// The index, the cluster time and the feature level of a change.
 #[derive(Debug, Clone, Copy)]
 pub struct When {
     pub index: Index,
     pub stamp: ClusterTime,
+    pub level: u32,
 }
 
 const MANAGEMENT_NAME: &str = "global-management";
@@ -283,6 +324,9 @@ impl Acl {
                 let ended: Vec<AclId> = self.ended(when.stamp).collect();
                 Ok(delete_tokens(&ended))
             }
+            AclCommand::KeyListPolicy(is_enabled) => {
+                Ok(single_change(AclChange::KeyListPolicy(*is_enabled)))
+            }
             _ if !self.enabled() => Err(E::Disabled),
             AclCommand::Bootstrap(_) if self.switch.bootstrapped != 0 => {
                 Err(E::Bootstrapped(self.switch.bootstrapped))
@@ -302,6 +346,19 @@ impl Acl {
                 None => AclDecision::default(),
             }),
             AclCommand::AuthMethod(command) => self.decide_login(command, when),
+            AclCommand::NamedTokenPut { name, method, token } => {
+                check_length("Name", name.len(), limits::ACL_DESCRIPTION)?;
+                let mut decided = match method.clone() {
+                    Some(method) => self.decide_login(
+                        &AuthMethodCommand::Login { method, token: token.clone() },
+                        when,
+                    )?,
+                    None => self.put_token(token, when)?,
+                };
+                let name = (!name.is_empty()).then(|| Arc::new(name.clone()));
+                decided.changes.push(AclChange::TokenName(token.accessor, name));
+                Ok(decided)
+            }
         }
     }
 
@@ -374,7 +431,9 @@ impl Acl {
                 return fixed("Datacenters");
             }
         }
-        check_name(Kind::Policy, &put.name, limits::ACL_POLICY_NAME, old.map(|old| &old.name))?;
+        if when.level < TEMPLATES_LEVEL || !is_policy_name(&put.name) {
+            check_name(Kind::Policy, &put.name, limits::ACL_POLICY_NAME, old.map(|old| &old.name))?;
+        }
         let other = self.policy_named(&put.name).filter(|known| known.id != put.id);
         if other.is_some() {
             return Err(E::NameTaken { kind: Kind::Policy, name: put.name.clone() });
@@ -416,7 +475,7 @@ impl Acl {
             return Err(E::NameTaken { kind: Kind::Role, name: put.name.clone() });
         }
         check_length("Description", put.description.len(), limits::ACL_DESCRIPTION)?;
-        self.check_links(&put.links)?;
+        self.check_links(&put.links, when)?;
         check_count(put.new, self.roles.len(), limits::ACL_ROLES)?;
         let row = Arc::new(AclRole {
             id: put.id,
@@ -446,7 +505,7 @@ impl Acl {
             return Err(E::FixedToken);
         }
         check_length("Description", put.description.len(), limits::ACL_DESCRIPTION)?;
-        self.check_links(&put.links)?;
+        self.check_links(&put.links, when)?;
         check_length("Roles", put.roles.len(), limits::ACL_LINKS)?;
         if let Some(unknown) = put.roles.iter().find(|id| self.role(**id).is_none()) {
             return Err(E::NoRole(*unknown));
@@ -473,7 +532,7 @@ impl Acl {
         Ok(AclDecision { changes, secrets, row: Some(AclRow::Token(row)) })
     }
 
-    fn check_links(&self, links: &Links) -> Result<(), AclError> {
+    fn check_links(&self, links: &Links, when: When) -> Result<(), AclError> {
         let Links { policies, services, nodes } = links;
         for (what, len) in [
             ("Policies", policies.len()),
@@ -485,7 +544,10 @@ impl Acl {
         if let Some(unknown) = policies.iter().find(|id| self.policy(**id).is_none()) {
             return Err(E::NoPolicy(*unknown));
         }
-        let services = services.iter().map(|identity| ("Service", &identity.name));
+        let services = services
+            .iter()
+            .filter(|identity| when.level < TEMPLATES_LEVEL || !is_template(&identity.name));
+        let services = services.map(|identity| ("Service", &identity.name));
         let nodes = nodes.iter().map(|identity| ("Node", &identity.name));
         for (kind, name) in services.chain(nodes) {
             if !is_plain(name) || name.len() > limits::ACL_ROLE_NAME {
@@ -509,6 +571,19 @@ pub(super) fn delete_tokens(tokens: &[AclId]) -> AclDecision {
 /// Returns whether Consul accepts the name for a role, a service or a node.
 pub fn is_plain(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
+}
+
+pub fn is_policy_name(name: &str) -> bool {
+    name.len() <= limits::ACL_POLICY_NAME
+        && !name.starts_with('/')
+        && !name.starts_with("builtin/")
+        && is_plain(&name.replacen('/', "", 1))
+}
+
+fn is_template(link: &str) -> bool {
+    Template::of_link(link).is_some_and(|(template, name)| {
+        template.accepts(name) && name.len() <= limits::ACL_ROLE_NAME
+    })
 }
 
 /// Checks a name. One that has not changed is accepted, whatever it contains.

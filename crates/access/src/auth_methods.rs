@@ -40,11 +40,18 @@ pub enum BindType {
     Node,
     Role,
     Policy,
+    /// From feature level 5 on. The bind name is a link to a template.
+    TemplatedPolicy,
 }
 
 impl BindType {
-    const ALL: [BindType; 4] =
-        [BindType::Service, BindType::Node, BindType::Role, BindType::Policy];
+    const ALL: [BindType; 5] = [
+        BindType::Service,
+        BindType::Node,
+        BindType::Role,
+        BindType::Policy,
+        BindType::TemplatedPolicy,
+    ];
 
     pub fn word(self) -> &'static str {
         match self {
@@ -52,6 +59,7 @@ impl BindType {
             BindType::Node => "node",
             BindType::Role => "role",
             BindType::Policy => "policy",
+            BindType::TemplatedPolicy => "templated-policy",
         }
     }
 

@@ -288,6 +288,11 @@ impl Authorizer<'_> {
         }
     }
 
+    /// Returns whether the key list policy forbids the caller to list this prefix, or this key.
+    pub fn lacks_list(&self, name: &[u8]) -> bool {
+        matches!(&self.0, CallerState::Token(grants) if grants.key_list_policy && !grants.allows(Resource::Key, name, Level::List))
+    }
+
     /// Splits a range into parts, in order. The caller has the same permissions for all keys of a
     /// part as for the key at which it begins.
     pub fn split_keys(&self, range: &KeyRange) -> Vec<KeyRange> {
@@ -329,12 +334,7 @@ fn host_rules(node: &str, users_enabled: bool) -> EffectiveRules {
         .with_prefix(Resource::Service, "", Level::Write)
         .with(Resource::Node, node, Level::Write)
         .with(Resource::Agent, node, Level::Write);
-    EffectiveRules {
-        rules: vec![Arc::new(rules)],
-        default_allow: false,
-        users_enabled,
-        holder: None,
-    }
+    EffectiveRules { rules: vec![Arc::new(rules)], users_enabled, ..EffectiveRules::default() }
 }
 
 fn user_may(accounts: &UserTable, name: &str, user: &User, need: RequiredPermission<'_>) -> bool {
@@ -370,7 +370,7 @@ fn token_may(grants: &EffectiveRules, need: RequiredPermission<'_>) -> bool {
         | RequiredPermission::Backup
         | RequiredPermission::Oneself(_)
         | RequiredPermission::RoleOf(_) => grants.allows(Resource::Acl, b"", Level::Write),
-        RequiredPermission::Read(range) => grants.allows_range(range, Level::Read),
+        RequiredPermission::Read(range) => grants.allows_range(range, grants.read_level(range)),
         RequiredPermission::Write(range) => grants.allows_range(range, Level::Write),
         RequiredPermission::Rule(resource, name, level) => {
             grants.allows(resource, name.as_bytes(), level)
@@ -386,7 +386,7 @@ fn lacks(grants: &EffectiveRules, need: RequiredPermission<'_>) -> Option<Missin
         | RequiredPermission::Backup
         | RequiredPermission::Oneself(_)
         | RequiredPermission::RoleOf(_) => (Resource::Acl, Level::Write, String::new()),
-        RequiredPermission::Read(range) => (Resource::Key, Level::Read, text(range)),
+        RequiredPermission::Read(range) => (Resource::Key, grants.read_level(range), text(range)),
         RequiredPermission::Write(range) => (Resource::Key, Level::Write, text(range)),
         RequiredPermission::Rule(resource, name, level) => (resource, level, name.to_owned()),
     };

@@ -8,7 +8,7 @@ use super::route_permission::Area;
 use super::rule::{Level, Resource, Rules, more_specific};
 
 /// The rules of a caller, and the default where none of them matches.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EffectiveRules {
     pub(super) rules: Vec<Arc<Rules>>,
     /// True if access without a matching rule is allowed.
@@ -18,6 +18,7 @@ pub struct EffectiveRules {
     pub(super) users_enabled: bool,
     /// The caller's token; none: the anonymous token.
     pub(super) holder: Option<AclId>,
+    pub(super) key_list_policy: bool,
 }
 
 impl EffectiveRules {
@@ -51,6 +52,11 @@ impl EffectiveRules {
         allows(&range.key) && (one || edges.all(|key| allows(&key)))
     }
 
+    /// Returns the level that reading a range requires. More than one key is a listing.
+    pub(super) fn read_level(&self, range: &KeyRange) -> Level {
+        if self.key_list_policy && !range.end.is_empty() { Level::List } else { Level::Read }
+    }
+
     /// Returns the keys at which the applicable rule can change, in no order.
     pub(super) fn key_edges(&self) -> impl Iterator<Item = Vec<u8>> {
         self.rules.iter().flat_map(|rules| rules.edges(Resource::Key))
@@ -78,12 +84,7 @@ mod tests {
     use super::*;
 
     fn effective_rules(rules: Rules, default_allow: bool) -> EffectiveRules {
-        EffectiveRules {
-            rules: vec![Arc::new(rules)],
-            default_allow,
-            users_enabled: false,
-            holder: None,
-        }
+        EffectiveRules { rules: vec![Arc::new(rules)], default_allow, ..EffectiveRules::default() }
     }
 
     #[test]

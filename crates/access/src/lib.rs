@@ -20,6 +20,7 @@ mod range_coverage;
 mod route_permission;
 mod rule;
 pub mod table_diff;
+mod templates;
 #[cfg(test)]
 mod tests;
 mod user_commands;
@@ -32,7 +33,7 @@ pub use acl::{
 };
 pub use acl_commands::{
     AclCommand, AclDecision, AclError, AclRow, AclTokenPut, EncryptedSecret, PolicyPut, RolePut,
-    SecretId, When, is_plain as is_name,
+    SecretId, TEMPLATES_LEVEL, When, is_plain as is_name, is_policy_name,
 };
 pub use auth_methods::{
     AuthMethod, AuthMethodChange, AuthMethodCommand, AuthMethodPut, AuthMethods, BindType,
@@ -46,6 +47,7 @@ pub use policy::{RulesError, parse as parse_rules};
 pub use policy_check::check_rules;
 pub use route_permission::{Area, NameSource, RoutePermission};
 pub use rule::{Level, Resource, Rules};
+pub use templates::Template;
 pub use user_commands::{BCRYPT_COST_MAX, PasswordHash, UserCommand, UserDecision, UserError};
 pub use users::{AuthSwitch, Kind, Permission, ROOT, Role, User, UserChange, UserTable};
 pub use visibility::Visibility;

@@ -80,6 +80,11 @@ pub struct AclSettings {
     pub tokens: usize,
     pub policies: usize,
     pub roles: usize,
+    /// True if listing keys needs the level `list`.
+    #[serde(default)]
+    pub key_list_policy: bool,
+    /// The cluster's, which decides what ACL objects can contain. None: an older release.
+    pub feature_level: Option<u32>,
 }
 
 /// The body of a request to enable or disable ACLs.
@@ -89,6 +94,9 @@ pub struct AclRequest {
     pub enabled: bool,
     #[serde(default)]
     pub default_policy: DefaultPolicyParam,
+    /// None keeps the setting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_list_policy: Option<bool>,
 }
 
 #[derive(Debug, Default, Clone, Copy, Serialize, Deserialize)]

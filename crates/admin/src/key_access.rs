@@ -56,7 +56,7 @@ pub async fn admit(
 pub fn may_read(authorizer: &Authorizer<'_>, key: &Key) -> bool {
     // A denial by ACL rules formats a message, which a listing would do for every hidden key.
     if authorizer.uses_acl_rules() {
-        return authorizer.sees_key(key);
+        return authorizer.sees_key(key) && !authorizer.lacks_list(key);
     }
     authorizer.may(RequiredPermission::Read(&KeyRange::one(key.clone()))).is_ok()
 }

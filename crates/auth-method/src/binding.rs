@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use remora_access::{Acl, BindType, BindingRule, Links, NodeIdentity, ServiceIdentity, is_name};
+use remora_access::{
+    Acl, BindType, BindingRule, Links, NodeIdentity, ServiceIdentity, Template, is_name,
+    is_policy_name,
+};
 use remora_model::AclId;
 use remora_state::interpolation::{Piece, fill, pieces};
 
@@ -35,7 +38,7 @@ pub fn bind(
     for (kind, name) in names {
         let links = &mut binding.links;
         match BindType::of(kind) {
-            Some(BindType::Service) => {
+            Some(BindType::Service | BindType::TemplatedPolicy) => {
                 let datacenters = Vec::new();
                 links.services.push(ServiceIdentity { name: name.into(), datacenters });
             }
@@ -75,8 +78,14 @@ fn compute_name(rule: &BindingRule, claims: &Claims) -> Result<Option<String>, S
 /// Returns whether a rule may bind to the name. Services and nodes ignore case, selectors do not:
 /// the claim `Vault` would pass `value.job != "vault"`, and get the identity of `vault`.
 fn is_valid_name(kind: BindType, name: &str) -> bool {
-    let ignores_case = matches!(kind, BindType::Service | BindType::Node);
-    is_name(name) && !(ignores_case && name.contains(|c: char| c.is_ascii_uppercase()))
+    match kind {
+        BindType::Service | BindType::Node => is_name(name) && !name.contains(char::is_uppercase),
+        BindType::Role => is_name(name),
+        BindType::Policy => is_name(name) || is_policy_name(name),
+        BindType::TemplatedPolicy => {
+            Template::of_link(name).is_some_and(|(template, name)| template.accepts(name))
+        }
+    }
 }
 
 /// Returns the error in a rule's selector or bind name, with Consul's text.

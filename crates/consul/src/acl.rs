@@ -6,7 +6,9 @@ mod json;
 mod links;
 mod login;
 mod policy;
+mod rehearsal;
 mod role;
+mod templated;
 mod token;
 
 use axum::body::Body;
@@ -30,10 +32,28 @@ use super::http::response;
 use super::routes::Endpoint;
 use crate::routes::AclPath;
 
+pub use rehearsal::Rehearsal;
 pub use token::{HIDDEN, parse_rfc3339};
 
-/// The first feature level at which agents support auth methods.
-const AUTH_METHODS: u32 = 2;
+/// What the decoding of a write depends on, besides its body.
+struct Write<'a> {
+    acl: &'a Acl,
+    datacenter: &'a str,
+    /// The id in the URL, on an update.
+    path: Option<&'a str>,
+    is_import: bool,
+}
+
+impl<'a> Write<'a> {
+    fn new(call: &'a ConsulRequest<'_>, state: &'a State, path: Option<&'a str>) -> Write<'a> {
+        Write {
+            acl: state.acl(),
+            datacenter: &call.frontend.config.datacenter,
+            path,
+            is_import: is_import(call),
+        }
+    }
+}
 
 pub async fn answer(call: ConsulRequest<'_>, path: AclPath, body: Body) -> HttpResult {
     if !call.frontend.cluster.snapshot().acl().enabled() {
@@ -57,6 +77,9 @@ pub async fn answer(call: ConsulRequest<'_>, path: AclPath, body: Body) -> HttpR
         AclPath::AuthMethod => auth_method::one(&call, body).await,
         AclPath::BindingRules => binding_rule::list(&call).await,
         AclPath::BindingRule => binding_rule::one(&call, body).await,
+        AclPath::Templates => templated::list(&call),
+        AclPath::Template => templated::one(&call),
+        AclPath::TemplatePreview => templated::preview(&call, body).await,
         AclPath::Login => login::login(&call, body).await,
         AclPath::Logout => login::logout(&call).await,
         AclPath::Replication => Ok(response::json(&replication_disabled(), call.pretty())),
@@ -95,16 +118,11 @@ fn id(text: &str, kind: &str) -> Result<AclId, ConsulError> {
 
 /// Returns the id of the item to write: a new one, or on an update the id in the path, which the
 /// body may repeat. An imported item keeps its id.
-fn id_of(
-    call: &ConsulRequest<'_>,
-    path: Option<&str>,
-    given: &str,
-    kind: &str,
-) -> Result<AclId, ConsulError> {
+fn id_of(write: &Write<'_>, given: &str, kind: &str) -> Result<AclId, ConsulError> {
     let lower = kind.to_ascii_lowercase();
-    match path {
+    match write.path {
         None if given.is_empty() => Ok(draw()),
-        None if is_import(call) => id(given, &lower),
+        None if write.is_import => id(given, &lower),
         None => {
             let why = format!("Bad request: Cannot specify the ID when creating a new {lower}");
             Err(ConsulError::bad(why))
@@ -193,15 +211,19 @@ fn missing(view: &View) -> HttpResult {
 
 /// Proposes a change and returns the item as it is stored now.
 async fn change(call: &ConsulRequest<'_>, command: AclCommand) -> Result<AclRow, ConsulError> {
-    let level = call.frontend.cluster.snapshot().identity().level;
-    if matches!(command, AclCommand::AuthMethod(_)) && level < AUTH_METHODS {
-        let why = "auth methods need every agent of the cluster upgraded to this release";
-        return Err(ConsulError::internal(why));
-    }
+    check_level(&command, call.frontend.cluster.snapshot().identity().level)?;
     match call.propose(Command::Acl(command)).await? {
         Outcome::Acl(row) => Ok(row),
         other => Err(ConsulError::internal(format!("unexpected outcome {other:?}"))),
     }
+}
+
+fn check_level(command: &AclCommand, level: u32) -> Result<(), ConsulError> {
+    if level < command.level() {
+        let why = "token names, templated policies and auth methods need every agent of the cluster upgraded to this release";
+        return Err(ConsulError::internal(why));
+    }
+    Ok(())
 }
 
 /// Deletes an item. Deleting a missing item succeeds.

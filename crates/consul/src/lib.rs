@@ -52,7 +52,7 @@ use agent::user_events::UserEvents;
 use blocking::cached_query::ResponseCache;
 use blocking::leader_loss::LeaderLossNotifier;
 
-pub use acl::{HIDDEN, parse_rfc3339};
+pub use acl::{HIDDEN, Rehearsal, parse_rfc3339};
 pub use attributes::{Attributes, NamedPort, RawLocality};
 pub use definition_file::{
     Definition, DefinitionFile, definitions, definitions_in, definitions_of_items,

@@ -1,6 +1,6 @@
 //! `/v1/query`: creates, reads, updates, deletes, executes and explains prepared queries.
 
-mod body;
+pub mod body;
 mod json;
 
 use std::sync::Arc;

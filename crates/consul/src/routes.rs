@@ -392,6 +392,9 @@ pub const ROUTES: &[Route] = &[
     tokens("/v1/acl/token/", M::GetPutDelete, P::Token, reads(R::Acl, Path))
         .changed_by(writes(R::Acl, Path)),
     tokens("/v1/acl/policies", M::Get, P::Policies, reads(R::Acl, Path)),
+    tokens("/v1/acl/templated-policies", M::Get, P::Templates, reads(R::Acl, Path)),
+    tokens("/v1/acl/templated-policy/name/", M::Get, P::Template, reads(R::Acl, Path)),
+    tokens("/v1/acl/templated-policy/preview/", M::Post, P::TemplatePreview, reads(R::Acl, Path)),
     tokens("/v1/acl/policy", M::Put, P::PolicyNew, writes(R::Acl, Path)),
     tokens("/v1/acl/policy/name/", M::Get, P::PolicyNamed, reads(R::Acl, Path)),
     tokens("/v1/acl/policy/", M::GetPutDelete, P::Policy, reads(R::Acl, Path))

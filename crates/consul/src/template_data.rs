@@ -112,6 +112,7 @@ fn list_keys(
         // A token may have a rule for each key instead. Anonymous callers must not learn whether
         // there are hidden keys.
         let sees_all = authorizer.token().is_some()
+            && !authorizer.lacks_list(prefix)
             && state.keys_with_prefix(prefix).next().is_some()
             && state.keys_with_prefix(prefix).all(|(key, _)| authorizer.sees_key(key));
         if !sees_all {

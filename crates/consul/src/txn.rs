@@ -1,6 +1,6 @@
 //! `/v1/txn`: operations on keys and on the catalog, all of them or none.
 
-mod body;
+pub mod body;
 mod error_text;
 
 use axum::body::Body;

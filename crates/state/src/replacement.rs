@@ -93,6 +93,9 @@ impl Safeguards {
         if !self.allow_open && self.access.acl.is_none() {
             keep_acls(base, &mut backup);
         }
+        if !self.allow_open && base.acl.key_list_policy() {
+            backup.acl.apply_change(&AclChange::KeyListPolicy(true));
+        }
         keep_policies_of_agents(base, &mut backup);
         let disables_users = base.accounts.enabled() && !backup.accounts.enabled();
         if !self.allow_open && self.access.root_password.is_none() && disables_users {

@@ -37,6 +37,9 @@ enum Command {
         /// Policy that applies if no rule matches
         #[arg(long, value_name = "POLICY", value_parser = ["deny", "allow"], default_value = "deny")]
         default_policy: String,
+        /// Require the level `list` to list keys, like Consul's enable_key_list_policy [default: unchanged]
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+        key_list_policy: Option<bool>,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -69,9 +72,11 @@ enum Command {
 pub(super) async fn run(args: &Args) -> Result {
     match &args.command {
         None => print_status(&args.common, &args.common.api.open()?.acl_settings().await?),
-        Some(Command::Enable { default_policy, common }) => enable(common, default_policy).await,
+        Some(Command::Enable { default_policy, key_list_policy, common }) => {
+            enable(common, default_policy, *key_list_policy).await
+        }
         Some(Command::Disable { common }) => {
-            set_mode(common, false, DefaultPolicyParam::Deny).await
+            set_mode(common, false, DefaultPolicyParam::Deny, None).await
         }
         Some(Command::Bootstrap { common }) => {
             print_token(common, &common.api.open()?.bootstrap_acls(None).await?)
@@ -84,11 +89,11 @@ pub(super) async fn run(args: &Args) -> Result {
 }
 
 /// Enables ACLs, and says so if that replaces the default policy of ACLs that were enabled already.
-async fn enable(common: &CommonArgs, policy: &str) -> Result {
+async fn enable(common: &CommonArgs, policy: &str, key_list_policy: Option<bool>) -> Result {
     let before = common.api.open()?.acl_settings().await.ok();
     let default =
         if policy == "allow" { DefaultPolicyParam::Allow } else { DefaultPolicyParam::Deny };
-    set_mode(common, true, default).await?;
+    set_mode(common, true, default, key_list_policy).await?;
     if let Some(before) = before.filter(|acl| acl.enabled && acl.default_policy != policy) {
         note!("the default policy was changed from {} to {policy}", before.default_policy);
     }
@@ -99,8 +104,9 @@ async fn set_mode(
     common: &CommonArgs,
     enabled: bool,
     default_policy: DefaultPolicyParam,
+    key_list_policy: Option<bool>,
 ) -> Result {
-    let request = AclRequest { enabled, default_policy };
+    let request = AclRequest { enabled, default_policy, key_list_policy };
     print_status(common, &common.api.open()?.set_acl_settings(&request).await?)
 }
 
@@ -112,6 +118,9 @@ fn print_status(common: &CommonArgs, settings: &Document<AclSettings>) -> Result
     output::print(&format!("ACLs are enabled; default policy: {default_policy}"))?;
     let counts = [count(tokens, "token"), count(policies, "policy"), count(roles, "role")];
     output::print(&counts.join(", "))?;
+    if settings.key_list_policy {
+        output::print("listing keys needs the level `list`")?;
+    }
     if !bootstrapped {
         output::print("ACLs are not bootstrapped yet: run `remora acl bootstrap`")?;
     }

@@ -17,7 +17,7 @@ use crate::{
     Visibility, When,
 };
 
-const NOW: When = When { index: 7, stamp: ClusterTime(1_000) };
+const NOW: When = When { index: 7, stamp: ClusterTime(1_000), level: 4 };
 
 fn apply(acl: &mut Acl, command: &C) -> Result<Option<AclRow>, E> {
     let decided = acl.decide(command, NOW)?;
@@ -238,7 +238,8 @@ fn a_token_expires_after_its_ttl() {
     assert!(kept.service("web") && visibility(ClusterTime(60_999), &kept).is_none());
     let ended = visibility(ends, &kept).unwrap();
     assert!(!ended.service("web") && !ended.is_open());
-    let expire = |acl: &Acl, stamp| acl.decide(&C::Expire, When { index: 8, stamp }).unwrap();
+    let expire =
+        |acl: &Acl, stamp| acl.decide(&C::Expire, When { index: 8, stamp, ..NOW }).unwrap();
     assert!(expire(&acl, ClusterTime(60_999)).changes.is_empty());
     let decided = expire(&acl, ends);
     assert_eq!(decided.changes.first(), Some(&AclChange::Token(AclId(20), None)));

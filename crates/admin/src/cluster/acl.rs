@@ -31,12 +31,22 @@ async fn current_settings(parts: &AdminParts) -> Result<AclSettings, ApiError> {
         tokens: acl.tokens().count(),
         policies: acl.policies().count(),
         roles: acl.roles().count(),
+        key_list_policy: acl.key_list_policy(),
+        feature_level: Some(state.identity().level),
     })
 }
 
 pub(super) async fn switch(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
     let done = async {
         let request: AclRequest = parse(&body)?;
+        if let Some(command) = request.key_list_policy.map(AclCommand::KeyListPolicy) {
+            if parts.cluster.snapshot().identity().level < command.level() {
+                return Err(ApiError::Conflict(
+                    "key_list_policy: some agents run an older release".to_owned(),
+                ));
+            }
+            parts.cluster.decide(Command::Acl(command)).await?;
+        }
         let default = match request.default_policy {
             DefaultPolicyParam::Deny => DefaultPolicy::Deny,
             DefaultPolicyParam::Allow => DefaultPolicy::Allow,

@@ -64,7 +64,11 @@ fn user_targets(command: &UserCommand) -> Vec<String> {
 fn acl_target(command: &AclCommand) -> Option<String> {
     use AuthMethodCommand as Method;
     Some(match command {
-        AclCommand::Enable { .. } | AclCommand::Disable | AclCommand::Expire => return None,
+        AclCommand::Enable { .. }
+        | AclCommand::Disable
+        | AclCommand::Expire
+        | AclCommand::KeyListPolicy(_) => return None,
+        AclCommand::NamedTokenPut { token, .. } => format!("token:{}", token.accessor),
         AclCommand::Bootstrap(token) | AclCommand::TokenPut(token) | AclCommand::Reset(token) => {
             format!("token:{}", token.accessor)
         }

@@ -7,8 +7,7 @@ use uuid::Builder;
 use zeroize::Zeroizing;
 
 use remora_access::{
-    AclCommand, AclTokenPut, AuthMethodCommand, Caller, EncryptedSecret, InitialAccess, InitialAcl,
-    PasswordHash, SecretId,
+    AclTokenPut, Caller, EncryptedSecret, InitialAccess, InitialAcl, PasswordHash, SecretId,
 };
 use remora_auth_method::KeySets;
 use remora_identity::{CertificateAuthority, IdentityError, LoginToken, LoginTokenKey, SealingKey};
@@ -115,14 +114,7 @@ impl Authenticator {
                 Command::OnBehalfOf(on_behalf)
             }
             Command::Acl(mut command) => {
-                if let AclCommand::Bootstrap(put)
-                | AclCommand::Reset(put)
-                | AclCommand::TokenPut(put) = &mut command
-                {
-                    put.secret = put.secret.take().map(|secret| self.sealed(secret));
-                }
-                if let AclCommand::AuthMethod(AuthMethodCommand::Login { token, .. }) = &mut command
-                {
+                if let Some(token) = command.token_mut() {
                     token.secret = token.secret.take().map(|secret| self.sealed(secret));
                 }
                 Command::Acl(command)

@@ -134,7 +134,7 @@ async fn put(call: &ConsulRequest<'_>, path: &str, body: Body) -> HttpResult {
     }
 }
 
-fn requested(
+pub(super) fn requested(
     name: &str,
     mut fields: Fields,
     old: Option<&Arc<AuthMethod>>,
@@ -165,7 +165,9 @@ fn requested(
         return Err(invalid("Type should be one of: [jwt]"));
     }
     if !name_format.is_empty() {
-        return Err(invalid("TokenNameFormat is not supported: tokens have no names"));
+        return Err(invalid(
+            "TokenNameFormat is not supported: the tokens of logins have no names",
+        ));
     }
     let token_ttl = check_ttl(token_ttl)?;
     if !["", "local", "global"].contains(&locality.as_str()) {

@@ -4,12 +4,14 @@ use axum::body::Body;
 use http::{Method, StatusCode};
 use serde::Serialize;
 
-use remora_access::{AclCommand, AclRow, AuthMethodCommand, BindType, BindingRule, BindingRulePut};
+use remora_access::{
+    AclCommand, AclRow, AuthMethodCommand, BindType, BindingRule, BindingRulePut, Template,
+};
 use remora_auth_method::{Config, rule_error};
 use remora_cluster::Consistency;
 use remora_model::Index;
 
-use super::{change, delete, fields, id, id_of, is_import, listed, read, undecoded};
+use super::{Write, change, delete, fields, id, id_of, listed, read, templated, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::ConsulError;
@@ -28,19 +30,23 @@ struct BindingRuleJson<'a> {
     selector: &'a str,
     bind_type: &'static str,
     bind_name: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bind_vars: Option<serde_json::Value>,
     create_index: Index,
     modify_index: Index,
 }
 
 impl<'a> BindingRuleJson<'a> {
     fn new(rule: &'a BindingRule) -> BindingRuleJson<'a> {
+        let template = Template::of_link(&rule.bind_name);
         BindingRuleJson {
             id: rule.id.to_string(),
             description: &rule.description,
             auth_method: &rule.method,
             selector: &rule.selector,
             bind_type: rule.bind_type.word(),
-            bind_name: &rule.bind_name,
+            bind_name: template.map_or(&rule.bind_name, |(template, _)| template.name),
+            bind_vars: template.and_then(|(_, variable)| templated::variables_json(variable)),
             create_index: rule.create,
             modify_index: rule.modified,
         }
@@ -85,25 +91,35 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
 
 /// Creates or updates a binding rule. `path`: the id in the URL, on an update.
 async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpResult {
+    let fields = fields(body, KIND).await?;
+    // The rule is checked against its auth method, which this agent's own state may lack.
+    let state = call.frontend.cluster.read(Consistency::Linearizable).await?;
+    let command = decode_put(&Write::new(call, &state, path), fields)?;
+    match change(call, command).await? {
+        AclRow::BindingRule(rule) => {
+            Ok(response::json(&BindingRuleJson::new(&rule), call.pretty()))
+        }
+        _ => Err(ConsulError::internal("unexpected outcome of writing a binding rule")),
+    }
+}
+
+pub(super) fn decode_put(write: &Write<'_>, mut fields: Fields) -> Result<AclCommand, ConsulError> {
     let wrong = |error: DecodeError| undecoded(KIND, &error);
-    let mut fields = fields(body, KIND).await?;
     let given = fields.string(&["ID"]).map_err(wrong)?;
     let method = fields.string(&["AuthMethod"]).map_err(wrong)?;
     let description = fields.string(&["Description"]).map_err(wrong)?;
     let selector = fields.string(&["Selector"]).map_err(wrong)?;
     let bind_type = fields.string(&["BindType"]).map_err(wrong)?;
     let bind_name = fields.string(&["BindName"]).map_err(wrong)?;
-    let has_variables = has_bind_vars(&mut fields).map_err(wrong)?;
+    let variable = templated::take_variable(&mut fields, "BindVars").map_err(wrong)?;
     fields.skip(&["CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
-    if path.is_none() && !given.is_empty() && !is_import(call) {
+    if write.path.is_none() && !given.is_empty() && !write.is_import {
         let why = "Bad request: BindingRule ID in URL and payload do not match";
         return Err(ConsulError::bad(why));
     }
-    let id = id_of(call, path, &given, KIND)?;
-    // The rule is checked against its auth method, which this agent's own state may lack.
-    let state = call.frontend.cluster.read(Consistency::Linearizable).await?;
-    let known = state.acl().auth_methods();
+    let id = id_of(write, &given, KIND)?;
+    let known = write.acl.auth_methods();
     // An update without an auth method keeps that of the rule.
     let method = match known.rule(id) {
         Some(old) if method.is_empty() => old.method.clone(),
@@ -117,14 +133,13 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
             return Err(invalid(&format!("no {field} is set")));
         }
     }
-    if bind_type == "templated-policy" || has_variables {
-        return Err(invalid(
-            "BindType \"templated-policy\" and BindVars are not supported: use the BindType \
-             \"service\", \"node\", \"role\" or \"policy\"",
-        ));
-    }
     let bind_type = BindType::of(&bind_type)
         .ok_or_else(|| invalid(&format!("unknown BindType {bind_type:?}")))?;
+    let bind_name = match bind_type {
+        BindType::TemplatedPolicy => templated::find(&bind_name)?.link(&variable),
+        _ if variable.is_empty() => bind_name,
+        _ => return Err(invalid("BindVars needs the BindType \"templated-policy\"")),
+    };
     let (create, modified) = (Index::default(), Index::default());
     let rule =
         BindingRule { id, description, method, selector, bind_type, bind_name, create, modified };
@@ -135,20 +150,6 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
             return Err(ConsulError::internal(rule_error));
         }
     }
-    let put = BindingRulePut { new: path.is_none(), rule };
-    let command = AclCommand::AuthMethod(AuthMethodCommand::RulePut(Box::new(put)));
-    match change(call, command).await? {
-        AclRow::BindingRule(rule) => {
-            Ok(response::json(&BindingRuleJson::new(&rule), call.pretty()))
-        }
-        _ => Err(ConsulError::internal(format!("unexpected outcome of writing binding rule {id}"))),
-    }
-}
-
-/// Takes `BindVars`, and returns whether it has a value. Clients send an empty one with every rule.
-fn has_bind_vars(fields: &mut Fields) -> Result<bool, DecodeError> {
-    let variables = fields.object(&["BindVars"], "structs.ACLTemplatedPolicyVariables")?;
-    let Some(mut variables) = variables else { return Ok(false) };
-    let name = variables.string(&["Name"])?;
-    Ok(!name.is_empty() || !variables.is_empty())
+    let put = BindingRulePut { new: write.path.is_none(), rule };
+    Ok(AclCommand::AuthMethod(AuthMethodCommand::RulePut(Box::new(put))))
 }

@@ -5,9 +5,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
+use serde_json::{Map, Value};
 
-use remora_access::{Acl, AclPolicy, AclRole, AclToken, Links};
+use remora_access::{Acl, AclPolicy, AclRole, AclToken, Links, Template};
 use remora_model::{AclId, Index};
+
+use super::templated::link_json;
 
 /// A policy in a response, with its rules.
 #[derive(Serialize)]
@@ -99,6 +102,8 @@ struct LinksJson<'a> {
     service_identities: Vec<ServiceJson<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     node_identities: Vec<NodeJson<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    templated_policies: Vec<Map<String, Value>>,
 }
 
 impl<'a> LinksJson<'a> {
@@ -111,7 +116,12 @@ impl<'a> LinksJson<'a> {
         LinksJson {
             policies: policies.map(|policy| link(policy.id, &policy.name)).collect(),
             roles: roles.map(|role| link(role.id, &role.name)).collect(),
+            templated_policies: services
+                .clone()
+                .filter_map(|link| link_json(&link.name, &link.datacenters))
+                .collect(),
             service_identities: services
+                .filter(|identity| Template::of_link(&identity.name).is_none())
                 .map(|identity| ServiceJson {
                     service_name: &identity.name,
                     datacenters: &identity.datacenters,
@@ -164,6 +174,8 @@ pub(super) struct TokenJson<'a> {
     accessor: String,
     #[serde(rename = "SecretID", skip_serializing_if = "Option::is_none")]
     secret: Option<String>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    name: &'a str,
     description: &'a str,
     #[serde(flatten)]
     links: LinksJson<'a>,
@@ -186,6 +198,7 @@ impl<'a> TokenJson<'a> {
         TokenJson {
             accessor: token.accessor.to_string(),
             secret,
+            name: acl.token_name(token.accessor),
             description: &token.description,
             links: LinksJson::new(acl, &token.links, &token.roles),
             local: token.local,

@@ -3,33 +3,23 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_access::{Acl, Links, NodeIdentity, ServiceIdentity};
+use remora_access::{Acl, AclError, Links, NodeIdentity, ServiceIdentity, Template};
 use remora_model::AclId;
 
-use super::{id, undecoded};
+use super::{Write, id, templated, undecoded};
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::ConsulError;
-use crate::http::request::ConsulRequest;
 
 /// Reads the policies and identities that the body of a token or role links to. Only tokens link to
 /// roles, which [`roles`] reads.
 pub(super) fn take(
     fields: &mut Fields,
-    call: &ConsulRequest<'_>,
-    acl: &Acl,
+    write: &Write<'_>,
     kind: &'static str,
 ) -> Result<Links, ConsulError> {
     let wrong = |error: DecodeError| undecoded(kind, &error);
-    let templated =
-        fields.objects(&["TemplatedPolicies"], "structs.ACLTemplatedPolicy").map_err(wrong)?;
-    if !templated.is_empty() {
-        return Err(ConsulError::bad(
-            "Bad request: TemplatedPolicies are not supported: use ServiceIdentities, \
-             NodeIdentities or Policies",
-        ));
-    }
     let policies = named(fields, "Policies", kind)?;
-    let policies = resolve(policies, "policy", |name| Some(acl.policy_named(name)?.id))?;
+    let policies = resolve(policies, "policy", |name| Some(write.acl.policy_named(name)?.id))?;
     let mut services = Vec::new();
     for mut item in
         fields.objects(&["ServiceIdentities"], "structs.ACLServiceIdentity").map_err(wrong)?
@@ -41,7 +31,24 @@ pub(super) fn take(
             let why = "Service identity is missing the service name field on this token";
             return Err(ConsulError::internal(why));
         }
-        check_datacenters(call, &datacenters)?;
+        if Template::of_link(&name).is_some() {
+            return Err(ConsulError::internal(
+                AclError::BadIdentity { kind: "Service".to_owned(), name }.to_string(),
+            ));
+        }
+        check_datacenters(write, &datacenters)?;
+        services.push(ServiceIdentity { name, datacenters });
+    }
+    for mut item in
+        fields.objects(&["TemplatedPolicies"], "structs.ACLTemplatedPolicy").map_err(wrong)?
+    {
+        let template = item.string(&["TemplateName"]).map_err(wrong)?;
+        let variable = templated::take_variable(&mut item, "TemplateVariables").map_err(wrong)?;
+        let datacenters = item.strings(&["Datacenters"]).map_err(wrong)?;
+        item.skip(&["TemplateID"]);
+        item.finish().map_err(wrong)?;
+        check_datacenters(write, &datacenters)?;
+        let name = templated::checked(&template, &variable)?.link(&variable).into();
         services.push(ServiceIdentity { name, datacenters });
     }
     let mut nodes = Vec::new();
@@ -55,7 +62,7 @@ pub(super) fn take(
                 return Err(ConsulError::internal(why));
             }
         }
-        check_datacenters(call, std::slice::from_ref(&datacenter))?;
+        check_datacenters(write, std::slice::from_ref(&datacenter))?;
         nodes.push(NodeIdentity { name, datacenter });
     }
     Ok(Links { policies, services, nodes })
@@ -111,11 +118,11 @@ fn looked_up(text: &str, kind: &str) -> Result<AclId, ConsulError> {
 /// Rejects a link that is restricted to other datacenters: it would have no effect, because a
 /// cluster is one datacenter. An empty list means all datacenters.
 pub(super) fn check_datacenters(
-    call: &ConsulRequest<'_>,
+    write: &Write<'_>,
     datacenters: &[String],
 ) -> Result<(), ConsulError> {
-    let ours = &call.frontend.config.datacenter;
-    if datacenters.is_empty() || datacenters.contains(ours) {
+    let ours = write.datacenter;
+    if datacenters.is_empty() || datacenters.iter().any(|name| name == ours) {
         return Ok(());
     }
     let theirs = datacenters.join(", ");

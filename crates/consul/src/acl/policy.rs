@@ -6,10 +6,10 @@ use http::{Method, StatusCode};
 use remora_access::{AclCommand, AclRow, PolicyPut};
 
 use super::json::{PolicyJson, PolicyStub};
-use super::{change, delete, fields, id, id_of, links, listed, read, undecoded};
+use super::{Write, change, delete, fields, id, id_of, links, listed, read, undecoded};
 use crate::blocking::View;
 use crate::blocking::cached_query::CachedBody;
-use crate::http::decode::DecodeError;
+use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
@@ -59,8 +59,19 @@ fn missing(view: &View) -> HttpResult {
 
 /// Creates or updates a policy. `path`: the id in the URL, on an update.
 pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpResult {
+    let fields = fields(body, KIND).await?;
+    let state = call.frontend.cluster.snapshot();
+    let command = decode_put(&Write::new(call, &state, path), fields)?;
+    match change(call, command).await? {
+        AclRow::Policy(policy) => Ok(response::json(&PolicyJson::new(&policy), call.pretty())),
+        other => {
+            Err(ConsulError::internal(format!("unexpected outcome of writing a policy: {other:?}")))
+        }
+    }
+}
+
+pub(super) fn decode_put(write: &Write<'_>, mut fields: Fields) -> Result<AclCommand, ConsulError> {
     let wrong = |error: DecodeError| undecoded(KIND, &error);
-    let mut fields = fields(body, KIND).await?;
     let given = fields.string(&["ID"]).map_err(wrong)?;
     let name = fields.string(&["Name"]).map_err(wrong)?.into();
     let description = fields.string(&["Description"]).map_err(wrong)?;
@@ -69,14 +80,9 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     let datacenters = fields.strings(&["Datacenters"]).map_err(wrong)?;
     fields.skip(&["Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
-    let id = id_of(call, path, &given, KIND)?;
-    links::check_datacenters(call, &datacenters)?;
-    let new = path.is_none();
+    let id = id_of(write, &given, KIND)?;
+    links::check_datacenters(write, &datacenters)?;
+    let new = write.path.is_none();
     let put = PolicyPut { id, new, name, description, text: text.into(), datacenters };
-    match change(call, AclCommand::PolicyPut(put)).await? {
-        AclRow::Policy(policy) => Ok(response::json(&PolicyJson::new(&policy), call.pretty())),
-        other => Err(ConsulError::internal(format!(
-            "unexpected outcome of writing policy {id}: {other:?}"
-        ))),
-    }
+    Ok(AclCommand::PolicyPut(put))
 }

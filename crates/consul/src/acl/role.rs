@@ -6,9 +6,9 @@ use http::{Method, StatusCode};
 use remora_access::{AclCommand, AclRow, Links, RolePut};
 
 use super::json::RoleJson;
-use super::{change, delete, fields, id, id_of, links, listed, read, undecoded};
+use super::{Write, change, delete, fields, id, id_of, links, listed, read, undecoded};
 use crate::blocking::cached_query::CachedBody;
-use crate::http::decode::DecodeError;
+use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
@@ -60,19 +60,25 @@ pub(super) async fn named(call: &ConsulRequest<'_>) -> HttpResult {
 
 /// Creates or updates a role. `path`: the id in the URL, on an update.
 pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpResult {
-    let wrong = |error: DecodeError| undecoded(KIND, &error);
-    let mut fields = fields(body, KIND).await?;
-    let given = fields.string(&["ID"]).map_err(wrong)?;
-    let name = fields.string(&["Name"]).map_err(wrong)?.into();
-    let description = fields.string(&["Description"]).map_err(wrong)?;
-    let links = links::take(&mut fields, call, call.frontend.cluster.snapshot().acl(), KIND)?;
-    fields.skip(&["Hash", "CreateIndex", "ModifyIndex"]);
-    fields.finish().map_err(wrong)?;
-    let id = id_of(call, path, &given, KIND)?;
-    let put = RolePut { id, new: path.is_none(), name, description, links };
-    let AclRow::Role(role) = change(call, AclCommand::RolePut(put)).await? else {
-        return Err(ConsulError::internal(format!("unexpected outcome of writing role {id}")));
+    let fields = fields(body, KIND).await?;
+    let state = call.frontend.cluster.snapshot();
+    let command = decode_put(&Write::new(call, &state, path), fields)?;
+    let AclRow::Role(role) = change(call, command).await? else {
+        return Err(ConsulError::internal("unexpected outcome of writing a role"));
     };
     let state = call.frontend.cluster.snapshot();
     Ok(response::json(&RoleJson::new(state.acl(), &role), call.pretty()))
+}
+
+pub(super) fn decode_put(write: &Write<'_>, mut fields: Fields) -> Result<AclCommand, ConsulError> {
+    let wrong = |error: DecodeError| undecoded(KIND, &error);
+    let given = fields.string(&["ID"]).map_err(wrong)?;
+    let name = fields.string(&["Name"]).map_err(wrong)?.into();
+    let description = fields.string(&["Description"]).map_err(wrong)?;
+    let links = links::take(&mut fields, write, KIND)?;
+    fields.skip(&["Hash", "CreateIndex", "ModifyIndex"]);
+    fields.finish().map_err(wrong)?;
+    let id = id_of(write, &given, KIND)?;
+    let put = RolePut { id, new: write.path.is_none(), name, description, links };
+    Ok(AclCommand::RolePut(put))
 }

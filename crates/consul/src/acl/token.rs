@@ -16,7 +16,7 @@ use remora_model::{AclId, limits};
 use remora_state::{Outcome, State};
 
 use super::json::{Bootstrapped, Expanded, TokenJson, ends};
-use super::{change, delete, draw, fields, id, is_import, links, missing, read, undecoded};
+use super::{Write, change, delete, draw, fields, id, links, missing, read, undecoded};
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult, whole};
@@ -32,6 +32,7 @@ pub const HIDDEN: &str = "<hidden>";
 struct TokenRequest {
     accessor: String,
     secret: String,
+    name: String,
     description: Option<String>,
     links: Links,
     roles: Vec<AclId>,
@@ -60,7 +61,12 @@ pub(super) async fn list(call: &ConsulRequest<'_>) -> HttpResult {
     tokens.retain(|token| !acl.has_expired(token));
     tokens.retain(|AclToken { accessor, links, roles, .. }| {
         let made_by = || acl.auth_methods().of_token(*accessor).map(|method| &**method);
-        let serves = |asked| links.services.iter().any(|known| &*known.name == asked);
+        let serves = |asked| {
+            links
+                .services
+                .iter()
+                .any(|known| known.name.trim_start_matches("builtin/service:") == asked)
+        };
         policy.is_none_or(|asked| links.policies.iter().any(|id| is(id, asked)))
             && role.is_none_or(|asked| roles.iter().any(|id| is(id, asked)))
             && service.is_none_or(serves)
@@ -140,9 +146,18 @@ async fn secret(call: &ConsulRequest<'_>, state: &State, id: AclId) -> String {
 
 /// Creates or updates a token. `path`: the accessor id in the URL, on an update.
 pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpResult {
+    let fields = fields(body, KIND).await?;
     let state = call.frontend.cluster.snapshot();
-    let wanted = wanted(call, &state, fields(body, KIND).await?)?;
-    let accessor = match path {
+    let (command, secret) = decode_put(&Write::new(call, &state, path), fields)?;
+    respond(call, command, secret).await
+}
+
+pub(super) fn decode_put(
+    write: &Write<'_>,
+    fields: Fields,
+) -> Result<(AclCommand, Option<Arc<str>>), ConsulError> {
+    let wanted = wanted(write, fields)?;
+    let accessor = match write.path {
         None if wanted.accessor.is_empty() => draw(),
         None => id(&wanted.accessor, "token").map_err(|failure| {
             ConsulError::internal(format!("Failed acl token lookup by accessor: {}", failure.text))
@@ -154,8 +169,8 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
         }
     };
     let created = now();
-    let is_copy = path.is_none() && is_import(call);
-    let (secret, ttl) = match path {
+    let is_copy = write.path.is_none() && write.is_import;
+    let (secret, ttl) = match write.path {
         None if is_copy => {
             (Some(imported_secret(&wanted.secret)?), remaining_ttl(&wanted.ends, created)?)
         }
@@ -164,7 +179,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
             (Some(secret), requested_ttl(wanted.ttl, &wanted.ends, created)?)
         }
         Some(_) => {
-            state.acl().token(accessor).map_or(Ok(()), |token| wanted.check_immutable(token))?;
+            write.acl.token(accessor).map_or(Ok(()), |token| wanted.check_immutable(token))?;
             (None, None)
         }
     };
@@ -178,18 +193,20 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
         created,
         ttl,
     };
-    let command = if is_copy && !wanted.auth_method.is_empty() {
-        let method = wanted.auth_method.into();
+    let method = Some(wanted.auth_method).filter(|name| is_copy && !name.is_empty()).map(Arc::from);
+    let command = if wanted.name != write.acl.token_name(accessor) {
+        AclCommand::NamedTokenPut { name: wanted.name, method, token: Box::new(put) }
+    } else if let Some(method) = method {
         AclCommand::AuthMethod(AuthMethodCommand::Login { method, token: Box::new(put) })
     } else {
         AclCommand::TokenPut(put)
     };
-    respond(call, command, secret).await
+    Ok((command, secret))
 }
 
 async fn clone(call: &ConsulRequest<'_>, original: &str, body: Body) -> HttpResult {
     let state = call.frontend.cluster.snapshot();
-    let wanted = wanted(call, &state, fields(body, KIND).await?)?;
+    let wanted = wanted(&Write::new(call, &state, None), fields(body, KIND).await?)?;
     let original = id(original, "token")?;
     let token = state.acl().token(original).filter(|token| !state.acl().has_expired(token));
     let Some(token) = token else {
@@ -297,26 +314,34 @@ fn now() -> u64 {
     u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
 }
 
-fn wanted(
-    call: &ConsulRequest<'_>,
-    state: &State,
-    mut fields: Fields,
-) -> Result<TokenRequest, ConsulError> {
+fn wanted(write: &Write<'_>, mut fields: Fields) -> Result<TokenRequest, ConsulError> {
     let wrong = |error: DecodeError| undecoded(KIND, &error);
     let accessor = fields.string(&["AccessorID"]).map_err(wrong)?;
     let secret = fields.string(&["SecretID"]).map_err(wrong)?;
     let description = fields.string_if_given(&["Description"]).map_err(wrong)?;
+    let name = fields.string(&["Name"]).map_err(wrong)?;
     let local = fields.boolean(&["Local"]).map_err(wrong)?;
     let ttl = fields.nanoseconds(&["ExpirationTTL"]).map_err(wrong)?;
     let ends = fields.string(&["ExpirationTime"]).map_err(wrong)?;
     // Go's clients send the zero time for a field that is not set.
     let ends = if ends == "0001-01-01T00:00:00Z" { String::new() } else { ends };
-    let links = links::take(&mut fields, call, state.acl(), KIND)?;
-    let roles = links::roles(&mut fields, state.acl())?;
+    let links = links::take(&mut fields, write, KIND)?;
+    let roles = links::roles(&mut fields, write.acl)?;
     let auth_method = fields.string(&["AuthMethod"]).map_err(wrong)?;
     fields.skip(&["CreateTime", "Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
-    Ok(TokenRequest { accessor, secret, description, links, roles, local, ttl, ends, auth_method })
+    Ok(TokenRequest {
+        accessor,
+        secret,
+        name,
+        description,
+        links,
+        roles,
+        local,
+        ttl,
+        ends,
+        auth_method,
+    })
 }
 
 impl TokenRequest {

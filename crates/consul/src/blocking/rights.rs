@@ -55,11 +55,11 @@ fn affects(caller: &Caller, old: &Acl, new: &Acl) -> bool {
         AclChange::Switch(switch) => {
             (switch.enabled, switch.default) != (old.switch().enabled, old.switch().default)
         }
-        AclChange::Policy(..) | AclChange::Role(..) => true,
+        AclChange::Policy(..) | AclChange::Role(..) | AclChange::KeyListPolicy(_) => true,
         AclChange::Token(id, token) => {
             token.iter().chain(old.token(id)).any(|token| is_callers(token))
         }
         // The tokens that it revokes are changes of their own.
-        AclChange::AuthMethod(_) => false,
+        AclChange::AuthMethod(_) | AclChange::TokenName(..) => false,
     })
 }

@@ -269,13 +269,13 @@ impl<'a> AclFilter<'a> {
         Ok(self.authorizer.may(need)?)
     }
 
-    /// Checks that a user may read the whole range. Callers with ACL rules may list any range: they
-    /// get only the keys that they may read.
+    /// Checks that a user may read the whole range. Callers with ACL rules get only the keys that
+    /// they may read, so only the key list policy refuses them.
     pub fn may_list(&self, range: &KeyRange) -> Result<(), ConsulError> {
-        match self.authorizer.uses_acl_rules() {
-            true => Ok(()),
-            false => self.may(RequiredPermission::Read(range)),
+        if self.authorizer.uses_acl_rules() && !self.authorizer.lacks_list(&range.key) {
+            return Ok(());
         }
+        self.may(RequiredPermission::Read(range))
     }
 
     /// Returns whether the caller manages the cluster, and so sees what is hidden from other

@@ -86,7 +86,7 @@ const REASONS: &[(&str, &str)] = &[
     ),
     (
         "acl.enable_key_list_policy acl_enable_key_list_policy",
-        "not supported: a listing contains the keys that the token may read",
+        "a setting of the cluster: `remora import consul` copies it, or use `remora acl enable --key-list-policy`",
     ),
     (
         "acl.enable_token_persistence",

@@ -23,7 +23,11 @@ pub(super) fn change(
     change_set: &mut ChangeSet<'_>,
     command: &AclCommand,
 ) -> Result<Outcome, CommandRejected> {
-    let when = When { index: change_set.index(), stamp: change_set.stamp() };
+    let when = When {
+        index: change_set.index(),
+        stamp: change_set.stamp(),
+        level: change_set.base().identity.level,
+    };
     let AclDecision { changes, secrets, row } = change_set.state().acl.decide(command, when)?;
     changes.into_iter().for_each(|change| change_set.push(Change::Acl(change)));
     secrets.into_iter().for_each(|(id, secret)| change_set.push(Change::Secret(id, secret)));
@@ -59,6 +63,11 @@ pub(super) fn restore(change_set: &mut ChangeSet<'_>, base: &State, backup: &Sta
     let rules_gone = rules_gone.map(|gone| AuthMethodChange::Rule(gone.id, None));
     for gone in methods_gone.chain(rules_gone) {
         change_set.push(Change::Acl(AclChange::AuthMethod(gone)));
+    }
+    for gone in then.changes_since(now) {
+        if matches!(gone, AclChange::TokenName(_, None) | AclChange::KeyListPolicy(false)) {
+            change_set.push(Change::Acl(gone));
+        }
     }
     for row in then.rows() {
         let row = match row {

@@ -27,6 +27,7 @@ const grants = (holder) => [
   ...(holder.Roles ?? []).map(({ Name }) => [`role: ${Name}`]),
   ...(holder.ServiceIdentities ?? []).map(({ ServiceName }) => [`service: ${ServiceName}`]),
   ...(holder.NodeIdentities ?? []).map(({ NodeName }) => [`node: ${NodeName}`]),
+  ...(holder.TemplatedPolicies ?? []).map((link) => [`${link.TemplateName} ${link.TemplateVariables?.name ?? ""}`.trim()]),
 ];
 const grantLabels = (holder) => grants(holder).map(([label]) => label);
 const grantColumn = {
