@@ -58,7 +58,10 @@ pub fn check(def: &CheckDef) -> Value {
         CheckKind::Alias { node, service } => {
             json!({ "AliasNode": node, "AliasService": service })
         }
-        CheckKind::Presence | CheckKind::Static | CheckKind::Maintenance => json!({}),
+        CheckKind::Presence
+        | CheckKind::Static
+        | CheckKind::Maintenance
+        | CheckKind::Session { .. } => json!({}),
     };
     let after = def
         .deregister_after

@@ -186,7 +186,10 @@ fn redact_check(row: &CheckRow) -> CheckRow {
             timeout: *timeout,
         },
         CheckKind::Alias { .. } => CheckKind::Alias { node: None, service: None },
-        CheckKind::Presence | CheckKind::Static | CheckKind::Maintenance => row.def.kind.clone(),
+        CheckKind::Presence
+        | CheckKind::Static
+        | CheckKind::Maintenance
+        | CheckKind::Session { .. } => row.def.kind.clone(),
     };
     let def = CheckDef {
         notes: row.def.notes.clone(),

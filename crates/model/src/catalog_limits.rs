@@ -116,6 +116,7 @@ fn target_size(kind: &CheckKind) -> usize {
         CheckKind::Alias { node, service } => {
             return node.iter().chain(service).map(|name| name.len()).sum();
         }
+        CheckKind::Session { name } => return name.len(),
         CheckKind::Ttl { .. }
         | CheckKind::Presence
         | CheckKind::Static

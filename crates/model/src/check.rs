@@ -60,6 +60,8 @@ pub enum CheckKind {
     Static,
     /// Maintenance mode: critical as long as the check exists. No agent runs it.
     Maintenance,
+    /// Passes while a session with this name exists on its node. From feature level 5 on.
+    Session { name: Arc<str> },
 }
 
 /// The target of a probe. Addresses are `host:port`.
@@ -220,6 +222,7 @@ impl CheckDef {
             },
             CheckKind::Alias { .. } => "alias",
             CheckKind::Maintenance => "maintenance",
+            CheckKind::Session { .. } => "session",
             CheckKind::Presence | CheckKind::Static => "",
         }
     }

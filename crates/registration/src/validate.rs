@@ -75,6 +75,7 @@ pub(super) fn check(def: &CheckDef) -> Result<(), RegistrationError> {
         CheckKind::Ttl { .. }
         | CheckKind::Alias { .. }
         | CheckKind::Static
+        | CheckKind::Session { .. }
         | CheckKind::Maintenance => return Ok(()),
     };
     if interval < limits::CHECK_INTERVAL {

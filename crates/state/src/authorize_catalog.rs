@@ -11,6 +11,9 @@ use super::catalog::agent_health::PRESENCE_CHECK;
 use super::command::CatalogOp;
 use super::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef};
 
+/// The feature level from which tokens need as much for a transaction as in Consul.
+const STRICT_LEVEL: u32 = 5;
+
 /// Returns true if the check's id is reserved for the node or for an instance, and the check
 /// belongs to something else. Such a check takes the place of the real one.
 pub(super) fn has_foreign_id(def: &CheckDef) -> bool {
@@ -55,6 +58,21 @@ impl<'a> CatalogAuthorizer<'a> {
             CatalogOp::RemoveCheck { node, id } => self
                 .writes(Resource::Node, node.as_str())
                 .or_else(|_| self.may_touch_check(node, id)),
+        }
+    }
+
+    pub(super) fn is_strict(&self) -> bool {
+        self.state.identity.level >= STRICT_LEVEL && self.authorizer.uses_acl_rules()
+    }
+
+    /// Like [`Self::may`], without the shortcuts that Consul has only in `/v1/catalog/`.
+    pub(super) fn may_alone(&mut self, op: &CatalogOp) -> Result<(), Denied> {
+        match op {
+            _ if !self.is_strict() => self.may(op),
+            CatalogOp::PutNode(def) => self.writes(Resource::Node, &def.name),
+            CatalogOp::RemoveInstance { node, id } => self.may_write_subject(node, Some(id)),
+            CatalogOp::RemoveCheck { node, id } => self.may_touch_check(node, id),
+            _ => self.may(op),
         }
     }
 
@@ -138,6 +156,16 @@ impl State {
     ) -> Result<(), Denied> {
         let mut steps = CatalogAuthorizer::new(self, authorizer);
         ops.iter().try_for_each(|op| steps.may(op))
+    }
+
+    /// Like [`State::permits_catalog`], for the changes that a caller asks an agent to make.
+    pub fn permits_at_agent(
+        &self,
+        authorizer: &Authorizer<'_>,
+        ops: &[CatalogOp],
+    ) -> Result<(), Denied> {
+        let mut steps = CatalogAuthorizer::new(self, authorizer);
+        ops.iter().try_for_each(|op| steps.may_alone(op))
     }
 
     /// Returns true if the caller may see an instance: both its service and its node.

@@ -95,6 +95,7 @@ impl<M: SerializeMap> CheckFieldsWriter<M> {
     pub fn asked(&mut self, kind: &CheckKind) -> Result<(), M::Error> {
         match kind {
             CheckKind::Probe { target, .. } => self.target(target),
+            CheckKind::Session { name } => self.text("SessionName", name),
             CheckKind::Alias { node, service } => {
                 self.text("AliasNode", node.as_deref().unwrap_or_default())?;
                 self.text("AliasService", service.as_deref().unwrap_or_default())

@@ -248,8 +248,12 @@ pub fn check(mut fields: Fields) -> Result<Check, DecodeError> {
     def.notes = fields.string(&["Notes"])?;
     let service = fields.string(&["ServiceID"])?;
     def.service_id = (!service.is_empty()).then(|| service.into());
-    if let Some(definition) = fields.object(&["Definition"], "structs.HealthCheckDefinition")? {
+    if let Some(mut definition) = fields.object(&["Definition"], "structs.HealthCheckDefinition")? {
+        let name = definition.string(&["SessionName"])?.into();
         definition_of(&mut def, definition)?;
+        if fields.string(&["Type"])? == "session" {
+            def.kind = CheckKind::Session { name };
+        }
     }
     // Consul accepts any status, and an unknown one does not count as passing. It is stored as
     // critical here.
@@ -274,7 +278,7 @@ fn definition_of(def: &mut CheckDef, mut fields: Fields) -> Result<(), DecodeErr
         CheckRequest::Alias { node, service } => def.kind = CheckKind::Alias { node, service },
         CheckRequest::Nothing | CheckRequest::Unsupported(_) => {}
     }
-    fields.skip(&["SessionName", "TTL", "OutputMaxSize"]);
+    fields.skip(&["TTL", "OutputMaxSize"]);
     fields.finish()
 }
 

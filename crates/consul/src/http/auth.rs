@@ -197,7 +197,7 @@ impl ConsulRequest<'_> {
     pub fn may_change(&self, ops: &[CatalogOp]) -> Result<(), ConsulError> {
         AuditEntry::record(|entry| entry.add_catalog_ops(ops));
         let state = self.frontend.cluster.snapshot();
-        Ok(state.permits_catalog(&self.authorizer(&state)?, ops)?)
+        Ok(state.permits_at_agent(&self.authorizer(&state)?, ops)?)
     }
 
     /// Checks that the caller may have this agent run a check, or enter maintenance mode.

@@ -100,6 +100,11 @@ impl ConsulRequest<'_> {
 
     /// Proposes a command on behalf of the caller.
     pub async fn propose(&self, command: Command) -> Result<Outcome, ConsulError> {
+        if self.frontend.cluster.snapshot().has_unsupported_check(&command) {
+            return Err(ConsulError::internal(
+                "session checks need every agent upgraded to this release",
+            ));
+        }
         if let Some(edge) = self.from_edge {
             self.frontend.cluster.snapshot().check_service_limit(edge, &command)?;
         }

@@ -55,7 +55,10 @@ pub(super) fn check(def: &CheckDef) -> Value {
             probe["timeout"] = duration(*timeout).into();
             probe
         }
-        CheckKind::Presence | CheckKind::Static | CheckKind::Maintenance => json!({}),
+        CheckKind::Presence
+        | CheckKind::Static
+        | CheckKind::Maintenance
+        | CheckKind::Session { .. } => json!({}),
     };
     entry["id"] = json!(def.id);
     entry["name"] = json!(def.name);

@@ -131,7 +131,7 @@ fn put_check(
     Ok(())
 }
 
-fn report(
+pub(super) fn report(
     change_set: &mut ChangeSet<'_>,
     node: &Folded,
     check: &str,

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use remora_model::{Folded, Health, Index, QueryId, SessionId};
+use remora_model::{CheckKind, Folded, Health, Index, QueryId, SessionId};
 
+use super::catalog::report;
 use super::change_set::ChangeSet;
 use super::kv_consul::free;
 use super::kv_etcd::{Content, written};
@@ -25,7 +26,25 @@ pub(super) fn create(
     check_bindings(state, def)?;
     let row = SessionRow { def: def.clone(), index };
     change_set.push(Change::Session(def.id, Some(Arc::new(row))));
+    update_checks(change_set, def);
     Ok(Outcome::Done)
+}
+
+/// Updates the checks that follow the name of a session that has just begun or ended.
+fn update_checks(change_set: &mut ChangeSet<'_>, def: &SessionDef) {
+    let node = Folded::new(&def.node);
+    let state = change_set.state();
+    let kind = CheckKind::Session { name: def.name.as_str().into() };
+    let checks = state.checks_on_node(&node).filter(|check| check.def.kind == kind);
+    let ids: Vec<_> = checks.map(|check| check.def.id.clone()).collect();
+    if ids.is_empty() {
+        return;
+    }
+    let (status, output) = match state.sessions_on(&node).find(|other| other.def.name == def.name) {
+        Some(session) => (Health::Passing, format!("Session '{}' in force", session.def.id)),
+        None => (Health::Critical, format!("Session '{}' is invalid", def.id)),
+    };
+    ids.iter().for_each(|id| report(change_set, &node, id, status, &output));
 }
 
 /// Checks that the session's node exists, and that all of its checks exist and aren't critical.
@@ -37,6 +56,7 @@ pub(super) fn check_bindings(state: &State, def: &SessionDef) -> Result<(), Comm
     for id in def.all_checks() {
         match state.check(&node, id) {
             None => return Err(CommandRejected::NoCheck { node, id: id.clone() }),
+            Some(check) if matches!(check.def.kind, CheckKind::Session { .. }) => {}
             Some(check) if check.status == Health::Critical => {
                 return Err(CommandRejected::CheckIsCritical { node, id: id.clone() });
             }
@@ -110,9 +130,9 @@ pub(super) fn end(change_set: &mut ChangeSet<'_>, ids: &BTreeSet<SessionId>) {
     let (index, revision) = (change_set.index(), change_set.revision());
     let state = change_set.state();
     let mut held: BTreeMap<Key, (Arc<KeyRow>, Arc<SessionRow>)> = BTreeMap::new();
-    let (mut ended, mut queries): (Vec<SessionId>, Vec<QueryId>) = Default::default();
+    let (mut ended, mut queries): (Vec<Arc<SessionRow>>, Vec<QueryId>) = Default::default();
     for session in ids.iter().filter_map(|id| state.session(*id)) {
-        ended.push(session.def.id);
+        ended.push(session.clone());
         queries.extend(state.session_queries(session.def.id));
         let keys = state.session_keys(session.def.id);
         let rows = keys.filter_map(|key| Some((key.clone(), state.key(key)?.clone())));
@@ -136,7 +156,8 @@ pub(super) fn end(change_set: &mut ChangeSet<'_>, ids: &BTreeSet<SessionId>) {
     for query in queries {
         change_set.push(Change::Query(query, None));
     }
-    for id in ended {
-        change_set.push(Change::Session(id, None));
+    for session in ended {
+        change_set.push(Change::Session(session.def.id, None));
+        update_checks(change_set, &session.def);
     }
 }

@@ -109,10 +109,13 @@ fn precheck(
 ) -> Option<OpError> {
     let ConsulTxnOp::Key(key, op) = op else {
         let (steps, change) = (steps.as_mut()?, change(op)?);
-        return steps.may(&change).err().map(OpError::Denied);
+        return steps.may_alone(&change).err().map(OpError::Denied);
     };
     let allowed = match op {
         KeyOp::Get | KeyOp::GetOrEmpty | KeyOp::GetTree => Ok(()),
+        KeyOp::CheckAbsent if steps.as_ref().is_some_and(CatalogAuthorizer::is_strict) => {
+            may(authorizer, RequiredPermission::Write(&KeyRange::one(key.clone())))
+        }
         KeyOp::CheckIndex(_) | KeyOp::CheckSession(_) | KeyOp::CheckAbsent => {
             may(authorizer, RequiredPermission::Read(&KeyRange::one(key.clone())))
         }
@@ -375,4 +378,25 @@ fn merge_key_changes(change_set: &mut ChangeSet<'_>) {
     change_set.rewrite(|rows| {
         rows.into_iter().enumerate().filter_map(|(at, row)| folded(at, row)).collect()
     });
+}
+
+/// The feature level from which agents can decode a check of the type `session`.
+const SESSION_CHECK_LEVEL: u32 = 5;
+
+impl State {
+    /// Returns whether a command writes a check that some agents could not decode.
+    pub fn has_unsupported_check(&self, command: &crate::Command) -> bool {
+        self.identity.level < SESSION_CHECK_LEVEL
+            && match command {
+                crate::Command::Catalog(ops) => ops.iter().any(puts_session_check),
+                crate::Command::ConsulTxn(ops) => {
+                    ops.iter().filter_map(change).any(|op| puts_session_check(&op))
+                }
+                _ => false,
+            }
+    }
+}
+
+fn puts_session_check(op: &CatalogOp) -> bool {
+    matches!(op, CatalogOp::PutCheck { def, .. } if def.type_name() == "session")
 }
