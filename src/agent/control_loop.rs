@@ -134,7 +134,10 @@ impl Agent {
                 self.core.status_board.set(SUBJECT, Level::Warning, text);
             }
             Err(error) => {
-                tracing::error!(%path, %error, "cannot reload the config: the old one stays in use")
+                tracing::error!(%path, %error, "cannot reload the config: the old one stays in use");
+                let text =
+                    format!("the last reload failed, and the old config stays in use: {error}");
+                self.core.status_board.set(SUBJECT, Level::Warning, text);
             }
         }
         applied.map(drop)

@@ -32,7 +32,10 @@ fn init_keeps_its_secrets_and_never_overwrites() {
     let before = run_ok(&agent, contents);
     assert!(fails(&agent, "remora init x y z").1.contains("never overwritten"));
     assert_eq!(run_ok(&agent, contents), before);
-    run_ok(&agent, "remora init --dir one a && remora init --dir five a b c d e");
+    run_ok(
+        &agent,
+        "mkdir one && (cd one && remora init --dir . a && ls a) && remora init --dir five a b c d e",
+    );
     for dir in ["cluster/a", "cluster/b", "cluster/fd00--3", "one/a", "five/e"] {
         run_ok(
             &agent,
@@ -183,6 +186,10 @@ fn app_replaces_nothing_that_it_has_not_written() {
         ("remora app api --dir app-web", "not limited to the policy app-api"),
         ("remora app api --dir .", "choose another --dir"),
         ("remora app api --template missing:/etc/a", "cannot read missing"),
+        ("remora app api --upstream db:8500", "8500"),
+        ("remora app api --join nonsense", "is not host:port"),
+        ("echo '{{ x' > t.j2; remora app api --template t.j2:/etc/a/b", "t.j2"),
+        ("remora app api --template t.j2:/run/a/b", "cannot keep files there"),
     ] {
         let (_, error) = fails(&server, &as_admin(command));
         assert!(error.contains(expected), "{command}: {error}");

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use axum::body::Body;
 use axum::extract::State;
+use bytes::Bytes;
 use futures::FutureExt as _;
 use http::header::ALLOW;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -162,12 +163,18 @@ async fn serve_host(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let ranges = key_ranges(&call).unwrap_or_default();
     let mut keys = cluster.watch(ranges.iter().map(|range| {
         let topic = if range.end.is_empty() { Topic::Key } else { Topic::Prefix };
-        topic(range.key.clone())
+        // The range of all keys begins at a zero byte instead of the empty prefix.
+        topic(if range.key[..] == [0] && range.end[..] == [0] {
+            Bytes::new()
+        } else {
+            range.key.clone()
+        })
     }));
     let deadline = tokio::time::Instant::now() + limits::LEADER_TIMEOUT;
-    while let Err(why @ NotHeld::Pending(_)) =
-        ranges.iter().try_for_each(|range| cluster.snapshot().holds_range(range))
-    {
+    while let Err(why) = ranges.iter().try_for_each(|range| cluster.snapshot().holds_range(range)) {
+        if !matches!(why, NotHeld::Pending(_)) {
+            return Err(ConsulError::new(StatusCode::FORBIDDEN, why.to_string()));
+        }
         timeout_at(deadline, keys.changed()).await.map_err(|_| why)?;
     }
     match serve_locally(call, body).await {

@@ -52,6 +52,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         join.extend(api.servers().await?.servers.iter().map(|server| server.address.clone()));
     }
     let config = plan.config(&api.status().await?.datacenter, &join)?;
+    plan.check(&config).map_err(CliError::usage)?;
     let has_token = has_token(&api, &dir, &name).await?;
     claim_dir(&dir)?;
 
@@ -96,7 +97,9 @@ fn claim_dir(dir: &Path) -> anyhow::Result<()> {
         "{} has other files: choose another --dir",
         dir.display()
     );
-    write(dir, marker, "")?;
+    super::create_dir(dir)?;
+    fs::write(dir.join(marker), "")
+        .with_context(|| format!("cannot write to {}", dir.display()))?;
     write(dir, ".gitignore", format!("{JOIN_TOKEN}\n"))?;
     write_installer(dir)
 }

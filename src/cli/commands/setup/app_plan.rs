@@ -2,17 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::net::Ipv4Addr;
+use std::path::Path;
 
 use anyhow::{Context as _, Error, Result, ensure};
 use serde_json::{Value, json};
 
-use remora_config::{Service, TemplateSection, UpstreamSection};
+use remora_config::{Advertise, Flags, Service, TemplateSection, UpstreamSection};
 use remora_model::validate_service_name;
 
 use crate::cli::commands::agent::entries::{
     parse_section, service_json, template_json, upstream_json,
 };
 use crate::cli::connection::CONTROL_SOCKET;
+
+/// Read-only or private for the packaged unit, or emptied at boot.
+const UNWRITABLE: [&str; 9] =
+    ["/usr", "/boot", "/home", "/root", "/tmp", "/var/tmp", "/dev", "/run", "/var/run"];
 
 /// What an app registers, calls and reads.
 #[derive(clap::Args)]
@@ -46,6 +52,8 @@ pub(super) struct Plan {
     pub directories: BTreeSet<String>,
     /// The lists of the config, by key.
     entries: BTreeMap<&'static str, Vec<Value>>,
+    /// The templates with their sources on this machine.
+    templates: Vec<TemplateSection>,
 }
 
 impl Plan {
@@ -64,15 +72,14 @@ impl Plan {
         );
         plan.entries.insert("services", vec![entry]);
         let mut called: BTreeSet<String> = app.lookup.iter().cloned().collect();
-        let mut ports = BTreeSet::from([u16::try_from(service.def.port).ok()]);
         for text in &app.upstream {
             let entry = upstream_json("--upstream", text).map_err(Error::msg)?;
             let upstream: UpstreamSection =
                 parse_section("--upstream", &entry).map_err(Error::msg)?;
             let port = upstream.listen.addr().map(|addr| addr.port());
             ensure!(
-                ports.insert(port),
-                "--upstream {text}: the app or another upstream has this local port"
+                port.map(i32::from) != Some(service.def.port),
+                "--upstream {text}: the app has this local port"
             );
             called.insert(upstream.service);
             plan.entries.entry("upstreams").or_default().push(entry);
@@ -91,6 +98,12 @@ impl Plan {
         let directory = directory.with_context(|| {
             format!("--template {text}: the destination must be an absolute path")
         })?;
+        ensure!(
+            directory.starts_with("/run/remora")
+                || !UNWRITABLE.iter().any(|top| directory.starts_with(top)),
+            "--template {text}: the agent's unit cannot keep files there: use a directory under /etc, /srv, /opt, /var/lib or /run/remora"
+        );
+        self.templates.push(template.clone());
         self.directories.insert(format!("{}\n", directory.display()));
         let source = template.source.unwrap_or_default();
         let contents = fs::read(&source)
@@ -110,6 +123,21 @@ impl Plan {
         ensure!(*known == contents, "--template {text}: another template has this file name");
         self.entries.entry("templates").or_default().push(entry);
         Ok(())
+    }
+
+    /// Checks the config as an agent does, except for what depends on its host.
+    pub fn check(&self, config: &str) -> Result<()> {
+        let mut file = remora_config::parse(Path::new(super::CONFIG), config)?;
+        file.templates.clone_from(&self.templates);
+        file.cluster.token_file = None;
+        file.data_dir = None;
+        let flags = Flags {
+            advertise: Some(Advertise::Ip(Ipv4Addr::LOCALHOST.into())),
+            ..Flags::default()
+        };
+        let resolved = remora_config::resolve(file, &flags)?;
+        resolved.registration.check()?;
+        Ok(remora_files::check(&resolved.files)?)
     }
 
     pub fn config(&self, datacenter: &str, join: &[String]) -> Result<String> {

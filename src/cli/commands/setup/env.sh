@@ -17,6 +17,25 @@ export CONSUL_HTTP_ADDR="$REMORA_HTTP_ADDR" CONSUL_CACERT="$REMORA_CACERT" CONSU
 ETCDCTL_USER="token:$(cat "$REMORA_TOKEN_FILE")"
 export ETCDCTL_USER ETCDCTL_ENDPOINTS="$REMORA_HTTP_ADDR" ETCDCTL_CACERT="$REMORA_CACERT"
 
+unalias consul etcdctl curl 2>/dev/null || true
+
+# consul would prefer the token file to the token that a call specifies.
+consul() {
+    CONSUL_HTTP_TOKEN=${CONSUL_HTTP_TOKEN:-$(cat "$CONSUL_HTTP_TOKEN_FILE")} CONSUL_HTTP_TOKEN_FILE='' command consul "$@"
+}
+
+# etcdctl rejects a flag whose variable is set.
+etcdctl() (
+    for remora_argument; do
+        case $remora_argument in
+        --user*) unset ETCDCTL_USER ;;
+        --endpoints*) unset ETCDCTL_ENDPOINTS ;;
+        --cacert*) unset ETCDCTL_CACERT ;;
+        esac
+    done
+    command etcdctl "$@"
+)
+
 # curl has no variable for a header. A call with a server's URL gets the token, and then trusts only
 # the cluster's CA, so that no other URL of that call receives it. Other calls are unchanged.
 curl() {
@@ -24,7 +43,8 @@ curl() {
         remora_host=${remora_argument#https://}
         remora_host=${remora_host%%:8501*}
         case " $remora_servers |$remora_argument" in *" $remora_host "*"|https://$remora_host:8501"*)
-            command curl --proto '=https' --cacert "$REMORA_CACERT" --capath "$remora_admin" -H @/dev/fd/3 "$@" 3<<END
+            # Last, so that a token of the call takes precedence.
+            command curl "$@" --proto '=https' --cacert "$REMORA_CACERT" --capath "$remora_admin" -H @/dev/fd/3 3<<END
 Authorization: Bearer $(cat "$REMORA_TOKEN_FILE")
 END
             return

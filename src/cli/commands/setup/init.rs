@@ -139,7 +139,7 @@ fn check(servers: &[Server]) -> anyhow::Result<()> {
 /// Builds the directory beside its place, so that it appears whole or not at all. The rename fails
 /// if something has been put there meanwhile.
 fn create(args: &Args, dir: &Path) -> anyhow::Result<()> {
-    let parent = dir.parent().unwrap_or(dir);
+    let parent = dir.parent().filter(|_| !dir.exists()).unwrap_or(dir);
     fs::create_dir_all(parent)?;
     let staging = tempfile::tempdir_in(parent)?;
     let root = staging.path().join("cluster");
@@ -165,17 +165,23 @@ fn create(args: &Args, dir: &Path) -> anyhow::Result<()> {
         .replace("@DIRECTORY@", &quote(&dir.join(ADMIN).to_string_lossy()));
     write(&admin, "env", env)?;
     write(&root, ".gitignore", "*\n")?;
-    Ok(fs::rename(root, dir)?)
+    if parent != dir {
+        return Ok(fs::rename(root, dir)?);
+    }
+    // An existing directory may be a mount, a link or the working directory, so it stays. Of two
+    // runs, the second fails at the first entry.
+    let entries = [ADMIN, ".gitignore"].map(str::to_owned).into_iter();
+    Ok(entries
+        .chain(args.servers.iter().map(Server::dir_name))
+        .try_for_each(|name| fs::rename(root.join(&name), dir.join(name)))?)
 }
 
 fn config(args: &Args, server: &Server) -> String {
     let Args { servers, datacenter, dns: Listen(dns), .. } = args;
-    let mut cluster = String::new();
-    if servers.len() > 1 {
-        let join: Vec<String> =
-            servers.iter().map(|other| format!("{}:8300", other.url_host())).collect();
-        cluster += &format!("  join: {}\n  expect: {}\n", json!(join), servers.len());
-    }
+    // Even one server lists itself, so that a copy of its config joins it.
+    let join: Vec<String> =
+        servers.iter().map(|other| format!("{}:8300", other.url_host())).collect();
+    let mut cluster = format!("  join: {}\n  expect: {}\n", json!(join), servers.len());
     if servers.len() >= 5 {
         cluster += "  voters: 5\n";
     }

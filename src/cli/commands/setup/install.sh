@@ -5,6 +5,9 @@
 set -eu
 cd "$(dirname "$0")"
 etc=/etc/remora
+# Not the server or the token of an administrator who installs on their own machine.
+export REMORA_HTTP_ADDR=unix:/run/remora/control.sock
+unset REMORA_TOKEN REMORA_TOKEN_FILE CONSUL_HTTP_TOKEN CONSUL_HTTP_TOKEN_FILE
 
 fail() {
     echo "$0: $*" >&2
@@ -14,10 +17,7 @@ fail() {
 [ "$(id -u)" = 0 ] || fail "run it as root"
 { command -v remora && id remora; } >/dev/null 2>&1 || fail "install the remora package first"
 
-action=reload-or-restart
-if [ "${1:-}" = --force ]; then
-    action=restart
-elif [ -n "$(ls -A /var/lib/remora 2>/dev/null)" ]; then
+if [ "${1:-}" != --force ] && [ -n "$(ls -A /var/lib/remora 2>/dev/null)" ]; then
     if ! cmp -s join-token $etc/join-token || [ "$(grep '^node:' remora.yaml)" != "$(grep -s '^node:' $etc/remora.yaml)" ]; then
         fail "this host has an agent with another join token or name. If it belongs to another cluster, stop it and move
 /var/lib/remora away. To give it these files and keep its data, add --force"
@@ -38,14 +38,33 @@ if [ -e directories ]; then
     done <directories
 fi
 
+# A reload reads no secrets. The marker outlasts an interrupted run.
+for file in join-token management-token api-ca.key; do
+    [ ! -e $file ] || cmp -s $file $etc/$file || install -D /dev/null $etc/.restart
+done
 for file in join-token management-token api-ca.key templates/* remora.yaml; do
     [ ! -e "$file" ] || install -D --compare --backup=numbered -g remora -m 0640 "$file" "$etc/$file"
 done
 
 systemctl enable --quiet remora
-systemctl $action remora
-if remora ready --wait 5s >/dev/null 2>&1; then
-    echo "installed; the agent is ready"
+if [ ! -e $etc/.restart ] && systemctl is-active --quiet remora && remora ready >/dev/null 2>&1; then
+    reloaded=$(remora reload) || fail "the agent keeps its previous config: fix the cause, and install again"
+    case $reloaded in *"needs a restart"*) systemctl restart remora ;; esac
 else
-    echo "installed; the agent is not ready yet. New servers wait for each other; otherwise see: systemctl status remora"
+    systemctl restart remora
 fi
+rm -f $etc/.restart
+
+for _ in $(seq 15); do
+    if reason=$(remora ready --wait 4s 2>&1); then
+        echo "installed; the agent is ready"
+        exec remora status
+    fi
+    systemctl is-active --quiet remora || fail "the agent has exited: see journalctl -u remora"
+    case $reason in *"met "[0-9]*" of "[0-9]*" agents"*)
+        echo "installed; this server waits for the others"
+        exit
+        ;;
+    esac
+done
+fail "the files are installed, but $reason"

@@ -83,7 +83,11 @@ function navigation(current, diagnosis) {
     Object.entries(GROUPS).map(([name, tabs]) => [h("span", null, name), tabs.map(tab)]));
 }
 
+/** Returns whether the listener refuses even the status, because it requires a token. */
+const isLockedOut = () => !connection.updated && connection.error && caller().data && needsLogin(caller().data);
+
 function content(page, current) {
+  if (isLockedOut()) return login();
   if (!connection.updated) return !connection.error && loaded({});
   return loaded(caller(), (info) => {
     if (needsLogin(info)) return login();
@@ -107,7 +111,7 @@ function identity() {
 function render() {
   const current = route();
   const page = PAGES.get(current.page) ?? NOT_FOUND;
-  const [level, label, warning] = freshness();
+  const [level, label, warning] = isLockedOut() ? ["neutral", "Logged out"] : freshness();
   const diagnosis = diagnose().data;
   patch(document.getElementById("app"), h("div", { id: "app" },
     h("header", null,
