@@ -19,7 +19,9 @@ fn parse(input: &[u8]) -> Option<()> {
     _ = check_rules(text);
     _ = definitions(text);
     let put = AclCommand::PolicyPut(PolicyPut::made(AclId(1000), "policy", text));
-    _ = STATE.acl().decide(&put, When { index: 1, stamp: ClusterTime(1) });
+    _ = STATE
+        .acl()
+        .decide(&put, When { index: 1, stamp: ClusterTime(1), level: remora_state::LEVEL });
     let parsed = hcl::document(text);
     if let Err(error) = &parsed {
         assert!(error.line <= text.split('\n').count(), "{error}");

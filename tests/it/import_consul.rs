@@ -1,5 +1,7 @@
 //! `remora import consul` against the real Consul, with TLS and default-deny ACLs.
 
+mod verdict;
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -65,7 +67,11 @@ fn keys_are_copied_and_nothing_is_overwritten_without_force() {
         create_token(&setup, json!({ "Policies": [{ "Name": "partial" }, { "Name": "agent" }] }));
     assert_has(&setup.import(&partial, &[]).finish().unwrap_err(), &["read access to every key"]);
     assert_has(&setup.import("", &[]).finish().unwrap_err(), &["management token"]);
-    assert_has(&import(&setup, &["--dry-run"]).unwrap(), &["nothing was changed"]);
+    assert_has(
+        &import(&setup, &["--dry-run"]).unwrap_err(),
+        &["nothing was changed", "--accept sessions"],
+    );
+    let import = |setup, args: &[&str]| import(setup, &[args, &["--accept", "sessions"]].concat());
     assert_eq!(value(remora, "empty"), None);
 
     let report = import(&setup, &["--from-server-name", "server.dc1.consul"]).unwrap();
@@ -102,13 +108,18 @@ fn keys_are_copied_and_nothing_is_overwritten_without_force() {
 /// Returns which of a set of requests a token may make.
 fn rights(client: &Client, secret: &str) -> Vec<bool> {
     let client = client.with_token(secret);
-    let mut answers = vec![client.get("/v1/acl/policies")];
+    let mut answers = vec![client.get("/v1/acl/policies"), client.get("/v1/kv/app/?recurse")];
     for key in ["app/k", "app/secret", "other"] {
         answers.push(client.get(&format!("/v1/kv/{key}")));
         answers.push(client.put(&format!("/v1/kv/{key}"), "v"));
     }
     answers.push(client.put("/v1/agent/service/register", r#"{ "Name": "web" }"#));
-    answers.into_iter().map(|answer| answer.unwrap().status != 403).collect()
+    let register = json!({ "ID": "victim", "Name": "victim" });
+    put(&client.with_token(TOKEN), "/v1/agent/service/register", register);
+    answers.push(client.put("/v1/agent/service/deregister/victim", ""));
+    let absent = json!([{ "KV": { "Verb": "check-not-exists", "Key": "app/absent" } }]);
+    answers.push(client.put("/v1/txn", absent.to_string()));
+    answers.into_iter().map(|answer| ![403, 409].contains(&answer.unwrap().status)).collect()
 }
 
 #[test]
@@ -145,6 +156,7 @@ fn tokens_keep_their_secrets_and_expiry_and_gain_no_right() {
     let mut secrets = [
         json!({ "Policies": links(&["app"]), "Local": true }),
         json!({ "Roles": links(&["guarded"]) }),
+        json!({ "Policies": [{ "ID": setup.create_policy("nodes", r#"node_prefix "" { policy = "write" }"#) }] }),
         json!({ "Policies": links(&["dc1"]) }),
         json!({ "Policies": links(&["app", "dc2"]) }),
         json!({ "ServiceIdentities": web("dc1") }),
@@ -183,10 +195,10 @@ fn tokens_keep_their_secrets_and_expiry_and_gain_no_right() {
     put(remora, "/v1/acl/policy", json!({ "Name": "public", "Rules": all }));
     assert_has(&import(&setup, &[]).unwrap_err(), &["--force", "policy public"]);
 
-    let report = import(&setup, &["--force"]).unwrap();
-    assert_has(&report, &["policy dc2", "depends on the policy unknown", "no differences"]);
+    let report = import(&setup, &["--force"]).unwrap_err();
+    assert_has(&report, &["policy dc2", "depends on the policy unknown", "incomplete: acls (2)"]);
     assert!(!report.contains(TOKEN) && !report.contains(&unenforceable), "{report}");
-    import(&setup, &[]).unwrap();
+    import(&setup, &["--accept", "acls"]).unwrap();
     for secret in &secrets {
         assert_eq!(rights(remora, secret), rights(consul, secret), "{secret}");
     }
@@ -203,7 +215,7 @@ fn tokens_keep_their_secrets_and_expiry_and_gain_no_right() {
 
     let unmapped = json!({ "AuthMethod": "ci", "BindType": "role", "BindName": "x", "Selector": "value.x == a" });
     put(consul, "/v1/acl/binding-rule", unmapped);
-    assert_has(&import(&setup, &[]).unwrap_err(), &["maps no claim", "1 difference"]);
+    assert_has(&import(&setup, &[]).unwrap_err(), &["maps no claim", "auth method ci"]);
 
     // Consul's bounds are configurable, and the time has run on since a token was created.
     let now = std::time::SystemTime::now();
@@ -240,13 +252,9 @@ fn what_consul_has_changed_and_remora_lacks_is_a_difference() {
     consul.post("/v1/query", query.to_string()).unwrap();
     lock(remora, "locked", "release");
     put(consul, "/v1/kv/locked", "acknowledged");
-    let drift = ["policy app", "query new", "--only-acls", "key locked", "4 differences"];
+    let drift = ["key locked", "1 difference"];
     assert_has(&follower.stop().unwrap_err(), &drift);
     assert_has(&setup.follow(TOKEN).stop().unwrap_err(), &drift);
-
-    let report = import(&setup, &["--only-acls", "--force"]).unwrap_err();
-    assert_has(&report, &["came from Consul", "1 difference"]);
-    import(&setup, &["--only-acls", "--force", "--prune"]).unwrap();
     assert_ne!(remora.get(&revoked).unwrap().status, 200);
     get(remora, &format!("/v1/acl/token/{}", ours["AccessorID"].as_str().unwrap()));
     put(remora, "/v1/kv/locked", "acknowledged");

@@ -185,3 +185,46 @@ fn snapshot_files_of_etcd_are_restored_unless_damaged() {
     run_ok(&agent, "remora snapshot restore member.db");
     assert_eq!(read_keys(&agent, &new), expected);
 }
+
+#[test]
+fn authentication_closes_the_catalog_or_the_verdict_says_that_it_is_open() {
+    let agent = Agent::start(AgentSpec::server("one"));
+    let (_etcd, old, _) = start_filled_etcd(&agent);
+    run_ok(
+        &agent,
+        &format!("{old} user add root:pw && {old} user grant-role root root && {old} auth enable"),
+    );
+    let import = format!("remora import etcd --from {}:2379 --user root:pw", agent.spec.loopback.0);
+    let register = |agent: &Agent| {
+        agent.client().put("/v1/agent/service/register", r#"{"Name": "x"}"#).unwrap().status
+    };
+    run_ok(&agent, &import);
+    assert_eq!(register(&agent), 403);
+    assert_ne!(agent.client().put("/v1/acl/bootstrap", "").unwrap().status, 200);
+    assert!(run_ok(&agent, "REMORA_USER=root REMORA_PASSWORD=pw remora members").contains("one"));
+
+    let in_use = Agent::start(AgentSpec::server("two").with("services: [{ name: web }]"));
+    assert_fails(&in_use, &format!("{import} --dry-run"), "--accept open-catalog");
+    run_ok(&in_use, &format!("{import} --accept open-catalog"));
+    assert_eq!(register(&in_use), 200);
+}
+
+#[test]
+fn a_rollback_carries_deletions_leases_and_the_order_of_a_lock() {
+    let agent = Agent::start(AgentSpec::server("one"));
+    let (_etcd, old, new) = start_filled_etcd(&agent);
+    let import = format!("remora import etcd --from {}:2379", agent.spec.loopback.0);
+    assert_fails(&agent, &format!("{import} --roll-back"), "etcd has later writes");
+    run_ok(&agent, &format!("set -e; {import}; {new} del --prefix many/1; {new} put a 3
+         for key in z a m; do {new} put lock/$key 1 --lease $({new} lease grant 600 | cut -d' ' -f2); done
+         {import} --roll-back"));
+    for read in
+        ["get '' --prefix | sha256sum", "get lock/ --prefix --sort-by CREATE", "lease list | sort"]
+    {
+        assert_eq!(
+            run_ok(&agent, &format!("{old} {read}")),
+            run_ok(&agent, &format!("{new} {read}")),
+            "{read}"
+        );
+    }
+}

@@ -17,6 +17,7 @@ mod closed;
 mod commands;
 mod consul_commands;
 mod consul_snapshots;
+mod current_consul;
 mod definitions;
 mod discovery;
 mod dns;

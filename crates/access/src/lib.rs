@@ -9,6 +9,7 @@ mod acl_commands;
 mod auth_methods;
 mod authorizer;
 mod catalog_rights;
+mod comparison;
 mod effective_rules;
 mod etcd_permissions;
 pub mod hcl;
@@ -41,6 +42,7 @@ pub use auth_methods::{
 };
 pub use authorizer::{Authorizer, Caller, Denied, MissingPermission, RequiredPermission, Scope};
 pub use catalog_rights::CatalogRights;
+pub use comparison::Grants;
 pub use etcd_permissions::{Call, CallPermission};
 pub use initial_access::{AccessMismatch, InitialAccess, InitialAcl};
 pub use policy::{RulesError, parse as parse_rules};

@@ -19,7 +19,10 @@ pub enum RulesError {
 /// Parses the rules in a text. Unknown resources are ignored, as in Consul: they may come from a
 /// later version.
 pub fn parse(text: &str) -> Result<Rules, RulesError> {
-    let mut rules = Rules::default();
+    parse_into(Rules::default(), text)
+}
+
+pub(super) fn parse_into(mut rules: Rules, text: &str) -> Result<Rules, RulesError> {
     for Item { names, value, .. } in hcl::read(text, Grammar::Policies)? {
         let Some((first, rest)) = names.split_first() else { continue };
         let first = first.to_ascii_lowercase();

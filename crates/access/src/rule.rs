@@ -142,9 +142,19 @@ pub struct Rules {
     /// Set by `backup = "read"`. It is no [`Resource`], because neither the default policy nor the
     /// built-in read-only policy may grant it.
     pub(super) reads_backups: bool,
+    /// True if all names are case-sensitive, as in Consul.
+    keeps_case: bool,
 }
 
 impl Rules {
+    pub(super) fn case_sensitive() -> Rules {
+        Rules { keeps_case: true, ..Rules::default() }
+    }
+
+    fn stored(&self, resource: Resource, name: &str) -> Vec<u8> {
+        if self.keeps_case { name.into() } else { resource.folded(name.as_bytes()) }
+    }
+
     /// Adds a rule for exactly that name.
     pub fn with(mut self, resource: Resource, name: &str, level: Level) -> Rules {
         self.add(resource, name, level);
@@ -158,20 +168,20 @@ impl Rules {
     }
 
     pub fn add(&mut self, resource: Resource, name: &str, level: Level) {
-        let names = &mut self.resources.entry(resource).or_default().exact;
-        put(names, resource.folded(name.as_bytes()), level);
+        let name = self.stored(resource, name);
+        put(&mut self.resources.entry(resource).or_default().exact, name, level);
     }
 
     pub fn add_prefix(&mut self, resource: Resource, prefix: &str, level: Level) {
-        let names = &mut self.resources.entry(resource).or_default().prefix;
-        put(names, resource.folded(prefix.as_bytes()), level);
+        let prefix = self.stored(resource, prefix);
+        put(&mut self.resources.entry(resource).or_default().prefix, prefix, level);
     }
 
     /// Returns the rule that matches the name most specifically.
     pub fn find(&self, resource: Resource, name: &[u8]) -> Option<(Specificity, Level)> {
         let named = self.resources.get(&resource)?;
         let folded;
-        let name = if resource.folds() {
+        let name = if resource.folds() && !self.keeps_case {
             folded = resource.folded(name);
             folded.as_slice()
         } else {

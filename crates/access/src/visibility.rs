@@ -73,6 +73,11 @@ impl Scope<'_> {
             _ if !self.acl.enabled() => CacheKey::Open,
             (Caller::Host(_), _) => CacheKey::Open,
             (_, Some(token)) => CacheKey::Token(Some(token.accessor), index),
+            (Caller::User { .. }, None) => match self.authorizer(caller) {
+                Ok(root) if root.is_unrestricted() => CacheKey::Open,
+                Ok(_) => CacheKey::Token(None, index),
+                Err(_) => CacheKey::InvalidToken,
+            },
             (Caller::Nobody, None) => CacheKey::Token(None, index),
             _ => CacheKey::InvalidToken,
         };

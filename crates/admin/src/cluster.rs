@@ -2,7 +2,7 @@
 
 #[cfg(test)]
 mod access_matrix;
-mod acl;
+pub(super) mod acl;
 mod join_tokens;
 mod referral;
 mod servers;

@@ -10,12 +10,14 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{HeaderValue, Request, Response, StatusCode};
 
+use remora_access::DefaultPolicy;
 use remora_admin_api::ImportParams;
-use remora_cluster::{AuthenticatedCaller, ImportError, ImportOptions};
+use remora_cluster::{AdminError, AuthenticatedCaller, Cluster, ImportError, ImportOptions};
 use remora_http::{BodyError, pieces};
 use remora_model::limits;
-use remora_state::{CommandRejected, ImportRejected, ImportSummary};
+use remora_state::{Command, CommandRejected, ImportRejected, ImportSummary};
 
+use super::cluster::acl::enable_acls;
 use super::snapshot::{Limiter, admit, text_response};
 use super::{AdminParts, build_response};
 
@@ -45,6 +47,15 @@ pub async fn etcd(
     } else {
         parts.cluster.import_etcd(&requester, data, options).await
     };
+    if !dry_run
+        && result.is_ok()
+        && let Err(error) = close_catalog(&parts.cluster).await
+    {
+        let text = format!(
+            "the data is imported, but anonymous clients can still use the catalog: {error}; import again"
+        );
+        return text_response(&parts, StatusCode::SERVICE_UNAVAILABLE, &text);
+    }
     match result {
         Ok(summary) => summary_response(&parts, StatusCode::OK, &summary),
         Err(ImportError::Rejected(ImportRejected::Conflicts(summary))) => {
@@ -52,6 +63,19 @@ pub async fn etcd(
         }
         Err(error) => text_response(&parts, status_of(&error), &error),
     }
+}
+
+/// etcd's authentication does not cover the catalog, whose health checks make an agent fetch any URL.
+/// So ACLs close it, unless it has services, whose discovery would stop.
+async fn close_catalog(cluster: &Cluster) -> Result<(), AdminError> {
+    let state = cluster.snapshot();
+    if state.accounts().enabled()
+        && !state.acl().enabled()
+        && state.service_names().all(|name| name.as_str() == "consul")
+    {
+        cluster.decide(Command::Acl(enable_acls(DefaultPolicy::Deny))).await?;
+    }
+    Ok(())
 }
 
 /// Returns `None` for an unknown parameter: a misspelled `dry_run` must not import anything.

@@ -39,6 +39,7 @@ calls! {
     TxnRequest -> TxnResponse, "KV/Txn", "/v3/kv/txn";
     LeaseGrantRequest -> LeaseGrantResponse, "Lease/LeaseGrant", "/v3/lease/grant";
     LeaseRevokeRequest -> LeaseRevokeResponse, "Lease/LeaseRevoke", "/v3/lease/revoke";
+    LeaseTimeToLiveRequest -> LeaseTimeToLiveResponse, "Lease/LeaseTimeToLive", "/v3/lease/timetolive";
     LeaseLeasesRequest -> LeaseLeasesResponse, "Lease/LeaseLeases", "/v3/lease/leases";
     AuthenticateRequest -> AuthenticateResponse, "Auth/Authenticate", "/v3/auth/authenticate";
     AuthStatusRequest -> AuthStatusResponse, "Auth/AuthStatus", "/v3/auth/status";

@@ -62,6 +62,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// server.
 pub type ExplainReferral = fn(&str, &Referral) -> String;
 
+/// Returns the pauses between the attempts of a request, 25 s in all.
+pub fn retry_delays() -> impl Iterator<Item = Duration> {
+    (0..8).map(|attempt| Duration::from_millis(100 << attempt))
+}
+
 pub struct Config {
     pub endpoint: Endpoint,
     pub tls: rustls::ClientConfig,
@@ -75,6 +80,8 @@ pub struct Client {
     endpoint: Endpoint,
     http: reqwest::Client,
     has_token: bool,
+    /// True if requests that meet an overload or an election are repeated.
+    pub retries: bool,
     user: Option<UserLogin>,
     explain_referral: ExplainReferral,
 }
@@ -94,7 +101,14 @@ impl Client {
         if let Some(socket) = &endpoint.socket {
             builder = builder.unix_socket(socket.clone());
         }
-        Ok(Client { endpoint, http: builder.build()?, has_token, user, explain_referral })
+        Ok(Client {
+            endpoint,
+            http: builder.build()?,
+            has_token,
+            retries: false,
+            user,
+            explain_referral,
+        })
     }
 
     pub fn has_credentials(&self) -> bool {
@@ -126,7 +140,25 @@ impl Client {
     }
 
     async fn exchange(&self, request: RequestBuilder) -> Result<Reply> {
-        self.read(self.start(request).await?, limits::CLI_RESPONSE).await
+        self.exchange_within(request, limits::CLI_RESPONSE).await
+    }
+
+    async fn exchange_within(&self, request: RequestBuilder, max: usize) -> Result<Reply> {
+        for delay in retry_delays().filter(|_| self.retries) {
+            let Some(attempt) = request.try_clone() else { break };
+            let reply = self.read(self.start(attempt).await?, max).await?;
+            // Consul's API also has the status 500 for invalid input.
+            let is_election = ["No cluster leader", "rpc error"]
+                .iter()
+                .any(|text| reply.body.starts_with(text.as_bytes()));
+            if !(matches!(reply.status.as_u16(), 429 | 502..=504)
+                || reply.status == 500 && is_election)
+            {
+                return Ok(reply);
+            }
+            tokio::time::sleep(delay).await;
+        }
+        self.read(self.start(request).await?, max).await
     }
 
     async fn start(&self, request: RequestBuilder) -> Result<Response> {

@@ -16,7 +16,7 @@ use std::path::Path;
 use anyhow::Result;
 use serde_json::Value;
 
-use super::report::Report;
+use super::report::{Report, omitted};
 use crate::usage;
 use follow::Follower;
 use origins::Origins;
@@ -40,46 +40,91 @@ pub struct Options<'a> {
     pub state: &'a Path,
 }
 
-pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) -> Result<Report> {
-    let mut report = Report::default();
-    let mut obstacles = Obstacles::default();
+/// Returns Consul's `/v1/agent/self`, and what can be copied from it.
+async fn inspect(
+    args: &Options<'_>,
+    consul: &Consul,
+    target: &Target<'_>,
+    report: &mut Report,
+) -> Result<(Value, acl::Scope)> {
     target.console.note(&format!("reading Consul at {}", consul.label));
     let (agent, _) = consul.get::<Value>("/v1/agent/self").await?;
     if *field(&agent, "/Config/NodeID") == target.node_id {
         return Err(usage("--from and --http-addr are the same agent"));
     }
-    let scope = acl::check_access(consul, target, &agent, args.no_acls, &mut report).await?;
+    let scope = acl::check_access(consul, target, &agent, args.no_acls, report).await?;
+    Ok((agent, scope))
+}
+
+/// Makes Consul's keys equal to Remora's.
+pub async fn roll_back(args: &Options<'_>, consul: &Consul, target: &Target<'_>) -> Result<Report> {
+    let (_, scope) = inspect(args, consul, target, &mut Report::default()).await?;
+    let origins = Origins::load(args.state, &target.identity().await?.cluster)?;
+    if origins.keys.is_empty() && !args.force {
+        return Err(usage(
+            "no import of keys into this cluster is recorded (see --state); --force replaces Consul's keys anyway",
+        ));
+    }
+    let mut report = Report::default();
+    acl::report_not_rolled_back(consul, target, &scope, &mut report).await?;
+    keys::roll_back(consul, target, args.dry_run, &mut report).await?;
+    report.note("The catalog is not copied: register what has no Consul agent again.");
+    Ok(report)
+}
+
+pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) -> Result<Report> {
+    let mut report = Report::default();
+    let mut obstacles = Obstacles::default();
+    let (agent, scope) = inspect(args, consul, target, &mut report).await?;
+    state_file::check_writable(args.state)?;
     let identity = target.identity().await?;
     let mut origins = Origins::load(args.state, &identity.cluster)?;
-    let follower = Follower::new(args, consul, target, identity)?;
+    let follower = Follower::new(args, consul, target, &agent, identity);
     if let Some(follower) = &follower
         && let Some(checkpoint) = follower.earlier_run()?
     {
-        if !args.dry_run {
-            follower
-                .run(checkpoint, &scope, &acl::Rejections::new(), &mut origins, &mut report)
-                .await?;
+        if args.dry_run {
+            follower.audit(&scope, &origins, &mut report).await;
+        } else {
+            follower.run(checkpoint, &scope, &mut origins, &mut report).await?;
         }
         return Ok(report);
     }
     let force = args.force;
+    // This copy accepts Consul as it is now, also after a restore.
+    origins.acl_index = 0;
     if args.only_acls {
-        let acls =
-            acl::plan(consul, target, &scope, args, &mut origins, &mut obstacles, &mut report)
-                .await?;
+        let acls = acl::plan(
+            consul,
+            target,
+            &scope,
+            acl::Mode::Import(args),
+            &mut origins,
+            &mut obstacles,
+            &mut report,
+        )
+        .await?;
         obstacles.check(force)?;
         if !args.dry_run {
             origins.save()?;
-            let rejections = acl::apply(target, &acls).await?;
+            let rejections = acl::apply(target, &acls, &mut origins).await?;
             acl::compare(consul, target, &scope, &rejections, &origins, &mut report).await?;
         }
-        report.note("Keys and the catalog were neither copied nor compared.");
+        report.omit(omitted::EXCLUDED, "keys and the catalog", "--only-acls was given");
         return Ok(report);
     }
     let keys =
         keys::plan(consul, target, args.prune, &mut origins, &mut obstacles, &mut report).await?;
-    let acls =
-        acl::plan(consul, target, &scope, args, &mut origins, &mut obstacles, &mut report).await?;
+    let acls = acl::plan(
+        consul,
+        target,
+        &scope,
+        acl::Mode::Import(args),
+        &mut origins,
+        &mut obstacles,
+        &mut report,
+    )
+    .await?;
     let mirrors = follower.is_some();
     let nodes = catalog::plan(consul, target, mirrors, &mut obstacles, &mut report).await?;
     left_out::list(consul, &agent, &mut report).await?;
@@ -91,7 +136,7 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
     origins.save()?;
     // ACLs first, so that no key is ever less protected than in Consul.
     target.console.note("copying");
-    let rejections = acl::apply(target, &acls).await?;
+    let rejections = acl::apply(target, &acls, &mut origins).await?;
     keys::apply(target, &keys.changes).await?;
     catalog::apply(target, &nodes, &mut report).await?;
     let checkpoint = follower.as_ref().map(|it| it.record(&keys, nodes)).transpose()?;
@@ -100,13 +145,10 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
     target.console.note("comparing both sides");
     if let Some((follower, checkpoint)) = follower.zip(checkpoint) {
         // The end may be days away.
-        let mut interim = Report::default();
-        acl::compare(consul, target, &scope, &rejections, &origins, &mut interim).await?;
-        for section in report.findings().into_iter().chain(interim.findings()).chain(report.notes())
-        {
+        for section in report.findings().into_iter().chain(report.notes()) {
             target.console.note(&section);
         }
-        follower.run(checkpoint, &scope, &rejections, &mut origins, &mut report).await?;
+        follower.run(checkpoint, &scope, &mut origins, &mut report).await?;
     } else {
         acl::compare(consul, target, &scope, &rejections, &origins, &mut report).await?;
         keys::compare(consul, target, args.prune, &origins, &mut report).await?;

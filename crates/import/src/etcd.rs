@@ -7,6 +7,7 @@ mod bolt;
 mod compare;
 mod grpc;
 mod member;
+mod roll_back;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod sample;
 mod snapshot;
@@ -26,12 +27,13 @@ use remora_state::{ImportCounts, ImportSummary};
 use remora_text::units::count;
 use remora_tls::ClientFiles;
 
-use super::report::Report;
+use super::report::{Report, omitted};
 use crate::{Console, with_hint};
 use compare::Baseline;
 use upload::upload;
 
 pub use bolt::{Error as SnapshotError, MAGIC_END, has_magic};
+pub use roll_back::roll_back;
 pub use snapshot::Snapshot;
 pub use upload::encode;
 
@@ -66,8 +68,15 @@ pub async fn import(
     }
     let baseline = Baseline::of(&snapshot);
     let is_etcd_open = !snapshot.auth_enabled;
+    api.check_may_restore().await?;
+    let leaves_catalog_open = !is_etcd_open && stays_open(&api).await?;
     let summary = upload(&api, snapshot, params, console).await?;
     let mut report = describe(&summary);
+    if leaves_catalog_open {
+        let why = "anonymous clients can register services, and checks that fetch any URL: give the \
+                   catalog's clients tokens, and run `remora acl enable`";
+        report.omit(omitted::OPEN_CATALOG, "etcd's denial of anonymous clients", why);
+    }
     if is_etcd_open && summary.auth_enabled {
         report.note(
             "Authentication is disabled in etcd, but stays enabled here: clients need a login.",
@@ -88,6 +97,17 @@ pub async fn import(
         compared.await.map_err(|error| with_hint(error, hint))?;
     }
     Ok(report)
+}
+
+/// Returns whether anonymous clients can use the catalog after the import. An upgraded server enables
+/// ACLs if it has no services.
+async fn stays_open(api: &Client) -> Result<bool> {
+    let acl = api.acl_settings().await?;
+    if acl.enabled {
+        return Ok(acl.default_policy == "allow");
+    }
+    Ok(acl.feature_level.is_none()
+        || api.service_summaries().await?.iter().any(|service| &*service.name != "consul"))
 }
 
 fn use_login(api: &mut Client, login: Option<&Login>) {
@@ -138,6 +158,9 @@ pub fn notes(summary: &ImportSummary) -> Vec<String> {
     }
     if summary.auth_enabled {
         notes.push("With this data, commands need REMORA_USER and REMORA_PASSWORD.".to_owned());
+        let text = "Authentication does not cover Consul's catalog and DNS. ACLs are enabled to close them, \
+                    unless services are registered.";
+        notes.push(text.to_owned());
     }
     notes
 }

@@ -1,6 +1,6 @@
 //! The report with which an import ends: what was copied, what was not and why, what differs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -12,8 +12,12 @@ const MAX_NAMES: usize = 10;
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
     pub kinds: Vec<Tally>,
-    /// The names of what is left out by design, by reason. These do not fail the import.
+    /// The names of all that is left out, by reason, including what nobody can miss.
     not_copied: BTreeMap<String, Vec<String>>,
+    /// What is left out and matters. Each fails the import unless it is accepted.
+    omissions: BTreeSet<Omission>,
+    /// True if nothing differs, and every omission is accepted.
+    pub complete: bool,
     /// The names of what should be equal on both sides and is not, by reason.
     differences: BTreeMap<String, Vec<String>>,
     /// What the operator has to know or do next.
@@ -21,6 +25,40 @@ pub struct Report {
     /// True if the cluster could not be read for the comparison.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub not_compared: bool,
+}
+
+/// The kinds of omissions, by the names that `--accept` takes.
+pub(super) mod omitted {
+    pub const ACLS: &str = "acls";
+    pub const AGENTS: &str = "agents";
+    pub const COMPARISON: &str = "comparison";
+    pub const FEDERATION: &str = "federation";
+    pub const KEYS: &str = "keys";
+    pub const MESH: &str = "mesh";
+    pub const OPEN_CATALOG: &str = "open-catalog";
+    pub const QUERIES: &str = "queries";
+    pub const SESSIONS: &str = "sessions";
+    /// What `--no-acls` or `--only-acls` excludes, and thereby accepts.
+    pub const EXCLUDED: &str = "excluded";
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Omission {
+    kind: &'static str,
+    name: String,
+    reason: String,
+    accepted: bool,
+}
+
+impl Omission {
+    /// Matches the kind, or the name with or without the description in parentheses after it.
+    fn is_named(&self, name: &str) -> bool {
+        self.kind == name
+            || self
+                .name
+                .strip_prefix(name)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with(" ("))
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -36,7 +74,59 @@ impl Report {
         self.kinds.push(Tally { kind, copied, unchanged });
     }
 
-    /// Records that something, such as `session 1f2e`, is left out by design.
+    /// Records that something, such as `session 1f2e`, is not copied or not compared.
+    pub(super) fn omit(
+        &mut self,
+        kind: &'static str,
+        name: impl Into<String>,
+        reason: impl Into<String>,
+    ) {
+        let (name, reason) = (name.into(), reason.into());
+        let omission = Omission {
+            kind,
+            name: name.clone(),
+            reason: reason.clone(),
+            accepted: kind == omitted::EXCLUDED,
+        };
+        if self.omissions.insert(omission) {
+            self.skip(name, reason);
+        }
+    }
+
+    /// Forgets the data that was left out at an earlier time, before it is listed again.
+    pub(super) fn clear_omissions(&mut self) {
+        self.not_copied.clear();
+        for Omission { kind, name, reason, .. } in std::mem::take(&mut self.omissions) {
+            if [omitted::EXCLUDED, omitted::COMPARISON].contains(&kind) {
+                self.omit(kind, name, reason);
+            }
+        }
+    }
+
+    /// Returns the name and the reason of each omission.
+    pub(super) fn into_omissions(self) -> impl Iterator<Item = (String, String)> {
+        self.omissions.into_iter().map(|omission| (omission.name, omission.reason))
+    }
+
+    /// Accepts the named omissions, and decides whether the import is complete.
+    pub fn conclude(&mut self, accepted: &[String]) {
+        for mut omission in std::mem::take(&mut self.omissions) {
+            omission.accepted |= accepted.iter().any(|name| omission.is_named(name));
+            self.omissions.insert(omission);
+        }
+        self.complete = self.differences.is_empty() && self.omitted_kinds(false).is_empty();
+    }
+
+    /// Returns the number of accepted or of other omissions, by kind.
+    pub fn omitted_kinds(&self, accepted: bool) -> BTreeMap<&'static str, usize> {
+        let mut kinds = BTreeMap::new();
+        for omission in self.omissions.iter().filter(|omission| omission.accepted == accepted) {
+            *kinds.entry(omission.kind).or_default() += 1;
+        }
+        kinds
+    }
+
+    /// Records something that needs no copy.
     pub(super) fn skip(&mut self, name: impl Into<String>, reason: impl Into<String>) {
         self.not_copied.entry(reason.into()).or_default().push(name.into());
     }
@@ -53,7 +143,7 @@ impl Report {
     /// Records that the cluster could not be read for the comparison, and why.
     pub(super) fn omit_comparison(&mut self, reason: &str) {
         self.not_compared = true;
-        self.note(reason);
+        self.omit(omitted::COMPARISON, "the comparison", reason);
     }
 
     pub fn count_differences(&self) -> usize {

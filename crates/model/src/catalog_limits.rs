@@ -4,6 +4,9 @@
 use super::SortedMap;
 use super::{CheckDef, CheckKind, Meta, ServiceDef, Target, TlsTarget, given_meta, limits};
 
+/// The key in the metadata of imported rows. It does not count, or full metadata could not be imported.
+pub const IMPORT_MARK: &str = "remora-import";
+
 const BYTES: &str = "bytes";
 const ENTRIES: &str = "entries";
 
@@ -69,7 +72,8 @@ pub fn check_count(checks: usize) -> Result<(), LimitError> {
 }
 
 pub fn check_meta(meta: &Meta) -> Result<(), LimitError> {
-    check_sizes([("meta", given_meta(meta).count(), ENTRIES, limits::META_PAIRS)])?;
+    let pairs = given_meta(meta).count() - usize::from(meta.contains_key(IMPORT_MARK));
+    check_sizes([("meta", pairs, ENTRIES, limits::META_PAIRS)])?;
     let mut attributes: usize = meta.values().map(String::len).sum();
     for (key, value) in given_meta(meta) {
         attributes -= value.len();

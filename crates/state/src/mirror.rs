@@ -14,7 +14,7 @@ use super::names::ServiceNames;
 use super::rows::{CheckRow, InstanceRow, NodeRow};
 
 /// The key in the metadata of a node or an instance that an import has written.
-pub const IMPORT_MARK: &str = "remora-import";
+pub use remora_model::catalog_limits::IMPORT_MARK;
 /// The value of [`IMPORT_MARK`] on what belongs to a Consul agent.
 pub const MIRRORED: &str = "mirror";
 

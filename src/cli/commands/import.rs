@@ -41,6 +41,13 @@ struct ImportArgs {
     /// Overwrite data that the cluster already has
     #[arg(long)]
     force: bool,
+    /// Succeed although this is left out: a kind that the verdict lists, such as `sessions`, or one
+    /// item, such as `policy legacy`; may be repeated
+    #[arg(long, value_name = "OMISSION")]
+    accept: Vec<String>,
+    /// Copy in the other direction: make the keys at --from equal to Remora's, including deletions
+    #[arg(long)]
+    roll_back: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -90,14 +97,31 @@ impl Console for Terminal {
 }
 
 impl ImportArgs {
-    /// Prints the report, and fails if there is a difference.
-    fn finish(&self, report: &Report) -> Result {
-        self.common.output.print(report, &format_report(report, self.dry_run))?;
-        match report.count_differences() {
-            0 => Ok(()),
-            total => Err(anyhow!("{} between both sides", count(total, "difference")).into()),
+    /// Prints the report, and fails unless the import is complete.
+    fn finish(&self, mut report: Report) -> Result {
+        report.conclude(&self.accept);
+        self.common.output.print(&report, &format_report(&report, self.dry_run))?;
+        let mut failures = Vec::new();
+        if let total @ 1.. = report.count_differences() {
+            failures.push(format!("{} between both sides", count(total, "difference")));
         }
+        if let Some(kinds) = list_omissions(&report, false) {
+            let flags: Vec<_> =
+                report.omitted_kinds(false).keys().map(|kind| format!("--accept {kind}")).collect();
+            failures
+                .push(format!("incomplete: {kinds}; to do without them, add {}", flags.join(" ")));
+        }
+        if report.complete { Ok(()) } else { Err(anyhow!(failures.join("; ")).into()) }
     }
+}
+
+fn list_omissions(report: &Report, accepted: bool) -> Option<String> {
+    let kinds: Vec<_> = report
+        .omitted_kinds(accepted)
+        .iter()
+        .map(|(kind, count)| format!("{kind} ({count})"))
+        .collect();
+    (!kinds.is_empty()).then(|| kinds.join(", "))
 }
 
 fn format_report(report: &Report, is_dry_run: bool) -> String {
@@ -109,9 +133,11 @@ fn format_report(report: &Report, is_dry_run: bool) -> String {
     let mut parts = Vec::from_iter((!report.kinds.is_empty()).then_some(table));
     parts.extend(report.findings());
     let mut closing = report.notes();
+    closing
+        .extend(list_omissions(report, true).map(|kinds| format!("Accepted omissions: {kinds}.")));
     if is_dry_run {
         closing.push("Dry run: nothing was changed.".to_owned());
-    } else if report.count_differences() == 0 && !report.not_compared {
+    } else if report.complete && !report.not_compared {
         closing.push("Compared both sides: no differences.".to_owned());
     }
     parts.extend((!closing.is_empty()).then(|| closing.join("\n")));

@@ -86,7 +86,7 @@ impl Setup {
             "ca_file": "consul-agent-ca.pem", "verify_incoming_https": true,
             "cert_file": "dc1-server-consul-0.pem", "key_file": "dc1-server-consul-0-key.pem",
             "acl": {
-                "enabled": true, "default_policy": "deny",
+                "enabled": true, "default_policy": "deny", "enable_key_list_policy": true,
                 "tokens": { "master": TOKEN, "agent": TOKEN },
             },
         });

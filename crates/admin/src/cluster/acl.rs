@@ -51,16 +51,16 @@ pub(super) async fn switch(State(parts): State<Arc<AdminParts>>, body: Bytes) ->
             DefaultPolicyParam::Deny => DefaultPolicy::Deny,
             DefaultPolicyParam::Allow => DefaultPolicy::Allow,
         };
-        // Shown to operators only; nothing compares it.
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let created = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
-        let command = match request.enabled {
-            true => AclCommand::Enable { default, created },
-            false => AclCommand::Disable,
-        };
+        let command = if request.enabled { enable_acls(default) } else { AclCommand::Disable };
         parts.cluster.decide(Command::Acl(command)).await?;
         tracing::warn!(enabled = request.enabled, "ACLs enabled or disabled");
         current_settings(&parts).await
     };
     respond(&parts, done.await)
+}
+
+pub(crate) fn enable_acls(default: DefaultPolicy) -> AclCommand {
+    // Shown to operators only; nothing compares it.
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    AclCommand::Enable { default, created: u64::try_from(now.as_nanos()).unwrap_or(u64::MAX) }
 }

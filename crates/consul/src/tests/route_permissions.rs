@@ -315,3 +315,45 @@ async fn with_tokens_every_route_is_open_or_closed_as_the_table_says() {
 async fn with_both_every_route_is_open_or_closed_as_the_table_says() {
     walk(AuthMode::Both).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_route_takes_a_foreign_scope_for_the_local_one() {
+    let harness = Harness::new(AuthMode::Tokens).await;
+    let item_ids = harness.create_items().await;
+    let index = harness.api.cluster.snapshot().index();
+    for route in ROUTES {
+        for method in ["GET", "PUT", "POST", "DELETE"] {
+            let parsed = method.parse().unwrap();
+            let (path, body) = example(route, route.permission(&parsed), &item_ids);
+            if !route.methods_for(&path.as_bytes()[route.path.len()..]).allows(&parsed) {
+                continue;
+            }
+            let separator = if path.contains('?') { '&' } else { '?' };
+            for query in
+                ["ns=a", "ns=&ns=a", "partition=a", "peer=a", "peer=default", "sameness-group=a"]
+            {
+                let response = harness
+                    .send(method, &format!("{path}{separator}{query}"), &harness.master, &body)
+                    .await;
+                assert_eq!(response.status, 400, "{method} {path} {query}: {response:?}");
+            }
+            for header in ["x-consul-namespace", "x-consul-partition"] {
+                let headers = [("x-consul-token", harness.master.as_str()), (header, "a")];
+                let response = harness.api.send_with(method, &path, &headers, body.clone()).await;
+                assert_eq!(response.status, 400, "{method} {path} {header}: {response:?}");
+            }
+            let objects = body.match_indices('{').filter(|_| matches!(method, "PUT" | "POST"));
+            for (at, _) in
+                objects.filter(|(at, _)| !body[*at..].starts_with("{}") || path.contains("session"))
+            {
+                for field in ["Namespace", "partition", "PeerName"] {
+                    let body = format!("{}\"{field}\":\"a\",{}", &body[..=at], &body[at + 1..])
+                        .replace(",}", "}");
+                    let response = harness.send(method, &path, &harness.master, &body).await;
+                    assert_eq!(response.status, 400, "{method} {path} {body}: {response:?}");
+                }
+            }
+        }
+    }
+    assert_eq!(harness.api.cluster.snapshot().index(), index);
+}

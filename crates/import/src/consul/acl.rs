@@ -1,6 +1,7 @@
 //! Copies ACL objects and prepared queries: reads both sides, plans, writes and compares.
 
 mod extra;
+mod gains;
 mod names;
 mod read;
 mod rights;
@@ -8,20 +9,21 @@ mod select;
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use serde_json::Value;
 
+use remora_admin_api::{AclRequest, DefaultPolicyParam};
 use remora_client::Error;
 
+use super::catalog;
 use super::client::Consul;
 use super::items::{Action, Item, Kind, Present};
 use super::origins::Origins;
 use super::target::{Obstacles, Target};
-use crate::report::Report;
+use crate::report::{Report, omitted};
 use crate::with_hint;
 use read::Side;
-use select::{Selection, select};
+use select::{INEFFECTIVE, Selection, select};
 
 pub(super) use rights::check_access;
 
@@ -36,20 +38,45 @@ const GONE: &str = "it came from Consul, where it is deleted or can no longer be
 const LINKED: &str = "it came from Consul, where it is deleted or can no longer be copied, and it \
                       may deny something: `remora import consul --only-acls --force --prune` \
                       deletes it only once no token or role links it";
+const CASE: &str =
+    "Remora ignores case in the names of nodes and services, and has the rule `backup`";
 const UNKNOWN: &str = "only Remora has it, and the record of the earlier import is missing (see \
                        --state): delete it if it was deleted in Consul. From now on, it counts as \
                        created in Remora";
 
 /// What is copied, and from which datacenter.
+#[derive(Default)]
 pub(super) struct Scope {
     kinds: Vec<Kind>,
     datacenter: String,
+    allows_by_default: bool,
+    key_list_policy: bool,
+}
+
+impl Scope {
+    /// Returns the list whose changes are the most urgent to follow.
+    pub(super) fn watched(&self) -> &'static str {
+        if self.kinds.contains(&Kind::Token) {
+            "/v1/acl/tokens?consistent"
+        } else {
+            "/v1/query?consistent"
+        }
+    }
+}
+
+/// Which of Remora's items a plan may change.
+#[derive(Clone, Copy)]
+pub(super) enum Mode<'a> {
+    Import(&'a super::Options<'a>),
+    /// Only what Consul has changed or deleted since it was copied.
+    Follow,
 }
 
 pub(super) struct Plan {
     writes: Vec<(Item, Action)>,
     /// What came from Consul and is gone there.
     deletions: Vec<Item>,
+    enables_key_list_policy: bool,
 }
 
 impl Plan {
@@ -70,20 +97,55 @@ async fn read_both(
     // Remora first: a token that expires between both reads is then missing from neither.
     let present = Side::Remora(target).read(&scope.kinds).await?;
     let source = Side::Consul(consul).read(&scope.kinds).await?;
-    Ok((select(source, &scope.datacenter, &target.settings.datacenter), present))
+    let mut selection =
+        select(source, &scope.datacenter, &target.settings.datacenter, target.feature_level);
+    if scope.kinds.contains(&Kind::Token) {
+        let names = catalog::read_source(consul, false).await?.names;
+        let builtin = present.iter().filter(|item| item.is_builtin());
+        let candidates = std::mem::take(&mut selection.copied);
+        let policies = gains::Policies::new(builtin.chain(&candidates));
+        let allows = [scope.allows_by_default, target.allows_by_default];
+        let mut known = BTreeMap::new();
+        for item in &candidates {
+            let texts = (item.kind == Kind::Token).then(|| policies.of(item));
+            match texts.and_then(|texts| {
+                known
+                    .entry(texts)
+                    .or_insert_with_key(|texts| gains::by_translation(texts, &names, allows))
+                    .clone()
+            }) {
+                Some(right) => selection
+                    .left_out
+                    .push((item.clone(), format!("it would gain {right}: {CASE}"))),
+                None => selection.copied.push(item.clone()),
+            }
+        }
+    }
+    Ok((selection, present))
+}
+
+fn report_omissions(selection: &Selection, report: &mut Report) {
+    for (item, reason) in selection.left_out.iter().filter(|(_, reason)| reason != INEFFECTIVE) {
+        let kind = if item.kind == Kind::Query { omitted::QUERIES } else { omitted::ACLS };
+        report.omit(kind, item.label(), reason);
+    }
 }
 
 pub(super) async fn plan(
     consul: &Consul,
     target: &Target<'_>,
     scope: &Scope,
-    args: &super::Options<'_>,
+    mode: Mode<'_>,
     origins: &mut Origins,
     obstacles: &mut Obstacles,
     report: &mut Report,
 ) -> Result<Plan> {
     let (selection, items) = read_both(consul, target, scope).await?;
     let present = Present::new(&items);
+    let (force, prune, dry_run) = match mode {
+        Mode::Import(args) => (args.force, args.prune, args.dry_run),
+        Mode::Follow => (true, true, false),
+    };
     let own = if scope.kinds.contains(&Kind::Token) {
         Side::Remora(target).own_token().await?
     } else {
@@ -100,20 +162,20 @@ pub(super) async fn plan(
             report.differ(item.label(), UNKNOWN);
         } else if !origins.has(item) {
             report.skip(item.label(), "it was created in Remora");
-        } else if args.prune && !is_needed() {
+        } else if prune && !is_needed() {
             gone.push(item);
-        } else if args.dry_run {
-            report.skip(item.label(), GONE);
+        } else if dry_run {
+            report.differ(item.label(), GONE);
         }
     }
     let (deleted, kept) = extra::split_linked(gone, &extra);
-    let deletions: Vec<Item> = deleted.into_iter().cloned().collect();
+    let mut deletions: Vec<Item> = deleted.into_iter().cloned().collect();
     for item in &deletions {
         report.note(format!("--prune deletes {}.", item.label()));
     }
-    if args.dry_run {
+    if dry_run {
         for label in kept.iter().filter_map(|item| extra::label_with_holders(item, &items)) {
-            report.skip(label, LINKED);
+            report.differ(label, LINKED);
         }
     }
     for (item, reason) in &selection.left_out {
@@ -127,8 +189,11 @@ pub(super) async fn plan(
                 .refusals
                 .push(format!("delete {label} in Remora: it is outdated, and {reason}"));
         }
-        report.skip(item.label(), reason);
+        if reason == INEFFECTIVE {
+            report.skip(item.label(), reason);
+        }
     }
+    report_omissions(&selection, report);
     if scope.kinds.contains(&Kind::Token)
         && !target.allows_by_default
         && !rights::allows_anonymous_lookups(&selection.copied)
@@ -142,15 +207,34 @@ pub(super) async fn plan(
 
     let mut writes = Vec::new();
     let mut unchanged = Vec::new();
-    for item in selection.copied {
+    for item in selection.copied.iter().cloned() {
+        if matches!(mode, Mode::Follow) {
+            // What was revoked or narrowed in Remora must not come back.
+            let is_deleted = item.kind == Kind::Token
+                && present.find(&item).is_none()
+                && origins.was_copied(&item);
+            if origins.is_current(&item) || is_deleted {
+                continue;
+            }
+            if !origins.has(&item)
+                && present.find(&item).is_some_and(|old| !origins.has(old))
+                && !matches!(present.action(&item), Action::Keep(_))
+            {
+                obstacles
+                    .refusals
+                    .push(format!("{} was also created in Remora: rename one", item.label()));
+                continue;
+            }
+        }
         origins.add(&item);
         let action = match present.action(&item) {
             // Whether the token of a query has changed is unknown.
-            Action::Keep(id) if args.force && !item.text("Token").is_empty() => Action::Update(id),
+            Action::Keep(id) if force && !item.text("Token").is_empty() => Action::Update(id),
             action => action,
         };
         match &action {
             Action::Keep(_) => {
+                origins.set_current(&item);
                 unchanged.push(item.kind);
                 continue;
             }
@@ -165,6 +249,33 @@ pub(super) async fn plan(
         }
         writes.push((item, action));
     }
+    let written: Vec<&Item> = writes.iter().map(|(item, _)| item).collect();
+    let in_consul = Present::new(&selection.copied);
+    for (token, right) in
+        gains::by_update(&items, &selection.copied, &written, target.allows_by_default)
+    {
+        let is_replaceable = |item: &&Item| {
+            !token.is_anonymous()
+                && !is_own(&token.id)
+                && (matches!(mode, Mode::Import(_))
+                    || !origins.is_current(item)
+                    || matches!(present.action(item), Action::Keep(_)))
+        };
+        if let Some(item) = in_consul.find(token).filter(is_replaceable) {
+            // It is absent while its policies change, and then gets its new links.
+            writes.retain(|(other, _)| (other.kind, &other.id) != (item.kind, &item.id));
+            writes.push((item.clone(), Action::Create));
+            deletions.push(token.clone());
+        } else if !deletions.iter().any(|gone| gone.id == token.id) {
+            let remedy =
+                "unlink the changed policy or role from it in Remora, or delete it (see --prune)";
+            obstacles.refusals.push(format!("{} would gain {right}: {remedy}", token.label()));
+        }
+    }
+    deletions
+        .iter()
+        .chain(writes.iter().map(|(item, _)| item))
+        .for_each(|item| origins.set_outdated(item));
     for &kind in &scope.kinds {
         let created = writes.iter().filter(|(_, action)| *action == Action::Create);
         let all = created.map(|(item, _)| item).chain(&items);
@@ -175,11 +286,72 @@ pub(super) async fn plan(
         let copied = writes.iter().filter(|(item, _)| item.kind == kind).count();
         report.tally(kind.words().1, copied, unchanged.iter().filter(|of| **of == kind).count());
     }
-    Ok(Plan { writes, deletions })
+    Ok(Plan {
+        writes,
+        deletions,
+        enables_key_list_policy: scope.key_list_policy && !target.key_list_policy,
+    })
+}
+
+/// Copies what Consul has changed since the last round. Returns Consul's index, and the reasons why
+/// items are not copied, by their names.
+pub(super) async fn follow(
+    consul: &Consul,
+    target: &Target<'_>,
+    scope: &Scope,
+    origins: &mut Origins,
+) -> Result<(u64, BTreeMap<String, String>)> {
+    let (_, index) = consul.get::<serde::de::IgnoredAny>(scope.watched()).await?;
+    if index < origins.acl_index {
+        // What Consul has lost must not pass for deleted once its index has caught up.
+        origins.acl_index = u64::MAX;
+        origins.save()?;
+    }
+    ensure!(
+        index >= origins.acl_index,
+        "Consul's index went backwards, as after a restore: stop the importer, and run `remora import consul --only-acls --force`"
+    );
+    origins.acl_index = index;
+    let mut obstacles = Obstacles::default();
+    let mut report = Report::default();
+    let plan =
+        plan(consul, target, scope, Mode::Follow, origins, &mut obstacles, &mut report).await?;
+    origins.save()?;
+    if let Err(refusal) = obstacles.check(true) {
+        // Nothing delays a revocation.
+        prune(target, &plan, Kind::Token).await?;
+        return Err(refusal);
+    }
+    let rejections = apply(target, &plan, origins).await?;
+    let rejections =
+        rejections.into_iter().map(|((kind, id), why)| (format!("{} {id}", kind.words().0), why));
+    Ok((index, rejections.chain(report.into_omissions()).collect()))
 }
 
 /// Writes the items, kind by kind, and deletes those that are gone.
-pub(super) async fn apply(target: &Target<'_>, plan: &Plan) -> Result<Rejections> {
+pub(super) async fn apply(
+    target: &Target<'_>,
+    plan: &Plan,
+    origins: &mut Origins,
+) -> Result<Rejections> {
+    if plan.enables_key_list_policy
+        && let acl = target.api.acl_settings().await?
+        && !acl.key_list_policy
+    {
+        let default_policy = if acl.default_policy == "allow" {
+            DefaultPolicyParam::Allow
+        } else {
+            DefaultPolicyParam::Deny
+        };
+        target
+            .api
+            .set_acl_settings(&AclRequest {
+                enabled: true,
+                default_policy,
+                key_list_policy: Some(true),
+            })
+            .await?;
+    }
     // First, because a revoked token must not get the new rights of its policies.
     prune(target, plan, Kind::Token).await?;
     let mut rejections = Rejections::new();
@@ -189,7 +361,10 @@ pub(super) async fn apply(target: &Target<'_>, plan: &Plan) -> Result<Rejections
             .map(async |(item, action)| anyhow::Ok((item, write(target, item, action).await?)));
         let replies: Vec<_> = stream::iter(writes).buffered(CONCURRENCY).try_collect().await?;
         for (item, reply) in replies {
-            let Some(rejection) = reply else { continue };
+            let Some(rejection) = reply else {
+                origins.set_current(item);
+                continue;
+            };
             // Tokens would be linked to an older policy or role of that name.
             if matches!(kind, Kind::Policy | Kind::Role) {
                 return Err(with_hint(rejection.into(), &format!("stopped at {}", item.label())));
@@ -205,6 +380,7 @@ pub(super) async fn apply(target: &Target<'_>, plan: &Plan) -> Result<Rejections
     for kind in [Kind::Query, Kind::Rule, Kind::Method, Kind::Role, Kind::Policy] {
         prune(target, plan, kind).await?;
     }
+    origins.save()?;
     Ok(rejections)
 }
 
@@ -237,9 +413,11 @@ async fn write(target: &Target<'_>, item: &Item, action: &Action) -> Result<Opti
         }
         Action::Fill => api.update_object(item.kind, &item.id, &item.body).await.map(drop),
         Action::Create | Action::Replace(_) => {
-            let mut body = item.body.clone();
-            body.insert(item.kind.id_field().to_owned(), Value::from(item.id.as_str()));
-            api.import_object(item.kind, &body).await
+            match api.import_object(item.kind, &item.with_id()).await {
+                // A repeated request fails if its first attempt has succeeded.
+                Err(_) if api.object(item.kind, &item.id).await.is_ok() => Ok(()),
+                created => created,
+            }
         }
     };
     match written {
@@ -259,6 +437,7 @@ pub(super) async fn compare(
 ) -> Result<()> {
     let (selection, items) = read_both(consul, target, scope).await?;
     let present = Present::new(&items);
+    report_omissions(&selection, report);
     for item in extra::only_in_remora(&items, &selection.copied) {
         if origins.has(item) {
             match extra::label_with_holders(item, &items) {
@@ -273,6 +452,32 @@ pub(super) async fn compare(
                 rejections.get(&(item.kind, item.id.clone())).map_or(CHANGED, String::as_str);
             report.differ(item.label(), reason);
         }
+    }
+    Ok(())
+}
+
+/// Reports what differs in Remora, since a rollback leaves Consul's ACLs and queries as they are.
+pub(super) async fn report_not_rolled_back(
+    consul: &Consul,
+    target: &Target<'_>,
+    scope: &Scope,
+    report: &mut Report,
+) -> Result<()> {
+    let (selection, items) = read_both(consul, target, scope).await?;
+    let present = Present::new(&items);
+    let own = target.api.caller().await?.accessor;
+    let changed =
+        selection.copied.iter().filter(|item| !matches!(present.action(item), Action::Keep(_)));
+    for item in changed
+        .chain(extra::only_in_remora(&items, &selection.copied))
+        .filter(|item| Some(&item.id) != own.as_ref())
+    {
+        let kind = if item.kind == Kind::Query { omitted::QUERIES } else { omitted::ACLS };
+        report.omit(
+            kind,
+            item.label(),
+            "it is new, changed or deleted in Remora: repeat that in Consul",
+        );
     }
     Ok(())
 }

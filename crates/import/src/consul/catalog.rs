@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, anyhow};
 
+use remora_consul::Rehearsal;
 use remora_state::MIRRORED;
 use remora_text::printable;
 
@@ -82,8 +83,13 @@ pub(super) async fn plan(
     obstacles.conflicts.extend(compare(Overwrite::Mirrored).conflicts);
     let diff = compare(Overwrite::All);
     report.tally("nodes and instances", diff.writes.len(), diff.unchanged);
-    for (name, reason) in &source.left_out {
-        report.skip(name, *reason);
+    source.report_omissions(report);
+    for write in &diff.writes {
+        let body = serde_json::to_vec(&write.ops)?;
+        let too_large =
+            (body.len() > target.settings.max_txn).then(|| "raise `limits.txn`".to_owned());
+        let refusal = too_large.or_else(|| Rehearsal::check_transaction(&body).err());
+        obstacles.refusals.extend(refusal.map(|why| format!("{}: {why}", write.name)));
     }
     for name in &diff.moved {
         report.skip(name, "a Remora agent has registered the node or the instance");

@@ -1,15 +1,15 @@
-//! Read-only client of the Consul agent that is the source of an import.
+//! Client of the Consul agent that is the source of an import.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, StatusCode};
+use http::{HeaderName, HeaderValue, Method, StatusCode};
 use reqwest::Url;
 use serde::de::DeserializeOwned;
 
-use remora_client::{Endpoint, TransportFailure};
+use remora_client::{Endpoint, TransportFailure, retry_delays};
 use remora_text::printable;
 use remora_tls::ClientFiles;
 
@@ -46,6 +46,25 @@ pub(super) struct Response {
     pub(super) body: Bytes,
     /// The index for the next blocking query, or 0.
     pub(super) index: u64,
+}
+
+impl Response {
+    /// Returns whether this release, edition or config of Consul lacks the requested feature.
+    pub(super) fn is_unsupported(&self) -> bool {
+        let text = String::from_utf8_lossy(&self.body);
+        match self.status.as_u16() {
+            400 | 404 | 405 | 501 => true,
+            500 => ["config entry kind", "must be enabled", "Enterprise"]
+                .iter()
+                .any(|part| text.contains(part)),
+            _ => false,
+        }
+    }
+
+    fn is_transient(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS
+            || self.status.is_server_error() && !self.is_unsupported()
+    }
 }
 
 /// Returns the URL with `name` as its host, and the addresses of the host that it had.
@@ -93,12 +112,25 @@ impl Consul {
 
     /// Returns the response, whatever its status. One that ACLs have filtered is an error.
     pub(super) async fn send(&self, path: &str) -> Result<Response> {
-        self.exchange(path, self.client.get(format!("{}{path}", self.base))).await
+        self.request(Method::GET, path, Bytes::new()).await
     }
 
-    /// Like [`Consul::send`], for a route that takes its question as a body.
-    pub(super) async fn post(&self, path: &str, body: Vec<u8>) -> Result<Response> {
-        self.exchange(path, self.client.post(format!("{}{path}", self.base)).body(body)).await
+    /// Like [`Consul::send`], with a body. Repeats the request after a 429 or a 5xx.
+    pub(super) async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Response> {
+        let mut delays = retry_delays();
+        loop {
+            let request = self.client.request(method.clone(), format!("{}{path}", self.base));
+            let response = self.exchange(path, request.body(body.clone())).await?;
+            match delays.next().filter(|_| response.is_transient()) {
+                Some(delay) => tokio::time::sleep(delay).await,
+                None => return Ok(response),
+            }
+        }
     }
 
     async fn exchange(&self, path: &str, mut request: reqwest::RequestBuilder) -> Result<Response> {

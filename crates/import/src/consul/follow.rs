@@ -1,4 +1,4 @@
-//! `--follow`: keeps keys and the catalog in step with Consul until the command is stopped.
+//! `--follow`: keeps keys, ACLs and the catalog in step with Consul until the command is stopped.
 
 mod checkpoint;
 mod compare;
@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -19,7 +20,7 @@ use remora_text::printable;
 use super::client::Consul;
 use super::origins::Origins;
 use super::target::{Identity, Target};
-use super::{acl, catalog, keys, state_file};
+use super::{acl, catalog, keys, left_out};
 use crate::consul::Options;
 use crate::report::Report;
 use checkpoint::{Checkpoint, Copied, Miss};
@@ -38,6 +39,8 @@ pub(super) struct Follower<'a> {
     consul: &'a Consul,
     target: &'a Target<'a>,
     path: &'a Path,
+    /// Consul's `/v1/agent/self`.
+    agent: &'a Value,
     identity: Identity,
 }
 
@@ -47,13 +50,10 @@ impl<'a> Follower<'a> {
         args: &Options<'a>,
         consul: &'a Consul,
         target: &'a Target<'a>,
+        agent: &'a Value,
         identity: Identity,
-    ) -> Result<Option<Follower<'a>>> {
-        if !args.follow {
-            return Ok(None);
-        }
-        state_file::check_writable(args.state)?;
-        Ok(Some(Follower { consul, target, path: args.state, identity }))
+    ) -> Option<Follower<'a>> {
+        args.follow.then_some(Follower { consul, target, path: args.state, agent, identity })
     }
 
     /// Returns where an earlier run has stopped.
@@ -61,9 +61,7 @@ impl<'a> Follower<'a> {
         let checkpoint = Checkpoint::load(self.path, &self.identity.cluster)?;
         if checkpoint.is_some() {
             let path = self.path.display();
-            self.target
-                .console
-                .note(&format!("continuing from {path}; ACLs and queries are only compared"));
+            self.target.console.note(&format!("continuing from {path}"));
         }
         Ok(checkpoint)
     }
@@ -84,7 +82,6 @@ impl<'a> Follower<'a> {
         &self,
         checkpoint: Checkpoint,
         scope: &acl::Scope,
-        rejections: &acl::Rejections,
         origins: &mut Origins,
         report: &mut Report,
     ) -> Result<()> {
@@ -99,16 +96,30 @@ impl<'a> Follower<'a> {
         };
         let stop = target.console.listen_for_stop()?;
         target.console.note("following Consul until stopped");
-        follow(&rounds, &stop, origins, report).await?;
-        if let Err(error) = acl::compare(consul, target, scope, rejections, origins, report).await {
-            report.differ("ACLs and queries", format!("not compared: {error:#}"));
-        }
+        report.clear_omissions();
+        follow(&rounds, scope, &stop, origins, report).await?;
+        self.audit(scope, origins, report).await;
         Ok(())
+    }
+
+    /// Compares ACLs and queries, and lists all that is left out now, whichever run has copied the rest.
+    pub(super) async fn audit(&self, scope: &acl::Scope, origins: &Origins, report: &mut Report) {
+        let Follower { consul, target, agent, .. } = *self;
+        let listed = async {
+            acl::compare(consul, target, scope, &acl::Rejections::new(), origins, report).await?;
+            keys::read_source(consul, "").await?.report_omissions(report);
+            catalog::read_source(consul, true).await?.report_omissions(report);
+            left_out::list(consul, agent, report).await
+        };
+        if let Err(error) = listed.await {
+            report.differ("ACLs, queries and omissions", format!("not compared: {error:#}"));
+        }
     }
 }
 
 async fn follow(
     rounds: &Rounds<'_>,
+    scope: &acl::Scope,
     stop: &watch::Receiver<bool>,
     origins: &mut Origins,
     report: &mut Report,
@@ -122,7 +133,13 @@ async fn follow(
         }
         rounds.copy_catalog(&mut previous).await
     };
-    let (last_keys, last_catalog) = futures::join!(
+    let copy_acls = async || {
+        let (index, failures) = acl::follow(rounds.consul, rounds.target, scope, origins).await?;
+        Ok(Round { index, failures, is_contended: false })
+    };
+    // The comparison reports what the last round of ACLs has missed.
+    let (_, last_keys, last_catalog) = futures::join!(
+        repeat(rounds, "ACLs and queries", scope.watched(), stop.clone(), copy_acls),
         repeat(rounds, "keys", TOP_KEYS, stop.clone(), async || rounds.copy_keys().await),
         repeat(rounds, "the catalog", catalog::ALL_NODES, stop.clone(), copy_catalog),
     );

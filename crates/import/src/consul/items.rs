@@ -18,6 +18,16 @@ pub(super) const LINKS: [&str; 5] =
 /// The fields of a token that an update cannot change.
 const IMMUTABLE: [&str; 4] = ["SecretID", "ExpirationTime", "Local", "AuthMethod"];
 
+const DEFAULT_NAME_FORMAT: &str = "${auth_method_type}-${auth_method_name}";
+
+/// Consul's releases write a template's variable as `name` or `Name`, and a missing one in three ways.
+fn normalize_variables(object: &mut Map<String, Value>, field: &str) {
+    let Some(Value::Object(variables)) = object.remove(field) else { return };
+    let given = variables.into_iter().filter(|(_, value)| !is_blank(value));
+    let given: Value = given.map(|(name, value)| (name.to_lowercase(), value)).collect();
+    object.extend((!is_blank(&given)).then(|| (field.to_owned(), given)));
+}
+
 /// Has no `Debug`, because it holds secrets.
 #[derive(Clone)]
 pub(super) struct Item {
@@ -43,11 +53,15 @@ impl Item {
         if let Some(Value::Object(service)) = body.get_mut("Service") {
             service.retain(|name, _| !editions.contains(&name.as_str()));
         }
+        normalize_variables(&mut body, "BindVars");
+        body.retain(|name, value| name != "TokenNameFormat" || value != DEFAULT_NAME_FORMAT);
         for list in LINKS {
             let Some(Value::Array(links)) = body.get_mut(list) else { continue };
             for link in links.iter_mut().filter_map(Value::as_object_mut) {
                 let is_builtin = link.get("ID").is_some_and(|id| BUILTIN.iter().any(|b| id == b));
                 link.remove(if is_builtin { "Name" } else { "ID" });
+                link.retain(|name, value| name != "TemplateID" && !is_blank(value));
+                normalize_variables(link, "TemplateVariables");
             }
             links.sort_by_cached_key(Value::to_string);
         }
@@ -67,12 +81,20 @@ impl Item {
         self.body.get(name).and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the body that creates the item under its id.
+    pub(super) fn with_id(&self) -> Map<String, Value> {
+        let mut body = self.body.clone();
+        body.insert(self.kind.id_field().to_owned(), self.id.as_str().into());
+        body
+    }
+
     /// Returns the name for messages, which never has a secret.
     pub(super) fn label(&self) -> String {
         let word = self.kind.words().0;
         match (self.text("Name"), self.text("Description")) {
             ("", "") => format!("{word} {}", self.id),
             ("", description) => format!("{word} {} ({description})", self.id),
+            (name, _) if self.kind == Kind::Token => format!("{word} {} ({name})", self.id),
             (name, _) => format!("{word} {name}"),
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! A lock is never copied: its session stays in Consul, so nobody could release it.
 
+mod roll_back;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,13 +12,16 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use remora_admin_api::AgentStatus;
+use remora_state::KEY_OVERHEAD;
 use remora_text::units::{count, human_bytes};
 
 use super::client::Consul;
 use super::origins::Origins;
 use super::target::{Obstacles, Target, field};
-use crate::report::Report;
+use crate::report::{Report, omitted};
 
+pub(super) use roll_back::roll_back;
 pub(super) use write::apply;
 
 const ALL_KEYS: &str = "/v1/kv/?recurse&consistent";
@@ -44,8 +48,8 @@ pub(super) type Keys = BTreeMap<String, Entry>;
 pub(super) struct Snapshot {
     pub(super) keys: Keys,
     pub(super) index: u64,
-    /// The keys that are not copied, with the reason.
-    left_out: BTreeMap<String, &'static str>,
+    /// The keys that are not copied, with the kind of omission and the reason.
+    left_out: BTreeMap<String, (&'static str, &'static str)>,
 }
 
 #[derive(Deserialize)]
@@ -94,10 +98,12 @@ pub(super) async fn read_source(consul: &Consul, query: &str) -> Result<Snapshot
         let is_lossy = row.has_lossy_name();
         let (key, entry) = row.into_pair()?;
         if is_lossy {
-            snapshot.left_out.insert(key, "Consul's API cannot list a name that is not UTF-8");
+            snapshot
+                .left_out
+                .insert(key, (omitted::KEYS, "Consul's API cannot list a name that is not UTF-8"));
         } else if entry.session.as_ref().is_some_and(|id| !lasting.contains(id)) {
             let reason = "the key is deleted with its session, so a copy would stay for ever";
-            snapshot.left_out.insert(key, reason);
+            snapshot.left_out.insert(key, (omitted::SESSIONS, reason));
         } else {
             snapshot.keys.insert(key, entry);
         }
@@ -156,6 +162,16 @@ pub(super) fn diff(source: &Snapshot, target: &Keys, may_delete: impl Fn(&str) -
 }
 
 impl Snapshot {
+    pub(super) fn report_omissions(&self, report: &mut Report) {
+        for (key, (kind, reason)) in &self.left_out {
+            report.omit(kind, format!("key {key}"), *reason);
+        }
+        for (key, _) in self.keys.iter().filter(|(_, entry)| entry.session.is_some()) {
+            let reason = "the key is copied unlocked: move all contenders of a lock together";
+            report.omit(omitted::SESSIONS, format!("lock on {key}"), reason);
+        }
+    }
+
     /// Returns the keys of `target` that Consul does not have.
     fn missing_of<'a>(&'a self, target: &'a Keys) -> impl Iterator<Item = &'a String> {
         target
@@ -191,17 +207,11 @@ pub(super) async fn plan(
     let locked =
         plan.locked.iter().map(|key| format!("key {key} is locked in Remora: stop its holder"));
     obstacles.refusals.extend(locked);
-    obstacles.refusals.extend(check_quota(target, &plan, &present).await?);
+    obstacles.refusals.extend(check_quota(target, &plan).await?);
 
     let deleted = plan.changes.iter().filter(|change| change.entry.is_none()).count();
     report.tally("keys", plan.changes.len() - deleted, plan.unchanged);
-    for (key, reason) in &source.left_out {
-        report.skip(format!("key {key}"), *reason);
-    }
-    for (key, _) in source.keys.iter().filter(|(_, entry)| entry.session.is_some()) {
-        let reason = "the key is copied unlocked: move all contenders of a lock together";
-        report.skip(format!("lock on {key}"), reason);
-    }
+    source.report_omissions(report);
     if deleted > 0 {
         report.note(format!("--prune deletes {} that Consul lacks.", count(deleted, "key")));
     } else if let Some(example) = source.missing_of(&present).next() {
@@ -212,14 +222,14 @@ pub(super) async fn plan(
     Ok(Plan { left_over, source, ..plan })
 }
 
-/// Returns a refusal if the keys and values alone exceed the cluster's quota.
-async fn check_quota(target: &Target<'_>, plan: &Plan, present: &Keys) -> Result<Option<String>> {
-    let quota = target.api.servers().await?.settings.quota;
+/// Returns a refusal if the keys exceed the cluster's quota.
+async fn check_quota(target: &Target<'_>, plan: &Plan) -> Result<Option<String>> {
+    let AgentStatus { quota, size, .. } = target.api.status().await?.value;
     // An overwritten value stays in the history, so it frees nothing.
     let added =
         plan.changes.iter().filter_map(|change| Some((&change.key, change.entry.as_ref()?)));
-    let sizes = added.chain(present).map(|(key, entry)| (key.len() + entry.value.len()) as u64);
-    let needed: u64 = sizes.sum();
+    let sizes = added.map(|(key, entry)| KEY_OVERHEAD + (key.len() + entry.value.len()) as u64);
+    let needed = size + sizes.sum::<u64>();
     Ok((needed > quota).then(|| {
         let needed = human_bytes(needed);
         format!("the keys need {needed}, and the quota is {}: raise it", human_bytes(quota))
@@ -236,6 +246,7 @@ pub(super) async fn compare(
 ) -> Result<()> {
     let (source, present) = futures::try_join!(read_source(consul, ""), read_target(target))?;
     let plan = diff(&source, &present, |_| prune);
+    source.report_omissions(report);
     for key in plan.changes.iter().map(|change| &change.key).chain(&plan.locked) {
         let reason = "the key changed during the import: stop its writers, or use --follow";
         report.differ(format!("key {key}"), reason);

@@ -1,11 +1,12 @@
 //! Records what imports have brought from Consul. Of what only Remora has, that tells what Consul
 //! has deleted from what was created in Remora.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use super::items::Item;
 use super::state_file;
@@ -16,6 +17,12 @@ pub(super) struct Origins {
     cluster: String,
     /// The kind and id of ACL objects and prepared queries, but no secret.
     items: BTreeSet<String>,
+    /// A digest of each item as it was last copied. Only a difference to that is a change in Consul.
+    #[serde(default)]
+    versions: BTreeMap<String, Vec<u8>>,
+    /// The index of Consul's tokens at that time.
+    #[serde(default)]
+    pub(super) acl_index: u64,
     pub(super) keys: BTreeSet<String>,
     #[serde(skip)]
     path: PathBuf,
@@ -23,6 +30,12 @@ pub(super) struct Origins {
 
 fn name(item: &Item) -> String {
     format!("{} {}", item.kind.words().0, item.id)
+}
+
+fn version(item: &Item) -> Vec<u8> {
+    let mut body = item.body.clone();
+    body.remove("SecretID");
+    Sha256::digest(serde_json::Value::from(body).to_string()).into_iter().take(8).collect()
 }
 
 impl Origins {
@@ -45,6 +58,24 @@ impl Origins {
 
     pub(super) fn has(&self, item: &Item) -> bool {
         self.items.contains(&name(item))
+    }
+
+    /// Returns whether Consul's item is as it was last copied.
+    pub(super) fn is_current(&self, item: &Item) -> bool {
+        self.versions.get(&name(item)) == Some(&version(item))
+    }
+
+    pub(super) fn was_copied(&self, item: &Item) -> bool {
+        self.versions.contains_key(&name(item))
+    }
+
+    pub(super) fn set_current(&mut self, item: &Item) {
+        self.versions.insert(name(item), version(item));
+    }
+
+    /// Makes the next round copy the item again, if Consul has it.
+    pub(super) fn set_outdated(&mut self, item: &Item) {
+        self.versions.remove(&name(item));
     }
 
     pub(super) fn add(&mut self, item: &Item) {

@@ -4,6 +4,8 @@ use anyhow::{Result, anyhow};
 use serde::Deserialize;
 use serde_json::Value;
 
+use remora_access::TEMPLATES_LEVEL;
+use remora_admin_api::Permission;
 use remora_client::Client;
 use remora_text::printable;
 use remora_text::units::count;
@@ -32,6 +34,8 @@ pub struct Target<'a> {
     pub(super) api: Client,
     pub(super) settings: Settings,
     pub(super) allows_by_default: bool,
+    pub(super) key_list_policy: bool,
+    pub(super) feature_level: u32,
     pub(super) node_id: Value,
 }
 
@@ -47,13 +51,28 @@ impl<'a> Target<'a> {
         Ok(Identity { cluster: status.cluster_id, history: status.history_id })
     }
 
-    pub async fn connect(api: Client, console: &'a dyn Console) -> Result<Target<'a>> {
+    pub async fn connect(mut api: Client, console: &'a dyn Console) -> Result<Target<'a>> {
+        api.retries = true;
         // Consul has no such route, so this also stops an import into Consul.
         let acl = api.acl_settings().await?;
+        for resource in ["management", "key_prefix", "node", "service", "query"] {
+            let permission = Permission {
+                resource: resource.to_owned(),
+                name: String::new(),
+                level: "write".to_owned(),
+            };
+            if acl.enabled && !api.has_permission(permission).await? {
+                return Err(anyhow!(
+                    "the token for Remora cannot write all data ({resource}): use a management token"
+                ));
+            }
+        }
         let agent = api.describe_agent().await?;
         Ok(Target {
             settings: Settings::deserialize(field(&agent, "/DebugConfig"))?,
             allows_by_default: acl.default_policy == "allow",
+            key_list_policy: acl.key_list_policy,
+            feature_level: acl.feature_level.unwrap_or(TEMPLATES_LEVEL - 1),
             node_id: field(&agent, "/Config/NodeID").clone(),
             api,
             console,

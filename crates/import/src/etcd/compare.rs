@@ -27,7 +27,7 @@ const ONLY_IN_REMORA: &str = "only in Remora";
 const CHANGED_LATER: &str =
     "changed in etcd after the snapshot: stop its clients, and import again with --force";
 
-enum Side<'a> {
+pub(super) enum Side<'a> {
     Etcd(&'a Member<'a>),
     Remora(&'a Client),
 }
@@ -65,12 +65,17 @@ impl Side<'_> {
         }
     }
 
-    async fn keys(&self, start: &Bytes, end: &Bytes) -> Result<BTreeMap<Bytes, KeyValue>> {
+    pub(super) async fn keys(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        page: usize,
+    ) -> Result<BTreeMap<Bytes, KeyValue>> {
         let mut keys = BTreeMap::new();
         let mut request = pb::RangeRequest {
             key: start.clone(),
             range_end: end.clone(),
-            limit: PAGE_KEYS as i64,
+            limit: page as i64,
             ..Default::default()
         };
         loop {
@@ -176,19 +181,13 @@ async fn compare_sides(
 ) -> Result<()> {
     let etcd = Side::Etcd(member);
     let leases = diff(&etcd.leases().await?, &remora.leases().await?, lease_name);
-    let etcd_roles = etcd.roles().await?;
-    let roles = diff(&etcd_roles, &remora.roles().await?, |name| format!("role {name}"));
-    let mut etcd_users = etcd.users().await?;
-    for roles in etcd_users.values_mut() {
-        roles.retain(|role| role == ROOT || etcd_roles.contains_key(role));
-    }
-    let users = diff(&etcd_users, &remora.users().await?, |name| format!("user {name}"));
+    let [users, roles] = diff_accounts(&etcd, remora).await?;
     let mut keys = Vec::new();
     let progress = member.console.progress("comparing", Unit::Bytes, None);
     for (start, end) in bounds.iter().zip(bounds.iter().skip(1)) {
-        let page = etcd.keys(start, end).await?;
+        let page = etcd.keys(start, end, PAGE_KEYS).await?;
         progress(page.values().map(Message::encoded_len).sum());
-        keys.extend(diff(&page, &remora.keys(start, end).await?, |key| {
+        keys.extend(diff(&page, &remora.keys(start, end, PAGE_KEYS).await?, |key| {
             format!("key {}", key_name(key))
         }));
     }
@@ -208,6 +207,21 @@ async fn compare_sides(
         }
     }
     Ok(())
+}
+
+/// Returns the users and the roles that differ, each with the reason.
+pub(super) async fn diff_accounts(
+    etcd: &Side<'_>,
+    remora: &Side<'_>,
+) -> Result<[Vec<(String, &'static str)>; 2]> {
+    let etcd_roles = etcd.roles().await?;
+    let roles = diff(&etcd_roles, &remora.roles().await?, |name| format!("role {name}"));
+    let mut etcd_users = etcd.users().await?;
+    for roles in etcd_users.values_mut() {
+        roles.retain(|role| role == ROOT || etcd_roles.contains_key(role));
+    }
+    let users = diff(&etcd_users, &remora.users().await?, |name| format!("user {name}"));
+    Ok([users, roles])
 }
 
 /// Returns what permissions allow. etcd also stores duplicates and empty ranges.
@@ -231,7 +245,7 @@ fn lease_name(id: &i64) -> String {
     format!("lease {id:016x}")
 }
 
-fn key_name(key: &[u8]) -> String {
+pub(super) fn key_name(key: &[u8]) -> String {
     str::from_utf8(key).map_or_else(|_| key.escape_ascii().to_string(), str::to_owned)
 }
 

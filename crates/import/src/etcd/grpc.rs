@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue};
 use http_body_util::BodyExt as _;
 use prost::Message;
 
-use remora_client::Call;
+use remora_client::{Call, retry_delays};
 use remora_model::limits;
 use remora_text::printable;
 use remora_tls::{ClientFiles, is_not_tls, tls_error_text};
@@ -21,6 +21,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A message's prefix: whether it is compressed, and its length.
 const PREFIX: usize = 5;
+/// The errors after which a call is repeated. After others, the next member is a better choice.
+const TRANSIENT: [&str; 2] = ["too many requests", "leader changed"];
 pub(super) const UNIMPLEMENTED: u32 = 12;
 
 #[derive(Debug, thiserror::Error)]
@@ -98,6 +100,20 @@ impl Channel {
     }
 
     pub(super) async fn call<C: Call>(&self, request: &C) -> Result<C::Response, Error> {
+        for delay in retry_delays() {
+            match self.attempt(request).await {
+                Err(Error::Status { message, .. })
+                    if TRANSIENT.iter().any(|text| message.ends_with(text)) =>
+                {
+                    tokio::time::sleep(delay).await
+                }
+                result => return result,
+            }
+        }
+        self.attempt(request).await
+    }
+
+    async fn attempt<C: Call>(&self, request: &C) -> Result<C::Response, Error> {
         let mut response = None;
         self.stream(C::METHOD, request, |message| {
             response = Some(message);

@@ -101,7 +101,7 @@ impl Member<'_> {
         }
     }
 
-    async fn snapshot(&self) -> Result<Snapshot> {
+    pub(super) async fn snapshot(&self) -> Result<Snapshot> {
         // A member sends its own database, however far it lags behind the leader.
         let acknowledged = self.revision().await?;
         let mut file = spool_file()?;

@@ -29,7 +29,6 @@ pub(super) async fn upload(
     console: &dyn Console,
 ) -> Result<ImportSummary> {
     let body = encode(snapshot)?;
-    api.check_may_restore().await?;
     let verb = if params.dry_run { "checking" } else { "importing" };
     let progress = console.progress(verb, Unit::Bytes, Some(body.metadata()?.len()));
     api.import_etcd(body, params, progress).await.map_err(list_conflicts)

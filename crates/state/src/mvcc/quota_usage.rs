@@ -8,7 +8,7 @@ use crate::rows::{KeyRow, SessionRow};
 
 /// The overhead of one version of a key beside its key and value: its numbers and its entries in
 /// the tables.
-const VERSION: u64 = 128;
+pub const VERSION: u64 = 128;
 /// The size of a lease.
 pub const LEASE: u64 = 128;
 

@@ -24,18 +24,17 @@ pub(super) struct Args {
     #[arg(long)]
     no_acls: bool,
     /// Copy only ACLs and prepared queries, and leave keys and the catalog as they are
-    #[arg(long, conflicts_with_all = ["follow", "remove_mirror"])]
+    #[arg(long, conflicts_with_all = ["follow", "remove_mirror", "roll_back"])]
     only_acls: bool,
-    /// Also mirror the nodes of Consul's agents, and copy changes of keys and the catalog until
-    /// stopped
-    #[arg(long)]
+    /// Also mirror the nodes of Consul's agents, and copy all changes until stopped
+    #[arg(long, conflicts_with = "roll_back")]
     follow: bool,
     /// File in which --follow records what it has copied, so that it continues after a restart.
     /// Every import records in FILE.origins what came from Consul
     #[arg(long, value_name = "FILE", default_value = "remora-import.state")]
     state: PathBuf,
     /// Remove the nodes and instances that --follow has mirrored, and copy nothing
-    #[arg(long, conflicts_with = "follow")]
+    #[arg(long, conflicts_with_all = ["follow", "roll_back"])]
     remove_mirror: bool,
     #[command(flatten)]
     import: ImportArgs,
@@ -44,7 +43,7 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args, console: &dyn Console) -> Result {
-    let ImportArgs { dry_run, force, ref common } = args.import;
+    let ImportArgs { dry_run, force, roll_back, ref common, .. } = args.import;
     if args.remove_mirror {
         let target = Target::connect(common.api.open_beside_consul()?, console).await?;
         let names = consul::remove_mirror(&target, dry_run).await?;
@@ -58,5 +57,8 @@ pub(super) async fn run(args: &Args, console: &dyn Console) -> Result {
     let target = Target::connect(common.api.open_beside_consul()?, console).await?;
     let Args { prune, no_acls, only_acls, follow, ref state, .. } = *args;
     let options = Options { dry_run, force, prune, no_acls, only_acls, follow, state };
-    args.import.finish(&consul::import(&options, &source, &target).await?)
+    if roll_back {
+        return args.import.finish(consul::roll_back(&options, &source, &target).await?);
+    }
+    args.import.finish(consul::import(&options, &source, &target).await?)
 }

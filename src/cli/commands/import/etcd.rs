@@ -25,9 +25,14 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: &Args, console: &dyn Console) -> Result {
     let connection = args.etcd.resolve().map_err(CliError::usage)?;
-    let ImportArgs { force, dry_run, ref common } = args.import;
+    let ImportArgs { force, dry_run, roll_back, ref common, .. } = args.import;
     let params = ImportParams { force, dry_run, stale: false };
-    args.import.finish(&etcd::import(&connection, common.api.open()?, params, console).await?)
+    let mut api = common.api.open()?;
+    api.retries = true;
+    if roll_back {
+        return args.import.finish(etcd::roll_back(&connection, api, params, console).await?);
+    }
+    args.import.finish(etcd::import(&connection, api, params, console).await?)
 }
 
 #[derive(clap::Args)]

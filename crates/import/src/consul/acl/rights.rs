@@ -3,14 +3,15 @@
 use anyhow::{Result, anyhow};
 use serde_json::Value;
 
-use remora_access::{Level, Resource, Rules, parse_rules};
+use remora_access::{Level, Resource, Rules, TEMPLATES_LEVEL, parse_rules};
 
 use super::super::client::{Consul, USE_MANAGEMENT};
 use super::super::items::{Item, Kind, text_at};
 use super::super::target::{Target, field};
 use super::Scope;
+use super::gains::Policies;
 use super::read::Side;
-use crate::report::Report;
+use crate::report::{Report, omitted};
 
 /// The resources whose lists Consul filters. Before 1.11, it does so without any sign.
 const FILTERED: [Resource; 4] =
@@ -31,10 +32,14 @@ pub(in crate::consul) async fn check_access(
             "Consul's datacenter is {datacenter}, and Remora's `datacenter` is {ours}."
         ));
     }
-    let mut scope = Scope { kinds: vec![Kind::Query], datacenter };
+    let mut scope = Scope { kinds: vec![Kind::Query], datacenter, ..Scope::default() };
     if field(agent, "/DebugConfig/ACLsEnabled") == false {
         check_servers_have_no_acls(consul).await?;
         return Ok(scope);
+    }
+    if !skip_acls && field(agent, "/Config/Server") == false {
+        let why = "only Consul's servers know `enable_key_list_policy`: use a server for --from";
+        report.omit(omitted::COMPARISON, "the ACL settings", why);
     }
     // A client agent may be configured with another default policy than the servers.
     let allows = field(agent, "/Config/Server") == true
@@ -46,7 +51,7 @@ pub(in crate::consul) async fn check_access(
         return Err(anyhow!("{cause}: {USE_MANAGEMENT}"));
     }
     if skip_acls {
-        report.skip("ACLs", "--no-acls was given");
+        report.omit(omitted::EXCLUDED, "ACLs", "--no-acls was given");
         return Ok(scope);
     }
     let default = if allows { "allow" } else { "deny" };
@@ -60,10 +65,22 @@ pub(in crate::consul) async fn check_access(
     if allows && !target.allows_by_default {
         report.note("Consul's default policy is allow, and Remora's is deny: tokens may do less.");
     }
-    if field(agent, "/DebugConfig/ACLEnableKeyListPolicy") == true {
-        report
-            .note("Remora has no `enable_key_list_policy`: a token can list the keys it may read.");
+    scope.allows_by_default = allows;
+    scope.key_list_policy = field(agent, "/DebugConfig/ACLEnableKeyListPolicy") == true;
+    if scope.key_list_policy && !target.key_list_policy {
+        if target.feature_level < TEMPLATES_LEVEL {
+            return Err(anyhow!(
+                "nothing was imported: `enable_key_list_policy` needs every agent of Remora upgraded"
+            ));
+        }
+        report.note(
+            "The import enables Consul's `enable_key_list_policy` in Remora, for all tokens.",
+        );
     }
+    report.note(
+        "Unlike Consul, Remora keeps a history of keys (`limits.history`). Through etcd's API, a \
+         token that may read a key can also read its recently overwritten and deleted values.",
+    );
     scope.kinds.splice(..0, Kind::ACLS);
     Ok(scope)
 }
@@ -100,8 +117,9 @@ async fn own_rules(consul: &Consul) -> Result<Vec<Rules>> {
 
 /// Returns true if the anonymous token among `items` has rules to read all services and nodes.
 pub(super) fn allows_anonymous_lookups(items: &[Item]) -> bool {
-    let linked = items.iter().filter(|item| item.is_anonymous()).flat_map(|it| it.linked(items));
-    let policies: Vec<_> = linked.filter_map(|item| parse_rules(item.text("Rules")).ok()).collect();
+    let index = Policies::new(items);
+    let texts = items.iter().filter(|item| item.is_anonymous()).flat_map(|token| index.of(token));
+    let policies: Vec<_> = texts.filter_map(|text| parse_rules(&text).ok()).collect();
     [Resource::Node, Resource::Service].into_iter().all(|resource| {
         // As in `missing_permission`, only the empty prefix matches this name.
         let levels: Vec<_> =

@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use remora_access::{check_rules, parse_rules};
-use remora_model::limits;
+use remora_consul::Rehearsal;
 
-use super::super::items::{Item, Kind, LINKS, text_at};
+use super::super::items::{Item, Kind, text_at};
 use super::super::target::field;
+
+/// The one reason to leave an item out that takes no right from anybody.
+pub(super) const INEFFECTIVE: &str = "it applies only in other datacenters";
 
 #[derive(Default)]
 pub(super) struct Selection {
@@ -35,15 +37,21 @@ struct Selector<'a> {
     ineffective: BTreeSet<String>,
     /// The policies, roles and auth methods that cannot be copied, by name.
     blocked: BTreeSet<(Kind, String)>,
+    rehearsal: Rehearsal,
 }
 
-/// `source` and `target` are the names of the two datacenters.
-pub(super) fn select(mut items: Vec<Item>, source: &str, target: &str) -> Selection {
+/// `source` and `target` are the names of the two datacenters, and `level` is Remora's feature level.
+pub(super) fn select(mut items: Vec<Item>, source: &str, target: &str, level: u32) -> Selection {
     items.retain(|item| !item.is_builtin());
     items.sort_by_key(|item| item.kind);
     let rules: Vec<Item> = items.iter().filter(|item| item.kind == Kind::Rule).cloned().collect();
-    let mut selector =
-        Selector { source, target, ineffective: BTreeSet::new(), blocked: BTreeSet::new() };
+    let mut selector = Selector {
+        source,
+        target,
+        ineffective: BTreeSet::new(),
+        blocked: BTreeSet::new(),
+        rehearsal: Rehearsal::new(target, level),
+    };
     let mut selection = Selection::default();
     for mut item in items {
         let name = item.text("Name").to_owned();
@@ -51,8 +59,10 @@ pub(super) fn select(mut items: Vec<Item>, source: &str, target: &str) -> Select
             && selector.effect(item.list("Datacenters")) == Effect::NotInConsul
         {
             selector.ineffective.insert(name);
-            selection.left_out.push((item, "it applies only in other datacenters".to_owned()));
-        } else if let Err(reason) = selector.check(&mut item, &rules) {
+            selection.left_out.push((item, INEFFECTIVE.to_owned()));
+        } else if let Err(reason) =
+            selector.check(&mut item, &rules).and_then(|()| selector.rehearse(&item, &rules))
+        {
             selector.blocked.insert((item.kind, name));
             selection.left_out.push((item, reason));
         } else {
@@ -83,15 +93,11 @@ impl Selector<'_> {
 
     /// Returns why an item cannot be copied. Drops its links that have no effect.
     fn check(&self, item: &mut Item, rules: &[Item]) -> Result<(), String> {
-        if item.text("Description").len() > limits::ACL_DESCRIPTION {
-            return Err(format!("its description exceeds {} bytes", limits::ACL_DESCRIPTION));
-        }
         self.require(Kind::Method, item.text("AuthMethod"))?;
         match item.kind {
             Kind::Policy if self.effect(item.list("Datacenters")) == Effect::OnlyInConsul => {
                 Err(self.other_name())
             }
-            Kind::Policy => check_policy(item.text("Rules")),
             Kind::Token if item.body.contains_key("Rules") => {
                 Err("its legacy rules mix two syntaxes: upgrade the token in Consul".to_owned())
             }
@@ -109,8 +115,22 @@ impl Selector<'_> {
             Kind::Query if item.body.get("Service").is_some_and(|it| it["Connect"] == true) => {
                 Err("it selects instances of the service mesh, which Remora lacks".to_owned())
             }
-            Kind::Rule | Kind::Query => Ok(()),
+            Kind::Policy | Kind::Rule | Kind::Query => Ok(()),
         }
+    }
+
+    /// Tries the write. An auth method is tried with its rules, because a login that lacks one could
+    /// lack a policy that denies.
+    fn rehearse(&mut self, item: &Item, rules: &[Item]) -> Result<(), String> {
+        let rules = rules
+            .iter()
+            .filter(|rule| item.kind == Kind::Method && rule.text("AuthMethod") == item.id);
+        for item in Some(item).filter(|item| item.kind != Kind::Rule).into_iter().chain(rules) {
+            let body = Value::from(item.with_id()).to_string();
+            let written = self.rehearsal.import(item.kind.routes().0, &item.id, body.as_bytes());
+            written.map_err(|why| format!("Remora refuses it: {why}"))?;
+        }
+        Ok(())
     }
 
     fn require(&self, kind: Kind, name: &str) -> Result<(), String> {
@@ -124,12 +144,6 @@ impl Selector<'_> {
     }
 
     fn check_links(&self, item: &mut Item) -> Result<(), String> {
-        if item.body.contains_key("TemplatedPolicies") {
-            return Err("Remora has no templated policies".to_owned());
-        }
-        if let Some(list) = LINKS.iter().find(|list| item.list(list).len() > limits::ACL_LINKS) {
-            return Err(format!("it has more than {} {list}", limits::ACL_LINKS));
-        }
         for (list, kind) in [("Policies", Kind::Policy), ("Roles", Kind::Role)] {
             item.list(list)
                 .iter()
@@ -145,7 +159,7 @@ impl Selector<'_> {
             (Value::Array(datacenters), _) => self.effect(datacenters),
             (_, datacenter) => self.effect(datacenter.map_or(&[], std::slice::from_ref)),
         };
-        for list in ["ServiceIdentities", "NodeIdentities"] {
+        for list in ["ServiceIdentities", "NodeIdentities", "TemplatedPolicies"] {
             let Some(Value::Array(identities)) = item.body.get_mut(list) else { continue };
             identities.retain(|identity| effect(identity) != Effect::NotInConsul);
             if identities.iter().any(|identity| effect(identity) == Effect::OnlyInConsul) {
@@ -160,8 +174,7 @@ impl Selector<'_> {
         let kind = match rule.text("BindType") {
             "role" => Kind::Role,
             "policy" => Kind::Policy,
-            "service" | "node" => return Ok(()),
-            other => return Err(format!("Remora has no binding rules of the type {other}")),
+            _ => return Ok(()),
         };
         let pattern = rule.text("BindName");
         let matches = |name: &str| match pattern.split_once("${") {
@@ -173,14 +186,6 @@ impl Selector<'_> {
     }
 }
 
-fn check_policy(rules: &str) -> Result<(), String> {
-    if rules.len() > limits::ACL_RULES {
-        return Err(format!("its rules exceed {} bytes", limits::ACL_RULES));
-    }
-    let checked = parse_rules(rules).and_then(|_| check_rules(rules));
-    checked.map_err(|error| format!("Remora cannot enforce its rules: {error}"))
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -190,16 +195,19 @@ mod tests {
     #[test]
     fn a_link_is_dropped_only_if_it_has_no_effect_in_consul() {
         let policy = |name: &str, datacenters: &[&str], rules: &str| {
-            let fields =
-                json!({ "ID": name, "Name": name, "Datacenters": datacenters, "Rules": rules });
+            let fields = json!({ "Name": name, "Datacenters": datacenters, "Rules": rules });
             Item::new(Kind::Policy, fields)
         };
         let link = |name: &str| json!([{ "Name": name }]);
         let token = |id: &str, list: &str, links: Value| {
-            Item::new(Kind::Token, json!({ "AccessorID": id, list: links }))
+            Item::new(Kind::Token, json!({ "Name": id, "SecretID": id, list: links }))
         };
-        let method =
-            |name: &str, kind: &str| Item::new(Kind::Method, json!({ "Name": name, "Type": kind }));
+        let method = |name: &str, kind: &str| {
+            Item::new(
+                Kind::Method,
+                json!({ "Name": name, "Type": kind, "Config": { "JWKSURL": "https://sso.example" } }),
+            )
+        };
         let binding = json!({ "ID": "rule", "AuthMethod": "binds", "BindType": "role", "BindName": "r${value.x}" });
         let items = vec![
             policy("both", &["staging", "production"], ""),
@@ -230,13 +238,16 @@ mod tests {
             ),
             token("d", "AuthMethod", json!("pods")),
             token("e", "TemplatedPolicies", json!([{ "TemplateName": "builtin/dns" }])),
+            token("f", "TemplatedPolicies", json!([{ "TemplateName": "builtin/later" }])),
+            token("g", "LaterField", json!(1)),
+            policy("a/b/c", &[], ""),
         ];
-        let Selection { copied, .. } = select(items, "staging", "production");
+        let Selection { copied, .. } = select(items, "staging", "production", 5);
         let links = |item: &Item| item.list("Policies").len() + item.list("NodeIdentities").len();
-        let copied: Vec<_> = copied.iter().map(|item| (item.id.as_str(), links(item))).collect();
+        let copied: Vec<_> = copied.iter().map(|item| (item.text("Name"), links(item))).collect();
         assert_eq!(
             copied,
-            [("both", 0), ("plain", 0), ("kept", 1), ("emptied", 0), ("no node", 0)]
+            [("both", 0), ("plain", 0), ("kept", 1), ("emptied", 0), ("no node", 0), ("e", 0)]
         );
     }
 }

@@ -1,11 +1,12 @@
 //! Reads the catalogs of both sides.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, anyhow};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
 
+use remora_access::Resource;
 use remora_client::{CatalogNode, Consistency, Document, Listing};
 use remora_model::fold;
 use remora_state::MIRRORED;
@@ -13,6 +14,8 @@ use remora_state::MIRRORED;
 use super::super::client::Consul;
 use super::super::target::Target;
 use super::rows::{Node, NodeDump};
+use crate::report::Report;
+use crate::report::omitted::{AGENTS, FEDERATION, MESH};
 
 /// The route of Consul's web UI. No other returns nodes, instances and checks at one index.
 pub(in crate::consul) const ALL_NODES: &str = "/v1/internal/ui/nodes?consistent";
@@ -20,6 +23,8 @@ pub(in crate::consul) const ALL_NODES: &str = "/v1/internal/ui/nodes?consistent"
 const EXTERNAL: &str = "external";
 /// Number of Remora's nodes that are read at once.
 const CONCURRENCY: usize = 16;
+
+type Reason = (&'static str, Option<&'static str>);
 
 /// Nodes by their name in lower case.
 pub(super) type Nodes = BTreeMap<String, Node>;
@@ -29,8 +34,10 @@ pub(super) type Nodes = BTreeMap<String, Node>;
 pub(in crate::consul) struct Source {
     pub(super) nodes: Nodes,
     pub(in crate::consul) index: u64,
-    /// Names, each with the reason.
-    pub(super) left_out: Vec<(String, &'static str)>,
+    /// Names, each with the reason, and with the kind of omission if it is one.
+    left_out: Vec<(String, Reason)>,
+    /// The names of all nodes and services, as Consul's ACLs match them.
+    pub(in crate::consul) names: BTreeSet<(Resource, Vec<u8>)>,
 }
 
 /// Reads Consul's catalog. `mirrors` includes the nodes of its agents.
@@ -47,19 +54,33 @@ fn text<'a>(json: &'a Value, field: &str) -> &'a str {
     json[field].as_str().unwrap_or_default()
 }
 
-fn reason_to_leave_out(service: &Value) -> Option<&'static str> {
+fn reason_to_leave_out(service: &Value) -> Option<Reason> {
     if !matches!(text(service, "Kind"), "" | "typical") {
-        return Some("Remora has no service mesh, so proxies and gateways have no use");
+        return Some((
+            "Remora has no service mesh, so proxies and gateways have no use",
+            Some(MESH),
+        ));
     }
-    (text(service, "Service") == "consul").then_some("the service `consul` lists Remora's servers")
+    (text(service, "Service") == "consul")
+        .then_some(("the service `consul` lists Remora's servers", None))
 }
 
 impl Source {
+    pub(in crate::consul) fn report_omissions(&self, report: &mut Report) {
+        for (name, (reason, kind)) in &self.left_out {
+            match kind {
+                Some(kind) => report.omit(kind, name, *reason),
+                None => report.skip(name, *reason),
+            }
+        }
+    }
+
     fn add(&mut self, mut dump: NodeDump, mirrors: bool) {
         let is_peered = dump.node.get("PeerName").is_some_and(|peer| peer != "");
         let mut omitted = Vec::new();
         let mut natives = Vec::new();
         dump.services.get_or_insert_default().retain(|service| {
+            self.names.insert((Resource::Service, text(service, "Service").into()));
             let reason = reason_to_leave_out(service);
             if service["Connect"]["Native"] == true {
                 natives.push(text(service, "ID").to_owned());
@@ -69,18 +90,27 @@ impl Source {
         });
         let mut node = Node::new(dump);
         let name = node.name().to_owned();
+        self.names.extend(
+            [Resource::Node, Resource::Agent, Resource::Session]
+                .map(|resource| (resource, name.clone().into())),
+        );
         let has_agent = node.has_consul_agent();
         if is_peered {
-            return self.left_out.push((format!("node {name}"), "it belongs to a peered cluster"));
-        }
-        if has_agent && !mirrors {
-            let reason = "a Consul agent runs there: start Remora on that host, or use --follow";
-            return self.left_out.push((format!("node {name}"), reason));
+            return self.left_out.push((
+                format!("node {name}"),
+                ("it belongs to a peered cluster", Some(FEDERATION)),
+            ));
         }
         let describe = |(id, reason)| (format!("instance {id} on {name}"), reason);
         self.left_out.extend(omitted.into_iter().map(describe));
+        if has_agent && !mirrors {
+            let reason = "a Consul agent runs there: start Remora on that host, or use --follow";
+            let kind = (!node.instances.is_empty()).then_some(AGENTS);
+            return self.left_out.push((format!("node {name}"), (reason, kind)));
+        }
         let reason = "Remora has no service mesh: only ordinary lookups find the instance";
-        let describe = |id| (format!("Connect.Native of instance {id} on {name}"), reason);
+        let describe =
+            |id| (format!("Connect.Native of instance {id} on {name}"), (reason, Some(MESH)));
         self.left_out.extend(natives.into_iter().map(describe));
         if has_agent {
             // A reinstalled agent has another ID, and a live node may not change its ID.

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use remora_client::is_maintenance;
-use remora_model::{CheckDef, CheckKind, Meta, ServiceDef, catalog_limits, limits};
+use remora_model::{CheckDef, CheckKind, Meta, ServiceDef, TaggedAddress, catalog_limits, limits};
 use remora_state::{IMPORT_MARK, LEFT, PRESENCE_CHECK};
 
 use crate::consul::items::is_blank;
@@ -77,6 +77,10 @@ impl Row {
 
     fn of_instance(json: &Value) -> Row {
         let mut row = Row::new(json, &INSTANCE_FIELDS);
+        // Consul stores 0 beside named ports, and Remora the default one.
+        if row.fields.contains_key("Ports") {
+            row.fields.remove("Port");
+        }
         if json["Weights"]["Passing"].as_u64().unwrap_or_default() == 0 {
             row.fields.insert("Weights".to_owned(), json!({ "Passing": 1, "Warning": 1 }));
         }
@@ -85,6 +89,11 @@ impl Row {
 
     fn of_check(json: &Value) -> Row {
         let mut row = Row::new(json, &CHECK_FIELDS);
+        // Its session stays in Consul.
+        if json["Type"] == "session" {
+            row.fields.insert("Type".to_owned(), "session".into());
+            row.fields.retain(|name, _| name != "Status" && name != "Output");
+        }
         // Consul accepts any status, and Remora stores an unknown one as critical.
         if !matches!(row.text("Status"), "passing" | "warning") {
             row.fields.insert("Status".to_owned(), "critical".into());
@@ -210,6 +219,12 @@ impl Node {
             def.tags = tags.filter_map(Value::as_str).map(Into::into).collect();
             def.address = row.text("Address").into();
             def.meta = row.strings("Meta");
+            for (name, tagged) in
+                row.fields.get("TaggedAddresses").and_then(Value::as_object).into_iter().flatten()
+            {
+                let address = tagged["Address"].as_str().unwrap_or_default().to_owned();
+                def.tagged_addresses.insert(name.clone(), TaggedAddress { address, port: 0 });
+            }
             catalog_limits::check_service(&def)?;
         }
         for Subject { checks, .. } in self.instances.values().chain([&self.own]) {

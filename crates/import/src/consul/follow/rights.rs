@@ -47,7 +47,9 @@ pub(super) async fn check_readable(consul: &Consul, items: &[Item<'_>]) -> Resul
     for items in items.chunks(MAX_QUESTIONS) {
         let ask = |&(resource, segment): &_| Question { resource, segment, access: "read" };
         let questions: Vec<Question<'_>> = items.iter().map(ask).collect();
-        let response = consul.post(AUTHORIZE, serde_json::to_vec(&questions)?).await?;
+        let response = consul
+            .request(http::Method::POST, AUTHORIZE, serde_json::to_vec(&questions)?.into())
+            .await?;
         let mut verdicts = consul.decode::<Vec<Verdict>>(AUTHORIZE, &response)?.into_iter();
         let denied = items.iter().find(|_| verdicts.next().is_none_or(|verdict| !verdict.allow));
         if let Some((resource, name)) = denied {

@@ -48,7 +48,7 @@ pub(super) fn check_size(change: &Change, settings: &Settings) -> std::result::R
 }
 
 /// Splits changes into transactions. A change that exceeds `max_bytes` is alone in its batch.
-fn batches(mut changes: &[Change], max_bytes: usize) -> impl Iterator<Item = &[Change]> {
+pub(super) fn batches(mut changes: &[Change], max_bytes: usize) -> impl Iterator<Item = &[Change]> {
     std::iter::from_fn(move || {
         let mut total = 0;
         let fitting = changes.iter().take(limits::TXN_OPS).take_while(|change| {
@@ -111,7 +111,7 @@ async fn write(
     Ok(contended)
 }
 
-fn transaction(changes: &[Change]) -> Vec<Value> {
+pub(super) fn transaction(changes: &[Change]) -> Vec<Value> {
     let operation = |Change { key, entry, expected_index }: &Change| match entry {
         Some(entry) => json!({ "KV": {
             "Verb": "cas", "Key": key, "Index": expected_index,

@@ -1,0 +1,111 @@
+//! Finds the tokens that would gain a right, by evaluating their rules before and after.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use remora_access::{Grants, Resource, Template};
+
+use super::super::items::{Item, Kind, Present, text_at};
+
+/// The texts of all rules of a token.
+type Texts = BTreeSet<String>;
+
+/// Policies and roles, by name and by id.
+#[derive(Clone)]
+pub(super) struct Policies<'a>(BTreeMap<(Kind, &'a str), &'a Item>);
+
+impl<'a> Policies<'a> {
+    pub(super) fn new(items: impl IntoIterator<Item = &'a Item>) -> Policies<'a> {
+        let linkable = items.into_iter().filter(|item| item.kind <= Kind::Role);
+        Policies(
+            linkable
+                .flat_map(|item| [item.text("Name"), &item.id].map(|key| ((item.kind, key), item)))
+                .collect(),
+        )
+    }
+
+    pub(super) fn of(&self, holder: &Item) -> Texts {
+        let mut texts = Texts::new();
+        texts.extend(
+            self.linked(holder, "Policies", Kind::Policy)
+                .map(|policy| policy.text("Rules").to_owned()),
+        );
+        texts.extend(self.linked(holder, "Roles", Kind::Role).flat_map(|role| self.of(role)));
+        for (list, fixed, variable) in [
+            ("ServiceIdentities", Some("builtin/service"), "/ServiceName"),
+            ("NodeIdentities", Some("builtin/node"), "/NodeName"),
+            ("TemplatedPolicies", None, "/TemplateVariables/name"),
+        ] {
+            for link in holder.list(list) {
+                let template = Template::named(fixed.unwrap_or(text_at(link, "/TemplateName")));
+                texts.extend(template.map(|template| template.text(text_at(link, variable))));
+            }
+        }
+        texts
+    }
+
+    fn linked<'b>(
+        &'b self,
+        holder: &'b Item,
+        list: &str,
+        kind: Kind,
+    ) -> impl Iterator<Item = &'b Item> {
+        let keys = holder
+            .list(list)
+            .iter()
+            .flat_map(|link| [text_at(link, "/Name"), text_at(link, "/ID")]);
+        keys.filter_map(move |key| self.0.get(&(kind, key)).copied())
+    }
+}
+
+/// Returns a right that the same rules grant in Remora and not in Consul. `names` are those of the
+/// data, and `allows` is the default policy of Consul, then of Remora.
+pub(super) fn by_translation(
+    texts: &Texts,
+    names: &BTreeSet<(Resource, Vec<u8>)>,
+    allows: [bool; 2],
+) -> Option<String> {
+    let source = [Grants::in_consul(texts, allows[0])];
+    let mentioned = source.iter().flat_map(Grants::names).chain(names.iter().cloned());
+    Grants::in_remora(texts, allows[1]).excess(&source, mentioned)
+}
+
+/// Returns Remora's tokens that get a right, while policies and then roles are written, which they
+/// have neither now nor in Consul.
+pub(super) fn by_update<'a>(
+    items: &'a [Item],
+    copied: &[Item],
+    written: &[&Item],
+    allows: bool,
+) -> Vec<(&'a Item, String)> {
+    let present = Present::new(items);
+    let before = Policies::new(items);
+    let source = Policies::new(items.iter().filter(|item| item.is_builtin()).chain(copied));
+    let in_consul = Present::new(copied);
+    let mut stage = before.clone();
+    let mut gains = BTreeMap::new();
+    for kind in [Kind::Policy, Kind::Role] {
+        for item in written.iter().filter(|item| item.kind == kind) {
+            let names =
+                present.find(item).into_iter().chain([*item]).map(|named| named.text("Name"));
+            stage.0.extend(names.map(|name| ((kind, name), *item)));
+        }
+        for token in items.iter().filter(|item| item.kind == Kind::Token) {
+            let texts = stage.of(token);
+            let bounds: Vec<Texts> = in_consul
+                .find(token)
+                .map(|it| source.of(it))
+                .into_iter()
+                .chain([before.of(token)])
+                .collect();
+            if !bounds.contains(&texts) {
+                let bounds: Vec<_> =
+                    bounds.iter().map(|texts| Grants::in_remora(texts, allows)).collect();
+                let grants = Grants::in_remora(&texts, allows);
+                let gain =
+                    grants.excess(&bounds, bounds.iter().chain([&grants]).flat_map(Grants::names));
+                gains.extend(gain.map(|right| (&token.id, (token, right))));
+            }
+        }
+    }
+    gains.into_values().collect()
+}

@@ -1,0 +1,99 @@
+//! Makes Consul's keys equal to Remora's.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use http::{Method, StatusCode};
+
+use remora_client::{escape, fits_in_url};
+use remora_text::units::count;
+
+use super::super::client::{Consul, Response};
+use super::super::target::Target;
+use super::write::{batches, transaction};
+use super::{ALL_KEYS, Change, Plan, Row, Snapshot, diff, read_source};
+use crate::report::{Report, omitted};
+
+/// Consul's default limits of a transaction.
+const MAX_TXN_BYTES: usize = 512 * 1024;
+const MAX_TXN_OPS: usize = 64;
+
+pub(in crate::consul) async fn roll_back(
+    consul: &Consul,
+    target: &Target<'_>,
+    dry_run: bool,
+    report: &mut Report,
+) -> Result<()> {
+    let first = plan(consul, target, report).await?;
+    let deleted = first.changes.iter().filter(|change| change.entry.is_none()).count();
+    report.tally("keys", first.changes.len() - deleted, first.unchanged);
+    report.note(format!("The rollback deletes {} in Consul.", count(deleted, "key")));
+    for key in &first.locked {
+        report.differ(format!("key {key}"), "it is locked in Consul: stop its holder");
+    }
+    if dry_run {
+        return Ok(());
+    }
+    let mut refusals = BTreeMap::new();
+    let mut pending: Vec<_> = batches(&first.changes, MAX_TXN_BYTES)
+        .flat_map(|batch| batch.chunks(MAX_TXN_OPS))
+        .collect();
+    while let Some(batch) = pending.pop() {
+        let response = write(consul, batch).await?;
+        match (consul.check("the write", &response), batch) {
+            (Ok(()), _) => {}
+            (Err(error), _) if !matches!(response.status.as_u16(), 400 | 409 | 413) => {
+                return Err(error);
+            }
+            (Err(error), [change]) => _ = refusals.insert(&change.key, format!("{error:#}")),
+            (Err(_), _) => pending.extend(batch.chunks(batch.len().div_ceil(2))),
+        }
+    }
+    let last = plan(consul, target, report).await?;
+    let newly_locked = last.locked.iter().filter(|key| !first.locked.contains(key));
+    for key in last.changes.iter().map(|change| &change.key).chain(newly_locked) {
+        match refusals.get(key) {
+            Some(refusal) => report.omit(omitted::KEYS, format!("key {key}"), refusal),
+            None => report
+                .differ(format!("key {key}"), "it changed during the rollback: stop its writers"),
+        }
+    }
+    Ok(())
+}
+
+async fn plan(consul: &Consul, target: &Target<'_>, report: &mut Report) -> Result<Plan> {
+    let rows = target.api.read_all::<Vec<Row>>(ALL_KEYS).await?;
+    ensure!(rows.visibility.why().is_none(), "the token may not read all keys of Remora");
+    if rows.omitted > 0 {
+        report.omit(
+            omitted::KEYS,
+            count(rows.omitted, "key"),
+            "Consul's API cannot carry a name that is not UTF-8",
+        );
+    }
+    let keys = rows.items.into_iter().map(Row::into_pair).collect::<Result<_>>()?;
+    let ours = Snapshot { keys, ..Snapshot::default() };
+    ours.report_omissions(report);
+    Ok(diff(&ours, &read_source(consul, "").await?.keys, |_| true))
+}
+
+async fn write(consul: &Consul, batch: &[Change]) -> Result<Response> {
+    let body = serde_json::to_vec(&transaction(batch))?;
+    match batch {
+        // Base64 makes a value near the limit too large for a transaction.
+        [Change { key, entry: Some(entry), expected_index }]
+            if body.len() > MAX_TXN_BYTES && fits_in_url(key) =>
+        {
+            let path = format!("/v1/kv/{}?flags={}&cas={expected_index}", escape(key), entry.flags);
+            let response = consul.request(Method::PUT, &path, entry.value.clone().into()).await?;
+            // Consul redirects a name such as `a//b` to another key.
+            let status = if response.status.is_redirection() {
+                StatusCode::BAD_REQUEST
+            } else {
+                response.status
+            };
+            Ok(Response { status, ..response })
+        }
+        _ => consul.request(Method::PUT, "/v1/txn", body.into()).await,
+    }
+}

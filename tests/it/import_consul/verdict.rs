@@ -1,0 +1,166 @@
+//! The verdict of an import, the rights that it must not widen, and the way back.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+
+use serde_json::{Value, json};
+
+use remora_testkit::{Client, run_ok};
+
+use super::{assert_has, create_token, import, keys, lock};
+use crate::follow_consul::setup::{Setup, TOKEN, put, wait_until};
+
+fn may_read(client: &Client, secret: &str, key: &str) -> bool {
+    client.with_token(secret).get(&format!("/v1/kv/{key}")).unwrap().status != 403
+}
+
+fn reads(prefix: &str) -> String {
+    format!(r#"key_prefix "{prefix}" {{ policy = "read" }}"#)
+}
+
+fn path_of(token: &Value) -> String {
+    format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap())
+}
+
+#[test]
+fn a_token_that_would_gain_is_in_the_verdict_of_every_run() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let full: Value = (0..64).map(|n| (format!("k{n}"), "v")).collect();
+    let service = json!({ "Service": "Vault", "Meta": full });
+    put(
+        &setup.consul,
+        "/v1/catalog/register",
+        json!({ "Node": "n", "Address": "192.0.2.1", "Service": service }),
+    );
+    let token = put(
+        &setup.consul,
+        "/v1/acl/token",
+        json!({ "ServiceIdentities": [{ "ServiceName": "vault" }] }),
+    );
+    let name = format!("token {}", token["AccessorID"].as_str().unwrap());
+    for report in [
+        import(&setup, &["--dry-run"]),
+        import(&setup, &[]),
+        import(&setup, &["--accept", "sessions", "--accept", "token"]),
+        setup.follow(TOKEN).stop(),
+        setup.follow(TOKEN).stop(),
+        import(&setup, &["--follow", "--dry-run"]),
+    ] {
+        let report = report.unwrap_err();
+        assert_has(
+            &report,
+            &[&name, r#"would gain service:write on "Vault""#, "incomplete: acls (1);"],
+        );
+        assert!(!report.contains("difference"), "{report}");
+    }
+    assert_has(
+        &import(&setup, &["--json"]).unwrap_err(),
+        &[r#""complete": false"#, r#""kind": "acls""#],
+    );
+    assert_has(
+        &import(&setup, &["--accept", &name]).unwrap(),
+        &["Accepted omissions: acls (1)", "history"],
+    );
+    assert_ne!(setup.remora.get(&path_of(&token)).unwrap().status, 200);
+}
+
+#[test]
+fn a_follower_copies_revocations_and_undoes_none() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let policy = setup.create_policy("app", &reads(""));
+    let tokens =
+        [(); 3].map(|()| put(consul, "/v1/acl/token", json!({ "Policies": [{ "Name": "app" }] })));
+    let [there, here, narrowed] =
+        tokens.each_ref().map(|token| token["SecretID"].as_str().unwrap());
+    let follower = setup.follow(TOKEN);
+    remora.delete(&path_of(&tokens[1])).unwrap();
+    put(consul, &format!("/v1/acl/policy/{policy}"), json!({ "Name": "app", "Rules": reads("a") }));
+    consul.delete(&path_of(&tokens[0])).unwrap();
+    wait_until("the changes arrive", || {
+        !may_read(remora, there, "a") && !may_read(remora, narrowed, "b")
+    });
+    assert_has(&follower.stop().unwrap_err(), &["1 difference"]);
+    assert!(may_read(remora, narrowed, "a") && !may_read(remora, here, "a"));
+}
+
+#[test]
+fn force_loosens_no_policy_of_a_token_that_must_not_gain() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let policy = setup.create_policy("app", &reads("a"));
+    let links = json!({ "Policies": [{ "Name": "app" }] });
+    let [revoked, unlinked] = [(); 2].map(|()| put(consul, "/v1/acl/token", &links));
+    let kept = create_token(&setup, links);
+    import(&setup, &[]).unwrap();
+    consul.delete(&path_of(&revoked)).unwrap();
+    put(consul, &path_of(&unlinked), "{}");
+    put(consul, &format!("/v1/acl/policy/{policy}"), json!({ "Name": "app", "Rules": reads("") }));
+    let accessor = revoked["AccessorID"].as_str().unwrap();
+    assert_has(
+        &import(&setup, &["--force"]).unwrap_err(),
+        &[&format!("{accessor} would gain key:read")],
+    );
+    assert!(!may_read(remora, &kept, "b"));
+    let created = || remora.get(&path_of(&unlinked)).unwrap().json()["CreateIndex"].clone();
+    let before = created();
+    import(&setup, &["--force", "--prune"]).unwrap();
+    assert!(may_read(remora, &kept, "b"));
+    assert_ne!(created(), before, "the token was present while its old policy was loosened");
+}
+
+#[test]
+fn a_rollback_makes_consuls_keys_equal_and_names_the_rest() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    put(consul, "/v1/kv/old", "1");
+    assert_has(&import(&setup, &["--roll-back"]).unwrap_err(), &["no import of keys"]);
+    import(&setup, &[]).unwrap();
+    remora.delete("/v1/kv/old").unwrap();
+    let names = (0..100).map(|n| n.to_string()).chain(["/a", "b//c", "d/../é\n"].map(String::from));
+    let set =
+        |key| json!({ "KV": { "Verb": "set", "Key": key, "Value": "AP8=", "Flags": u64::MAX } });
+    put(remora, "/v1/txn", names.map(set).collect::<Value>());
+    put(remora, "/v1/kv/large/value?flags=7", "x".repeat(512 * 1024));
+    import(&setup, &["--roll-back", "--dry-run"]).unwrap();
+    assert_eq!(keys(consul).len(), 1);
+    import(&setup, &["--roll-back"]).unwrap();
+    assert!(keys(consul) == keys(remora));
+    put(remora, "/v1/acl/policy", json!({ "Name": "later" }));
+    lock(remora, "leader", "release");
+    assert_has(&import(&setup, &["--roll-back"]).unwrap_err(), &["policy later", "lock on leader"]);
+}
+
+#[test]
+fn an_import_outlasts_a_429_or_a_500_on_each_route() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    put(&setup.consul, "/v1/kv/a", "1");
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let consul = setup.consul.with_token(TOKEN);
+    std::thread::spawn(move || {
+        let mut seen = std::collections::BTreeSet::new();
+        for mut stream in listener.incoming().flatten() {
+            let head: Vec<_> = BufReader::new(&stream)
+                .lines()
+                .map(Result::unwrap)
+                .take_while(|line| !line.is_empty())
+                .collect();
+            let path = head[0].split(' ').nth(1).unwrap();
+            let (status, body) = if seen.insert(path.to_owned()) {
+                ([429, 500][seen.len() % 2], String::new())
+            } else {
+                consul.get(path).map(|response| (response.status, response.text())).unwrap()
+            };
+            write!(stream, "HTTP/1.0 {status} X\r\n\r\n{body}").unwrap();
+        }
+    });
+    let token = setup.remora.get("/v1/acl/token/self").unwrap().json()["SecretID"].clone();
+    run_ok(&setup.server, &format!("remora import consul --from {address} --token {token}"));
+    assert_eq!(keys(&setup.remora), keys(&setup.consul));
+}
