@@ -172,7 +172,7 @@ fn a_key_set_is_fetched_through_the_proxy() {
 fn a_check_of_the_node_is_migrated_applies_to_its_services_and_is_reloaded() {
     let agent = Agent::start(AgentSpec::server("server").with("services: [{ name: web }]"));
     let migrate = r#"echo 'check { name = "disk" ttl = "1h" }' > consul.hcl; cp *.yaml original
-        remora migrate consul.hcl | sed -n '/^checks:/,/^$/p' >> *.yaml; remora reload"#;
+        remora migrate consul.hcl | awk '/^[a-z]/ { on = /^checks:/ } on' >> *.yaml; remora reload"#;
     run_ok(&agent, migrate);
     assert_eq!(passing(&agent.client(), "web"), 0);
     run_ok(&agent, "cp original *.yaml; remora reload");

@@ -149,7 +149,7 @@ fn the_mirror_outlasts_restarts_lost_rights_and_a_lost_consul() {
     let process = setup.start_consul();
     let own_rules = r#"acl = "write" operator = "read" agent_prefix "" { policy = "read" }
         session_prefix "" { policy = "read" } query_prefix "" { policy = "write" }"#;
-    let all_rules = format!(r#"{own_rules} {READ_CATALOG} key_prefix "" {{ policy = "read" }}"#);
+    let all_rules = format!(r#"{own_rules} {READ_CATALOG} key_prefix "" {{ policy = "list" }}"#);
     let create_token = || {
         let id = setup.create_policy("import", &all_rules);
         put(consul, "/v1/acl/token", json!({ "SecretID": SECRET, "Policies": [{ "ID": id }] }));
@@ -181,7 +181,7 @@ fn the_mirror_outlasts_restarts_lost_rights_and_a_lost_consul() {
         put(consul, &format!("/v1/kv/{key}"), "consul");
     }
 
-    let report = setup.import(SECRET, &[]).finish().unwrap();
+    let report = setup.import(SECRET, &[]).finish().unwrap_err();
     assert!(
         report.contains("a Consul agent runs there") && passing(remora, "web") == 0,
         "{report}"
@@ -197,7 +197,7 @@ fn the_mirror_outlasts_restarts_lost_rights_and_a_lost_consul() {
     drop(edge);
     put(consul, "/v1/catalog/register", external(2));
     assert!(setup.import(SECRET, &[]).finish().unwrap_err().contains("instance db on db1"));
-    setup.import(SECRET, &["--force"]).finish().unwrap();
+    setup.import(SECRET, &["--force", "--accept=agents", "--accept=mesh"]).finish().unwrap();
 
     // The follower crashes, and both sides change before it is back.
     drop(setup.follow(SECRET));

@@ -88,7 +88,7 @@ fn jobs_log_in_by_their_own_identity_through_any_agent() {
     // The issuer isn't running yet.
     let answer = login(&edge.client(), &old.sign(&task));
     assert_eq!(answer.status, 500);
-    assert!(answer.text().contains("fetching keys: Get \"http://"), "{}", answer.text());
+    assert!(answer.text().contains("cannot be fetched: connection refused"), "{}", answer.text());
     let mut issuer = App::start(&old.keys(), loopback, 4646);
     let token = ok_json(&login(&edge.client(), &old.sign(&task)));
     assert_eq!(token["Roles"][0]["Name"], "nomad-tasks-default");

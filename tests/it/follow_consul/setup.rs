@@ -121,7 +121,7 @@ impl Setup {
     }
 
     pub fn follow(&self, token: &str) -> Import {
-        let import = self.import(token, &["--follow"]);
+        let import = self.import(token, &["--follow", "--accept=sessions", "--accept=mesh"]);
         import.wait_for("following Consul");
         import
     }

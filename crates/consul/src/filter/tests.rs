@@ -265,10 +265,10 @@ fn rows_have_every_selectable_field() {
                 matches!(datum, Datum::TextMap(_) | Datum::Addresses(_))
             }
             Kind::Part(_) | Kind::Parts(_) => {
-                matches!(datum, Datum::Part(_) | Datum::Nothing)
+                matches!(datum, Datum::Part(_) | Datum::Parts(_) | Datum::Nothing)
             }
         };
-        assert!(fits || ["Kind", "Proxy", "Connect"].contains(name), "{name}");
+        assert!(fits || ["Kind", "PeerName", "Proxy", "Connect"].contains(name), "{name}");
     }
 }
 

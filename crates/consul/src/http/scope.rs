@@ -17,13 +17,16 @@ struct Scope {
     why: &'static str,
 }
 
-const SCOPES: [Scope; 3] = [
+const NAMESPACES: &str = "Namespaces are a Consul Enterprise feature";
+const SCOPES: [Scope; 4] = [
+    // Consul's free edition also refuses `?ns=default`.
+    Scope { params: &["ns"], header: None, fields: &[], local: "", why: NAMESPACES },
     Scope {
-        params: &["ns", "authmethod-ns"],
+        params: &["authmethod-ns"],
         header: Some("X-Consul-Namespace"),
         fields: &["Namespace"],
         local: "default",
-        why: "Namespaces are a Consul Enterprise feature",
+        why: NAMESPACES,
     },
     Scope {
         params: &["partition"],

@@ -86,8 +86,14 @@ async fn settings_of_auth_methods_and_rules_work_or_are_refused() {
         ("auth-method", "TokenNameFormat", json!("a"), 500, "TokenNameFormat is not supported"),
         ("auth-method", "Name", json!("JOBS"), 200, r#""Name":"jobs""#),
         ("binding-rule", "BindVars", json!({ "Name": "" }), 200, r#""AuthMethod":"jobs""#),
-        ("binding-rule", "BindVars", json!({ "Name": "a" }), 500, "are not supported"),
-        ("binding-rule", "BindType", json!("templated-policy"), 500, "are not supported"),
+        ("binding-rule", "BindVars", json!({ "Name": "a" }), 500, "BindVars needs"),
+        (
+            "binding-rule",
+            "BindType",
+            json!("templated-policy"),
+            400,
+            "Invalid templated policy Name: a",
+        ),
         ("binding-rule", "Selector", json!("value.a != b"), 500, "maps no claim to"),
     ] {
         let mut body = if kind == "auth-method" { method.clone() } else { rule.clone() };
@@ -95,4 +101,10 @@ async fn settings_of_auth_methods_and_rules_work_or_are_refused() {
         let response = put(&api, &format!("/v1/acl/{kind}"), &body).await;
         assert!(response.status == status && response.body.contains(expected), "{response:?}");
     }
+    let templated = json!({ "AuthMethod": "jobs", "BindType": "templated-policy", "BindName": "builtin/node", "BindVars": { "name": "a" } });
+    let stored = put(&api, "/v1/acl/binding-rule", &templated).await.json();
+    assert_eq!(
+        (&stored["BindName"], &stored["BindVars"]),
+        (&templated["BindName"], &templated["BindVars"])
+    );
 }

@@ -41,7 +41,7 @@ async fn a_session_has_the_given_fields_and_consuls_defaults() {
     for (body, differs) in [
         ("", json!({})),
         ("null", json!({})),
-        (r#"{"Bogus":1,"Namespace":"x","node_checks":["x"],"lock_delay":"7s"}"#, json!({})),
+        (r#"{"Bogus":1,"Namespace":"default","node_checks":["x"],"lock_delay":"7s"}"#, json!({})),
         (
             r#"{"name":"low","TTL":"15.0s","lockdelay":"1ms","BEHAVIOR":"delete"}"#,
             json!({"Name": "low", "TTL": "15.0s", "LockDelay": 1_000_000, "Behavior": "delete"}),

@@ -462,8 +462,7 @@ async fn grpc_calls_require_the_same_permissions() {
             continue;
         }
         walked += 1;
-        let odd = matches!(call, Call::Hash | Call::HashKv | Call::Defragment | Call::Snapshot);
-        let [nobody, stranger, denied] = if odd { ["2"; 3] } else { ["3", "16", "7"] };
+        let [nobody, stranger, denied] = ["3", "16", "7"];
         let for_users = call.right() == CallPermission::User;
         assert_eq!(code(&api, call, "", None).await, nobody, "{call:?} by nobody");
         assert_eq!(code(&api, call, "x.y", None).await, stranger, "{call:?} by a stranger");

@@ -152,7 +152,7 @@ fn a_service_is_translated_with_all_its_checks_or_reported() {
         "services.kind: ",
         "\"script\" is left out",
         "\"docker\" is left out",
-        "\"disk\" is left out",
+        "checks:\n  - name: disk",
     ] {
         assert!(output.yaml.contains(expected), "{expected}\n{}", output.yaml);
     }
