@@ -147,6 +147,22 @@ fn a_session_check_passes_while_its_session_lives() {
         put(&client, &format!("/v1/session/destroy/{}", session["ID"].as_str().unwrap()), "");
     }
     assert_eq!(passing(&client, "esm"), 0);
+
+    let base = json!({ "Node": "n", "CheckID": "base", "Status": "passing" });
+    put(
+        &client,
+        "/v1/catalog/register",
+        json!({ "Node": "n", "SkipNodeUpdate": true, "Check": base }),
+    );
+    for (name, check) in [("esm", "base"), ("dependent", "c")] {
+        put(
+            &client,
+            "/v1/session/create",
+            json!({ "Node": "n", "Name": name, "NodeChecks": [check] }),
+        );
+    }
+    put(&client, "/v1/catalog/deregister", json!({ "Node": "n", "CheckID": "base" }));
+    assert_eq!(client.get("/v1/session/list").unwrap().json(), json!([]));
 }
 
 #[test]

@@ -214,10 +214,13 @@ fn a_rollback_carries_deletions_leases_and_the_order_of_a_lock() {
     let agent = Agent::start(AgentSpec::server("one"));
     let (_etcd, old, new) = start_filled_etcd(&agent);
     let import = format!("remora import etcd --from {}:2379", agent.spec.loopback.0);
-    assert_fails(&agent, &format!("{import} --roll-back"), "etcd has later writes");
+    assert_fails(&agent, &format!("{import} --roll-back"), "no record of an import");
     run_ok(&agent, &format!("set -e; {import}; {new} del --prefix many/1; {new} put a 3
          for key in z a m; do {new} put lock/$key 1 --lease $({new} lease grant 600 | cut -d' ' -f2); done
-         {import} --roll-back"));
+         {new} lease grant 600; {old} put late 1"));
+    assert_fails(&agent, &format!("{import} --roll-back"), "etcd has later writes to 1 key");
+    let roll_back = format!("{import} --roll-back --accept passwords");
+    run_ok(&agent, &format!("{old} del late && {roll_back} && {roll_back}"));
     for read in
         ["get '' --prefix | sha256sum", "get lock/ --prefix --sort-by CREATE", "lease list | sort"]
     {

@@ -35,6 +35,9 @@ pub struct AgentStatus {
     pub cluster_id: String,
     /// Changes with a restore or a forced recovery, which can undo acknowledged writes.
     pub history_id: String,
+    /// etcd's revision at the last import. Only servers know it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub imported_revision: Option<i64>,
     pub leader: Option<u64>,
     pub leader_address: Option<SocketAddr>,
     pub term: u64,

@@ -16,6 +16,8 @@ use std::path::Path;
 use anyhow::Result;
 use serde_json::Value;
 
+use remora_client::Client;
+
 use super::report::{Report, omitted};
 use crate::usage;
 use follow::Follower;
@@ -40,6 +42,12 @@ pub struct Options<'a> {
     pub state: &'a Path,
 }
 
+/// Returns whether Remora's anonymous token has any policy, role or identity.
+pub(crate) async fn has_anonymous_rights(api: &Client) -> Result<bool> {
+    let token = api.object(items::Kind::Token, items::ANONYMOUS).await?;
+    Ok(!items::LINKS.iter().filter_map(|list| token.get(*list)).all(items::is_blank))
+}
+
 /// Returns Consul's `/v1/agent/self`, and what can be copied from it.
 async fn inspect(
     args: &Options<'_>,
@@ -58,16 +66,18 @@ async fn inspect(
 
 /// Makes Consul's keys equal to Remora's.
 pub async fn roll_back(args: &Options<'_>, consul: &Consul, target: &Target<'_>) -> Result<Report> {
-    let (_, scope) = inspect(args, consul, target, &mut Report::default()).await?;
-    let origins = Origins::load(args.state, &target.identity().await?.cluster)?;
-    if origins.keys.is_empty() && !args.force {
+    let (agent, scope) = inspect(args, consul, target, &mut Report::default()).await?;
+    let mut origins = Origins::load(args.state, &target.identity().await?.cluster)?;
+    if origins.key_index == 0 && !args.force {
         return Err(usage(
-            "no import of keys into this cluster is recorded (see --state); --force replaces Consul's keys anyway",
+            "no complete import of keys into this cluster is recorded (see --state); --force \
+             replaces Consul's keys anyway",
         ));
     }
     let mut report = Report::default();
     acl::report_not_rolled_back(consul, target, &scope, &mut report).await?;
-    keys::roll_back(consul, target, args.dry_run, &mut report).await?;
+    let max_value = field(&agent, "/DebugConfig/KVMaxValueSize").as_u64().unwrap_or(u64::MAX);
+    keys::roll_back(consul, target, args, max_value, &mut origins, &mut report).await?;
     report.note("The catalog is not copied: register what has no Consul agent again.");
     Ok(report)
 }
@@ -106,7 +116,6 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
         .await?;
         obstacles.check(force)?;
         if !args.dry_run {
-            origins.save()?;
             let rejections = acl::apply(target, &acls, &mut origins).await?;
             acl::compare(consul, target, &scope, &rejections, &origins, &mut report).await?;
         }
@@ -133,11 +142,12 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
         return Ok(report);
     }
 
-    origins.save()?;
     // ACLs first, so that no key is ever less protected than in Consul.
     target.console.note("copying");
     let rejections = acl::apply(target, &acls, &mut origins).await?;
     keys::apply(target, &keys.changes).await?;
+    origins.key_index = keys.source.index;
+    origins.save()?;
     catalog::apply(target, &nodes, &mut report).await?;
     let checkpoint = follower.as_ref().map(|it| it.record(&keys, nodes)).transpose()?;
     drop(keys);

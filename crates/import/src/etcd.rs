@@ -28,6 +28,7 @@ use remora_text::units::count;
 use remora_tls::ClientFiles;
 
 use super::report::{Report, omitted};
+use crate::consul::has_anonymous_rights;
 use crate::{Console, with_hint};
 use compare::Baseline;
 use upload::upload;
@@ -73,8 +74,9 @@ pub async fn import(
     let summary = upload(&api, snapshot, params, console).await?;
     let mut report = describe(&summary);
     if leaves_catalog_open {
-        let why = "anonymous clients can register services, and checks that fetch any URL: give the \
-                   catalog's clients tokens, and run `remora acl enable`";
+        let why = "anonymous clients may be able to register services, and checks that fetch any URL: \
+                   give the catalog's clients tokens, run `remora acl enable`, and leave the \
+                   anonymous token without policies";
         report.omit(omitted::OPEN_CATALOG, "etcd's denial of anonymous clients", why);
     }
     if is_etcd_open && summary.auth_enabled {
@@ -104,7 +106,7 @@ pub async fn import(
 async fn stays_open(api: &Client) -> Result<bool> {
     let acl = api.acl_settings().await?;
     if acl.enabled {
-        return Ok(acl.default_policy == "allow");
+        return Ok(acl.default_policy == "allow" || has_anonymous_rights(api).await?);
     }
     Ok(acl.feature_level.is_none()
         || api.service_summaries().await?.iter().any(|service| &*service.name != "consul"))

@@ -9,7 +9,7 @@ mod report;
 use tokio::sync::watch;
 
 use remora_text::errors::error_message;
-use remora_text::units::Unit;
+use remora_text::units::{Unit, count};
 
 pub use report::{Report, Tally};
 
@@ -35,4 +35,18 @@ fn usage(message: impl ToString) -> anyhow::Error {
 
 fn with_hint(error: anyhow::Error, hint: &str) -> anyhow::Error {
     anyhow::anyhow!("{}; {hint}", error_message(&error))
+}
+
+/// Keeps a rollback from destroying what Remora has never had. `unseen` are the keys that it would
+/// overwrite or delete, and whose current version no import has copied.
+fn check_rollback(
+    peer: &str,
+    mut unseen: impl Iterator<Item = String>,
+    force: bool,
+) -> anyhow::Result<()> {
+    let Some(example) = unseen.next().filter(|_| !force) else { return Ok(()) };
+    Err(usage(format!(
+        "nothing was changed: {peer} has later writes to {}, such as {example:?}; --force discards them",
+        count(unseen.count() + 1, "key")
+    )))
 }

@@ -72,18 +72,54 @@ fn a_follower_copies_revocations_and_undoes_none() {
     let Setup { consul, remora, .. } = &setup;
     let policy = setup.create_policy("app", &reads(""));
     let tokens =
-        [(); 3].map(|()| put(consul, "/v1/acl/token", json!({ "Policies": [{ "Name": "app" }] })));
-    let [there, here, narrowed] =
+        [(); 4].map(|()| put(consul, "/v1/acl/token", json!({ "Policies": [{ "Name": "app" }] })));
+    let [there, here, narrowed, unlinked] =
         tokens.each_ref().map(|token| token["SecretID"].as_str().unwrap());
     let follower = setup.follow(TOKEN);
     remora.delete(&path_of(&tokens[1])).unwrap();
-    put(consul, &format!("/v1/acl/policy/{policy}"), json!({ "Name": "app", "Rules": reads("a") }));
+    put(remora, &path_of(&tokens[3]), "{}");
+    put(consul, &format!("/v1/acl/policy/{policy}"), json!({ "Name": "new", "Rules": reads("a") }));
     consul.delete(&path_of(&tokens[0])).unwrap();
     wait_until("the changes arrive", || {
         !may_read(remora, there, "a") && !may_read(remora, narrowed, "b")
     });
-    assert_has(&follower.stop().unwrap_err(), &["1 difference"]);
+    assert_has(&follower.stop().unwrap_err(), &["2 differences"]);
+    assert!(!may_read(remora, unlinked, "a"));
     assert!(may_read(remora, narrowed, "a") && !may_read(remora, here, "a"));
+}
+
+#[test]
+fn neither_a_refused_change_nor_a_restore_stops_a_narrowing() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let links = |name: &str| json!({ "Policies": [{ "Name": name }] });
+    let [loosened, narrowed] = ["a", "b"].map(|name| setup.create_policy(name, &reads(name)));
+    let moved = put(consul, "/v1/acl/token", links("a"));
+    import(&setup, &[]).unwrap();
+    setup.follow(TOKEN).stop().unwrap();
+    let own = put(remora, "/v1/acl/token", links("a"));
+    let token = remora.get("/v1/acl/token/self").unwrap().json()["SecretID"].clone();
+    run_ok(&setup.server, &format!("remora snapshot save --token {token} old.snap"));
+    put(consul, &path_of(&moved), links("b"));
+    for (id, name, prefix) in [(loosened, "a", ""), (narrowed, "b", "bb")] {
+        put(
+            consul,
+            &format!("/v1/acl/policy/{id}"),
+            json!({ "Name": name, "Rules": reads(prefix) }),
+        );
+    }
+    let rights = |token: &Value| {
+        ["a", "b", "bb"].map(|key| may_read(remora, token["SecretID"].as_str().unwrap(), key))
+    };
+    for _ in 0..2 {
+        // Each run has at least one round: the first copies the policy, the second its token.
+        setup.follow(TOKEN).stop().unwrap_err();
+        assert_has(&setup.follow(TOKEN).stop().unwrap_err(), &["policy a"]);
+        assert_eq!([rights(&moved), rights(&own)], [[false, false, true], [true, false, false]]);
+        let url = format!("http://{}/v1/snapshot", setup.server.spec.loopback.http());
+        run_ok(&setup.server, &format!("curl -fT old.snap -H X-Consul-Token:{token} {url}"));
+    }
 }
 
 #[test]
@@ -118,7 +154,7 @@ fn a_rollback_makes_consuls_keys_equal_and_names_the_rest() {
     let _consul = setup.start_consul();
     let Setup { consul, remora, .. } = &setup;
     put(consul, "/v1/kv/old", "1");
-    assert_has(&import(&setup, &["--roll-back"]).unwrap_err(), &["no import of keys"]);
+    assert_has(&import(&setup, &["--roll-back"]).unwrap_err(), &["no complete import"]);
     import(&setup, &[]).unwrap();
     remora.delete("/v1/kv/old").unwrap();
     let names = (0..100).map(|n| n.to_string()).chain(["/a", "b//c", "d/../é\n"].map(String::from));
@@ -126,6 +162,9 @@ fn a_rollback_makes_consuls_keys_equal_and_names_the_rest() {
         |key| json!({ "KV": { "Verb": "set", "Key": key, "Value": "AP8=", "Flags": u64::MAX } });
     put(remora, "/v1/txn", names.map(set).collect::<Value>());
     put(remora, "/v1/kv/large/value?flags=7", "x".repeat(512 * 1024));
+    put(consul, "/v1/kv/late", "1");
+    assert_has(&import(&setup, &["--roll-back"]).unwrap_err(), &["later writes to 1 key"]);
+    consul.delete("/v1/kv/late").unwrap();
     import(&setup, &["--roll-back", "--dry-run"]).unwrap();
     assert_eq!(keys(consul).len(), 1);
     import(&setup, &["--roll-back"]).unwrap();

@@ -14,6 +14,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use remora_admin_api::{AclRequest, DefaultPolicyParam};
 use remora_client::Error;
+use remora_text::printable;
 
 use super::catalog;
 use super::client::Consul;
@@ -50,10 +51,17 @@ pub(super) struct Scope {
     kinds: Vec<Kind>,
     datacenter: String,
     allows_by_default: bool,
-    key_list_policy: bool,
 }
 
 impl Scope {
+    /// Returns whether Consul restricts listing keys, and Remora does not. A restart of Consul can
+    /// change that at any time.
+    async fn lacks_key_list_policy(&self, consul: &Consul, target: &Target<'_>) -> Result<bool> {
+        Ok(self.kinds.contains(&Kind::Token)
+            && rights::has_key_list_policy(&consul.get("/v1/agent/self").await?.0)
+            && !target.api.acl_settings().await?.key_list_policy)
+    }
+
     /// Returns the list whose changes are the most urgent to follow.
     pub(super) fn watched(&self) -> &'static str {
         if self.kinds.contains(&Kind::Token) {
@@ -140,6 +148,12 @@ pub(super) async fn plan(
     obstacles: &mut Obstacles,
     report: &mut Report,
 ) -> Result<Plan> {
+    if origins.enter_history(target.identity().await?.history) && matches!(mode, Mode::Follow) {
+        target.console.note(
+            "Remora was restored: copying ACLs again, except missing tokens, which may have been \
+             revoked there. `remora import consul --only-acls --force` copies those",
+        );
+    }
     let (selection, items) = read_both(consul, target, scope).await?;
     let present = Present::new(&items);
     let (force, prune, dry_run) = match mode {
@@ -188,6 +202,11 @@ pub(super) async fn plan(
             obstacles
                 .refusals
                 .push(format!("delete {label} in Remora: it is outdated, and {reason}"));
+        }
+        if matches!(mode, Mode::Follow) && item.kind == Kind::Token && !is_kept(item) {
+            target
+                .console
+                .note(&printable(&format!("deleting {} in Remora: {reason}", item.label())));
         }
         if reason == INEFFECTIVE {
             report.skip(item.label(), reason);
@@ -272,10 +291,6 @@ pub(super) async fn plan(
             obstacles.refusals.push(format!("{} would gain {right}: {remedy}", token.label()));
         }
     }
-    deletions
-        .iter()
-        .chain(writes.iter().map(|(item, _)| item))
-        .for_each(|item| origins.set_outdated(item));
     for &kind in &scope.kinds {
         let created = writes.iter().filter(|(_, action)| *action == Action::Create);
         let all = created.map(|(item, _)| item).chain(&items);
@@ -286,10 +301,18 @@ pub(super) async fn plan(
         let copied = writes.iter().filter(|(item, _)| item.kind == kind).count();
         report.tally(kind.words().1, copied, unchanged.iter().filter(|of| **of == kind).count());
     }
+    if !obstacles.refusals.is_empty() {
+        // A follower still copies what it can, so that nothing delays a revocation.
+        deletions.retain(|item| item.kind == Kind::Token && in_consul.find(item).is_none());
+        let wanted = writes.into_iter().map(|(item, _)| item).filter(|item| {
+            present.find(item).is_none_or(|old| old.id == item.id && !is_own(&old.id))
+        });
+        writes = gains::independent(wanted, &items, &selection.copied, target.allows_by_default);
+    }
     Ok(Plan {
         writes,
         deletions,
-        enables_key_list_policy: scope.key_list_policy && !target.key_list_policy,
+        enables_key_list_policy: scope.lacks_key_list_policy(consul, target).await?,
     })
 }
 
@@ -309,23 +332,20 @@ pub(super) async fn follow(
     }
     ensure!(
         index >= origins.acl_index,
-        "Consul's index went backwards, as after a restore: stop the importer, and run `remora import consul --only-acls --force`"
+        "Consul's index went backwards, as after a restore: stop the importer, and run `remora import \
+         consul --only-acls --force --prune`, which deletes what Consul has lost"
     );
     origins.acl_index = index;
     let mut obstacles = Obstacles::default();
     let mut report = Report::default();
     let plan =
         plan(consul, target, scope, Mode::Follow, origins, &mut obstacles, &mut report).await?;
-    origins.save()?;
-    if let Err(refusal) = obstacles.check(true) {
-        // Nothing delays a revocation.
-        prune(target, &plan, Kind::Token).await?;
-        return Err(refusal);
-    }
     let rejections = apply(target, &plan, origins).await?;
     let rejections =
         rejections.into_iter().map(|((kind, id), why)| (format!("{} {id}", kind.words().0), why));
-    Ok((index, rejections.chain(report.into_omissions()).collect()))
+    let refusals = obstacles.refusals.into_iter().zip(1..);
+    let refusals = refusals.map(|(why, nth)| (format!("refused change {nth}"), why));
+    Ok((index, rejections.chain(refusals).chain(report.into_omissions()).collect()))
 }
 
 /// Writes the items, kind by kind, and deletes those that are gone.
@@ -334,11 +354,16 @@ pub(super) async fn apply(
     plan: &Plan,
     origins: &mut Origins,
 ) -> Result<Rejections> {
-    if plan.enables_key_list_policy
-        && let acl = target.api.acl_settings().await?
-        && !acl.key_list_policy
-    {
-        let default_policy = if acl.default_policy == "allow" {
+    for (item, action) in &plan.writes {
+        match action {
+            Action::Replace(_) => origins.set_deleted(item),
+            _ => origins.set_outdated(item),
+        }
+    }
+    plan.deletions.iter().for_each(|item| origins.set_deleted(item));
+    origins.save()?;
+    if plan.enables_key_list_policy {
+        let default_policy = if target.api.acl_settings().await?.default_policy == "allow" {
             DefaultPolicyParam::Allow
         } else {
             DefaultPolicyParam::Deny
@@ -438,6 +463,9 @@ pub(super) async fn compare(
     let (selection, items) = read_both(consul, target, scope).await?;
     let present = Present::new(&items);
     report_omissions(&selection, report);
+    if scope.lacks_key_list_policy(consul, target).await? {
+        report.differ("enable_key_list_policy", CHANGED);
+    }
     for item in extra::only_in_remora(&items, &selection.copied) {
         if origins.has(item) {
             match extra::label_with_holders(item, &items) {

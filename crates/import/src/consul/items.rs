@@ -35,6 +35,8 @@ pub(super) struct Item {
     pub(super) id: String,
     /// The fields to write, without the id. Links are by name, since ids may differ.
     pub(super) body: Map<String, Value>,
+    /// The ids of the linked policies and roles, by list and name.
+    link_ids: BTreeMap<(&'static str, String), String>,
 }
 
 impl Item {
@@ -55,8 +57,12 @@ impl Item {
         }
         normalize_variables(&mut body, "BindVars");
         body.retain(|name, value| name != "TokenNameFormat" || value != DEFAULT_NAME_FORMAT);
+        let mut link_ids = BTreeMap::new();
         for list in LINKS {
             let Some(Value::Array(links)) = body.get_mut(list) else { continue };
+            link_ids.extend(links.iter().filter_map(|link| {
+                Some(((list, link["Name"].as_str()?.to_owned()), link["ID"].as_str()?.to_owned()))
+            }));
             for link in links.iter_mut().filter_map(Value::as_object_mut) {
                 let is_builtin = link.get("ID").is_some_and(|id| BUILTIN.iter().any(|b| id == b));
                 link.remove(if is_builtin { "Name" } else { "ID" });
@@ -70,7 +76,22 @@ impl Item {
         {
             *time = humantime::format_rfc3339_nanos(parsed).to_string();
         }
-        Item { kind, id, body }
+        Item { kind, id, body, link_ids }
+    }
+
+    /// Returns the body with links by id, which the renaming of a policy or role does not change.
+    pub(super) fn linked_by_id(&self) -> Map<String, Value> {
+        let mut body = self.body.clone();
+        for list in LINKS {
+            let Some(Value::Array(links)) = body.get_mut(list) else { continue };
+            for link in links.iter_mut() {
+                if let Some(id) = self.link_ids.get(&(list, text_at(link, "/Name").to_owned())) {
+                    *link = id.as_str().into();
+                }
+            }
+            links.sort_by_cached_key(Value::to_string);
+        }
+        body
     }
 
     pub(super) fn text(&self, name: &str) -> &str {

@@ -23,7 +23,13 @@ pub(super) struct Origins {
     /// The index of Consul's tokens at that time.
     #[serde(default)]
     pub(super) acl_index: u64,
+    /// The id of the history of Remora in which `versions` were copied.
+    #[serde(default)]
+    history: String,
     pub(super) keys: BTreeSet<String>,
+    /// The index up to which Remora has got all of Consul's keys; 0 until a copy is complete.
+    #[serde(default)]
+    pub(super) key_index: u64,
     #[serde(skip)]
     path: PathBuf,
 }
@@ -33,7 +39,7 @@ fn name(item: &Item) -> String {
 }
 
 fn version(item: &Item) -> Vec<u8> {
-    let mut body = item.body.clone();
+    let mut body = item.linked_by_id();
     body.remove("SecretID");
     Sha256::digest(serde_json::Value::from(body).to_string()).into_iter().take(8).collect()
 }
@@ -73,8 +79,23 @@ impl Origins {
         self.versions.insert(name(item), version(item));
     }
 
-    /// Makes the next round copy the item again, if Consul has it.
+    /// Makes the next round compare the item with Remora's.
     pub(super) fn set_outdated(&mut self, item: &Item) {
+        self.versions.entry(name(item)).and_modify(Vec::clear);
+    }
+
+    /// Makes all items outdated, and returns true, if Remora was restored since they were copied.
+    pub(super) fn enter_history(&mut self, history: String) -> bool {
+        let is_restored = self.history != history && !self.versions.is_empty();
+        if is_restored {
+            self.versions.values_mut().for_each(Vec::clear);
+        }
+        self.history = history;
+        is_restored
+    }
+
+    /// Records that the importer itself deletes the item, so that it may be created again.
+    pub(super) fn set_deleted(&mut self, item: &Item) {
         self.versions.remove(&name(item));
     }
 

@@ -89,7 +89,7 @@ impl Side<'_> {
         }
     }
 
-    async fn leases(&self) -> Result<BTreeMap<i64, ()>> {
+    pub(super) async fn leases(&self) -> Result<BTreeMap<i64, ()>> {
         let list = self.call(&pb::LeaseLeasesRequest {}).await?;
         Ok(list.leases.iter().map(|lease| (lease.id, ())).collect())
     }

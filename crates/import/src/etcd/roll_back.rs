@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use remora_admin_api::ImportParams;
+use remora_admin_api::{AgentStatus, ImportParams};
 use remora_client::Client;
 use remora_etcd_proto::{self as pb, KeyValue};
 use remora_text::units::count;
@@ -15,7 +15,7 @@ use super::compare::{Side, diff_accounts, key_name};
 use super::member::{Member, fetch_snapshot};
 use super::{Connection, use_login};
 use crate::report::{Report, omitted};
-use crate::{Console, usage};
+use crate::{Console, check_rollback, usage};
 
 /// Keys in one response. Even the largest values fit.
 const PAGE_KEYS: usize = 64;
@@ -34,15 +34,21 @@ pub async fn roll_back(
         use_login(&mut api, connection.login.as_ref());
     }
     let ours = read(&api).await?;
-    let revision = api.status().await?.revision;
-    if revision < snapshot.revision && !params.force {
-        return Err(usage(format!(
-            "etcd's revision {} is above Remora's, {revision}, so etcd has later writes, such as those of \
-             an earlier rollback; --force replaces its keys anyway",
-            snapshot.revision
-        )));
+    let AgentStatus { revision, imported_revision, .. } = api.status().await?.value;
+    if imported_revision.is_none_or(|imported| imported > snapshot.revision) && !params.force {
+        return Err(usage(
+            "this agent is no server, or has no record of an import from this etcd; --force \
+             replaces etcd's keys anyway",
+        ));
     }
+    let unseen = snapshot.keys.iter().filter(|entry| {
+        Some(entry.mod_revision) > imported_revision && !is_same(Some(entry), ours.get(&entry.key))
+    });
+    check_rollback("etcd", unseen.map(|entry| key_name(&entry.key)), params.force)?;
     let mut report = Report::default();
+    if !snapshot.users.is_empty() {
+        report.omit(omitted::COMPARISON, "passwords", "repeat in etcd any that changed in Remora");
+    }
     for (name, _) in diff_accounts(&Side::Etcd(&member), &Side::Remora(&api)).await?.concat() {
         report.omit(
             omitted::ACLS,
@@ -61,15 +67,19 @@ pub async fn roll_back(
     leased.sort_by_key(|entry| entry.create_revision);
     report.tally("keys", leased.len() + plain.len(), ours.len() - leased.len() - plain.len());
     let gone = theirs.keys().filter(|key| !ours.contains_key(*key)).count();
-    report.note(format!(
-        "The rollback deletes {} in etcd, and copies no changed passwords.",
-        count(gone, "key")
-    ));
+    report.note(format!("The rollback deletes {} in etcd.", count(gone, "key")));
     report.note(format!(
         "Copied keys get new revisions. Clients have seen revisions up to {revision}."
     ));
     if params.dry_run {
         return Ok(report);
+    }
+    let leases = Side::Remora(&api).leases().await?;
+    // They are granted again, with their full TTL.
+    for &id in leases.keys() {
+        if has_lease(&member, id).await? {
+            member.call(&pb::LeaseRevokeRequest { id }).await?;
+        }
     }
     let deletions = stream::iter(deleted).map(async |key| {
         member
@@ -83,7 +93,14 @@ pub async fn roll_back(
         .buffer_unordered(CONCURRENCY)
         .try_collect::<()>()
         .await?;
-    copy_leased(&member, &api, &leased).await?;
+    for entry in leased {
+        if copy_lease(&member, &api, entry.lease).await? {
+            put(&member, entry).await?;
+        }
+    }
+    for &id in leases.keys() {
+        copy_lease(&member, &api, id).await?;
+    }
 
     member.log_in(connection.login.as_ref()).await?;
     let theirs = by_name(member.snapshot().await?.keys);
@@ -120,18 +137,15 @@ async fn put(member: &Member<'_>, entry: &KeyValue) -> Result<()> {
     written.map(drop).with_context(|| format!("key {}", key_name(&entry.key)))
 }
 
-/// Copies keys one at a time, each after its lease, unless that has expired meanwhile.
-async fn copy_leased(member: &Member<'_>, api: &Client, entries: &[&KeyValue]) -> Result<()> {
-    for entry in entries {
-        let request = pb::LeaseTimeToLiveRequest { id: entry.lease, keys: false };
-        let ttl = api.call(&request).await?.granted_ttl;
-        if ttl <= 0 {
-            continue;
-        }
-        if member.call(&request).await?.granted_ttl <= 0 {
-            member.call(&pb::LeaseGrantRequest { id: entry.lease, ttl }).await?;
-        }
-        put(member, entry).await?;
+async fn has_lease(member: &Member<'_>, id: i64) -> Result<bool> {
+    Ok(member.call(&pb::LeaseTimeToLiveRequest { id, keys: false }).await?.granted_ttl > 0)
+}
+
+/// Grants a lease unless etcd has it. Returns false if it has expired in Remora.
+async fn copy_lease(member: &Member<'_>, api: &Client, id: i64) -> Result<bool> {
+    let ttl = api.call(&pb::LeaseTimeToLiveRequest { id, keys: false }).await?.granted_ttl;
+    if ttl > 0 && !has_lease(member, id).await? {
+        member.call(&pb::LeaseGrantRequest { id, ttl }).await?;
     }
-    Ok(())
+    Ok(ttl > 0)
 }

@@ -95,10 +95,15 @@ pub(super) fn end_unbound(change_set: &mut ChangeSet<'_>) {
 }
 
 /// Like `end_unbound`, but skips the first `earlier` changes, whose sessions have ended already.
-pub(super) fn end_unbound_after(change_set: &mut ChangeSet<'_>, earlier: usize) {
-    if change_set.base().sessions.rows.is_empty() {
-        return;
+pub(super) fn end_unbound_after(change_set: &mut ChangeSet<'_>, mut earlier: usize) {
+    // The end of a session can fail a check of the type `session`, to which others are bound.
+    while !change_set.base().sessions.rows.is_empty() && earlier < change_set.rows().len() {
+        let skipped = std::mem::replace(&mut earlier, change_set.rows().len());
+        end_directly_unbound(change_set, skipped);
     }
+}
+
+fn end_directly_unbound(change_set: &mut ChangeSet<'_>, earlier: usize) {
     let mut nodes: Vec<Folded> = Vec::new();
     let mut checks: Vec<CheckKey> = Vec::new();
     for row in change_set.rows().get(earlier..).unwrap_or_default() {

@@ -51,6 +51,11 @@ impl ImportRecord {
 }
 
 impl State {
+    /// Returns etcd's revision at the last import.
+    pub fn imported_revision(&self) -> Option<Revision> {
+        Some(self.import.as_ref()?.head.summary.source_revision)
+    }
+
     /// Returns the summary of the last import, if it was staged under this id.
     pub fn import_summary(&self, id: u128) -> Option<&ImportSummary> {
         let head = &self.import.as_ref()?.head;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use remora_access::{Grants, Resource, Template};
 
-use super::super::items::{Item, Kind, Present, text_at};
+use super::super::items::{Action, Item, Kind, Present, text_at};
 
 /// The texts of all rules of a token.
 type Texts = BTreeSet<String>;
@@ -108,4 +108,28 @@ pub(super) fn by_update<'a>(
         }
     }
     gains.into_values().collect()
+}
+
+/// Returns the writes that are safe while others are refused: they take no name from another item,
+/// link only what Remora has as Consul has it, and let no token gain a right.
+pub(super) fn independent(
+    wanted: impl Iterator<Item = Item>,
+    items: &[Item],
+    copied: &[Item],
+    allows: bool,
+) -> Vec<(Item, Action)> {
+    let present = Present::new(items);
+    let mut writes: Vec<(Item, Action)> = Vec::new();
+    for item in wanted.filter(|item| matches!(item.kind, Kind::Policy | Kind::Role | Kind::Token)) {
+        let is_equal = |link: &&Item| matches!(present.action(link), Action::Keep(_));
+        let written: Vec<_> = writes.iter().map(|(other, _)| other).chain([&item]).collect();
+        if present.namesake(&item).is_none_or(|old| old.id == item.id)
+            && item.linked(copied).iter().all(is_equal)
+            && (item.kind == Kind::Token || by_update(items, copied, &written, allows).is_empty())
+        {
+            let action = present.action(&item);
+            writes.push((item, action));
+        }
+    }
+    writes
 }

@@ -66,8 +66,10 @@ pub(in crate::consul) async fn check_access(
         report.note("Consul's default policy is allow, and Remora's is deny: tokens may do less.");
     }
     scope.allows_by_default = allows;
-    scope.key_list_policy = field(agent, "/DebugConfig/ACLEnableKeyListPolicy") == true;
-    if scope.key_list_policy && !target.key_list_policy {
+    if target.key_list_policy && !has_key_list_policy(agent) {
+        report.note("Only Remora has the key list policy enabled: tokens may list less.");
+    }
+    if has_key_list_policy(agent) && !target.key_list_policy {
         if target.feature_level < TEMPLATES_LEVEL {
             return Err(anyhow!(
                 "nothing was imported: `enable_key_list_policy` needs every agent of Remora upgraded"
@@ -83,6 +85,10 @@ pub(in crate::consul) async fn check_access(
     );
     scope.kinds.splice(..0, Kind::ACLS);
     Ok(scope)
+}
+
+pub(super) fn has_key_list_policy(agent: &Value) -> bool {
+    field(agent, "/DebugConfig/ACLEnableKeyListPolicy") == true
 }
 
 /// Servers filter their responses also for a client agent that has ACLs disabled.

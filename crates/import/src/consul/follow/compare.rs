@@ -81,6 +81,7 @@ pub(super) async fn compare_keys(
     checkpoint.misses = misses;
     if is_equal {
         checkpoint.history = history;
+        origins.key_index = source.index;
     }
     checkpoint.save(rounds.path)?;
     origins.save()

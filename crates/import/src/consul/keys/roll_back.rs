@@ -8,10 +8,13 @@ use http::{Method, StatusCode};
 use remora_client::{escape, fits_in_url};
 use remora_text::units::count;
 
+use super::super::Options;
 use super::super::client::{Consul, Response};
+use super::super::origins::Origins;
 use super::super::target::Target;
 use super::write::{batches, transaction};
 use super::{ALL_KEYS, Change, Plan, Row, Snapshot, diff, read_source};
+use crate::check_rollback;
 use crate::report::{Report, omitted};
 
 /// Consul's default limits of a transaction.
@@ -21,17 +24,32 @@ const MAX_TXN_OPS: usize = 64;
 pub(in crate::consul) async fn roll_back(
     consul: &Consul,
     target: &Target<'_>,
-    dry_run: bool,
+    args: &Options<'_>,
+    max_value: u64,
+    origins: &mut Origins,
     report: &mut Report,
 ) -> Result<()> {
     let first = plan(consul, target, report).await?;
+    let unseen = first.changes.iter().filter(|Change { key, expected_index, .. }| {
+        *expected_index > origins.key_index || *expected_index > 0 && !origins.keys.contains(key)
+    });
+    check_rollback("Consul", unseen.map(|change| change.key.clone()), args.force)?;
     let deleted = first.changes.iter().filter(|change| change.entry.is_none()).count();
     report.tally("keys", first.changes.len() - deleted, first.unchanged);
     report.note(format!("The rollback deletes {} in Consul.", count(deleted, "key")));
     for key in &first.locked {
         report.differ(format!("key {key}"), "it is locked in Consul: stop its holder");
     }
-    if dry_run {
+    if args.dry_run {
+        for Change { key, entry, .. } in &first.changes {
+            if entry.as_ref().is_some_and(|entry| entry.value.len() as u64 > max_value) {
+                report.omit(
+                    omitted::KEYS,
+                    format!("key {key}"),
+                    "its value exceeds Consul's limit",
+                );
+            }
+        }
         return Ok(());
     }
     let mut refusals = BTreeMap::new();
@@ -42,7 +60,10 @@ pub(in crate::consul) async fn roll_back(
         let response = write(consul, batch).await?;
         match (consul.check("the write", &response), batch) {
             (Ok(()), _) => {}
-            (Err(error), _) if !matches!(response.status.as_u16(), 400 | 409 | 413) => {
+            (Err(error), _)
+                if !matches!(response.status.as_u16(), 400 | 409 | 413)
+                    || format!("{error:#}").contains("Permission denied") =>
+            {
                 return Err(error);
             }
             (Err(error), [change]) => _ = refusals.insert(&change.key, format!("{error:#}")),
@@ -57,6 +78,11 @@ pub(in crate::consul) async fn roll_back(
             None => report
                 .differ(format!("key {key}"), "it changed during the rollback: stop its writers"),
         }
+    }
+    if last.changes.is_empty() && last.locked.is_empty() {
+        origins.key_index = last.source.index;
+        origins.keys = last.source.keys.into_keys().collect();
+        origins.save()?;
     }
     Ok(())
 }
@@ -74,7 +100,9 @@ async fn plan(consul: &Consul, target: &Target<'_>, report: &mut Report) -> Resu
     let keys = rows.items.into_iter().map(Row::into_pair).collect::<Result<_>>()?;
     let ours = Snapshot { keys, ..Snapshot::default() };
     ours.report_omissions(report);
-    Ok(diff(&ours, &read_source(consul, "").await?.keys, |_| true))
+    let source = read_source(consul, "").await?;
+    let plan = diff(&ours, &source.keys, |_| true);
+    Ok(Plan { source, ..plan })
 }
 
 async fn write(consul: &Consul, batch: &[Change]) -> Result<Response> {
