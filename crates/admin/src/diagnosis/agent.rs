@@ -60,7 +60,8 @@ fn describe(entry: &BoardEntry, now: SystemTime) -> Problem {
         None => (Kind::Agent, entry.subject.as_str()),
     };
     let (summary, output) = entry.text.split_once('\n').unwrap_or((&entry.text, ""));
-    let advice = if entry.subject == "config" { "Restart the agent." } else { "" };
+    let needs_restart = entry.subject == "config" && entry.text.contains("needs a restart");
+    let advice = if needs_restart { "Restart the agent." } else { "" };
     let problem = Problem::new(level, kind, name, summary.to_owned()).with_output(output);
     Problem { advice: advice.to_owned(), since: since(entry, now), ..problem }
 }

@@ -43,9 +43,11 @@ curl() {
         remora_host=${remora_argument#https://}
         remora_host=${remora_host%%:8501*}
         case " $remora_servers |$remora_argument" in *" $remora_host "*"|https://$remora_host:8501"*)
-            # Last, so that a token of the call takes precedence.
+            remora_header="Authorization: Bearer $(cat "$REMORA_TOKEN_FILE")"
+            case " $*" in *[Aa]uthorization:* | *" --oauth2-bearer "* | *" -u"* | *" --user "*) remora_header='' ;; esac
+            # Last, so that a header from a file of the call takes precedence.
             command curl "$@" --proto '=https' --cacert "$REMORA_CACERT" --capath "$remora_admin" -H @/dev/fd/3 3<<END
-Authorization: Bearer $(cat "$REMORA_TOKEN_FILE")
+$remora_header
 END
             return
             ;;

@@ -24,9 +24,16 @@ if [ "${1:-}" != --force ] && [ -n "$(ls -A /var/lib/remora 2>/dev/null)" ]; the
     fi
 fi
 
+# A first server that lists only itself would found another cluster after the loss of its disk.
+first=$(sed -nE 's/^  join: \["\[?([^],]*)\]?:8300"\]$/\1/p' remora.yaml)
+if [ -e api-ca.key ] && [ -n "$first" ] && ! grep -v '^  join:' remora.yaml | grep -qF "\"$first\""; then
+    fail "list all servers in cluster.join, here and in the directory of $first, and install both"
+fi
+
 # An invalid config must not replace a working one.
 sed -E "s#$etc/(join-token|management-token|api-ca.key|templates/)#./\\1#g" remora.yaml >.check.yaml
-trap 'rm -f .check.yaml' EXIT
+previous=$(mktemp -d)
+trap 'rm -rf .check.yaml "$previous"' EXIT
 chmod -R go-rwx .
 remora check-config .check.yaml >/dev/null || fail "remora.yaml is invalid on this host; nothing was installed"
 
@@ -38,6 +45,16 @@ if [ -e directories ]; then
     done <directories
 fi
 
+! systemctl is-active --quiet remora || cp -a $etc "$previous/"
+
+# Returns to the files of the agent that was running, with `systemctl $1`.
+roll_back() {
+    [ -d "$previous/remora" ] || fail "$2"
+    cp -a "$previous/remora/." $etc
+    systemctl "$1" remora
+    fail "$2. Its previous config is back"
+}
+
 # A reload reads no secrets. The marker outlasts an interrupted run.
 for file in join-token management-token api-ca.key; do
     [ ! -e $file ] || cmp -s $file $etc/$file || install -D /dev/null $etc/.restart
@@ -48,7 +65,7 @@ done
 
 systemctl enable --quiet remora
 if [ ! -e $etc/.restart ] && systemctl is-active --quiet remora && remora ready >/dev/null 2>&1; then
-    reloaded=$(remora reload) || fail "the agent keeps its previous config: fix the cause, and install again"
+    reloaded=$(remora reload) || roll_back reload "the agent has rejected the config"
     case $reloaded in *"needs a restart"*) systemctl restart remora ;; esac
 else
     systemctl restart remora
@@ -58,10 +75,15 @@ rm -f $etc/.restart
 for _ in $(seq 15); do
     if reason=$(remora ready --wait 4s 2>&1); then
         echo "installed; the agent is ready"
-        exec remora status
+        status=$(remora status)
+        printf '%s\n' "$status"
+        case $status in *"critical  file "*) fail "a file cannot be rendered" ;; esac
+        exit
     fi
-    systemctl is-active --quiet remora || fail "the agent has exited: see journalctl -u remora"
-    case $reason in *"met "[0-9]*" of "[0-9]*" agents"*)
+    systemctl is-active --quiet remora || roll_back restart "the agent has exited: see journalctl -u remora"
+    case $reason in
+    *"of another cluster"*) break ;;
+    *"met "[0-9]*" of "[0-9]*" agents"*)
         echo "installed; this server waits for the others"
         exit
         ;;
