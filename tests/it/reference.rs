@@ -244,6 +244,7 @@ const USED: [&str; 10] = [
     "remora_proxy_aggregated_instances",
     "remora_proxy_ejections_total",
     "remora_proxy_instance_errors_total",
+    "remora_proxy_instance_refusals_total",
     "remora_proxy_response_seconds",
     "remora_proxy_grpc_calls_total",
     "remora_http_tls_handshakes_total",

@@ -31,6 +31,9 @@ pub struct InstanceDetails {
     pub active: u32,
     /// Smoothed, in milliseconds.
     pub latency_ms: f64,
+    /// Failed requests that cause no ejection, such as 4xx.
+    #[serde(default)]
+    pub refusals: u64,
     pub ejections: u64,
     /// The reason of the last ejection; empty if there was none.
     pub reason: String,

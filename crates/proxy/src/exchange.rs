@@ -225,6 +225,7 @@ impl<'x, C: Client> Exchange<'x, C> {
             && std::mem::replace(&mut *target.last_failed_session.lock(), key.hash) == key.hash
         {
             target.meter.failed(self.upstream.now());
+            target.load.observe_result(false);
             return Outcome::Neutral;
         }
         outcome

@@ -23,6 +23,10 @@ pub(crate) enum Outcome {
     Bad,
     /// The response has begun, and its end decides. An ejected instance has passed its trial.
     Open,
+    /// The instance works, but has found fault with the request.
+    ClientError,
+    /// The instance has not served the request, for a reason that a client can provoke.
+    Refused,
     /// Nothing: the client or the proxy caused the result.
     Neutral,
 }
@@ -31,7 +35,8 @@ impl Outcome {
     pub(crate) fn of_status(status: u16) -> Outcome {
         match status {
             // A client's own rate limit, and a method or a version that only this client uses.
-            429 | 501 | 505 => Outcome::Neutral,
+            429 | 501 | 505 => Outcome::Refused,
+            400..=499 => Outcome::ClientError,
             500..=599 => Outcome::Bad,
             _ => Outcome::Good,
         }
@@ -40,8 +45,9 @@ impl Outcome {
     pub(crate) fn of_grpc_status(status: &str) -> Outcome {
         match status {
             "UNAVAILABLE" => Outcome::Bad,
-            "RESOURCE_EXHAUSTED" => Outcome::Neutral,
-            _ => Outcome::Good,
+            "RESOURCE_EXHAUSTED" => Outcome::Refused,
+            "OK" => Outcome::Good,
+            _ => Outcome::ClientError,
         }
     }
 }
@@ -125,13 +131,10 @@ impl Fault {
             | Fault::Unavailable
             | Fault::TryTimeout
             | Fault::Timeout => Outcome::Bad,
-            Fault::Unprocessed
-            | Fault::Refused
-            | Fault::Stale
-            | Fault::Cancelled
-            | Fault::Idle
-            | Fault::Drained
-            | Fault::Stopping => Outcome::Neutral,
+            Fault::Refused | Fault::Cancelled => Outcome::Refused,
+            Fault::Unprocessed | Fault::Stale | Fault::Idle | Fault::Drained | Fault::Stopping => {
+                Outcome::Neutral
+            }
         }
     }
 

@@ -17,6 +17,7 @@ mod retry;
 mod reuse;
 mod robust;
 mod scene;
+mod shares;
 mod slowness;
 mod sticky;
 mod tcp;

@@ -66,6 +66,7 @@ pub(super) async fn run(args: &Args) -> Result {
         "LATENCY",
         "ERRORS",
         "EJECTIONS",
+        "REFUSALS",
         "REASON",
     ];
     output::print(&format!("{}{notes}", output::table(titles, rows)))
@@ -87,14 +88,35 @@ fn unserved_notes(instances: &[UpstreamInstance]) -> String {
     notes
 }
 
-fn cells(row: UpstreamInstance) -> [String; 11] {
+fn cells(row: UpstreamInstance) -> [String; 12] {
     let UpstreamInstance { service, listen, state, errors, instance, .. } = row;
     let errors = errors.map_or_else(|| "-".to_owned(), |errors| errors.to_string());
-    let Some(InstanceDetails { node, id, address, active, latency_ms, ejections, reason, .. }) =
-        instance
+    let Some(InstanceDetails {
+        node,
+        id,
+        address,
+        active,
+        latency_ms,
+        ejections,
+        refusals,
+        reason,
+        ..
+    }) = instance
     else {
-        let cells =
-            [service.as_str(), &listen, "no instance", "-", "-", "-", "-", "-", &errors, "-", ""];
+        let cells = [
+            service.as_str(),
+            &listen,
+            "no instance",
+            "-",
+            "-",
+            "-",
+            "-",
+            "-",
+            &errors,
+            "-",
+            "-",
+            "",
+        ];
         return cells.map(str::to_owned);
     };
     // The agent keeps the reason of the last ejection.
@@ -112,6 +134,7 @@ fn cells(row: UpstreamInstance) -> [String; 11] {
         latency,
         errors,
         ejections.to_string(),
+        refusals.to_string(),
         reason,
     ]
 }
@@ -130,12 +153,12 @@ mod tests {
             "latency_ms": 1.5, "errors": 7, "ejections": 2, "reason": "connection refused"}"#;
         assert_eq!(
             row(full),
-            "web 127.0.0.1:9001 ejected n1 web-1 10.0.0.1:80 3 1.5 ms 7 2 connection refused"
+            "web 127.0.0.1:9001 ejected n1 web-1 10.0.0.1:80 3 1.5 ms 7 2 0 connection refused"
         );
         let empty = r#"{"service": "db", "listen": "127.0.0.1:9002", "state": "none"}"#;
-        assert_eq!(row(empty), "db 127.0.0.1:9002 no instance - - - - - - - ");
+        assert_eq!(row(empty), "db 127.0.0.1:9002 no instance - - - - - - - - ");
         let failing = r#"{"service": "db", "state": "none", "errors": 30}"#;
-        assert_eq!(row(failing), "db  no instance - - - - - 30 - ");
+        assert_eq!(row(failing), "db  no instance - - - - - 30 - - ");
     }
 
     #[test]

@@ -2,6 +2,10 @@
 //!
 //! Every policy scales a member's weight by a *factor*: 0 if the member is unusable, else its
 //! warmth. So the share that a member does not take spreads over all others.
+//!
+//! The policies that follow load draw a member by weight, and then let a *rival* take its request.
+//! Only members of the same weight are rivals. A light member is mostly idle and has few latency
+//! samples, so it would win every comparison with a heavy one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,6 +20,8 @@ use super::weights::{Weights, draw_among};
 /// warmth. A new member has the least load, so it would otherwise win every comparison. The margin
 /// lets members that joined at nearly the same time compete as equals.
 const RIVAL_WARMTH: f64 = 0.9;
+/// The number of members that are offered a request if weights differ.
+const SPILL_DRAWS: u8 = 8;
 
 /// How an endpoint is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -99,9 +105,12 @@ impl<T: SetMember> EndpointSet<T> {
         usable: impl Fn(&T) -> bool,
     ) -> Option<&T> {
         if let (Some(ring), Some(key)) = (&self.ring, key) {
-            let mut members = ring.from(key).filter_map(|position| self.members.get(position));
-            if let Some(member) = members.find(|member| usable(member)) {
-                return Some(member);
+            let share = |position: usize| match self.members.get(position) {
+                Some(member) if usable(member) => self.weights.share(position),
+                _ => 0.0,
+            };
+            if let Some(position) = ring.find(key, share) {
+                return self.members.get(position);
             }
         }
         let factor = |position: usize| match self.members.get(position) {
@@ -128,33 +137,62 @@ impl<T: SetMember> EndpointSet<T> {
         factor: impl Fn(usize) -> f64,
         rng: &mut impl Rng,
     ) -> Option<usize> {
-        let first = self.weights.draw_scaled(None, &factor, rng)?;
-        let rivals = rivals_of(first, &factor);
+        let first = self.draw_first(&factor, rng)?;
+        let rivals = self.rivals_of(first, &factor);
         let Some(second) = self.weights.draw_scaled(Some(first), rivals, rng) else {
             return Some(first);
         };
-        let ratio = self.cost(second, now) / self.cost(first, now);
+        let (load, rival) = (self.load(first)?, self.load(second)?);
+        let ratio = rival.cost(now) * rival.handicap(load) / load.cost(now);
         let stays = ratio >= 1.0 || rng.random::<f64>() < ratio.powi(3);
         Some(if stays { first } else { second })
     }
 
-    fn cost(&self, position: usize, now: Duration) -> f64 {
-        let share = self.weights.share(position);
-        match self.members.get(position) {
-            Some(member) if share > 0.0 => member.load().cost(now, share),
-            _ => f64::INFINITY,
+    fn load(&self, position: usize) -> Option<&PeakEwma> {
+        self.members.get(position).map(SetMember::load)
+    }
+
+    /// Draws a member by weight. If it has more than its share of the requests in flight, the
+    /// request may spill to another one. The probability is linear in that excess, whose mean is 0
+    /// between equally fast members, so these keep their shares.
+    fn draw_first(&self, factor: impl Fn(usize) -> f64, rng: &mut impl Rng) -> Option<usize> {
+        let mut first = self.weights.draw_scaled(None, &factor, rng)?;
+        if self.weights.are_equal() {
+            return Some(first);
+        }
+        let weight = |position| self.weights.share(position) * factor(position);
+        for _ in 0..SPILL_DRAWS {
+            let other = self.weights.draw_scaled(None, &factor, rng)?;
+            let (load, other_load) = (self.load(first)?, self.load(other)?);
+            let own = f64::from(load.outstanding());
+            let both = own + other_load.queue() * other_load.handicap(load) - 1.0;
+            let excess = own - both * weight(first) / (weight(first) + weight(other));
+            if rng.random::<f64>() * f64::from(SPILL_DRAWS) < excess {
+                first = other;
+            }
+        }
+        Some(first)
+    }
+
+    /// Returns `factor`, but with 0 for the members that may not take a request from `first`.
+    fn rivals_of(&self, first: usize, factor: impl Fn(usize) -> f64) -> impl Fn(usize) -> f64 {
+        let min = factor(first) * RIVAL_WARMTH;
+        let weight = |position: usize| self.members.get(position).map(SetMember::weight);
+        move |position| {
+            let warmth = if weight(position) == weight(first) { factor(position) } else { 0.0 };
+            if warmth >= min { warmth } else { 0.0 }
         }
     }
 
     /// Returns the member with the shortest queue. The search begins at a random one, so that
     /// endpoints that are equally idle are chosen equally often.
     fn least_request(&self, factor: impl Fn(usize) -> f64, rng: &mut impl Rng) -> Option<usize> {
-        let begin = self.weights.draw_scaled(None, &factor, rng)?;
-        let rivals = rivals_of(begin, &factor);
+        let begin = self.draw_first(&factor, rng)?;
+        let (load, rivals) = (self.load(begin)?, self.rivals_of(begin, &factor));
         let mut best = (begin, f64::INFINITY);
         for position in (begin..self.members.len()).chain(0..begin) {
-            let Some(member) = self.members.get(position) else { continue };
-            let queue = member.load().queue(self.weights.share(position));
+            let rival = self.load(position)?;
+            let queue = rival.queue() * rival.handicap(load);
             if queue < best.1 && rivals(position) > 0.0 {
                 best = (position, queue);
             }
@@ -187,14 +225,5 @@ impl<T: SetMember> EndpointSet<T> {
         }
         // Unusable members have most of the weight, or other threads took the usable turns.
         self.weights.draw_scaled(None, &factor, rng)
-    }
-}
-
-/// Returns `factor`, but with 0 for the members that are too new to take a request from `first`.
-fn rivals_of(first: usize, factor: impl Fn(usize) -> f64) -> impl Fn(usize) -> f64 {
-    let min = factor(first) * RIVAL_WARMTH;
-    move |position| {
-        let warmth = factor(position);
-        if warmth >= min { warmth } else { 0.0 }
     }
 }

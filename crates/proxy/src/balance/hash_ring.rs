@@ -1,41 +1,50 @@
 //! Consistent hashing: requests with the same key go to the same endpoint, and when endpoints come
 //! and go, few keys move.
+//!
+//! A key belongs to the point with the least distance divided by its endpoint's weight
+//! (Schindelhauer and Schomaker, 2005). Points in proportion to weights would leave a light endpoint
+//! too few of them for an accurate share.
 
-use std::cmp::Ordering;
+/// Points on the ring for each endpoint. More points make the shares more accurate.
+const POINTS: u64 = 128;
 
-/// Points on the ring of an endpoint of mean weight. More points make the shares more equal.
-const POINTS: f64 = 128.0;
-/// The most points of one endpoint, however large its weight is.
-const MAX_POINTS: f64 = 8.0 * POINTS;
-
-/// The endpoints' points in the order of their hashes.
 #[derive(Debug)]
-pub(super) struct HashRing(Box<[(u64, u32)]>);
+pub(super) struct HashRing {
+    /// The endpoints' points in the order of their hashes.
+    points: Box<[(u64, u32)]>,
+    max_share: f64,
+}
 
 impl HashRing {
     /// Builds the ring. Each member has an identity, which determines its points, and a share of
-    /// the traffic, where 1 is the mean.
+    /// the traffic.
     pub(super) fn new<'i>(members: impl Iterator<Item = (&'i [u8], f64)>) -> HashRing {
-        let mut points = Vec::new();
+        let (mut points, mut max_share) = (Vec::new(), 0.0);
         for ((identity, share), position) in members.zip(0_u32..) {
             let seed = hash(identity);
-            let count = (POINTS * share).min(MAX_POINTS).round() as u64;
-            points.extend((0..count).map(|nth| (mix(seed.wrapping_add(nth)), position)));
+            points.extend((0..POINTS).map(|nth| (mix(seed.wrapping_add(nth)), position)));
+            max_share = share.max(max_share);
         }
         points.sort_unstable();
-        HashRing(points.into())
+        HashRing { points: points.into(), max_share }
     }
 
-    /// Returns the endpoints from the one that a key belongs to onwards. The same one may come more
-    /// than once.
-    pub(super) fn from(&self, key: u64) -> impl Iterator<Item = usize> {
-        let compare = |(point, _): &(u64, u32)| match point.cmp(&key) {
-            Ordering::Less => Ordering::Less,
-            _ => Ordering::Greater,
-        };
-        let begin = self.0.binary_search_by(compare).unwrap_or_else(|begin| begin);
-        let (before, after) = self.0.split_at(begin);
-        after.iter().chain(before).map(|(_, position)| *position as usize)
+    /// Returns the endpoint that a key belongs to. `share` is 0 for those that are unusable.
+    pub(super) fn find(&self, key: u64, share: impl Fn(usize) -> f64) -> Option<usize> {
+        let begin = self.points.partition_point(|(point, _)| *point < key);
+        let (before, after) = self.points.split_at(begin);
+        let (mut nearest, mut least) = (None, f64::INFINITY);
+        for &(point, position) in after.iter().chain(before) {
+            let distance = point.wrapping_sub(key) as f64;
+            if distance / self.max_share >= least {
+                break;
+            }
+            let weighted = distance / share(position as usize);
+            if weighted < least {
+                (nearest, least) = (Some(position as usize), weighted);
+            }
+        }
+        nearest
     }
 }
 

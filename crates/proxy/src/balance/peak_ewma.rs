@@ -1,4 +1,4 @@
-//! Observed load of one endpoint: peak EWMA of its latency, and requests in flight.
+//! Observed load of one endpoint: peak EWMA of its latency, requests in flight, and failure rate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -15,6 +15,13 @@ const DECAY_DELAY: Duration = Duration::from_secs(1);
 const LATENCY_FLOOR: f64 = 1_000_000.0;
 /// The latency that a failure counts as.
 const FAILURE_PENALTY: Duration = Duration::from_secs(1);
+/// The weight of the newest result in the failure rate. The rate follows results and not time,
+/// because an endpoint that fails quickly can take thousands of requests within a second.
+const RESULT_WEIGHT: f32 = 0.25;
+/// Keeps the failure rate away from 1, where endpoints could not be compared.
+const MAX_FAILURE_RATE: f32 = 0.9999;
+/// A lower failure rate counts as 0, so that the successes of a healthy endpoint write nothing.
+const MIN_FAILURE_RATE: f32 = 0.001;
 
 /// The load of an endpoint, shared by all requests to it. Every method takes `&self` and never
 /// blocks. If two threads observe at the same moment, one observation may be lost, which the next
@@ -26,6 +33,8 @@ pub struct PeakEwma {
     latency: AtomicU64,
     /// When `latency` was written, in nanoseconds of the caller's clock.
     observed_at: AtomicU64,
+    /// EWMA of the requests that were not served, for whatever reason, as the bits of an `f32`.
+    failure_rate: AtomicU32,
 }
 
 impl PeakEwma {
@@ -71,6 +80,35 @@ impl PeakEwma {
         self.observe(now, FAILURE_PENALTY);
     }
 
+    /// Records the time of a request that was not served. It can only show that the endpoint is slow.
+    pub fn observe_at_least(&self, now: Duration, latency: Duration) {
+        if latency > self.latency(now) {
+            self.observe(now, latency);
+        }
+    }
+
+    /// Records whether a request was served.
+    pub fn observe_result(&self, is_served: bool) {
+        let old = self.failure_rate();
+        if is_served && old == 0.0 {
+            return;
+        }
+        let new = old + (f32::from(!is_served) - old) * RESULT_WEIGHT;
+        let new = if new < MIN_FAILURE_RATE { 0.0 } else { new.min(MAX_FAILURE_RATE) };
+        self.failure_rate.store(new.to_bits(), Ordering::Relaxed);
+    }
+
+    fn failure_rate(&self) -> f32 {
+        f32::from_bits(self.failure_rate.load(Ordering::Relaxed))
+    }
+
+    /// Returns the factor on this endpoint's load when it competes for a request of `other`. Quick
+    /// failures shorten both its queue and its latency, hence the square. Failures that all
+    /// endpoints have, such as those that clients provoke, cancel out.
+    pub(super) fn handicap(&self, other: &PeakEwma) -> f64 {
+        f64::from((1.0 - other.failure_rate()) / (1.0 - self.failure_rate())).max(1.0).powi(2)
+    }
+
     /// Returns the smoothed latency.
     pub fn latency(&self, now: Duration) -> Duration {
         Duration::from_nanos(self.latency_at(now) as u64)
@@ -88,15 +126,14 @@ impl PeakEwma {
         now.saturating_sub(Duration::from_nanos(self.observed_at.load(Ordering::Relaxed)))
     }
 
-    /// Returns the cost of one more request: the latency times the queue before it. `share` is the
-    /// endpoint's weight divided by the mean weight: twice the weight may have twice the queue.
-    pub(super) fn cost(&self, now: Duration, share: f64) -> f64 {
-        (self.latency_at(now) + LATENCY_FLOOR) * (1.0 + f64::from(self.outstanding()) / share)
+    /// Returns the cost of one more request: the latency times the queue.
+    pub(super) fn cost(&self, now: Duration) -> f64 {
+        (self.latency_at(now) + LATENCY_FLOOR) * self.queue()
     }
 
-    /// Returns the queue with one more request, in proportion to the endpoint's share.
-    pub(super) fn queue(&self, share: f64) -> f64 {
-        f64::from(self.outstanding() + 1) / share
+    /// Returns the length of the queue with one more request.
+    pub(super) fn queue(&self) -> f64 {
+        f64::from(self.outstanding()) + 1.0
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests of the balancer: picks stay inside the set, follow the weights and prefer faster
 //! instances.
 
+mod simulation;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,43 +63,6 @@ fn shares(set: &EndpointSet<Fake>, rounds: usize, latency: impl Fn(usize) -> Dur
 }
 
 #[test]
-fn equal_endpoints_get_their_weights_share() {
-    for policy in [Policy::P2c, Policy::RoundRobin] {
-        for weights in [&[1, 1][..], &[1, 3], &[5, 1, 4], &[1, 1, 1, 1, 1], &[100, 1]] {
-            let set = set(policy, weights);
-            let total: f64 = weights.iter().map(|weight| f64::from(*weight)).sum();
-            let got = shares(&set, 20_000, |_| Duration::from_millis(5));
-            for (weight, share) in weights.iter().zip(&got) {
-                let want = f64::from(*weight) / total;
-                assert!((share - want).abs() < 0.02, "{policy:?}, {weights:?}: {got:?}");
-            }
-        }
-    }
-}
-
-#[test]
-fn shares_hold_while_many_requests_are_under_way() {
-    for policy in [Policy::P2c, Policy::LeastRequest] {
-        let set = set(policy, &[1, 3]);
-        let mut rng = StdRng::seed_from_u64(3);
-        let mut held = VecDeque::new();
-        let mut heavy = 0;
-        for round in 0..20_000u64 {
-            let now = Duration::from_micros(round * 100);
-            let member = set.pick(now, None, &mut rng, |_| true).unwrap();
-            heavy += usize::from(member.id == 1);
-            member.load.observe(now, Duration::from_millis(5));
-            held.push_back(InFlight::new(member.load.clone()));
-            if held.len() > 64 {
-                held.pop_front();
-            }
-        }
-        let share = heavy as f64 / 20_000.0;
-        assert!((share - 0.75).abs() < 0.03, "{policy:?}: {share}");
-    }
-}
-
-#[test]
 fn the_faster_is_preferred_and_the_slower_still_tried() {
     let set = set(Policy::P2c, &[1, 1, 1]);
     let latency = |id| Duration::from_millis(if id == 2 { 50 } else { 5 });
@@ -154,11 +119,11 @@ fn a_peak_counts_at_once_and_fades_slowly() {
     let second = Duration::from_secs(1);
     load.observe(second, Duration::from_millis(1));
     load.observe(second, Duration::from_millis(100));
-    let peak = load.cost(second, 1.0);
+    let peak = load.cost(second);
     assert!(peak > 100e6);
     let soon = second + second / 10;
     load.observe(soon, Duration::from_millis(1));
-    let later = load.cost(soon, 1.0);
+    let later = load.cost(soon);
     assert!(later < peak && later > peak * 0.8, "{peak} {later}");
 }
 
@@ -199,7 +164,7 @@ fn keys_spread_by_weight_and_few_move_when_an_endpoint_leaves() {
     let moved = before.iter().zip(&after).filter(|(before, after)| before != after);
     let (mut from_gone, mut from_others) = (0, 0);
     moved.for_each(|(before, _)| if *before == 2 { from_gone += 1 } else { from_others += 1 });
-    assert!(from_gone > 1000 && from_others < 500, "{from_gone} {from_others}");
+    assert!(from_gone > 1000 && from_others == 0, "{from_gone} {from_others}");
 }
 
 #[test]
@@ -301,11 +266,8 @@ fn the_share_of_unusable_endpoints_spreads_over_the_others() {
         (&[1, 0, 0], &[0], &[0.0, 0.5, 0.5]),
     ] {
         for policy in Policy::ALL {
-            // Weights matter to least_request only while requests are in flight.
-            let clients = if policy == Policy::LeastRequest { 40 } else { 1 };
-            let counts = count_picks(&set(policy, weights), clients, |member| {
-                !unusable.contains(&member.id)
-            });
+            let counts =
+                count_picks(&set(policy, weights), 1, |member| !unusable.contains(&member.id));
             for (count, share) in counts.iter().zip(expected) {
                 let error = *count as f64 / PICKS as f64 - *share;
                 assert!(error.abs() < 0.04, "{policy:?}, {weights:?}: {counts:?}");

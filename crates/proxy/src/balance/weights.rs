@@ -29,6 +29,10 @@ impl Weights {
         Weights { sums, equal: weights.windows(2).all(|pair| pair[0] == pair[1]) }
     }
 
+    pub(super) fn are_equal(&self) -> bool {
+        self.equal
+    }
+
     fn total(&self) -> u64 {
         self.sums.last().copied().unwrap_or(0)
     }

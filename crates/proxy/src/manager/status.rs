@@ -83,6 +83,7 @@ pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamIns
             weight: target.endpoint.weight,
             active: target.load.outstanding(),
             latency_ms: millis(target.load.latency(now)),
+            refusals: target.meter.series.refusals(),
             ejections: target.meter.series.ejections(),
             reason: target.reason(),
             ejected_until: until.map(|until| date(until.saturating_sub(now))),

@@ -71,7 +71,8 @@ fn only_faults_of_the_instance_count_against_it() {
     for fault in [Dropped, BrokenResponse, Unavailable, TryTimeout, Timeout] {
         assert_eq!(fault.outcome(), Outcome::Bad, "{fault:?}");
     }
-    for fault in [Unprocessed, Refused, Stale, Cancelled, Idle, Drained, Stopping] {
+    assert_eq!([Refused, Cancelled].map(Fault::outcome), [Outcome::Refused; 2]);
+    for fault in [Unprocessed, Stale, Idle, Drained, Stopping] {
         assert_eq!(fault.outcome(), Outcome::Neutral, "{fault:?}");
     }
 }

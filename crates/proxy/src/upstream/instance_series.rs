@@ -29,6 +29,7 @@ const OTHER: &str = "other";
 pub(crate) struct InstanceSeries {
     latency: Family<Labels, Histogram, fn() -> Histogram>,
     errors: Family<Labels, Counter>,
+    refusals: Family<Labels, Counter>,
     ejections: Family<Labels, Counter>,
     aggregated: Family<Labels, Gauge>,
     table: Mutex<Table>,
@@ -56,12 +57,14 @@ struct Table {
 struct Series {
     latency: Histogram,
     errors: Counter,
+    refusals: Counter,
     ejections: Counter,
 }
 
 /// The totals of one instance, which `status` and the balancer need whichever series it counts in.
 struct Counts {
     errors: Counter,
+    refusals: Counter,
     ejections: Counter,
     series: ArcSwap<Series>,
 }
@@ -85,6 +88,11 @@ impl InstanceSeries {
             errors: metrics.register(
                 "proxy_instance_errors",
                 "Error responses, failed connections and timeouts, by service and instance",
+                Family::default(),
+            ),
+            refusals: metrics.register(
+                "proxy_instance_refusals",
+                "Failed requests that cause no ejection, such as 4xx, by service and instance",
                 Family::default(),
             ),
             ejections: metrics.register(
@@ -111,8 +119,8 @@ impl InstanceSeries {
             counts.clone()
         } else {
             let series = ArcSwap::from_pointee(self.assign(&mut table, &key));
-            let (errors, ejections) = Default::default();
-            let counts = Arc::new(Counts { errors, ejections, series });
+            let (errors, refusals, ejections) = Default::default();
+            let counts = Arc::new(Counts { errors, refusals, ejections, series });
             table.instances.insert(key.clone(), (1, counts.clone()));
             counts
         };
@@ -134,6 +142,7 @@ impl InstanceSeries {
         Series {
             latency: self.latency.get_or_create(&labels).clone(),
             errors: self.errors.get_or_create(&labels).clone(),
+            refusals: self.refusals.get_or_create(&labels).clone(),
             ejections: self.ejections.get_or_create(&labels).clone(),
         }
     }
@@ -157,6 +166,7 @@ impl InstanceSeries {
     fn remove(&self, labels: &Labels) {
         self.latency.remove(labels);
         self.errors.remove(labels);
+        self.refusals.remove(labels);
         self.ejections.remove(labels);
     }
 
@@ -230,6 +240,11 @@ impl SeriesHandle {
         self.counts.series.load().errors.inc();
     }
 
+    pub(crate) fn refused(&self) {
+        self.counts.refusals.inc();
+        self.counts.series.load().refusals.inc();
+    }
+
     pub(crate) fn ejected(&self) {
         self.counts.ejections.inc();
         self.counts.series.load().ejections.inc();
@@ -237,6 +252,10 @@ impl SeriesHandle {
 
     pub(crate) fn errors(&self) -> u64 {
         self.counts.errors.get()
+    }
+
+    pub(crate) fn refusals(&self) -> u64 {
+        self.counts.refusals.get()
     }
 
     pub(crate) fn ejections(&self) -> u64 {

@@ -21,7 +21,7 @@ impl Upstream {
         match outcome {
             Outcome::Good | Outcome::Open => target.load.observe(now, latency),
             Outcome::Bad => target.load.observe_error(now, latency),
-            // A quick refusal must not attract traffic.
+            Outcome::ClientError | Outcome::Refused => target.load.observe_at_least(now, latency),
             Outcome::Neutral => {}
         }
         self.record_outcome(target, outcome);
@@ -40,9 +40,7 @@ impl Upstream {
             target.load.observe_failure(now);
             target.meter.untimed(now);
         }
-        if waited > target.load.latency(now) {
-            target.load.observe(now, waited);
-        }
+        target.load.observe_at_least(now, waited);
         self.record_outcome(target, outcome);
     }
 
@@ -55,8 +53,11 @@ impl Upstream {
 
     /// Records how the beginning of a tunnel went.
     pub(crate) fn record_tunnel(&self, target: &EndpointTarget, outcome: Outcome) {
-        if outcome == Outcome::Bad {
-            target.load.observe_error(self.now(), Duration::ZERO);
+        match outcome {
+            Outcome::Bad => target.load.observe_error(self.now(), Duration::ZERO),
+            // No other result follows for a tunnel.
+            Outcome::Open => target.load.observe_result(true),
+            _ => {}
         }
         self.record_outcome(target, outcome);
     }
@@ -64,10 +65,16 @@ impl Upstream {
     /// Records a result. Ejects an instance after too many errors in a row, and readmits one that
     /// works again.
     pub(crate) fn record_outcome(&self, target: &EndpointTarget, outcome: Outcome) {
+        if !matches!(outcome, Outcome::Open | Outcome::Neutral) {
+            target.load.observe_result(outcome == Outcome::Good);
+        }
+        if matches!(outcome, Outcome::ClientError | Outcome::Refused) {
+            target.meter.series.refused();
+        }
         match outcome {
-            Outcome::Neutral => {}
+            Outcome::Refused | Outcome::Neutral => {}
             Outcome::Open if !target.health.is_ejected() => {}
-            Outcome::Good | Outcome::Open => {
+            Outcome::Good | Outcome::Open | Outcome::ClientError => {
                 if target.health.record_success(self.now()) {
                     let (service, instance) = (&self.label, target.address());
                     tracing::info!(%service, %instance, "ejected instance works again");
@@ -87,6 +94,7 @@ impl Upstream {
         // Another program may listen on the port next.
         *target.versions.lock() = Versions::Unknown;
         target.load.observe_failure(self.now());
+        target.load.observe_result(false);
         target.meter.untimed(self.now());
         target.meter.failed(self.now());
         self.eject(target, reason);

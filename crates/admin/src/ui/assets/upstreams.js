@@ -141,6 +141,7 @@ const instanceTable = (upstream) =>
       figureColumn("Active", "active"),
       figureColumn("Rate", "rate", recentRate),
       figureColumn("Errors", "recent_errors"),
+      figureColumn("Total refusals", "refusals"),
       latencyColumn("p50", "p50_ms"),
       latencyColumn("p99", "p99_ms"),
       { cell: (instance) => instanceAction(instance, upstream) },
