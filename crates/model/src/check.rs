@@ -183,6 +183,8 @@ impl CheckDef {
     /// The id prefix of the check that puts an instance into maintenance. The instance's id
     /// follows.
     pub const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
+    /// The id of the check that takes a node out of service while its agent stops the app.
+    pub const DRAINING: &str = "agentDraining";
 
     /// Returns whether this is a maintenance check. An agent other than the node's own registers
     /// such a check through the catalog. The catalog has no check kinds, so the id is tested too.

@@ -193,6 +193,8 @@ pub(crate) enum Standing {
     Failing,
     /// Its agent is unreachable, which says nothing about the instance.
     AgentLost,
+    /// Its agent is stopping it, and ends its connections by killing it after its grace period.
+    Stopping,
     /// It is deregistered or in maintenance, or has lost the tag or changed its address.
     Left,
 }
@@ -201,7 +203,7 @@ impl Standing {
     /// Returns the time after which the instance's open connections are closed; none for never.
     pub(crate) fn drain_time(self, config: &UpstreamConfig) -> Option<Duration> {
         match self {
-            Standing::Healthy => None,
+            Standing::Healthy | Standing::Stopping => None,
             Standing::Failing | Standing::AgentLost => {
                 config.close_on_failed_check.then_some(Duration::ZERO)
             }

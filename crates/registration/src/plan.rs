@@ -12,7 +12,7 @@ use super::restart::{self, RESTARTING, RestartPhase};
 use super::{RegistrationError, validate};
 
 /// The check that takes a node out of service while the agent's app shuts down.
-pub(super) const DRAINING: &str = "agentDraining";
+pub(super) const DRAINING: &str = CheckDef::DRAINING;
 /// The same on a client's request. Unlike `DRAINING`, it outlasts a restart of the app.
 const DRAINED: &str = "agentDrained";
 /// The check that makes a node critical while its agent is stopped and expected to return.

@@ -195,6 +195,8 @@ impl<C: Client> Search<'_, '_, C> {
             target.has_served_http1.store(true, Ordering::Relaxed);
             let mut versions = target.versions.lock();
             *versions = versions.after_http1_response();
+        } else {
+            target.http2_responses.fetch_add(1, Ordering::Relaxed);
         }
         let outcome = exchange.discount(attempt, outcome);
         exchange.upstream.record_response(target, exchange.waited(attempt), outcome);

@@ -1,6 +1,7 @@
 //! The attempts of one request or connection to reach an instance, and the retries that are left.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use remora_model::limits;
 
@@ -10,8 +11,8 @@ use crate::upstream::endpoint::EndpointTarget;
 use crate::upstream::queue::{Choice, PickedInstance};
 use crate::upstream::{Preference, Upstream};
 
-/// How often one instance gets a request again that it has not processed. Two are enough to change
-/// the version of HTTP and then to cross a GOAWAY.
+/// How often one instance gets a request again that it has not processed, unless it serves others
+/// meanwhile. Two are enough to change the version of HTTP and then to cross a GOAWAY.
 const MAX_RESENDS: usize = 2;
 
 /// The instances that were tried, with the reasons of their failures.
@@ -23,6 +24,8 @@ pub(crate) struct Attempts {
     retries_left: usize,
     /// The number of times that the current instance has got the request again.
     resends: usize,
+    /// The instance's `http2_responses` at the last fault.
+    responses_seen: u32,
 }
 
 /// Where the next attempt goes.
@@ -41,6 +44,7 @@ impl Attempts {
             failed: Vec::new(),
             retries_left: upstream.config.retries,
             resends: 0,
+            responses_seen: 0,
         }
     }
 
@@ -85,6 +89,10 @@ impl Attempts {
         let may_have_run = !matches!(fault, Fault::Unprocessed | Fault::Refused);
         if retry == Retry::Never || (may_have_run && self.retries_left == 0) {
             return None;
+        }
+        let responses = target.http2_responses.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.responses_seen, responses) != responses && !may_have_run {
+            self.resends = 0;
         }
         let has_other = self.has_other(target);
         let may_resend = self.resends < MAX_RESENDS && !(target.has_departed() && has_other);

@@ -12,7 +12,7 @@ use super::*;
 use Fate::{Closed, Drained, Kept};
 use Step::{
     BeginMaintenance, ChangeAddress, Deregister, EndMaintenance, FailCheck, LoseAgent, LoseTag,
-    PassCheck, Register, RemoveNode, Wait,
+    PassCheck, Register, RemoveNode, StopApp, Wait,
 };
 
 const DRAIN: Duration = Duration::from_secs(600);
@@ -34,6 +34,7 @@ enum Step {
     RemoveNode,
     BeginMaintenance,
     EndMaintenance,
+    StopApp,
     LoseTag,
     ChangeAddress,
     Deregister,
@@ -67,6 +68,9 @@ impl Step {
                 put_critical(def)
             }
             EndMaintenance => CatalogOp::RemoveCheck { node, id: "maintenance".into() },
+            StopApp => {
+                put_critical(CheckDef::new(CheckDef::DRAINING, "stop", CheckKind::Maintenance))
+            }
             LoseTag => {
                 let mut def = ServiceDef::new("one", "api");
                 def.port = port.into();
@@ -118,6 +122,10 @@ async fn only_an_instance_that_has_left_is_drained() {
         (&[Deregister][..], Drained),
         (&[RemoveNode][..], Drained),
         (&[BeginMaintenance][..], Drained),
+        (&[StopApp][..], Kept),
+        (&[StopApp, FailCheck][..], Kept),
+        (&[StopApp, Wait, LoseAgent][..], Drained),
+        (&[StopApp, Wait, Deregister][..], Drained),
         (&[LoseTag][..], Drained),
         (&[ChangeAddress][..], Drained),
         (&[FailCheck, Deregister][..], Drained),

@@ -125,3 +125,17 @@ async fn a_request_that_still_waits_raises_the_latency_of_its_instance() {
     eventually("the wait counts", async || latency() > 0.0).await;
     assert_eq!(scene.harness.errors(), 0);
 }
+
+#[tokio::test]
+async fn an_unprocessed_request_is_resent_while_its_instance_serves_others() {
+    let mut scene = Scene::new(http_config(), (Wire::Http2, Wire::Http2), ALONE).await;
+    let (mut client, mut call) = scene.send("POST /").await;
+    let mut other = scene.connect().await;
+    for _ in 0..10 {
+        scene.exchange(&mut other, "GET /", "200").await;
+        call.link.reset(h2::Reason::REFUSED_STREAM);
+        call = scene.next_call().await;
+    }
+    call.respond("200", "").await;
+    assert_eq!(client.response().await.line, "200");
+}

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use remora_model::{CheckKind, Endpoint, Folded, Health};
+use remora_model::{CheckDef, CheckKind, Endpoint, Folded, Health};
 use remora_state::{InstanceKey, State};
 
 use super::Upstream;
@@ -134,9 +134,12 @@ pub(crate) fn standing(
         && config.tag.as_ref().is_none_or(|tag| def.has_tag(tag))
         && view.endpoint().is_some_and(|now| EndpointKey::of(&now) == EndpointKey::of(endpoint));
     let failing = || view.all_checks().filter(|check| check.status == Health::Critical);
-    if !is_member || failing().any(|check| check.def.is_maintenance()) {
+    let is_agent_lost = failing().any(|check| check.def.kind == CheckKind::Presence);
+    if is_member && !is_agent_lost && failing().any(|check| &*check.def.id == CheckDef::DRAINING) {
+        Standing::Stopping
+    } else if !is_member || failing().any(|check| check.def.is_maintenance()) {
         Standing::Left
-    } else if failing().any(|check| check.def.kind == CheckKind::Presence) {
+    } else if is_agent_lost {
         Standing::AgentLost
     } else if view.health() == Health::Critical {
         Standing::Failing

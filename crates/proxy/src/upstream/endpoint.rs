@@ -1,7 +1,7 @@
 //! One instance: address, load, health, idle connections.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,6 +25,8 @@ pub(crate) struct EndpointTarget {
     /// The versions of HTTP that the instance is known to support.
     pub versions: Mutex<Versions>,
     pub has_served_http1: AtomicBool,
+    /// The number of responses over HTTP/2. It wraps around.
+    pub http2_responses: AtomicU32,
     /// The hash key of the sticky session that had the last error.
     pub last_failed_session: Mutex<Option<u64>>,
     pub meter: InstanceMetrics,
@@ -103,6 +105,7 @@ impl EndpointTarget {
             versions: Mutex::default(),
             last_failed_session: Mutex::default(),
             has_served_http1: AtomicBool::new(false),
+            http2_responses: AtomicU32::new(0),
             meter,
             departure: Departure::default(),
             joined,
