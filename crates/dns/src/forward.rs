@@ -20,7 +20,7 @@ use remora_net::{
 };
 
 use super::config::Forward;
-use super::forward_cache::{Cache, Key};
+use super::forward_cache::{Cache, Key, normalize_ttls};
 use super::forward_response::{IncompleteAnswer, response_for};
 use super::parse;
 use super::responder::{Channel, limit};
@@ -171,9 +171,10 @@ impl Forwarder {
             Upstreams::Servers(servers) => servers.ask(&query).await,
             Upstreams::Host(host) => host.settings().servers.ask(&query).await,
         };
-        let answer = answer.inspect_err(|error| {
+        let mut answer = answer.inspect_err(|error| {
             tracing::debug!(name = %key.name, %error, "dns: no upstream server responded");
         })?;
+        normalize_ttls(&mut answer);
         self.cache.put(key, &answer, Instant::now());
         Ok(answer)
     }

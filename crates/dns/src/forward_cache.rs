@@ -3,11 +3,15 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use hickory_proto::op::Message;
-use hickory_proto::rr::{Name, RData, RecordType};
+use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
 use parking_lot::Mutex;
 
 use remora_model::limits;
+
+const MAX_TTL: u32 = 24 * 3600;
+/// As RFC 2308 suggests in section 5.
+const MAX_NEGATIVE_TTL: u32 = 3 * 3600;
 
 /// A forwarded question. Names compare without case.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -41,6 +45,8 @@ impl Cache {
         let mut answer = entry.answer.clone();
         let age = u32::try_from(now.duration_since(entry.since).as_secs()).unwrap_or(u32::MAX);
         let Message { answers, authorities, additionals, .. } = &mut answer;
+        authorities.retain(|record| record.ttl > age);
+        additionals.retain(|record| record.ttl > age);
         for record in answers.iter_mut().chain(authorities).chain(additionals) {
             record.ttl = record.ttl.saturating_sub(age);
         }
@@ -48,7 +54,7 @@ impl Cache {
     }
 
     pub fn put(&self, key: Key, answer: &Message, now: Instant) {
-        let ttl = Duration::from_secs(cache_ttl(answer).into());
+        let ttl = Duration::from_secs(cache_ttl(key.kind, answer).into());
         if ttl.is_zero() || answer.metadata.truncation {
             return;
         }
@@ -65,16 +71,37 @@ impl Cache {
     }
 }
 
-/// Returns the seconds for which a response may be cached, a day at most: the lowest TTL of its
-/// answers. For a negative response the zone's SOA sets the time (RFC 2308, 5).
-fn cache_ttl(answer: &Message) -> u32 {
-    const DAY: u32 = 24 * 3600;
-    let answers = answer.answers.iter().map(|record| record.ttl).min();
-    let nothing = answer.authorities.iter().find_map(|record| match &record.data {
-        RData::SOA(soa) => Some(record.ttl.min(soa.minimum)),
-        _ => None,
-    });
-    answers.or(nothing).unwrap_or_default().min(DAY)
+/// Corrects the TTLs of a response. One with the highest bit counts as 0, a record set has its
+/// lowest (RFC 2181, 8 and 5.2), and a negative answer at most the SOA's minimum (RFC 2308, 3).
+pub fn normalize_ttls(answer: &mut Message) {
+    let set_of = |record: &Record| (record.name.clone(), record.record_type());
+    for section in [&mut answer.answers, &mut answer.authorities, &mut answer.additionals] {
+        let mut lowest = HashMap::new();
+        for record in section.iter() {
+            let ttl = if i32::try_from(record.ttl).is_ok() { record.ttl } else { 0 };
+            lowest.entry(set_of(record)).and_modify(|low| *low = ttl.min(*low)).or_insert(ttl);
+        }
+        for record in section {
+            record.ttl = lowest.get(&set_of(record)).copied().unwrap_or_default();
+        }
+    }
+    for record in &mut answer.authorities {
+        if let RData::SOA(soa) = &record.data {
+            record.ttl = record.ttl.min(soa.minimum).min(MAX_NEGATIVE_TTL);
+        }
+    }
+}
+
+/// Returns the seconds for which a normalized response may be cached. A negative one needs an SOA
+/// (RFC 2308, 5), also at the end of a chain of CNAMEs.
+fn cache_ttl(kind: RecordType, answer: &Message) -> u32 {
+    let has_data = answer.metadata.response_code == ResponseCode::NoError
+        && answer.answers.iter().any(|record| kind.is_any() || record.record_type() == kind);
+    if !has_data && !answer.authorities.iter().any(|record| record.record_type().is_soa()) {
+        return 0;
+    }
+    let proofs = answer.authorities.iter().filter(|record| !record.record_type().is_ns());
+    answer.answers.iter().chain(proofs).map(|record| record.ttl).fold(MAX_TTL, u32::min)
 }
 
 #[cfg(test)]
@@ -82,8 +109,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use hickory_proto::op::OpCode;
-    use hickory_proto::rr::Record;
-    use hickory_proto::rr::rdata::SOA;
+    use hickory_proto::rr::rdata::{CNAME, SOA};
 
     use super::*;
 
@@ -120,17 +146,32 @@ mod tests {
     }
 
     #[test]
-    fn a_negative_answer_is_cached_for_the_ttl_of_the_soa() {
-        let (cache, now) = (Cache::default(), Instant::now());
-        let mut nothing = Message::response(1, OpCode::Query);
-        cache.put(key("a.test."), &nothing, now);
-        assert!(cache.get(&key("a.test."), now).is_none());
-        let zone = Name::from_ascii("test.").unwrap();
-        let soa = RData::SOA(SOA::new(zone.clone(), zone.clone(), 1, 2, 3, 4, 5));
-        nothing.add_authority(Record::from_rdata(zone, 60, soa));
-        cache.put(key("a.test."), &nothing, now);
-        assert!(cache.get(&key("a.test."), now + Duration::from_secs(4)).is_some());
-        assert!(cache.get(&key("a.test."), now + Duration::from_secs(5)).is_none());
+    fn ttls_follow_rfc_2181_and_rfc_2308() {
+        let name = || key("a.test.").name;
+        let address = |ttl| answer(ttl).answers.remove(0);
+        let alias = |ttl| Record::from_rdata(name(), ttl, RData::CNAME(CNAME(name())));
+        let soa = |ttl, minimum| {
+            let soa = SOA::new(name(), name(), 1, 2, 3, 4, minimum);
+            vec![Record::from_rdata(name(), ttl, RData::SOA(soa))]
+        };
+        for (answers, authorities, ttls, cached) in [
+            (vec![address(60), address(5)], vec![], &[5, 5][..], 5),
+            (vec![alias(60), address(5)], vec![], &[60, 5], 5),
+            (vec![address(1 << 31)], vec![], &[0], 0),
+            (vec![], vec![], &[], 0),
+            (vec![], soa(60, 5), &[5], 5),
+            (vec![], soa(5, 60), &[5], 5),
+            (vec![], soa(MAX_TTL, MAX_TTL), &[MAX_NEGATIVE_TTL], MAX_NEGATIVE_TTL),
+            (vec![alias(600)], soa(60, 5), &[600, 5], 5),
+            (vec![alias(600)], vec![], &[600], 0),
+        ] {
+            let mut message = answer(0);
+            (message.answers, message.authorities) = (answers, authorities);
+            normalize_ttls(&mut message);
+            let records = message.answers.iter().chain(&message.authorities);
+            assert_eq!(records.map(|record| record.ttl).collect::<Vec<_>>(), ttls, "{message}");
+            assert_eq!(cache_ttl(RecordType::A, &message), cached, "{message}");
+        }
     }
 
     #[test]

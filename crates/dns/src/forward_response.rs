@@ -4,7 +4,8 @@ use hickory_proto::op::{Message as Foreign, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder, NameEncoding};
 
-use super::message::{Flags, Message, Owner, Section};
+use super::compression::Compressor;
+use super::message::{Flags, Message, Section};
 use super::parse::Query;
 use super::responder::{Channel, limit};
 use super::wire::{Rcode, rtype};
@@ -14,57 +15,50 @@ use super::wire::{Rcode, rtype};
 pub fn response_for(query: &Query<'_>, channel: Channel, answer: Option<Foreign>) -> Vec<u8> {
     let (mut out, mut flags) =
         (Vec::new(), Flags { recursion_available: true, ..Flags::default() });
-    let mut message = Message::answering(&mut out, query, limit(query, channel), None);
+    let limit = limit(query, channel);
     let Some(answer) = answer else {
-        message.finish(Rcode::ServFail, flags);
+        Message::answering(&mut out, query, limit, None).finish(Rcode::ServFail, flags);
         return out;
     };
-    let queried = query.question.name;
-    let whole = answer.answers.iter().all(|r| push(&mut message, Section::Answer, queried, r));
-    flags.truncated = !whole && channel.can_retry_over_tcp() || answer.metadata.truncation;
     // A client that doesn't request the AD flag may not know it (RFC 6840, 5.8).
     flags.signed = query.edns.is_some_and(|edns| edns.dnssec_ok);
     let requests_ad = query.head.authentic_data || flags.signed;
     flags.authentic_data = answer.metadata.authentic_data && requests_ad;
-    // The other sections may be cut off.
-    let rest =
-        [(Section::Authority, answer.authorities), (Section::Additional, answer.additionals)];
-    for (section, records) in rest.iter().filter(|_| whole) {
-        if !records.iter().all(|record| push(&mut message, *section, queried, record)) {
+    let absent = answer.metadata.response_code == ResponseCode::NXDomain;
+    let sections = [
+        (Section::Answer, &answer.answers),
+        (Section::Authority, &answer.authorities),
+        (Section::Additional, &answer.additionals),
+    ];
+    // Optional sections are left out whole: without TC, no record set may be partial (RFC 2181, 9).
+    let required = if answer.authorities.iter().any(proves_absence) { 2 } else { 1 };
+    for count in (required..=sections.len()).rev() {
+        let mut message = Message::answering(&mut out, query, limit, None);
+        let mut names = Compressor::new(query.question.name);
+        let fits = sections.iter().take(count).all(|(section, records)| {
+            let mut records = records.iter().filter_map(uncompressed);
+            records.all(|record| message.push_with(*section, |at| names.record(&record, at)))
+        });
+        if fits || count == required {
+            flags.truncated = !fits && channel.can_retry_over_tcp() || answer.metadata.truncation;
+            message.finish(if absent { Rcode::NxDomain } else { Rcode::NoError }, flags);
             break;
         }
     }
-    let absent = answer.metadata.response_code == ResponseCode::NXDomain;
-    message.finish(if absent { Rcode::NxDomain } else { Rcode::NoError }, flags);
     out
 }
 
-/// Returns false if the record doesn't fit.
-fn push(message: &mut Message<'_>, section: Section, queried: &[u8], record: &Record) -> bool {
+fn proves_absence(record: &Record) -> bool {
+    matches!(record.record_type(), RecordType::SOA | RecordType::NSEC | RecordType::NSEC3)
+}
+
+/// Returns the wire form of a record; none if it can't be encoded.
+fn uncompressed(record: &Record) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut encoder = BinEncoder::new(&mut bytes);
     encoder.set_name_encoding(NameEncoding::Uncompressed);
-    // A record that can't be encoded is skipped.
-    if record.emit(&mut encoder).is_err() {
-        return true;
-    }
-    let Some((name, body)) = name_len(&bytes).and_then(|len| bytes.split_at_checked(len)) else {
-        return true;
-    };
-    let owner =
-        if name.eq_ignore_ascii_case(queried) { Owner::QUESTION } else { Owner { at: 0, name } };
-    message.push(section, owner, body).is_some()
-}
-
-fn name_len(record: &[u8]) -> Option<usize> {
-    let mut at = 0;
-    loop {
-        let label = usize::from(*record.get(at)?);
-        at += label + 1;
-        if label == 0 {
-            return Some(at);
-        }
-    }
+    record.emit(&mut encoder).ok()?;
+    Some(bytes)
 }
 
 /// An answer of ours that names hosts outside our domains.

@@ -6,6 +6,7 @@
 
 mod answer_cache;
 mod cname;
+mod compression;
 mod config;
 mod dual_stack;
 mod forward;

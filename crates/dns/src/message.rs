@@ -105,6 +105,19 @@ impl<'a> Message<'a> {
         self.finish_record(section, start).then_some(body_at)
     }
 
+    /// Appends the record that `encode` returns for its offset. Returns false if there is none, or if
+    /// it doesn't fit.
+    pub fn push_with(
+        &mut self,
+        section: Section,
+        encode: impl FnOnce(usize) -> Option<Vec<u8>>,
+    ) -> bool {
+        let start = self.out.len();
+        let Some(record) = encode(start) else { return false };
+        self.out.extend(record);
+        self.finish_record(section, start)
+    }
+
     fn push_owner(&mut self, owner: Owner<'_>) {
         match pointer(owner.at) {
             Some(pointer) => self.out.extend_from_slice(&pointer),
@@ -217,7 +230,7 @@ fn opt_len(edns: &Edns<'_>) -> usize {
 }
 
 /// Returns a compression pointer to the name at that offset; none for 0 or an offset out of reach.
-fn pointer(at: usize) -> Option<[u8; 2]> {
+pub fn pointer(at: usize) -> Option<[u8; 2]> {
     let at =
         u16::try_from(at).ok().filter(|at| *at != 0 && usize::from(*at) < MAX_POINTER_OFFSET)?;
     Some((0xc000 | at).to_be_bytes())

@@ -3,6 +3,7 @@
 mod acl;
 mod aliases;
 mod forms;
+mod forwarded_size;
 mod forwarding;
 mod freshness;
 mod limits;

@@ -218,6 +218,8 @@ impl Server {
         }
         match over_tcp().await {
             Ok(Ok(whole)) => Ok(whole),
+            // It would read as a name without records.
+            failed if answer.answers.is_empty() => failed.unwrap_or_else(late),
             // A truncated answer is better than none.
             _ => Ok(answer),
         }
@@ -276,8 +278,8 @@ impl Exchange {
         if packet.first_chunk() != Some(&self.query.metadata.id.to_be_bytes()) {
             return Ok(None);
         }
-        let unreadable = |_| io::Error::other("the response cannot be parsed");
-        let answer = Message::from_vec(packet).map_err(unreadable)?;
+        let answer = Message::from_vec(packet).ok().or_else(|| truncated_head(packet));
+        let answer = answer.ok_or_else(|| io::Error::other("the response cannot be parsed"))?;
         let failed = answer.metadata.response_code != ResponseCode::NoError;
         // Old servers omit the question from errors.
         let fits = answer.queries == self.query.queries || answer.queries.is_empty() && failed;
@@ -286,6 +288,14 @@ impl Exchange {
         let fits = fits && answer.metadata.op_code == self.query.metadata.op_code;
         Ok(fits.then_some(answer))
     }
+}
+
+/// Returns the header and the question of a truncated response, which may end inside a record.
+fn truncated_head(packet: &[u8]) -> Option<Message> {
+    const RECORD_COUNTS: std::ops::Range<usize> = 6..12;
+    let mut packet = packet.to_vec();
+    packet.get_mut(RECORD_COUNTS)?.fill(0);
+    Message::from_vec(&packet).ok().filter(|head| head.metadata.truncation)
 }
 
 #[cfg(test)]

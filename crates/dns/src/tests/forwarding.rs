@@ -104,7 +104,12 @@ impl Upstream {
                 let soa = SOA::new(zone.clone(), zone.clone(), 1, 2, 3, 4, 50);
                 answer.authorities.push(Record::from_rdata(zone, 60, RData::SOA(soa)));
             }
-            "big" if !tcp => answer.metadata.truncation = true,
+            "big" if !tcp => {
+                answer.metadata.truncation = true;
+                answer.answers.extend((0..100).map(record));
+                // The packet ends inside a record.
+                return Some(answer.to_vec().unwrap()[..512].to_vec());
+            }
             "big" => answer.answers.extend((0..100).map(record)),
             _ if asked.query_type() == A => answer.answers.push(record(9)),
             _ => {}
