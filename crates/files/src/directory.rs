@@ -51,6 +51,10 @@ impl Directory {
         Ok(Directory { root: root.to_owned(), scratch_dir, owned })
     }
 
+    pub(super) fn files(&self) -> Vec<PathBuf> {
+        self.owned.files.iter().map(|file| self.root.join(file)).collect()
+    }
+
     /// Stages the files of a layout. If the cluster has changed and the new one has no keys below
     /// the prefix, the old files stay. Most likely the cluster is new, and its keys are yet to be
     /// written.
@@ -143,7 +147,9 @@ impl Directory {
         }
         let mut owned = Manifest { cluster: wanted.cluster, files: self.owned.files.clone() };
         owned.files.extend(staged.iter().map(|(file, _)| file.clone()));
-        if owned != self.owned && !owned.files.is_empty() {
+        // The manifest is lost if someone has emptied the directory.
+        let is_stored = owned == self.owned && manifest::exists(&self.root);
+        if !is_stored && !owned.files.is_empty() {
             // No new file may be written before the manifest lists it. Otherwise no later run would
             // remove it.
             if let Err(error) = manifest::store(&self.root, &owned) {

@@ -1,4 +1,4 @@
-//! Supplies templates with files, time and addresses, and watches the files that they have read.
+//! Supplies templates with files, time and addresses, and watches the files that they read or write.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -16,6 +16,7 @@ use remora_render::{Host, HostAddress};
 
 /// Interval at which the files that a template has read are checked for changes.
 const FILE_POLL: Duration = Duration::from_secs(2);
+const DESTINATIONS_PER_POLL: usize = 256;
 
 /// Where systems keep the rules of time zones (package `tzdata`).
 const TIME_ZONES: &str = "/usr/share/zoneinfo";
@@ -134,6 +135,29 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::other(format!("it has more than {most} bytes")));
     }
     Ok(text)
+}
+
+/// The files that a job has left up to date, as they were then.
+#[derive(Default)]
+pub(super) struct Destinations(Vec<(PathBuf, Option<FileStamp>)>);
+
+impl Destinations {
+    /// Blocks while it reads the files' metadata.
+    pub(super) fn of(paths: Vec<PathBuf>) -> Destinations {
+        Destinations(paths.into_iter().map(|path| (path.clone(), FileStamp::of(&path))).collect())
+    }
+
+    /// Returns the first file that was edited or deleted, once there is one.
+    pub(super) async fn changed(&self) -> &Path {
+        // Batches bound the time for which a large directory blocks this thread.
+        for batch in self.0.chunks(DESTINATIONS_PER_POLL).cycle() {
+            tokio::time::sleep(FILE_POLL).await;
+            if let Some((path, _)) = batch.iter().find(|(path, was)| FileStamp::of(path) != *was) {
+                return path;
+            }
+        }
+        std::future::pending().await
+    }
 }
 
 impl ReadFiles {

@@ -43,6 +43,7 @@ use remora_render::{OWN_DATACENTER, OWN_NODE};
 use remora_telemetry::Metrics;
 
 use definition::{Definition, definitions};
+use host::Destinations;
 use metrics::FileMetrics;
 use pending_reload::PendingReload;
 use prefix::PrefixJob;
@@ -126,8 +127,9 @@ impl Files {
     }
 
     /// Applies a new configuration while the agent runs. New and changed entries start anew.
-    /// Removed entries stop, and their files stay as they are. Other entries keep running. After an
-    /// error, nothing changes. `data_dir` stays that of the start.
+    /// Removed entries stop, and their files stay as they are. Other entries render again, which
+    /// restores edited and deleted files. After an error, nothing changes. `data_dir` stays that
+    /// of the start.
     pub async fn update(&mut self, config: &Config) -> Result<(), Error> {
         let wanted = definitions(config)?;
         let changed =
@@ -149,6 +151,7 @@ impl Files {
                 self.progress.send_modify(|progress| _ = progress.outdated.remove(&file));
             }
         }
+        self.renders.render_all();
         self.run_all(wanted);
         Ok(())
     }
@@ -222,6 +225,7 @@ impl Files {
             stop: stop.clone(),
             file,
             update: None,
+            destinations: Destinations::default(),
         }
     }
 

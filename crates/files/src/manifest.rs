@@ -55,6 +55,10 @@ pub(super) fn load(directory: &Path) -> Result<Manifest, WriteError> {
     Ok(Manifest { cluster: content.cluster, files })
 }
 
+pub(super) fn exists(root: &Path) -> bool {
+    root.join(NAME).exists()
+}
+
 /// Stores the manifest. This happens before the first new file is written, so that a crash never
 /// leaves a file that is not listed.
 pub(super) fn store(directory: &Path, manifest: &Manifest) -> Result<(), WriteError> {

@@ -117,6 +117,10 @@ impl PrefixJob {
 }
 
 impl FileJob for PrefixJob {
+    fn destinations(&self) -> Vec<PathBuf> {
+        self.directory.as_ref().map(Directory::files).unwrap_or_default()
+    }
+
     fn may_name_instances(&self) -> bool {
         false
     }

@@ -57,6 +57,10 @@ impl Renders {
         render.inspect(|render| render.wanted.notify_one()).is_some()
     }
 
+    pub(super) fn render_all(&self) {
+        self.0.lock().values().for_each(|render| render.wanted.notify_one());
+    }
+
     /// Returns everything that the files have read.
     pub fn topics(&self) -> BTreeSet<Topic> {
         self.0.lock().values().flat_map(|render| render.last.lock().topics.clone()).collect()

@@ -147,6 +147,10 @@ impl TemplateJob {
 }
 
 impl FileJob for TemplateJob {
+    fn destinations(&self) -> Vec<PathBuf> {
+        vec![self.spec.destination.clone()]
+    }
+
     fn may_name_instances(&self) -> bool {
         self.spec.destination.exists()
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -18,12 +19,13 @@ use remora_state::{State, Topic};
 use super::Wait;
 use super::debounce::Debounce;
 use super::error::WriteError;
-use super::host::ReadFiles;
+use super::host::{Destinations, ReadFiles};
 use super::metrics::FileMetric;
 use super::progress::{Obstacle, OpenUpdate, Outdated, Progress};
 use super::readiness::ReadinessGuard;
 use super::reload::{PendingWrite, ReloadHandle, Rollback};
 use super::renders::Render;
+use super::writers;
 
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -46,6 +48,9 @@ pub(super) trait FileJob: Send + 'static {
 
     /// Brings back the text of the last successful reload. Returns false if there is none.
     fn restore(&mut self) -> impl Future<Output = Result<bool, WriteError>> + Send;
+
+    /// Returns the files that this job keeps up to date.
+    fn destinations(&self) -> Vec<PathBuf>;
 
     /// Returns true if a file exists already. It may contain this agent's own instances.
     fn may_name_instances(&self) -> bool;
@@ -108,6 +113,8 @@ pub(super) struct Runner {
     pub(super) update: Option<OpenUpdate>,
     pub(super) render: Arc<Render>,
     pub(super) stop: Shutdown,
+    /// Empty while the status board has another problem to show.
+    pub(super) destinations: Destinations,
 }
 
 impl Runner {
@@ -139,6 +146,12 @@ impl Runner {
             let begun = Instant::now();
             let Some(report) = job.act(&state, &stop).await else { return };
             self.metrics.durations.observe(begun.elapsed().as_secs_f64());
+            self.destinations = Destinations::default();
+            if report.result.outdated().is_none() {
+                let paths = job.destinations();
+                self.destinations =
+                    writers::run(|| Destinations::of(paths)).await.unwrap_or_default();
+            }
             if let Some(reload_handle) = &mut self.reload_handle
                 && (report.written > 0 || overdue)
             {
@@ -236,6 +249,14 @@ impl Runner {
             tokio::select! {
                 () = watch.changed() => {}
                 () = files.changed(), if !file_changed => file_changed = true,
+                path = self.destinations.changed() => {
+                    let path = path.display();
+                    let text = format!("{path} was edited or deleted: `remora reload` restores it");
+                    tracing::warn!(subject = self.subject, "{text}");
+                    self.status_board.set(&self.subject, Level::Warning, text);
+                    self.destinations = Destinations::default();
+                    continue;
+                }
                 () = sleep => return None,
                 () = self.render.wanted() => is_wanted = true,
                 rollback = rollback_request(&mut self.reload_handle) => return Some(rollback),
@@ -254,6 +275,7 @@ impl Runner {
     /// Brings the old text back. The next change tries a new one.
     async fn roll_back(&mut self, job: &mut impl FileJob, rollback: Rollback) {
         let Rollback { error, done, .. } = rollback;
+        self.destinations = Destinations::default();
         let restored = job.restore().await;
         let text = match &restored {
             Ok(false) => None,

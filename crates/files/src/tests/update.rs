@@ -127,3 +127,27 @@ async fn what_was_written_before_the_stop_is_reloaded() {
     assert!(!world.path("second").exists());
     assert!(!world.path(".first.remora-reload").exists(), "nothing is owed");
 }
+
+#[tokio::test]
+async fn edited_and_deleted_destinations_are_reported_until_a_reload_restores_them() {
+    let world = World::new();
+    world.put("conf/a", "right").await;
+    let templates = ["edited", "deleted"].map(|name| world.template("right", name));
+    let prefixes = ["d", "emptied"].map(|name| world.prefix("conf", name));
+    let mut files = world.start(templates.to_vec(), prefixes.to_vec());
+    world.rendered().await;
+    world.write("edited", "other text");
+    world.write("d/a", "other text");
+    std::fs::remove_file(world.path("deleted")).unwrap();
+    std::fs::remove_dir_all(world.path("emptied")).unwrap();
+    let levels = || ["edited", "deleted", "d", "emptied"].map(|name| world.status(name).0);
+    until("each is reported", || levels() == [Level::Warning; 4]).await;
+
+    files.update(&config(templates.into(), prefixes.into())).await.unwrap();
+    until("each is up to date", || levels() == [Level::Ok; 4]).await;
+    assert_eq!(
+        ["edited", "deleted", "d/a", "emptied/a"].map(|name| world.read(name)),
+        ["right"; 4]
+    );
+    assert!(crate::manifest::exists(&world.path("emptied")));
+}
