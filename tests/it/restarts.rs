@@ -161,7 +161,7 @@ fn a_failed_command_is_reported_in_the_exit_code() {
     let once = |setting: &str| {
         // Only the failure can end the run in time.
         format!(
-            "run: {{ once: true, wait_timeout: 10m }}\n\
+            "run: {{ once: true, wait_timeout: 0s }}\n\
              templates: [{{ contents: text, destination: file, {setting} }}]"
         )
     };

@@ -1,4 +1,4 @@
-//! An HTTP/1 client for single requests. It behaves as Go's does, because Consul's health checks
+//! An HTTP client for single requests. It behaves as Go's does, because Consul's health checks
 //! use that one: in its headers, its redirects and its error texts.
 
 use std::collections::BTreeMap;
@@ -10,11 +10,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use flate2::write::GzDecoder;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use futures::future::Either;
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header,
+};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::time::{Instant, timeout_at};
 use url::Url;
 
@@ -102,17 +105,24 @@ async fn follow_redirects(
     for _ in 0..=REDIRECTS {
         // Each request has a connection of its own: connecting is part of a health check.
         let with = (current.url.scheme() == "https").then_some(&target.tls);
-        let io = timeout_at(until, dialer.open(&current.address(), with, &[])).await;
-        let io = io.map_err(|_| RequestError::Timeout)??;
-        let (mut client, connection) = http1::Builder::new()
+        let io = timeout_at(until, dialer.open_http(&current.address(), with)).await;
+        let (io, is_http2) = io.map_err(|_| RequestError::Timeout)??;
+        let (io, request) = (TokioIo::new(io), current.request()?);
+        let (mut http1_client, mut http2_client);
+        let (response, connection) = if is_http2 {
+            let connection;
+            (http2_client, connection) = http2::handshake(TokioExecutor::new(), io).await?;
+            (Either::Left(http2_client.send_request(for_http2(request)?)), Either::Left(connection))
+        } else {
             // Header names are capitalized as in Go's clients: an app may look for `X-Token` and
             // not for `x-token`.
-            .title_case_headers(true)
-            .handshake(TokioIo::new(io))
-            .await?;
-        let request = current.request()?;
+            let connection;
+            (http1_client, connection) =
+                http1::Builder::new().title_case_headers(true).handshake(io).await?;
+            (Either::Right(http1_client.send_request(request)), Either::Right(connection))
+        };
         let exchange = async {
-            let answer = timeout_at(until, client.send_request(request)).await;
+            let answer = timeout_at(until, response).await;
             let answer = answer.map_err(|_| RequestError::Timeout)??;
             if target.redirects
                 && let Some(next) = current.redirected(&answer)
@@ -131,6 +141,15 @@ async fn follow_redirects(
         }
     }
     Err(RequestError::TooManyRedirects)
+}
+
+/// Moves the `Host` header into the URI, where HTTP/2 has it.
+fn for_http2<B>(mut request: Request<B>) -> Result<Request<B>, http::Error> {
+    let host = request.headers_mut().remove(header::HOST);
+    let authority = host.as_ref().map(HeaderValue::as_bytes).unwrap_or_default();
+    let uri = Uri::builder().scheme("https").authority(authority);
+    *request.uri_mut() = uri.path_and_query(request.uri().to_string()).build()?;
+    Ok(request)
 }
 
 /// Drives an HTTP connection while `exchange` runs on it.

@@ -93,6 +93,19 @@ impl Dialer {
         })
     }
 
+    /// Like [`Dialer::open`], but offers both versions of HTTP. Returns true if the peer chose HTTP/2.
+    pub async fn open_http(
+        &self,
+        address: &str,
+        with: Option<&TlsTarget>,
+    ) -> Result<(Connection, bool), DialError> {
+        let Some(with) = with else { return Ok((self.open(address, None, &[]).await?, false)) };
+        let stream =
+            self.connect_tls(&normalize_address(address)?, with, &[b"http/1.1", b"h2"]).await?;
+        let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+        Ok((Box::new(stream), is_http2))
+    }
+
     /// Connects and completes the TLS handshake. `protocols` are offered as ALPN.
     async fn connect_tls(
         &self,
