@@ -239,7 +239,7 @@ fn the_documented_commands_match_the_program() {
 // metrics.md
 
 /// Metrics that have no value until the feature that they measure is used.
-const USED: [&str; 10] = [
+const USED: [&str; 11] = [
     "remora_http_response_seconds",
     "remora_proxy_aggregated_instances",
     "remora_proxy_ejections_total",

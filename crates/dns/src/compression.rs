@@ -53,7 +53,9 @@ impl Compressor {
     /// Returns the compressed form of a name at this offset, and remembers its new suffixes.
     fn name(&mut self, name: &[u8], at: usize) -> Vec<u8> {
         let mut written = 0;
-        while let Some((labels, suffix @ [length @ 1.., ..])) = name.split_at_checked(written) {
+        while let Some((labels, suffix @ [length @ 1..=u8::MAX, ..])) =
+            name.split_at_checked(written)
+        {
             let suffix = suffix.to_ascii_lowercase();
             if let Some(known) = self.0.get(&suffix) {
                 return [labels, known].concat();

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use flate2::write::GzDecoder;
-use futures::future::Either;
+use futures::future::{BoxFuture, FutureExt as _};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header,
 };
@@ -18,6 +18,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 use url::Url;
 
@@ -107,20 +108,7 @@ async fn follow_redirects(
         let with = (current.url.scheme() == "https").then_some(&target.tls);
         let io = timeout_at(until, dialer.open_http(&current.address(), with)).await;
         let (io, is_http2) = io.map_err(|_| RequestError::Timeout)??;
-        let (io, request) = (TokioIo::new(io), current.request()?);
-        let (mut http1_client, mut http2_client);
-        let (response, connection) = if is_http2 {
-            let connection;
-            (http2_client, connection) = http2::handshake(TokioExecutor::new(), io).await?;
-            (Either::Left(http2_client.send_request(for_http2(request)?)), Either::Left(connection))
-        } else {
-            // Header names are capitalized as in Go's clients: an app may look for `X-Token` and
-            // not for `x-token`.
-            let connection;
-            (http1_client, connection) =
-                http1::Builder::new().title_case_headers(true).handshake(io).await?;
-            (Either::Right(http1_client.send_request(request)), Either::Right(connection))
-        };
+        let (response, connection) = send(io, is_http2, current.request()?).await?;
         let exchange = async {
             let answer = timeout_at(until, response).await;
             let answer = answer.map_err(|_| RequestError::Timeout)??;
@@ -141,6 +129,34 @@ async fn follow_redirects(
         }
     }
     Err(RequestError::TooManyRedirects)
+}
+
+/// A response to come, and the connection that must be driven for it.
+type Pending =
+    (BoxFuture<'static, hyper::Result<Response<Incoming>>>, BoxFuture<'static, hyper::Result<()>>);
+
+/// Boxed, because the compiler cannot prove `Send` for hyper's futures over a trait object.
+fn send(
+    io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    is_http2: bool,
+    request: Request<Full<Bytes>>,
+) -> BoxFuture<'static, Result<Pending, RequestError>> {
+    let io = TokioIo::new(io);
+    Box::pin(async move {
+        if is_http2 {
+            let request = for_http2(request)?;
+            let (mut client, connection) = http2::handshake(TokioExecutor::new(), io).await?;
+            return Ok((
+                async move { client.send_request(request).await }.boxed(),
+                connection.boxed(),
+            ));
+        }
+        // Header names are capitalized as in Go's clients: an app may look for `X-Token` and not
+        // for `x-token`.
+        let (mut client, connection) =
+            http1::Builder::new().title_case_headers(true).handshake(io).await?;
+        Ok((async move { client.send_request(request).await }.boxed(), connection.boxed()))
+    })
 }
 
 /// Moves the `Host` header into the URI, where HTTP/2 has it.

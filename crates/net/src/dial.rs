@@ -22,6 +22,8 @@ use crate::{ConnectError, Connection, ResolveError, connect, resolve};
 pub use address::normalize_address;
 pub use address::with_default_host;
 
+const HTTP_VERSIONS: &[&[u8]] = &[b"http/1.1", b"h2"];
+
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
@@ -100,8 +102,7 @@ impl Dialer {
         with: Option<&TlsTarget>,
     ) -> Result<(Connection, bool), DialError> {
         let Some(with) = with else { return Ok((self.open(address, None, &[]).await?, false)) };
-        let stream =
-            self.connect_tls(&normalize_address(address)?, with, &[b"http/1.1", b"h2"]).await?;
+        let stream = self.connect_tls(&normalize_address(address)?, with, HTTP_VERSIONS).await?;
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
         Ok((Box::new(stream), is_http2))
     }

@@ -104,7 +104,7 @@ async fn shared_parameters_are_checked() {
         "stale=false",
         "dc=dc1",
         "ns=",
-        "peer=x",
+        "peer=",
         "leader",
         "wait=5",
         "wait=0.5",

@@ -128,7 +128,7 @@ async fn a_request_that_still_waits_raises_the_latency_of_its_instance() {
 
 #[tokio::test]
 async fn an_unprocessed_request_is_resent_while_its_instance_serves_others() {
-    let mut scene = Scene::new(http_config(), (Wire::Http2, Wire::Http2), ALONE).await;
+    let mut scene = Scene::new(http_config(), (Http2, Http2), ALONE).await;
     let (mut client, mut call) = scene.send("POST /").await;
     let mut other = scene.connect().await;
     for _ in 0..10 {
