@@ -18,6 +18,7 @@ add_host() { # NAME: an empty host with the package installed
     read -r pid < <(unshare --net --mount --uts sh -c 'echo $$; exec sleep infinity')
     echo "$pid" >"$hosts/$1.pid"
     ip link add "host$last_host" master hosts up type veth peer name eth0 netns "$pid"
+    # shellcheck disable=SC2087 # The host lacks these variables.
     ssh "$1" sh -e <<END
 hostname ${1%%.*}
 ip link set lo up

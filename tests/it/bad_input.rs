@@ -88,7 +88,10 @@ fn a_bad_config_is_refused_with_the_line_and_the_key() {
         ("http: { listen: [\"0.0.0.0:8500\"] }\n", &["http.listen", "http.insecure"]),
         ("http: { listen: [\"https://0.0.0.0:1\"] }\n", &["http.listen[0]", "needs http.tls"]),
         ("http: { tls: { cert: a, key: b } }\n", &["http.tls", "https://"]),
-        ("http: { listen: [\"https://*:1\"], tls: { cert: a } }\n", &["http.tls", "key"]),
+        (
+            "data_dir: d\nhttp: { listen: [\"https://127.0.0.1:1\"], tls: { cert: a } }\n",
+            &["http.tls", "key"],
+        ),
         ("http: { listen: [\"unix:x\"] }\n", &["remora.yaml:1:", "http.listen[0]", "unix:/"]),
         ("dns: { listen: [\"0.0.0.0:8600\"] }\n", &["dns.listen", "dns.insecure"]),
         ("cluster: { insecure: true }\n", &["remora.yaml:1:", "insecure"]),

@@ -21,7 +21,7 @@ use remora_client::Client;
 use super::report::{Report, omitted};
 use crate::usage;
 use follow::Follower;
-use origins::Origins;
+use origins::{Baseline, Origins};
 use target::{Obstacles, field};
 
 pub use catalog::remove_mirror;
@@ -67,11 +67,13 @@ async fn inspect(
 /// Makes Consul's keys equal to Remora's.
 pub async fn roll_back(args: &Options<'_>, consul: &Consul, target: &Target<'_>) -> Result<Report> {
     let (agent, scope) = inspect(args, consul, target, &mut Report::default()).await?;
-    let mut origins = Origins::load(args.state, &target.identity().await?.cluster)?;
-    if origins.key_index == 0 && !args.force {
+    let identity = target.identity().await?;
+    let mut origins = Origins::load(args.state, &identity.cluster)?;
+    origins.baseline.take_if(|baseline| baseline.history != identity.history);
+    if origins.baseline.is_none() && !args.force {
         return Err(usage(
-            "no complete import of keys into this cluster is recorded (see --state); --force \
-             replaces Consul's keys anyway",
+            "no complete import of keys into this cluster is recorded (see --state), or it was \
+             restored since; --force replaces Consul's keys anyway",
         ));
     }
     let mut report = Report::default();
@@ -89,6 +91,7 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
     state_file::check_writable(args.state)?;
     let identity = target.identity().await?;
     let mut origins = Origins::load(args.state, &identity.cluster)?;
+    let history = identity.history.clone();
     let follower = Follower::new(args, consul, target, &agent, identity);
     if let Some(follower) = &follower
         && let Some(checkpoint) = follower.earlier_run()?
@@ -146,7 +149,7 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
     target.console.note("copying");
     let rejections = acl::apply(target, &acls, &mut origins).await?;
     keys::apply(target, &keys.changes).await?;
-    origins.key_index = keys.source.index;
+    origins.baseline = Some(Baseline { history, digests: follow::digests(&keys.source.keys) });
     origins.save()?;
     catalog::apply(target, &nodes, &mut report).await?;
     let checkpoint = follower.as_ref().map(|it| it.record(&keys, nodes)).transpose()?;

@@ -95,9 +95,11 @@ fn neither_a_refused_change_nor_a_restore_stops_a_narrowing() {
     let Setup { consul, remora, .. } = &setup;
     let links = |name: &str| json!({ "Policies": [{ "Name": name }] });
     let [loosened, narrowed] = ["a", "b"].map(|name| setup.create_policy(name, &reads(name)));
-    let moved = put(consul, "/v1/acl/token", links("a"));
+    let both = json!({ "Policies": [{ "Name": "a" }, { "Name": "b" }] });
+    let [moved, unlinked] = [(); 2].map(|()| put(consul, "/v1/acl/token", &both));
     import(&setup, &[]).unwrap();
     setup.follow(TOKEN).stop().unwrap();
+    put(remora, &path_of(&unlinked), "{}");
     let own = put(remora, "/v1/acl/token", links("a"));
     let token = remora.get("/v1/acl/token/self").unwrap().json()["SecretID"].clone();
     run_ok(&setup.server, &format!("remora snapshot save --token {token} old.snap"));
@@ -113,13 +115,13 @@ fn neither_a_refused_change_nor_a_restore_stops_a_narrowing() {
         ["a", "b", "bb"].map(|key| may_read(remora, token["SecretID"].as_str().unwrap(), key))
     };
     for _ in 0..2 {
-        // Each run has at least one round: the first copies the policy, the second its token.
-        setup.follow(TOKEN).stop().unwrap_err();
         assert_has(&setup.follow(TOKEN).stop().unwrap_err(), &["policy a"]);
         assert_eq!([rights(&moved), rights(&own)], [[false, false, true], [true, false, false]]);
+        assert_eq!(rights(&unlinked), [false; 3]);
         let url = format!("http://{}/v1/snapshot", setup.server.spec.loopback.http());
         run_ok(&setup.server, &format!("curl -fT old.snap -H X-Consul-Token:{token} {url}"));
     }
+    assert_has(&import(&setup, &["--roll-back"]).unwrap_err(), &["restored since"]);
 }
 
 #[test]

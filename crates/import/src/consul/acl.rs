@@ -148,12 +148,8 @@ pub(super) async fn plan(
     obstacles: &mut Obstacles,
     report: &mut Report,
 ) -> Result<Plan> {
-    if origins.enter_history(target.identity().await?.history) && matches!(mode, Mode::Follow) {
-        target.console.note(
-            "Remora was restored: copying ACLs again, except missing tokens, which may have been \
-             revoked there. `remora import consul --only-acls --force` copies those",
-        );
-    }
+    let history = target.identity().await?.history;
+    let enables_key_list_policy = scope.lacks_key_list_policy(consul, target).await?;
     let (selection, items) = read_both(consul, target, scope).await?;
     let present = Present::new(&items);
     let (force, prune, dry_run) = match mode {
@@ -224,10 +220,29 @@ pub(super) async fn plan(
         );
     }
 
+    let is_restored = origins.enter_history(history);
     let mut writes = Vec::new();
     let mut unchanged = Vec::new();
     for item in selection.copied.iter().cloned() {
         if matches!(mode, Mode::Follow) {
+            if is_restored
+                && origins.is_current(&item)
+                && !matches!(present.action(&item), Action::Keep(_))
+            {
+                if gains::narrows(
+                    &item,
+                    &present,
+                    &items,
+                    &selection.copied,
+                    target.allows_by_default,
+                ) {
+                    origins.set_outdated(&item);
+                } else {
+                    let text =
+                        format!("Remora was restored, and {} differs: {CHANGED}", item.label());
+                    target.console.note(&printable(&text));
+                }
+            }
             // What was revoked or narrowed in Remora must not come back.
             let is_deleted = item.kind == Kind::Token
                 && present.find(&item).is_none()
@@ -309,11 +324,7 @@ pub(super) async fn plan(
         });
         writes = gains::independent(wanted, &items, &selection.copied, target.allows_by_default);
     }
-    Ok(Plan {
-        writes,
-        deletions,
-        enables_key_list_policy: scope.lacks_key_list_policy(consul, target).await?,
-    })
+    Ok(Plan { writes, deletions, enables_key_list_policy })
 }
 
 /// Copies what Consul has changed since the last round. Returns Consul's index, and the reasons why

@@ -26,6 +26,8 @@ use crate::report::Report;
 use checkpoint::{Checkpoint, Copied, Miss};
 use rounds::{Round, Rounds};
 
+pub(super) use checkpoint::digests;
+
 /// How long a blocking query waits. The whole catalog is compared at this interval too, because
 /// Consul's index does not tell that a Remora agent has stopped.
 const WAIT: Duration = Duration::from_secs(10);
@@ -69,7 +71,7 @@ impl<'a> Follower<'a> {
     /// Records the first copy.
     pub(super) fn record(&self, keys: &keys::Plan, plan: catalog::Plan) -> Result<Checkpoint> {
         let source = &keys.source;
-        let copied = Copied { index: source.index, items: checkpoint::digests(&source.keys) };
+        let copied = Copied { index: source.index, items: digests(&source.keys) };
         let mut checkpoint = Checkpoint::new(self.identity.cluster.clone(), copied, plan.inventory);
         checkpoint.misses.extend(keys.left_over.iter().map(|key| (key.clone(), Miss::LeftOver)));
         checkpoint.history.clone_from(&self.identity.history);

@@ -27,11 +27,18 @@ pub(super) struct Origins {
     #[serde(default)]
     history: String,
     pub(super) keys: BTreeSet<String>,
-    /// The index up to which Remora has got all of Consul's keys; 0 until a copy is complete.
-    #[serde(default)]
-    pub(super) key_index: u64,
+    /// None until a copy of the keys is complete.
+    pub(super) baseline: Option<Baseline>,
     #[serde(skip)]
     path: PathBuf,
+}
+
+/// Consul's keys when Remora last had all of them. A rollback may discard only these versions.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Baseline {
+    /// The id of Remora's history at that time.
+    pub(super) history: String,
+    pub(super) digests: BTreeMap<String, u64>,
 }
 
 fn name(item: &Item) -> String {
@@ -84,14 +91,9 @@ impl Origins {
         self.versions.entry(name(item)).and_modify(Vec::clear);
     }
 
-    /// Makes all items outdated, and returns true, if Remora was restored since they were copied.
+    /// Returns whether Remora was restored since the last call.
     pub(super) fn enter_history(&mut self, history: String) -> bool {
-        let is_restored = self.history != history && !self.versions.is_empty();
-        if is_restored {
-            self.versions.values_mut().for_each(Vec::clear);
-        }
-        self.history = history;
-        is_restored
+        std::mem::replace(&mut self.history, history) != self.history
     }
 
     /// Records that the importer itself deletes the item, so that it may be created again.

@@ -35,7 +35,13 @@ pub async fn roll_back(
     }
     let ours = read(&api).await?;
     let AgentStatus { revision, imported_revision, .. } = api.status().await?.value;
-    if imported_revision.is_none_or(|imported| imported > snapshot.revision) && !params.force {
+    // A snapshot has no id of its cluster, but an imported key keeps the revision of its creation.
+    let is_shared = |entry: &KeyValue| {
+        ours.get(&entry.key).is_some_and(|own| own.create_revision == entry.create_revision)
+    };
+    let is_source = imported_revision.is_some_and(|imported| imported <= snapshot.revision)
+        && (snapshot.keys.is_empty() || snapshot.keys.iter().any(is_shared));
+    if !is_source && !params.force {
         return Err(usage(
             "this agent is no server, or has no record of an import from this etcd; --force \
              replaces etcd's keys anyway",
@@ -74,6 +80,12 @@ pub async fn roll_back(
     if params.dry_run {
         return Ok(report);
     }
+    // First, so that a value that etcd refuses stops the rollback before it deletes anything.
+    stream::iter(plain)
+        .map(|entry| put(&member, entry))
+        .buffer_unordered(CONCURRENCY)
+        .try_collect::<()>()
+        .await?;
     let leases = Side::Remora(&api).leases().await?;
     // They are granted again, with their full TTL.
     for &id in leases.keys() {
@@ -88,11 +100,6 @@ pub async fn roll_back(
             .map(drop)
     });
     deletions.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
-    stream::iter(plain)
-        .map(|entry| put(&member, entry))
-        .buffer_unordered(CONCURRENCY)
-        .try_collect::<()>()
-        .await?;
     for entry in leased {
         if copy_lease(&member, &api, entry.lease).await? {
             put(&member, entry).await?;

@@ -110,8 +110,33 @@ pub(super) fn by_update<'a>(
     gains.into_values().collect()
 }
 
+/// Returns whether a policy, role or token grants no more than the one that it would overwrite.
+pub(super) fn narrows(
+    item: &Item,
+    present: &Present<'_>,
+    items: &[Item],
+    copied: &[Item],
+    allows: bool,
+) -> bool {
+    let Some(old) = present.find(item) else { return false };
+    let policies = Policies::new(items);
+    let [new, old] = match item.kind {
+        Kind::Policy if item.list("Datacenters") == old.list("Datacenters") => {
+            [item, old].map(|policy| Texts::from([policy.text("Rules").to_owned()]))
+        }
+        Kind::Role | Kind::Token => [item, old].map(|holder| policies.of(holder)),
+        _ => return false,
+    };
+    let has_link = |link: &&Item| present.namesake(link).is_some_and(|own| own.id == link.id);
+    let (new, old) = (Grants::in_remora(&new, allows), [Grants::in_remora(&old, allows)]);
+    item.linked(copied).iter().all(has_link)
+        && new.excess(&old, new.names().chain(old.iter().flat_map(Grants::names))).is_none()
+        // What it no longer denies, another policy of a token may allow.
+        && (item.kind == Kind::Token || by_update(items, &[], &[item], allows).is_empty())
+}
+
 /// Returns the writes that are safe while others are refused: they take no name from another item,
-/// link only what Remora has as Consul has it, and let no token gain a right.
+/// and let no token gain a right that it lacks in Consul.
 pub(super) fn independent(
     wanted: impl Iterator<Item = Item>,
     items: &[Item],
@@ -124,7 +149,8 @@ pub(super) fn independent(
         let is_equal = |link: &&Item| matches!(present.action(link), Action::Keep(_));
         let written: Vec<_> = writes.iter().map(|(other, _)| other).chain([&item]).collect();
         if present.namesake(&item).is_none_or(|old| old.id == item.id)
-            && item.linked(copied).iter().all(is_equal)
+            && (item.linked(copied).iter().all(is_equal)
+                || narrows(&item, &present, items, copied, allows))
             && (item.kind == Kind::Token || by_update(items, copied, &written, allows).is_empty())
         {
             let action = present.action(&item);

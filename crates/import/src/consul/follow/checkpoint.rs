@@ -54,7 +54,7 @@ pub(super) fn digest(entry: &Entry) -> u64 {
     hash.finalize().iter().take(8).fold(0, |digest, byte| digest << 8 | u64::from(*byte))
 }
 
-pub(super) fn digests(keys: &Keys) -> Digests {
+pub(in crate::consul) fn digests(keys: &Keys) -> Digests {
     keys.iter().map(|(key, entry)| (key.clone(), digest(entry))).collect()
 }
 

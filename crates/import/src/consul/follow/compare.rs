@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 
 use super::super::keys;
-use super::super::origins::Origins;
+use super::super::origins::{Baseline, Origins};
 use super::checkpoint::{Miss, digests};
 use super::rounds::Rounds;
 use crate::report::Report;
@@ -80,8 +80,8 @@ pub(super) async fn compare_keys(
     }
     checkpoint.misses = misses;
     if is_equal {
-        checkpoint.history = history;
-        origins.key_index = source.index;
+        checkpoint.history.clone_from(&history);
+        origins.baseline = Some(Baseline { history, digests: in_consul });
     }
     checkpoint.save(rounds.path)?;
     origins.save()

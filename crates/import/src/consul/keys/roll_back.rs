@@ -10,7 +10,8 @@ use remora_text::units::count;
 
 use super::super::Options;
 use super::super::client::{Consul, Response};
-use super::super::origins::Origins;
+use super::super::follow::digests;
+use super::super::origins::{Baseline, Origins};
 use super::super::target::Target;
 use super::write::{batches, transaction};
 use super::{ALL_KEYS, Change, Plan, Row, Snapshot, diff, read_source};
@@ -30,10 +31,10 @@ pub(in crate::consul) async fn roll_back(
     report: &mut Report,
 ) -> Result<()> {
     let first = plan(consul, target, report).await?;
-    let unseen = first.changes.iter().filter(|Change { key, expected_index, .. }| {
-        *expected_index > origins.key_index || *expected_index > 0 && !origins.keys.contains(key)
-    });
-    check_rollback("Consul", unseen.map(|change| change.key.clone()), args.force)?;
+    let current = digests(&first.source.keys);
+    let copied = |key: &str| origins.baseline.as_ref()?.digests.get(key);
+    let changed = first.changes.iter().map(|change| change.key.clone());
+    check_rollback("Consul", changed.filter(|key| copied(key) != current.get(key)), args.force)?;
     let deleted = first.changes.iter().filter(|change| change.entry.is_none()).count();
     report.tally("keys", first.changes.len() - deleted, first.unchanged);
     report.note(format!("The rollback deletes {} in Consul.", count(deleted, "key")));
@@ -80,8 +81,8 @@ pub(in crate::consul) async fn roll_back(
         }
     }
     if last.changes.is_empty() && last.locked.is_empty() {
-        origins.key_index = last.source.index;
-        origins.keys = last.source.keys.into_keys().collect();
+        let history = target.identity().await?.history;
+        origins.baseline = Some(Baseline { history, digests: digests(&last.source.keys) });
         origins.save()?;
     }
     Ok(())
