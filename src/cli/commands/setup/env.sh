@@ -44,7 +44,14 @@ curl() {
         remora_host=${remora_host%%:8501*}
         case " $remora_servers |$remora_argument" in *" $remora_host "*"|https://$remora_host:8501"*)
             remora_header="Authorization: Bearer $(cat "$REMORA_TOKEN_FILE")"
-            case " $*" in *[Aa]uthorization:* | *" --oauth2-bearer "* | *" -u"* | *" --user "*) remora_header='' ;; esac
+            remora_option=
+            for remora_value; do
+                case "$remora_option $remora_value" in
+                -*H\ [Aa]uthorization:* | --header\ [Aa]uthorization:* | *\ -H[Aa]uthorization:*) remora_header='' ;;
+                esac
+                case $remora_value in --oauth2-bearer | --user | -u* | -[fksSLv]*u) remora_header='' ;; esac
+                remora_option=$remora_value
+            done
             # Last, so that a header from a file of the call takes precedence.
             command curl "$@" --proto '=https' --cacert "$REMORA_CACERT" --capath "$remora_admin" -H @/dev/fd/3 3<<END
 $remora_header

@@ -26,14 +26,14 @@ fi
 
 # A first server that lists only itself would found another cluster after the loss of its disk.
 first=$(sed -nE 's/^  join: \["\[?([^],]*)\]?:8300"\]$/\1/p' remora.yaml)
-if [ -e api-ca.key ] && [ -n "$first" ] && ! grep -v '^  join:' remora.yaml | grep -qF "\"$first\""; then
+[ -e api-ca.key ] || first=
+if [ -n "$first" ] && ! grep -v '^  join:' remora.yaml | grep -qF "\"$first\""; then
     fail "list all servers in cluster.join, here and in the directory of $first, and install both"
 fi
 
 # An invalid config must not replace a working one.
 sed -E "s#$etc/(join-token|management-token|api-ca.key|templates/)#./\\1#g" remora.yaml >.check.yaml
-previous=$(mktemp -d)
-trap 'rm -rf .check.yaml "$previous"' EXIT
+trap 'rm -f .check.yaml' EXIT
 chmod -R go-rwx .
 remora check-config .check.yaml >/dev/null || fail "remora.yaml is invalid on this host; nothing was installed"
 
@@ -45,12 +45,18 @@ if [ -e directories ]; then
     done <directories
 fi
 
-! systemctl is-active --quiet remora || cp -a $etc "$previous/"
+# The copy outlasts an interrupted run, whose files may be the broken ones.
+previous=$etc.previous
+if [ ! -d $previous ] && systemctl is-active --quiet remora; then
+    cp -aT $etc $previous.partial
+    mv $previous.partial $previous
+fi
 
 # Returns to the files of the agent that was running, with `systemctl $1`.
 roll_back() {
-    [ -d "$previous/remora" ] || fail "$2"
-    cp -a "$previous/remora/." $etc
+    [ -d $previous ] || fail "$2"
+    cp -aT $previous $etc
+    rm -r $previous
     systemctl "$1" remora
     fail "$2. Its previous config is back"
 }
@@ -77,13 +83,16 @@ for _ in $(seq 15); do
         echo "installed; the agent is ready"
         status=$(remora status)
         printf '%s\n' "$status"
-        case $status in *"critical  file "*) fail "a file cannot be rendered" ;; esac
+        case $status in *"critical  file "*) roll_back restart "a file cannot be rendered" ;; esac
+        rm -rf $previous
+        case $first:$status in [!:]*" of "[2-9]" voters"*) fail "list all servers in cluster.join, and install again" ;; esac
         exit
     fi
     systemctl is-active --quiet remora || roll_back restart "the agent has exited: see journalctl -u remora"
     case $reason in
     *"of another cluster"*) break ;;
     *"met "[0-9]*" of "[0-9]*" agents"*)
+        rm -rf $previous
         echo "installed; this server waits for the others"
         exit
         ;;
