@@ -137,7 +137,16 @@ impl<T: SetMember> EndpointSet<T> {
         factor: impl Fn(usize) -> f64,
         rng: &mut impl Rng,
     ) -> Option<usize> {
-        let first = self.draw_first(&factor, rng)?;
+        let mut first = self.draw_first(&factor, rng)?;
+        let weight = |position| self.weights.share(position) * factor(position);
+        // The square keeps a heavy member's rare slow responses from flooding a light one.
+        if !self.weights.are_equal()
+            && let Some(other) = self.weights.draw_scaled(Some(first), &factor, rng)
+            && self.load(first)?.is_clearly_slower(self.load(other)?, now)
+            && rng.random::<f64>() < (weight(other) / weight(first)).powi(2)
+        {
+            first = other;
+        }
         let rivals = self.rivals_of(first, &factor);
         let Some(second) = self.weights.draw_scaled(Some(first), rivals, rng) else {
             return Some(first);

@@ -17,9 +17,12 @@ const LATENCY_FLOOR: f64 = 1_000_000.0;
 const FAILURE_PENALTY: Duration = Duration::from_secs(1);
 /// The weight of the newest result in the failure rate. The rate follows results and not time,
 /// because an endpoint that fails quickly can take thousands of requests within a second.
-const RESULT_WEIGHT: f32 = 0.25;
-/// Keeps the failure rate away from 1, where endpoints could not be compared.
-const MAX_FAILURE_RATE: f32 = 0.9999;
+const RESULT_WEIGHT: f32 = 1.0 / 32.0;
+/// A failure rate that is a tenth higher triples an endpoint's cost. One that always fails costs
+/// 160,000 times as much, which outweighs any queue and latency that it saves.
+const HANDICAP_EXPONENT: f32 = 12.0;
+/// A ratio of latencies that is too large to come from different numbers of samples.
+const CLEAR_RATIO: f64 = 10.0;
 /// A lower failure rate counts as 0, so that the successes of a healthy endpoint write nothing.
 const MIN_FAILURE_RATE: f32 = 0.001;
 
@@ -94,7 +97,7 @@ impl PeakEwma {
             return;
         }
         let new = old + (f32::from(!is_served) - old) * RESULT_WEIGHT;
-        let new = if new < MIN_FAILURE_RATE { 0.0 } else { new.min(MAX_FAILURE_RATE) };
+        let new = if new < MIN_FAILURE_RATE { 0.0 } else { new };
         self.failure_rate.store(new.to_bits(), Ordering::Relaxed);
     }
 
@@ -102,11 +105,18 @@ impl PeakEwma {
         f32::from_bits(self.failure_rate.load(Ordering::Relaxed))
     }
 
-    /// Returns the factor on this endpoint's load when it competes for a request of `other`. Quick
-    /// failures shorten both its queue and its latency, hence the square. Failures that all
-    /// endpoints have, such as those that clients provoke, cancel out.
+    /// Returns the factor on this endpoint's load when it competes for a request of `other`, because
+    /// quick failures shorten its queue and its latency. Failures that all endpoints have, such as
+    /// those that clients provoke, cancel out.
     pub(super) fn handicap(&self, other: &PeakEwma) -> f64 {
-        f64::from((1.0 - other.failure_rate()) / (1.0 - self.failure_rate())).max(1.0).powi(2)
+        let excess = self.failure_rate() - other.failure_rate();
+        if excess > 0.0 { f64::from(excess * HANDICAP_EXPONENT).exp() } else { 1.0 }
+    }
+
+    /// Compares with the other's last latency, which must not decay just because it is rarely used.
+    pub(super) fn is_clearly_slower(&self, other: &PeakEwma, now: Duration) -> bool {
+        let latency = f64::from_bits(other.latency.load(Ordering::Relaxed)) + LATENCY_FLOOR;
+        self.latency_at(now) > CLEAR_RATIO * latency * other.handicap(self)
     }
 
     /// Returns the smoothed latency.

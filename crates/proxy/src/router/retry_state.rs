@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tokio::time::Instant;
+
 use remora_model::limits;
 
 use crate::message::failure::{Attempt, Failure};
@@ -14,6 +16,8 @@ use crate::upstream::{Preference, Upstream};
 /// How often one instance gets a request again that it has not processed, unless it serves others
 /// meanwhile. Two are enough to change the version of HTTP and then to cross a GOAWAY.
 const MAX_RESENDS: usize = 2;
+/// Bounds the resends to an instance that serves others, since it may refuse this request for good.
+const MAX_RESEND_ROUNDS: usize = 32;
 
 /// The instances that were tried, with the reasons of their failures.
 pub(crate) struct Attempts {
@@ -26,6 +30,8 @@ pub(crate) struct Attempts {
     resends: usize,
     /// The instance's `http2_responses` at the last fault.
     responses_seen: u32,
+    resend_rounds: usize,
+    first_fault: Option<Instant>,
 }
 
 /// Where the next attempt goes.
@@ -45,6 +51,8 @@ impl Attempts {
             retries_left: upstream.config.retries,
             resends: 0,
             responses_seen: 0,
+            resend_rounds: 0,
+            first_fault: None,
         }
     }
 
@@ -90,8 +98,14 @@ impl Attempts {
         if retry == Retry::Never || (may_have_run && self.retries_left == 0) {
             return None;
         }
+        let waited = self.first_fault.get_or_insert_with(Instant::now).elapsed();
         let responses = target.http2_responses.load(Ordering::Relaxed);
-        if std::mem::replace(&mut self.responses_seen, responses) != responses && !may_have_run {
+        if std::mem::replace(&mut self.responses_seen, responses) != responses
+            && !may_have_run
+            && self.resend_rounds < MAX_RESEND_ROUNDS
+            && waited < self.upstream.config.timeouts.response
+        {
+            self.resend_rounds += 1;
             self.resends = 0;
         }
         let has_other = self.has_other(target);

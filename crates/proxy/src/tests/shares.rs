@@ -29,8 +29,8 @@ async fn refusals_attract_no_traffic_and_eject_nobody() {
             let config = UpstreamConfig { balance, ..http_config() };
             let mut scene = Scene::new(config, pair, EQUAL).await;
             let count = count_quick_responses(&mut scene, status).await;
-            // Six standard deviations above the share.
-            assert!(count < 82, "{balance:?} {status}: {count}");
+            // Six standard deviations above the share, and the first refusals.
+            assert!(count < 86, "{balance:?} {status}: {count}");
             let refusals = scene.harness.metric("remora_proxy_instance_refusals_total", "api");
             assert_eq!(refusals, f64::from(count), "{balance:?} {status}");
             assert_eq!(scene.harness.ejection_reason("two"), None, "{balance:?} {status}");

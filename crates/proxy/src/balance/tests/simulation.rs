@@ -65,6 +65,8 @@ fn an_endpoint_that_refuses_quickly_gets_no_more_than_its_share() {
 
 #[test]
 fn a_slow_endpoint_loses_traffic_to_those_of_other_weights() {
+    let share = simulate(&set(Policy::P2c, &[101, 100]), 1, 0.0, 100.0);
+    assert!(share < 0.25, "one client: {share}");
     for policy in [Policy::P2c, Policy::LeastRequest] {
         for weights in [[1, 2], [2, 1]] {
             let share = simulate(&set(policy, &weights), 32, 0.0, 50.0);
