@@ -147,6 +147,10 @@ impl Destinations {
         Destinations(paths.into_iter().map(|path| (path.clone(), FileStamp::of(&path))).collect())
     }
 
+    pub(super) fn are_intact(&self) -> bool {
+        self.0.iter().all(|(path, was)| FileStamp::of(path) == *was)
+    }
+
     /// Returns the first file that was edited or deleted, once there is one.
     pub(super) async fn changed(&self) -> &Path {
         // Batches bound the time for which a large directory blocks this thread.

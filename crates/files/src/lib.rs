@@ -127,8 +127,8 @@ impl Files {
     }
 
     /// Applies a new configuration while the agent runs. New and changed entries start anew.
-    /// Removed entries stop, and their files stay as they are. Other entries render again, which
-    /// restores edited and deleted files. After an error, nothing changes. `data_dir` stays that
+    /// Removed entries stop, and their files stay as they are. Other entries keep running, and
+    /// restore edited and deleted files. After an error, nothing changes. `data_dir` stays that
     /// of the start.
     pub async fn update(&mut self, config: &Config) -> Result<(), Error> {
         let wanted = definitions(config)?;
@@ -151,7 +151,7 @@ impl Files {
                 self.progress.send_modify(|progress| _ = progress.outdated.remove(&file));
             }
         }
-        self.renders.render_all();
+        self.renders.repair();
         self.run_all(wanted);
         Ok(())
     }

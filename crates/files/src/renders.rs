@@ -19,6 +19,7 @@ pub struct Renders(Arc<Mutex<BTreeMap<String, Arc<Render>>>>);
 pub(super) struct Render {
     last: Mutex<LastRender>,
     wanted: Notify,
+    pub(super) repair: Notify,
 }
 
 #[derive(Default)]
@@ -57,8 +58,9 @@ impl Renders {
         render.inspect(|render| render.wanted.notify_one()).is_some()
     }
 
-    pub(super) fn render_all(&self) {
-        self.0.lock().values().for_each(|render| render.wanted.notify_one());
+    /// Renders the files that another program has changed.
+    pub(super) fn repair(&self) {
+        self.0.lock().values().for_each(|render| render.repair.notify_one());
     }
 
     /// Returns everything that the files have read.

@@ -232,6 +232,7 @@ impl Runner {
     ) -> Option<Rollback> {
         // A changed file differs from what was read until the next run.
         let mut file_changed = false;
+        let mut is_reported = false;
         loop {
             let due = [debounce.due(), retry].into_iter().flatten().min();
             // The timer has a resolution of milliseconds, and a run that is due must not wait for
@@ -249,13 +250,19 @@ impl Runner {
             tokio::select! {
                 () = watch.changed() => {}
                 () = files.changed(), if !file_changed => file_changed = true,
-                path = self.destinations.changed() => {
+                path = self.destinations.changed(), if !is_reported => {
                     let path = path.display();
                     let text = format!("{path} was edited or deleted: `remora reload` restores it");
                     tracing::warn!(subject = self.subject, "{text}");
                     self.status_board.set(&self.subject, Level::Warning, text);
-                    self.destinations = Destinations::default();
+                    is_reported = true;
                     continue;
+                }
+                () = self.render.repair.notified() => {
+                    if !is_reported && self.destinations.are_intact() {
+                        continue;
+                    }
+                    is_wanted = true;
                 }
                 () = sleep => return None,
                 () = self.render.wanted() => is_wanted = true,
