@@ -96,6 +96,9 @@ impl<'a> Follower<'a> {
             written: Cell::new(0),
             lost: RefCell::default(),
         };
+        // The last comparison records a new one.
+        origins.baseline = None;
+        origins.save()?;
         let stop = target.console.listen_for_stop()?;
         target.console.note("following Consul until stopped");
         report.clear_omissions();

@@ -35,22 +35,20 @@ pub async fn roll_back(
     }
     let ours = read(&api).await?;
     let AgentStatus { revision, imported_revision, .. } = api.status().await?.value;
-    // A snapshot has no id of its cluster, but an imported key keeps the revision of its creation.
-    let is_shared = |entry: &KeyValue| {
-        ours.get(&entry.key).is_some_and(|own| own.create_revision == entry.create_revision)
-    };
-    let is_source = imported_revision.is_some_and(|imported| imported <= snapshot.revision)
-        && (snapshot.keys.is_empty() || snapshot.keys.iter().any(is_shared));
-    if !is_source && !params.force {
-        return Err(usage(
-            "this agent is no server, or has no record of an import from this etcd; --force \
-             replaces etcd's keys anyway",
-        ));
+    let theirs = by_name(snapshot.keys);
+    let imported = imported_revision.filter(|imported| *imported <= snapshot.revision);
+    match imported.filter(|imported| is_source(&theirs, &ours, *imported)) {
+        Some(imported) => {
+            check_rollback("etcd", later_writes(&theirs, &ours, imported), params.force)?
+        }
+        None if params.force => {}
+        None => {
+            return Err(usage(
+                "this agent is no server, or has no record of an import from this etcd; --force \
+                 replaces etcd's keys anyway",
+            ));
+        }
     }
-    let unseen = snapshot.keys.iter().filter(|entry| {
-        Some(entry.mod_revision) > imported_revision && !is_same(Some(entry), ours.get(&entry.key))
-    });
-    check_rollback("etcd", unseen.map(|entry| key_name(&entry.key)), params.force)?;
     let mut report = Report::default();
     if !snapshot.users.is_empty() {
         report.omit(omitted::COMPARISON, "passwords", "repeat in etcd any that changed in Remora");
@@ -62,7 +60,6 @@ pub async fn roll_back(
             "it is new, changed or deleted in Remora: repeat that in etcd",
         );
     }
-    let theirs = by_name(snapshot.keys);
     // A lock's queue is ordered by creation, so keys with a lease are created again, in order.
     let deleted: Vec<_> =
         theirs.keys().filter(|key| ours.get(*key).is_none_or(|entry| entry.lease != 0)).collect();
@@ -125,6 +122,36 @@ pub async fn roll_back(
     Ok(report)
 }
 
+/// Returns whether Remora's keys can stem from etcd's at the revision `imported`. The record of an
+/// import has no id of etcd's cluster, because a snapshot has none.
+fn is_source(theirs: &Keys, ours: &Keys, imported: i64) -> bool {
+    let mut has_shared = theirs.is_empty();
+    for (entry, own) in theirs.values().filter_map(|entry| Some((entry, ours.get(&entry.key)?))) {
+        let is_equal = is_same(Some(entry), Some(own));
+        if !is_equal && entry.mod_revision.max(own.mod_revision) <= imported {
+            return false;
+        }
+        has_shared |= is_equal || entry.create_revision == own.create_revision;
+    }
+    has_shared
+}
+
+/// Returns the keys that etcd has written or deleted since the import, and that Remora has otherwise.
+/// The expiry of a lease does not count.
+fn later_writes<'a>(
+    theirs: &'a Keys,
+    ours: &'a Keys,
+    imported: i64,
+) -> impl Iterator<Item = String> {
+    let written = theirs.values().filter(move |entry| {
+        entry.mod_revision > imported && !is_same(Some(entry), ours.get(&entry.key))
+    });
+    let deleted = ours.values().filter(move |own| {
+        own.create_revision <= imported && own.lease == 0 && !theirs.contains_key(&own.key)
+    });
+    written.chain(deleted).map(|entry| key_name(&entry.key))
+}
+
 async fn read(api: &Client) -> Result<Keys> {
     let outermost = Bytes::from_static(&[0]);
     Side::Remora(api).keys(&outermost, &outermost, PAGE_KEYS).await
@@ -155,4 +182,37 @@ async fn copy_lease(member: &Member<'_>, api: &Client, id: i64) -> Result<bool> 
         member.call(&pb::LeaseGrantRequest { id, ttl }).await?;
     }
     Ok(ttl > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_cluster_and_later_writes_are_recognized() {
+        let keys = |entries: &[(&'static str, &'static str, i64)]| {
+            let entry =
+                |&(key, value, mod_revision): &(&'static str, &'static str, i64)| KeyValue {
+                    key: key.into(),
+                    value: value.into(),
+                    create_revision: 2,
+                    mod_revision,
+                    ..KeyValue::default()
+                };
+            by_name(entries.iter().map(entry).collect())
+        };
+        let ours = keys(&[("a", "1", 2), ("b", "new", 9)]);
+        for (case, theirs, expected) in [
+            ("untouched", &[("a", "1", 2), ("b", "1", 3)][..], Some(0)),
+            ("rolled back", &[("a", "1", 2), ("b", "new", 6)], Some(0)),
+            ("written", &[("a", "2", 6), ("b", "1", 3)], Some(1)),
+            ("deleted", &[("b", "1", 3)], Some(1)),
+            ("other values", &[("a", "2", 2), ("b", "1", 3)], None),
+            ("other keys", &[("c", "1", 2)], None),
+        ] {
+            let theirs = keys(theirs);
+            let later = later_writes(&theirs, &ours, 5).count();
+            assert_eq!(is_source(&theirs, &ours, 5).then_some(later), expected, "{case}");
+        }
+    }
 }
