@@ -6,7 +6,7 @@ use std::time::Duration;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Notify;
 
-use remora_cluster::{Cluster, KeepAlive, TtlStatus};
+use remora_cluster::{Cluster, KeepAlive, ReadError, TtlStatus};
 use remora_lifecycle::{Backoff, Level, TaskContext};
 
 const SUBJECT: &str = "presence/heartbeat";
@@ -38,9 +38,12 @@ pub(super) async fn beat(
                 interval
             }
             Ok(Ok(TtlStatus::Gone)) => {
+                context.status_board.clear(SUBJECT);
                 gone.notify_one();
                 backoff.next_delay()
             }
+            // The join reports its own problems, and this one would outlast them.
+            Ok(Err(ReadError::NotSynced)) => backoff.next_delay(),
             Ok(Err(error)) => {
                 missed.inc();
                 context.status_board.set(SUBJECT, Level::Warning, error.to_string());
