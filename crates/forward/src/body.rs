@@ -14,7 +14,7 @@ use http_body::{Body as _, Frame};
 use http_body_util::StreamBody;
 use parking_lot::Mutex;
 
-use remora_http::{BodyError, ReadAhead, Streamed, collect, pieces};
+use remora_http::{BodyError, Buffered, ReadAhead, Streamed, collect, pieces};
 use remora_model::limits;
 
 type Chunks = BoxStream<'static, Result<Bytes, BodyError>>;
@@ -25,7 +25,7 @@ pub struct ForwardedBody(Content);
 
 enum Content {
     Whole(Bytes),
-    Upload(Mutex<ReadAhead<Bytes, Chunks>>),
+    Upload(Buffered),
     /// Too large to keep. The first attempt that reads it takes it.
     Streamed {
         chunks: Arc<Mutex<Option<Chunks>>>,
@@ -72,16 +72,14 @@ impl ForwardedBody {
         Ok(Self::streamed(stream::once(ready(Ok(buffered))).chain(rest).boxed(), announced))
     }
 
-    /// Buffers a body that has no limit, as far as [`ReadAhead`] has memory. The caller has
+    /// Buffers a body that has no limit, as far as [`ReadAhead`] has room. The caller has
     /// authorized its request.
     pub async fn read_upload(body: Body) -> Result<ForwardedBody, BodyError> {
-        let read =
-            ReadAhead::read_backup(pieces(body, limits::HTTP_BODY_TIMEOUT).boxed(), Bytes::len);
-        let read = read.await?;
+        let read = ReadAhead::read_backup(pieces(body, limits::HTTP_BODY_TIMEOUT).boxed()).await?;
         if read.rest.is_some() {
-            return Ok(Self::streamed(read.into_stream().boxed(), None));
+            return Ok(Self::streamed(read.into_stream(), None));
         }
-        Ok(ForwardedBody(Content::Upload(Mutex::new(read))))
+        Ok(ForwardedBody(Content::Upload(read.buffered)))
     }
 
     fn streamed(chunks: Chunks, len: Option<u64>) -> ForwardedBody {
@@ -92,9 +90,7 @@ impl ForwardedBody {
     pub fn attach<B>(&self, mut request: Request<B>) -> Request<Body> {
         let body = match &self.0 {
             Content::Whole(bytes) => bytes.clone().into(),
-            Content::Upload(read) => {
-                Body::from_stream(stream::iter(read.lock().items.clone()).map(Ok::<_, BodyError>))
-            }
+            Content::Upload(buffered) => Body::from_stream(buffered.clone().into_stream()),
             Content::Streamed { chunks, len } => {
                 request.extensions_mut().insert(Streamed);
                 if let Some(len) = *len {

@@ -32,6 +32,12 @@ pub enum BodyError {
     Busy(usize),
 }
 
+impl From<std::io::Error> for BodyError {
+    fn from(error: std::io::Error) -> BodyError {
+        BodyError::Broken(error.to_string())
+    }
+}
+
 /// Why the agent stopped waiting for a body.
 #[derive(Debug, thiserror::Error)]
 pub enum Cutoff {

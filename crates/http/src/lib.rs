@@ -36,7 +36,7 @@ pub use handler::Handler;
 pub use listener::{ControlSocket, HttpListener, UnixSocketListener};
 pub use metrics::{HttpMetrics, RequestTotals};
 pub use origin_check::{HostRules, OriginVerdict, TrustedLocalClient};
-pub use read_ahead::ReadAhead;
+pub use read_ahead::{Buffered, ReadAhead};
 pub use response::encoder::{BodyWriter, encode_body, encode_body_within};
 pub use response::{max_response_size, memory_limit};
 pub use routes::{Refusal, RequestKind, RouteRules, Routes};

@@ -1,71 +1,117 @@
 //! Reads a finite transfer to its end before an edge passes it on.
 //!
 //! A slow client then keeps no server busy, and a transfer that breaks off can begin again at another
-//! server. What does not fit into the memory budget is passed through instead of being refused.
+//! server. What exceeds the memory budget goes to a temporary file. If that fails too, the rest is
+//! passed through instead of being refused.
 
-use std::sync::LazyLock;
+mod spool;
 
-use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use remora_model::limits;
 
 use crate::max_response_size;
+use spool::{DiskBudget, Spool};
 
-/// One permit for each byte.
-static RESPONSES: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(max_response_size()));
-static BACKUPS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(max_response_size()));
+static RESPONSES: LazyLock<Budget> = LazyLock::new(Budget::for_this_host);
+static BACKUPS: LazyLock<Budget> = LazyLock::new(Budget::for_this_host);
 
-/// The first items of a stream, or all of them. They count against the budget while this exists.
-pub struct ReadAhead<T, S> {
-    pub items: Vec<T>,
-    /// `None` if the stream has ended.
-    pub rest: Option<S>,
-    permits: Vec<SemaphorePermit<'static>>,
+type Chunks<E> = BoxStream<'static, Result<Bytes, E>>;
+
+struct Budget {
+    /// One permit for each byte.
+    memory: Semaphore,
+    disk: DiskBudget,
 }
 
-impl<T, E, S: Stream<Item = Result<T, E>> + Unpin> ReadAhead<T, S> {
-    /// Reads until the stream ends or the budget is used up. `size_of` returns bytes.
-    pub(crate) async fn read(source: S, size_of: fn(&T) -> usize) -> Result<Self, E> {
-        Self::read_within(&RESPONSES, source, size_of).await
+impl Budget {
+    fn for_this_host() -> Budget {
+        let directories = vec![std::env::temp_dir(), PathBuf::from("/var/tmp")];
+        let disk = DiskBudget::new(directories, limits::BACKUP as u64);
+        Budget { memory: Semaphore::new(max_response_size()), disk }
+    }
+}
+
+/// The start of a transfer, or all of it.
+pub struct ReadAhead<E> {
+    pub buffered: Buffered,
+    /// `None` if the transfer has ended.
+    pub rest: Option<Chunks<E>>,
+}
+
+/// Received bytes, which count against their budget until the last clone is read or dropped.
+#[derive(Clone, Default)]
+pub struct Buffered {
+    memory: Vec<(Bytes, Option<Arc<SemaphorePermit<'static>>>)>,
+    /// What follows `memory`.
+    spool: Option<Arc<Spool>>,
+    size: u64,
+}
+
+impl<E: From<io::Error> + Send + 'static> ReadAhead<E> {
+    pub(crate) async fn read(source: Chunks<E>) -> Result<Self, E> {
+        Self::read_within(&RESPONSES, source).await
     }
 
-    /// Reads within a budget that only operators can use up. `size_of` returns bytes.
-    pub async fn read_backup(source: S, size_of: fn(&T) -> usize) -> Result<Self, E> {
-        Self::read_within(&BACKUPS, source, size_of).await
+    /// Reads within a budget that only operators can use up.
+    pub async fn read_backup(source: Chunks<E>) -> Result<Self, E> {
+        Self::read_within(&BACKUPS, source).await
     }
 
-    async fn read_within(
-        budget: &'static Semaphore,
-        mut source: S,
-        size_of: fn(&T) -> usize,
-    ) -> Result<Self, E> {
-        let mut read = ReadAhead { items: Vec::new(), rest: None, permits: Vec::new() };
-        let mut total = 0;
-        while let Some(item) = source.try_next().await? {
-            let size = size_of(&item) + std::mem::size_of::<(T, SemaphorePermit<'_>)>();
-            read.items.push(item);
-            total += size;
-            if total > limits::RESPONSE_SMALL {
-                let Ok(permit) = budget.try_acquire_many(size.try_into().unwrap_or(u32::MAX))
-                else {
-                    read.rest = Some(source);
-                    break;
-                };
-                read.permits.push(permit);
+    async fn read_within(budget: &'static Budget, mut source: Chunks<E>) -> Result<Self, E> {
+        let mut buffered = Buffered::default();
+        while let Some(chunk) = source.try_next().await? {
+            if let Err(error) = buffered.push(chunk.clone(), budget).await {
+                tracing::warn!(%error, "cannot buffer a large transfer: it fails if its server stops");
+                let rest = stream::iter([Ok(chunk)]).chain(source).boxed();
+                return Ok(ReadAhead { buffered, rest: Some(rest) });
             }
         }
-        Ok(read)
+        Ok(ReadAhead { buffered, rest: None })
     }
 
-    /// Returns all items of the original stream, and releases the budget as they are taken.
-    pub fn into_stream(self) -> impl Stream<Item = Result<T, E>> {
-        let ReadAhead { items, rest, mut permits } = self;
-        let items = items.into_iter().map(move |item| {
-            drop(permits.pop());
-            Ok(item)
-        });
-        stream::iter(items).chain(stream::iter(rest).flatten())
+    /// Returns all bytes of the transfer.
+    pub fn into_stream(self) -> Chunks<E> {
+        self.buffered.into_stream().err_into().chain(stream::iter(self.rest).flatten()).boxed()
+    }
+}
+
+impl Buffered {
+    /// Memory for the bookkeeping of one chunk.
+    const CHUNK_OVERHEAD: usize = 80;
+
+    async fn push(&mut self, chunk: Bytes, budget: &'static Budget) -> io::Result<()> {
+        let size = self.size + chunk.len() as u64;
+        let overhead = (self.memory.len() * Self::CHUNK_OVERHEAD) as u64;
+        let cost = u32::try_from(chunk.len() + Self::CHUNK_OVERHEAD).unwrap_or(u32::MAX);
+        if let Some(spool) = &self.spool {
+            spool.append(chunk).await?;
+        } else if size + overhead <= limits::RESPONSE_SMALL as u64 {
+            self.memory.push((chunk, None));
+        } else if let Ok(permit) = budget.memory.try_acquire_many(cost) {
+            self.memory.push((chunk, Some(Arc::new(permit))));
+        } else {
+            self.spool.insert(Spool::create(&budget.disk).await?).append(chunk).await?;
+        }
+        self.size = size;
+        Ok(())
+    }
+
+    /// Returns the number of bytes.
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    pub fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send {
+        let spooled = stream::iter(self.spool).flat_map(Spool::read);
+        stream::iter(self.memory).map(|(chunk, _permit)| Ok(chunk)).chain(spooled)
     }
 }
 
@@ -76,23 +122,26 @@ mod tests {
     const CHUNK: usize = limits::RESPONSE_SMALL;
 
     #[tokio::test]
-    async fn what_exceeds_the_budget_is_passed_through() {
-        static BUDGET: Semaphore = Semaphore::const_new(4 * CHUNK);
-        let read = async |sizes: Vec<usize>| {
-            let source = stream::iter(sizes.into_iter().map(Ok::<_, ()>));
-            ReadAhead::read_within(&BUDGET, source, |size| *size).await.unwrap()
-        };
-        let transfers =
-            [(vec![CHUNK; 2], true), (vec![CHUNK; 5], false), (vec![CHUNK - 100], true)];
-        let mut held = Vec::new();
-        for (sizes, is_complete) in transfers {
-            let transfer = read(sizes.clone()).await;
-            assert_eq!(transfer.rest.is_none(), is_complete, "{sizes:?}");
-            held.push((sizes, transfer));
+    async fn a_transfer_is_buffered_in_memory_and_then_on_disk() {
+        for (directories, chunks, is_complete) in [
+            (&[][..], 3, true),
+            (&[], 4, false),
+            (&["/dev/shm"], 4, false),
+            (&["/missing", "/dev/shm", "/var/tmp"], 13, true),
+            (&["/var/tmp"], 14, false),
+        ] {
+            let paths = directories.iter().map(PathBuf::from).collect();
+            let disk = DiskBudget::new(paths, 10 * CHUNK as u64);
+            let budget = &*Box::leak(Box::new(Budget { memory: Semaphore::new(3 * CHUNK), disk }));
+            let sent: Vec<Bytes> = (0..chunks).map(|n| vec![n; CHUNK - 1].into()).collect();
+            // The second round needs the budgets that the first has used.
+            for _ in 0..2 {
+                let source = stream::iter(sent.clone()).map(io::Result::Ok).boxed();
+                let read = ReadAhead::read_within(budget, source).await.unwrap();
+                assert_eq!(read.rest.is_none(), is_complete, "{directories:?} {chunks}");
+                let received: Vec<_> = read.into_stream().try_collect().await.unwrap();
+                assert!(received.concat() == sent.concat(), "{directories:?} {chunks}");
+            }
         }
-        for (sizes, transfer) in held {
-            assert_eq!(transfer.into_stream().try_collect().await, Ok(sizes));
-        }
-        assert_eq!(BUDGET.available_permits(), 4 * CHUNK);
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::mpsc;
-use futures::future::{BoxFuture, join};
-use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
+use futures::future::{self, BoxFuture, join};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use http::{HeaderName, HeaderValue, Request, Response};
 use http_body::{Body, Frame};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
@@ -132,11 +132,18 @@ where
             return Ok(response.map(axum::body::Body::new));
         }
         let (head, body) = response.into_parts();
-        let frames =
-            ReadAhead::read(BodyStream::new(body), |it| it.data_ref().map_or(0, Bytes::len));
-        let frames = frames.await.map_err(|_| TunnelError::Lost)?.into_stream();
-        Ok(Response::from_parts(head, axum::body::Body::new(StreamBody::new(frames))))
+        let body = read_ahead(body).await.map_err(|_| TunnelError::Lost)?;
+        Ok(Response::from_parts(head, body))
     }
+}
+
+async fn read_ahead(body: Incoming) -> Result<axum::body::Body, BoxError> {
+    let (mut sender, trailers) = mpsc::channel(1);
+    let chunks = BodyStream::new(body).err_into::<BoxError>().try_filter_map(move |frame| {
+        future::ok(frame.into_data().map_err(|trailers| sender.try_send(trailers)).ok())
+    });
+    let data = ReadAhead::read(chunks.boxed()).await?.into_stream().map_ok(Frame::data);
+    Ok(axum::body::Body::new(StreamBody::new(data.chain(trailers.map(Ok)))))
 }
 
 /// Hands hyper's tasks, at most two for each open request, to the future that drives the tunnel.

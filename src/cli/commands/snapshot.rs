@@ -266,7 +266,7 @@ async fn send(
     let progress = Progress::new("restoring", Unit::Bytes, Some(body.metadata()?.len()));
     let on_progress = move |len| progress.add(len);
     Ok(if upload.etcd.is_some() {
-        let params = ImportParams { force: true, dry_run: false, stale };
+        let params = ImportParams { force: true, stale, ..ImportParams::default() };
         api.import_etcd(body, params, on_progress).await.map(Restored::Etcd)
     } else {
         api.restore(body, allow_open, on_progress).await.map(Restored::Backup)

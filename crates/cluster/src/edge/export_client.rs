@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use tokio::time::{Instant, sleep};
 
@@ -68,11 +67,11 @@ async fn download(edge: &Edge, request: &Request) -> Result<Backup, ExportError>
             Err(error) => Some((Err(error), None)),
         }
     });
-    let read = ReadAhead::read_backup(pieces.boxed(), Bytes::len).await?;
-    if read.rest.is_none() && read.items.iter().map(|piece| piece.len() as u64).sum::<u64>() < len {
+    let read = ReadAhead::read_backup(pieces.boxed()).await?;
+    if read.rest.is_none() && read.buffered.size() < len {
         return Err(ExportError::Broken("the server has ended it early".to_owned()));
     }
-    Ok(Backup { len, pieces: read.into_stream().boxed() })
+    Ok(Backup { len, pieces: read.into_stream() })
 }
 
 /// Sends a request. Returns the first frame, and the stream of the following ones.
