@@ -408,3 +408,17 @@ fn a_server_with_a_rolled_back_log_detects_it_and_rejoins_as_a_new_one() {
     loss.lost_server().launch_again();
     loss.rejoins_as_new_server(load);
 }
+
+#[test]
+fn a_server_that_lists_only_itself_warns_once_it_has_peers() {
+    let spec = AgentSpec::server("first");
+    let join = vec![spec.loopback.peer()];
+    let first = Agent::start(spec.joining(join.clone()));
+    let warns = |agent: &Agent| {
+        remora_testkit::run_ok(agent, "remora status").contains("lists only this server")
+    };
+    assert!(!warns(&first));
+    let second = Agent::start(AgentSpec::server("second").joining(join));
+    eventually("the first warns", TIMEOUT, || warns(&first).then_some(()).ok_or(String::new()));
+    assert!(!warns(&second));
+}

@@ -8,6 +8,7 @@ pub mod force_recovery;
 pub mod health;
 pub mod history;
 pub mod join_limit;
+pub mod join_list;
 pub mod join_server;
 pub mod jwt_login;
 pub mod leader;

@@ -25,6 +25,7 @@ use crate::peer::status::SUBJECT;
 use crate::server::Server;
 use crate::server::authenticator::Authenticator;
 use crate::server::backend::ServerParts;
+use crate::server::join_list;
 use crate::server::tasks::ServerTasks;
 
 impl Startup {
@@ -85,6 +86,11 @@ impl Startup {
             "1 while the servers' state checksums differ",
             Gauge::default(),
         );
+        if self.config.expect == 1 && !self.config.join.is_empty() {
+            let status_board = self.context.status_board.clone();
+            let check = join_list::check(server.clone(), self.config.join.clone(), status_board);
+            self.context.spawn_until_shutdown("join list", check);
+        }
         let backend_slot = self.backend_slot;
         let server_tasks = ServerTasks {
             server,

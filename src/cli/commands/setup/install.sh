@@ -24,13 +24,6 @@ if [ "${1:-}" != --force ] && [ -n "$(ls -A /var/lib/remora 2>/dev/null)" ]; the
     fi
 fi
 
-# A first server that lists only itself would found another cluster after the loss of its disk.
-first=$(sed -nE 's/^  join: \["\[?([^],]*)\]?:8300"\]$/\1/p' remora.yaml)
-[ -e api-ca.key ] || first=
-if [ -n "$first" ] && ! grep -v '^  join:' remora.yaml | grep -qF "\"$first\""; then
-    fail "list all servers in cluster.join, here and in the directory of $first, and install both"
-fi
-
 # An invalid config must not replace a working one.
 sed -E "s#$etc/(join-token|management-token|api-ca.key|templates/)#./\\1#g" remora.yaml >.check.yaml
 trap 'rm -f .check.yaml' EXIT
@@ -85,7 +78,6 @@ for _ in $(seq 15); do
         printf '%s\n' "$status"
         case $status in *"critical  file "*) roll_back restart "a file cannot be rendered" ;; esac
         rm -rf $previous
-        case $first:$status in [!:]*" of "[2-9]" voters"*) fail "list all servers in cluster.join, and install again" ;; esac
         exit
     fi
     systemctl is-active --quiet remora || roll_back restart "the agent has exited: see journalctl -u remora"

@@ -1,0 +1,40 @@
+//! Warns of a `cluster.join` with which a replacement of this server would not find its cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use remora_lifecycle::{Level, StatusBoard};
+use remora_state::Topic;
+
+use super::Server;
+use crate::membership::bootstrap_expect::Discovered;
+use crate::membership::discovery::discover;
+
+const SUBJECT: &str = "cluster/join_list";
+const ONLY_ITSELF: &str = "cluster.join lists only this server, which would bootstrap another \
+                           cluster after the loss of its data: list all servers";
+/// A name in the list may get further addresses.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs until `join` leads to another agent.
+pub async fn check(server: Arc<Server>, join: Vec<String>, status_board: StatusBoard) {
+    let mut members = server.replica.watch([Topic::Members]);
+    loop {
+        while server.replica.snapshot().servers().count() < 2 {
+            status_board.clear(SUBJECT);
+            members.changed().await;
+        }
+        let found = discover(&server.pool, &join, &server.peer_info()).await;
+        if found.iter().all(|agent| *agent == Discovered::Myself) {
+            status_board.set(SUBJECT, Level::Warning, ONLY_ITSELF);
+        } else {
+            status_board.clear(SUBJECT);
+        }
+        if found.iter().any(|agent| matches!(agent, Discovered::Member(..))) {
+            return;
+        }
+        sleep(INTERVAL).await;
+    }
+}
