@@ -207,6 +207,39 @@ fn authentication_closes_the_catalog_or_the_verdict_says_that_it_is_open() {
     assert_fails(&in_use, &format!("{import} --dry-run"), "--accept open-catalog");
     run_ok(&in_use, &format!("{import} --accept open-catalog"));
     assert_eq!(register(&in_use), 200);
+
+    let grant = r#"remora acl policy create --name open --rules 'service_prefix "" { policy = "write" }'
+        remora acl token update --accessor-id 00000000-0000-0000-0000-000000000002 --policy-name open"#;
+    run_ok(&agent, &format!("set -e; export REMORA_USER=root REMORA_PASSWORD=pw; {grant}"));
+    assert_fails(&agent, &import, "--accept open-catalog");
+}
+
+#[test]
+fn a_rollback_changes_nothing_in_another_etcd_or_one_that_refuses_a_value() {
+    let agent = Agent::start(AgentSpec::server("one"));
+    let url = format!("http://{}:2379", agent.spec.loopback.0);
+    let old = format!("etcdctl --endpoints {url}");
+    let new = format!("etcdctl --endpoints {}", agent.spec.loopback.http());
+    let import = format!("remora import etcd --from {url}");
+    let assert_refused = |expected| {
+        let before = read_keys(&agent, &old);
+        assert_fails(&agent, &format!("{import} --roll-back --dry-run"), expected);
+        assert_fails(&agent, &format!("{import} --roll-back"), expected);
+        assert_eq!(read_keys(&agent, &old), before);
+    };
+    let etcd = start_etcd(&agent, &url, "--max-request-bytes 1000");
+    run_ok(
+        &agent,
+        &format!(
+            "set -e; {old} put a 1; {old} put b 1; {import}; {new} del b
+         {new} put large $(printf %02000d 1) --lease $({new} lease grant 600 | cut -d' ' -f2)"
+        ),
+    );
+    assert_refused("key large");
+    drop(etcd);
+    let _other = start_etcd(&agent, &url, "--data-dir other --initial-cluster-token other");
+    run_ok(&agent, &format!("{old} put a 1 && {old} put c 1"));
+    assert_refused("no record of an import from this etcd");
 }
 
 #[test]

@@ -120,6 +120,8 @@ pub struct ImportParams {
     pub dry_run: bool,
     /// The data is from a file, so etcd may have gone further.
     pub stale: bool,
+    /// A digest of the id of etcd's cluster, or 0 if that is unknown.
+    pub source: u32,
 }
 
 impl Server {

@@ -32,8 +32,10 @@ pub async fn etcd(
         Ok(permit) => permit,
         Err(refused) => return *refused,
     };
-    let Some(ImportParams { force, dry_run, stale }) = parse_params(request.uri().query()) else {
-        let text = "the parameters are `force`, `dry_run` and `stale`, each alone or true or false";
+    let Some(ImportParams { force, dry_run, stale, source }) = parse_params(request.uri().query())
+    else {
+        let text = "the parameters are `force`, `dry_run` and `stale`, each alone or true or false, \
+                    and the number `source`";
         return text_response(&parts, StatusCode::BAD_REQUEST, &text);
     };
     let max = parts.cluster.snapshot().size_limits().backup;
@@ -41,7 +43,7 @@ pub async fn etcd(
         Ok(data) => data,
         Err((status, text)) => return text_response(&parts, status, &text),
     };
-    let options = ImportOptions { force, stale };
+    let options = ImportOptions { force, stale, source };
     let result = if dry_run {
         parts.cluster.preview_import(data, options).await
     } else {
@@ -87,6 +89,7 @@ fn parse_params(query: Option<&str>) -> Option<ImportParams> {
             "force" => options.force = value.parse().ok()?,
             "dry_run" => options.dry_run = value.parse().ok()?,
             "stale" => options.stale = value.parse().ok()?,
+            "source" => options.source = value.parse().ok()?,
             "token" => {}
             _ => return None,
         }
@@ -139,7 +142,7 @@ mod tests {
 
     #[test]
     fn only_known_parameters_are_accepted() {
-        let options = |force, dry_run| Some(ImportParams { force, dry_run, stale: false });
+        let options = |force, dry_run| Some(ImportParams { force, dry_run, ..Default::default() });
         for (query, expected) in [
             ("", options(false, false)),
             ("force", options(true, false)),

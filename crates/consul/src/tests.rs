@@ -113,6 +113,7 @@ impl Api {
                 services: Vec::new(),
                 checks: Vec::new(),
                 peer_port: 8300,
+                check_tls: Vec::new(),
                 exec_checks: true,
                 data_dir: None,
             },

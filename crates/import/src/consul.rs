@@ -66,7 +66,7 @@ async fn inspect(
 
 /// Makes Consul's keys equal to Remora's.
 pub async fn roll_back(args: &Options<'_>, consul: &Consul, target: &Target<'_>) -> Result<Report> {
-    let (agent, scope) = inspect(args, consul, target, &mut Report::default()).await?;
+    let (_, scope) = inspect(args, consul, target, &mut Report::default()).await?;
     let identity = target.identity().await?;
     let mut origins = Origins::load(args.state, &identity.cluster)?;
     origins.baseline.take_if(|baseline| baseline.history != identity.history);
@@ -78,8 +78,7 @@ pub async fn roll_back(args: &Options<'_>, consul: &Consul, target: &Target<'_>)
     }
     let mut report = Report::default();
     acl::report_not_rolled_back(consul, target, &scope, &mut report).await?;
-    let max_value = field(&agent, "/DebugConfig/KVMaxValueSize").as_u64().unwrap_or(u64::MAX);
-    keys::roll_back(consul, target, args, max_value, &mut origins, &mut report).await?;
+    keys::roll_back(consul, target, args, &mut origins, &mut report).await?;
     report.note("The catalog is not copied: register what has no Consul agent again.");
     Ok(report)
 }

@@ -54,7 +54,7 @@ pub struct Login {
 pub async fn import(
     connection: &Connection,
     mut api: Client,
-    params: ImportParams,
+    mut params: ImportParams,
     console: &dyn Console,
 ) -> Result<Report> {
     let (mut member, snapshot) = member::fetch_snapshot(connection, console).await?;
@@ -71,6 +71,10 @@ pub async fn import(
     let is_etcd_open = !snapshot.auth_enabled;
     api.check_may_restore().await?;
     let leaves_catalog_open = !is_etcd_open && stays_open(&api).await?;
+    // A server that reports no feature level rejects the parameter.
+    if api.acl_settings().await?.feature_level.is_some() {
+        params.source = member.cluster_digest().await?;
+    }
     let summary = upload(&api, snapshot, params, console).await?;
     let mut report = describe(&summary);
     if leaves_catalog_open {

@@ -22,7 +22,7 @@ mod restore;
 mod service_limit;
 mod sessions;
 mod take_over;
-mod txn_consul;
+pub(crate) mod txn_consul;
 mod txn_etcd;
 mod user_events;
 

@@ -70,9 +70,11 @@ pub use command::{
     DeleteRange, EXPIRE_GRANT_LEVEL, Effect, KvCommand, OnBehalfOf, Outcome, Proposal, Put,
     RELEASE_ACQUISITION_LEVEL, TokenDef, TokenPut, Trust,
 };
+pub use commands::txn_consul::SESSION_CHECK_LEVEL;
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
 pub use import::IMPORT_LEVEL;
 pub use import::etcd_data::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, InvalidEtcdData};
+pub use import::record::ImportId;
 pub use import::summary::{ImportConflict, ImportCounts, ImportRejected, ImportSummary};
 pub use key_diff::{KEY_DIFF_LEVEL, KeyDiff, KnownKeys};
 pub use mirror::{IMPORT_MARK, MIRRORED};

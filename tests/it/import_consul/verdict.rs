@@ -125,6 +125,19 @@ fn neither_a_refused_change_nor_a_restore_stops_a_narrowing() {
 }
 
 #[test]
+fn a_follower_keeps_the_key_list_policy_enabled() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let _follower = setup.follow(TOKEN);
+    let settings = json!({ "enabled": true, "default_policy": "deny", "key_list_policy": false });
+    assert_eq!(setup.remora.post("/admin/acl", settings.to_string()).unwrap().status, 200);
+    create_token(&setup, json!({}));
+    wait_until("the policy is enabled", || {
+        setup.remora.get("/admin/acl").unwrap().json()["key_list_policy"] == true
+    });
+}
+
+#[test]
 fn force_loosens_no_policy_of_a_token_that_must_not_gain() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -174,6 +187,28 @@ fn a_rollback_makes_consuls_keys_equal_and_names_the_rest() {
     put(remora, "/v1/acl/policy", json!({ "Name": "later" }));
     lock(remora, "leader", "release");
     assert_has(&import(&setup, &["--roll-back"]).unwrap_err(), &["policy later", "lock on leader"]);
+}
+
+#[test]
+fn a_rollback_needs_every_right_and_a_follower_that_has_ended() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let rules = r#"acl = "write" operator = "read" agent_prefix "" { policy = "read" }
+        key_prefix "" { policy = "write" } key "0" { policy = "read" }
+        node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }
+        session_prefix "" { policy = "read" } query_prefix "" { policy = "read" }"#;
+    setup.create_policy("partial", rules);
+    let token = create_token(&setup, json!({ "Policies": [{ "Name": "partial" }] }));
+    import(&setup, &[]).unwrap();
+    drop(setup.follow(TOKEN));
+    assert_has(&import(&setup, &["--roll-back"]).unwrap_err(), &["no complete import"]);
+    let set = |key: u8| json!({ "KV": { "Verb": "set", "Key": key.to_string() } });
+    put(&setup.remora, "/v1/txn", (0..100).map(set).collect::<Value>());
+    for flag in ["--dry-run", "--json"] {
+        let error = setup.import(&token, &["--roll-back", "--force", flag]).finish();
+        assert_has(&error.unwrap_err(), &["nothing was changed", "Permission denied"]);
+    }
+    assert_eq!(setup.consul.get("/v1/kv/?keys").unwrap().text().trim(), "[]");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use remora_lifecycle::{rng, run_blocking};
 use remora_model::limits;
 use remora_state::{
-    BackupError, BackupReader, Command, CommandRejected, IMPORT_LEVEL, ImportRejected,
+    BackupError, BackupReader, Command, CommandRejected, IMPORT_LEVEL, ImportId, ImportRejected,
     ImportSummary, Outcome, REPLACE_LEVEL, Replacement, ReplacementSource, Safeguards, State,
 };
 
@@ -16,9 +16,6 @@ use super::Consistency;
 use super::restore::APPLY_TIMEOUT;
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::{ProposeError, ReadError};
-
-/// The upper half of the ids under which imports are staged.
-const STAGING_TAG: u128 = u64::from_be_bytes(*b"etcd-imp") as u128;
 
 /// Why an import has failed. Only with `Unknown` may anything have changed.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +43,8 @@ pub struct ImportOptions {
     pub force: bool,
     /// etcd may have taken writes after the data was saved, so numbers jump as in a restore.
     pub stale: bool,
+    /// A digest of the id of etcd's cluster, or 0 if that is unknown.
+    pub source: u32,
 }
 
 impl From<CommandRejected> for ImportError {
@@ -91,10 +90,10 @@ impl Cluster {
         }
         // The pieces of an interrupted import would block this one until they expire.
         let staged = self.snapshot().staging().map(|staging| staging.id);
-        if let Some(id) = staged.filter(|id| id >> 64 == STAGING_TAG) {
+        if let Some(id) = staged.filter(|id| ImportId(*id).is_import()) {
             self.unstage(id).await;
         }
-        let id = (STAGING_TAG << 64) | u128::from(rng::random::<u64>());
+        let ImportId(id) = ImportId::new(options.source, rng::random());
         let result = self.stage_and_import(requester, id, &data, options).await;
         match &result {
             Ok(ImportSummary { revision, keys, .. }) => {

@@ -52,6 +52,7 @@ impl ConsulRequest<'_> {
     pub fn options(&self) -> Result<Options, ConsulError> {
         let datacenter = &self.frontend.config.datacenter;
         let options = Options::parse(&self.params, self.cache_control(), datacenter)?;
+        super::scope::check_options(&self.params)?;
         Ok(options)
     }
 

@@ -18,11 +18,9 @@ struct Scope {
 }
 
 const NAMESPACES: &str = "Namespaces are a Consul Enterprise feature";
-const SCOPES: [Scope; 4] = [
-    // Consul's free edition also refuses `?ns=default`.
-    Scope { params: &["ns"], header: None, fields: &[], local: "", why: NAMESPACES },
+const SCOPES: [Scope; 3] = [
     Scope {
-        params: &["authmethod-ns"],
+        params: &["ns", "authmethod-ns"],
         header: Some("X-Consul-Namespace"),
         fields: &["Namespace"],
         local: "default",
@@ -55,9 +53,7 @@ pub fn check_request(params: &Params<'_>, headers: &HeaderMap) -> Result<(), Con
         if let Some(name) =
             scope.params.iter().find(|name| params.all(name).any(|value| scope.is_foreign(value)))
         {
-            return Err(ConsulError::bad(format!(
-                "Bad request: Invalid query parameter: {name:?} - {why}"
-            )));
+            return Err(invalid_param(name, why));
         }
         if let Some(name) = scope
             .header
@@ -67,6 +63,18 @@ pub fn check_request(params: &Params<'_>, headers: &HeaderMap) -> Result<(), Con
         }
     }
     Ok(())
+}
+
+/// Among query options, Consul's free edition refuses even the namespace `default`.
+pub fn check_options(params: &Params<'_>) -> Result<(), ConsulError> {
+    match params.get("ns") {
+        None | Some("") => Ok(()),
+        Some(_) => Err(invalid_param("ns", NAMESPACES)),
+    }
+}
+
+fn invalid_param(name: &str, why: &str) -> ConsulError {
+    ConsulError::bad(format!("Bad request: Invalid query parameter: {name:?} - {why}"))
 }
 
 /// Checks one member of any object in a body.

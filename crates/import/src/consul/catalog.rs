@@ -72,7 +72,7 @@ pub(super) async fn plan(
 ) -> Result<Plan> {
     let source = read_source(consul, mirrors).await?;
     for (name, node) in &source.nodes {
-        if let Err(error) = node.check_limits() {
+        if let Err(error) = node.check_limits(target.feature_level) {
             obstacles.refusals.push(format!("node {name}: {error}"));
         }
     }

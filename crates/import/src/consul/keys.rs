@@ -120,7 +120,7 @@ pub(super) async fn read_target(target: &Target<'_>) -> Result<Keys> {
 }
 
 /// A write that takes effect only if the key in Remora is still as it was read.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Change {
     pub(super) key: String,
     /// None deletes the key.

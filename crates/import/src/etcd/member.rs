@@ -8,7 +8,8 @@ use http::HeaderValue;
 
 use remora_client::Call;
 use remora_etcd_proto::{
-    AuthStatusRequest, AuthenticateRequest, RangeRequest, SnapshotRequest, SnapshotResponse,
+    AuthStatusRequest, AuthenticateRequest, RangeRequest, ResponseHeader, SnapshotRequest,
+    SnapshotResponse,
 };
 use remora_model::limits;
 use remora_state::BackupReader;
@@ -81,9 +82,18 @@ impl Member<'_> {
     /// Returns the cluster's revision. The read is linearizable, so the member has then applied
     /// everything that any member has acknowledged.
     pub(super) async fn revision(&self) -> Result<i64> {
+        Ok(self.read_header().await?.revision)
+    }
+
+    /// Returns a digest of the cluster's id, which is itself a hash.
+    pub(super) async fn cluster_digest(&self) -> Result<u32> {
+        Ok(self.read_header().await?.cluster_id as u32)
+    }
+
+    async fn read_header(&self) -> Result<ResponseHeader> {
         let request = RangeRequest { key: vec![0].into(), count_only: true, ..Default::default() };
         let response = self.call(&request).await?;
-        Ok(response.header.ok_or(grpc::Error::NotEtcd).with_context(|| self.label())?.revision)
+        response.header.ok_or(grpc::Error::NotEtcd).with_context(|| self.label())
     }
 
     /// Returns whether authentication is enabled, and the revision of users and roles.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use prost::Message as _;
 
 use remora_admin_api::{AgentStatus, ImportParams};
 use remora_client::Client;
@@ -34,9 +35,12 @@ pub async fn roll_back(
         use_login(&mut api, connection.login.as_ref());
     }
     let ours = read(&api).await?;
-    let AgentStatus { revision, imported_revision, .. } = api.status().await?.value;
+    let AgentStatus { revision, imported_revision, imported_source, .. } =
+        api.status().await?.value;
     let theirs = by_name(snapshot.keys);
-    let imported = imported_revision.filter(|imported| *imported <= snapshot.revision);
+    let has_same_id = imported_source == Some(member.cluster_digest().await?);
+    let imported =
+        imported_revision.filter(|imported| has_same_id && *imported <= snapshot.revision);
     match imported.filter(|imported| is_source(&theirs, &ours, *imported)) {
         Some(imported) => {
             check_rollback("etcd", later_writes(&theirs, &ours, imported), params.force)?
@@ -74,10 +78,14 @@ pub async fn roll_back(
     report.note(format!(
         "Copied keys get new revisions. Clients have seen revisions up to {revision}."
     ));
+    let largest = plain.iter().chain(&leased).max_by_key(|entry| put_request(entry).encoded_len());
+    if let Some(entry) = largest {
+        check_put(&member, entry).await.context("nothing was changed")?;
+    }
     if params.dry_run {
         return Ok(report);
     }
-    // First, so that a value that etcd refuses stops the rollback before it deletes anything.
+    // First, so that a full etcd stops the rollback before it deletes anything.
     stream::iter(plain)
         .map(|entry| put(&member, entry))
         .buffer_unordered(CONCURRENCY)
@@ -122,8 +130,8 @@ pub async fn roll_back(
     Ok(report)
 }
 
-/// Returns whether Remora's keys can stem from etcd's at the revision `imported`. The record of an
-/// import has no id of etcd's cluster, because a snapshot has none.
+/// Returns whether Remora's keys can stem from etcd's at the revision `imported`. The id of a
+/// cluster is not enough: etcd derives it from its flags, so all with the default flags share one.
 fn is_source(theirs: &Keys, ours: &Keys, imported: i64) -> bool {
     let mut has_shared = theirs.is_empty();
     for (entry, own) in theirs.values().filter_map(|entry| Some((entry, ours.get(&entry.key)?))) {
@@ -165,10 +173,21 @@ fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
     one.map(|entry| (&entry.value, entry.lease)) == other.map(|entry| (&entry.value, entry.lease))
 }
 
-async fn put(member: &Member<'_>, entry: &KeyValue) -> Result<()> {
+fn put_request(entry: &KeyValue) -> pb::PutRequest {
     let KeyValue { key, value, lease, .. } = entry.clone();
-    let written = member.call(&pb::PutRequest { key, value, lease, ..Default::default() }).await;
+    pb::PutRequest { key, value, lease, ..Default::default() }
+}
+
+async fn put(member: &Member<'_>, entry: &KeyValue) -> Result<()> {
+    let written = member.call(&put_request(entry)).await;
     written.map(drop).with_context(|| format!("key {}", key_name(&entry.key)))
+}
+
+/// Has etcd check a put against its limits and alarms, in a branch that is never taken.
+async fn check_put(member: &Member<'_>, entry: &KeyValue) -> Result<()> {
+    let request = Some(pb::request_op::Request::RequestPut(put_request(entry)));
+    let txn = pb::TxnRequest { failure: vec![pb::RequestOp { request }], ..Default::default() };
+    member.call(&txn).await.map(drop).with_context(|| format!("key {}", key_name(&entry.key)))
 }
 
 async fn has_lease(member: &Member<'_>, id: i64) -> Result<bool> {

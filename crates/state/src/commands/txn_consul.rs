@@ -381,7 +381,7 @@ fn merge_key_changes(change_set: &mut ChangeSet<'_>) {
 }
 
 /// The feature level from which agents can decode a check of the type `session`.
-const SESSION_CHECK_LEVEL: u32 = 5;
+pub const SESSION_CHECK_LEVEL: u32 = 5;
 
 impl State {
     /// Returns whether a command writes a check that some agents could not decode.

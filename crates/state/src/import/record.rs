@@ -40,6 +40,27 @@ pub(crate) struct ImportHead {
     pub summary: ImportSummary,
 }
 
+/// The id under which an import is staged and recorded: a tag, a digest of the id of etcd's cluster,
+/// and a nonce. The record is a released format, so the digest has no field of its own.
+pub struct ImportId(pub u128);
+
+impl ImportId {
+    const TAG: u128 = u64::from_be_bytes(*b"etcd-imp") as u128;
+
+    pub fn new(source: u32, nonce: u32) -> ImportId {
+        ImportId((Self::TAG << 64) | (u128::from(source) << 32) | u128::from(nonce))
+    }
+
+    /// Returns false for the id of a staged backup.
+    pub fn is_import(&self) -> bool {
+        self.0 >> 64 == Self::TAG
+    }
+
+    fn source(&self) -> u32 {
+        (self.0 >> 32) as u32
+    }
+}
+
 impl ImportRecord {
     pub(super) fn has_key(&self, key: &Key, row: &KeyRow) -> bool {
         row.create <= self.head.rebased && !self.own_keys.contains(key)
@@ -54,6 +75,12 @@ impl State {
     /// Returns etcd's revision at the last import.
     pub fn imported_revision(&self) -> Option<Revision> {
         Some(self.import.as_ref()?.head.summary.source_revision)
+    }
+
+    /// Returns the digest of etcd's cluster id at the last import. It is 0 after the import of a
+    /// file, and random after an import by release 0.1.
+    pub fn imported_source(&self) -> Option<u32> {
+        Some(ImportId(self.import.as_ref()?.head.id).source())
     }
 
     /// Returns the summary of the last import, if it was staged under this id.

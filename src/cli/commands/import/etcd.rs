@@ -26,7 +26,7 @@ pub(super) struct Args {
 pub(super) async fn run(args: &Args, console: &dyn Console) -> Result {
     let connection = args.etcd.resolve().map_err(CliError::usage)?;
     let ImportArgs { force, dry_run, roll_back, ref common, .. } = args.import;
-    let params = ImportParams { force, dry_run, stale: false };
+    let params = ImportParams { force, dry_run, ..ImportParams::default() };
     let mut api = common.api.open()?;
     api.retries = true;
     if roll_back {

@@ -204,7 +204,7 @@ impl Node {
     }
 
     /// Fails if Remora would not accept the node or something on it.
-    pub(super) fn check_limits(&self) -> anyhow::Result<()> {
+    pub(super) fn check_limits(&self, feature_level: u32) -> anyhow::Result<()> {
         let row = &self.own.row;
         let tagged = row.strings("TaggedAddresses");
         catalog_limits::check_node(
@@ -231,6 +231,11 @@ impl Node {
             let max = limits::TXN_OPS - 1;
             anyhow::ensure!(checks.len() <= max, "an instance or node has more than {max} checks");
             for (id, check) in checks {
+                anyhow::ensure!(
+                    check.text("Type") != "session"
+                        || feature_level >= remora_state::SESSION_CHECK_LEVEL,
+                    "the session check {id} needs a newer release on all agents"
+                );
                 let mut def = CheckDef::new(id, check.text("Name"), CheckKind::Static);
                 def.notes = check.text("Notes").to_owned();
                 catalog_limits::check_health_check(&def)?;

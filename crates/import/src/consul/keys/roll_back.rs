@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use http::{Method, StatusCode};
 
 use remora_client::{escape, fits_in_url};
@@ -21,12 +21,13 @@ use crate::report::{Report, omitted};
 /// Consul's default limits of a transaction.
 const MAX_TXN_BYTES: usize = 512 * 1024;
 const MAX_TXN_OPS: usize = 64;
+/// No key has this index, so a write that expects it changes nothing.
+const UNREACHED_INDEX: u64 = 1 << 52;
 
 pub(in crate::consul) async fn roll_back(
     consul: &Consul,
     target: &Target<'_>,
     args: &Options<'_>,
-    max_value: u64,
     origins: &mut Origins,
     report: &mut Report,
 ) -> Result<()> {
@@ -41,36 +42,20 @@ pub(in crate::consul) async fn roll_back(
     for key in &first.locked {
         report.differ(format!("key {key}"), "it is locked in Consul: stop its holder");
     }
+    // Consul checks rights and sizes before it compares indexes.
+    let probes = first
+        .changes
+        .iter()
+        .map(|change| Change { expected_index: UNREACHED_INDEX, ..change.clone() });
+    let refusals =
+        write_all(consul, &probes.collect::<Vec<_>>()).await.context("nothing was changed")?;
     if args.dry_run {
-        for Change { key, entry, .. } in &first.changes {
-            if entry.as_ref().is_some_and(|entry| entry.value.len() as u64 > max_value) {
-                report.omit(
-                    omitted::KEYS,
-                    format!("key {key}"),
-                    "its value exceeds Consul's limit",
-                );
-            }
+        for (key, refusal) in refusals {
+            report.omit(omitted::KEYS, format!("key {key}"), refusal);
         }
         return Ok(());
     }
-    let mut refusals = BTreeMap::new();
-    let mut pending: Vec<_> = batches(&first.changes, MAX_TXN_BYTES)
-        .flat_map(|batch| batch.chunks(MAX_TXN_OPS))
-        .collect();
-    while let Some(batch) = pending.pop() {
-        let response = write(consul, batch).await?;
-        match (consul.check("the write", &response), batch) {
-            (Ok(()), _) => {}
-            (Err(error), _)
-                if !matches!(response.status.as_u16(), 400 | 409 | 413)
-                    || format!("{error:#}").contains("Permission denied") =>
-            {
-                return Err(error);
-            }
-            (Err(error), [change]) => _ = refusals.insert(&change.key, format!("{error:#}")),
-            (Err(_), _) => pending.extend(batch.chunks(batch.len().div_ceil(2))),
-        }
-    }
+    let refusals = write_all(consul, &first.changes).await?;
     let last = plan(consul, target, report).await?;
     let newly_locked = last.locked.iter().filter(|key| !first.locked.contains(key));
     for key in last.changes.iter().map(|change| &change.key).chain(newly_locked) {
@@ -104,6 +89,31 @@ async fn plan(consul: &Consul, target: &Target<'_>, report: &mut Report) -> Resu
     let source = read_source(consul, "").await?;
     let plan = diff(&ours, &source.keys, |_| true);
     Ok(Plan { source, ..plan })
+}
+
+/// Returns the keys that Consul has refused, with its reasons. A missing right is an error.
+async fn write_all(consul: &Consul, changes: &[Change]) -> Result<BTreeMap<String, String>> {
+    let mut refusals = BTreeMap::new();
+    let mut pending: Vec<_> =
+        batches(changes, MAX_TXN_BYTES).flat_map(|batch| batch.chunks(MAX_TXN_OPS)).collect();
+    while let Some(batch) = pending.pop() {
+        let response = write(consul, batch).await?;
+        let Err(error) = consul.check("the write", &response) else { continue };
+        let text = String::from_utf8_lossy(&response.body);
+        if batch[0].expected_index == UNREACHED_INDEX && text.contains("index is stale\"") {
+            continue;
+        }
+        if !matches!(response.status.as_u16(), 400 | 409 | 413)
+            || text.contains("Permission denied")
+        {
+            return Err(error);
+        }
+        match batch {
+            [change] => _ = refusals.insert(change.key.clone(), format!("{error:#}")),
+            _ => pending.extend(batch.chunks(batch.len().div_ceil(2))),
+        }
+    }
+    Ok(refusals)
 }
 
 async fn write(consul: &Consul, batch: &[Change]) -> Result<Response> {
