@@ -126,6 +126,7 @@ async fn start(
         presence_ttl: Duration::from_secs(5),
         services: Vec::new(),
         checks: Vec::new(),
+        check_tls: Vec::new(),
         peer_port: 8300,
         exec_checks: false,
         data_dir: None,

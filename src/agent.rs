@@ -70,6 +70,7 @@ pub struct Agent {
     registration: Registration,
     listing: Listing,
     upstreams: Proxy,
+    sockets: remora_net::SocketStore,
     files: Files,
     listeners: ListenerStatus,
     traces: TraceExporter,
@@ -153,6 +154,7 @@ impl Agent {
         let zone = remora_proxy::DnsZone::new(&resolved.dns.domains, &resolved.dns.datacenter);
         let shared =
             remora_proxy::ListenerResources::of_this_process(http.tls(), tracer.clone(), zone);
+        let sockets = shared.sockets.clone();
         let upstreams = remora_proxy::bind(resolved.proxy, shared)?;
 
         let cluster = remora_cluster::start(resolved.cluster, core.clone(), &metrics).await?;
@@ -221,6 +223,7 @@ impl Agent {
             registration,
             listing,
             upstreams,
+            sockets,
             files,
             listeners,
             traces,

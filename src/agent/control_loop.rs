@@ -7,6 +7,7 @@ use anyhow::Result;
 use remora_cluster::OwnToken;
 use remora_config::{Advertise, ConfigError, File, Flags, Origin};
 use remora_lifecycle::{ControlRequest, Gate, Level, Signal, TaskContext};
+use remora_registration::TlsTable;
 
 use super::Agent;
 use super::config_watch::ConfigWatch;
@@ -163,8 +164,14 @@ impl Agent {
         // The steps that can fail without having changed anything come first.
         remora_files::check(&resolved.files).map_err(|error| error.to_string())?;
         let upstreams = self.upstreams.bind(resolved.proxy).map_err(|error| error.to_string())?;
-        let remora_registration::Config { services, checks, .. } = resolved.registration;
-        self.registration.configure(services, checks).await.map_err(|error| error.to_string())?;
+        let remora_registration::Config { services, checks, check_tls, .. } = resolved.registration;
+        // First, because a new check is probed at once.
+        let check_tls = TlsTable::load(&check_tls).map_err(|error| error.to_string())?;
+        let former_tls = self.registration.check_tls().replace(&check_tls);
+        if let Err(error) = self.registration.configure(services, checks).await {
+            self.registration.check_tls().replace(&former_tls);
+            return Err(error.to_string());
+        }
         self.upstreams.apply(upstreams);
         self.listeners.publish(&self.upstreams);
         self.files.update(&resolved.files).await.map_err(|error| error.to_string())?;
@@ -205,7 +212,8 @@ fn keys_changed(old: &File, new: &File) -> Vec<&'static str> {
     let keys = compare!(
         node, node_id, data_dir, datacenter, meta, locality, role, cluster, limits, sessions, acl,
         etcd, http, dns, traces, exec_checks, run;
-        reloaded: services, checks, service_dir, upstreams, templates, files, reloads, warnings
+        reloaded: services, checks, check_tls, service_dir, upstreams, templates, files, reloads,
+        warnings
     );
     keys.into_iter().filter(|(_, changed)| *changed).map(|(key, _)| key).collect()
 }

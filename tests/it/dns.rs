@@ -1,5 +1,6 @@
 //! DNS with real clients (dig, kdig, HAProxy, the C library), and during a cluster outage.
 
+mod bind;
 mod haproxy;
 mod matrix;
 mod port53;

@@ -1,11 +1,12 @@
 //! Every kind of health check, with an agent itself as the checked app.
 
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
 
-use remora_testkit::{Agent, AgentSpec, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, run, run_ok};
 
 use crate::tls::TlsFixture;
 
@@ -90,4 +91,53 @@ fn exec_checks_run_only_if_the_config_allows_them() {
     let open = Agent::start(AgentSpec::server("open").with("exec_checks: true"));
     register(&open, script_check).unwrap();
     wait_for_status(&open, "x", "passing");
+}
+
+#[test]
+fn checks_present_their_own_current_certificate_to_an_app_with_only_http2() {
+    let agent = Agent::start(AgentSpec::server("one"));
+    let ip = agent.spec.loopback.0;
+    let script = format!(
+        r#"set -e; new() {{ openssl req -x509 -newkey ed25519 -nodes -subj /CN=$1 -keyout $1.key -out $1.pem $2; }}
+        new ca; new probe; new app '-CA ca.pem -CAkey ca.key -addext subjectAltName=IP:{ip} -addext basicConstraints=CA:FALSE'
+        echo "check_tls: [{{ service: Web, ca: $PWD/ca.pem, cert: $PWD/probe.pem, key: $PWD/probe.key }},
+          {{ check: taken, ca: $PWD/ca.pem, cert: $PWD/app.pem, key: $PWD/app.key }}]" >> remora.yaml
+        remora reload"#
+    );
+    run_ok(&agent, &script);
+    let app = format!(
+        "const [ca, cert, key] = ['ca.pem', 'app.pem', 'app.key'].map(file => fs.readFileSync(file));
+         http2.createSecureServer({{ ca, cert, key, requestCert: true, rejectUnauthorized: false }},
+           (request, response) => response.end('from ' + request.socket.getPeerCertificate().subject?.CN)
+         ).listen(9443, '{ip}')"
+    );
+    let _app = Process::spawn(Command::new("node").args(["-e", &app]).current_dir(agent.path("")));
+    let expect = |id: &str, status: &str, text: &str| {
+        eventually(text, TIMEOUT, || {
+            let output = wait_for_status(&agent, id, status);
+            if output.contains(text) { Ok(()) } else { Err(output) }
+        });
+    };
+    for (service, id, skip_verify, status, output) in [
+        ("web", "verified", false, "passing", "from probe"),
+        ("web", "unverified", true, "passing", "from probe"),
+        ("other", "stranger", false, "critical", "certificate"),
+        ("other", "taken", true, "passing", "from undefined"),
+    ] {
+        let body = serde_json::json!({ "Name": service, "ID": id, "Check": {
+            "CheckID": id, "HTTP": format!("https://{ip}:9443/"), "Interval": "1s", "TLSSkipVerify": skip_verify,
+        } });
+        agent.client().put("/v1/agent/service/register", body.to_string()).unwrap();
+        expect(id, status, output);
+    }
+    run_ok(&agent, "cp app.pem probe.pem");
+    agent.wait_for_log("the last good TLS files stay in use");
+    expect("verified", "passing", "from probe");
+    run_ok(&agent, "cp app.key probe.key");
+    expect("verified", "passing", "from app");
+    agent
+        .client()
+        .put("/v1/agent/service/register", r#"{"Name": "other", "ID": "unverified"}"#)
+        .unwrap();
+    expect("unverified", "passing", "from undefined");
 }

@@ -7,7 +7,7 @@ use remora_testkit::{
     Agent, AgentSpec, App, Calls, Client, Loopback, eventually, paths, run, sandbox,
 };
 
-use crate::run_process::{RunProcess, TIMEOUT};
+use crate::run_process::{RunDir, RunProcess, TIMEOUT};
 
 #[test]
 fn a_job_gets_its_files_and_variables_and_its_exit_code_is_returned() {
@@ -356,4 +356,28 @@ fn render_takes_keys_from_a_file_or_from_the_cluster() {
     assert!(error.contains("-name = old\n+name = shop\n"), "{error}");
     fs::write(path("out"), "name = shop\n").unwrap();
     assert_eq!(render(&[&cluster[..], &["--diff", &path("out")]].concat()).unwrap(), "");
+}
+
+#[test]
+fn activated_sockets_reach_the_app_unless_an_upstream_listens_on_them() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let ip = server.spec.loopback.0;
+    let manager = format!(
+        "import os, sys, socket as s
+sockets = [s.create_server(('{ip}', 9001)), s.create_server(('{ip}', 9002)), s.socket(type=s.SOCK_DGRAM)]
+sockets[2].bind(('{ip}', 9001))
+for one in sockets: one.set_inheritable(True)
+os.environ.update(LISTEN_PID=str(os.getpid()), LISTEN_FDS='3', LISTEN_FDNAMES='db:web:stats')
+os.execvp('remora', ['remora', 'run', '-c', 'remora.yaml', '--', *sys.argv[1:]])"
+    );
+    let app = "import os, socket
+assert os.environ['LISTEN_PID'] == str(os.getpid()) and os.environ['LISTEN_FDS'] == '2'
+print(os.environ['LISTEN_FDNAMES'], *(socket.socket(fileno=n).getsockname()[1] for n in (3, 4)))";
+    let config = format!("upstreams: [{{ service: db, listen: '{ip}:9001' }}]");
+    for (program, code, output) in [("python3", 0, "web:stats 9002 9001\n"), ("missing", 127, "")] {
+        let mut job =
+            RunDir::new(&server, &config).spawn(&["python3", "-c", &manager, program, "-c", app]);
+        assert_eq!(job.code(), Some(code), "{}", job.read("log"));
+        assert_eq!(job.read("out"), output);
+    }
 }

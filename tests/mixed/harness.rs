@@ -99,6 +99,7 @@ impl Agent {
             services: Vec::new(),
             checks: Vec::new(),
             peer_port: 8300,
+            check_tls: Vec::new(),
             exec_checks: false,
             data_dir: None,
         };

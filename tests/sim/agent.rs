@@ -46,6 +46,7 @@ impl Agent {
             services: Vec::new(),
             checks: Vec::new(),
             peer_port: config.advertise.port(),
+            check_tls: Vec::new(),
             exec_checks: false,
             // Registrations would be persisted on the real disk.
             data_dir: None,

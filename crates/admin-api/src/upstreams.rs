@@ -9,7 +9,8 @@ pub struct UpstreamInstance {
     /// The service, or `tag.service`.
     pub service: String,
     pub listen: String,
-    /// `ok`; `ejected` because its requests failed; or `none`: there is no healthy instance.
+    /// `ok`, or `fallback` for a fallback's instance; `ejected` because its requests failed; or
+    /// `none`: there is no healthy instance.
     pub state: String,
     /// See [`UpstreamTotal::recent_unserved`]. It is the same in all rows of an upstream.
     pub recent_unserved: u64,
@@ -40,6 +41,12 @@ pub struct InstanceDetails {
     /// The end of the ejection (RFC 3339, UTC). None: the instance is not ejected, or its trial is
     /// due.
     pub ejected_until: Option<String>,
+}
+
+impl UpstreamInstance {
+    pub fn is_usable(&self) -> bool {
+        matches!(&*self.state, "ok" | "fallback")
+    }
 }
 
 /// Statistics of the last minute.

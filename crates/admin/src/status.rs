@@ -50,6 +50,7 @@ pub(super) async fn read(parts: &AdminParts, credential: &Credential) -> AgentSt
         certificate_ends: cluster.certificate_expiry().map(date),
         cluster_id: format!("{:032x}", state.identity().cluster),
         history_id: format!("{:016x}", state.identity().lineage),
+        imported_source: state.imported_source(),
         imported_revision: state.imported_revision(),
         leader: status.leader.map(|id| id.0),
         leader_address: status.leader_addr,

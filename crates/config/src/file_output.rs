@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use remora_files::{
-    Attributes, Config, Guard, PrefixSpec, ReloadAction, ReloadSpec, ShrinkLimit, Slots,
-    TemplateSource, TemplateSpec, Wait,
+    Attributes, Config, ForEachSpec, Guard, PrefixSpec, ReloadAction, ReloadSpec, ShrinkLimit,
+    Slots, TemplateSource, TemplateSpec, Wait,
 };
 use remora_model::limits;
 
@@ -68,7 +68,32 @@ fn template(
             return Err(ConfigError::setting(format!("{key}.shrink_wait"), "needs max_shrink"));
         }
     };
+    let for_each = match (section.for_each, section.file_name) {
+        (Some(list), Some(file_name)) => Some(ForEachSpec { list, file_name }),
+        (None, None) => None,
+        _ => {
+            return Err(ConfigError::setting(
+                key,
+                "for_each and file_name belong together: set both",
+            ));
+        }
+    };
+    let reload = reload(key, section.reload, named)?;
+    for (setting, is_set) in [
+        ("backup", section.backup),
+        ("max_shrink", shrink.is_some()),
+        ("create_dirs", section.create_dirs == Some(false)),
+        ("reload.rollback", reload.as_ref().is_some_and(|reload| reload.rollback)),
+    ] {
+        if is_set && for_each.is_some() {
+            return Err(ConfigError::setting(
+                format!("{key}.{setting}"),
+                "is not possible with for_each",
+            ));
+        }
+    }
     Ok(TemplateSpec {
+        for_each,
         source,
         syntax,
         destination: section.destination,
@@ -77,7 +102,7 @@ fn template(
         backup: section.backup,
         guard: Guard { min_instances: section.min_instances, shrink },
         check: section.check.map(|argv| argv.0),
-        reload: reload(key, section.reload, named)?,
+        reload,
         wait: wait(key, section.wait)?,
     })
 }
@@ -182,7 +207,7 @@ fn reload_spec(
     Ok(ReloadSpec {
         name: name.map(str::to_owned),
         action,
-        timeout: section.timeout.map_or(limits::RELOAD_TIMEOUT, |timeout| timeout.0),
+        timeout: section.timeout.map_or(limits::RELOAD_TIMEOUT, Span::as_timeout),
         min_interval: span(section.min_interval),
         splay: span(section.splay),
         slots,
@@ -222,6 +247,7 @@ mod tests {
         let (minute, second) = (Duration::from_secs(60), Duration::from_secs(1));
         assert_eq!(action("reload: [a, b]"), (None, command.clone(), minute));
         assert_eq!(action("reload: app"), (Some("app".to_owned()), command.clone(), minute));
+        assert_eq!(action("reload: { command: [a], timeout: 0s }").2, Duration::MAX);
         let block = "reload: { command: [a, b], timeout: 1s }";
         assert_eq!(action(block), (None, command, second));
         let signal = ReloadAction::Signal { signal: Signal::HUP, pid_file: "/p".into() };
@@ -252,6 +278,8 @@ mod tests {
             (template("reload: 5.5.5"), "`reloads` has no entry \"5.5.5\""),
             (template("max_shrink: 100%"), "\"100%\" is not a percentage from 0% to 99%"),
             (template("shrink_wait: 1m"), "templates[0].shrink_wait: needs max_shrink"),
+            (template("for_each: a"), "templates[0]: for_each and file_name belong together"),
+            (template("for_each: a, file_name: b, backup: true"), "[0].backup: is not possible"),
             (template("owner: a:b"), "\"a:b\" is not a valid user or group name"),
             (template("group: 4294967295"), "4294967295 is not a user or group"),
             ("reloads: { a: { command: [a], slots: 0 } }".to_owned(), "reloads.a.slots: must be"),

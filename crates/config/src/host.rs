@@ -16,8 +16,10 @@ pub fn check_host(config: &Resolved) -> Result<(), ConfigError> {
     let templates = config.files.templates.iter().enumerate();
     for (i, template) in templates {
         let key = format!("templates[{i}]");
-        if template.destination.is_dir() {
-            let message = format!("{} is a directory", template.destination.display());
+        let path = &template.destination;
+        if path.exists() && path.is_dir() != template.for_each.is_some() {
+            let kind = if path.is_dir() { "directory" } else { "file" };
+            let message = format!("{} is a {kind}", path.display());
             return Err(ConfigError::setting(format!("{key}.destination"), message));
         }
         check(&key, template.check.as_ref(), template.reload.as_ref())?;

@@ -6,6 +6,7 @@
 mod acl;
 mod app;
 mod check;
+mod check_tls;
 mod client_urls;
 mod definitions;
 mod dns;

@@ -299,6 +299,7 @@ fn members(
         services: services.collect(),
         checks: file.checks.iter().map(|check| check.0.clone()).collect(),
         peer_port: advertise.port(),
+        check_tls: super::check_tls::resolve(&file.check_tls)?,
         exec_checks: file.exec_checks,
         data_dir: data_dir.clone(),
     };

@@ -111,10 +111,7 @@ pub(super) fn app(
         pass_env: section.pass_env,
         set_env: section.set_env,
         wait_for: dependencies(&section.wait_for)?,
-        wait_timeout: match time(section.wait_timeout, WAIT_TIMEOUT) {
-            Duration::ZERO => Duration::MAX,
-            limit => limit,
-        },
+        wait_timeout: section.wait_timeout.map_or(WAIT_TIMEOUT, Span::as_timeout),
         on_change: section.on_change.unwrap_or_default(),
         splay: time(section.splay, Duration::ZERO),
         drain: time(section.drain, DRAIN),

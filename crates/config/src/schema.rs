@@ -14,6 +14,7 @@ use remora_model::{NodeName, SortedMap};
 use remora_render::Format;
 
 use super::check::Check;
+use super::check_tls::CheckTlsSection;
 use super::run::RunSection;
 use super::service::Service;
 use super::traces::TracesSection;
@@ -58,6 +59,8 @@ pub struct File {
     /// The checks of the node.
     #[serde(deserialize_with = "given")]
     pub checks: Vec<Check>,
+    #[serde(deserialize_with = "given")]
+    pub check_tls: Vec<CheckTlsSection>,
     /// A directory of files that define more services, as in Consul.
     pub service_dir: Option<PathBuf>,
     /// True if checks may run programs. Consul's name for the key is accepted too.
@@ -134,6 +137,7 @@ impl File {
             .chain(files)
             .chain(pid_files)
             .chain(instance_tls)
+            .chain(self.check_tls.iter_mut().flat_map(CheckTlsSection::paths))
             .collect()
     }
 }
@@ -340,6 +344,8 @@ pub struct TemplateSection {
     pub strict: bool,
     pub prefix: Option<String>,
     pub destination: PathBuf,
+    pub for_each: Option<String>,
+    pub file_name: Option<String>,
     pub mode: Option<Mode>,
     pub owner: Option<AccountSetting>,
     pub group: Option<AccountSetting>,

@@ -1,19 +1,26 @@
 //! The config section `upstreams`: its schema, and its conversion into the proxy's config.
 
+mod requests;
+
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
 
 use remora_model::limits;
-use remora_proxy::{EVERY_SERVICE, HashOn, InstanceTls, Policy, Protocol};
+use remora_proxy::{EVERY_SERVICE, HashOn, InstanceTls, Policy, Protocol, Target};
 use remora_tls::ClientFiles;
 
 use super::error::{ConfigError, check_exposure};
-use super::value_types::{HttpListen, Period, Span, given};
+use super::value_types::{HttpListen, Period, Span, given, texts};
+use requests::RetrySection;
 
 /// Default idle timeout of a UDP session, during which a client keeps its instance.
 const UDP_IDLE: Duration = Duration::from_secs(60);
+
+/// The key of a setting below its upstream, and what is wrong with it.
+type Invalid = (&'static str, String);
 
 /// An entry of `upstreams`.
 #[derive(Debug, Clone, Deserialize)]
@@ -21,6 +28,8 @@ const UDP_IDLE: Duration = Duration::from_secs(60);
 pub struct UpstreamSection {
     pub service: String,
     pub tag: Option<String>,
+    #[serde(default, deserialize_with = "given")]
+    fallback: Vec<FallbackSection>,
     pub listen: HttpListen,
     #[serde(default, deserialize_with = "given")]
     pub protocol: ProtocolSetting,
@@ -31,6 +40,13 @@ pub struct UpstreamSection {
     pub try_timeout: Option<Period>,
     pub connect_timeout: Option<Period>,
     pub retries: Option<usize>,
+    retry_on: Option<RetrySection>,
+    host: Option<String>,
+    #[serde(default, deserialize_with = "given")]
+    set_headers: BTreeMap<String, String>,
+    #[serde(default, deserialize_with = "texts")]
+    remove_headers: Vec<String>,
+    max_connection_age: Option<Period>,
     pub idle: Option<Period>,
     pub drain: Option<Span>,
     #[serde(default, deserialize_with = "given")]
@@ -48,6 +64,14 @@ pub struct UpstreamSection {
     pub access_log: bool,
     #[serde(default, deserialize_with = "given")]
     pub insecure: bool,
+}
+
+/// An entry of an upstream's `fallback`.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct FallbackSection {
+    service: Option<String>,
+    tag: Option<String>,
 }
 
 /// The value of an upstream's `protocol`.
@@ -92,9 +116,14 @@ pub(super) fn upstreams(
 
 impl UpstreamSection {
     fn resolve(self, i: usize) -> Result<remora_proxy::UpstreamConfig, ConfigError> {
-        self.check().map_err(|(key, message)| {
+        let invalid = |(key, message): Invalid| {
             ConfigError::setting(format!("upstreams[{i}].{key}"), message)
-        })?;
+        };
+        self.check().map_err(invalid)?;
+        let fallback = self.fallback().map_err(invalid)?;
+        let headers = requests::header_rules(&self).map_err(invalid)?;
+        let retry_on =
+            self.retry_on.as_ref().map(RetrySection::resolve).transpose().map_err(invalid)?;
         let protocol = self.protocol();
         let hash_on = self.hash_on().ok_or_else(|| {
             let message = "write source; or, with `protocol: http`, header:NAME or cookie:NAME";
@@ -113,7 +142,7 @@ impl UpstreamSection {
             HttpListen::Secure(addr) => remora_proxy::Listen::Tls(addr),
             HttpListen::Unix(path) => remora_proxy::Listen::Unix(path),
         };
-        let tls = self.tls.map(|tls| tls.resolve(i)).transpose()?;
+        let tls = self.tls.map(|tls| tls.resolve(&format!("upstreams[{i}].tls"))).transpose()?;
         let default = remora_proxy::UpstreamConfig::new(&self.service, listen, protocol);
         let period =
             |set: Option<Period>, default: Duration| set.map_or(default, |period| period.0);
@@ -129,10 +158,14 @@ impl UpstreamSection {
             handshake: period(self.connect_timeout.or(self.timeout), default.timeouts.handshake),
             idle: period(self.idle, idle),
             drain: self.drain.map_or(default.timeouts.drain, |span| span.0),
+            max_age: self.max_connection_age.map(|period| period.0),
             ..default.timeouts
         };
         Ok(remora_proxy::UpstreamConfig {
             tag: self.tag,
+            fallback,
+            headers,
+            retry_on: retry_on.unwrap_or_default(),
             balance: self.balance.policy(),
             hash_on,
             insecure: self.insecure,
@@ -160,11 +193,22 @@ impl UpstreamSection {
     }
 
     /// Returns the key of a setting that does not fit to the others, and why.
-    fn check(&self) -> Result<(), (&'static str, String)> {
+    fn check(&self) -> Result<(), Invalid> {
         let error = |key, message: &str| Err((key, message.to_owned()));
         let is_http = self.protocol == ProtocolSetting::Http;
         let is_for_every_service = self.service == EVERY_SERVICE;
         let is_udp = self.protocol == ProtocolSetting::Udp;
+        let http_settings = [
+            ("try_timeout", self.try_timeout.is_some()),
+            ("access_log", self.access_log),
+            ("retry_on", self.retry_on.is_some()),
+            ("host", self.host.is_some()),
+            ("set_headers", !self.set_headers.is_empty()),
+            ("remove_headers", !self.remove_headers.is_empty()),
+        ];
+        if !is_http && let Some((key, _)) = http_settings.into_iter().find(|(_, is_set)| *is_set) {
+            return error(key, "needs `protocol: http`");
+        }
         match () {
             () if is_udp && !matches!(self.listen, HttpListen::Plain(_)) => {
                 error("listen", "with `protocol: udp`, write HOST:PORT")
@@ -172,10 +216,12 @@ impl UpstreamSection {
             () if is_udp && self.tls.is_some() => error("tls", "is not possible over UDP"),
             () if is_udp && self.accept_proxy => error("accept_proxy", "needs TCP"),
             () if is_udp && self.send_proxy => error("send_proxy", "needs `protocol: tcp`"),
-            () if !is_http && self.try_timeout.is_some() => {
-                error("try_timeout", "needs `protocol: http`")
+            () if is_for_every_service && !self.fallback.is_empty() => {
+                error("fallback", "needs a listener for one service")
             }
-            () if !is_http && self.access_log => error("access_log", "needs `protocol: http`"),
+            () if self.retry_on.is_some() && self.retries == Some(0) => {
+                error("retry_on", "has no effect with `retries: 0`")
+            }
             () if !is_http && is_for_every_service => {
                 error("service", "a listener for every service needs `protocol: http`")
             }
@@ -196,6 +242,33 @@ impl UpstreamSection {
             () if self.max_connections == Some(0) => error("max_connections", "must be at least 1"),
             () => Ok(()),
         }
+    }
+
+    fn fallback(&self) -> Result<Vec<Target>, Invalid> {
+        if self.fallback.len() > limits::PROXY_FALLBACKS {
+            return Err(("fallback", format!("at most {} are allowed", limits::PROXY_FALLBACKS)));
+        }
+        let mut targets = vec![Target { service: self.service.clone(), tag: self.tag.clone() }];
+        for FallbackSection { service, tag } in self.fallback.clone() {
+            let target = Target { service: service.unwrap_or_else(|| self.service.clone()), tag };
+            if matches!(&*target.service, "" | EVERY_SERVICE) || target.tag.as_deref() == Some("") {
+                return Err((
+                    "fallback",
+                    format!("\"{target}\" is not a service with an optional tag"),
+                ));
+            }
+            if let Some(earlier) = targets.iter().find(|earlier| {
+                earlier.service.eq_ignore_ascii_case(&target.service)
+                    && (earlier.tag.is_none() || earlier.tag == target.tag)
+            }) {
+                return Err((
+                    "fallback",
+                    format!("{target} is never used: {earlier} has all its instances"),
+                ));
+            }
+            targets.push(target);
+        }
+        Ok(targets.split_off(1))
     }
 
     fn hash_on(&self) -> Option<HashOn> {
@@ -226,19 +299,19 @@ impl BalanceSetting {
 }
 
 impl InstanceTlsSection {
-    fn resolve(self, i: usize) -> Result<InstanceTls, ConfigError> {
-        let named = |key: &str, file: PathBuf| (format!("upstreams[{i}].tls.{key}"), file);
+    pub(super) fn resolve(self, section: &str) -> Result<InstanceTls, ConfigError> {
+        let named = |key: &str, file: PathBuf| (format!("{section}.{key}"), file);
         let pair = match (self.cert, self.key) {
             (Some(cert), Some(key)) => Some([named("cert", cert), named("key", key)]),
             (None, None) => None,
             _ => {
                 let message = "cert and key belong together: set both";
-                return Err(ConfigError::setting(format!("upstreams[{i}].tls"), message));
+                return Err(ConfigError::setting(section, message));
             }
         };
         if self.skip_verify && self.ca.is_some() {
             let message = "conflicts with `ca`: remove one of them";
-            return Err(ConfigError::setting(format!("upstreams[{i}].tls.skip_verify"), message));
+            return Err(ConfigError::setting(format!("{section}.skip_verify"), message));
         }
         let ca = self.ca.map(|file| named("ca", file));
         let files = ClientFiles { ca, pair, skip_verify: self.skip_verify };
@@ -252,6 +325,36 @@ mod tests {
 
     use super::*;
     use crate::parse;
+
+    #[test]
+    fn errors_of_fallbacks_and_request_options_name_their_key() {
+        for (setting, expected) in [
+            ("fallback: [{ tag: v1 }]", "fallback: v1.db is never used"),
+            ("fallback: [{ service: '*' }]", "fallback: \"*\" is not a service"),
+            ("host: http://a", "host: \"http://a\" is not"),
+            ("host: user@a", "host: \"user@a\" is not"),
+            ("set_headers: { Host: a }", "set_headers: \"Host\" has its own setting"),
+            ("set_headers: { a: \"1\\r\\nb: 2\" }", "set_headers: the value of \"a\""),
+            ("set_headers: { a: b }, remove_headers: [A]", "remove_headers: \"A\" is listed twice"),
+            ("remove_headers: [Content_Length]", "remove_headers: \"Content_Length\" cannot be"),
+            ("remove_headers: ['a b']", "remove_headers: \"a b\" is not a header name"),
+            ("retry_on: { methods: [post] }", "retry_on.methods: \"post\""),
+            ("retry_on: { statuses: [200] }", "retry_on.statuses: 200"),
+            ("retry_on: { grpc_methods: [Get] }", "retry_on.grpc_methods: \"Get\""),
+            ("retry_on: { grpc_statuses: [ABORTED] }", "retry_on.grpc_statuses: needs"),
+            (
+                "retry_on: { grpc_methods: [a/b], grpc_statuses: [OK] }",
+                "retry_on.grpc_statuses: \"OK\"",
+            ),
+        ] {
+            let text = format!(
+                "upstreams: [{{ service: db, listen: '127.0.0.1:1', protocol: http, {setting} }}]"
+            );
+            let file = parse(Path::new("remora.yaml"), &text).unwrap();
+            let error = upstreams(file.upstreams).unwrap_err().to_string();
+            assert!(error.contains(&format!("upstreams[0].{expected}")), "{error}");
+        }
+    }
 
     #[test]
     fn a_failed_check_closes_connections_only_if_configured() {

@@ -27,7 +27,9 @@ pub struct Config {
 pub struct TemplateSpec {
     pub source: TemplateSource,
     pub syntax: Syntax,
+    /// A directory if `for_each` is set.
     pub destination: PathBuf,
+    pub for_each: Option<ForEachSpec>,
     pub attributes: Attributes,
     /// Create missing parent directories. Otherwise they are an error.
     pub create_dirs: bool,
@@ -40,6 +42,15 @@ pub struct TemplateSpec {
     /// Runs after the file has changed.
     pub reload: Option<ReloadSpec>,
     pub wait: Wait,
+}
+
+/// Makes a template write one file for each entry of a list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForEachSpec {
+    /// A Jinja expression.
+    pub list: String,
+    /// A Jinja template of the path below the destination.
+    pub file_name: String,
 }
 
 /// Owner, group and permission bits of a written file. `None` keeps those of an existing file. A

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use remora_render::{Host, INLINE, Template};
+use remora_render::{ForEach, Host, INLINE, Template};
 
 use super::config::{Config, PrefixSpec, TemplateSource, TemplateSpec};
 use super::error::Error;
@@ -15,6 +15,7 @@ use super::host::LocalHost;
 #[derive(Clone, PartialEq)]
 pub(super) enum Definition {
     Template(TemplateSpec, Arc<Template>),
+    ForEach(TemplateSpec, Arc<ForEach>, Arc<Template>),
     Prefix(PrefixSpec),
 }
 
@@ -23,8 +24,12 @@ pub(super) enum Definition {
 pub fn check(config: &Config) -> Result<(), Error> {
     let host: Arc<dyn Host> = Arc::new(LocalHost::default());
     for definition in definitions(config)?.values() {
-        if let Definition::Template(_, template) = definition {
-            template.check(&host)?;
+        match definition {
+            Definition::Template(_, template) => template.check(&host)?,
+            Definition::ForEach(_, each, template) => {
+                each.check(&host).and(template.check(&host))?
+            }
+            Definition::Prefix(_) => {}
         }
     }
     Ok(())
@@ -45,7 +50,15 @@ pub(super) fn definitions(config: &Config) -> Result<BTreeMap<PathBuf, Definitio
     };
     for spec in &config.templates {
         let template = Arc::new(compile(spec)?);
-        add("destination", &spec.destination, Definition::Template(spec.clone(), template))?;
+        let definition = match &spec.for_each {
+            Some(each) => {
+                let owner = spec.destination.to_string_lossy();
+                let each = ForEach::compile(&owner, &each.list, &each.file_name)?;
+                Definition::ForEach(spec.clone(), Arc::new(each), template)
+            }
+            None => Definition::Template(spec.clone(), template),
+        };
+        add("destination", &spec.destination, definition)?;
     }
     for spec in &config.files {
         add("directory", &spec.directory, Definition::Prefix(spec.clone()))?;

@@ -1,4 +1,4 @@
-//! Writes the files of a key prefix to a directory, and removes old ones.
+//! Writes the files of a layout to a directory, and removes old ones.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use super::layout::{Layout, LayoutError};
 use super::manifest::{self, Manifest};
 use super::pending_reload::PendingReload;
 
-/// The directory of a key prefix, with the list of files that Remora wrote to it.
+/// A directory, with the list of files that Remora wrote to it.
 pub(super) struct Directory {
     root: PathBuf,
     /// Directory for content that waits for its check. `None` if there is no check.
@@ -72,6 +72,9 @@ impl Directory {
             return prepared;
         }
         prepared.wanted.cluster = Some(cluster);
+        let held =
+            self.owned.files.iter().filter(|file| layout.is_partial || layout.held.contains(*file));
+        prepared.wanted.files.extend(held.cloned());
         for (file, value) in layout.files {
             match self.stage(&file, &value, required) {
                 Ok(Some(staged)) => prepared.staged.push((file.clone(), staged)),

@@ -1,6 +1,6 @@
 //! Maps the keys below a prefix to file names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -17,6 +17,10 @@ const RESERVED: &str = ".remora-";
 pub(super) struct Layout {
     pub(super) files: BTreeMap<String, Bytes>,
     pub(super) refused: BTreeMap<String, LayoutError>,
+    /// Files that stay as they are, because their new content is unknown.
+    pub(super) held: BTreeSet<String>,
+    /// The name of some file is unknown, so none may be removed.
+    pub(super) is_partial: bool,
 }
 
 /// Why a key cannot be a file.
@@ -34,7 +38,7 @@ pub(super) enum LayoutError {
     TooLong(usize),
     #[error("names that contain {RESERVED:?} are reserved")]
     Reserved,
-    #[error("the key {0:?} above it is a file")]
+    #[error("{0:?} above it is a file")]
     UnderAFile(String),
     #[error("a prefix can have at most {} files", limits::PREFIX_FILES)]
     TooMany,
@@ -74,7 +78,7 @@ pub(super) fn lay_out<'a>(
     layout
 }
 
-fn check_path(layout: &Layout, path: &str) -> Result<(), LayoutError> {
+pub(super) fn check_path(layout: &Layout, path: &str) -> Result<(), LayoutError> {
     for part in path.split('/') {
         match part {
             "" => return Err(LayoutError::EmptyPart),

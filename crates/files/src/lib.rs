@@ -8,7 +8,9 @@ mod config;
 mod debounce;
 mod definition;
 mod directory;
+mod directory_writer;
 mod error;
+mod for_each;
 mod guard;
 mod host;
 mod layout;
@@ -43,6 +45,8 @@ use remora_render::{OWN_DATACENTER, OWN_NODE};
 use remora_telemetry::Metrics;
 
 use definition::{Definition, definitions};
+use directory_writer::DirectoryWriter;
+use for_each::{ForEachJob, Templates};
 use host::Destinations;
 use metrics::FileMetrics;
 use pending_reload::PendingReload;
@@ -53,8 +57,8 @@ use template::TemplateJob;
 use watch_loop::{FileJob, Runner};
 
 pub use config::{
-    Account, Argv, Attributes, Config, Guard, PrefixSpec, ReloadAction, ReloadSpec, ShrinkLimit,
-    Slots, TemplateSource, TemplateSpec, Wait,
+    Account, Argv, Attributes, Config, ForEachSpec, Guard, PrefixSpec, ReloadAction, ReloadSpec,
+    ShrinkLimit, Slots, TemplateSource, TemplateSpec, Wait,
 };
 pub use definition::check;
 pub use error::Error;
@@ -190,17 +194,47 @@ impl Files {
                 let runner = self.runner(&spec.destination, spec.wait, reload_handle, &stop);
                 self.spawn("files-template", runner, job)
             }
+            Definition::ForEach(spec, each, content) => {
+                let TemplateSpec { destination, attributes, check, reload, .. } = spec.clone();
+                let (writer, reload_handle) =
+                    self.writer(destination, attributes, check, reload.as_ref());
+                let templates = Templates {
+                    each: each.clone(),
+                    content: content.clone(),
+                    environment: self.environment.clone(),
+                    min_instances: spec.guard.min_instances,
+                };
+                let runner = self.runner(&spec.destination, spec.wait, reload_handle, &stop);
+                self.spawn("files-for-each", runner, ForEachJob { templates, writer })
+            }
             Definition::Prefix(spec) => {
-                let pending_reload =
-                    PendingReload::for_directory(&spec.directory, &self.scratch_dir);
-                let marked = spec.reload.as_ref().map(|_| pending_reload.clone());
-                let job = PrefixJob::new(spec.clone(), marked, scratch_dir(&spec.check));
-                let reload_handle = self.reloads.handle(spec.reload.as_ref(), pending_reload);
+                let PrefixSpec { directory, attributes, check, reload, .. } = spec.clone();
+                let (writer, reload_handle) =
+                    self.writer(directory, attributes, check, reload.as_ref());
                 let runner = self.runner(&spec.directory, spec.wait, reload_handle, &stop);
-                self.spawn("files-prefix", runner, job)
+                self.spawn("files-prefix", runner, PrefixJob::new(&spec.prefix, writer))
             }
         };
         Running { definition, stop, ended }
+    }
+
+    fn writer(
+        &mut self,
+        root: PathBuf,
+        attributes: Attributes,
+        check: Option<Argv>,
+        reload: Option<&ReloadSpec>,
+    ) -> (DirectoryWriter, Option<ReloadHandle>) {
+        let pending_reload = PendingReload::for_directory(&root, &self.scratch_dir);
+        let writer = DirectoryWriter {
+            pending_reload: reload.map(|_| pending_reload.clone()),
+            scratch_dir: check.as_ref().map(|_| self.scratch_dir.clone()),
+            directory: None,
+            root,
+            attributes,
+            check,
+        };
+        (writer, self.reloads.handle(reload, pending_reload))
     }
 
     fn runner(

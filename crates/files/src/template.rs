@@ -254,7 +254,7 @@ fn write_result(method: WriteMethod) -> RunResult {
 }
 
 /// Lists the first few missing keys, and the number of the others.
-fn missing(keys: &BTreeSet<String>) -> String {
+pub(super) fn missing(keys: &BTreeSet<String>) -> String {
     const SHOWN: usize = 8;
     let shown: Vec<String> = keys.iter().take(SHOWN).map(|key| format!("{key:?}")).collect();
     let more = keys.len().saturating_sub(SHOWN);
@@ -263,7 +263,7 @@ fn missing(keys: &BTreeSet<String>) -> String {
     format!("waiting for {noun} {}{more}", shown.join(", "))
 }
 
-fn topic(read: Dependency) -> Topic {
+pub(super) fn topic(read: Dependency) -> Topic {
     match read {
         Dependency::Key(key) => Topic::Key(key.into()),
         Dependency::Prefix(prefix) => Topic::Prefix(prefix.into()),

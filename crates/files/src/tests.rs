@@ -2,6 +2,7 @@
 
 mod command;
 mod debounce;
+mod for_each;
 mod go_template;
 mod guard;
 mod kill;
@@ -137,6 +138,7 @@ fn template_at(contents: &str, destination: PathBuf) -> TemplateSpec {
         syntax: Syntax::default(),
         destination,
         attributes: Attributes::default(),
+        for_each: None,
         create_dirs: true,
         backup: false,
         guard: Guard::default(),

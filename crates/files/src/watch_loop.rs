@@ -164,7 +164,7 @@ impl Runner {
             self.update = None;
             debounce.acted(Instant::now());
             if report.topics != topics {
-                topics = report.topics;
+                topics.clone_from(&report.topics);
                 watch = self.cluster.watch(topics.iter().cloned());
                 // A change before the new watch began did not wake it.
                 if !Arc::ptr_eq(&state, &self.cluster.snapshot()) {
@@ -182,11 +182,11 @@ impl Runner {
                     None
                 }
             };
-            let (watch, files) = (&mut watch, &report.files);
+            let watch = &mut watch;
             // Wait until the next run is due, and handle the reload's rollback requests meanwhile.
             let idle = async {
                 while let Some(rollback) =
-                    self.next(watch, files, &mut debounce, retry, &mut pending_write).await
+                    self.next(watch, &report, &mut debounce, retry, &mut pending_write).await
                 {
                     self.roll_back(&mut job, rollback).await;
                 }
@@ -225,7 +225,7 @@ impl Runner {
     async fn next(
         &mut self,
         watch: &mut Watch,
-        files: &ReadFiles,
+        report: &RunReport,
         debounce: &mut Debounce,
         retry: Option<Instant>,
         pending_write: &mut Option<PendingWrite>,
@@ -233,6 +233,8 @@ impl Runner {
         // A changed file differs from what was read until the next run.
         let mut file_changed = false;
         let mut is_reported = false;
+        // Its destinations are not watched then, but some files of a directory can be repaired.
+        let is_outdated = report.result.outdated().is_some();
         loop {
             let due = [debounce.due(), retry].into_iter().flatten().min();
             // The timer has a resolution of milliseconds, and a run that is due must not wait for
@@ -249,7 +251,7 @@ impl Runner {
             let mut is_wanted = false;
             tokio::select! {
                 () = watch.changed() => {}
-                () = files.changed(), if !file_changed => file_changed = true,
+                () = report.files.changed(), if !file_changed => file_changed = true,
                 path = self.destinations.changed(), if !is_reported => {
                     let path = path.display();
                     let text = format!("{path} was edited or deleted: `remora reload` restores it");
@@ -259,7 +261,7 @@ impl Runner {
                     continue;
                 }
                 () = self.render.repair.notified() => {
-                    if !is_reported && self.destinations.are_intact() {
+                    if !is_reported && !is_outdated && self.destinations.are_intact() {
                         continue;
                     }
                     is_wanted = true;

@@ -12,6 +12,7 @@ mod probe;
 mod probe_times;
 mod runner;
 mod timers;
+mod tls;
 mod udp;
 
 #[cfg(test)]
@@ -22,6 +23,7 @@ pub use output::{expired, truncate_note};
 pub use probe_times::{ProbeTime, ProbeTimes};
 pub use runner::{CheckUpdate, Runner, log_status_change};
 pub use timers::Deadlines;
+pub use tls::{CheckTls, TlsTable};
 
 /// Why no checks can run.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

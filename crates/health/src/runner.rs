@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
 use remora_lifecycle::{Shutdown, TaskContext, Tasks};
-use remora_model::{CheckDef, Health, limits};
+use remora_model::{CheckDef, Folded, Health, limits};
 use remora_net::dial::Dialer;
 use remora_telemetry::Metrics;
 
@@ -17,6 +17,7 @@ use super::HealthError;
 use super::flap_filter::{FlapFilter, FlapOutcome};
 use super::probe::Probe;
 use super::probe_times::ProbeTimes;
+use super::tls::TlsTable;
 
 /// Longest interval between the probes of an app that was just started.
 const STARTUP_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,6 +41,7 @@ pub struct Runner {
 
 struct Running {
     def: CheckDef,
+    service: Option<Folded>,
     start: u64,
     stop: Shutdown,
 }
@@ -48,6 +50,7 @@ struct Running {
 struct Shared {
     /// Has the TLS configuration that all probes share.
     dialer: Dialer,
+    tls: TlsTable,
     findings: mpsc::Sender<CheckUpdate>,
     permits: Arc<Semaphore>,
     shutdown: Shutdown,
@@ -61,12 +64,14 @@ impl Runner {
     /// Creates a runner, and the channel on which the findings arrive. While the channel is full,
     /// the probes wait.
     pub fn new(
+        tls: TlsTable,
         context: &TaskContext,
         metrics: &Metrics,
     ) -> Result<(Runner, mpsc::Receiver<CheckUpdate>), HealthError> {
         let (findings, received) = mpsc::channel(limits::PROBE_RESULTS);
         let shared = Shared {
             dialer: Dialer::new().map_err(|error| HealthError::Client(error.to_string()))?,
+            tls,
             findings,
             permits: Arc::new(Semaphore::new(limits::PROBES_IN_FLIGHT)),
             shutdown: context.shutdown.clone(),
@@ -88,21 +93,30 @@ impl Runner {
     }
 
     /// Runs a check from now on. A check that already runs with the same definition isn't
-    /// restarted.
-    pub fn put(&mut self, def: &CheckDef) {
+    /// restarted. `service` is the name of its service, if it has one.
+    pub fn put(&mut self, def: &CheckDef, service: Option<Folded>) {
         let Some(probe) = Probe::of(def) else { return self.remove(&def.id) };
-        if self.running.get(&def.id).is_some_and(|running| running.def == *def) {
+        if self
+            .running
+            .get(&def.id)
+            .is_some_and(|running| running.def == *def && running.service == service)
+        {
             return;
         }
         self.remove(&def.id);
         self.starts += 1;
         let stop = self.shared.shutdown.child();
-        let running = Running { def: def.clone(), start: self.starts, stop: stop.clone() };
+        let running = Running {
+            def: def.clone(),
+            service: service.clone(),
+            start: self.starts,
+            stop: stop.clone(),
+        };
         self.running.insert(def.id.clone(), running);
         self.shared.times.add(&def.id);
         let (shared, def, start) = (self.shared.clone(), def.clone(), self.starts);
         self.shared.tasks.spawn("probe", async move {
-            stop.or(watch(shared, def, probe, start)).await;
+            stop.or(watch(shared, def, service, probe, start)).await;
         });
     }
 
@@ -141,7 +155,7 @@ fn reason(output: &str) -> String {
 /// probe comes early by a random part of the interval, so that checks that were started together
 /// don't stay in step. Until the check is no longer critical for the first time, probes are more
 /// frequent.
-async fn watch(shared: Shared, def: CheckDef, probe: Probe, start: u64) {
+async fn watch(shared: Shared, def: CheckDef, service: Option<Folded>, probe: Probe, start: u64) {
     let mut filter = FlapFilter::new(def.flaps);
     // The current status, and the output that was reported with it.
     let mut reported: Option<(Health, String)> = None;
@@ -154,7 +168,8 @@ async fn watch(shared: Shared, def: CheckDef, probe: Probe, start: u64) {
         tokio::time::sleep_until(next).await;
         let Ok(permit) = shared.permits.acquire().await else { return };
         let probed = Instant::now();
-        let (result, output) = probe.run(&shared.dialer).await;
+        let dialer = shared.tls.dialer(&shared.dialer, service.as_ref(), &def.id).await;
+        let (result, output) = probe.run(&dialer).await;
         drop(permit);
         shared.probes.inc();
         if result != Health::Passing {

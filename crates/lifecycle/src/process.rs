@@ -7,6 +7,7 @@
 //!
 //! The keeper is this binary again, so each command costs one more process.
 
+mod activation;
 mod captured;
 mod command;
 mod descendants;
@@ -25,6 +26,7 @@ use nix::sys::signal::SigSet;
 
 use super::Signal;
 
+pub use activation::NamedSocket;
 pub use captured::{Ended, Leftovers, output, run};
 pub use command::{Command, SECRETS, raise_file_limit, save_inherited, withhold_variables};
 pub use descendants::kill_descendants;

@@ -418,6 +418,12 @@ pub const PROXY_UDP_QUEUE: usize = 8 * 1024 * 1024;
 pub const PROXY_RETRIES: usize = 10;
 /// Number of instances that are tried for one request or connection, unless `retries` allows more.
 pub const PROXY_TRIES: usize = 3;
+/// The same for an upstream with a fallback, which a request reaches only after all earlier instances.
+pub const PROXY_FALLBACK_TRIES: usize = 32;
+/// Maximum entries of an upstream's `fallback`.
+pub const PROXY_FALLBACKS: usize = 16;
+/// Maximum size of all files of one template with `for_each`.
+pub const RENDERED_DIRECTORY: usize = 128 * 1024 * 1024;
 /// Maximum size of a rendered file.
 pub const RENDERED_FILE: usize = 16 * 1024 * 1024;
 /// Maximum steps of one template rendering. Every 64 bytes of data cost a step too, so the limit

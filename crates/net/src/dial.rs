@@ -81,6 +81,18 @@ impl Dialer {
         Ok(Dialer { verifying, ..Dialer::new()? })
     }
 
+    /// Returns a dialer with the authorities and the client certificate of `config`.
+    pub fn with_config(&self, config: &ClientConfig) -> Dialer {
+        let mut unverified = ClientConfig::clone(&self.unverified);
+        unverified.client_auth_cert_resolver = config.client_auth_cert_resolver.clone();
+        let mut verifying = config.clone();
+        verifying.resumption = unverified.resumption.clone();
+        Dialer {
+            verifying: Arc::new(OnceLock::from(Ok(verifying))),
+            unverified: Arc::new(unverified),
+        }
+    }
+
     /// Connects to `address`, with TLS if `with` is set.
     pub async fn open(
         &self,

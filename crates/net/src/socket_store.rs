@@ -3,23 +3,27 @@
 //!
 //! The protocol is systemd's: `FDSTORE=1` hands a socket over, and the next process finds it by
 //! `LISTEN_FDS` (sd_notify(3), sd_listen_fds(3)). Sockets of a `.socket` unit come the same way.
+//! Those on which no upstream listens are for the app of `remora run`.
 
 use std::collections::BTreeSet;
-use std::net::{self, SocketAddr};
-use std::os::fd::AsFd as _;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
+use std::{env, io};
 
 use listenfd::ListenFd;
 use parking_lot::Mutex;
-use rustix::io::{FdFlags, fcntl_setfd};
+use socket2::{SockRef, Type};
 use tokio::net::TcpListener;
+
+use remora_lifecycle::process::NamedSocket;
 
 use crate::service_manager;
 
 /// The sockets that the service manager has passed to this process. Clones share them.
 #[derive(Clone, Default)]
 pub struct SocketStore {
-    inherited: Arc<Mutex<Vec<net::TcpListener>>>,
+    inherited: Arc<Mutex<Vec<NamedSocket>>>,
     /// The addresses of the sockets that the service manager has.
     kept: Arc<Mutex<BTreeSet<SocketAddr>>>,
 }
@@ -29,11 +33,10 @@ impl SocketStore {
     /// empty, and keeps nothing.
     pub fn of_this_process() -> SocketStore {
         let mut passed = ListenFd::from_env();
+        let names = env::var("LISTEN_FDNAMES").unwrap_or_default();
         let inherited = (0..passed.len()).filter_map(|i| {
-            let listener = passed.take_tcp_listener(i).ok()??;
-            // The programs that the agent runs must not hold the socket open.
-            fcntl_setfd(&listener, FdFlags::CLOEXEC).ok()?;
-            Some(listener)
+            let name = names.split(':').nth(i).filter(|name| !name.is_empty()).unwrap_or("unknown");
+            Some(NamedSocket { name: name.to_owned(), socket: take_socket(&mut passed, i)? })
         });
         SocketStore { inherited: Arc::new(Mutex::new(inherited.collect())), kept: Arc::default() }
     }
@@ -41,8 +44,8 @@ impl SocketStore {
     /// Returns the inherited socket that listens on this address, if there is one.
     pub fn take(&self, addr: SocketAddr) -> Option<TcpListener> {
         let mut inherited = self.inherited.lock();
-        let position = inherited.iter().position(|one| one.local_addr().ok() == Some(addr))?;
-        let listener = inherited.remove(position);
+        let position = inherited.iter().position(|one| tcp_address(one) == Some(addr))?;
+        let listener = std::net::TcpListener::from(inherited.remove(position).socket);
         listener.set_nonblocking(true).ok()?;
         self.kept.lock().insert(addr);
         TcpListener::from_std(listener).ok()
@@ -67,13 +70,35 @@ impl SocketStore {
         service_manager::notify(&format!("FDSTOREREMOVE=1\nFDNAME={}", name(addr)), None);
     }
 
-    /// Closes the inherited sockets that nobody has taken. The config names them no more.
+    /// Closes the sockets that an earlier agent has stored, and that the config no longer names.
     pub fn forget_rest(&self) {
-        let mut inherited = self.inherited.lock();
-        for addr in inherited.drain(..).filter_map(|listener| listener.local_addr().ok()) {
-            self.forget(addr);
-        }
+        self.inherited.lock().retain(|one| {
+            let stored = tcp_address(one).filter(|addr| one.name == name(*addr));
+            stored.inspect(|addr| self.forget(*addr)).is_none()
+        });
     }
+
+    /// Returns copies of the sockets that no upstream has taken.
+    pub fn for_app(&self) -> io::Result<Vec<NamedSocket>> {
+        let inherited = self.inherited.lock();
+        inherited
+            .iter()
+            .map(|one| Ok(NamedSocket { name: one.name.clone(), socket: one.socket.try_clone()? }))
+            .collect()
+    }
+}
+
+/// Takes a socket, and marks it close-on-exec so that no check or reload holds it open.
+fn take_socket(passed: &mut ListenFd, i: usize) -> Option<OwnedFd> {
+    let tcp = passed.take_tcp_listener(i).ok().flatten().map(OwnedFd::from);
+    tcp.or_else(|| Some(passed.take_udp_socket(i).ok()??.into()))
+        .or_else(|| Some(passed.take_unix_listener(i).ok()??.into()))
+        .or_else(|| Some(passed.take_unix_datagram(i).ok()??.into()))
+}
+
+fn tcp_address(named: &NamedSocket) -> Option<SocketAddr> {
+    let socket = SockRef::from(&named.socket);
+    socket.local_addr().ok()?.as_socket().filter(|_| socket.r#type().ok() == Some(Type::STREAM))
 }
 
 /// Returns the name of a socket for the service manager, which allows no colons.

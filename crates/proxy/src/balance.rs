@@ -16,7 +16,7 @@ mod weights;
 
 pub use endpoint_set::{EndpointSet, Policy, SetMember};
 pub use hash_ring::hash;
-pub use locality::{Distance, LocalitySet};
+pub use locality::{Distance, LocalitySet, PrioritySet, Tier};
 pub use passive_health::{PassiveHealth, most_ejected};
 pub use peak_ewma::{InFlight, PeakEwma};
 pub use recent_requests::{RecentRequests, RecentSummary};

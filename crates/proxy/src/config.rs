@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use remora_model::limits;
+use remora_model::{Folded, ServiceDef, limits};
 use remora_tls::ClientFiles;
 
 use crate::balance::Policy;
@@ -23,6 +23,8 @@ pub struct UpstreamConfig {
     pub service: String,
     /// Only instances with this tag are used.
     pub tag: Option<String>,
+    /// Each gets traffic only while those before it have no usable instance.
+    pub fallback: Vec<Target>,
     pub listen: Listen,
     pub protocol: Protocol,
     pub balance: Policy,
@@ -44,6 +46,8 @@ pub struct UpstreamConfig {
     pub pending: usize,
     /// How often a failed request is sent again.
     pub retries: usize,
+    pub retry_on: RetryOn,
+    pub headers: HeaderRules,
     /// The time over which a new instance's share of the traffic rises to its full weight.
     pub slow_start: Duration,
     /// Open connections are closed as soon as a check of their instance fails.
@@ -52,6 +56,56 @@ pub struct UpstreamConfig {
     pub access_log: bool,
     pub timeouts: Timeouts,
 }
+
+/// The instances of a service, or those of them that have a tag.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Target {
+    pub service: String,
+    pub tag: Option<String>,
+}
+
+impl Target {
+    pub(crate) fn contains(&self, instance: &ServiceDef) -> bool {
+        Folded::new(&instance.name) == Folded::new(&self.service) && self.matches_tags(instance)
+    }
+
+    pub(crate) fn matches_tags(&self, instance: &ServiceDef) -> bool {
+        self.tag.as_ref().is_none_or(|tag| instance.has_tag(tag))
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.tag {
+            Some(tag) => write!(f, "{tag}.{}", self.service),
+            None => f.write_str(&self.service),
+        }
+    }
+}
+
+/// What the user declares safe to retry, besides the defaults.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RetryOn {
+    pub methods: Vec<String>,
+    pub statuses: Vec<u16>,
+    /// Paths of gRPC calls. One that ends with a slash stands for a whole service.
+    pub grpc_paths: Vec<String>,
+    pub grpc_statuses: Vec<&'static str>,
+    /// In bytes. A request with a larger body is not retried.
+    pub max_body: usize,
+}
+
+/// Changes to the headers of each request. Names and values are valid, and none concerns framing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HeaderRules {
+    /// The value of `Host`, or [`INSTANCE_HOST`].
+    pub host: Option<String>,
+    pub set: Vec<(String, String)>,
+    pub remove: Vec<String>,
+}
+
+/// Stands for the host and the port of the instance that gets the request.
+pub const INSTANCE_HOST: &str = "{instance}";
 
 /// The service name of a wildcard upstream, which serves every service.
 pub const EVERY_SERVICE: &str = "*";
@@ -113,6 +167,9 @@ impl UpstreamConfig {
         UpstreamConfig {
             service: service.to_owned(),
             tag: None,
+            fallback: Vec::new(),
+            retry_on: RetryOn::default(),
+            headers: HeaderRules::default(),
             listen,
             protocol,
             balance: Policy::default(),
@@ -132,10 +189,19 @@ impl UpstreamConfig {
         }
     }
 
-    /// Returns whether both upstreams connect to the same instances.
-    pub(crate) fn has_same_instances(&self, other: &UpstreamConfig) -> bool {
-        let of = |one: &UpstreamConfig| (one.service.clone(), one.tag.clone(), one.protocol);
-        of(self) == of(other)
+    fn primary(&self) -> Target {
+        Target { service: self.service.clone(), tag: self.tag.clone() }
+    }
+
+    /// Returns the targets in the order of their priority.
+    pub(crate) fn targets(&self) -> Vec<Target> {
+        [self.primary()].into_iter().chain(self.fallback.iter().cloned()).collect()
+    }
+
+    /// Returns whether this upstream may still connect to all instances of the one that it replaces.
+    pub(crate) fn keeps_instances_of(&self, old: &UpstreamConfig) -> bool {
+        (self.primary(), self.protocol) == (old.primary(), old.protocol)
+            && old.fallback.iter().all(|target| self.fallback.contains(target))
     }
 
     /// Returns whether each request names its service.
@@ -145,10 +211,7 @@ impl UpstreamConfig {
 
     /// Returns the name in logs and error responses: the service, or `tag.service`.
     pub fn label(&self) -> String {
-        match &self.tag {
-            Some(tag) => format!("{tag}.{}", self.service),
-            None => self.service.clone(),
-        }
+        self.primary().to_string()
     }
 }
 
@@ -186,6 +249,8 @@ pub struct Timeouts {
     /// How long a stopping agent goes on serving while clients still connect. Also the time for
     /// open connections to end if their instance has left, or their upstream has changed.
     pub drain: Duration,
+    /// The age at which an HTTP connection gets no further request, and any other one is closed.
+    pub max_age: Option<Duration>,
 }
 
 impl Default for Timeouts {
@@ -202,6 +267,7 @@ impl Default for Timeouts {
             pool_idle: Duration::from_secs(30),
             // Docker kills a container that has not stopped after 10 seconds.
             drain: Duration::from_secs(8),
+            max_age: None,
         }
     }
 }

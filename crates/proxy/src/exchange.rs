@@ -17,6 +17,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 
 use crate::message::head::{Request, Response, ResponseContext, Version};
+use crate::message::repeatable::Repeatable;
 use crate::message::{Break, Client, Frame, Peer, grpc};
 use crate::policy::{Fault, Outcome, Stage};
 use crate::transport::idle_timeout::Timer;
@@ -138,6 +139,14 @@ impl Attempt {
         self.upload_state == UploadState::Complete
     }
 
+    /// Leaves the rest of the body to another attempt. The response can still be delivered.
+    pub(crate) fn set_aside(&mut self) {
+        self.picked.release();
+        if self.upload_state == UploadState::Running {
+            self.upload_state = UploadState::Refused(Break::Closed);
+        }
+    }
+
     pub(crate) fn pool(&self) -> &Pool {
         self.private_pool.as_deref().unwrap_or(&self.picked.target.pool)
     }
@@ -162,13 +171,13 @@ impl Attempt {
         // must get the response to that.
         let is_clean =
             self.is_uploaded() && (!self.may_have_unread_body || self.private_pool.is_some());
-        let Attempt { picked, instance, private_pool, .. } = self;
+        let Attempt { picked, instance, private_pool, begun, .. } = self;
         if let EndpointPeer::Http1(peer) = instance
             && is_clean
             && peer.socket.input.is_empty()
         {
             let pool = private_pool.as_deref().unwrap_or(&picked.target.pool);
-            pool.put(now, peer.socket.stream, idle_timeout);
+            pool.put(begun..now, peer.socket.stream, idle_timeout);
         }
     }
 }
@@ -180,11 +189,13 @@ impl<'x, C: Client> Exchange<'x, C> {
         client: &'x mut C,
         timer: &'x mut Timer,
     ) -> Exchange<'x, C> {
+        let is_safe = request.repeatable == Repeatable::Safe;
+        let max_retried = if is_safe { upstream.config.retry_on.max_body } else { 0 };
         Exchange {
             upstream,
             request,
             client,
-            body: RequestBody::new(request.has_body),
+            body: RequestBody::new(request.has_body, max_retried),
             progressed: Instant::now(),
             timer,
             half_close: HalfClose::No,

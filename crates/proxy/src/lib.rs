@@ -39,8 +39,10 @@ mod upstream;
 
 pub use balance::Policy;
 pub use config::{
-    Config, EVERY_SERVICE, HashOn, InstanceTls, Listen, Protocol, Timeouts, UpstreamConfig,
+    Config, EVERY_SERVICE, HashOn, HeaderRules, INSTANCE_HOST, InstanceTls, Listen, Protocol,
+    RetryOn, Target, Timeouts, UpstreamConfig,
 };
 pub use listener::services::DnsZone;
 pub use manager::{BoundUpstreams, EjectionError, Error, ListenerResources, Proxy, bind, start};
+pub use message::head::is_reserved_header;
 pub use upstream::traffic::Traffic;

@@ -296,7 +296,7 @@ impl Proxy {
             return running;
         }
         running.replaced.begin();
-        let changes_instances = !config.has_same_instances(&old.config);
+        let changes_instances = !config.keeps_instances_of(&old.config);
         // Connections through the old upstream end together with those of the new one, if both have
         // the same instances.
         let cutoff = if changes_instances { Shutdown::default() } else { old.cutoff.clone() };

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use h2::Reason;
 
-use crate::config::UpstreamConfig;
+use crate::config::{RetryOn, UpstreamConfig};
 use crate::message::Break;
+use crate::message::body::Body;
+use crate::message::head::Request;
 use crate::message::repeatable::Repeatable;
 
 /// A request that cannot be repeated takes no connection that has been idle for longer. It could
@@ -67,7 +69,7 @@ pub(crate) enum Fault {
     BrokenResponse,
     /// The instance has ended the request for a reason that the client may have given it.
     Cancelled,
-    /// The instance responded that it cannot serve now: 502, 503 or 504.
+    /// The instance responded that it cannot serve now: 502, 503, 504, or a status of `retry_on`.
     Unavailable,
     /// No response came within `try_timeout`.
     TryTimeout,
@@ -77,6 +79,8 @@ pub(crate) enum Fault {
     Idle,
     /// The instance has left, and the time for its open connections is over.
     Drained,
+    /// A tunnel has reached `max_connection_age`.
+    Aged,
     /// The agent stops, or the upstream has other instances now.
     Stopping,
 }
@@ -132,9 +136,12 @@ impl Fault {
             | Fault::TryTimeout
             | Fault::Timeout => Outcome::Bad,
             Fault::Refused | Fault::Cancelled => Outcome::Refused,
-            Fault::Unprocessed | Fault::Stale | Fault::Idle | Fault::Drained | Fault::Stopping => {
-                Outcome::Neutral
-            }
+            Fault::Unprocessed
+            | Fault::Stale
+            | Fault::Idle
+            | Fault::Drained
+            | Fault::Aged
+            | Fault::Stopping => Outcome::Neutral,
         }
     }
 
@@ -158,6 +165,7 @@ impl Fault {
             | Fault::Cancelled
             | Fault::Timeout
             | Fault::Idle
+            | Fault::Aged
             | Fault::Stopping => Retry::Never,
         }
     }
@@ -173,8 +181,34 @@ impl Fault {
             Fault::Timeout => "it took longer than `timeout`",
             Fault::Idle => "the connection was idle for longer than `idle`",
             Fault::Drained => "the instance has left the upstream",
+            Fault::Aged => "the connection has reached `max_connection_age`",
             Fault::Stopping => "this agent is stopping, or its config has changed",
         }
+    }
+}
+
+impl RetryOn {
+    /// Returns whether the user has declared this request safe to repeat.
+    pub(crate) fn covers(&self, request: &Request) -> bool {
+        if matches!(request.body, Body::Length(length) if length > self.max_body as u64) {
+            return false;
+        }
+        let word = |nth| request.head.split(|byte| *byte == b' ').nth(nth).unwrap_or_default();
+        if !request.client.is_grpc {
+            return self.methods.iter().any(|method| method.as_bytes() == word(0));
+        }
+        self.grpc_paths.iter().any(|path| {
+            word(1)
+                .strip_prefix(path.as_bytes())
+                .is_some_and(|rest| rest.is_empty() || path.ends_with('/'))
+        })
+    }
+
+    /// Returns whether a repeatable request is retried after this response.
+    pub(crate) fn has_status(&self, status: u16, grpc_status: Option<&str>) -> bool {
+        matches!(status, 502..=504)
+            || self.statuses.contains(&status)
+            || grpc_status.is_some_and(|it| it == "UNAVAILABLE" || self.grpc_statuses.contains(&it))
     }
 }
 

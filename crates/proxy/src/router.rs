@@ -21,6 +21,7 @@ use crate::exchange::tunnel::Tunnel;
 use crate::exchange::{Attempt, Exchange, Stop};
 use crate::message::failure::Failure;
 use crate::message::head::{self, Hop, Recipient, Request, Response, Version};
+use crate::message::repeatable::Repeatable;
 use crate::message::{Break, Client, Frame, grpc};
 use crate::policy::Outcome;
 use crate::transport::connect::ClientAddr;
@@ -75,6 +76,9 @@ pub(crate) async fn forward(
     timer: &mut Timer,
 ) -> End {
     upstream.place_new_session(&mut request.key);
+    if upstream.config.retry_on.covers(request) {
+        request.repeatable = Repeatable::Safe;
+    }
     let request = &*request;
     let mut exchange = Exchange::new(upstream, request, client, timer);
     let report = Report { upstream, caller, request: Some(request), begun: exchange.progressed };

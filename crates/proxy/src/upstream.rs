@@ -14,7 +14,7 @@ pub(crate) mod starter;
 pub(crate) mod traffic;
 pub(crate) mod versions;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ use tokio::time::sleep;
 use remora_lifecycle::Shutdown;
 use remora_model::Endpoint;
 
-use crate::balance::{Distance, LocalitySet, RetryBudget, most_ejected};
+use crate::balance::{LocalitySet, PrioritySet, RetryBudget, Tier, most_ejected};
 use crate::config;
 use crate::message::failure::Failure;
 use crate::message::repeatable::Repeatable;
@@ -65,21 +65,21 @@ pub(crate) struct Upstream {
 #[derive(Default)]
 struct InstanceSet {
     /// None until the agent has received the state.
-    current: ArcSwapOption<LocalitySet<WeightedTarget>>,
+    current: ArcSwapOption<PrioritySet<WeightedTarget>>,
     /// The set has had an instance.
     settled: AtomicBool,
     /// This agent may not read the service.
     denied: AtomicBool,
 }
 
-/// The healthy instances of a service.
+/// The healthy instances of an upstream.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Instances {
-    pub endpoints: Vec<(Distance, Endpoint)>,
-    /// The number of instances at each distance, the unhealthy ones too.
-    pub registered: [usize; 3],
-    /// True if the set is empty because this agent may not read the service.
-    pub is_denied: bool,
+    pub endpoints: Vec<(Tier, Endpoint)>,
+    /// The number of instances in each tier, the unhealthy ones too.
+    pub registered: BTreeMap<Tier, usize>,
+    /// The first target whose service this agent may not read.
+    pub denied: Option<config::Target>,
 }
 
 /// The properties of a request that influence which instance is picked.
@@ -120,12 +120,15 @@ impl Upstream {
     pub(crate) fn inherit(&mut self, predecessor: &Upstream) {
         self.epoch = predecessor.epoch;
         self.meter.inherit(&predecessor.meter);
-        let successors = predecessor.targets().into_iter().map(|target| {
+        let successors = predecessor.targets_by_priority().into_iter().map(|(priority, target)| {
             let target = Arc::new(target.successor(self.meter.instance(&target.endpoint)));
             let weight = target.endpoint.weight;
-            (Distance::Near, WeightedTarget { target, weight, slow_start: self.config.slow_start })
+            (
+                Tier { priority, ..Tier::default() },
+                WeightedTarget { target, weight, slow_start: self.config.slow_start },
+            )
         });
-        let set = LocalitySet::new(self.config.balance, successors.collect(), [0; 3], 0);
+        let set = PrioritySet::new(self.config.balance, successors.collect(), &BTreeMap::new(), 0);
         if !set.is_empty() {
             self.set.current.store(Some(Arc::new(set)));
         }
@@ -163,10 +166,31 @@ impl Upstream {
         members.map(|choice| choice.target.clone()).collect()
     }
 
-    /// Returns the set to pick from, or why there is none.
-    pub(crate) fn set(&self) -> Result<Guard<Option<Arc<LocalitySet<WeightedTarget>>>>, Failure> {
+    /// Returns the healthy instances, each with its [`Tier::priority`].
+    pub(crate) fn targets_by_priority(&self) -> Vec<(usize, Arc<EndpointTarget>)> {
         let set = self.set.current.load();
-        match set.as_deref().map(LocalitySet::is_empty) {
+        let levels = set.iter().flat_map(|set| set.levels());
+        levels
+            .flat_map(|level| level.members().map(|one| (level.priority, one.target.clone())))
+            .collect()
+    }
+
+    /// Returns whether this is a fallback's instance, and an earlier target has a usable one again.
+    pub(crate) fn is_outranked(&self, target: &EndpointTarget) -> bool {
+        if self.config.fallback.is_empty() {
+            return false;
+        }
+        let set = self.set.current.load();
+        let levels = set.iter().flat_map(|set| set.levels());
+        let mut earlier =
+            levels.take_while(|level| !contains(level, target)).flat_map(LocalitySet::members);
+        earlier.any(|member| member.target.health.accepts(self.now(), false))
+    }
+
+    /// Returns the set to pick from, or why there is none.
+    pub(crate) fn set(&self) -> Result<Guard<Option<Arc<PrioritySet<WeightedTarget>>>>, Failure> {
+        let set = self.set.current.load();
+        match set.as_deref().map(PrioritySet::is_empty) {
             None => Err(Failure::NotSynced),
             Some(true) if self.set.denied.load(Ordering::Relaxed) => Err(Failure::NotHeld),
             Some(true) => Err(Failure::NoInstance),
@@ -197,17 +221,18 @@ impl Upstream {
     }
 
     /// Ejects an instance for a while because its requests fail, unless too many instances are
-    /// ejected already.
+    /// ejected already and no fallback can take their traffic.
     pub(crate) fn eject(&self, target: &EndpointTarget, reason: &str) {
         let set = self.set.current.load();
         let Some(set) = set.as_ref() else { return };
-        let others = set.members().map(|choice| &*choice.target);
         let now = self.now();
-        let is_out = |other: &EndpointTarget| {
-            other.health.is_ejected() || other.health.ejected_until(now).is_some()
-        };
-        let ejected = others.filter(|other| !std::ptr::eq(*other, target) && is_out(other));
-        if ejected.count() >= most_ejected(set.len()) {
+        let mut levels = set.levels();
+        let Some(level) = levels.find(|level| contains(level, target)) else { return };
+        let has_fallback =
+            levels.flat_map(LocalitySet::members).any(|one| !one.target.health.is_out(now));
+        let others = level.members().filter(|other| !std::ptr::eq(&*other.target, target));
+        let ejected = others.filter(|other| other.target.health.is_out(now)).count();
+        if !has_fallback && ejected >= most_ejected(level.members().count()) {
             return;
         }
         let Some(period) = target.health.eject(now) else { return };
@@ -238,19 +263,19 @@ impl Upstream {
         // The instances of the first set need no slow start.
         let joined = (!old.is_empty()).then(|| self.now());
         let slow_start = self.config.slow_start;
-        let choices = instances.endpoints.iter().zip(kept).map(|((distance, endpoint), kept)| {
+        let choices = instances.endpoints.iter().zip(kept).map(|((tier, endpoint), kept)| {
             let target = kept.unwrap_or_else(|| {
                 let meter = self.meter.instance(endpoint);
                 let load = self.departed.load_of(endpoint).unwrap_or_default();
                 Arc::new(EndpointTarget::new(endpoint.clone(), joined, load, meter))
             });
-            (*distance, WeightedTarget { target, weight: endpoint.weight, slow_start })
+            (*tier, WeightedTarget { target, weight: endpoint.weight, slow_start })
         });
-        let (policy, registered) = (self.config.balance, instances.registered);
-        let set = LocalitySet::new(policy, choices.collect(), registered, rand::random());
+        let (policy, registered) = (self.config.balance, &instances.registered);
+        let set = PrioritySet::new(policy, choices.collect(), registered, rand::random());
         self.meter.endpoints.set(i64::try_from(set.len()).unwrap_or(i64::MAX));
         self.set.settled.fetch_or(!set.is_empty(), Ordering::Relaxed);
-        self.set.denied.store(instances.is_denied, Ordering::Relaxed);
+        self.set.denied.store(instances.denied.is_some(), Ordering::Relaxed);
         self.set.current.store(Some(Arc::new(set)));
         self.serve_queue();
     }
@@ -261,4 +286,9 @@ impl Upstream {
             target.pool.prune(self.config.timeouts.pool_idle);
         }
     }
+}
+
+fn contains(level: &LocalitySet<WeightedTarget>, target: &EndpointTarget) -> bool {
+    let key = EndpointKey::of(&target.endpoint);
+    level.members().any(|member| EndpointKey::of(&member.target.endpoint) == key)
 }

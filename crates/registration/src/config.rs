@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+use remora_health::{CheckTls, TlsTable};
 use remora_model::{CheckDef, Health, NodeName, ServiceDef, SortedMap, Source};
 use remora_state::{NodeDef, PRESENT, State, presence_check};
 
@@ -29,6 +30,7 @@ pub struct Config {
     pub services: Vec<(ServiceDef, Vec<CheckDef>)>,
     /// The checks of the node, which apply to all of its instances.
     pub checks: Vec<CheckDef>,
+    pub check_tls: Vec<CheckTls>,
     /// The port of the service `consul`, whose instances are the servers.
     pub peer_port: u16,
     /// True if checks that are registered by API may run programs on this host.
@@ -40,6 +42,7 @@ pub struct Config {
 impl Config {
     /// Validates the config as `start` does, without starting anything.
     pub fn check(&self) -> Result<(), RegistrationError> {
+        TlsTable::load(&self.check_tls)?;
         self.clone().local_state().map(drop)
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 use remora_cluster::ProposeError;
-use remora_health::{ProbeTime, ProbeTimes, truncate_note};
+use remora_health::{ProbeTime, ProbeTimes, TlsTable, truncate_note};
 use remora_lifecycle::{Backoff, Gate, ReadinessGates};
 use remora_model::{CheckDef, Health, ServiceDef};
 
@@ -37,6 +37,7 @@ pub struct Registration {
     requests: mpsc::Sender<Request>,
     deferred_output: DeferredOutput,
     probe_times: ProbeTimes,
+    check_tls: TlsTable,
     readiness_gates: ReadinessGates,
 }
 
@@ -45,10 +46,16 @@ impl Registration {
         requests: mpsc::Sender<Request>,
         deferred_output: DeferredOutput,
         probe_times: ProbeTimes,
+        check_tls: TlsTable,
         readiness_gates: &ReadinessGates,
     ) -> Registration {
         let readiness_gates = readiness_gates.clone();
-        Registration { requests, deferred_output, probe_times, readiness_gates }
+        Registration { requests, deferred_output, probe_times, check_tls, readiness_gates }
+    }
+
+    /// Returns the table that the probes use.
+    pub fn check_tls(&self) -> &TlsTable {
+        &self.check_tls
     }
 
     /// Returns when the checks of this agent ran last, and run next.

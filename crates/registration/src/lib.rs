@@ -43,6 +43,7 @@ pub use error::RegistrationError;
 pub use first_probes::have_probes_run;
 pub use handle::Registration;
 pub use plan::is_drained;
+pub use remora_health::{CheckTls, TlsTable};
 pub use restart::{
     RestartPhase, app_instances, is_restarting, replicated_services, service_that_needs,
 };
@@ -58,9 +59,10 @@ pub fn start(
     let (presence_ttl, readiness_gates) = (config.presence_ttl, context.readiness_gates.clone());
     let persisted = persist::PersistedState::open(config.data_dir.clone(), &context.tasks)
         .map_err(|error| RegistrationError::Disk(error.to_string()))?;
+    let check_tls = TlsTable::load(&config.check_tls)?;
     let mut local = config.local_state()?;
     local.approved_checks = persisted.approved_checks();
-    let (runner, findings) = Runner::new(&context, metrics)?;
+    let (runner, findings) = Runner::new(check_tls.clone(), &context, metrics)?;
     let probe_times = runner.times();
     let (requests, received) = mpsc::channel(limits::REGISTRATION_QUEUE);
     let gone = Arc::new(Notify::new());
@@ -85,5 +87,5 @@ pub fn start(
         worker.run(inputs).await;
         stop_heartbeats.begin();
     });
-    Ok(Registration::new(requests, deferred_output, probe_times, &readiness_gates))
+    Ok(Registration::new(requests, deferred_output, probe_times, check_tls, &readiness_gates))
 }

@@ -148,8 +148,13 @@ impl LocalState {
         self.changed.note(&edit);
         let checks = match edit {
             Edit::PutService(service) => {
-                self.services.insert(service.def.id.clone(), service);
-                Vec::new()
+                let (id, name) = (service.def.id.clone(), service.def.name.clone());
+                let is_renamed = self
+                    .services
+                    .insert(id.clone(), service)
+                    .is_none_or(|old| old.def.name != name);
+                // The name selects their entry of `check_tls`.
+                self.checks_of(&id).filter(|_| is_renamed).cloned().collect()
             }
             Edit::RemoveService(id) => {
                 self.services.remove(&id);

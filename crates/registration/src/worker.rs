@@ -564,7 +564,9 @@ impl Worker {
         match self.local.check(id) {
             Some(check) => {
                 self.timers.watch(check, Instant::now());
-                self.runner.put(&check.def);
+                let service = check.def.service_id.as_ref().and_then(|id| self.local.service(id));
+                self.runner
+                    .put(&check.def, service.map(|it| remora_model::Folded::new(&it.def.name)));
             }
             None => {
                 self.timers.forget(id);

@@ -36,6 +36,7 @@ use functions::Dialect;
 use lexer::SyntaxError;
 use machine::{Machine, Stop};
 use syntax::Tree;
+use value::Value;
 
 /// A parsed template.
 pub(super) struct GoTemplate {
@@ -77,17 +78,20 @@ impl GoTemplate {
         name: &str,
         source: &[u8],
         session: &Session,
+        dot: Option<String>,
     ) -> Result<Vec<u8>, Error> {
         let mut machine = Machine::new(&self.tree, session, &self.prefix, self.is_strict);
-        machine.run().map(Builder::into_bytes).map_err(|(line, stop)| {
-            let place = Place::of(name, source, Some(line));
-            match stop {
-                Stop::Failed(what) => Error::Evaluation { place, what },
-                Stop::OutOfFuel => Error::Endless { place, fuel: limits::TEMPLATE_FUEL },
-                Stop::TooLarge => {
-                    Error::TooLarge { template: place.template, max: limits::RENDERED_FILE }
+        machine.run(dot.map_or(Value::Nil, Value::text)).map(Builder::into_bytes).map_err(
+            |(line, stop)| {
+                let place = Place::of(name, source, Some(line));
+                match stop {
+                    Stop::Failed(what) => Error::Evaluation { place, what },
+                    Stop::OutOfFuel => Error::Endless { place, fuel: limits::TEMPLATE_FUEL },
+                    Stop::TooLarge => {
+                        Error::TooLarge { template: place.template, max: limits::RENDERED_FILE }
+                    }
                 }
-            }
-        })
+            },
+        )
     }
 }

@@ -12,6 +12,7 @@ mod error;
 mod escape;
 mod filters;
 mod folder;
+mod for_each;
 mod formats;
 mod functions;
 mod go;
@@ -34,6 +35,7 @@ mod wrong_engine;
 
 pub use dependencies::{Dependency, OWN_DATACENTER};
 pub use error::{Error, Place};
+pub use for_each::{ForEach, Item};
 pub use formats::{Format, key_as_is};
 pub use functions::OWN_NODE;
 pub use host::{Host, HostAddress, NoHost};

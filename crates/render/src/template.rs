@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use minijinja::syntax::SyntaxConfig;
-use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior};
+use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior, Value, context};
 
 use remora_model::limits;
 use remora_state::{SnapshotScope, State};
@@ -16,8 +16,8 @@ use super::go::GoTemplate;
 use super::host::Host;
 use super::syntax::{Engine, Syntax};
 use super::{
-    Error, Place, binary, collections, filters, formats, functions, host_functions, include, names,
-    namespaces, output, wrong_engine,
+    Error, Item, Place, binary, collections, filters, formats, functions, host_functions, include,
+    names, namespaces, output, wrong_engine,
 };
 
 /// A compiled template. It is rendered again whenever something that it reads changes.
@@ -196,10 +196,30 @@ impl Template {
         environment: &Arc<BTreeMap<String, String>>,
         host: &Arc<dyn Host>,
     ) -> Rendering {
+        self.render_with(&Session::new(state, environment, host), Value::from(()), None)
+    }
+
+    /// Renders the template for one entry, which is `item` in Jinja. In Go, the dot is its label.
+    pub fn render_item(
+        &self,
+        item: &Item,
+        state: &Arc<State>,
+        environment: &Arc<BTreeMap<String, String>>,
+        host: &Arc<dyn Host>,
+    ) -> Rendering {
         let session = Session::new(state, environment, host);
+        self.render_with(&session, context! { item => item.0.clone() }, Some(item.label()))
+    }
+
+    pub(super) fn render_with(
+        &self,
+        session: &Arc<Session>,
+        variables: Value,
+        dot: Option<String>,
+    ) -> Rendering {
         let result = match &self.go {
-            Some(template) => template.render(&self.name, &self.source, &session),
-            None => self.render_jinja(&session),
+            Some(template) => template.render(&self.name, &self.source, session, dot),
+            None => self.render_jinja(session, variables),
         };
         let recorded = session.take();
         let outcome = match result {
@@ -212,11 +232,11 @@ impl Template {
         Rendering { outcome, reads: recorded.reads }
     }
 
-    fn render_jinja(&self, session: &Arc<Session>) -> Result<Vec<u8>, Error> {
+    fn render_jinja(&self, session: &Arc<Session>, variables: Value) -> Result<Vec<u8>, Error> {
         let engine = self.engine_for(session);
         let mut text = BoundedBuffer::default();
         let (result, record) = tracker::track(|| {
-            engine.get_template(&self.name)?.render_captured_to((), &mut text).map(|_| ())
+            engine.get_template(&self.name)?.render_captured_to(variables, &mut text).map(|_| ())
         });
         result.map_err(|error| self.explain(&error, &record))?;
         match record.refusal() {

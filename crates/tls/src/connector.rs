@@ -35,12 +35,13 @@ fn describe_error(error: &io::Error) -> String {
 }
 
 /// Opens TLS connections as a client, and reloads its certificate files periodically.
+#[derive(Debug)]
 pub struct TlsConnector {
     loaded: Mutex<Loaded>,
 }
 
 /// A configuration with the files that it was read from.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 struct Loaded {
     files: Arc<ClientFiles>,
     read_at: Instant,
@@ -71,7 +72,7 @@ impl TlsConnector {
     ) -> Result<TlsStream<TcpStream>, HandshakeError> {
         let server = ServerName::try_from(name.to_owned())
             .map_err(|_| HandshakeError::ServerName(name.to_owned()))?;
-        let mut config = ClientConfig::clone(&*self.current().await);
+        let mut config = ClientConfig::clone(&*self.config(RELOAD_AFTER).await);
         config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
         let connected =
             tokio_rustls::TlsConnector::from(Arc::new(config)).connect(server, stream).await;
@@ -80,9 +81,9 @@ impl TlsConnector {
 
     /// Returns the configuration, and reads the files again if it is old. If they cannot be read
     /// now, the last good ones stay in use.
-    async fn current(&self) -> Arc<ClientConfig> {
+    pub async fn config(&self, max_age: Duration) -> Arc<ClientConfig> {
         let Loaded { files, read_at, config: current } = self.loaded.lock().clone();
-        if read_at.elapsed() < RELOAD_AFTER {
+        if read_at.elapsed() < max_age {
             return current;
         }
         self.loaded.lock().read_at = Instant::now();
@@ -96,7 +97,7 @@ impl TlsConnector {
                 loaded.config.clone()
             }
             Ok(Err(error)) => {
-                tracing::warn!(%error, "TLS of an upstream: the last good files stay in use");
+                tracing::warn!(%error, "the last good TLS files stay in use");
                 current
             }
             Err(_) => current,

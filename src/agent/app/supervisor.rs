@@ -33,6 +33,7 @@ pub(super) struct Supervisor<'s> {
     /// The subscription to the keys behind the variables. It makes an agent with policies replicate
     /// these keys.
     keys: Watch,
+    sockets: remora_net::SocketStore,
     unit_state: UnitState,
     pub(super) foreground: Foreground,
     /// True once the app itself has been started, so that it may have clients.
@@ -54,6 +55,7 @@ impl<'s> Supervisor<'s> {
             keys: agent.cluster.watch(topics(&spec.env)),
             foreground: Foreground::new(signals, spec.stop),
             unit_state: agent.unit_state.clone(),
+            sockets: agent.sockets.clone(),
             has_started: false,
         }
     }
@@ -107,7 +109,8 @@ impl<'s> Supervisor<'s> {
     }
 
     pub(super) fn app_command(&self, inputs: &Inputs) -> Result<Command> {
-        Ok(command::build(&self.spec.command, self.spec.stop, self.spec, &inputs.keys)?)
+        let command = command::build(&self.spec.command, self.spec.stop, self.spec, &inputs.keys)?;
+        Ok(Command { sockets: self.sockets.for_app()?, ..command })
     }
 
     pub(super) async fn start(&mut self, command: Command) -> Result<()> {

@@ -129,7 +129,7 @@ fn view(before: &Poll, now: &Poll, flags: &AgentFlags) -> View {
             UpstreamTraffic::between(&instance.service, (&before.counts, &now.counts), elapsed)
         });
         upstream.instances += usize::from(instance.state != "none");
-        upstream.usable += usize::from(instance.state == "ok");
+        upstream.usable += usize::from(instance.is_usable());
     }
     let printer = Printer { flags, now: SystemTime::now() };
     View::new(now, upstreams.into_values().collect(), &printer)

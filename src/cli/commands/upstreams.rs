@@ -120,7 +120,7 @@ fn cells(row: UpstreamInstance) -> [String; 12] {
         return cells.map(str::to_owned);
     };
     // The agent keeps the reason of the last ejection.
-    let reason = if state == "ok" { String::new() } else { reason };
+    let reason = if state == "ejected" { reason } else { String::new() };
     let latency = format!("{latency_ms:.1} ms");
     let active = active.to_string();
     [

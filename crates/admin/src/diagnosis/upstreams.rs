@@ -79,7 +79,7 @@ fn attribute_to_service(
 /// Returns a problem if at least half of the requests to the instances in rotation fail. Nothing
 /// else shows that, because the last instance is never ejected.
 fn with_failing_requests(label: &str, rows: &[&UpstreamInstance]) -> Option<Problem> {
-    let in_rotation = || rows.iter().filter(|row| row.state == "ok");
+    let in_rotation = || rows.iter().filter(|row| row.is_usable());
     let errors: u64 = in_rotation().map(|row| row.recent.recent_errors).sum();
     let requests: f64 = in_rotation().map(|row| row.recent.rate * 60.0).sum();
     let summary = format!("most requests fail: {errors} errors in the last minute");

@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use super::activation::NamedSocket;
 use super::messages::{Start, Stop, TerminalAccess};
 use crate::Signal;
 
@@ -33,6 +34,8 @@ pub struct Command {
     pub variables: BTreeMap<OsString, OsString>,
     /// Standard input, output and error. `None` is the stream of this process.
     pub streams: [Option<OwnedFd>; 3],
+    /// Listening sockets, which become the descriptors from 3 on.
+    pub sockets: Vec<NamedSocket>,
     /// The signals that the command begins by ignoring, as after `nohup`.
     pub ignored_signals: BTreeSet<Signal>,
     pub terminal: TerminalAccess,
@@ -56,6 +59,7 @@ impl Command {
             argv: argv.to_vec(),
             variables: std::env::vars_os().filter(|(name, _)| !is_hidden(name)).collect(),
             streams: [None, None, None],
+            sockets: Vec::new(),
             terminal: TerminalAccess::None,
             stop,
             keeps_grace_period: false,
@@ -63,9 +67,14 @@ impl Command {
     }
 
     pub(super) fn start_message(&self) -> Start {
+        let mut variables = self.variables.clone();
+        if !self.sockets.is_empty() {
+            let names: Vec<&str> = self.sockets.iter().map(|it| it.name.as_str()).collect();
+            variables.insert("LISTEN_FDNAMES".into(), names.join(":").into());
+        }
         Start {
             argv: self.argv.clone(),
-            variables: self.variables.clone().into_iter().collect(),
+            variables: variables.into_iter().collect(),
             file_limit: INHERITED.get().and_then(|inherited| inherited.file_limit),
             ignored_signals: self.ignored_signals.iter().map(|signal| signal.number()).collect(),
             terminal: self.terminal,

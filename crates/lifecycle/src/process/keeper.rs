@@ -22,6 +22,7 @@ use rustix::process::{
     set_parent_process_death_signal, setpgid, setrlimit, setsid, wait,
 };
 
+use super::activation::{self, MAX_DESCRIPTORS};
 use super::descendants::{KILL_INTERVAL, KILL_TIMEOUT, Process, descendants};
 use super::messages::{Inbox, Report, Request, Scope, Start, Stop, TerminalAccess, encode};
 use super::terminal::Terminal;
@@ -66,7 +67,7 @@ fn run() -> io::Result<()> {
     // Emulators such as qemu-user lack it. The command's process group is still stopped there.
     let _ = set_child_subreaper(Some(getpid()));
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let [input, output, errors] = receive_streams(&socket)?;
+    let ([input, output, errors], sockets) = receive_streams(&socket)?;
     let mut inbox = Inbox::default();
     let start: Start = loop {
         match inbox.take() {
@@ -81,7 +82,7 @@ fn run() -> io::Result<()> {
     let has_own_group = start.terminal != TerminalAccess::Shared;
     let stop_without_owner = start.stop_without_owner;
     let owner = nix::unistd::getppid().as_raw();
-    let command = match spawn(start, [input, output, errors], terminal.as_ref(), mask) {
+    let command = match spawn(start, [input, output, errors], sockets, terminal.as_ref(), mask) {
         Ok(pid) => pid,
         Err(error) => {
             terminal.inspect(|terminal| terminal.give_back(0));
@@ -114,28 +115,34 @@ fn run() -> io::Result<()> {
     result
 }
 
-fn receive_streams(socket: &UnixStream) -> io::Result<[OwnedFd; 3]> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+/// Returns the standard streams and the listening sockets of the command.
+fn receive_streams(socket: &UnixStream) -> io::Result<([OwnedFd; 3], Vec<OwnedFd>)> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     recvmsg(socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
-    let streams = match control.drain().next() {
+    let mut streams = match control.drain().next() {
         Some(RecvAncillaryMessage::ScmRights(streams)) => streams.collect(),
         _ => Vec::new(),
     };
-    streams.try_into().map_err(|_| io::ErrorKind::InvalidData.into())
+    let sockets = streams.split_off(streams.len().min(3));
+    Ok((streams.try_into().map_err(|_| io::ErrorKind::InvalidData)?, sockets))
 }
 
 /// Starts the command, and returns its process id. The keeper keeps none of the streams open.
 fn spawn(
     start: Start,
     streams: [OwnedFd; 3],
+    sockets: Vec<OwnedFd>,
     terminal: Option<&Terminal>,
     mask: SigSet,
 ) -> io::Result<i32> {
     let (program, arguments) = start.argv.split_first().ok_or(Errno::NOENT)?;
     let [input, output, errors] = streams;
-    let mut command = Command::new(program);
-    command.args(arguments).env_clear().envs(start.variables);
+    let [mut command, mut with_sockets] = [(); 2].map(|()| {
+        let mut command = Command::new(program);
+        command.args(arguments).env_clear().envs(start.variables.clone());
+        command
+    });
     command.stdin(input).stdout(output).stderr(errors);
     if start.terminal != TerminalAccess::Shared {
         command.process_group(0);
@@ -152,11 +159,11 @@ fn spawn(
         }
         set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
         start.ignored_signals.iter().for_each(|signal| set_disposition(*signal, true));
-        Ok(mask.thread_set_mask()?)
+        mask.thread_set_mask()?;
+        if sockets.is_empty() { Ok(()) } else { Err(activation::exec(&mut with_sockets, &sockets)) }
     };
     #[expect(unsafe_code, reason = "only the child itself can prepare this before it begins")]
-    // SAFETY: between `fork` and `exec`, `prepare` only makes system calls. It neither allocates
-    // nor locks.
+    // SAFETY: the keeper has one thread, so `fork` leaves no lock to a thread that the child lacks.
     unsafe {
         command.pre_exec(prepare);
     }

@@ -1,7 +1,7 @@
 //! The messages between a tree's owner and its keeper. Both run the same binary, so the format needs
 //! no version.
 //!
-//! The owner sends one byte with the command's standard streams, a [`Start`], and then
+//! The owner sends one byte with the command's standard streams and sockets, a [`Start`], and then
 //! [`Request`]s. The keeper sends [`Report`]s, and exits once the tree has ended.
 
 use std::ffi::OsString;

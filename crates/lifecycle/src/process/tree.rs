@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use tokio::io::{AsyncWriteExt as _, Interest};
 
+use super::activation::MAX_DESCRIPTORS;
 use super::command::Command;
 use super::keeper;
 use super::messages::{Inbox, Report, Request, Scope, Stop, TerminalAccess, encode};
@@ -193,10 +194,11 @@ impl Drop for Tree {
 fn start_keeper(command: &Command) -> io::Result<(Arc<UnixStream>, i32)> {
     let (socket, keepers_end) = UnixStream::pair()?;
     let own = (io::stdin(), io::stdout(), io::stderr());
-    let mut streams = [own.0.as_fd(), own.1.as_fd(), own.2.as_fd()];
+    let mut streams = vec![own.0.as_fd(), own.1.as_fd(), own.2.as_fd()];
     for (stream, given) in streams.iter_mut().zip(&command.streams) {
         *stream = given.as_ref().map_or(*stream, OwnedFd::as_fd);
     }
+    streams.extend(command.sockets.iter().map(|named| named.socket.as_fd()));
     send_streams(&socket, &streams)?;
     socket.set_nonblocking(true)?;
     let process = std::process::Command::new(SELF)
@@ -215,10 +217,12 @@ fn start_keeper(command: &Command) -> io::Result<(Arc<UnixStream>, i32)> {
     Ok((socket, pid))
 }
 
-fn send_streams(socket: &UnixStream, streams: &[BorrowedFd<'_>; 3]) -> io::Result<()> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+fn send_streams(socket: &UnixStream, streams: &[BorrowedFd<'_>]) -> io::Result<()> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
     let mut control = SendAncillaryBuffer::new(&mut space);
-    control.push(SendAncillaryMessage::ScmRights(streams));
+    if !control.push(SendAncillaryMessage::ScmRights(streams)) {
+        return Err(io::Error::other(format!("it takes at most {MAX_DESCRIPTORS} descriptors")));
+    }
     sendmsg(socket, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
     Ok(())
 }

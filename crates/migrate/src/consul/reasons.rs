@@ -60,7 +60,7 @@ const REASONS: &[(&str, &str)] = &[
          tls.https.tls_cipher_suites",
         "not configurable: HTTPS accepts TLS 1.2 and 1.3, with AEAD cipher suites only",
     ),
-    ("enable_agent_tls_for_checks", "checks use the system's CAs, and no client certificate"),
+    ("enable_agent_tls_for_checks", "list the files for checks in `check_tls`"),
     (
         "acl.tokens.initial_management acl.tokens.master acl_master_token",
         "secrets are not copied: write it to a file, and set `acl.management_token_file` on the \

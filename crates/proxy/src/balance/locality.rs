@@ -1,6 +1,7 @@
-//! Locality-aware balancing: traffic stays in the local zone while enough of its endpoints are
-//! healthy.
+//! Orders endpoints by priority, then by locality. Within one priority, traffic stays in the local
+//! zone while enough of its endpoints are healthy.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::{Rng, RngExt};
@@ -22,52 +23,81 @@ pub enum Distance {
     Far,
 }
 
-/// The endpoints of a service, the nearest first.
+/// The place of an endpoint in its set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Tier {
+    /// 0 for the upstream's own service, 1 for its first fallback, and so on.
+    pub priority: usize,
+    pub distance: Distance,
+}
+
+/// The endpoints of an upstream, by priority.
+#[derive(Debug)]
+pub struct PrioritySet<T> {
+    /// None of them is empty.
+    levels: Vec<LocalitySet<T>>,
+}
+
+/// The endpoints of one priority, the nearest first.
 #[derive(Debug)]
 pub struct LocalitySet<T> {
+    pub priority: usize,
     policy: Policy,
     /// One non-empty set for each distance, with the cumulative share of the traffic that goes no
     /// farther.
     tiers: Vec<(f64, EndpointSet<T>)>,
 }
 
-impl<T: SetMember> LocalitySet<T> {
-    /// Creates a set. `registered` counts the endpoints of each distance, the unhealthy ones too.
+impl<T: SetMember> PrioritySet<T> {
+    /// Creates a set. `registered` counts the endpoints of each tier, the unhealthy ones too.
     /// `turn`: see [`EndpointSet::new`].
     pub fn new(
         policy: Policy,
-        members: Vec<(Distance, T)>,
-        registered: [usize; 3],
+        members: Vec<(Tier, T)>,
+        registered: &BTreeMap<Tier, usize>,
         turn: u64,
-    ) -> LocalitySet<T> {
-        let mut of_distance: [Vec<T>; 3] = [const { Vec::new() }; 3];
-        for (distance, member) in members {
-            if let Some(tier) = of_distance.get_mut(distance as usize) {
-                tier.push(member);
-            }
+    ) -> PrioritySet<T> {
+        let mut tiers: BTreeMap<Tier, Vec<T>> = BTreeMap::new();
+        for (tier, member) in members {
+            tiers.entry(tier).or_default().push(member);
         }
-        let mut stays = 0.0;
-        let mut tiers = Vec::new();
-        for (members, registered) in of_distance.into_iter().zip(registered) {
-            if !members.is_empty() {
-                let healthy = members.len() as f64 / registered.max(members.len()) as f64;
-                stays += (1.0 - stays) * (healthy * OVERPROVISIONING).min(1.0);
-                tiers.push((stays, EndpointSet::new(policy, members, turn)));
-            }
+        let mut levels = BTreeMap::new();
+        for (tier @ Tier { priority, .. }, members) in tiers {
+            let level = levels.entry(priority).or_insert(LocalitySet {
+                priority,
+                policy,
+                tiers: Vec::new(),
+            });
+            let registered = registered.get(&tier).copied().unwrap_or(0).max(members.len());
+            let healthy = members.len() as f64 / registered as f64;
+            let nearer = level.tiers.last().map_or(0.0, |(stays, _)| *stays);
+            let stays = nearer + (1.0 - nearer) * (healthy * OVERPROVISIONING).min(1.0);
+            level.tiers.push((stays, EndpointSet::new(policy, members, turn)));
         }
-        LocalitySet { policy, tiers }
+        PrioritySet { levels: levels.into_values().collect() }
+    }
+
+    /// Returns the endpoints of each priority, the preferred ones first.
+    pub fn levels(&self) -> std::slice::Iter<'_, LocalitySet<T>> {
+        self.levels.iter()
     }
 
     pub fn members(&self) -> impl Iterator<Item = &T> {
-        self.tiers.iter().flat_map(|(_, set)| set.members())
+        self.levels().flat_map(LocalitySet::members)
     }
 
     pub fn len(&self) -> usize {
-        self.tiers.iter().map(|(_, set)| set.members().len()).sum()
+        self.levels().flat_map(|level| &level.tiers).map(|(_, set)| set.members().len()).sum()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.tiers.is_empty()
+        self.levels.is_empty()
+    }
+}
+
+impl<T: SetMember> LocalitySet<T> {
+    pub fn members(&self) -> impl Iterator<Item = &T> {
+        self.tiers.iter().flat_map(|(_, set)| set.members())
     }
 
     /// Returns a member for which `usable` is true; see [`EndpointSet::pick`]. If there is none at

@@ -38,6 +38,11 @@ impl PassiveHealth {
         self.trial_at.load(Ordering::Relaxed) != 0
     }
 
+    /// Returns whether the endpoint is ejected, for its failures or by an operator.
+    pub fn is_out(&self, now: Duration) -> bool {
+        self.is_ejected() || self.ejected_until(now).is_some()
+    }
+
     /// Returns until when the endpoint gets no requests. None: it gets them, or a trial is due.
     pub fn ejected_until(&self, now: Duration) -> Option<Duration> {
         let [held, trial] = [&self.held_until, &self.trial_at].map(|at| at.load(Ordering::Relaxed));

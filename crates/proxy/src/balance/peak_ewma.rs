@@ -101,7 +101,7 @@ impl PeakEwma {
         self.failure_rate.store(new.to_bits(), Ordering::Relaxed);
     }
 
-    fn failure_rate(&self) -> f32 {
+    pub fn failure_rate(&self) -> f32 {
         f32::from_bits(self.failure_rate.load(Ordering::Relaxed))
     }
 

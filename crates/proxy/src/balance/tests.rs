@@ -315,11 +315,14 @@ fn traffic_stays_in_the_zone_while_enough_of_it_is_healthy() {
         (0, 4, 4, 0.0),
         (1, 0, 4, 1.0),
     ] {
-        let near = (0..here).map(|id| (Distance::Near, fake(id, 1)));
-        let other = (0..there).map(|id| (Distance::Region, fake(100 + id, 1)));
+        let near = (0..here).map(|id| (Tier::default(), fake(id, 1)));
+        let other = (0..there)
+            .map(|id| (Tier { priority: 0, distance: Distance::Region }, fake(100 + id, 1)));
         let members = near.chain(other).collect();
-        let set = LocalitySet::new(Policy::P2c, members, [registered, there, 0], 0);
+        let set =
+            PrioritySet::new(Policy::P2c, members, &[(Tier::default(), registered)].into(), 0);
         assert_eq!(set.len(), here + there);
+        let set = set.levels().next().unwrap();
         let mut rng = StdRng::seed_from_u64(2);
         let mut pick = || set.pick(Duration::ZERO, None, &mut rng, |_| true).unwrap().id;
         let got = (0..10_000).filter(|_| pick() < 100).count() as f64 / 10_000.0;

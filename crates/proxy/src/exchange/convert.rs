@@ -84,6 +84,7 @@ fn borrow(headers: &HeaderMap) -> impl Iterator<Item = Header<'_>> {
 /// Returns the request for an instance. Its target includes scheme and host, and some servers
 /// reject a scheme that does not match the connection.
 pub(crate) fn to_request(
+    head: &[u8],
     request: &Request,
     upstream: &Upstream,
 ) -> Result<http::Request<()>, Failure> {
@@ -93,7 +94,7 @@ pub(crate) fn to_request(
         ));
     }
     let convert = || {
-        let head = Bytes::copy_from_slice(&request.head);
+        let head = Bytes::copy_from_slice(head);
         let (line, begin) = head::first_line(&head)?;
         let mut words = line.split(|byte| *byte == b' ');
         let method = Method::from_bytes(words.next()?).ok()?;

@@ -18,9 +18,9 @@ pub(crate) enum EndpointPeer {
 
 impl EndpointPeer {
     /// Queues the head of the request on an HTTP/1 connection.
-    pub(crate) fn http1(stream: Stream, request: &Request) -> EndpointPeer {
+    pub(crate) fn http1(stream: Stream, head: &[u8], request: &Request) -> EndpointPeer {
         let mut peer = Http1Peer::new(Socket::new(stream));
-        peer.socket.queue(&request.head);
+        peer.socket.queue(head);
         peer.outgoing = match request.body {
             Body::Length(length) => Framing::Length(length),
             Body::Chunked(_) | Body::UntilClose => Framing::Chunked,

@@ -50,10 +50,11 @@ impl Http2Peer {
     /// Opens a stream with the head of the request.
     pub(crate) fn of_instance(
         mut lease: Lease,
+        head: &[u8],
         request: &Request,
         upstream: &Upstream,
     ) -> Result<Http2Peer, Failure> {
-        let head = convert::to_request(request, upstream)?;
+        let head = convert::to_request(head, request, upstream)?;
         let (sending, receiving) = match lease.send(head, !request.has_body, request.client.is_grpc)
         {
             Ok((response, body)) => (Sending::Body(body), Receiving::Head(response)),

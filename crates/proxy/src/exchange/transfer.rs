@@ -86,6 +86,8 @@ impl Transfer {
 pub(crate) struct RequestBody {
     kept: VecDeque<Frame>,
     kept_bytes: usize,
+    /// The size up to which the request may be repeated although it was processed.
+    max_retried: usize,
     /// The number of kept frames that the current attempt has read.
     position: usize,
     /// Frames are not kept any more.
@@ -96,8 +98,8 @@ pub(crate) struct RequestBody {
 }
 
 impl RequestBody {
-    pub(crate) fn new(has_body: bool) -> RequestBody {
-        RequestBody { is_read: !has_body, ..RequestBody::default() }
+    pub(crate) fn new(has_body: bool, max_retried: usize) -> RequestBody {
+        RequestBody { is_read: !has_body, max_retried, ..RequestBody::default() }
     }
 
     pub(crate) fn poll_frame(
@@ -135,8 +137,12 @@ impl RequestBody {
     /// Returns whether the body cannot be sent again once another frame is read.
     pub(crate) fn is_full(&self) -> bool {
         !self.is_released
-            && self.kept_bytes > limits::PROXY_REPLAY
+            && self.kept_bytes > limits::PROXY_REPLAY + self.max_retried
             && self.position == self.kept.len()
+    }
+
+    pub(crate) fn is_too_large_to_retry(&self) -> bool {
+        self.kept.iter().map(Frame::size).sum::<usize>() > self.max_retried
     }
 
     pub(crate) fn can_rewind(&self) -> bool {

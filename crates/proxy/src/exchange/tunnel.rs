@@ -69,7 +69,8 @@ impl Tunnel {
         let mut active = begun;
         let mut verdict = None;
         // Polled only when it wakes the task, instead of for each piece of data.
-        let mut closing = FuturesUnordered::from_iter([upstream.closing(&picked.target, begun)]);
+        let mut closing =
+            FuturesUnordered::from_iter([upstream.closing_or_aged(&picked.target, begun)]);
         let copying = poll_fn(|cx| {
             let has_moved_up = up.advance(cx, &mut client, &mut instance);
             let has_moved_down = down.advance(cx, &mut instance, &mut client);

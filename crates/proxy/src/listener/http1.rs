@@ -36,6 +36,7 @@ struct Connection<'l> {
     client: Http1Peer,
     caller: Caller,
     timer: Timer,
+    accepted: Instant,
 }
 
 /// The next step of a connection after a request.
@@ -56,7 +57,8 @@ enum Next {
 pub(crate) async fn serve(listener: &Listener, stream: Stream, addr: ClientAddr) {
     let caller = Caller::new(addr, matches!(stream, Stream::Tls(_)));
     let client = Http1Peer::new(Socket::new(stream));
-    let mut connection = Connection { listener, client, caller, timer: Timer::new() };
+    let mut connection =
+        Connection { listener, client, caller, timer: Timer::new(), accepted: Instant::now() };
     // Also for the first request: connection pools open connections before they need them.
     let mut max_wait = listener.upstream.load().config.timeouts.keep_alive;
     let next = loop {
@@ -141,7 +143,9 @@ impl Connection<'_> {
             Ok(request) => request,
             Err(next) => return next,
         };
-        request.client.keep_alive &= !self.listener.closing.has_begun();
+        let is_aged =
+            upstream.config.timeouts.max_age.is_some_and(|max| self.accepted.elapsed() >= max);
+        request.client.keep_alive &= !is_aged && !self.listener.closing.has_begun();
         request.span = traced::begin(&self.listener.tracer, &upstream.label, &mut request.head);
         self.forward(&upstream, &mut request).await
     }

@@ -24,7 +24,7 @@ use crate::message::head::Request;
 use crate::message::{Break, Peer as _};
 use crate::router::{Caller, End, forward, reject, traced};
 use crate::transport::http2::{CONNECTION_WINDOW, STREAM_WINDOW, batch_writes};
-use crate::transport::idle_timeout::{IdleTimeout, Timer};
+use crate::transport::idle_timeout::{IdleTimeout, Timer, aged};
 use crate::transport::observed::ObservedStream;
 use crate::transport::socket::Socket;
 use crate::transport::stream::RESET_TIMEOUT;
@@ -59,8 +59,13 @@ pub(crate) async fn serve(listener: &Listener, socket: Socket, caller: Caller) {
         .initial_connection_window_size(CONNECTION_WINDOW)
         .handshake(EscapePaths::new(Rewind::new(socket.input, stream)));
     let Ok(Ok(mut connection)) = timeout(timeouts.head, handshake).await else { return };
-    let idle = listener.closing.or(session.idle(&activity, timeouts.keep_alive));
-    if !session.accept_until(&mut connection, idle).await {
+    let end = listener.closing.or(async {
+        tokio::select! {
+            () = session.idle(&activity, timeouts.keep_alive) => {}
+            () = aged(timeouts.max_age) => {}
+        }
+    });
+    if !session.accept_until(&mut connection, end).await {
         return;
     }
     // Tells the client to send no more requests here. Those under way may end.

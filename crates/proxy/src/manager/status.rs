@@ -68,14 +68,17 @@ pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamIns
         recent: recent(summary),
         instance: None,
     };
-    let targets = upstream.targets();
+    let targets = upstream.targets_by_priority();
     if targets.is_empty() {
         return vec![empty];
     }
-    let rows = targets.into_iter().map(|target| {
+    let rows = targets.into_iter().map(|(priority, target)| {
         let until = target.health.ejected_until(now);
-        let is_ejected = target.health.is_ejected() || until.is_some();
-        let state = if is_ejected { "ejected" } else { "ok" };
+        let state = match priority {
+            _ if target.health.is_out(now) => "ejected",
+            0 => "ok",
+            _ => "fallback",
+        };
         let observed = InstanceDetails {
             node: target.endpoint.node.to_string(),
             id: target.endpoint.id.to_string(),

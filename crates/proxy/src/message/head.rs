@@ -11,10 +11,12 @@
 mod fields;
 mod request;
 mod response;
+mod rewrite;
 
 pub(crate) use fields::{end_to_end_trailers, lines, write};
 pub(crate) use request::{Destination, Hop, Request, RequestLine, destination, request};
 pub(crate) use response::{Response, ResponseContext, StatusLine, response};
+pub use rewrite::is_reserved_header;
 
 /// The version of HTTP that a client or an instance uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@ pub(crate) enum Repeatable {
     No,
     /// Sending the request twice has the same effect as sending it once (RFC 9110, section 9.2.2).
     Idempotent,
-    /// The request has no effect at all.
+    /// The request has no effect at all, or the user has declared it safe.
     Safe,
 }
 

@@ -2,10 +2,12 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use h2::Reason;
+use tokio::time::Instant;
 
 use super::Caller;
 use super::retry_state::{Attempts, NextAttempt};
@@ -65,7 +67,7 @@ struct Search<'s, 'x, C> {
     attempts: Attempts,
     /// The request must use a connection that only its client uses.
     is_private: bool,
-    /// A 502, 503 or 504 that caused a retry. The client gets it if no other response comes.
+    /// A response that caused a retry. The client gets it if no other response comes.
     last_response: Option<(Box<Attempt>, Response)>,
 }
 
@@ -89,7 +91,7 @@ impl<C: Client> Search<'_, '_, C> {
                         return Ok((attempt, response));
                     }
                     Ok(response) => {
-                        attempt.picked.release();
+                        attempt.set_aside();
                         self.last_response = Some((attempt, response));
                         break None;
                     }
@@ -144,6 +146,11 @@ impl<C: Client> Search<'_, '_, C> {
         pool: &Pool,
     ) -> Result<Result<(EndpointPeer, bool), ConnectError>, NoResponse> {
         let Exchange { upstream, request, .. } = *self.exchange;
+        if let Some(max_age) = upstream.config.timeouts.max_age {
+            route.target.pool.renew(max_age);
+        }
+        let is_secure = upstream.config.tls.is_some();
+        let head = upstream.config.headers.apply(&request.head, &route.target.endpoint, is_secure);
         // The second round follows if TLS has shown that the instance supports only HTTP/2.
         for _ in 0..2 {
             let versions = *route.target.versions.lock();
@@ -151,7 +158,7 @@ impl<C: Client> Search<'_, '_, C> {
                 let lease = Box::pin(route.lease_http2(pool, request.client.is_grpc));
                 match unless_gone(self.exchange.client, lease).await? {
                     Ok(Some((lease, is_reused))) => {
-                        let peer = Http2Peer::of_instance(lease, request, upstream)?;
+                        let peer = Http2Peer::of_instance(lease, &head, request, upstream)?;
                         return Ok(Ok((EndpointPeer::Http2(peer), is_reused)));
                     }
                     Ok(None) => {}
@@ -162,12 +169,14 @@ impl<C: Client> Search<'_, '_, C> {
             let max_idle_time = policy::max_idle_time(request.repeatable, upstream.config.retries)
                 .filter(|_| !self.is_private);
             if let Some(stream) = pool.take(max_idle_time) {
-                return Ok(Ok((EndpointPeer::http1(stream, request), true)));
+                return Ok(Ok((EndpointPeer::http1(stream, &head, request), true)));
             }
             poll_fn(|cx| Poll::Ready(check_client(self.exchange.client, cx))).await?;
             // Not cancelled with the request: impatient clients would hide an unreachable host.
             match Box::pin(route.connect_http1()).await {
-                Ok(Some(stream)) => return Ok(Ok((EndpointPeer::http1(stream, request), false))),
+                Ok(Some(stream)) => {
+                    return Ok(Ok((EndpointPeer::http1(stream, &head, request), false)));
+                }
                 Ok(None) => {}
                 Err(error) => return Ok(Err(error)),
             }
@@ -201,11 +210,14 @@ impl<C: Client> Search<'_, '_, C> {
         let outcome = exchange.discount(attempt, outcome);
         exchange.upstream.record_response(target, exchange.waited(attempt), outcome);
         // Another instance would not know the session.
-        matches!(response.status, 502..=504) && !exchange.request.key.is_session && {
-            let reason = format!("it responded with {}", response.status);
-            let fault = (Fault::Unavailable, reason.as_str());
-            self.attempts.retry(target, fault, exchange.has_client_closed()).is_some()
+        if exchange.request.key.is_session
+            || !exchange.upstream.config.retry_on.has_status(response.status, grpc_status)
+        {
+            return false;
         }
+        let status = grpc_status.map_or_else(|| response.status.to_string(), str::to_owned);
+        let reason = format!("it responded with {status}");
+        retry(&mut self.attempts, exchange, target, (Fault::Unavailable, &reason)).is_some()
     }
 
     /// Decides what follows an attempt that has stopped without a response. Returns none if it
@@ -239,10 +251,16 @@ impl<C: Client> Search<'_, '_, C> {
         } else if matches!(fault, Fault::Stale | Fault::Unprocessed) {
             attempt.pool().clear_idle();
         }
-        let mut next = None;
-        if exchange.body.can_rewind() {
-            next = self.attempts.retry(&target, (fault, &reason), exchange.has_client_closed());
+        // The time of an upload is not the instance's.
+        if fault == Fault::TryTimeout
+            && exchange.request.has_body
+            && let Some(limit) = upstream.config.timeouts.attempt
+            && (waited < limit || !exchange.body.is_read && exchange.request.client.is_grpc)
+        {
+            attempt.deadline = Some(Instant::now() + limit.checked_sub(waited).unwrap_or(limit));
+            return Ok(None);
         }
+        let next = retry(&mut self.attempts, exchange, &target, (fault, &reason));
         if fault == Fault::TryTimeout && next.is_none() {
             attempt.deadline = None;
             return Ok(None);
@@ -275,6 +293,22 @@ impl<C: Client> Search<'_, '_, C> {
             _ => Failure::NoResponse(failure::Attempt { address, reason }).into(),
         })
     }
+}
+
+/// Decides whether the request is sent again, as far as its body allows that.
+fn retry<C: Client>(
+    attempts: &mut Attempts,
+    exchange: &Exchange<'_, C>,
+    target: &Arc<EndpointTarget>,
+    fault: (Fault, &str),
+) -> Option<NextAttempt> {
+    if !exchange.body.can_rewind() {
+        return None;
+    }
+    if exchange.body.is_too_large_to_retry() {
+        attempts.forbid_repeats();
+    }
+    attempts.retry(target, fault, exchange.has_client_closed())
 }
 
 /// Returns whether this is HTTP/1 to an instance that has never answered in it.

@@ -61,6 +61,11 @@ impl Attempts {
         self.choice.pinned = Some(target);
     }
 
+    /// Allows further attempts only if the instance has not processed the request.
+    pub(crate) fn forbid_repeats(&mut self) {
+        self.retries_left = 0;
+    }
+
     /// Picks the next instance to try. Returns an error if none is left, or enough were tried.
     pub(crate) async fn next(&mut self) -> Result<PickedInstance, Failure> {
         self.upstream.settled().await;
@@ -75,6 +80,9 @@ impl Attempts {
     /// Returns how many instances may be tried. Even without retries, a request that was not sent
     /// goes to another instance.
     fn max_tries(&self) -> usize {
+        if !self.upstream.config.fallback.is_empty() {
+            return limits::PROXY_FALLBACK_TRIES;
+        }
         limits::PROXY_TRIES.max(self.upstream.config.retries + 1)
     }
 

@@ -447,7 +447,7 @@ impl Connection {
             let (parts, body) = request.into_parts();
             let line = format!("{} {}", parts.method, parts.uri.path_and_query().unwrap());
             let mut head = Head::from_http2(line, &parts.headers);
-            head.fields.push(("host".to_owned(), parts.uri.host().unwrap().to_owned()));
+            head.fields.push(("host".to_owned(), parts.uri.authority().unwrap().to_string()));
             let stream = Http2Stream {
                 responder: Some(responder),
                 incoming: Some(body),

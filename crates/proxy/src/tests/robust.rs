@@ -7,7 +7,7 @@ use remora_model::Endpoint;
 use remora_state::{SnapshotScope, State};
 
 use super::*;
-use crate::balance::{Distance, Policy};
+use crate::balance::{Policy, Tier};
 use crate::transport::connect::Alpn;
 use crate::upstream::discovery::healthy_instances;
 use crate::upstream::queue::Choice;
@@ -241,12 +241,12 @@ async fn changes_between_requests_do_not_favour_the_first_instance() {
     let upstream = alone(config);
     let endpoint = |port: u16, weight| {
         let (node, id, host) = ("here".into(), port.to_string().into(), "127.0.0.1".into());
-        (Distance::Near, Endpoint { node, id, host, port, socket: None, weight })
+        (Tier::default(), Endpoint { node, id, host, port, socket: None, weight })
     };
     let mut known: BTreeMap<u16, Arc<endpoint::EndpointTarget>> = BTreeMap::new();
     for round in 0..100 {
         let endpoints = vec![endpoint(1, 1 + round), endpoint(2, 1 + round)];
-        upstream.replace(&Instances { endpoints, registered: [2, 0, 0], is_denied: false });
+        upstream.replace(&Instances { endpoints, ..Instances::default() });
         let picked = upstream.pick(&Choice::default()).await.ok().flatten();
         let target = picked.unwrap().target.clone();
         // The load and the idle connections of an instance are kept.

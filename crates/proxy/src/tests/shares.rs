@@ -47,3 +47,20 @@ async fn an_idle_canary_keeps_its_small_share() {
         assert!(count < 15, "{balance:?}: {count}");
     }
 }
+
+#[tokio::test]
+async fn a_refusing_instance_takes_no_overflow_of_a_busy_one() {
+    for balance in [Policy::P2c, Policy::LeastRequest, Policy::RoundRobin] {
+        let config = UpstreamConfig { balance, instance_requests: 1, pending: 0, ..http_config() };
+        let mut scene = Scene::new(config, PAIRS[0], ALONE).await;
+        let _open = scene.send("GET /").await;
+        let app =
+            App::serving("two", |_| "HTTP/1.1 429 No\r\nContent-Length: 0\r\n\r\n".into()).await;
+        scene.harness.register("two", "127.0.0.1", app.addr.port(), 1).await;
+        scene.harness.wait_for_instances(2).await;
+        for _ in 0..REQUESTS {
+            scene.harness.get("/").await;
+        }
+        assert!((1..90).contains(&app.requests()), "{balance:?}: {}", app.requests());
+    }
+}

@@ -139,3 +139,20 @@ async fn an_unprocessed_request_is_resent_while_its_instance_serves_others() {
     call.respond("200", "").await;
     assert_eq!(client.response().await.line, "200");
 }
+
+#[tokio::test]
+async fn the_resends_of_a_request_that_is_always_refused_are_bounded() {
+    let mut scene = Scene::new(http_config(), (Http2, Http2), ALONE).await;
+    let (mut client, mut call) = scene.send("POST /").await;
+    let mut other = scene.connect().await;
+    let mut response = std::pin::pin!(client.try_response());
+    for _ in 0..=66 {
+        scene.exchange(&mut other, "GET /", "200").await;
+        call.link.reset(h2::Reason::REFUSED_STREAM);
+        tokio::select! {
+            response = &mut response => return assert!(response.is_err()),
+            next = scene.next_call() => call = next,
+        }
+    }
+    panic!("the request is still resent");
+}

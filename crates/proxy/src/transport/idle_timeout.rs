@@ -70,3 +70,11 @@ impl Timer {
         }
     }
 }
+
+/// Returns when a new connection has reached `max_age`, or up to a tenth earlier, so that the
+/// connections of a pool do not end together.
+pub(crate) async fn aged(max_age: Option<Duration>) {
+    let Some(max_age) = max_age else { return std::future::pending().await };
+    let age = max_age - max_age.mul_f64(rand::random_range(0.0..0.1));
+    Box::pin(tokio::time::sleep(age)).await;
+}

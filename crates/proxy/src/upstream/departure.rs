@@ -17,6 +17,7 @@ use super::endpoint::{EndpointKey, EndpointTarget};
 use crate::balance::PeakEwma;
 use crate::config::UpstreamConfig;
 use crate::policy::{Fault, Standing};
+use crate::transport::idle_timeout::aged;
 
 /// Whether a target has left the set, and when its open connections are closed.
 #[derive(Default)]
@@ -110,6 +111,15 @@ impl Upstream {
             () = target.departure.expired() => Fault::Drained,
         }
     }
+
+    /// Like [`Upstream::closing`], for a tunnel or a session, which also ends at its maximum age.
+    pub(crate) async fn closing_or_aged(&self, target: &EndpointTarget, begun: Instant) -> Fault {
+        let aged = aged(self.config.timeouts.max_age);
+        tokio::select! {
+            fault = self.closing(target, begun) => fault,
+            () = aged => Fault::Aged,
+        }
+    }
 }
 
 /// Returns what the catalog says about an instance of the upstream. `before`: what it said last,
@@ -130,8 +140,7 @@ pub(crate) fn standing(
         return if has_expired { Standing::AgentLost } else { Standing::Left };
     };
     let def = &view.instance.def;
-    let is_member = Folded::new(&def.name) == Folded::new(&config.service)
-        && config.tag.as_ref().is_none_or(|tag| def.has_tag(tag))
+    let is_member = config.targets().iter().any(|target| target.contains(def))
         && view.endpoint().is_some_and(|now| EndpointKey::of(&now) == EndpointKey::of(endpoint));
     let failing = || view.all_checks().filter(|check| check.status == Health::Critical);
     let is_agent_lost = failing().any(|check| check.def.kind == CheckKind::Presence);

@@ -14,7 +14,7 @@ use remora_state::{State, Topic};
 use super::departure::standing;
 use super::starter::Starter;
 use super::{Instances, Upstream};
-use crate::balance::Distance;
+use crate::balance::{Distance, Tier};
 use crate::config;
 use crate::message::failure::Failure;
 
@@ -62,7 +62,9 @@ impl EndpointWatch {
     ) -> EndpointWatch {
         let (cluster, context) = (starter.cluster.clone(), starter.context.clone());
         let leaving = starter.leaving.clone();
-        let watch = cluster.watch([Topic::Service(Folded::new(&upstream.config.service))]);
+        let targets = upstream.config.targets();
+        let watch =
+            cluster.watch(targets.iter().map(|it| Topic::Service(Folded::new(&it.service))));
         let mut endpoint_watch =
             EndpointWatch { upstream, cluster, context, leaving, replaced, watch, last: None };
         endpoint_watch.refresh();
@@ -125,7 +127,7 @@ impl EndpointWatch {
     /// Keeps the instances of this agent's own node. A stopping agent removes its node from the
     /// catalog, but the apps on it still run and have to find each other.
     fn keep_own(&self, instances: &mut Instances) {
-        let own = |(_, endpoint): &(Distance, Endpoint)| {
+        let own = |(_, endpoint): &(Tier, Endpoint)| {
             endpoint.node.eq_ignore_ascii_case(self.cluster.name().as_str())
         };
         instances.endpoints.retain(|endpoint| !own(endpoint));
@@ -145,20 +147,23 @@ pub(crate) fn healthy_instances(
     if !synced {
         return None;
     }
-    let is_denied = !state.holds_service(&upstream.service);
-    let mut instances = Instances { is_denied, ..Instances::default() };
-    for view in state.instances(&upstream.service) {
-        if upstream.tag.as_ref().is_some_and(|tag| !view.instance.def.has_tag(tag)) {
-            continue;
-        }
-        let distance = distance(own, view.locality());
-        if let Some(count) = instances.registered.get_mut(distance as usize) {
-            *count += 1;
-        }
-        if view.health() != Health::Critical
-            && let Some(endpoint) = view.endpoint()
-        {
-            instances.endpoints.push((distance, endpoint));
+    let targets = upstream.targets();
+    let denied = targets.iter().find(|target| !state.holds_service(&target.service)).cloned();
+    let mut instances = Instances { denied, ..Instances::default() };
+    for (priority, target) in targets.iter().enumerate() {
+        for view in state.instances(&target.service) {
+            let def = &view.instance.def;
+            let is_listed = targets.iter().take(priority).any(|earlier| earlier.contains(def));
+            if is_listed || !target.matches_tags(def) {
+                continue;
+            }
+            let tier = Tier { priority, distance: distance(own, view.locality()) };
+            *instances.registered.entry(tier).or_default() += 1;
+            if view.health() != Health::Critical
+                && let Some(endpoint) = view.endpoint()
+            {
+                instances.endpoints.push((tier, endpoint));
+            }
         }
     }
     Some(instances)
@@ -183,10 +188,17 @@ pub(crate) fn subject(label: &str) -> String {
 fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard) {
     let service = &upstream.label;
     let subject = subject(service);
-    let count = instances.endpoints.len();
-    if instances.is_denied {
+    let priorities = instances.endpoints.iter().map(|(tier, _)| tier.priority);
+    let count = priorities.clone().filter(|priority| *priority == 0).count();
+    let fallback =
+        priorities.min().and_then(|min| upstream.config.fallback.get(min.checked_sub(1)?));
+    if let Some(service) = &instances.denied {
         tracing::error!(%service, "{}", Failure::NotHeld);
         status_board.set(&subject, Level::Failed, format!("{} {service}", Failure::NotHeld));
+    } else if let Some(fallback) = fallback {
+        tracing::warn!(%service, %fallback, "upstream has no healthy instance, and uses a fallback");
+        let text = format!("no healthy instance of {service}: traffic goes to {fallback}");
+        status_board.set(&subject, Level::Warning, text);
     } else if count == 0 {
         tracing::warn!(%service, "upstream has no healthy instance");
         status_board.set(&subject, Level::Warning, format!("no healthy instance of {service}"));

@@ -1,6 +1,7 @@
 //! Connections to one instance that requests can use.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ struct Connections {
     shared: Vec<Arc<Http2Connection>>,
     /// The instance has been removed, so no connection is kept any more.
     is_retired: bool,
+    /// No connection is older than this. None without a maximum age.
+    renewed: Option<Instant>,
 }
 
 struct IdleStream {
@@ -57,12 +60,14 @@ impl Pool {
         }
     }
 
-    /// Keeps a connection. The instance closes it after `idle_timeout`, if that is set.
-    pub(crate) fn put(&self, now: Instant, stream: Stream, idle_timeout: Option<Duration>) {
+    /// Keeps a connection that a request has `used`. The instance closes it after `idle_timeout`, if
+    /// that is set.
+    pub(crate) fn put(&self, used: Range<Instant>, stream: Stream, idle_timeout: Option<Duration>) {
         let max_idle_time = idle_timeout.map(|timeout| timeout - CLOSE_MARGIN.min(timeout / 2));
         let mut connections = self.0.lock();
-        if !connections.is_retired && connections.idle.len() < limits::POOL_IDLE {
-            connections.idle.push_back(IdleStream { stream, since: now, max_idle_time });
+        let is_aged = connections.renewed.is_some_and(|renewed| used.start < renewed);
+        if !connections.is_retired && !is_aged && connections.idle.len() < limits::POOL_IDLE {
+            connections.idle.push_back(IdleStream { stream, since: used.end, max_idle_time });
         }
     }
 
@@ -91,6 +96,16 @@ impl Pool {
     pub(crate) fn clear_idle(&self) {
         let idle = std::mem::take(&mut self.0.lock().idle);
         drop(idle);
+    }
+
+    /// Gives up all connections if the oldest may have reached `max_age`. Their requests continue.
+    pub(crate) fn renew(&self, max_age: Duration) {
+        let mut connections = self.0.lock();
+        if connections.renewed.is_none_or(|renewed| renewed.elapsed() >= max_age) {
+            connections.renewed = Some(Instant::now());
+            connections.idle.clear();
+            connections.shared.clear();
+        }
     }
 
     /// Closes all connections once their requests have ended, and keeps none from now on.

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::endpoint::{EndpointTarget, WeightedTarget};
 use super::{Preference, Upstream};
-use crate::balance::{InFlight, LocalitySet, Policy};
+use crate::balance::{InFlight, LocalitySet, Policy, PrioritySet};
 use crate::config::HashOn;
 use crate::message::failure::Failure;
 use crate::message::hash_key::HashKey;
@@ -23,6 +23,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How many cookies are tried for a new session.
 const COOKIE_DRAWS: usize = 32;
 
+/// A difference between failure rates that is too large to be noise.
+const CLEAR_FAILURE_EXCESS: f32 = 0.2;
+
 /// What decides which instances a request may get.
 #[derive(Clone, Default)]
 pub(crate) struct Choice {
@@ -30,6 +33,7 @@ pub(crate) struct Choice {
     pub tried: Vec<Arc<EndpointTarget>>,
     /// The instance with which the client has a connection of its own.
     pub pinned: Option<Arc<EndpointTarget>>,
+    pub is_queued: bool,
 }
 
 /// The result of a pick. None: all instances were tried.
@@ -80,7 +84,7 @@ impl Upstream {
                 return Err(Failure::Busy);
             }
             let (sender, receiver) = oneshot::channel();
-            waiting.push_back((choice.clone(), sender));
+            waiting.push_back((Choice { is_queued: true, ..choice.clone() }, sender));
             receiver
         };
         let waiting = async {
@@ -111,7 +115,7 @@ impl Upstream {
                 waiting.remove(position);
             } else if let Some(pick) = self.try_pick(choice) {
                 served.extend(waiting.remove(position).map(|(_, sender)| (sender, pick)));
-            } else if self.has_capacity() {
+            } else if choice.is_restricted() && self.has_capacity() {
                 // This client waits for a certain instance.
                 position += 1;
             } else {
@@ -182,35 +186,75 @@ impl Upstream {
         })))
     }
 
-    /// Applies the balancing policy. A sticky session gets its instance even if that is busy: other
-    /// clients' load must not move it.
+    /// Applies the balancing policy to the first priority that has a usable instance. Returns none
+    /// if those are busy. A sticky session gets its instance even then: other clients' load must not
+    /// move it.
     fn choose<'s>(
         &self,
-        set: &'s LocalitySet<WeightedTarget>,
+        set: &'s PrioritySet<WeightedTarget>,
         choice: &Choice,
         now: Duration,
     ) -> Option<&'s Arc<EndpointTarget>> {
         let Preference { key, repeatable } = choice.preference;
         let is_sticky = key.is_some() && self.config.balance == Policy::RingHash;
-        let is_available = |member: &WeightedTarget| {
-            choice.is_untried(&member.target) && (is_sticky || self.is_free(&member.target))
-        };
-        let is_working = |member: &WeightedTarget| {
-            member.target.health.accepts(now, repeatable == Repeatable::Safe)
-        };
-        let mut rng = rand::rng();
-        let picked = set.pick(now, key, &mut rng, |one| is_available(one) && is_working(one));
         // An ejected instance is better than none, but not better than a busy one.
-        let fallback = || {
-            let is_busy =
-                set.members().any(|one| choice.is_untried(&one.target) && is_working(one));
-            if is_busy { None } else { set.pick(now, key, &mut rng, is_available) }
-        };
-        picked.or_else(fallback).map(|member| &member.target)
+        for allows_ejected in [false, true] {
+            let is_usable = |WeightedTarget { target, .. }: &WeightedTarget| {
+                // A request serves as one trial at most, or trials would use up its retries.
+                let is_working = if choice.tried.is_empty() {
+                    target.health.accepts(now, repeatable == Repeatable::Safe)
+                } else {
+                    !target.health.is_out(now)
+                };
+                choice.is_untried(target) && (is_working || allows_ejected)
+            };
+            for level in set.levels() {
+                if self.is_limited() && !is_sticky && level.members().any(is_usable) {
+                    let picked = self.choose_free(level, choice.is_queued, now, is_usable)?;
+                    return Some(&picked.target);
+                }
+                if let Some(picked) = level.pick(now, key, &mut rand::rng(), is_usable) {
+                    return Some(&picked.target);
+                }
+            }
+        }
+        None
+    }
+
+    /// Picks an instance below `max_requests`. One that fails quickly always is, so it gets its share
+    /// of the arriving requests, but none of those that find their instance busy.
+    fn choose_free<'s>(
+        &self,
+        level: &'s LocalitySet<WeightedTarget>,
+        is_queued: bool,
+        now: Duration,
+        is_usable: impl Fn(&WeightedTarget) -> bool,
+    ) -> Option<&'s WeightedTarget> {
+        let mut rng = rand::rng();
+        let usable = level.members().filter(|one| one.weight > 0 && is_usable(one));
+        let max_rate = usable.map(|one| one.target.load.failure_rate()).fold(1.0, f32::min)
+            + CLEAR_FAILURE_EXCESS;
+        let is_failing = |one: &WeightedTarget| one.target.load.failure_rate() > max_rate;
+        if !is_queued
+            && level.members().any(is_failing)
+            && let Some(drawn) = level.pick(now, None, &mut rng, &is_usable)
+            && self.is_free(&drawn.target)
+        {
+            return Some(drawn);
+        }
+        let is_available =
+            |one: &WeightedTarget| is_usable(one) && self.is_free(&one.target) && !is_failing(one);
+        // A pick in vain would skip turns of round robin.
+        level.members().any(is_available).then(|| level.pick(now, None, &mut rng, is_available))?
     }
 }
 
 impl Choice {
+    /// Returns whether a request behind this one may get an instance that this one cannot.
+    fn is_restricted(&self) -> bool {
+        self.preference.key.is_some() || self.pinned.is_some() || !self.tried.is_empty()
+    }
+
     pub(crate) fn is_untried(&self, target: &Arc<EndpointTarget>) -> bool {
         !self.tried.iter().any(|tried| Arc::ptr_eq(tried, target))
     }

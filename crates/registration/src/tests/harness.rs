@@ -29,6 +29,7 @@ pub(super) fn config(services: Vec<(ServiceDef, Vec<CheckDef>)>) -> Config {
         services,
         checks: Vec::new(),
         peer_port: 8300,
+        check_tls: Vec::new(),
         exec_checks: false,
         data_dir: None,
     }

@@ -100,8 +100,8 @@ impl<'t> Machine<'t> {
     }
 
     /// Runs the file. Returns the text, or the line that failed.
-    pub(super) fn run(&mut self) -> Result<Builder, (usize, Stop)> {
-        let result = self.template(&self.tree.main, Value::Nil);
+    pub(super) fn run(&mut self, dot: Value) -> Result<Builder, (usize, Stop)> {
+        let result = self.template(&self.tree.main, dot);
         for map in self.changed.take() {
             let entries = std::mem::take(&mut *map.entries.borrow_mut());
             drop(entries);
@@ -117,7 +117,7 @@ impl<'t> Machine<'t> {
         let mut nested = Machine::new(tree, self.session, "", false);
         nested.fuel = self.fuel;
         nested.regexes = std::mem::take(&mut self.regexes);
-        let result = nested.run();
+        let result = nested.run(Value::Nil);
         self.fuel = nested.fuel;
         self.regexes = nested.regexes;
         result.map(Builder::into_value).map_err(|(_, stop)| stop)

@@ -64,7 +64,8 @@ export function instancesOf({ service, instances }) {
     if (instance.state === "ejected") return { ...instance, isBalanced: true };
     const checkState = checked?.state === "warning" ? "warning" : "passing";
     const state = instance.recent_errors > 0 ? "errors" : checkState;
-    return { ...instance, isBalanced: true, state, reason: checked?.reason };
+    const isIdleFallback = instance.state === "fallback" && !instance.rate;
+    return { ...instance, isBalanced: true, isIdleFallback, state, reason: checked?.reason };
   });
   const excluded = [...catalog.values()].filter(({ state }) => ["critical", "maintenance"].includes(state));
   return [...balanced, ...excluded];
@@ -84,9 +85,9 @@ function targetsOf(upstream, max) {
   return [...instances.slice(0, named), ...groups];
 }
 
-function edge({ state, rate = 0, isBalanced }, index, count, totalRate) {
+function edge({ state, rate = 0, isBalanced, isIdleFallback }, index, count, totalRate) {
   const y = index + 0.5;
-  const isUsed = isBalanced && state !== "ejected";
+  const isUsed = isBalanced && !isIdleFallback && state !== "ejected";
   return svg("path", {
     class: `${STATE_LEVELS[state]}${isUsed ? "" : " unused"}`,
     d: `M0,${count / 2}C5,${count / 2} 5,${y} 10,${y}`,

@@ -95,13 +95,16 @@ impl Session {
     /// Returns false if a reload has given the listener other instances.
     pub(super) fn serves(&self, current: &Arc<Upstream>) -> bool {
         Arc::ptr_eq(&self.upstream, current)
-            || self.upstream.config.has_same_instances(&current.config)
+            || current.config.keeps_instances_of(&self.upstream.config)
     }
 
     /// Returns whether the client's next datagram should go to a newly picked instance.
     pub(super) fn should_move(&self, current: &Upstream) -> bool {
         let instances = current.len();
-        instances > 0 && (self.has_failed() || self.target.has_departed())
+        instances > 0
+            && (self.has_failed()
+                || self.target.has_departed()
+                || current.is_outranked(&self.target))
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -171,7 +174,7 @@ impl Session {
         tokio::select! {
             () = self.forward_replies(&listener, &mut unsent) => {}
             () = self.until_idle() => {}
-            _ = self.upstream.closing(&self.target, begun) => {}
+            _ = self.upstream.closing_or_aged(&self.target, begun) => {}
             () = self.closed.begun() => {}
         }
         self.close();

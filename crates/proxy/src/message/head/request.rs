@@ -334,7 +334,7 @@ impl<'i> RequestLine<'i> {
 }
 
 /// Returns whether this is a host with an optional port (RFC 9110, section 7.2).
-fn is_valid_host(value: &[u8]) -> bool {
+pub(super) fn is_valid_host(value: &[u8]) -> bool {
     let is_allowed =
         |byte: &u8| byte.is_ascii_alphanumeric() || b".:-_[]~%!$&'()*+,;=".contains(byte);
     let mut parts = value.rsplitn(2, |byte| *byte == b':');

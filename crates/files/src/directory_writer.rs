@@ -1,0 +1,138 @@
+//! Brings a directory in line with a layout: stages its files, checks them, and replaces the old ones.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use remora_lifecycle::Shutdown;
+use remora_model::limits;
+use remora_state::State;
+
+use super::atomic_write::RequiredAttributes;
+use super::config::{Argv, Attributes};
+use super::directory::{Directory, StagedUpdate, UpdateResult};
+use super::error::WriteError;
+use super::layout::{Layout, LayoutError};
+use super::pending_reload::PendingReload;
+use super::watch_loop::RunResult;
+use super::{command, writers};
+
+pub(super) struct DirectoryWriter {
+    pub(super) root: PathBuf,
+    pub(super) attributes: Attributes,
+    pub(super) check: Option<Argv>,
+    /// The reload mark, created before a file changes.
+    pub(super) pending_reload: Option<PendingReload>,
+    /// Directory for content that waits for its check. `None` if there is no check.
+    pub(super) scratch_dir: Option<PathBuf>,
+    /// Opened by the first run, and again after one that was interrupted.
+    pub(super) directory: Option<Directory>,
+}
+
+impl DirectoryWriter {
+    pub(super) fn files(&self) -> Vec<PathBuf> {
+        self.directory.as_ref().map(Directory::files).unwrap_or_default()
+    }
+
+    /// Returns the number of changed files with the result, or `None` if `stop` began before the
+    /// checks had ended. `layout` may block. Messages call what it refuses a `noun`.
+    pub(super) async fn update(
+        &mut self,
+        state: &State,
+        layout: impl FnOnce() -> Layout + Send + 'static,
+        noun: &str,
+        stop: &Shutdown,
+    ) -> Option<(u64, RunResult)> {
+        let (directory, mut prepared) = match self.prepare(state, layout).await {
+            Ok(prepared) => prepared,
+            Err(error) => return Some((0, RunResult::Failed(error.to_string()))),
+        };
+        let refused = std::mem::take(&mut prepared.refused);
+        stop.or(self.check(&mut prepared)).await?;
+        let finished = match self.finish(directory, prepared).await {
+            Ok(finished) => finished,
+            Err(error) => return Some((0, RunResult::Failed(error.to_string()))),
+        };
+        let UpdateResult { written, removed, .. } = finished;
+        if written + removed > 0 {
+            tracing::info!(directory = %self.root.display(), written, removed, "files updated");
+        }
+        Some((written + removed, run_result(&finished, &refused, noun)))
+    }
+
+    async fn prepare(
+        &mut self,
+        state: &State,
+        layout: impl FnOnce() -> Layout + Send + 'static,
+    ) -> Result<(Directory, StagedUpdate), WriteError> {
+        let cluster = format!("{:032x}", state.identity().cluster);
+        let (root, attributes) = (self.root.clone(), self.attributes.clone());
+        let (scratch_dir, directory) = (self.scratch_dir.clone(), self.directory.take());
+        writers::run(move || {
+            let required = RequiredAttributes::find(&attributes)?;
+            let directory = match directory {
+                Some(directory) => directory,
+                None => Directory::open(&root, scratch_dir)?,
+            };
+            let prepared = directory.prepare(cluster, layout(), required);
+            Ok((directory, prepared))
+        })
+        .await?
+    }
+
+    /// Runs the check command, and drops the files that it rejects.
+    async fn check(&self, prepared: &mut StagedUpdate) {
+        let Some(check) = &self.check else { return };
+        for (file, staged) in std::mem::take(&mut prepared.staged) {
+            match command::run(check, Some(staged.path()), limits::CHECK_TIMEOUT).await {
+                Ok(_) => prepared.staged.push((file, staged)),
+                Err(error) => {
+                    prepared.problems.push(format!("the check refused {file:?}: {error}"));
+                }
+            }
+        }
+    }
+
+    async fn finish(
+        &mut self,
+        mut directory: Directory,
+        prepared: StagedUpdate,
+    ) -> Result<UpdateResult, WriteError> {
+        let pending_reload = self.pending_reload.clone();
+        let (directory, finished) = writers::run(move || {
+            let finished = directory.finish(prepared, pending_reload.as_ref());
+            (directory, finished)
+        })
+        .await?;
+        self.directory = Some(directory);
+        Ok(finished)
+    }
+}
+
+fn run_result(
+    finished: &UpdateResult,
+    refused: &BTreeMap<String, LayoutError>,
+    noun: &str,
+) -> RunResult {
+    if let Some(first) = finished.problems.first() {
+        return RunResult::Failed(and_more(first, finished.problems.len()));
+    }
+    if finished.kept {
+        let text = format!("no {noun}s to write: the files of the previous cluster are kept");
+        return RunResult::Warned(text);
+    }
+    if let Some((key, why)) = refused.first_key_value() {
+        let first = format!("the {noun} {key:?} is not written: {why}");
+        return RunResult::Warned(and_more(&first, refused.len()));
+    }
+    if let Some(why) = finished.in_place {
+        return RunResult::Warned(format!("a file was written in place, not replaced: {why}"));
+    }
+    RunResult::Done
+}
+
+pub(super) fn and_more(first: &str, count: usize) -> String {
+    match count.saturating_sub(1) {
+        0 => first.to_owned(),
+        more => format!("{first} (and {more} more)"),
+    }
+}

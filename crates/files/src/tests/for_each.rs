@@ -1,0 +1,100 @@
+//! Several files from one template.
+
+use remora_render::Engine;
+
+use super::{World, until};
+use crate::{ForEachSpec, TemplateSpec};
+
+fn template(world: &World, list: &str, file_name: &str, contents: &str) -> TemplateSpec {
+    let for_each = Some(ForEachSpec { list: list.into(), file_name: file_name.into() });
+    TemplateSpec { for_each, ..world.template(contents, "d") }
+}
+
+#[tokio::test]
+async fn files_follow_their_entries_with_one_reload_and_spare_all_others() {
+    for (engine, contents) in
+        [(Engine::Jinja, "{{ item.value }}"), (Engine::ConsulTemplate, "{{ key . }}")]
+    {
+        let mut world = World::new();
+        std::fs::create_dir(world.path("d")).unwrap();
+        world.write("d/mine.conf", "untouched");
+        for name in ["a", "b", "mine", "off"] {
+            world.put(&format!("sites/{name}"), name).await;
+        }
+        let mut spec =
+            template(&world, "ls('sites') if item.value != 'off'", "{{ item.key }}.conf", contents);
+        spec.syntax.engine = engine;
+        spec.reload = Some(world.logs_into("log"));
+        world.start(vec![spec.clone()], vec![]);
+        until("all is reloaded", || {
+            world.names_in("d") == [".remora-files", "a.conf", "b.conf", "mine.conf"]
+        })
+        .await;
+        assert_eq!((world.read("d/b.conf").as_str(), world.lines_of("log")), ("b", 1));
+        world.stop().await;
+        world.delete("sites/a").await;
+        world.delete("sites/mine").await;
+        world.start(vec![spec], vec![]);
+        until("a is removed", || world.names_in("d") == [".remora-files", "b.conf", "mine.conf"])
+            .await;
+        assert_eq!((world.read("d/mine.conf").as_str(), world.lines_of("log")), ("untouched", 2));
+    }
+}
+
+#[tokio::test]
+async fn no_name_leaves_the_directory() {
+    let world = World::new();
+    std::fs::create_dir(world.path("d")).unwrap();
+    std::os::unix::fs::symlink("..", world.path("d/link")).unwrap();
+    let list = format!(
+        "['../x', 'a/../../x', {:?}, 'link/x', '', '.remora-files', 'ok']",
+        world.path("x")
+    );
+    world.start(vec![template(&world, &list, "{{ item }}", "1")], vec![]);
+    world.rendered().await;
+    assert_eq!(world.names_in(""), ["d"]);
+    assert_eq!(world.names_in("d"), [".remora-files", "link", "ok"]);
+    assert!(world.status("d").1.ends_with("(and 5 more)"), "{:?}", world.status("d"));
+}
+
+#[tokio::test]
+async fn an_entry_that_cannot_be_rendered_keeps_its_file_and_delays_no_other() {
+    let world = World::new();
+    let list = "key('list').split()";
+    let spec = template(&world, list, "{{ key(item ~ '/name') }}", "{{ 6 // (key(item) | int) }}");
+    let keys = [
+        ("list", "a b"),
+        ("a", "6"),
+        ("a/name", "a"),
+        ("b", "6"),
+        ("b/name", "b"),
+        ("c/name", "a"),
+    ];
+    let files = world.start(vec![spec], vec![]);
+    for (key, value, problem) in [
+        ("a", Some("0"), "\"a\": "),
+        ("a", None, "waiting for the key \"a\""),
+        ("a/name", None, "waiting for the key \"a/name\""),
+        ("list", Some("a b c"), "of both \"a\" and \"c\""),
+        ("list", None, "waiting for the key \"list\""),
+    ] {
+        for (key, value) in keys {
+            world.put(key, value).await;
+        }
+        until("all is written", || world.status("d").1 == "up to date" && world.read("d/b") == "1")
+            .await;
+        match value {
+            Some(value) => world.put(key, value).await,
+            None => world.delete(key).await,
+        }
+        until(problem, || world.status("d").1.contains(problem)).await;
+        if (key, value) != ("list", None) {
+            world.put("b", "2").await;
+            until("b changes", || world.read("d/b") == "3").await;
+            world.write("d/b", "edited");
+            files.renders().repair();
+            until("b is restored", || world.read("d/b") == "3").await;
+        }
+        assert_eq!(world.read("d/a"), "1", "{problem}");
+    }
+}
