@@ -332,6 +332,7 @@ mod tests {
             ("fallback: [{ tag: v1 }]", "fallback: v1.db is never used"),
             ("fallback: [{ service: '*' }]", "fallback: \"*\" is not a service"),
             ("host: http://a", "host: \"http://a\" is not"),
+            ("host: 'a:99999'", "host: \"a:99999\" is not"),
             ("host: user@a", "host: \"user@a\" is not"),
             ("set_headers: { Host: a }", "set_headers: \"Host\" has its own setting"),
             ("set_headers: { a: \"1\\r\\nb: 2\" }", "set_headers: the value of \"a\""),

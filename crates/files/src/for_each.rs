@@ -100,7 +100,7 @@ impl Templates {
         batch: &mut Batch,
     ) -> Option<Layout> {
         let (items, listing) = self.each.list(state, &self.environment, host);
-        batch.add("for_each", listing)?;
+        self.add_guarded("for_each", listing, state, batch)?;
         let mut layout = Layout::default();
         let mut named: BTreeMap<String, Vec<Item>> = BTreeMap::new();
         for item in items {
@@ -120,6 +120,8 @@ impl Templates {
             } else if let Some(text) = self.render_file(&name, &items, state, host, batch) {
                 layout.files.insert(name, text.into());
             } else {
+                // One of the entries may have its file under an earlier name.
+                layout.is_partial |= items.len() > 1;
                 layout.held.insert(name);
             }
             batch.check_limits()?;
@@ -143,6 +145,17 @@ impl Templates {
             return None;
         }
         let rendering = self.content.render_item(items.first()?, state, &self.environment, host);
+        self.add_guarded(name, rendering, state, batch)
+    }
+
+    /// Like [`Batch::add`], but withholds a text that was rendered from too few instances.
+    fn add_guarded(
+        &self,
+        name: &str,
+        rendering: Rendering,
+        state: &State,
+        batch: &mut Batch,
+    ) -> Option<Vec<u8>> {
         let shortage = missing_instances(self.min_instances, &rendering.reads, state);
         let text = batch.add(name, rendering)?;
         let Some(shortage) = shortage else { return Some(text) };
@@ -154,6 +167,10 @@ impl Templates {
 impl FileJob for ForEachJob {
     fn destinations(&self) -> Vec<PathBuf> {
         self.writer.files()
+    }
+
+    fn writes_partially(&self) -> bool {
+        true
     }
 
     fn may_name_instances(&self) -> bool {

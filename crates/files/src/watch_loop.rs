@@ -52,6 +52,11 @@ pub(super) trait FileJob: Send + 'static {
     /// Returns the files that this job keeps up to date.
     fn destinations(&self) -> Vec<PathBuf>;
 
+    /// Returns whether a run that waits or fails still writes some of the destinations.
+    fn writes_partially(&self) -> bool {
+        false
+    }
+
     /// Returns true if a file exists already. It may contain this agent's own instances.
     fn may_name_instances(&self) -> bool;
 }
@@ -113,7 +118,7 @@ pub(super) struct Runner {
     pub(super) update: Option<OpenUpdate>,
     pub(super) render: Arc<Render>,
     pub(super) stop: Shutdown,
-    /// Empty while the status board has another problem to show.
+    /// Empty while no file is up to date.
     pub(super) destinations: Destinations,
 }
 
@@ -147,7 +152,7 @@ impl Runner {
             let Some(report) = job.act(&state, &stop).await else { return };
             self.metrics.durations.observe(begun.elapsed().as_secs_f64());
             self.destinations = Destinations::default();
-            if report.result.outdated().is_none() {
+            if report.result.outdated().is_none() || job.writes_partially() {
                 let paths = job.destinations();
                 self.destinations =
                     writers::run(|| Destinations::of(paths)).await.unwrap_or_default();
@@ -256,7 +261,10 @@ impl Runner {
                     let path = path.display();
                     let text = format!("{path} was edited or deleted: `remora reload` restores it");
                     tracing::warn!(subject = self.subject, "{text}");
-                    self.status_board.set(&self.subject, Level::Warning, text);
+                    let is_failed = matches!(report.result, RunResult::Failed(_));
+                    let level = if is_failed { Level::Failed } else { Level::Warning };
+                    let other = report.result.outdated().map(|it| it.reason + "; ");
+                    self.status_board.set(&self.subject, level, other.unwrap_or_default() + &text);
                     is_reported = true;
                     continue;
                 }

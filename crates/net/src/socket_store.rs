@@ -13,7 +13,7 @@ use std::{env, io};
 
 use listenfd::ListenFd;
 use parking_lot::Mutex;
-use socket2::{SockRef, Type};
+use socket2::{Domain, SockRef, Type};
 use tokio::net::TcpListener;
 
 use remora_lifecycle::process::NamedSocket;
@@ -94,6 +94,7 @@ fn take_socket(passed: &mut ListenFd, i: usize) -> Option<OwnedFd> {
     tcp.or_else(|| Some(passed.take_udp_socket(i).ok()??.into()))
         .or_else(|| Some(passed.take_unix_listener(i).ok()??.into()))
         .or_else(|| Some(passed.take_unix_datagram(i).ok()??.into()))
+        .or_else(|| passed.take_custom(i, Domain::UNIX.into(), Type::SEQPACKET.into(), "").ok()?)
 }
 
 fn tcp_address(named: &NamedSocket) -> Option<SocketAddr> {

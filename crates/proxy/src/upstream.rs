@@ -66,7 +66,7 @@ pub(crate) struct Upstream {
 struct InstanceSet {
     /// None until the agent has received the state.
     current: ArcSwapOption<PrioritySet<WeightedTarget>>,
-    /// The set has had an instance.
+    /// Clients need not wait for the first checks of a starting agent.
     settled: AtomicBool,
     /// This agent may not read the service.
     denied: AtomicBool,
@@ -220,6 +220,14 @@ impl Upstream {
         connected
     }
 
+    /// Returns whether the instance can be ejected only because the upstream has a fallback.
+    pub(crate) fn ejection_needs_fallback(&self, target: &EndpointTarget) -> bool {
+        let set = self.set.current.load();
+        let mut levels = set.iter().flat_map(|set| set.levels());
+        !self.config.fallback.is_empty()
+            && levels.any(|it| contains(it, target) && is_at_ejection_limit(it, target, self.now()))
+    }
+
     /// Ejects an instance for a while because its requests fail, unless too many instances are
     /// ejected already and no fallback can take their traffic.
     pub(crate) fn eject(&self, target: &EndpointTarget, reason: &str) {
@@ -230,9 +238,7 @@ impl Upstream {
         let Some(level) = levels.find(|level| contains(level, target)) else { return };
         let has_fallback =
             levels.flat_map(LocalitySet::members).any(|one| !one.target.health.is_out(now));
-        let others = level.members().filter(|other| !std::ptr::eq(&*other.target, target));
-        let ejected = others.filter(|other| other.target.health.is_out(now)).count();
-        if !has_fallback && ejected >= most_ejected(level.members().count()) {
+        if !has_fallback && is_at_ejection_limit(level, target, now) {
             return;
         }
         let Some(period) = target.health.eject(now) else { return };
@@ -274,7 +280,12 @@ impl Upstream {
         let (policy, registered) = (self.config.balance, &instances.registered);
         let set = PrioritySet::new(policy, choices.collect(), registered, rand::random());
         self.meter.endpoints.set(i64::try_from(set.len()).unwrap_or(i64::MAX));
-        self.set.settled.fetch_or(!set.is_empty(), Ordering::Relaxed);
+        // At the start, a fallback may only have been checked sooner than the upstream's own target.
+        let has_own =
+            set.levels().any(|level| level.priority == 0 && level.members().next().is_some());
+        if has_own || !self.config.fallback.is_empty() {
+            self.set.settled.store(has_own, Ordering::Relaxed);
+        }
         self.set.denied.store(instances.denied.is_some(), Ordering::Relaxed);
         self.set.current.store(Some(Arc::new(set)));
         self.serve_queue();
@@ -291,4 +302,14 @@ impl Upstream {
 fn contains(level: &LocalitySet<WeightedTarget>, target: &EndpointTarget) -> bool {
     let key = EndpointKey::of(&target.endpoint);
     level.members().any(|member| EndpointKey::of(&member.target.endpoint) == key)
+}
+
+fn is_at_ejection_limit(
+    level: &LocalitySet<WeightedTarget>,
+    target: &EndpointTarget,
+    now: Duration,
+) -> bool {
+    let others = level.members().filter(|other| !std::ptr::eq(&*other.target, target));
+    others.filter(|other| other.target.health.is_out(now)).count()
+        >= most_ejected(level.members().count())
 }

@@ -103,7 +103,12 @@ fn with_ejections(label: &str, rows: &[&UpstreamInstance], nodes: &mut Nodes) ->
     let ejected: Vec<_> = instances.values().flatten().collect();
     let first = ejected.first()?;
     let level = if ejected.len() == instances.len() { Level::Critical } else { Level::Warning };
-    let summary = format!("{} of {} ejected", ejected.len(), count(instances.len(), "instance"));
+    let mut summary =
+        format!("{} of {} ejected", ejected.len(), count(instances.len(), "instance"));
+    let has = |state| rows.iter().any(|row| row.state == state);
+    if has("fallback") && !has("ok") {
+        summary += ": traffic goes to a fallback";
+    }
     let problem = Problem {
         command: remora_command(&["upstreams"], label),
         ..Problem::new(level, Kind::Upstream, label, summary)

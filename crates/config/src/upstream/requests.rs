@@ -91,10 +91,15 @@ fn grpc_error(name: &str) -> Result<&'static str, Invalid> {
     })
 }
 
+fn is_host_and_port(authority: Authority) -> bool {
+    let port = authority.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
+    !authority.host().is_empty() && authority == format!("{}{port}", authority.host())
+}
+
 pub(super) fn header_rules(section: &UpstreamSection) -> Result<HeaderRules, Invalid> {
     let UpstreamSection { host, set_headers, remove_headers, .. } = section.clone();
     if let Some(host) = host.as_ref().filter(|host| *host != INSTANCE_HOST)
-        && (host.parse::<Authority>().is_err() || host.contains('@'))
+        && !host.parse().is_ok_and(is_host_and_port)
     {
         return Err(("host", format!("{host:?} is not HOST, HOST:PORT or \"{INSTANCE_HOST}\"")));
     }

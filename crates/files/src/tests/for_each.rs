@@ -76,6 +76,7 @@ async fn an_entry_that_cannot_be_rendered_keeps_its_file_and_delays_no_other() {
         ("a", None, "waiting for the key \"a\""),
         ("a/name", None, "waiting for the key \"a/name\""),
         ("list", Some("a b c"), "of both \"a\" and \"c\""),
+        ("a/name", Some("b"), "of both \"a\" and \"b\""),
         ("list", None, "waiting for the key \"list\""),
     ] {
         for (key, value) in keys {
@@ -88,7 +89,7 @@ async fn an_entry_that_cannot_be_rendered_keeps_its_file_and_delays_no_other() {
             None => world.delete(key).await,
         }
         until(problem, || world.status("d").1.contains(problem)).await;
-        if (key, value) != ("list", None) {
+        if ![("list", None), ("a/name", Some("b"))].contains(&(key, value)) {
             world.put("b", "2").await;
             until("b changes", || world.read("d/b") == "3").await;
             world.write("d/b", "edited");
@@ -97,4 +98,24 @@ async fn an_entry_that_cannot_be_rendered_keeps_its_file_and_delays_no_other() {
         }
         assert_eq!(world.read("d/a"), "1", "{problem}");
     }
+}
+
+#[tokio::test]
+async fn a_deleted_file_is_reported_beside_an_entry_that_waits() {
+    let world = World::new();
+    world.put("a", "1").await;
+    world.start(vec![template(&world, "['a', 'b']", "{{ item }}", "{{ key(item) }}")], vec![]);
+    until("b waits", || world.status("d").1.contains("waiting for the key")).await;
+    std::fs::remove_file(world.path("d/a")).unwrap();
+    until("a is reported", || world.status("d").1.contains("d/a was edited or deleted")).await;
+    assert!(world.status("d").1.contains("waiting for the key"));
+}
+
+#[tokio::test]
+async fn min_instances_guards_the_list() {
+    let world = World::new();
+    let mut spec = template(&world, "service('web')", "{{ item.id }}", "1");
+    spec.guard.min_instances = 1;
+    world.start(vec![spec], vec![]);
+    until("the list waits", || world.status("d").1.starts_with("\"for_each\": ")).await;
 }

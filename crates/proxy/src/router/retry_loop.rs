@@ -195,6 +195,13 @@ impl<C: Client> Search<'_, '_, C> {
             Outcome::Bad if exchange.has_passed_close() || exchange.has_client_stalled(attempt) => {
                 Outcome::Neutral
             }
+            // One client that triggers a bug must not send all others to the fallback.
+            Outcome::Bad
+                if !(502..=504).contains(&response.status)
+                    && exchange.upstream.ejection_needs_fallback(&attempt.picked.target) =>
+            {
+                Outcome::Refused
+            }
             Outcome::Good if response.has_body => Outcome::Open,
             Outcome::Good => grpc_status.map_or(Outcome::Good, Outcome::of_grpc_status),
             outcome => outcome,

@@ -92,3 +92,19 @@ async fn an_active_udp_client_returns() {
         apps.push(app);
     }
 }
+
+#[tokio::test]
+async fn only_unavailability_ejects_the_last_instance() {
+    for (status, is_ejected) in [(500, false), (503, true)] {
+        let harness = Harness::of(with_fallback(http_config())).await;
+        let response = format!("HTTP/1.1 {status} No\r\nContent-Length: 0\r\n\r\n");
+        let app = App::serving("one", move |_| response.clone()).await;
+        harness.register("one", "127.0.0.1", app.addr.port(), 1).await;
+        let _second = add(&harness, "second").await;
+        harness.wait_for_instances(2).await;
+        for _ in 0..10 {
+            harness.get("/").await;
+        }
+        assert_eq!(harness.ejection_reason("one").is_some(), is_ejected, "{status}");
+    }
+}

@@ -150,3 +150,19 @@ async fn an_aged_tunnel_is_reset_and_an_aged_http2_client_is_sent_away() {
     let (_sender, connection) = h2::client::handshake(stream).await.unwrap();
     let _ = soon(connection).await;
 }
+
+#[tokio::test]
+async fn the_host_of_an_ipv6_instance_has_brackets() {
+    let headers = HeaderRules { host: Some(INSTANCE_HOST.into()), ..HeaderRules::default() };
+    let harness = Harness::of(UpstreamConfig { headers, ..http_config() }).await;
+    let app = TcpListener::bind("127.0.0.10:0").await.unwrap();
+    harness.register("one", "::ffff:7f00:a", app.local_addr().unwrap().port(), 1).await;
+    harness.wait_for_instances(1).await;
+    let head = async { read_head(&mut app.accept().await.unwrap().0).await.unwrap() };
+    let head = tokio::select! {
+        biased;
+        head = head => head,
+        _ = harness.get("/") => panic!("no request has arrived"),
+    };
+    assert!(head.contains("[::ffff:127.0.0.10]:"), "{head}");
+}

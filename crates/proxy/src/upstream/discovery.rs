@@ -148,8 +148,7 @@ pub(crate) fn healthy_instances(
         return None;
     }
     let targets = upstream.targets();
-    let denied = targets.iter().find(|target| !state.holds_service(&target.service)).cloned();
-    let mut instances = Instances { denied, ..Instances::default() };
+    let mut instances = Instances::default();
     for (priority, target) in targets.iter().enumerate() {
         for view in state.instances(&target.service) {
             let def = &view.instance.def;
@@ -164,6 +163,11 @@ pub(crate) fn healthy_instances(
             {
                 instances.endpoints.push((tier, endpoint));
             }
+        }
+        // It may have healthy instances, so no later target replaces it.
+        if !state.holds_service(&target.service) {
+            instances.denied = Some(target.clone());
+            break;
         }
     }
     Some(instances)

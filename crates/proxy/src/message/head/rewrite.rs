@@ -59,11 +59,10 @@ fn fold(byte: &u8) -> u8 {
 
 fn authority(instance: &Endpoint, is_secure: bool) -> String {
     let host = match instance.ip() {
-        _ if instance.socket.is_some() || !is_valid_host(instance.host.as_bytes()) => {
-            return "localhost".to_owned();
-        }
+        _ if instance.socket.is_some() => return "localhost".to_owned(),
         Some(IpAddr::V6(ip)) => format!("[{ip}]"),
-        _ => instance.host.to_string(),
+        _ if is_valid_host(instance.host.as_bytes()) => instance.host.to_string(),
+        _ => return "localhost".to_owned(),
     };
     let default_port = if is_secure { 443 } else { 80 };
     if instance.port == default_port { host } else { format!("{host}:{}", instance.port) }
