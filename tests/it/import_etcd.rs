@@ -237,9 +237,13 @@ fn a_rollback_changes_nothing_in_another_etcd_or_one_that_refuses_a_value() {
     );
     assert_refused("key large");
     drop(etcd);
-    let _other = start_etcd(&agent, &url, "--data-dir other --initial-cluster-token other");
-    run_ok(&agent, &format!("{old} put a 1 && {old} put c 1"));
-    assert_refused("no record of an import from this etcd");
+    for (flags, key) in
+        [("--data-dir other --initial-cluster-token other", "b"), ("--data-dir twin", "c")]
+    {
+        let _other = start_etcd(&agent, &url, flags);
+        run_ok(&agent, &format!("{old} put a 1 && {old} put {key} 1"));
+        assert_refused("no record of an import from this etcd");
+    }
 }
 
 #[test]

@@ -38,7 +38,7 @@ pub struct AgentStatus {
     /// etcd's revision at the last import. Only servers know it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub imported_revision: Option<i64>,
-    /// A digest of the id of that etcd's cluster.
+    /// A digest of that etcd's cluster id and keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub imported_source: Option<u32>,
     pub leader: Option<u64>,

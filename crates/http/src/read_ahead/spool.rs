@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use rustix::fs::{FsWord, fstatfs, fstatvfs};
+use rustix::process::{Resource, getrlimit};
 
 use remora_lifecycle::run_blocking;
 use remora_model::limits;
@@ -61,6 +62,8 @@ impl Spool {
         let size = chunk.len() as u64;
         let disk = fstatvfs(&self.file)?;
         let max = self.budget.max.min(disk.f_bavail.saturating_mul(disk.f_frsize));
+        // The kernel kills a process that exceeds this limit.
+        let max = max.min(getrlimit(Resource::Fsize).current.unwrap_or(max));
         if self.budget.used.load(Ordering::Relaxed) + size > max {
             return Err(io::Error::other("the space for temporary files is used up"));
         }

@@ -1,5 +1,6 @@
 //! Makes etcd's keys equal to Remora's, with their leases.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
@@ -13,7 +14,7 @@ use remora_etcd_proto::{self as pb, KeyValue};
 use remora_text::units::count;
 
 use super::compare::{Side, diff_accounts, key_name};
-use super::member::{Member, fetch_snapshot};
+use super::member::{CLUSTER_BITS, Member, fetch_snapshot};
 use super::{Connection, use_login};
 use crate::report::{Report, omitted};
 use crate::{Console, check_rollback, usage};
@@ -37,10 +38,15 @@ pub async fn roll_back(
     let ours = read(&api).await?;
     let AgentStatus { revision, imported_revision, imported_source, .. } =
         api.status().await?.value;
+    let source = member.source_digest(&snapshot.keys).await?;
     let theirs = by_name(snapshot.keys);
-    let has_same_id = imported_source == Some(member.cluster_digest().await?);
-    let imported =
-        imported_revision.filter(|imported| has_same_id && *imported <= snapshot.revision);
+    let imported = imported_revision.filter(|imported| match imported.cmp(&snapshot.revision) {
+        Ordering::Equal => imported_source == Some(source),
+        Ordering::Less => {
+            imported_source.is_some_and(|it| it & CLUSTER_BITS == source & CLUSTER_BITS)
+        }
+        Ordering::Greater => false,
+    });
     match imported.filter(|imported| is_source(&theirs, &ours, *imported)) {
         Some(imported) => {
             check_rollback("etcd", later_writes(&theirs, &ours, imported), params.force)?
@@ -79,8 +85,11 @@ pub async fn roll_back(
         "Copied keys get new revisions. Clients have seen revisions up to {revision}."
     ));
     let largest = plain.iter().chain(&leased).max_by_key(|entry| put_request(entry).encoded_len());
+    let smallest = KeyValue { key: Bytes::from_static(b"?"), ..KeyValue::default() };
+    check_put(&member, &smallest).await.context("nothing was changed")?;
     if let Some(entry) = largest {
-        check_put(&member, entry).await.context("nothing was changed")?;
+        let unchanged = || format!("nothing was changed: key {}", key_name(&entry.key));
+        check_put(&member, entry).await.with_context(unchanged)?;
     }
     if params.dry_run {
         return Ok(report);
@@ -115,6 +124,7 @@ pub async fn roll_back(
     }
 
     member.log_in(connection.login.as_ref()).await?;
+    check_put(&member, &smallest).await.context("the keys were copied, but etcd refuses writes")?;
     let theirs = by_name(member.snapshot().await?.keys);
     let ours = read(&api).await?;
     for key in BTreeSet::from_iter(ours.keys().chain(theirs.keys())) {
@@ -187,7 +197,7 @@ async fn put(member: &Member<'_>, entry: &KeyValue) -> Result<()> {
 async fn check_put(member: &Member<'_>, entry: &KeyValue) -> Result<()> {
     let request = Some(pb::request_op::Request::RequestPut(put_request(entry)));
     let txn = pb::TxnRequest { failure: vec![pb::RequestOp { request }], ..Default::default() };
-    member.call(&txn).await.map(drop).with_context(|| format!("key {}", key_name(&entry.key)))
+    member.call(&txn).await.map(drop)
 }
 
 async fn has_lease(member: &Member<'_>, id: i64) -> Result<bool> {

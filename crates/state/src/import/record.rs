@@ -40,7 +40,7 @@ pub(crate) struct ImportHead {
     pub summary: ImportSummary,
 }
 
-/// The id under which an import is staged and recorded: a tag, a digest of the id of etcd's cluster,
+/// The id under which an import is staged and recorded: a tag, a digest of the source,
 /// and a nonce. The record is a released format, so the digest has no field of its own.
 pub struct ImportId(pub u128);
 
@@ -77,7 +77,7 @@ impl State {
         Some(self.import.as_ref()?.head.summary.source_revision)
     }
 
-    /// Returns the digest of etcd's cluster id at the last import. It is 0 after the import of a
+    /// Returns the digest of etcd's cluster and keys at the last import. It is 0 after the import of a
     /// file, and random after an import by release 0.1.
     pub fn imported_source(&self) -> Option<u32> {
         Some(ImportId(self.import.as_ref()?.head.id).source())
