@@ -5,6 +5,7 @@ mod config_watch;
 mod control_loop;
 mod frontends;
 mod insecure_listeners;
+mod kubernetes_sync;
 mod listeners;
 mod port_users;
 mod signals;
@@ -15,6 +16,7 @@ mod unit_state;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -25,11 +27,12 @@ use tokio::time::sleep;
 
 use remora_admin::ui;
 use remora_admin_api::ListenerInfo;
-use remora_cluster::Cluster;
+use remora_cluster::{Cluster, wait_for_successor};
 use remora_config::Resolved;
 use remora_files::Files;
 use remora_forward::Forwarder;
 use remora_http::HttpMetrics;
+use remora_kubernetes::ApiServer;
 use remora_lifecycle::{
     AgentControl, Gate, PendingRequest, Signal, TaskContext, process, run_blocking,
 };
@@ -41,7 +44,8 @@ use remora_telemetry::{Logs, Metrics, register_output_metrics};
 use app::{ForwardedSignals, Listing};
 use frontends::Frontends;
 use insecure_listeners::InsecureListeners;
-use listeners::Listeners;
+use kubernetes_sync::KubernetesSync;
+use listeners::{Listeners, METRICS};
 use trace_exporter::TraceExporter;
 use unit_state::UnitState;
 
@@ -77,8 +81,8 @@ pub struct Agent {
     unit_state: UnitState,
     /// Requests of clients to reload the config or to leave the cluster.
     control_requests: mpsc::Receiver<PendingRequest>,
-    /// The agent has left the cluster, so there is nothing to withdraw.
-    left: bool,
+    /// False if a stop leaves the catalog as it is, for example because the agent has left.
+    withdraws: bool,
     /// The agent belongs to one pod, and ends with it.
     is_sidecar: bool,
 }
@@ -90,13 +94,21 @@ pub async fn run(resolved: Resolved, source: &ConfigSource) -> Result<u8> {
     let has_command = app.as_ref().is_some_and(|app| app.once || !app.command.is_empty());
     // A signal for the app must not end the agent, even before the app runs.
     let forwarded = app.as_ref().map(|_| ForwardedSignals::listen()).transpose()?;
+    let config = resolved.cluster.clone();
+    let may_restart = resolved.sidecar && config.data_dir.is_none() && source.is_repeatable();
     let Some(mut agent) = Agent::start(resolved, &mut signals).await? else {
         return Ok(if has_command { process::exit_code_of(Signal::TERM) } else { 0 });
     };
     if let Some((app, forwarded)) = app.zip(forwarded) {
         return agent.run_app(&app, source, &mut signals, forwarded).await;
     }
-    let result = agent.run(source, &mut signals).await;
+    let (cluster, core) = (agent.cluster.clone(), agent.core.clone());
+    let result = tokio::select! {
+        result = agent.run(source, &mut signals) => result,
+        Ok(()) = wait_for_successor(&config, &cluster, &core), if may_restart => {
+            return agent.restart(&mut signals).await;
+        }
+    };
     agent.stop().await;
     // A failed agent exits with an error, so that its supervisor restarts it.
     result.map(|()| 0)
@@ -164,6 +176,15 @@ impl Agent {
         let (own, context) = (cluster.clone(), frontends.clone());
         let registration =
             remora_registration::start(resolved.registration, own, context, &metrics)?;
+        // The synced pods outlive the agent. Its successor adopts their instances.
+        let withdraws = resolved.kubernetes_sync.is_none();
+        if let Some(namespaces) = resolved.kubernetes_sync {
+            let api_server = ApiServer::of_this_pod().context("kubernetes_sync")?;
+            let (cluster, registration, context) =
+                (cluster.clone(), registration.clone(), frontends.clone());
+            let sync = KubernetesSync { api_server, namespaces, cluster, registration, context };
+            frontends.tasks.spawn("kubernetes sync", sync.run());
+        }
         let dns =
             remora_dns::start(resolved.dns, cluster.clone(), frontends.clone(), &metrics).await?;
         let upstreams =
@@ -228,7 +249,7 @@ impl Agent {
             listeners,
             traces,
             control_requests,
-            left: false,
+            withdraws,
             is_sidecar: resolved.sidecar,
         })
     }
@@ -250,6 +271,19 @@ impl Agent {
     /// everything in reverse order. A second signal ends it at once.
     pub async fn stop(self) {
         self.stop_once(true).await;
+    }
+
+    /// Replaces this process by a new agent, unless a signal stops it first. Nothing that the agent
+    /// holds, such as indexes, ids and certificates, is valid in another cluster.
+    async fn restart(mut self, signals: &mut Signals) -> Result<u8> {
+        tracing::warn!("the servers were reinstalled: restarting to join the new cluster");
+        self.withdraws = false;
+        if signals.or(self.close(false)).await.is_none() {
+            return Ok(0);
+        }
+        process::stop_all_trees();
+        let mut command = std::process::Command::new(std::env::current_exe()?);
+        Err(command.args(std::env::args_os().skip(1)).exec()).context("cannot restart the agent")
     }
 
     /// `has_clients` is false once the app has exited: no client of the upstreams is left to wait
@@ -319,8 +353,7 @@ impl Agent {
 
     /// Withdraws the registrations. Unless it `is_final`, those of the API stay for the next start.
     async fn withdraw(&self, is_final: bool) {
-        // An agent that has left the cluster has nothing to withdraw.
-        if self.left || self.core.shutdown.has_begun() {
+        if !self.withdraws || self.core.shutdown.has_begun() {
             return;
         }
         let withdrawal = async {
@@ -390,7 +423,8 @@ fn with_addresses(
     dns: &remora_dns::Handle,
 ) -> remora_consul::Config {
     let mut config = config;
-    config.agent_settings.http = http.infos().map(|listener| listener.address).collect();
+    let apis = http.infos().filter(|listener| listener.name != METRICS);
+    config.agent_settings.http = apis.map(|listener| listener.address).collect();
     config.agent_settings.dns.clone_from(&dns.addrs);
     config
 }

@@ -42,6 +42,11 @@ impl ConfigSource {
         Ok((ConfigSource { origin: Some(origin), file: file.clone(), flags, watch }, file))
     }
 
+    /// Returns whether a restart of this process can read the config again.
+    pub(super) fn is_repeatable(&self) -> bool {
+        self.flags.token_file.as_deref() != Some(Path::new("-"))
+    }
+
     /// Returns the keys that have changed since the start, and need a restart to take effect.
     fn changed(&self, new: &File) -> Vec<&'static str> {
         let mut old = self.file.clone();
@@ -118,7 +123,7 @@ impl Agent {
         if follows {
             self.registration.leave().await.map_err(|error| error.to_string())?;
         }
-        self.left = resigned || follows;
+        self.withdraws = !resigned && !follows;
         Ok(())
     }
 
@@ -211,7 +216,7 @@ fn keys_changed(old: &File, new: &File) -> Vec<&'static str> {
     }
     let keys = compare!(
         node, node_id, data_dir, datacenter, meta, locality, role, cluster, limits, sessions, acl,
-        etcd, http, dns, traces, exec_checks, run;
+        etcd, http, dns, traces, exec_checks, kubernetes_sync, run;
         reloaded: services, checks, check_tls, service_dir, upstreams, templates, files, reloads,
         warnings
     );

@@ -5,7 +5,10 @@ use std::path::PathBuf;
 
 use anyhow::{Result, anyhow};
 use axum::Extension;
-use axum::middleware::from_fn_with_state;
+use axum::extract::Request;
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use http::StatusCode;
 use tower::Layer as _;
 
 use remora_admin_api::ListenerInfo;
@@ -22,7 +25,8 @@ use remora_tls::ServerTls;
 
 use super::token_gate::require_token;
 
-const SETTING: &str = "http.listen";
+/// The name of a listener that serves only metrics and probes.
+pub(super) const METRICS: &str = "metrics";
 const ROUTES: Routes =
     Routes(&[remora_admin::ROUTE_RULES, remora_consul::ROUTE_RULES, remora_etcd::ROUTE_RULES]);
 
@@ -65,17 +69,24 @@ impl Listeners {
         metrics: &Metrics,
     ) -> Result<Listeners> {
         let tls = config.tls.map(|files| ServerTls::open(files, metrics)).transpose()?;
-        let all: Vec<SocketAddr> = config.listen.iter().filter_map(HttpListen::addr).collect();
+        let all = config.listen.iter().chain(&config.metrics_listen);
+        let all: Vec<SocketAddr> = all.filter_map(HttpListen::addr).collect();
+        let bind = |setting, listen| match listen {
+            HttpListen::Plain(addr) => bind_tcp(setting, addr, &all, None),
+            HttpListen::Secure(addr) => {
+                let tls = tls.clone().ok_or_else(|| anyhow!("{setting}: needs http.tls"))?;
+                bind_tcp(setting, addr, &all, Some(tls))
+            }
+            HttpListen::Unix(path) => bind_unix(setting, path, Audience::Group),
+        };
         let mut bound = Vec::new();
         for listen in config.listen {
-            bound.push(match listen {
-                HttpListen::Plain(addr) => bind_tcp(addr, &all, None)?,
-                HttpListen::Secure(addr) => {
-                    let tls = tls.clone().ok_or_else(|| anyhow!("{SETTING}: needs http.tls"))?;
-                    bind_tcp(addr, &all, Some(tls))?
-                }
-                HttpListen::Unix(path) => bind_unix(SETTING, path, Audience::Group)?,
-            });
+            bound.push(bind("http.listen", listen)?);
+        }
+        for listen in config.metrics_listen {
+            let metrics = bind("http.metrics_listen", listen)?;
+            let listener = ListenerInfo::new(METRICS, metrics.listener.address, false);
+            bound.push(BoundListener { listener, ..metrics });
         }
         if let Some(path) = config.control_socket {
             bound.push(bind_unix("http.control_socket", path, Audience::Control)?);
@@ -149,6 +160,9 @@ impl Listeners {
             let scheme = if is_secure { "https" } else { "http" };
             let router = Traced::new(tracer.clone(), cluster.redactor(), ROUTES, scheme, router);
             let handler = match audience {
+                _ if listener.name == METRICS => {
+                    Handler::new(from_fn(only_metrics).layer(router), ROUTES)
+                }
                 Audience::Network if self.requires_token => {
                     let gate = from_fn_with_state((cluster.clone(), ROUTES), require_token);
                     Handler::new(gate.layer(router), ROUTES)
@@ -166,8 +180,20 @@ impl Listeners {
     }
 }
 
-fn bind_tcp(addr: SocketAddr, all: &[SocketAddr], tls: Option<ServerTls>) -> Result<BoundListener> {
-    let socket = remora_net::bind_tcp(SETTING, addr, all)?;
+async fn only_metrics(request: Request, next: Next) -> Response {
+    match request.uri().path().split('/').nth(1) {
+        Some("metrics" | "health" | "livez" | "readyz") => next.run(request).await,
+        _ => (StatusCode::NOT_FOUND, "404 page not found\n").into_response(),
+    }
+}
+
+fn bind_tcp(
+    setting: &str,
+    addr: SocketAddr,
+    all: &[SocketAddr],
+    tls: Option<ServerTls>,
+) -> Result<BoundListener> {
+    let socket = remora_net::bind_tcp(setting, addr, all)?;
     let addr = socket.local_addr()?;
     let loopback = remora_net::is_loopback(addr);
     let (socket, address, insecure) = match tls {

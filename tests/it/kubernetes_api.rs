@@ -1,5 +1,8 @@
 //! What Remora asks of Kubernetes' API server, against a mock: Secrets, and the keys for logins.
 
+mod join;
+mod sync;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -35,6 +38,11 @@ struct Objects {
     /// `None`: the keys have moved.
     keys: Option<String>,
     paths: Vec<String>,
+    /// The statuses of the next responses, last first.
+    failures: Vec<u16>,
+    /// The last applied object.
+    applied: Value,
+    slices: sync::Slices,
 }
 
 impl Objects {
@@ -43,6 +51,16 @@ impl Objects {
         self.paths.push(path.to_owned());
         if !head.contains(&format!("Bearer {}\r\n", self.token)) {
             return (401, json!({ "message": "Unauthorized" }).to_string());
+        }
+        if let Some(status) = self.failures.pop() {
+            return (status, String::new());
+        }
+        if path.contains("/prod/endpointslices?labelSelector=remora.io%2Fservice") {
+            return self.slices.respond(path);
+        }
+        if head.starts_with("PATCH /api/v1/namespaces/shop/configmaps/") {
+            self.applied = serde_json::from_slice(body).unwrap();
+            return (200, String::new());
         }
         if path == KEYS && !head.contains("application/jwk-set+json") {
             return (406, String::new());
@@ -131,10 +149,14 @@ fn serve(stream: TcpStream, tls: Arc<ServerConfig>, objects: &Mutex<Objects>) ->
             return Ok(());
         }
     }
-    let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
     stream.read_exact(&mut body)?;
     let (status, body) = objects.lock().respond(&head, &body);
+    if status == sync::SILENT {
+        stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+        return stream.read_line(&mut head).map(drop);
+    }
     let head = format!("HTTP/1.1 {status} -\r\nLocation: /moved\r\nContent-Length: {}", body.len());
     stream.get_mut().write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
     stream.get_mut().flush()
@@ -161,6 +183,17 @@ fn missing_secrets_are_created_and_existing_ones_never_change() {
     let output = mock.create_secrets(args).unwrap();
     assert_eq!(output, "secret/s exists\nsecret/e created\nsecret/m exists\nsecret/r exists\n");
     assert_eq!(mock.objects.lock().secrets, created);
+}
+
+#[test]
+fn the_secrets_job_outlasts_an_overloaded_api_server_and_publishes_the_root() {
+    let mock = Mock::start();
+    mock.objects.lock().failures = vec![500, 404, 404, 503, 429];
+    mock.create_secrets("--server s --edge e --root shop/root").unwrap();
+    let server = JoinToken::parse(&mock.value("s", "token")).unwrap();
+    assert_eq!(mock.objects.lock().applied["data"], json!({ "root": server.digest().to_string() }));
+    let error = mock.create_secrets("--server s --edge e --root gone/root").unwrap_err();
+    assert!(error.contains("in the namespace gone"), "{error}");
 }
 
 #[test]
@@ -268,5 +301,20 @@ fn the_pods_token_needs_the_servers_consent_and_follows_no_redirect() {
         let error = log_in(&start_server(&mock, is_allowed), &signing_key(), "default").text();
         assert!(error.contains(expected), "{error}");
         assert_eq!(mock.objects.lock().paths, paths);
+    }
+}
+
+#[test]
+fn a_metrics_listener_serves_probes_and_nothing_else() {
+    let mut spec = AgentSpec::server("one");
+    let ip = spec.loopback.0;
+    spec.http = format!("listen: ['{ip}:8500'], metrics_listen: ['{ip}:2381']");
+    let _agent = Agent::start(spec);
+    let get = |path| run("curl", &["-fsSL", "--path-as-is", &format!("http://{ip}:2381/{path}")]);
+    for path in ["livez", "readyz", "health?exclude=NOSPACE&serializable=true", "metrics"] {
+        get(path).unwrap();
+    }
+    for path in ["status", "v1/agent/self", "livez/../status", "version", "ui/"] {
+        assert!(get(path).unwrap_err().contains("404"), "{path}");
     }
 }

@@ -17,6 +17,9 @@ const MAX_EXACT_INTEGER: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 pub(super) const FIELDS: Fields =
     &[("list", Kind::Map(&Kind::Texts)), ("value", Kind::Map(&Kind::Text))];
 
+/// The claims as a JWT has them.
+pub type RawClaims = Map<String, Value>;
+
 /// The mapped claims of a JWT, which binding rules know as `value.NAME` and `list.NAME`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Claims {
@@ -26,7 +29,7 @@ pub struct Claims {
 
 impl Claims {
     /// Maps claims as `config` says. Claims that the JWT does not have are left out.
-    pub fn mapped(claims: &Map<String, Value>, config: &Config) -> Result<Claims, String> {
+    pub fn mapped(claims: &RawClaims, config: &Config) -> Result<Claims, String> {
         let unreadable = |name: &String, kind: &str| {
             format!("error converting claim '{name}' to string: it is {kind}")
         };
@@ -54,7 +57,7 @@ impl Claims {
 }
 
 /// Finds a claim by its name, or by a JSON pointer, which begins with a slash.
-fn find<'a>(claims: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
+pub(super) fn find<'a>(claims: &'a RawClaims, name: &str) -> Option<&'a Value> {
     let found = match name.strip_prefix('/') {
         None => claims.get(name),
         Some(path) => {

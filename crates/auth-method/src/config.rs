@@ -27,6 +27,8 @@ pub struct Config {
     /// True if the keys are those of the API server of the servers' pods.
     #[serde(rename = "JWKSUseServiceAccount")]
     pub use_service_account: bool,
+    /// True if the method admits pods as edges, instead of creating ACL tokens.
+    pub allow_join: bool,
     #[serde(rename = "OIDCDiscoveryURL")]
     pub discovery_url: String,
     #[serde(rename = "OIDCDiscoveryCACert")]
@@ -46,7 +48,8 @@ pub struct Config {
     pub clock_skew_leeway: Option<Duration>,
 }
 
-const FIELDS: [&str; 14] = [
+const FIELDS: [&str; 15] = [
+    "AllowJoin",
     "JWTSupportedAlgs",
     "JWTValidationPubKeys",
     "JWKSURL",
@@ -106,6 +109,8 @@ pub enum ConfigError {
         "'JWKSUseServiceAccount' needs the 'JWKSURL' {KUBERNETES_JWKS_URL}, and no 'JWKSCACert'"
     )]
     ServiceAccount,
+    #[error("'AllowJoin' needs 'BoundAudiences'")]
+    JoinAudience,
 }
 
 impl Config {
@@ -161,6 +166,9 @@ impl Config {
         let is_api_server = self.jwks_url == KUBERNETES_JWKS_URL && self.jwks_ca.is_empty();
         if self.use_service_account && !is_api_server {
             return Err(ConfigError::ServiceAccount);
+        }
+        if self.allow_join && self.bound_audiences.is_empty() {
+            return Err(ConfigError::JoinAudience);
         }
         self.check_keys()?;
         check_url("JWKSURL", &self.jwks_url, "JWKSCACert", &self.jwks_ca)?;

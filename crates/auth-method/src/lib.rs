@@ -6,6 +6,7 @@ mod claims;
 mod config;
 mod document;
 mod issuer;
+mod join;
 mod jwt;
 mod key;
 mod key_cache;
@@ -15,7 +16,8 @@ mod selector;
 mod tests;
 
 pub use binding::{Binding, bind, rule_error};
-pub use claims::Claims;
+pub use claims::{Claims, RawClaims};
 pub use config::{Config, ConfigError};
+pub use join::grant_join;
 pub use jwt::JwtRejected;
 pub use key_sets::KeySets;

@@ -37,7 +37,7 @@ pub use handle::probe::ProbeResult;
 pub use handle::restore::{RestoreError, RestoreOptions, Restored};
 pub use handle::{Cluster, Consistency, KeepAlive};
 pub use membership::login::{AuthenticatedCaller, Credential};
-pub use peer::config::{Clock, Config, ConfiguredRole, Environment, RaftTimings};
+pub use peer::config::{Clock, Config, ConfiguredRole, Environment, JoinLogin, RaftTimings};
 pub use peer::configured_access::ConfiguredAccess;
 pub use peer::error::{ClusterError, ProposeError, ReadError};
 pub use peer::export::{Backup, ExportError};
@@ -50,3 +50,4 @@ pub use peer::status::{ClusterStatus, HeaderInfo, OTHER_CLUSTER, RaftRole, TtlSt
 pub use server::force_recovery::ForceRecovery;
 pub use server::leader::admin::AdminError;
 pub use startup::start;
+pub use startup::successor::wait_for_successor;

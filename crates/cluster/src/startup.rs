@@ -3,6 +3,7 @@
 mod bootstrap_wait;
 mod follower;
 mod server;
+pub mod successor;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -418,20 +419,7 @@ impl Startup {
             Some(identity_store) => identity_store.follower_nonce()?,
             None => self.agent_credentials.follower_nonce()?,
         };
-        Ok(self.admission(self.config.follower_role(), nonce))
-    }
-
-    fn admission(&self, role: Role, nonce: u128) -> Admission {
-        Admission {
-            name: self.config.name.clone(),
-            nonce,
-            role,
-            peer_addr: self.config.advertise,
-            client_urls: self.config.client_urls.clone(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            level: self.config.level,
-            token: None,
-        }
+        Ok(self.config.admission(self.config.follower_role(), nonce))
     }
 
     /// Asks to join as a server. The nonce is durable before the request is sent, and the response
@@ -442,7 +430,7 @@ impl Startup {
         addr: SocketAddr,
         member: &PeerInfo,
     ) -> Result<Result<LocalMember, JoinRejection>, ClusterError> {
-        let admission = self.admission(Role::Server, identity_store.nonce()?);
+        let admission = self.config.admission(Role::Server, identity_store.nonce()?);
         let asked = join_any(&self.agent_credentials, &self.pool, addr, member, &admission).await;
         if let Ok(admitted) = asked {
             identity_store.admit(admitted)?;

@@ -53,7 +53,12 @@ pub(super) fn check(
         let message = "https:// needs http.tls: { cert: FILE, key: FILE }";
         return Err(ConfigError::setting(format!("upstreams[{i}].listen"), message));
     }
-    if section.tls.is_some() && secure_upstream.is_none() && !listen.iter().any(is_secure) {
+    if section.tls.is_none() && section.metrics_listen.iter().any(is_secure) {
+        return Err(ConfigError::setting("http.metrics_listen", "https:// needs http.tls"));
+    }
+    let is_used =
+        secure_upstream.is_some() || listen.iter().chain(&section.metrics_listen).any(is_secure);
+    if section.tls.is_some() && !is_used {
         let message = "no address of http.listen begins with https://, so it secures nothing";
         return Err(ConfigError::setting("http.tls", message));
     }
@@ -72,6 +77,7 @@ pub(super) fn resolve(
     let issuer = automatic.map(|tls| issuer(section, tls, agent).map(Arc::new)).transpose()?;
     Ok(HttpConfig {
         listen: addresses(section),
+        metrics_listen: section.metrics_listen.clone(),
         tls: section.tls.clone().map(|tls| tls_files(tls, issuer.clone())).transpose()?,
         issuer,
         hosts: section.hosts.clone(),

@@ -12,8 +12,11 @@ use super::value_types::HttpListen;
 type NamedListener = (String, SocketAddr);
 
 pub(super) fn check_conflicts(config: &Resolved) -> Result<(), ConfigError> {
-    let http = config.http.listen.iter().map(HttpListen::addr).enumerate();
-    let http = http.filter_map(|(i, addr)| Some((format!("http.listen[{i}]"), addr?)));
+    let http = [("listen", &config.http.listen), ("metrics_listen", &config.http.metrics_listen)];
+    let http = http.into_iter().flat_map(|(key, all)| {
+        let addrs = all.iter().map(HttpListen::addr).enumerate();
+        addrs.filter_map(move |(i, addr)| Some((format!("http.{key}[{i}]"), addr?)))
+    });
     let dns = config.dns.listen.iter().enumerate();
     let dns = dns.map(|(i, addr)| (format!("dns.listen[{i}]"), *addr));
     let upstreams = config.proxy.upstreams.iter().enumerate();

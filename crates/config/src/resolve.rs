@@ -15,6 +15,7 @@ use super::acl;
 use super::client_urls;
 use super::error::ConfigError;
 use super::file_output::file_outputs;
+use super::kubernetes::{LoginSection, SyncSection};
 use super::listeners;
 use super::name::name;
 use super::ports::check_conflicts;
@@ -43,11 +44,13 @@ pub struct Flags {
     pub join: Vec<String>,
     /// `-` is standard input.
     pub token_file: Option<PathBuf>,
+    pub login: Option<LoginSection>,
     pub role: Option<RoleSetting>,
     pub bind: Option<Listen>,
     pub advertise: Option<Advertise>,
     /// Replaces `http.listen`.
     pub http: Vec<HttpListen>,
+    pub control_socket: Option<PathBuf>,
     /// Replaces `dns.listen`.
     pub dns: Vec<Listen>,
     /// Added to those of the file. Each replaces the file's service with its id.
@@ -65,6 +68,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     if !flags.http.is_empty() {
         file.http.listen = Some(flags.http.clone());
     }
+    file.http.control_socket = flags.control_socket.clone().or(file.http.control_socket);
     overlay(&mut file.services, &flags.services, |a, b| a.def.id == b.def.id);
     overlay(&mut file.upstreams, &flags.upstreams, |a, b| a.listen == b.listen);
     overlay(&mut file.templates, &flags.templates, |a, b| a.destination == b.destination);
@@ -107,6 +111,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
         cluster,
         http,
         sidecar: flags.sidecar,
+        kubernetes_sync: file.kubernetes_sync.as_ref().map(SyncSection::resolve).transpose()?,
     };
     check_conflicts(&resolved)?;
     Ok(resolved)
@@ -274,14 +279,18 @@ fn members(
     let data_dir = flags.data_dir.clone().or(file.data_dir.clone());
     let is_member = previous.is_some_and(PreviousRun::is_member);
     let token = token::find(flags.token_file.as_ref(), section.token_file.as_ref(), is_member)?;
-    let role =
-        match flags.role.or(file.role).map_or(ConfiguredRole::Auto, RoleSetting::configured_role) {
-            // The token that it joined with did not allow it to be a server, so it keeps its role.
-            ConfiguredRole::Auto if token.is_none() => {
-                previous.and_then(PreviousRun::previous_role).unwrap_or(ConfiguredRole::Auto)
-            }
-            role => role,
-        };
+    let role = flags.role.or(file.role).map_or(ConfiguredRole::Auto, RoleSetting::configured_role);
+    let login = flags.login.as_ref().or(section.login.as_ref());
+    let login =
+        login.map(|login| login.resolve(&file.services, role, token.is_some())).transpose()?;
+    let role = match role {
+        _ if login.is_some() => ConfiguredRole::Edge,
+        // The token that it joined with did not allow it to be a server, so it keeps its role.
+        ConfiguredRole::Auto if token.is_none() => {
+            previous.and_then(PreviousRun::previous_role).unwrap_or(ConfiguredRole::Auto)
+        }
+        role => role,
+    };
     check_role(role, data_dir.is_some(), join)?;
     let expect = expect(section, join)?;
     let presence_ttl = section.presence_ttl.map_or(PRESENCE_TTL, |period| period.0);
@@ -312,6 +321,7 @@ fn members(
         join: join.clone(),
         expect,
         token,
+        login,
         client_urls: client_urls(&file.http, advertise.ip()),
         lifetimes: lifetimes(section.certificate_ttl.map(|period| period.0))?,
         settings: settings(file)?,

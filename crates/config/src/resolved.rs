@@ -1,5 +1,6 @@
 //! The result of resolving a config: what each crate is started with.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -26,12 +27,15 @@ pub struct Resolved {
     pub app: Option<AppSpec>,
     /// True if the agent belongs to one pod, and ends with it.
     pub sidecar: bool,
+    /// The namespaces whose labelled Services the agent registers.
+    pub kubernetes_sync: Option<BTreeSet<String>>,
 }
 
 /// The resolved config of the HTTP listeners.
 #[derive(Debug)]
 pub struct HttpConfig {
     pub listen: Vec<HttpListen>,
+    pub metrics_listen: Vec<HttpListen>,
     /// Set if any of `listen` uses TLS.
     pub tls: Option<TlsFiles>,
     /// The source of the certificate in `tls`, if the server issues its own.

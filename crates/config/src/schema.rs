@@ -15,6 +15,7 @@ use remora_render::Format;
 
 use super::check::Check;
 use super::check_tls::CheckTlsSection;
+use super::kubernetes::{LoginSection, SyncSection};
 use super::run::RunSection;
 use super::service::Service;
 use super::traces::TracesSection;
@@ -74,6 +75,7 @@ pub struct File {
     pub files: Vec<FilesSection>,
     #[serde(deserialize_with = "given")]
     pub reloads: BTreeMap<String, ReloadSection>,
+    pub kubernetes_sync: Option<SyncSection>,
     /// The app that runs beside the agent.
     pub run: Option<RunSection>,
     /// Warnings about the files of `service_dir`. Not a key.
@@ -132,6 +134,9 @@ impl File {
         ];
         let named = named.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)));
         named
+            .chain(
+                self.cluster.login.as_mut().map(|it| ("cluster.login.jwt_file", &mut it.jwt_file)),
+            )
             .chain(http)
             .chain(templates)
             .chain(files)
@@ -176,6 +181,7 @@ pub struct ClusterSection {
     pub retire_after: Option<Period>,
     pub max_expiry_pause: Option<Period>,
     pub token_file: Option<PathBuf>,
+    pub login: Option<LoginSection>,
     pub voters: Option<u32>,
     pub standbys: Option<u32>,
     pub presence_ttl: Option<Period>,
@@ -239,6 +245,9 @@ pub enum DefaultSetting {
 #[serde(deny_unknown_fields, default)]
 pub struct HttpSection {
     pub listen: Option<Vec<HttpListen>>,
+    /// Listeners that serve only metrics and probes.
+    #[serde(deserialize_with = "given")]
+    pub metrics_listen: Vec<HttpListen>,
     #[serde(deserialize_with = "texts")]
     pub advertise: Vec<String>,
     /// Host names beside IP addresses and `localhost` that requests may be addressed to.

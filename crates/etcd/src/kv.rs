@@ -23,6 +23,8 @@ use super::{EtcdContext, history, members, txn};
 
 /// Bytes that etcd's log adds to a request.
 const LOG_OVERHEAD: usize = 18;
+/// This many shortened pages fit into the memory for responses: Kubernetes lists in parallel.
+const PAGES_PER_BUDGET: usize = 8;
 
 /// Returns the header of a response: cluster, member, term, and the store's revision.
 pub(super) fn header(frontend: &EtcdContext, state: &State) -> ResponseHeader {
@@ -160,9 +162,14 @@ pub(super) async fn range(
     request: RangeRequest,
 ) -> Result<RangeResponse, EtcdError> {
     let (result, header) = read_range(&ctx, &request).await?;
-    let response = range_response(&result, request.keys_only, header);
+    let mut response = range_response(&result, request.keys_only, header);
     let max = max_response_size();
     if response.encoded_len() > max {
+        // A client that pages by key continues after the last one. Any other would miss keys.
+        if request.limit > 0 && query(&request)?.sort_by == SortBy::Key {
+            shorten(&mut response, max / PAGES_PER_BUDGET);
+            return Ok(response);
+        }
         let message = format!(
             "etcdserver: response is too large: this agent's memory allows at most {max} bytes; \
              set a limit or narrow the range"
@@ -170,6 +177,18 @@ pub(super) async fn range(
         return Err(EtcdError::new(Code::ResourceExhausted, message));
     }
     Ok(response)
+}
+
+/// Keeps the keys that fit into `max` bytes, and at least one.
+fn shorten(page: &mut RangeResponse, max: usize) {
+    let mut size = 0;
+    let fitting = page.kvs.iter().take_while(|kv| {
+        size += kv.encoded_len();
+        size <= max
+    });
+    let kept = fitting.count().max(1);
+    page.more |= kept < page.kvs.len();
+    page.kvs.truncate(kept);
 }
 
 /// Reads a range. Returns it with the header of the response.

@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use remora_http::client::{Downgrade, fetch, method};
+use remora_http::client::{fetch, method};
 use remora_model::{Health, HttpTarget};
 use remora_net::dial::Dialer;
 
@@ -14,7 +14,7 @@ pub(super) async fn run(
     keep: usize,
     until: Instant,
 ) -> Result<(Health, String), String> {
-    let fetched = fetch(dialer, target, keep, until, Downgrade::Allowed).await;
+    let fetched = fetch(dialer, target, keep, until).await;
     let (status, body) = fetched.map_err(|error| error.to_string())?;
     let code = status.as_u16();
     let health = match code {

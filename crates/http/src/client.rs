@@ -66,17 +66,8 @@ enum RequestError {
     Timeout,
     #[error("{}", describe_http_error(.0))]
     Http(#[from] hyper::Error),
-    #[error("it redirects to a URL without TLS")]
-    Downgrade,
     #[error("stopped after {} redirects", REDIRECTS)]
     TooManyRedirects,
-}
-
-/// The handling of a redirect from `https` to `http`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Downgrade {
-    Allowed,
-    Refused,
 }
 
 /// Sends a request, and returns the status and the body. The status has to arrive by `until`. The
@@ -86,9 +77,8 @@ pub async fn fetch(
     target: &HttpTarget,
     keep: usize,
     until: Instant,
-    downgrade: Downgrade,
 ) -> Result<(StatusCode, String), FetchError> {
-    follow_redirects(dialer, target, keep, until, downgrade).await.map_err(|cause| FetchError {
+    follow_redirects(dialer, target, keep, until).await.map_err(|cause| FetchError {
         method: capitalize_method(target),
         url: target.shown_url().into_owned(),
         cause: Box::new(cause),
@@ -100,7 +90,6 @@ async fn follow_redirects(
     target: &HttpTarget,
     keep: usize,
     until: Instant,
-    downgrade: Downgrade,
 ) -> Result<(StatusCode, String), RequestError> {
     let mut current = ClientRequest::of(target)?;
     for _ in 0..=REDIRECTS {
@@ -115,10 +104,6 @@ async fn follow_redirects(
             if target.redirects
                 && let Some(next) = current.redirected(&answer)
             {
-                if downgrade == Downgrade::Refused && with.is_some() && next.url.scheme() != "https"
-                {
-                    return Err(RequestError::Downgrade);
-                }
                 return Ok::<_, RequestError>(ControlFlow::Continue(next));
             }
             Ok(ControlFlow::Break((answer.status(), text(answer, keep, until).await)))
@@ -380,7 +365,7 @@ mod tests {
         ];
         let dialer = Dialer::new().unwrap();
         for (target, method, cause) in cases {
-            let fetched = fetch(&dialer, &target, 1, Instant::now(), Downgrade::Allowed).await;
+            let fetched = fetch(&dialer, &target, 1, Instant::now()).await;
             let text = fetched.unwrap_err().to_string();
             assert_eq!(text, format!("{method} {:?}: {cause}", target.shown_url()));
             assert!(!text.contains("secret"), "{text}");

@@ -3,23 +3,37 @@
 //! Callers choose only the path. The address and the authority come from the pod, and no redirect
 //! is followed, so the account's token reaches no other server.
 
+mod endpoint_slice;
+mod watch;
+
+use std::error::Error;
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use http::header::{ACCEPT, CONTENT_TYPE, RETRY_AFTER};
 use http::{Method, StatusCode};
-use tokio::time::Instant;
+use reqwest::{RequestBuilder, Response, redirect};
+use serde_json::Value;
 
-use remora_http::client::{Downgrade, FetchError, fetch};
-use remora_model::{HttpTarget, limits};
-use remora_net::dial::Dialer;
+use remora_lifecycle::Backoff;
+use remora_model::limits;
 use remora_text::errors::os_error_text;
+use remora_text::printable;
+use remora_tls::{Trust, client_tls};
+
+pub use endpoint_slice::{Instance, Instances, NAMESPACE_META};
+pub use watch::SliceWatch;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_RETRIES: usize = 10;
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// Where Kubernetes mounts `token`, `ca.crt` and `namespace`.
 const DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const DIRECTORY_VARIABLE: &str = "REMORA_SERVICE_ACCOUNT_DIR";
 
-/// Why a request to the API server has no response. It never contains the token.
+/// Why a request to the API server failed. It never contains the token.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiServerError {
     #[error("{0} is not set: this process does not run in a pod of Kubernetes")]
@@ -31,10 +45,43 @@ pub enum ApiServerError {
     Unreadable { path: PathBuf, why: String },
     #[error("{}: the content is invalid", .0.display())]
     Invalid(PathBuf),
-    #[error(transparent)]
-    Fetch(#[from] FetchError),
-    #[error("the API server's response has more than {} bytes", limits::PEM_FILE)]
-    TooLarge,
+    #[error("cannot reach the API server: {0}")]
+    Unreachable(String),
+    #[error("the API server answers {0}{1}")]
+    Rejected(StatusCode, String),
+    #[error("cannot parse the API server's response: {0}")]
+    Malformed(#[from] serde_json::Error),
+    #[error("the API server's response has more than {0} bytes")]
+    TooLarge(usize),
+}
+
+impl From<reqwest::Error> for ApiServerError {
+    fn from(error: reqwest::Error) -> ApiServerError {
+        let mut cause: &dyn Error = &error;
+        while let Some(source) = cause.source() {
+            cause = source;
+        }
+        ApiServerError::Unreachable(cause.to_string())
+    }
+}
+
+impl ApiServerError {
+    /// Returns the error for a response whose body may be a `Status` object.
+    pub fn rejected(status: StatusCode, body: &str) -> ApiServerError {
+        let body: Value = serde_json::from_str(body).unwrap_or_default();
+        let message = body.get("message").and_then(Value::as_str);
+        let message = message.map(|text| format!(": {}", printable(text)));
+        ApiServerError::Rejected(status, message.unwrap_or_default())
+    }
+}
+
+/// Accepts only a name that can be one segment of a path. The API server checks the rest.
+pub fn parse_name(text: &str) -> Result<String, &'static str> {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    if text.starts_with(is_plain) && text.chars().all(|c| is_plain(c) || matches!(c, '-' | '.')) {
+        return Ok(text.to_owned());
+    }
+    Err("a name in Kubernetes has lower-case letters, digits, '-' and '.'")
 }
 
 /// The API server of this pod.
@@ -67,17 +114,41 @@ impl ApiServer {
         path: &str,
         within: Duration,
     ) -> Result<(StatusCode, String), ApiServerError> {
-        self.request(Method::GET, path, String::new(), within).await
+        let response = self.request(Method::GET, path, within).await?.send().await?;
+        read_body(response, limits::PEM_FILE).await
     }
 
-    /// Sends JSON. Returns the status and the body of the response.
-    pub async fn post(
+    /// Sends a request that is safe to repeat, and retries while the API server is unavailable.
+    /// A PATCH is a server-side apply. Returns the status and the body of the last response.
+    pub async fn send(
         &self,
+        method: Method,
         path: &str,
-        body: String,
-        within: Duration,
+        json: String,
     ) -> Result<(StatusCode, String), ApiServerError> {
-        self.request(Method::POST, path, body, within).await
+        let kind = if method == Method::PATCH {
+            "application/apply-patch+yaml"
+        } else {
+            "application/json"
+        };
+        let mut backoff = Backoff::new(Duration::from_millis(200), MAX_RETRY_DELAY);
+        let mut retries = 0;
+        loop {
+            let request = self.request(method.clone(), path, REQUEST_TIMEOUT).await?;
+            let response = request.header(CONTENT_TYPE, kind).body(json.clone()).send().await;
+            let is_final = |it: &Response| {
+                it.status() != StatusCode::TOO_MANY_REQUESTS && !it.status().is_server_error()
+            };
+            if retries == MAX_RETRIES || response.as_ref().is_ok_and(is_final) {
+                return read_body(response?, limits::PEM_FILE).await;
+            }
+            retries += 1;
+            let seconds = response
+                .ok()
+                .and_then(|it| it.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok());
+            let requested = Duration::from_secs(seconds.unwrap_or(0)).min(MAX_RETRY_DELAY);
+            tokio::time::sleep(backoff.next_delay().max(requested)).await;
+        }
     }
 
     /// Reads the token and the authority each time, because the kubelet replaces them.
@@ -85,30 +156,21 @@ impl ApiServer {
         &self,
         method: Method,
         path: &str,
-        body: String,
-        within: Duration,
-    ) -> Result<(StatusCode, String), ApiServerError> {
-        let dialer = Dialer::with_authorities(&self.read("ca.crt").await?);
-        let dialer = dialer.map_err(|_| ApiServerError::Invalid(self.directory.join("ca.crt")))?;
-        let bearer = format!("Bearer {}", self.read_word("token").await?);
-        let headers = [
-            ("User-Agent", "remora"),
-            ("Accept", remora_http::ACCEPT_JSON),
-            ("Content-Type", "application/json"),
-            ("Authorization", bearer.as_str()),
-        ];
-        let target = HttpTarget {
-            method: method.to_string(),
-            headers: headers.map(|(name, value)| (name.to_owned(), vec![value.to_owned()])).into(),
-            body,
-            redirects: false,
-            ..HttpTarget::get(&format!("{}/{}", self.origin, path.trim_start_matches('/')))
-        };
-        let until = Instant::now() + within;
-        match fetch(&dialer, &target, limits::PEM_FILE + 1, until, Downgrade::Refused).await? {
-            (_, body) if body.len() > limits::PEM_FILE => Err(ApiServerError::TooLarge),
-            response => Ok(response),
-        }
+        timeout: Duration,
+    ) -> Result<RequestBuilder, ApiServerError> {
+        let tls = client_tls(Trust::Only(&self.read("ca.crt").await?));
+        let tls = tls.map_err(|_| ApiServerError::Invalid(self.directory.join("ca.crt")))?;
+        let client = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .redirect(redirect::Policy::none())
+            .no_proxy()
+            .user_agent("remora")
+            .build()?;
+        Ok(client
+            .request(method, format!("{}/{}", self.origin, path.trim_start_matches('/')))
+            .header(ACCEPT, remora_http::ACCEPT_JSON)
+            .bearer_auth(self.read_word("token").await?)
+            .timeout(timeout))
     }
 
     async fn read(&self, name: &str) -> Result<String, ApiServerError> {
@@ -126,6 +188,26 @@ impl ApiServer {
         }
         Ok(word.to_owned())
     }
+}
+
+async fn read_body(
+    mut response: Response,
+    max: usize,
+) -> Result<(StatusCode, String), ApiServerError> {
+    let mut body = Vec::new();
+    while append_chunk(&mut response, &mut body, max).await? {}
+    Ok((response.status(), String::from_utf8_lossy(&body).into_owned()))
+}
+
+/// Returns false at the end of the body.
+async fn append_chunk(
+    response: &mut Response,
+    buffer: &mut Vec<u8>,
+    max: usize,
+) -> Result<bool, ApiServerError> {
+    let Some(chunk) = response.chunk().await? else { return Ok(false) };
+    buffer.extend_from_slice(&chunk);
+    if buffer.len() > max { Err(ApiServerError::TooLarge(max)) } else { Ok(true) }
 }
 
 fn origin(host: &str, port: &str) -> String {

@@ -328,6 +328,8 @@ pub const CHECK_OUTPUT: usize = 4 * 1024;
 pub const CATALOG_CHECKS: usize = 256;
 /// Maximum instances registered with one agent.
 pub const INSTANCES_PER_AGENT: usize = 4096;
+/// A page of EndpointSlices, or an event of their watch.
+pub const KUBERNETES_RESPONSE: usize = 64 * 1024 * 1024;
 /// Maximum ids of its former instances that an agent remembers.
 pub const FORMER_INSTANCES: usize = 1024;
 /// Minimum interval of a health probe.

@@ -75,12 +75,6 @@ impl Dialer {
         Ok(Dialer { verifying: Arc::default(), unverified })
     }
 
-    /// Returns a dialer that verifies with the authorities in a PEM text instead.
-    pub fn with_authorities(authorities: &str) -> Result<Dialer, rustls::Error> {
-        let verifying = Arc::new(OnceLock::from(Ok(client_tls(Trust::Only(authorities))?)));
-        Ok(Dialer { verifying, ..Dialer::new()? })
-    }
-
     /// Returns a dialer with the authorities and the client certificate of `config`.
     pub fn with_config(&self, config: &ClientConfig) -> Dialer {
         let mut unverified = ClientConfig::clone(&self.unverified);

@@ -21,7 +21,7 @@ use super::catalog::user_events::EventDef;
 use super::import::IMPORT_LEVEL;
 use super::import::summary::{ImportRejected, ImportSummary};
 use super::mvcc::range::RangeError;
-use super::names::{FENCED_WRITE_LEVEL, NAMES_LEVEL, NameCommand};
+use super::names::{FENCED_WRITE_LEVEL, LOGIN_JOIN_LEVEL, NAMES_LEVEL, NameCommand};
 use super::prepared_query::{QueryDef, QueryRejected};
 use super::replacement::{REPLACE_LEVEL, Replacement};
 use super::rows::{Key, KeyRow, NodeDef, NodeRow, SessionDef, Settings};
@@ -226,6 +226,7 @@ impl Command {
         match self {
             Command::OnBehalfOf(inner) => inner.command.min_level(),
             Command::Name(NameCommand::FencedWrite { .. }) => FENCED_WRITE_LEVEL,
+            Command::Name(NameCommand::LoginJoin(..)) => LOGIN_JOIN_LEVEL,
             Command::Name(_) => NAMES_LEVEL,
             Command::ImportEtcd { .. } => IMPORT_LEVEL,
             Command::Replace(_) => REPLACE_LEVEL,

@@ -106,7 +106,7 @@ fn evaluate(
     match command {
         Command::Bootstrap(founding) => members::bootstrap(change_set, founding),
         Command::Close(on, access) => close::close(change_set, on, access),
-        Command::AddMember(admission) => members::add(change_set, admission),
+        Command::AddMember(admission) => members::add(change_set, admission, None),
         Command::UpdateMember { id, peer_addr, client_urls, version, level } => {
             let update = members::MemberUpdate { peer_addr: *peer_addr, client_urls, version };
             members::update(change_set, *id, &update, *level)

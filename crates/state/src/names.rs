@@ -29,6 +29,8 @@ use super::topic::{Topic, Touch};
 pub const NAMES_LEVEL: u32 = 4;
 /// The feature level from which on [`NameCommand::FencedWrite`] is valid.
 pub const FENCED_WRITE_LEVEL: u32 = 5;
+/// The feature level from which on [`NameCommand::LoginJoin`] is valid.
+pub const LOGIN_JOIN_LEVEL: u32 = 5;
 /// Time in which the holder of a name must answer a challenge. It covers a change of the holder's
 /// upstream, and is what a restart after a crash takes.
 pub const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -56,6 +58,15 @@ pub enum NameCommand {
     /// again, a process cancels its writes that are still on their way. Valid from
     /// [`FENCED_WRITE_LEVEL`] on.
     FencedWrite { id: NodeId, run: u128, claimed: Index, ops: Vec<CatalogOp>, releases: bool },
+    /// Like `Join`, for an edge whose login a server has verified. Valid from [`LOGIN_JOIN_LEVEL`] on.
+    LoginJoin(Admission, JoinGrant),
+}
+
+/// The rights of an edge that joins without a join token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinGrant {
+    pub policies: Arc<[AclId]>,
+    pub services: ServiceNames,
 }
 
 /// The process that holds a member's name. A member without this row has the default.

@@ -77,7 +77,7 @@ impl Agent {
     }
 
     async fn drain(&self, pause: Duration) {
-        if !self.left && !self.listing.is_empty() {
+        if self.withdraws && !self.listing.is_empty() {
             self.core.readiness_gates.open(Gate::Withdrawing);
             self.listing.drain(pause).await;
         }

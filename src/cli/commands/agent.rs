@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use remora_cluster::ClusterError;
 use remora_config::{
-    Advertise, ConfigError, Flags, HttpListen, Listen, Origin, Resolved, RoleSetting,
+    Advertise, ConfigError, Flags, HttpListen, Listen, LoginSection, Origin, Resolved, RoleSetting,
 };
 use remora_lifecycle::process;
 use remora_model::NodeName;
@@ -41,6 +41,15 @@ pub(in crate::cli) struct Args {
     /// File with the join token, `-` for standard input [env: REMORA_JOIN_TOKEN, the token itself]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
+    /// Join as an edge through this auth method, without a join token
+    #[arg(long, value_name = "NAME", requires_all = ["login_jwt_file", "login_root"])]
+    login_method: Option<String>,
+    /// File with the pod's projected service account token, for --login-method
+    #[arg(long, value_name = "FILE", requires = "login_method")]
+    login_jwt_file: Option<PathBuf>,
+    /// Digest by which the agent verifies the servers, for --login-method
+    #[arg(long, value_name = "DIGEST", requires = "login_method")]
+    login_root: Option<String>,
     /// Role of the agent: auto, server, edge or relay
     #[arg(long, value_name = "ROLE")]
     role: Option<String>,
@@ -54,6 +63,9 @@ pub(in crate::cli) struct Args {
     /// unix:/path; may be repeated
     #[arg(long, value_name = "ADDR:PORT")]
     http: Vec<String>,
+    /// Unix socket whose clients may inspect and control this agent without a token
+    #[arg(long, value_name = "FILE")]
+    control_socket: Option<PathBuf>,
     /// Listener of DNS, in place of `dns.listen`, for example 127.0.0.1:53; may be repeated
     #[arg(long, value_name = "ADDR:PORT")]
     dns: Vec<String>,
@@ -177,6 +189,14 @@ impl Args {
         Ok((resolved, source))
     }
 
+    fn login(&self) -> Option<LoginSection> {
+        Some(LoginSection {
+            method: self.login_method.clone()?,
+            jwt_file: self.login_jwt_file.clone()?,
+            root: self.login_root.clone()?,
+        })
+    }
+
     /// Parses the flags. A variable stands in for a flag that is not given.
     fn flags(&self, variables: &Variables, more: Flags) -> std::result::Result<Flags, String> {
         let named = |flag: &str, error: String| format!("{flag}: {error}");
@@ -217,6 +237,8 @@ impl Args {
             data_dir: self.data_dir.clone(),
             join: variables.list("--join", &self.join, variables::JOIN).texts,
             token_file: self.token_file.clone(),
+            login: self.login(),
+            control_socket: self.control_socket.clone(),
             role,
             bind: bind.map_err(|error| named("--bind", error))?,
             advertise: advertise.map_err(|error| named("--advertise", error))?,

@@ -41,6 +41,7 @@ pub fn documented() -> Vec<Limit> {
         META_PAIRS "`meta` pairs per instance or node"
         META_KEY "`meta` key"
         META_VALUE "`meta` value"
+        KUBERNETES_RESPONSE "Page or event of synced EndpointSlices"
         INSTANCES_PER_AGENT "Instances per agent"
         CHECKS_PER_AGENT "Checks per agent"
         CATALOG_CHECKS "Checks per registration"

@@ -52,3 +52,22 @@ fn a_range_of_too_many_large_keys_is_refused() {
     range["limit"] = json!(1);
     assert_eq!(post(&agent, "/v3/kv/range", &range).0, 200);
 }
+
+#[test]
+fn a_page_that_is_too_large_has_fewer_keys_and_more() {
+    let agent = Agent::start(capped());
+    let (value, count) = ("x".repeat(512 << 10), MAX / (512 << 10) + 1);
+    for n in 0..count {
+        assert_eq!(
+            agent.client().put(&format!("/v1/kv/k{n:03}"), value.clone()).unwrap().status,
+            200
+        );
+    }
+    let mut range = json!({ "key": "aw==", "range_end": "bA==", "limit": 10_000 });
+    let page = agent.client().post("/v3/kv/range", range.to_string()).unwrap().json();
+    assert_eq!((&page["more"], &page["count"]), (&json!(true), &json!(count.to_string())));
+    assert_eq!(page["kvs"][0]["key"], "azAwMA==");
+    assert!(page["kvs"].as_array().unwrap().len() < count);
+    range["sort_target"] = "MOD".into();
+    assert_eq!(agent.client().post("/v3/kv/range", range.to_string()).unwrap().status, 429);
+}

@@ -15,11 +15,12 @@ use remora_telemetry::Tracer;
 use super::handler::PeerService;
 use crate::membership::credentials::AgentCredentials;
 use crate::peer::authorization::{decode_permitted, may_report};
+use crate::peer::messages::join::AnyJoinRequest;
 use crate::peer::messages::{self, Heartbeat, PeerInfo, PeerRequest, PeerResponse};
 use crate::peer::traced;
 use crate::replication::view_sender::advance_view;
 use crate::server::followed_keys::{changed_keys, next_key_diff};
-use crate::server::join_server::JoinServer;
+use crate::server::join_server::{JoinMode, JoinServer};
 use crate::server::token_comparison;
 
 /// Checks the permission of each peer request, and passes allowed ones to the [`PeerService`].
@@ -79,16 +80,13 @@ impl RequestAuthorizer {
         }
         match request {
             PeerRequest::Hello(other) => self.introduce(caller, other),
-            PeerRequest::Join(join_request) => {
-                let server = self.peer_service.server();
-                let join_server = self.join_server.clone();
-                let admit = async move {
-                    let server = server?;
-                    let reply = join_server.admit(&server, caller, *join_request).await;
-                    Ok(messages::encode(&reply))
-                };
-                admit.boxed()
+            PeerRequest::Join(join) => {
+                self.join(caller, AnyJoinRequest::Token(join), JoinMode::Admit)
             }
+            PeerRequest::LoginJoin(join) => {
+                self.join(caller, AnyJoinRequest::Login(join), JoinMode::Admit)
+            }
+            PeerRequest::CheckJoin(join) => self.join(caller, join, JoinMode::Check),
             PeerRequest::Renew { request } => {
                 ready(Ok(messages::encode(&self.join_server.renew(caller, &request)))).boxed()
             }
@@ -112,6 +110,15 @@ impl RequestAuthorizer {
             PeerRequest::CompareToken(token) => self.compare_token(caller, token),
             request => self.peer_service.answer(request),
         }
+    }
+
+    fn join(&self, caller: PeerCaller, request: AnyJoinRequest, mode: JoinMode) -> Answer {
+        let (server, join_server) = (self.peer_service.server(), self.join_server.clone());
+        let respond = async move {
+            let server = server?;
+            Ok(messages::encode(&join_server.respond(&server, caller, &request, mode).await))
+        };
+        respond.boxed()
     }
 
     /// Tells a member whether a join token has its policies and services.

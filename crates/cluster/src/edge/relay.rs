@@ -79,6 +79,8 @@ impl Relay {
             PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
             PeerRequest::CheckReachable(_)
             | PeerRequest::Join(_)
+            | PeerRequest::LoginJoin(_)
+            | PeerRequest::CheckJoin(_)
             | PeerRequest::Renew { .. }
             | PeerRequest::CompareToken(_)
             | PeerRequest::FollowKeys { .. }

@@ -75,10 +75,11 @@ impl AclReset {
         }
         dir.store_reset(secret)?;
         let reset = AclReset(dir);
-        // Root may run this for an agent that belongs to another user.
+        // Root may run this for an agent that belongs to another user. The directory does not
+        // tell which: in Kubernetes it belongs to root.
         let file = reset.0.reset();
-        let owned = std::fs::metadata(data_dir)
-            .and_then(|owner| lchown(&file, Some(owner.uid()), Some(owner.gid())));
+        let owned = std::fs::metadata(reset.0.key_path())
+            .and_then(|owner| lchown(&file, Some(owner.uid()), None));
         match owned {
             Ok(()) => Ok(reset),
             Err(source) => {

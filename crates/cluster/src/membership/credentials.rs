@@ -24,12 +24,13 @@ use remora_state::{State, TokenDef};
 
 use super::identity_store::IdentityStore;
 use crate::peer::authorization::{self, PeerKind};
-use crate::peer::config::{Clock, Config};
+use crate::peer::config::{Clock, Config, JoinLogin};
 use crate::peer::error::ClusterError;
 
 /// This agent's certificate, key and trust anchors. Also authenticates peers in TLS handshakes.
 pub struct AgentCredentials {
     token: Option<JoinToken>,
+    login: Option<JoinLogin>,
     /// The identity file, with the directory for keys, if this agent stores anything.
     identity_store: Option<IdentityStore>,
     /// The agent may become a server. The join then records the membership in the identity file.
@@ -101,6 +102,7 @@ impl AgentCredentials {
     ) -> Result<Arc<AgentCredentials>, ClusterError> {
         let agent_credentials = AgentCredentials {
             token: config.token.clone(),
+            login: config.login.clone(),
             identity_store,
             may_serve: config.may_serve(),
             random_nonce: rng::random(),
@@ -112,7 +114,7 @@ impl AgentCredentials {
             reported_removed_by: watch::Sender::default(),
         };
         let known = agent_credentials.load_from_disk()?;
-        if !known && !config.join.is_empty() && agent_credentials.token.is_none() {
+        if !known && !config.join.is_empty() && config.token.is_none() && config.login.is_none() {
             let why = "an agent that joins others needs a join token: `remora join-token` on a \
                        member prints one, and cluster.token_file specifies its file";
             return Err(ClusterError::Config { key: "cluster.token_file", why: why.to_owned() });
@@ -140,8 +142,9 @@ impl AgentCredentials {
 
     /// Loads the credentials from disk. Returns true if this agent already belongs to a cluster.
     fn load_from_disk(&self) -> Result<bool, ClusterError> {
+        let root = self.login().map(|login| login.root);
         let mut held = CurrentCredentials {
-            trust: self.token.as_ref().map(|token| Trust::Token(token.digest())),
+            trust: self.token().map(JoinToken::digest).or(root).map(Trust::Token),
             ..CurrentCredentials::default()
         };
         let identity = self.identity_store.as_ref().and_then(IdentityStore::identity);
@@ -202,6 +205,10 @@ impl AgentCredentials {
 
     pub fn token(&self) -> Option<&JoinToken> {
         self.token.as_ref()
+    }
+
+    pub fn login(&self) -> Option<&JoinLogin> {
+        self.login.as_ref()
     }
 
     /// Returns this agent's id and role as a member.
@@ -520,6 +527,11 @@ impl PeerAuthenticator for AgentCredentials {
         let (verified, late) = match verify_chain(chain, &trust, self.now(), self.lifetimes.grace) {
             Ok(verified) => (verified, false),
             Err(CertificateRejected::InGrace(verified)) => (verified, true),
+            Err(rejection @ CertificateRejected::UnknownAuthority)
+                if self.login.is_some() && matches!(trust, Trust::Token(_)) =>
+            {
+                return Err(format!("{rejection}: cluster.login.root is of another cluster").into());
+            }
             Err(rejection) => {
                 let why = explained(&rejection, &trust, self.now());
                 let is_foreign = is_of_other_cluster(chain, &trust);

@@ -1,4 +1,4 @@
-//! The client side of a join: proves the join token, and renews certificates.
+//! The client side of a join: proves the join token or sends a JWT, and renews certificates.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,17 +7,23 @@ use rand::seq::SliceRandom;
 
 use remora_identity::{CertificateAuthority, IdentityError, LocalMember, prove};
 use remora_lifecycle::rng;
-use remora_model::{Role, limits};
+use remora_model::{Revision, Role, limits};
 use remora_replica::Replica;
 use remora_rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_state::Admission;
+use remora_text::errors::os_error_text;
 
 use super::credentials::{AgentCredentials, Membership};
 use super::discovery::connect_error_text;
+use crate::peer::authorization::PeerKind;
 use crate::peer::calls::{self, RequestError};
+use crate::peer::config::JoinLogin;
 use crate::peer::messages::PeerInfo;
+use crate::peer::messages::auth::JwtLogin;
 use crate::peer::messages::denial::Denial;
-use crate::peer::messages::join::{JoinRefusal, JoinRequest, JoinResponse};
+use crate::peer::messages::join::{
+    AnyJoinRequest, JoinRefusal, JoinRequest, JoinResponse, LoginJoinRequest,
+};
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -55,6 +61,15 @@ impl From<RequestError> for JoinRejection {
     }
 }
 
+impl From<JoinRefusal> for JoinRejection {
+    fn from(refusal: JoinRefusal) -> JoinRejection {
+        match refusal {
+            JoinRefusal::Denied(denial) => JoinRejection::Refused(denial),
+            JoinRefusal::NotYet(error) => JoinRejection::NotYet(error.to_string()),
+        }
+    }
+}
+
 async fn connect(
     pool: &ConnectionPool,
     addr: SocketAddr,
@@ -71,19 +86,52 @@ pub async fn request_join(
     addr: SocketAddr,
     admission: &Admission,
 ) -> Result<LocalMember, JoinRejection> {
-    let Some(token) = agent_credentials.token() else {
+    let (mut connection, request) = prepare(agent_credentials, pool, addr, admission).await?;
+    let joined = calls::join(request).send_over(&mut connection, limits::JOIN_TIMEOUT).await??;
+    adopt(agent_credentials, admission.role, joined)
+}
+
+/// Asks the server at `addr` whether this agent's credential is valid. Returns the revision of the
+/// cluster's keys.
+pub async fn check_join(
+    credentials: &AgentCredentials,
+    pool: &ConnectionPool,
+    addr: SocketAddr,
+    admission: &Admission,
+) -> Result<Revision, JoinRejection> {
+    let (mut connection, request) = prepare(credentials, pool, addr, admission).await?;
+    Ok(calls::check_join(request).send_over(&mut connection, limits::JOIN_TIMEOUT).await??)
+}
+
+/// Returns a connection to `addr`, and the join request to send over it.
+async fn prepare(
+    credentials: &AgentCredentials,
+    pool: &ConnectionPool,
+    addr: SocketAddr,
+    admission: &Admission,
+) -> Result<(DedicatedConnection, AnyJoinRequest), JoinRejection> {
+    let ((request, spki), admission) = (credentials.request()?, admission.clone());
+    if let Some(token) = credentials.token() {
+        let connection = connect(pool, addr).await?;
+        let proof = prove(&token.key()?, &connection.caller.binding, &spki)?;
+        let join = JoinRequest { token: token.id(), request, admission, proof };
+        return Ok((connection, AnyJoinRequest::Token(Box::new(join))));
+    }
+    let Some(JoinLogin { method, jwt_file, services, .. }) = credentials.login() else {
         return Err(JoinRejection::Refused(Denial::other("a join token is required to join")));
     };
-    let mut connection = connect(pool, addr).await?;
-    let (request, spki) = agent_credentials.request()?;
-    let proof = prove(&token.key()?, &connection.caller.binding, &spki)?;
-    let (admission, role) = (admission.clone(), admission.role);
-    let call = calls::join(JoinRequest { token: token.id(), request, admission, proof });
-    match call.send_over(&mut connection, limits::JOIN_TIMEOUT).await? {
-        Ok(join_response) => adopt(agent_credentials, role, join_response),
-        Err(JoinRefusal::Denied(denial)) => Err(JoinRejection::Refused(denial)),
-        Err(JoinRefusal::NotYet(error)) => Err(JoinRejection::NotYet(error.to_string())),
+    let jwt = tokio::fs::read_to_string(jwt_file).await.map_err(|error| {
+        let (file, why) = (jwt_file.display(), os_error_text(&error));
+        JoinRejection::NotYet(format!("cluster.login.jwt_file: cannot read {file}: {why}"))
+    })?;
+    let connection = connect(pool, addr).await?;
+    // Unlike a proof, a JWT is not bound to the connection: a relay could join with it.
+    if PeerKind::of(connection.caller.peer) != PeerKind::Server {
+        return Err(JoinRejection::NotYet(format!("{addr} is not a server")));
     }
+    let login = JwtLogin::new(method, jwt, String::new(), "");
+    let join = LoginJoinRequest { login, request, admission, services: services.clone() };
+    Ok((connection, AnyJoinRequest::Login(Box::new(join))))
 }
 
 /// Asks `member` at `addr`, then the servers that it knows, until one admits or rejects the agent.

@@ -135,7 +135,13 @@ pub fn decode_permitted(
 /// Returns whether a peer may send this kind of request on a channel.
 fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> bool {
     match (channel, request_kind) {
-        (RpcChannel::Join, RequestKind::Hello | RequestKind::Join)
+        (
+            RpcChannel::Join,
+            RequestKind::Hello
+            | RequestKind::Join
+            | RequestKind::LoginJoin
+            | RequestKind::CheckJoin,
+        )
         | (RpcChannel::Control, RequestKind::Hello) => true,
         (RpcChannel::Join, RequestKind::Renew) => caller.is_member(),
         (
@@ -175,7 +181,7 @@ fn describe(request_kind: RequestKind) -> &'static str {
         RequestKind::Propose => "a proposal",
         RequestKind::ReadIndex => "a read-index request",
         RequestKind::Admin => "an operator's request",
-        RequestKind::Join => "a join request",
+        RequestKind::Join | RequestKind::LoginJoin | RequestKind::CheckJoin => "a join request",
         RequestKind::Renew => "a certificate renewal",
         RequestKind::CheckReachable => "a reachability check",
         RequestKind::ReportChecksum => "a checksum report",
@@ -288,7 +294,10 @@ fn permission_for(command: &Command) -> CommandPermission {
         ) => CommandPermission::OwnMember(*id),
         Command::AddMember(_)
         | Command::Name(
-            NameCommand::Join(_) | NameCommand::ReportRival { .. } | NameCommand::TokenPut { .. },
+            NameCommand::Join(_)
+            | NameCommand::LoginJoin(..)
+            | NameCommand::ReportRival { .. }
+            | NameCommand::TokenPut { .. },
         )
         | Command::RemoveMember(_)
         | Command::Settings(_)

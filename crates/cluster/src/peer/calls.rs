@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 
-use remora_model::{AclId, KeyRange, NodeId, TokenId};
+use remora_model::{AclId, KeyRange, NodeId, Revision, TokenId};
 use remora_rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_state::{Command, Effect, HistoryPage, HistoryQuery, KeyDiff, KnownKeys};
 
@@ -17,7 +17,7 @@ use super::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secre
 use super::messages::checksum::{ChecksumReport, ChecksumVerdict};
 use super::messages::denial::Denial;
 use super::messages::health::{Liveness, ServerReport};
-use super::messages::join::{JoinRefusal, JoinRequest, JoinResponse};
+use super::messages::join::{AnyJoinRequest, JoinRefusal, JoinResponse};
 use super::messages::{
     FollowedKeys, Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex,
     ReadIndexUnavailable, TokenComparison, decode, encode,
@@ -135,8 +135,22 @@ pub fn admin(request: AdminRequest) -> Call<AdminResponse> {
     })
 }
 
-pub fn join(request: JoinRequest) -> Call<Result<JoinResponse, JoinRefusal>> {
-    Call::new(PeerRequest::Join(Box::new(request)), |response| match response {
+/// The response is the revision of the cluster's keys.
+pub fn check_join(request: AnyJoinRequest) -> Call<Result<Revision, JoinRefusal>> {
+    Call::new(PeerRequest::CheckJoin(request), |response| match response {
+        PeerResponse::MayJoin(revision) => Some(Ok(revision)),
+        PeerResponse::Denied(denial) => Some(Err(JoinRefusal::Denied(denial))),
+        PeerResponse::Failed(error) => Some(Err(JoinRefusal::NotYet(error))),
+        _ => None,
+    })
+}
+
+pub fn join(request: AnyJoinRequest) -> Call<Result<JoinResponse, JoinRefusal>> {
+    let request = match request {
+        AnyJoinRequest::Token(request) => PeerRequest::Join(request),
+        AnyJoinRequest::Login(request) => PeerRequest::LoginJoin(request),
+    };
+    Call::new(request, |response| match response {
         PeerResponse::Joined(joined) => Some(Ok(*joined)),
         PeerResponse::Denied(denial) => Some(Err(JoinRefusal::Denied(denial))),
         PeerResponse::Failed(error) => Some(Err(JoinRefusal::NotYet(error))),

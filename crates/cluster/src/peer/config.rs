@@ -9,10 +9,10 @@ use std::time::{Duration, SystemTime};
 use remora_access::AclCommand;
 use remora_identity::{JoinToken, Lifetimes};
 use remora_lifecycle::disk::{Disk, RealDisk};
-use remora_model::{NodeName, Role, limits};
+use remora_model::{Digest, NodeName, Role, limits};
 use remora_net::{PeerNetwork, Tcp};
 use remora_raft::LogSizes;
-use remora_state::{LEVEL, Settings};
+use remora_state::{Admission, LEVEL, Settings};
 use remora_telemetry::Tracer;
 
 use super::configured_access::ConfiguredAccess;
@@ -54,6 +54,8 @@ pub struct Config {
     /// Token for joining as a new agent. One made offline also allows the agent to bootstrap the
     /// cluster.
     pub token: Option<JoinToken>,
+    /// Takes the place of `token` for an edge.
+    pub login: Option<JoinLogin>,
     /// URLs of this agent that members show to clients.
     pub client_urls: Vec<String>,
     /// Lifetimes of the certificates that this agent issues.
@@ -75,6 +77,18 @@ pub struct Config {
     pub environment: Environment,
     /// Traces the requests of other agents.
     pub tracer: Tracer,
+}
+
+/// How an edge joins with a JWT.
+#[derive(Debug, Clone)]
+pub struct JoinLogin {
+    pub method: String,
+    /// Read for each attempt, because the kubelet replaces it.
+    pub jwt_file: PathBuf,
+    /// Identifies the cluster, like the digest in a join token.
+    pub root: Digest,
+    /// The services that the agent is configured to register.
+    pub services: Vec<Arc<str>>,
 }
 
 /// Wall clock, used only for certificates and login tokens.
@@ -161,6 +175,7 @@ impl Config {
             join: Vec::new(),
             expect: 1,
             token: None,
+            login: None,
             client_urls: Vec::new(),
             lifetimes: Lifetimes::default(),
             settings: Settings::default(),
@@ -212,6 +227,19 @@ impl Config {
             return Err(ClusterError::Config { key: "cluster.join", why: why.to_owned() });
         }
         Ok(())
+    }
+
+    pub(crate) fn admission(&self, role: Role, nonce: u128) -> Admission {
+        Admission {
+            name: self.name.clone(),
+            nonce,
+            role,
+            peer_addr: self.advertise,
+            client_urls: self.client_urls.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            level: self.level,
+            token: None,
+        }
     }
 
     /// Returns whether this agent may become a server.

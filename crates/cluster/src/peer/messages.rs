@@ -27,7 +27,7 @@ use auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
 use checksum::{ChecksumReport, ChecksumVerdict};
 use denial::Denial;
 use health::{ClusterHealth, Liveness, ServerReport};
-use join::{BootstrapCandidate, JoinRequest, JoinResponse};
+use join::{AnyJoinRequest, BootstrapCandidate, JoinRequest, JoinResponse, LoginJoinRequest};
 
 /// Request from one agent to another. Released variants are frozen; a change is a new variant.
 #[derive(Debug, Serialize, Deserialize)]
@@ -108,6 +108,10 @@ pub enum PeerRequest {
         /// Log index that the response must include.
         seen: u64,
     },
+    /// Like `Join`, with a JWT. Valid from `LOGIN_JOIN_LEVEL` on.
+    LoginJoin(Box<LoginJoinRequest>),
+    /// Verifies the credential of a join request, and changes nothing. On the join channel only.
+    CheckJoin(AnyJoinRequest),
 }
 
 /// Discriminant of [`PeerRequest`], with the same order. Every request begins with it on the wire.
@@ -133,6 +137,8 @@ pub enum RequestKind {
     AdvanceView,
     CompareToken,
     FollowKeyDiff,
+    LoginJoin,
+    CheckJoin,
 }
 
 /// Response to a [`PeerRequest`].
@@ -179,6 +185,8 @@ pub enum PeerResponse {
     TokenComparison(TokenComparison),
     /// What the edge lacks, and the log index at which it was read.
     KeyDiff(u64, KeyDiff),
+    /// The credential is valid in this cluster, whose keys are at this revision.
+    MayJoin(Revision),
 }
 
 /// Result of comparing the restrictions of a join token with those of a member.

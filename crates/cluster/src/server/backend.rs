@@ -280,9 +280,12 @@ impl Server {
             | PeerRequest::FollowKeyDiff { .. }
             | PeerRequest::CompareToken(_)
             | PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
-            PeerRequest::Join(_) | PeerRequest::Renew { .. } => PeerResponse::Denied(
-                Denial::other("join and renewal requests belong on the join channel"),
-            ),
+            PeerRequest::Join(_)
+            | PeerRequest::LoginJoin(_)
+            | PeerRequest::CheckJoin(_)
+            | PeerRequest::Renew { .. } => PeerResponse::Denied(Denial::other(
+                "join and renewal requests belong on the join channel",
+            )),
         }
     }
 

@@ -26,6 +26,14 @@ pub async fn check(server: Arc<Server>, join: Vec<String>, status_board: StatusB
             status_board.clear(SUBJECT);
             members.changed().await;
         }
+        // Without the setting, the operator has asked for a bootstrap, so it is no fault.
+        if join.is_empty() {
+            tracing::warn!(
+                "set cluster.join now: without it, this server bootstraps another cluster after the \
+                 loss of its data"
+            );
+            return;
+        }
         let found = discover(&server.pool, &join, &server.peer_info()).await;
         if found.iter().all(|agent| *agent == Discovered::Myself) {
             status_board.set(SUBJECT, Level::Warning, ONLY_ITSELF);

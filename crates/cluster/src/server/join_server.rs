@@ -1,4 +1,4 @@
-//! The server side of a join: checks the proof of a join token, and issues certificates.
+//! The server side of a join: checks a join token or a JWT, and issues certificates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use remora_identity::{CertificateAuthority, IdentityError, requested_spki, verif
 use remora_lifecycle::Repeats;
 use remora_model::{NodeId, Role, TokenId};
 use remora_rpc::{Peer, PeerCaller};
-use remora_state::names::NameCommand;
+use remora_state::names::{JoinGrant, NameCommand};
 use remora_state::{Admission, Command, CommandRejected, Outcome, State};
 
 use super::Server;
@@ -21,8 +21,9 @@ use crate::membership::discovery::hello;
 use crate::membership::name_claim::acquire;
 use crate::peer::error::{ProposeError, ReadError};
 use crate::peer::messages::PeerResponse;
+use crate::peer::messages::auth::JwtLoginError;
 use crate::peer::messages::denial::Denial;
-use crate::peer::messages::join::{JoinRefusal, JoinRequest, JoinResponse, nonce_hash};
+use crate::peer::messages::join::{AnyJoinRequest, JoinRefusal, JoinResponse, nonce_hash};
 use crate::peer::{calls, retry};
 
 /// A server that does not answer for this long is gone, and another server may take its name.
@@ -37,6 +38,13 @@ pub struct JoinServer {
     since: Instant,
     /// Suppresses repeated log lines, because a rejected agent keeps asking.
     repeats: Mutex<Repeats>,
+}
+
+/// What a server does with a join request whose credential is valid.
+#[derive(Clone, Copy)]
+pub enum JoinMode {
+    Admit,
+    Check,
 }
 
 impl From<IdentityError> for JoinRefusal {
@@ -62,31 +70,36 @@ impl JoinServer {
     }
 
     /// Handles a join request.
-    pub async fn admit(
+    pub async fn respond(
         &self,
         server: &Server,
         caller: PeerCaller,
-        join_request: JoinRequest,
+        join: &AnyJoinRequest,
+        mode: JoinMode,
     ) -> PeerResponse {
         let from = caller.addr;
         if !self.rate_limiter.lock().may_try(from.ip(), self.since.elapsed()) {
             return PeerResponse::Denied(Denial::TooManyAttempts);
         }
-        let (name, role) = (join_request.admission.name.clone(), join_request.admission.role);
-        let token = join_request.token;
-        match self.decide(server, caller, join_request).await {
-            Ok(join_response) => {
-                let (id, role) = (join_response.id, role.as_str());
-                tracing::info!(%from, %name, role, %token, %id, "agent joined");
-                PeerResponse::Joined(Box::new(join_response))
+        let (Admission { name, role, .. }, _) = join.parts();
+        let (role, token) = (role.as_str(), join.token().map(tracing::field::display));
+        let response = async {
+            let grant = verify(server, caller, join).await?;
+            if let JoinMode::Check = mode {
+                return Ok(PeerResponse::MayJoin(server.replica.snapshot().revision()));
             }
+            let joined = self.admit(server, caller, join, grant).await?;
+            tracing::info!(%from, %name, role, token, id = %joined.id, "agent joined");
+            Ok(PeerResponse::Joined(Box::new(joined)))
+        };
+        match response.await {
+            Ok(response) => response,
             Err(JoinRefusal::Denied(denial)) => {
                 let why = denial.to_string();
-                let role = role.as_str();
                 let line = format!("{} {name} {why}", from.ip());
                 let mut repeats = self.repeats.lock();
                 if repeats.is_new(&line) {
-                    tracing::warn!(%from, %name, role, %token, why, "join request rejected");
+                    tracing::warn!(%from, %name, role, token, why, "join request rejected");
                 }
                 drop(repeats);
                 // Such an agent has proved its token, and must not lock out others at its address.
@@ -99,26 +112,22 @@ impl JoinServer {
         }
     }
 
-    async fn decide(
+    async fn admit(
         &self,
         server: &Server,
         caller: PeerCaller,
-        join_request: JoinRequest,
+        join: &AnyJoinRequest,
+        grant: Option<JoinGrant>,
     ) -> Result<JoinResponse, JoinRefusal> {
-        let JoinRequest { token, request, admission, proof } = join_request;
+        let (admission, request) = join.parts();
         let Some(authority) = self.agent_credentials.authority() else {
             return denied("this server has no certificate authority to admit agents with");
         };
-        let public = known_token(server, token).await?;
-        let spki = requested_spki(&request)?;
-        if !verify_proof(&public, &caller.binding, &spki, &proof) {
-            return denied(WRONG);
-        }
         let role = admission.role;
         let nonce = nonce_hash(admission.nonce);
-        let admission = Admission { token: Some(token), nonce, ..admission };
-        let (id, cluster) = propose(server, &admission, caller.peer).await?;
-        let chain = self.issue(&authority, &request, Peer { id, role })?;
+        let admission = Admission { token: join.token(), nonce, ..admission.clone() };
+        let (id, cluster) = propose(server, &admission, grant, caller.peer).await?;
+        let chain = self.issue(&authority, request, Peer { id, role })?;
         let authority = match role {
             Role::Server => Some(authority.to_bundle()?.to_vec()),
             Role::Edge | Role::Relay => None,
@@ -146,6 +155,27 @@ impl JoinServer {
             Ok(chain) => PeerResponse::Renewed(chain),
             Err(error) => PeerResponse::Denied(Denial::other(error)),
         }
+    }
+}
+
+/// Checks the credential of a request. Returns the rights of a login; the state has those of a token.
+async fn verify(
+    server: &Server,
+    caller: PeerCaller,
+    join: &AnyJoinRequest,
+) -> Result<Option<JoinGrant>, JoinRefusal> {
+    let spki = requested_spki(join.parts().1)?;
+    match join {
+        AnyJoinRequest::Token(join) => {
+            let public = known_token(server, join.token).await?;
+            let is_valid = verify_proof(&public, &caller.binding, &spki, &join.proof);
+            if is_valid { Ok(None) } else { denied(WRONG) }
+        }
+        AnyJoinRequest::Login(join) => match server.verify_join(join).await {
+            Ok(grant) => Ok(Some(grant)),
+            Err(JwtLoginError::NoLeader) => Err(JoinRefusal::NotYet(ProposeError::NoLeader)),
+            Err(error) => denied(&format!("auth method {:.128}: {error}", join.login.method)),
+        },
     }
 }
 
@@ -181,9 +211,10 @@ async fn known_token(server: &Server, id: TokenId) -> Result<Bytes, JoinRefusal>
 async fn propose(
     server: &Server,
     admission: &Admission,
+    grant: Option<JoinGrant>,
     peer: Option<Peer>,
 ) -> Result<(NodeId, u128), JoinRefusal> {
-    let admit = join_command(&server.replica.snapshot(), admission, peer)?;
+    let admit = join_command(&server.replica.snapshot(), admission, grant, peer)?;
     let mut outcome =
         acquire(server, &server.replica, &admit).await.map_err(JoinRefusal::NotYet)?;
     if matches!(outcome, Outcome::Refused(CommandRejected::NameTaken(_))) {
@@ -206,6 +237,7 @@ async fn propose(
 fn join_command(
     state: &State,
     admission: &Admission,
+    grant: Option<JoinGrant>,
     peer: Option<Peer>,
 ) -> Result<Command, CommandRejected> {
     let holder = state.member_named(admission.name.as_str());
@@ -216,6 +248,9 @@ fn join_command(
     });
     if is_member {
         return Ok(Command::AddMember(admission.clone()));
+    }
+    if let Some(grant) = grant {
+        return Ok(Command::Name(NameCommand::LoginJoin(admission.clone(), grant)));
     }
     if state.has_claims() {
         return Ok(Command::Name(NameCommand::Join(admission.clone())));

@@ -80,13 +80,13 @@ impl Startup {
         self.open(&server, &identity_store);
         watch_conflicts(&self.replica, &self.context);
         report_foreign_token(&self.agent_credentials, &self.context.status_board);
-        let own = self.admission(Role::Server, 0);
+        let own = self.config.admission(Role::Server, 0);
         let replicas_differ = self.metrics.register(
             "cluster_replicas_differ",
             "1 while the servers' state checksums differ",
             Gauge::default(),
         );
-        if self.config.expect == 1 && !self.config.join.is_empty() {
+        if self.config.expect == 1 {
             let status_board = self.context.status_board.clone();
             let check = join_list::check(server.clone(), self.config.join.clone(), status_board);
             self.context.spawn_until_shutdown("join list", check);
@@ -133,7 +133,7 @@ impl Startup {
             cluster: server.me.cluster,
             lineage: rng::random(),
             settings: self.config.settings.clone(),
-            founder: self.admission(Role::Server, rng::random()),
+            founder: self.config.admission(Role::Server, rng::random()),
             trust: self.agent_credentials.bootstrap_trust()?,
             acl: self.config.acl.clone().map(Box::new),
         };

@@ -70,10 +70,8 @@ pub(super) fn put_for(
     Ok(outcome)
 }
 
-/// Records the join token that a member presents, and gives the member its policies. A member that
-/// presents no token keeps both.
-pub(super) fn give(change_set: &mut ChangeSet<'_>, id: NodeId, admission: &Admission) {
-    let Some(token) = admission.token else { return };
+/// Records the join token that a member presents, and gives the member its policies.
+pub(super) fn give(change_set: &mut ChangeSet<'_>, id: NodeId, token: TokenId) {
     let base = change_set.base();
     let policies = base.token_policies.get(&token);
     if base.member_policies.get(&id) != policies {

@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use remora_model::{Folded, Member, NodeId, limits};
+use remora_model::{Folded, Member, NodeId, Role, limits};
 
 use super::change_set::ChangeSet;
 use super::{acl, catalog, change_identity, join_tokens, names, service_limit};
 use crate::State;
 use crate::change::Change;
 use crate::command::{Admission, ClusterBootstrap, CommandRejected, Outcome};
+use crate::names::JoinGrant;
 use crate::rows::Identity;
 
 /// The id of the cluster's first member. It is fixed, because the Raft log must name the member
@@ -41,33 +42,42 @@ pub(super) fn bootstrap(
     Ok(Outcome::Admitted { id: FIRST_MEMBER, cluster: founding.cluster })
 }
 
+/// Admits an agent with the rights of its join token, or with `grant`.
 pub(super) fn add(
     change_set: &mut ChangeSet<'_>,
     admission: &Admission,
+    grant: Option<&JoinGrant>,
 ) -> Result<Outcome, CommandRejected> {
     check_feature_level(change_set, admission.level)?;
-    let cluster = change_set.state().identity.cluster;
-    if let Some(known) = member_by_nonce(change_set.state(), admission).cloned() {
-        join_tokens::check(change_set, admission, Some(&*known))?;
-        free_name(change_set, admission, Some(known.id))?;
+    let known = member_by_nonce(change_set.state(), admission).cloned();
+    match (grant, admission.role) {
+        (None, _) => join_tokens::check(change_set, admission, known.as_deref())?,
+        (Some(_), Role::Edge) => {}
+        (Some(_), asked) => return Err(CommandRejected::TokenRole { token: Role::Edge, asked }),
+    }
+    free_name(change_set, admission, known.as_ref().map(|known| known.id))?;
+    let id = if let Some(known) = known {
         if known.name.folded() != admission.name.folded() {
             remove_nodes_of(change_set, known.id);
         }
-        put(change_set, member(known.id, admission));
-        join_tokens::give(change_set, known.id, admission);
-        service_limit::give(change_set, known.id, admission);
-        return Ok(Outcome::Admitted { id: known.id, cluster });
+        known.id
+    } else {
+        let mut identity = change_set.state().identity.clone();
+        let id = NodeId(identity.next_node);
+        identity.next_node += 1;
+        change_set.push(Change::Identity(identity));
+        id
+    };
+    put(change_set, member(id, admission));
+    if let Some(JoinGrant { policies, services }) = grant {
+        join_tokens::forget(change_set, id);
+        change_set.push(Change::MemberPolicies(id, Some(policies.clone())));
+        service_limit::give(change_set, id, admission, Some(services));
+    } else if let Some(token) = admission.token {
+        join_tokens::give(change_set, id, token);
+        service_limit::give(change_set, id, admission, change_set.base().token_services(token));
     }
-    join_tokens::check(change_set, admission, None)?;
-    free_name(change_set, admission, None)?;
-    let mut identity = change_set.state().identity.clone();
-    let id = NodeId(identity.next_node);
-    identity.next_node += 1;
-    change_set.push(Change::Identity(identity));
-    change_set.push(Change::Member(id, Some(member(id, admission))));
-    join_tokens::give(change_set, id, admission);
-    service_limit::give(change_set, id, admission);
-    Ok(Outcome::Admitted { id, cluster })
+    Ok(Outcome::Admitted { id, cluster: change_set.state().identity.cluster })
 }
 
 /// Returns the member that is joining again. An agent can't become a server this way, nor stop

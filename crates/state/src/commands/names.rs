@@ -13,7 +13,7 @@ use crate::catalog::agent_health::PRESENCE_CHECK;
 use crate::change::Change;
 use crate::command::{Admission, CatalogOp, CommandRejected, Outcome};
 use crate::names::{
-    CHALLENGE_TIMEOUT, Challenge, NAMES_LEVEL, NameChange, NameClaim, NameCommand, Rival,
+    CHALLENGE_TIMEOUT, Challenge, JoinGrant, NAMES_LEVEL, NameChange, NameClaim, NameCommand, Rival,
 };
 
 type Decision = Result<Outcome, CommandRejected>;
@@ -30,9 +30,8 @@ pub(super) fn evaluate(
     let seen = change_set.stamp();
     let rival = |key: u128, addr: IpAddr| Rival { key, addr, seen, refused: false };
     match command {
-        NameCommand::Join(admission) => {
-            join(change_set, term, admission, rival(admission.nonce, admission.peer_addr.ip()))
-        }
+        NameCommand::Join(admission) => join(change_set, term, admission, None),
+        NameCommand::LoginJoin(admission, grant) => join(change_set, term, admission, Some(grant)),
         NameCommand::Claim { id, run, addr } => claim(change_set, term, *id, rival(*run, *addr)),
         NameCommand::Write { id, run, ops, releases } => {
             write(change_set, (*id, *run), ops, *releases)
@@ -61,11 +60,11 @@ fn join(
     change_set: &mut ChangeSet<'_>,
     term: u64,
     admission: &Admission,
-    rival: Rival,
+    grant: Option<&JoinGrant>,
 ) -> Decision {
     let base = change_set.base();
     // This comes first, so that only an agent which may join can challenge a holder.
-    let admitted = members::add(change_set, admission)?;
+    let admitted = members::add(change_set, admission, grant)?;
     let holder = base.member_named(admission.name.as_str());
     let is_retry = holder.is_some_and(|holder| {
         holder.nonce == admission.nonce && claim_of(base, holder.id).run.is_none()
@@ -75,8 +74,11 @@ fn join(
     }
     // Not the new state: there, admission has removed the instances that the token does not allow.
     let services = admission.token.and_then(|token| base.token_services(token));
+    let services = grant.map(|grant| &grant.services).or(services);
     base.check_not_external_for(admission.name.as_str(), services)?;
     let Some(holder) = holder else { return Ok(admitted) };
+    let (key, addr) = (admission.nonce, admission.peer_addr.ip());
+    let rival = Rival { key, addr, seen: change_set.stamp(), refused: false };
     if let Some((row, outcome)) = contest(base, holder, term, rival) {
         change_set.discard();
         put(change_set, holder.id, row);

@@ -31,12 +31,15 @@ pub(super) fn put_token(
     Ok(outcome)
 }
 
-/// Gives a member the limit of the join token that it presents. Removes the instances of other
-/// services that an earlier agent has left on the node: the new one would control them.
-pub(super) fn give(change_set: &mut ChangeSet<'_>, id: NodeId, admission: &Admission) {
-    let Some(token) = admission.token else { return };
+/// Gives a joining member its limit. Removes the instances of other services that an earlier agent
+/// has left on the node: the new one would control them.
+pub(super) fn give(
+    change_set: &mut ChangeSet<'_>,
+    id: NodeId,
+    admission: &Admission,
+    services: Option<&ServiceNames>,
+) {
     let base = change_set.base();
-    let services = base.token_services(token);
     if base.member_services(id) != services {
         change_set.push(Change::Name(NameChange::MemberServices(id, services.cloned())));
     }

@@ -29,7 +29,7 @@ const TABLE: &[(Handling, &str)] = &[
     (
         Translated,
         "version? config-file name data-dir log-level log-format debug? \
-         listen-client-urls listen-client-http-urls advertise-client-urls \
+         listen-client-urls listen-client-http-urls advertise-client-urls listen-metrics-urls \
          listen-peer-urls initial-advertise-peer-urls initial-cluster initial-cluster-state \
          quota-backend-bytes max-request-bytes max-txn-ops \
          auto-compaction-mode auto-compaction-retention \
@@ -74,7 +74,6 @@ const TABLE: &[(Handling, &str)] = &[
     (Warned("TLS 1.3 is always offered"), "tls-max-version=TLS1.3"),
     (Warned("passwords are hashed with Argon2id"), "bcrypt-cost"),
     (Warned("no cross-origin request is allowed"), "cors"),
-    (Warned("/metrics and /health are served only on the client URLs"), "listen-metrics-urls"),
     (Warned("the log is stored in the data directory"), "wal-dir"),
     (Warned("only the v3 API is served"), "enable-v2? enable-v2v3"),
     (Warned("set OTEL_EXPORTER_OTLP_ENDPOINT to export traces"), "enable-distributed-tracing?"),

@@ -50,6 +50,20 @@ pub(super) fn listen_address(url: &str) -> Result<SocketAddr> {
     Ok(listen.with_context(|| format!("{url:?}: the host must be an IP address or localhost"))?.0)
 }
 
+/// Translates a URL into an entry of `http.listen`.
+fn listener(flag: &'static str, url: &str) -> Result<String> {
+    match url.strip_prefix("unix://") {
+        Some(path) if url.parse::<HttpListen>().is_ok() => Ok(format!("unix:{path}")),
+        Some(_) => bail!(
+            "{flag}: {url:?}: a socket needs a short absolute path, like unix:///run/etcd.sock"
+        ),
+        None => {
+            let address = listen_address(url).context(flag)?;
+            Ok(format!("{}://{address}", split_url(url)?.0))
+        }
+    }
+}
+
 /// Returns the section `http`.
 pub(super) fn section(settings: &Settings, warnings: &mut Vec<String>) -> Result<Value> {
     let mut urls = settings.list("listen-client-urls");
@@ -66,23 +80,16 @@ pub(super) fn section(settings: &Settings, warnings: &mut Vec<String>) -> Result
     let mut listen = Vec::new();
     let mut insecure = false;
     for (flag, url) in urls.chain(http_urls) {
-        let listener = match url.strip_prefix("unix://") {
-            Some(path) if url.parse::<HttpListen>().is_ok() => format!("unix:{path}"),
-            Some(_) => bail!(
-                "{flag}: {url:?}: a socket needs a short absolute path, like unix:///run/etcd.sock"
-            ),
-            None => {
-                let address = listen_address(url).context(flag)?;
-                let (scheme, _) = split_url(url)?;
-                insecure |= scheme == "http" && !remora_net::is_loopback(address);
-                format!("{scheme}://{address}")
-            }
-        };
+        let listener = listener(flag, url)?;
+        insecure |= matches!(listener.parse(), Ok(HttpListen::Plain(addr)) if !remora_net::is_loopback(addr));
         if !listen.contains(&listener) {
             listen.push(listener);
         }
     }
-    let tls = if listen.iter().any(|listener| listener.starts_with("https://")) {
+    let metrics = settings.list("listen-metrics-urls").into_iter();
+    let metrics: Vec<_> =
+        metrics.map(|url| listener("--listen-metrics-urls", url)).collect::<Result<_>>()?;
+    let tls = if listen.iter().chain(&metrics).any(|listener| listener.starts_with("https://")) {
         tls(settings)?
     } else {
         let is_set = |name: &&str| settings.text(name).is_some_and(|value| value != "false");
@@ -98,6 +105,7 @@ pub(super) fn section(settings: &Settings, warnings: &mut Vec<String>) -> Result
     let hosts: Vec<&str> = addresses.map(|(_, address)| host_of(address)).collect();
     Ok(json!({
         "listen": listen,
+        "metrics_listen": metrics,
         "advertise": advertise,
         "hosts": hosts,
         "insecure": insecure,

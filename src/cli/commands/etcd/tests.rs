@@ -75,6 +75,11 @@ fn settings_become_a_valid_config() {
     for (line, pointer, expected) in [
         ("", "/data_dir", json!("default.etcd")),
         ("", "/http/listen", json!(["http://127.0.0.1:2379"])),
+        (
+            "--listen-metrics-urls http://0.0.0.0:2381",
+            "/http/metrics_listen",
+            json!(["http://0.0.0.0:2381"]),
+        ),
         ("", "/http/insecure", json!(false)),
         ("", "/http/block", json!(["/v1/"])),
         ("", "/cluster/bind", json!("127.0.0.1:2380")),

@@ -4,21 +4,20 @@
 //! command. No release owns the Secrets, which therefore survive upgrades and a reinstallation.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use http::StatusCode;
+use http::{Method, StatusCode};
 use rand::distr::{Alphanumeric, SampleString as _};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use uuid::Uuid;
 
 use remora_identity::{JoinToken, OfflineTokens};
-use remora_kubernetes::ApiServer;
-use remora_text::printable;
+use remora_kubernetes::{ApiServer, ApiServerError, parse_name};
 
+use super::parse_qualified_name;
 use crate::cli::console::output;
 use crate::cli::{CliError, Result};
 
@@ -26,7 +25,6 @@ const TOKEN_KEY: &str = "token";
 const PASSWORD_KEY: &str = "password";
 /// In letters and digits, which no shell, URL or YAML file has to quote.
 const PASSWORD_LENGTH: usize = 32;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 pub(super) struct Args {
@@ -42,18 +40,12 @@ pub(super) struct Args {
     /// Secret for the password of etcd's user root (key: password)
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     root_password: Option<String>,
+    /// ConfigMap to set to the public digest of the cluster (key: root); may be repeated
+    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = parse_qualified_name)]
+    root: Vec<(String, String)>,
     /// Label of the created Secrets; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     labels: Vec<(String, String)>,
-}
-
-/// Accepts only what can be one segment of a path. The API server checks the rest.
-fn parse_name(text: &str) -> std::result::Result<String, &'static str> {
-    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    if text.starts_with(is_plain) && text.chars().all(|c| is_plain(c) || matches!(c, '-' | '.')) {
-        return Ok(text.to_owned());
-    }
-    Err("the name of a Secret has lower-case letters, digits, '-' and '.'")
 }
 
 fn parse_label(text: &str) -> std::result::Result<(String, String), &'static str> {
@@ -92,6 +84,24 @@ pub(super) async fn run(args: &Args) -> Result {
         let password = || Ok(Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_LENGTH));
         secrets.ensure(name, PASSWORD_KEY, password).await?;
     }
+    for (namespace, name) in &args.root {
+        let token = server.join_token().with_context(|| format!("the Secret {}", args.server))?;
+        let config_map = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": { "name": name, "labels": secrets.labels },
+            "data": { "root": token.digest() },
+        });
+        let path = format!(
+            "/api/v1/namespaces/{namespace}/configmaps/{name}?fieldManager=remora&force=true"
+        );
+        let (status, body) =
+            secrets.api_server.send(Method::PATCH, &path, config_map.to_string()).await?;
+        if !status.is_success() {
+            return Err(rejection("write a ConfigMap in the namespace", namespace, status, &body));
+        }
+        output::print(&format!("configmap/{name} written in {namespace}"))?;
+    }
     Ok(())
 }
 
@@ -107,9 +117,7 @@ fn check_distinct(args: &Args) -> Result {
 }
 
 fn derive_edge_token(server: &Secret) -> anyhow::Result<String> {
-    let encoded = server.data.get(TOKEN_KEY).context("it has no key `token`")?;
-    let token = JoinToken::parse(&String::from_utf8_lossy(&BASE64.decode(encoded)?))?;
-    let tokens = token.offline_tokens()?;
+    let tokens = server.join_token()?.offline_tokens()?;
     let tokens = tokens.context("it has no server token of `remora join-token --offline`")?;
     Ok(tokens.edge.reveal().to_string())
 }
@@ -119,6 +127,13 @@ struct Secret {
     /// The values are in Base64.
     #[serde(default)]
     data: BTreeMap<String, String>,
+}
+
+impl Secret {
+    fn join_token(&self) -> anyhow::Result<JoinToken> {
+        let encoded = self.data.get(TOKEN_KEY).context("it has no key `token`")?;
+        Ok(JoinToken::parse(&String::from_utf8_lossy(&BASE64.decode(encoded)?))?)
+    }
 }
 
 /// The Secrets of this pod's namespace.
@@ -152,14 +167,14 @@ impl Secrets {
 
     async fn get(&self, name: &str) -> Result<Option<Secret>> {
         let path = format!("{}/{name}", self.path);
-        match self.api_server.get(&path, REQUEST_TIMEOUT).await? {
+        match self.api_server.send(Method::GET, &path, String::new()).await? {
             // The parser's error could quote a value.
             (StatusCode::OK, body) => match serde_json::from_str(&body) {
                 Ok(secret) => Ok(Some(secret)),
                 Err(_) => Err(anyhow!("cannot parse the Secret {name}").into()),
             },
             (StatusCode::NOT_FOUND, _) => Ok(None),
-            (status, body) => Err(rejection("get", name, status, &body)),
+            (status, body) => Err(rejection("get the Secret", name, status, &body)),
         }
     }
 
@@ -172,17 +187,14 @@ impl Secrets {
             "metadata": { "name": name, "labels": self.labels },
             "data": data,
         });
-        match self.api_server.post(&self.path, secret.to_string(), REQUEST_TIMEOUT).await? {
+        match self.api_server.send(Method::POST, &self.path, secret.to_string()).await? {
             (status, _) if status.is_success() => Ok(true),
             (StatusCode::CONFLICT, _) => Ok(false),
-            (status, body) => Err(rejection("create", name, status, &body)),
+            (status, body) => Err(rejection("create the Secret", name, status, &body)),
         }
     }
 }
 
-fn rejection(verb: &str, name: &str, status: StatusCode, body: &str) -> CliError {
-    let body: Value = serde_json::from_str(body).unwrap_or_default();
-    let message = body.get("message").and_then(Value::as_str);
-    let message = message.map(|text| format!(": {}", printable(text))).unwrap_or_default();
-    anyhow!("cannot {verb} the Secret {name}: the API server answers {status}{message}").into()
+fn rejection(action: &str, name: &str, status: StatusCode, body: &str) -> CliError {
+    anyhow!("cannot {action} {name}: {}", ApiServerError::rejected(status, body)).into()
 }

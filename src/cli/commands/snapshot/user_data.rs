@@ -7,8 +7,8 @@ use remora_state::{BackupReader, State};
 
 use crate::cli::Result;
 
-/// The prefix of the ACL policies that servers create from their config.
-const OWN_POLICIES: &str = "remora-";
+/// The prefix of the policies and auth methods that servers and the chart create.
+const OWN_PREFIX: &str = "remora-";
 
 /// Returns the kind of user data that the cluster has, if any. Reads a backup, which is complete
 /// and current whichever server sends it.
@@ -34,14 +34,14 @@ fn find_besides_keys(state: &State) -> Option<&'static str> {
             || state.checks_on_node(name).any(|row| row.source == Source::Catalog)
     });
     let has_policies = acl.policies().any(|policy| {
-        ![MANAGEMENT, READ_ONLY].contains(&policy.id) && !policy.name.starts_with(OWN_POLICIES)
+        ![MANAGEMENT, READ_ONLY].contains(&policy.id) && !policy.name.starts_with(OWN_PREFIX)
     });
     let kinds = [
         ("catalog entries", has_catalog_entries),
         ("prepared queries", state.queries().next().is_some()),
         ("ACL policies", has_policies),
         ("ACL roles", acl.roles().next().is_some()),
-        ("auth methods", acl.auth_methods().methods().next().is_some()),
+        ("auth methods", acl.auth_methods().methods().any(|it| !it.name.starts_with(OWN_PREFIX))),
         ("etcd users", state.accounts().users().any(|(name, _)| &**name != ROOT)),
         ("etcd roles", state.accounts().roles().any(|(name, _)| &**name != ROOT)),
     ];

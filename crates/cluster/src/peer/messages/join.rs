@@ -1,6 +1,7 @@
 //! What agents exchange to bootstrap or join a cluster.
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -8,6 +9,7 @@ use remora_identity::{BootstrapPromise, Proof, Sha256};
 use remora_model::{NodeId, NodeName, TokenId};
 use remora_state::Admission;
 
+use super::auth::JwtLogin;
 use super::denial::Denial;
 use crate::peer::error::ProposeError;
 
@@ -32,6 +34,41 @@ pub struct JoinRequest {
     pub admission: Admission,
     /// Made with the token's key, over this connection and the agent's key.
     pub proof: Proof,
+}
+
+/// An edge's request to join with a JWT.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LoginJoinRequest {
+    pub login: JwtLogin,
+    /// As in [`JoinRequest`].
+    pub request: Vec<u8>,
+    pub admission: Admission,
+    /// The services in the agent's config. A refusal names one that is not granted.
+    pub services: Vec<Arc<str>>,
+}
+
+/// A join request with either kind of credential.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum AnyJoinRequest {
+    Token(Box<JoinRequest>),
+    Login(Box<LoginJoinRequest>),
+}
+
+impl AnyJoinRequest {
+    /// Returns the admission and the certificate signing request.
+    pub fn parts(&self) -> (&Admission, &[u8]) {
+        match self {
+            AnyJoinRequest::Token(join) => (&join.admission, &join.request),
+            AnyJoinRequest::Login(join) => (&join.admission, &join.request),
+        }
+    }
+
+    pub fn token(&self) -> Option<TokenId> {
+        match self {
+            AnyJoinRequest::Token(join) => Some(join.token),
+            AnyJoinRequest::Login(_) => None,
+        }
+    }
 }
 
 /// The response to an admitted agent: its id, its cluster and its certificates.

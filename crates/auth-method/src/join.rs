@@ -1,0 +1,45 @@
+//! Decides with which rights a pod joins the cluster. Pure.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use remora_access::{Acl, Template};
+use remora_model::Folded;
+use remora_state::names::JoinGrant;
+
+use super::binding::Binding;
+use super::claims::{RawClaims, find};
+
+/// Returns the rights of the agent `node`, which has shown a JWT with these verified claims and
+/// wants to register `wanted`. The error explains a refusal.
+pub fn grant_join(
+    acl: &Acl,
+    claims: &RawClaims,
+    binding: Option<&Binding>,
+    node: &str,
+    wanted: &[Arc<str>],
+) -> Result<JoinGrant, String> {
+    let claim = |path| find(claims, &format!("/kubernetes.io/{path}"))?.as_str();
+    let [Some(namespace), Some(account), Some(pod)] =
+        ["namespace", "serviceaccount/name", "pod/name"].map(claim)
+    else {
+        return Err("the JWT is not bound to a pod: use a projected service account token".into());
+    };
+    if node != format!("{pod}.{namespace}") {
+        return Err(format!("the JWT is for the node {pod}.{namespace}, not for {node}"));
+    }
+    let account = format!("the service account {namespace}/{account}");
+    let binding = binding.ok_or_else(|| format!("no binding rule matches {account}"))?;
+    let roles = binding.roles.iter().filter_map(|id| acl.role(*id));
+    let links = roles.map(|role| &role.links).chain([&binding.links]);
+    let policies: BTreeSet<_> = links.clone().flat_map(|links| &links.policies).copied().collect();
+    let services: BTreeSet<_> = links
+        .flat_map(|links| &links.services)
+        .filter(|it| it.datacenters.is_empty() && Template::of_link(&it.name).is_none())
+        .map(|it| Folded::new(&it.name))
+        .collect();
+    if let Some(denied) = wanted.iter().find(|name| !services.contains(&Folded::new(name))) {
+        return Err(format!("no binding rule of type service grants {denied:?} to {account}"));
+    }
+    Ok(JoinGrant { policies: Arc::from_iter(policies), services: Arc::from_iter(services) })
+}

@@ -1,0 +1,60 @@
+//! Waits for the cluster that has replaced an edge's own, as after a reinstallation.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use remora_lifecycle::{Repeats, TaskContext};
+use remora_rpc::{ConnectionPool, PeerTls};
+use remora_state::SnapshotScope;
+
+use crate::handle::Cluster;
+use crate::membership::credentials::AgentCredentials;
+use crate::membership::join_client::{ask_servers, check_join};
+use crate::peer::config::Config;
+use crate::peer::error::ClusterError;
+use crate::peer::status::OTHER_CLUSTER;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// How long a cluster without keys has to be restored, before an edge gives up the keys that it has.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Returns once this agent's servers are gone, and `cluster.join` leads to a cluster that accepts its
+/// credential. Until then, the agent is more useful with its last state than after a restart.
+pub async fn wait_for_successor(
+    config: &Config,
+    cluster: &Cluster,
+    context: &TaskContext,
+) -> Result<(), ClusterError> {
+    // The agent's own credentials trust only the cluster that it has joined.
+    let (_writer, empty) = remora_replica::new(SnapshotScope::Shared);
+    let credentials = AgentCredentials::load(config, None, empty.clone())?;
+    let (network, tls) = (config.environment.network.clone(), PeerTls::new(credentials.clone()));
+    let pool = ConnectionPool::new(&context.tasks, &context.shutdown, network, &tls);
+    let admission = config.admission(config.follower_role(), credentials.follower_nonce()?);
+    let initial = empty.snapshot().revision();
+    let (mut accepted_at, mut repeats) = (None, Repeats::default());
+    loop {
+        sleep(INTERVAL).await;
+        if context.status_board.entries().iter().all(|(subject, _)| subject != OTHER_CLUSTER) {
+            accepted_at = None;
+            continue;
+        }
+        let ask = |addr| check_join(&credentials, &pool, addr, &admission);
+        let why = match ask_servers(&pool, &empty, &config.join, ask).await {
+            Ok(revision) => {
+                let loses_keys =
+                    revision <= initial && cluster.snapshot().keys_revision() > initial;
+                let waited = accepted_at.get_or_insert_with(Instant::now).elapsed();
+                if !loses_keys || waited >= RESTORE_TIMEOUT {
+                    return Ok(());
+                }
+                format!("it has no keys: waiting up to {RESTORE_TIMEOUT:?} for a restore")
+            }
+            Err(rejection) => rejection.to_string(),
+        };
+        if repeats.is_new(&why) {
+            tracing::warn!(why, "not joining the new cluster yet");
+        }
+    }
+}

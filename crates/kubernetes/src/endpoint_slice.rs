@@ -1,0 +1,104 @@
+//! Translates EndpointSlices into instances. Pure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::Deserialize;
+
+use remora_model::{NamedPort, ServiceDef};
+
+/// The label of a Service that names it in the catalog. Kubernetes copies it to the slices.
+pub(crate) const SERVICE_LABEL: &str = "remora.io/service";
+const OWNER_LABEL: &str = "kubernetes.io/service-name";
+/// The key in an instance's metadata that marks it as synced.
+pub const NAMESPACE_META: &str = "kubernetes-namespace";
+
+/// An endpoint of a labelled Service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Instance {
+    pub def: ServiceDef,
+    pub is_ready: bool,
+}
+
+/// Instances by id.
+pub type Instances = BTreeMap<Arc<str>, Instance>;
+
+#[derive(Deserialize)]
+pub(crate) struct EndpointSlice {
+    pub metadata: Metadata,
+    endpoints: Option<Vec<Endpoint>>,
+    ports: Option<Vec<Port>>,
+}
+
+/// The metadata of an object or of a list.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Metadata {
+    pub name: String,
+    pub resource_version: String,
+    pub r#continue: String,
+    labels: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize)]
+struct Endpoint {
+    addresses: Vec<String>,
+    #[serde(default)]
+    conditions: Conditions,
+}
+
+#[derive(Default, Deserialize)]
+struct Conditions {
+    ready: Option<bool>,
+    terminating: Option<bool>,
+}
+
+#[derive(Deserialize)]
+struct Port {
+    name: Option<String>,
+    port: Option<u16>,
+}
+
+impl EndpointSlice {
+    fn instance(&self, namespace: &str, endpoint: &Endpoint) -> Option<Instance> {
+        let Metadata { name, labels, .. } = &self.metadata;
+        let address = endpoint.addresses.first()?;
+        let id = format!("{}.{namespace}.{address}", labels.get(OWNER_LABEL).unwrap_or(name));
+        let mut def = ServiceDef::new(&id, labels.get(SERVICE_LABEL)?);
+        def.address = address.as_str().into();
+        def.meta.insert(NAMESPACE_META.to_owned(), namespace.to_owned());
+        match self.ports().as_slice() {
+            [] => {}
+            [only] if only.name.is_empty() => def.port = only.port.into(),
+            ports => def.set_ports(ports),
+        }
+        let Conditions { ready, terminating } = endpoint.conditions;
+        Some(Instance { def, is_ready: ready != Some(false) && terminating != Some(true) })
+    }
+
+    /// The first port by name is the default, because Kubernetes does not keep their order.
+    fn ports(&self) -> Vec<NamedPort> {
+        let ports = self.ports.iter().flatten();
+        let ports: BTreeMap<_, _> =
+            ports.filter_map(|it| Some((it.name.clone().unwrap_or_default(), it.port?))).collect();
+        let ports = ports.into_iter().enumerate();
+        ports.map(|(i, (name, port))| NamedPort { name, port, default: i == 0 }).collect()
+    }
+}
+
+/// Returns one instance per Service and address. An address is in two slices while it moves, or
+/// when a new pod reuses it. The ready endpoint counts then.
+pub(crate) fn instances<'a>(
+    namespace: &str,
+    slices: impl Iterator<Item = &'a EndpointSlice>,
+) -> Instances {
+    let mut all = Instances::new();
+    for slice in slices {
+        for new in slice.endpoints.iter().flatten().filter_map(|it| slice.instance(namespace, it)) {
+            if all.get(&new.def.id).is_none_or(|known| !known.is_ready) {
+                all.insert(new.def.id.clone(), new);
+            }
+        }
+    }
+    all
+}

@@ -1,0 +1,146 @@
+//! Lists and watches the labelled EndpointSlices of a namespace.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use reqwest::Response;
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use remora_lifecycle::Backoff;
+use remora_model::limits::KUBERNETES_RESPONSE;
+
+use super::endpoint_slice::{EndpointSlice, Instances, Metadata, SERVICE_LABEL, instances};
+use super::{ApiServer, ApiServerError, REQUEST_TIMEOUT, append_chunk, read_body};
+
+const PAGE_SIZE: &str = "50";
+/// The API server ends a watch after this time, so one that reaches `REQUEST_TIMEOUT` is broken.
+const WATCH_SECONDS: &str = "25";
+
+#[derive(Deserialize)]
+struct Page {
+    metadata: Metadata,
+    items: Option<Vec<EndpointSlice>>,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "type", content = "object", rename_all = "UPPERCASE")]
+enum Event {
+    Added(EndpointSlice),
+    Modified(EndpointSlice),
+    Deleted(EndpointSlice),
+    Bookmark(EndpointSlice),
+    Error(Value),
+}
+
+/// All slices at one resource version, by name.
+struct Slices {
+    version: String,
+    by_name: BTreeMap<String, EndpointSlice>,
+}
+
+impl Slices {
+    fn apply(&mut self, event: Event) -> Result<(), ApiServerError> {
+        match event {
+            Event::Added(slice) | Event::Modified(slice) => {
+                self.version.clone_from(&slice.metadata.resource_version);
+                self.by_name.insert(slice.metadata.name.clone(), slice);
+            }
+            Event::Deleted(slice) => {
+                self.by_name.remove(&slice.metadata.name);
+                self.version = slice.metadata.resource_version;
+            }
+            Event::Bookmark(slice) => self.version = slice.metadata.resource_version,
+            Event::Error(status) => {
+                let code = status.get("code").and_then(|code| code.to_string().parse().ok());
+                let code = code.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+                return Err(ApiServerError::rejected(code, &status.to_string()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Follows the labelled Services of a namespace.
+pub struct SliceWatch<'a> {
+    pub api_server: &'a ApiServer,
+    pub namespace: &'a str,
+}
+
+impl SliceWatch<'_> {
+    /// Reports all instances after each change, and each failure. Never reports a partial list, and
+    /// never returns.
+    pub async fn run(&self, report: impl Fn(Result<Instances, ApiServerError>)) {
+        let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+        let publish =
+            |slices: &Slices| report(Ok(instances(self.namespace, slices.by_name.values())));
+        let mut last = None;
+        loop {
+            let next = match last.take() {
+                Some(slices) => self.watch(slices, &publish).await.inspect(|_| backoff.reset()),
+                None => self.list().await.inspect(publish),
+            };
+            match next {
+                Ok(slices) => last = Some(slices),
+                // The version was compacted, which is routine.
+                Err(ApiServerError::Rejected(StatusCode::GONE, _)) => {}
+                Err(error) => report(Err(error)),
+            }
+            sleep(if last.is_some() { Duration::from_millis(100) } else { backoff.next_delay() })
+                .await;
+        }
+    }
+
+    async fn list(&self) -> Result<Slices, ApiServerError> {
+        let (mut by_name, mut next) = (BTreeMap::new(), String::new());
+        loop {
+            let response = self.get(&[("limit", PAGE_SIZE), ("continue", &next)]).await?;
+            let (_, body) = read_body(response, KUBERNETES_RESPONSE).await?;
+            let Page { metadata, items } = serde_json::from_str(&body)?;
+            by_name.extend(items.into_iter().flatten().map(|it| (it.metadata.name.clone(), it)));
+            next = metadata.r#continue;
+            if next.is_empty() {
+                return Ok(Slices { version: metadata.resource_version, by_name });
+            }
+        }
+    }
+
+    async fn watch(
+        &self,
+        mut slices: Slices,
+        publish: impl Fn(&Slices),
+    ) -> Result<Slices, ApiServerError> {
+        let query = [
+            ("watch", "true"),
+            ("allowWatchBookmarks", "true"),
+            ("timeoutSeconds", WATCH_SECONDS),
+            ("resourceVersion", &slices.version),
+        ];
+        let (mut response, mut buffer) = (self.get(&query).await?, Vec::new());
+        while append_chunk(&mut response, &mut buffer, KUBERNETES_RESPONSE).await? {
+            let Some(end) = buffer.iter().rposition(|byte| *byte == b'\n') else { continue };
+            for event in
+                serde_json::Deserializer::from_slice(buffer.drain(..=end).as_slice()).into_iter()
+            {
+                slices.apply(event?)?;
+            }
+            publish(&slices);
+        }
+        Ok(slices)
+    }
+
+    async fn get(&self, query: &[(&str, &str)]) -> Result<Response, ApiServerError> {
+        let path =
+            format!("/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices", self.namespace);
+        let request = self.api_server.request(Method::GET, &path, REQUEST_TIMEOUT).await?;
+        let response =
+            request.query(&[("labelSelector", SERVICE_LABEL)]).query(query).send().await?;
+        if response.status() == StatusCode::OK {
+            return Ok(response);
+        }
+        let (status, body) = read_body(response, KUBERNETES_RESPONSE).await?;
+        Err(ApiServerError::rejected(status, &body))
+    }
+}

@@ -1,0 +1,137 @@
+//! Registers the endpoints of labelled Kubernetes Services as instances of this agent's node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use remora_cluster::Cluster;
+use remora_kubernetes::{ApiServer, Instance, Instances, NAMESPACE_META, SliceWatch};
+use remora_lifecycle::{Gate, Level, TaskContext};
+use remora_model::{CheckDef, CheckKind, Folded};
+use remora_registration::{Registration, RegistrationError};
+use remora_state::State;
+
+const SUBJECT: &str = "kubernetes";
+/// The interval at which failed writes are retried, and changes by others are undone.
+const RESYNC: Duration = Duration::from_secs(5);
+
+/// The instances of each configured namespace. None before its first complete list.
+type Namespaces = BTreeMap<String, Option<Instances>>;
+
+enum Update {
+    Put(Instance),
+    Remove(Arc<str>),
+}
+
+pub(super) struct KubernetesSync {
+    pub api_server: ApiServer,
+    pub namespaces: BTreeSet<String>,
+    pub cluster: Cluster,
+    pub registration: Registration,
+    pub context: TaskContext,
+}
+
+impl KubernetesSync {
+    pub(super) async fn run(self) {
+        let unknown = self.namespaces.iter().map(|name| (name.clone(), None));
+        let (sender, receiver) = watch::channel(unknown.collect());
+        let watches = join_all(self.namespaces.iter().map(|name| self.follow(name, &sender)));
+        self.context.shutdown.or(async { tokio::join!(watches, self.write(receiver)) }).await;
+    }
+
+    async fn follow(&self, namespace: &str, wanted: &watch::Sender<Namespaces>) {
+        let subject = format!("{SUBJECT}/{namespace}");
+        let report = |result| match result {
+            Ok(instances) => {
+                self.context.status_board.clear(&subject);
+                wanted.send_modify(|all| drop(all.insert(namespace.to_owned(), Some(instances))));
+            }
+            Err(error) => {
+                let text =
+                    format!("the Services of the namespace {namespace} may be stale: {error}");
+                self.warn(&subject, text);
+            }
+        };
+        SliceWatch { api_server: &self.api_server, namespace }.run(report).await;
+    }
+
+    async fn write(&self, mut wanted: watch::Receiver<Namespaces>) {
+        self.context.readiness_gates.wait(Gate::Registered).await;
+        let node = self.cluster.name().folded();
+        loop {
+            let updates = plan(&self.cluster.snapshot(), &node, &wanted.borrow_and_update());
+            match self.apply(updates).await {
+                Ok(()) => self.context.status_board.clear(SUBJECT),
+                Err(text) => self.warn(SUBJECT, text),
+            }
+            let _ = timeout(RESYNC, wanted.changed()).await;
+        }
+    }
+
+    /// Returns the first failure. A refused instance does not hold up the others.
+    async fn apply(&self, updates: Vec<Update>) -> Result<(), String> {
+        let mut outcome = Ok(());
+        for update in updates {
+            let (result, id) = match update {
+                Update::Remove(id) => (self.registration.deregister(&id).await, id),
+                Update::Put(Instance { def, is_ready }) => {
+                    let id = def.id.clone();
+                    let checks = Vec::from_iter((!is_ready).then(|| unready_check(&id)));
+                    let mut result = self.registration.register(def, checks, false).await;
+                    // Other checks stay, such as an operator's maintenance.
+                    if result.is_ok()
+                        && is_ready
+                        && is_unready(&self.cluster.snapshot(), &self.cluster.name().folded(), &id)
+                    {
+                        result = self.registration.deregister_check(&unready_check(&id).id).await;
+                    }
+                    (result, id)
+                }
+            };
+            let is_outage = matches!(result, Err(RegistrationError::Cluster(_)));
+            outcome = outcome.and(result.map_err(|error| format!("cannot sync {id}: {error}")));
+            if is_outage {
+                break;
+            }
+        }
+        outcome
+    }
+
+    fn warn(&self, subject: &str, text: String) {
+        let board = &self.context.status_board;
+        if board.entries().iter().all(|(known, _)| known != subject) {
+            tracing::warn!("{text}");
+        }
+        board.set(subject, Level::Warning, text);
+    }
+}
+
+/// Returns the critical check that an instance has while its endpoint is not ready.
+fn unready_check(id: &str) -> CheckDef {
+    CheckDef::new(&format!("kubernetes:{id}"), "Not ready in Kubernetes", CheckKind::Static)
+}
+
+fn is_unready(state: &State, node: &Folded, id: &str) -> bool {
+    state.check(node, &unready_check(id).id).is_some()
+}
+
+/// Returns the updates that make the catalog match. New instances come before removals, so that a
+/// service whose pods were replaced is never empty.
+fn plan(state: &State, node: &Folded, wanted: &Namespaces) -> Vec<Update> {
+    let changed = wanted.values().flatten().flatten().filter(|(id, instance)| {
+        state.instance(node, id).is_none_or(|row| row.def != instance.def)
+            || instance.is_ready == is_unready(state, node, id)
+    });
+    let gone = state.instances_on_node(node).filter(|row| {
+        row.def.meta.get(NAMESPACE_META).is_some_and(|namespace| match wanted.get(namespace) {
+            Some(listed) => listed.as_ref().is_some_and(|all| !all.contains_key(&row.def.id)),
+            None => true,
+        })
+    });
+    let puts = changed.map(|(_, instance)| Update::Put(instance.clone()));
+    puts.chain(gone.map(|row| Update::Remove(row.def.id.clone()))).collect()
+}

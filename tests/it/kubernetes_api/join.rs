@@ -1,0 +1,145 @@
+//! Sidecars that join with the token of their service account.
+
+use std::time::Duration;
+
+use remora_testkit::{eventually, run_ok};
+
+use super::*;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const LOGIN: &str = "kubernetes login --namespace shop --keys shop/web=web/";
+
+struct Setup {
+    _mock: Mock,
+    key: EncodingKey,
+    server: Agent,
+}
+
+impl Setup {
+    fn new() -> Setup {
+        let (mock, key) = (Mock::start(), signing_key());
+        publish(&mock, &key);
+        let setup = Setup { server: start_server(&mock, true), _mock: mock, key };
+        for command in [LOGIN, LOGIN, "kv put web/color blue", "kv put db/password secret"] {
+            setup.remora(command);
+        }
+        setup
+    }
+
+    fn remora(&self, args: &str) -> String {
+        run_ok(&self.server, &format!("REMORA_TOKEN={MANAGEMENT} remora {args}"))
+    }
+
+    /// Returns the JWT of the pod `p` with the account shop/web, after a replacement in its claims.
+    fn jwt(&self, (from, to): (&str, &str)) -> String {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let pod = json!({ "namespace": "shop", "serviceaccount": { "name": "web" }, "pod": { "name": "p" } });
+        let claims =
+            json!({ "aud": ["remora-join"], "iat": now, "exp": now + 600, "kubernetes.io": pod });
+        let claims: Value = serde_json::from_str(&claims.to_string().replace(from, to)).unwrap();
+        jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &self.key).unwrap()
+    }
+
+    /// Launches that pod's sidecar, after a replacement in its flags.
+    fn sidecar(&self, jwt: &str, (from, to): (&str, &str)) -> Agent {
+        let flags = format!(
+            "--sidecar --node=p.shop --service=web:1 --login-method=remora-sidecars --login-jwt-file=jwt --login-root={}",
+            tokens().edge.digest()
+        );
+        let spec = AgentSpec {
+            before: r#"cd "$(dirname "$4")" && sed -i /token_file/d remora.yaml"#.to_owned(),
+            args: flags.replace(from, to).split(' ').map(String::from).collect(),
+            ..self.edge()
+        };
+        Agent::launch_on(spec, |dir| fs::write(dir.join("jwt"), jwt).unwrap())
+    }
+
+    fn edge(&self) -> AgentSpec {
+        AgentSpec::edge("edge", vec![format!("{}:8300", self.server.spec.loopback.0)])
+            .with("files: [{ key: web/color, file: color }]")
+    }
+}
+
+const SAME: (&str, &str) = ("", "");
+
+fn wait_for_color(agent: &Agent, expected: &str) {
+    eventually(expected, TIMEOUT, || match fs::read_to_string(agent.path("color")) {
+        Ok(color) if color == expected => Ok(()),
+        _ => Err(agent.log()),
+    });
+}
+
+#[test]
+fn a_join_is_refused_unless_everything_matches() {
+    let setup = Setup::new();
+    let (root, other_root) = (tokens().edge.digest().to_string(), "0".repeat(64));
+    for (claims, flags, expected) in [
+        (("remora-join", "remora"), SAME, "audience"),
+        (
+            ("shop", "other"),
+            ("shop", "other"),
+            "no binding rule matches the service account other/web",
+        ),
+        (SAME, ("p.shop", "q.shop"), "is for the node p.shop, not for q.shop"),
+        (("\"pod\"", "\"secret\""), SAME, "not bound to a pod"),
+        (SAME, ("web:1", "db:1"), "to the service account shop/web"),
+        (("remora-join", "remora"), ("remora-sidecars", "kubernetes"), "AllowJoin is not set"),
+        (SAME, (&root, &other_root), "cluster.login.root is of another cluster"),
+        (SAME, ("--sidecar", "--role=relay"), "only an edge"),
+    ] {
+        setup.sidecar(&setup.jwt(claims), flags).wait_for_log(expected);
+    }
+    assert!(!setup.remora("members").contains("edge"));
+    let login = json!({ "AuthMethod": "remora-sidecars", "BearerToken": setup.jwt(SAME) });
+    let response = setup.server.client().post("/v1/acl/login", login.to_string()).unwrap();
+    assert!(response.text().contains("creates no tokens"), "{}", response.text());
+}
+
+#[test]
+fn a_sidecar_has_only_the_services_and_keys_of_its_account() {
+    let setup = Setup::new();
+    let mut sidecar = setup.sidecar("stale", SAME);
+    sidecar.wait_for_log("error parsing token");
+    fs::write(sidecar.path("jwt"), setup.jwt(SAME)).unwrap();
+    sidecar.wait_ready();
+    wait_for_color(&sidecar, "blue");
+    let api = sidecar.client().with_token(MANAGEMENT);
+    let register =
+        |name| api.put("/v1/agent/service/register", json!({ "Name": name }).to_string());
+    assert_eq!([register("web"), register("db")].map(|it| it.unwrap().status), [200, 403]);
+    sidecar.kill();
+    sidecar.spec.extra =
+        "files: [{ key: db/password, file: password }, { key: web/color, file: color }]".into();
+    sidecar.launch_again();
+    sidecar.wait_for_log("db/password");
+    assert!(!sidecar.path("password").exists());
+    setup.remora("kubernetes login");
+    sidecar.wait_for_log("web/color");
+    sidecar.kill();
+    sidecar.launch_again();
+    sidecar.wait_for_log("no binding rule matches");
+}
+
+#[test]
+fn sidecars_rejoin_a_reinstalled_cluster_once_it_is_restored() {
+    let mut setup = Setup::new();
+    let with_token = AgentSpec { before: r#"cd "$(dirname "$4")""#.to_owned(), ..setup.edge() };
+    let sidecars = [
+        setup.sidecar(&setup.jwt(SAME), SAME),
+        Agent::launch(with_token.with_args(&["--sidecar"])),
+    ];
+    sidecars.iter().for_each(Agent::wait_ready);
+    setup.remora("snapshot save backup");
+    setup.server.kill();
+    fs::remove_dir_all(setup.server.path("data")).unwrap();
+    setup.server.start_again();
+    sidecars[0].wait_for_log("there is no such auth method");
+    sidecars[1].wait_for_log("for a restore");
+    setup.remora("snapshot restore --if-empty backup");
+    setup.remora("kv put web/color green");
+    for sidecar in &sidecars {
+        wait_for_color(sidecar, "green");
+        sidecar.wait_ready();
+    }
+    assert!(setup.remora("services web").contains("p.shop"));
+}

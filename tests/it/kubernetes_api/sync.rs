@@ -1,0 +1,107 @@
+//! The sync of EndpointSlices into the catalog.
+
+use std::time::Duration;
+
+use remora_testkit::eventually;
+
+use super::*;
+
+/// In place of a status: the body never comes.
+pub(super) const SILENT: u16 = 0;
+
+#[derive(Default)]
+pub(super) struct Slices {
+    /// One per page. The page of a null fails.
+    list: Vec<Value>,
+    /// The response to the next watch.
+    watch: Option<(u16, String)>,
+}
+
+impl Slices {
+    pub(super) fn respond(&mut self, path: &str) -> (u16, String) {
+        let Some((_, page)) = path.split_once("continue=") else {
+            return self.watch.take().unwrap_or((200, String::new()));
+        };
+        let page: usize = page.parse().unwrap_or(0);
+        let next = if page + 1 < self.list.len() { (page + 1).to_string() } else { String::new() };
+        let body = json!({ "metadata": { "continue": next }, "items": [self.list[page]] });
+        (if self.list[page].is_null() { 503 } else { 200 }, body.to_string())
+    }
+}
+
+fn slice(name: &str, endpoints: &[(u8, bool)]) -> Value {
+    let endpoints = endpoints.iter().map(|(n, ready)| json!({ "addresses": [format!("127.0.0.{n}")], "conditions": { "ready": ready } }));
+    json!({
+        "metadata": { "name": name, "labels": { "remora.io/service": "db", "kubernetes.io/service-name": "pg" } },
+        "ports": [{ "name": "stats", "port": 2 }, { "name": "sql", "port": 1 }],
+        "endpoints": endpoints.collect::<Value>(),
+    })
+}
+
+fn start(mock: &Mock, list: Vec<Value>) -> (Agent, Agent) {
+    mock.objects.lock().slices.list = list;
+    let server = Agent::start(AgentSpec::server("server"));
+    let edge = AgentSpec::edge("sync", vec![format!("{}:8300", server.spec.loopback.0)])
+        .with_cluster("presence_ttl: 60s")
+        .with("kubernetes_sync: { namespaces: [prod] }");
+    let before = format!("export {}", mock.environment().join(" "));
+    (server, Agent::start(AgentSpec { before, ..edge }))
+}
+
+fn send(mock: &Mock, kind: &str, object: &Value) {
+    mock.objects.lock().slices.watch =
+        Some((200, format!("{}\n", json!({ "type": kind, "object": object }))));
+}
+
+fn endpoints(server: &Agent) -> Vec<(u8, bool)> {
+    let rows = server.client().get("/v1/health/service/db").unwrap().json();
+    let endpoint = |row: &Value| {
+        assert_eq!(row["Service"]["Port"], 1);
+        let n = row["Service"]["Address"].as_str().unwrap()[8..].parse().unwrap();
+        (n, !row["Checks"].to_string().contains("critical"))
+    };
+    rows.as_array().unwrap().iter().map(endpoint).collect()
+}
+
+fn wait_for(server: &Agent, expected: &[(u8, bool)]) {
+    eventually("the endpoints", Duration::from_secs(90), || match endpoints(server) {
+        actual if actual == expected => Ok(()),
+        actual => Err(format!("{actual:?}")),
+    });
+}
+
+#[test]
+fn the_catalog_follows_the_slices_and_keeps_them_without_a_complete_list() {
+    let mock = Mock::start();
+    let (a, b) = (slice("a", &[(1, true), (2, false)]), slice("b", &[(1, false), (3, true)]));
+    let (server, mut edge) = start(&mock, vec![a.clone(), b.clone()]);
+    let all = [(1, true), (2, false), (3, true)];
+    wait_for(&server, &all);
+    send(&mock, "MODIFIED", &slice("a", &[(2, true)]));
+    wait_for(&server, &[(1, false), (2, true), (3, true)]);
+    send(&mock, "DELETED", &b);
+    wait_for(&server, &[(2, true)]);
+    send(&mock, "ERROR", &json!({ "code": 410 }));
+    wait_for(&server, &all);
+    assert!(!edge.log().contains("may be stale"));
+
+    assert!(edge.stop().success());
+    assert_eq!(endpoints(&server), all);
+    mock.objects.lock().slices.list = vec![a, Value::Null];
+    edge.start_again();
+    edge.wait_for_log("may be stale");
+    assert!(edge.client().get("/status").unwrap().text().contains("may be stale"));
+    assert_eq!(endpoints(&server), all);
+    mock.objects.lock().slices.list = vec![slice("a", &[(2, true)])];
+    wait_for(&server, &[(2, true)]);
+}
+
+#[test]
+fn a_silent_watch_is_replaced() {
+    let mock = Mock::start();
+    mock.objects.lock().slices.watch = Some((SILENT, String::new()));
+    let (server, _edge) = start(&mock, vec![slice("a", &[(1, true)])]);
+    wait_for(&server, &[(1, true)]);
+    mock.objects.lock().slices.list = vec![slice("a", &[(2, true)])];
+    wait_for(&server, &[(2, true)]);
+}
