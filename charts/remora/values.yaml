@@ -66,9 +66,14 @@ tls:
   enabled: false
   # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it.
   existingSecret: ""
-  # A name in the certificate that resolves to the Service. The chart's Jobs connect to it.
+  # A name in the certificate that resolves to the Service. The chart's Jobs connect to it, and
+  # etcd's member list has it.
   # Empty: FULLNAME.NAMESPACE.svc.
   serverName: ""
+  # Clients must present a certificate of ca.crt. Probes and metrics move to the plain port 8502.
+  clientAuth: false
+  # A Secret like existingSecret, with the Jobs' client certificate. Empty: they use the servers'.
+  clientSecret: ""
 
 networkPolicy:
   enabled: false
@@ -178,6 +183,7 @@ extraVolumeMounts: []
 
 # The pods of the hook Jobs and of the backups.
 jobs:
+  # Without `limits`, those of the servers apply: a restore holds as much data as they do.
   resources:
     requests: { cpu: 50m, memory: 32Mi }
   podLabels: {}
@@ -215,8 +221,32 @@ metrics:
     enabled: false
     labels: { grafana_dashboard: "1" }
 
-# Defaults of the template `remora.sidecar`.
+# Adds a sidecar to each pod in `sidecar.namespaces` that has the annotation remora.io/services,
+# remora.io/upstreams or remora.io/config. It needs the API MutatingAdmissionPolicy.
+inject:
+  enabled: false
+
+# Registers the endpoints of Services that have the label remora.io/service: NAME.
+sync:
+  enabled: false
+  # The instances belong to the node kubernetes-CLUSTER. Each Kubernetes cluster needs its own name.
+  cluster: ""
+  # Empty: the release's namespace.
+  namespaces: []
+  # A Secret whose key `token` holds a join token, which may limit the names. Empty: the edges'.
+  tokenSecret: ""
+
+# Injected sidecars, and the template `remora.sidecar`.
 sidecar:
+  # How the template's sidecars join: `token` or `serviceAccount`. Injected ones use the latter.
+  auth: token
+  # Where a service account may join, and register the service of its name. They must exist.
+  # Empty: the release's namespace.
+  namespaces: []
+  # The key prefixes that an account's sidecars may read: `{shop/web: [web/, shared/]}`.
+  keys: {}
+  # The ConfigMap in the pod's namespace that identifies the servers. Empty: FULLNAME-root.
+  rootConfigMap: ""
   # HOST:PORT of the servers. Empty: those of this release.
   join: ""
   resources:

@@ -15,12 +15,15 @@ from pathlib import Path
 
 from kubernetes_tests import (
     backups,
+    injection,
     installation,
     page,
     recipes,
     security,
     servers,
     sidecars,
+    store,
+    sync,
 )
 from kubernetes_tests.cluster import Cluster, local_cluster, other_cluster
 from kubernetes_tests.commands import ROOT, Failure
@@ -30,6 +33,7 @@ from kubernetes_tests.runner import Scenario, run_scenarios
 SCENARIOS: dict[str, Scenario] = {
     "docs": page.docs,
     "scaling": servers.scaling,
+    "inject": injection.inject,
     "released-chart": installation.released_chart,
     "reinstall": installation.reinstall,
     "rolling-app": sidecars.rolling_app,
@@ -43,10 +47,15 @@ SCENARIOS: dict[str, Scenario] = {
     "login": recipes.login,
     "bitnami": installation.bitnami,
     "closed": security.closed,
+    "sync": sync.sync,
+    "apply": installation.apply,
+    "kubeadm": store.kubeadm,
+    "store": store.store,
 }
 QUICK: dict[str, Scenario] = {
+    "inject": injection.inject,
     "docs": page.first_sections,
-    **{name: SCENARIOS[name] for name in ("rolling-servers", "rolling-app", "closed")},
+    **{name: SCENARIOS[name] for name in ("rolling-servers", "closed")},
 }
 
 
@@ -81,10 +90,10 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
-def open_cluster(arguments: argparse.Namespace) -> AbstractContextManager[Cluster]:
+def open_cluster(arguments: argparse.Namespace, etcd_members: int) -> AbstractContextManager[Cluster]:
     if arguments.kubeconfig:
         return nullcontext(other_cluster(arguments.kubeconfig, arguments.image))
-    return local_cluster(arguments.binary, arguments.keep)
+    return local_cluster(arguments.binary, arguments.keep, etcd_members)
 
 
 def main() -> None:
@@ -94,9 +103,16 @@ def main() -> None:
     # The local cluster is a daemon: it has to be stopped after SIGTERM too.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     start = time.monotonic()
+    if arguments.kubeconfig and not selected:
+        scenarios = {name: run for name, run in scenarios.items() if name not in ("kubeadm", "store")}
+    # `store` stops the API server, so it gets a cluster of its own.
+    alone = {"store": scenarios.pop("store")} if "store" in scenarios else {}
+    failed = []
     try:
-        with open_cluster(arguments) as cluster:
-            failed = run_scenarios(cluster, scenarios, arguments.jobs, arguments.keep)
+        for group, etcd_members in ((scenarios, 1), (alone, 3)):
+            if group:
+                with open_cluster(arguments, etcd_members) as cluster:
+                    failed += run_scenarios(cluster, group, arguments.jobs, arguments.keep)
     except Failure as error:
         sys.exit(str(error))
     result = f"FAILED: {', '.join(failed)}" if failed else "passed"

@@ -24,6 +24,7 @@ class Cluster:
     image: str
     # The state of the local cluster; None for any other.
     directory: Path | None
+    binary: Path | None = None
 
     def command(self, *arguments: str | Path) -> list[str | Path]:
         """Returns a command line that runs where the API server is reachable."""
@@ -39,7 +40,7 @@ def other_cluster(kubeconfig: Path, image: str) -> Cluster:
 
 
 @contextmanager
-def local_cluster(binary: Path, keep: bool) -> Iterator[Cluster]:
+def local_cluster(binary: Path, keep: bool, etcd_members: int) -> Iterator[Cluster]:
     """Starts a cluster with an image of the binary. With `keep`, it uses a running one, and leaves it running."""
     tools = install_tools()
     directory = tools.parents[1] / "cluster"
@@ -48,9 +49,9 @@ def local_cluster(binary: Path, keep: bool) -> Iterator[Cluster]:
         raise SystemExit("a local cluster is running: stop it with `scripts/kube down`, or use it with --keep")
     try:
         if not running:
-            run([KUBE, "up"], timeout=1200)
+            run([KUBE, "up"], env=os.environ | {"KUBE_ETCD_MEMBERS": str(etcd_members)}, timeout=1200)
         import_image(binary)
-        yield Cluster(directory / "kubeconfig", tools, LOCAL_IMAGE, directory)
+        yield Cluster(directory / "kubeconfig", tools, LOCAL_IMAGE, directory, binary.resolve())
     finally:
         if not keep:
             run([KUBE, "down"])
@@ -71,4 +72,6 @@ def import_image(binary: Path) -> None:
         for path in ("var/lib/remora", "tmp"):
             (root / path).mkdir(parents=True)
             os.chown(root / path, 65534, 65534)
+        (root / "usr/local/bin").mkdir(parents=True)
+        (root / "usr/local/bin/etcd").symlink_to("/remora")
         run([KUBE, "image", LOCAL_IMAGE, root, '{"Entrypoint":["/remora"],"User":"65534:65534"}'])

@@ -82,3 +82,17 @@ def bitnami(namespace: Namespace) -> None:
             url = f"http://{host}.{namespace.name}.svc.cluster.local:2379/v3/kv/put"
             client.wait_for_success(requests.http(url, body=requests.PUT))
     expect_equal("Milvus's quota", release.remora_json("servers")["quota"], 4 << 30)
+
+
+def apply(namespace: Namespace) -> None:
+    """The output of `helm template` can be applied again, also changed, and under a ResourceQuota."""
+    namespace.kubectl("create", "quota", "all", "--hard=limits.memory=16Gi,requests.memory=2Gi,requests.cpu=2")
+    release = Release(namespace)
+    for replicas in (1, 1, 3):
+        example = {"sidecar": {"auth": "serviceAccount"}, "sidecarExample": {"enabled": True, "image": "busybox:1"}}
+        values = namespace.write("values.json", release.image_values() | example | {"replicas": replicas})
+        manifests = namespace.helm("template", release.name, CHART, f"--values={values}")
+        namespace.kubectl("apply", "--filename=-", stdin=manifests)
+        release.wait_for_voters(replicas)
+        wait_for("the Jobs", lambda: all(job["status"].get("succeeded") for job in namespace.get("jobs")["items"]), True)
+    wait_for("the example's instances", lambda: len(release.remora_json("lookup", "web")), 2)

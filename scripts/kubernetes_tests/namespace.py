@@ -34,18 +34,28 @@ class Namespace:
             "PATH": f"{self.cluster.tools}:{os.environ['PATH']}",
         }
 
-    def create(self) -> None:
-        """Creates the namespace. It admits only pods that pass Pod Security `restricted`."""
+    def write_kubeconfig(self) -> None:
         view = ["config", "view", "--minify", "--flatten", "--output=json"]
         config = json.loads(self.kubectl(f"--kubeconfig={self.cluster.kubeconfig}", *view))
         config["contexts"][0]["context"]["namespace"] = self.name
         self.write("kubeconfig", config)
+
+    def create(self) -> None:
+        """Creates the namespace. It admits only pods that pass Pod Security `restricted`."""
+        self.write_kubeconfig()
         if self.name != "default":
             self.kubectl("create", "namespace", self.name)
         self.kubectl("label", "--overwrite", "namespace", self.name, "pod-security.kubernetes.io/enforce=restricted")
         self.kubectl("wait", "--for=create", "serviceaccount/default", f"--timeout={TIMEOUT}s")
 
+    def apps_name(self) -> str:
+        """Returns the name of a second namespace, which the guide creates for injected apps."""
+        return "team-a" if self.name == "default" else f"{self.name}-a"
+
     def delete(self) -> None:
+        if self.kubectl("delete", "namespace", self.apps_name(), "--ignore-not-found", "--wait=false"):
+            # The admission policies are in no namespace.
+            self.helm("uninstall", "remora", "--ignore-not-found")
         if self.name == "default":
             self.kubectl("delete", "deployments,statefulsets,cronjobs,jobs,pods", "--all", "--wait=false")
         else:

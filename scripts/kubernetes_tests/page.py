@@ -32,6 +32,7 @@ def adapt(text: str, namespace: Namespace) -> str:
     """Replaces the image and the namespace. In the local cluster's `default` namespace, nothing changes."""
     for printed, actual in zip(LOCAL_IMAGE.split(":"), namespace.cluster.image.rsplit(":", 1)):
         text = text.replace(printed, actual)
+    text = text.replace("team-a", namespace.apps_name())
     return re.sub(r"default(?=\.svc\.cluster)|(?<=namespace == ..)default", namespace.name, text)
 
 

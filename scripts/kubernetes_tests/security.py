@@ -32,6 +32,7 @@ def closed(namespace: Namespace) -> None:
         refused.append(requests.http(f"http://{release.fullname}:8500/{path}"))
     for request in refused:
         expect_failure(request, partial(client.shell, request), "HTTP/1.1 40")
+    release.remora("acl", "reset", "--data-dir=/var/lib/remora")
     mint = ("join-token", "--role=server", f"--http-addr={release.fullname}:8500")
     expect_failure("an anonymous join-token", lambda: run_remora(namespace, "mint", *mint), "denied")
 
@@ -52,6 +53,18 @@ def tls(namespace: Namespace) -> None:
         client.shell("! " + requests.http(f"http://{host}:{port}/livez"))
         lookup = ("lookup", "consul", f"--http-addr=https://{host}:{port}")
         run_remora(namespace, "trusting", *lookup, "--ca-file=/secret/ca.crt", secret="certificate")
+
+    with_token = f"Authorization: {release.secret('management-token')}"
+    service = namespace.get("service", release.fullname)["spec"]["clusterIP"]
+    curl = ["curl", "-fsS", "--cacert", f"{namespace.directory}/ca.crt", "--resolve", f"{host}:2379:{service}"]
+    members = run(namespace.cluster.command(*curl, "-H", with_token, "-d{}", f"https://{host}:2379/v3/cluster/member/list"))
+    urls = {url for member in json.loads(members)["members"] for url in member["clientURLs"]}
+    expect_equal("the advertised URLs", urls, {f"https://{host}:2379"})
+    release.upgrade(tls={"clientAuth": True})
+    release.back_up("with-certificate")
+    call = partial(run_remora, namespace, "caller", *lookup, "--ca-file=/secret/ca.crt", secret="certificate")
+    call("--client-cert=/secret/tls.crt", "--client-key=/secret/tls.key")
+    expect_failure("a client without a certificate", call, "certificate")
 
 
 def create_certificate(namespace: Namespace, secret: str, host: str) -> None:

@@ -7,6 +7,12 @@
   {{- $http = dict
     "listen" (list "https://*:8500" "https://*:2379" "127.0.0.1:8501")
     "tls" (dict "cert" "/etc/remora-secrets/tls.crt" "key" "/etc/remora-secrets/tls.key") -}}
+  {{- /* The certificate cannot name the pods' addresses. */ -}}
+  {{- $_ := set $http "advertise" (list (printf "https://%s:%d" $v.names.host (int $v.service.ports.etcd))) -}}
+{{- end -}}
+{{- if $v.tls.clientAuth -}}
+  {{- $_ := set $http.tls "client_ca" "/etc/remora-secrets/ca.crt" -}}
+  {{- $_ := set $http "metrics_listen" (list "*:8502") -}}
 {{- end -}}
 {{- $config := dict
   "data_dir" "/var/lib/remora"
@@ -40,8 +46,8 @@
 {{- with $extra.Error }}{{ fail (printf "extraConfig is not a YAML map: %s" .) }}{{ end -}}
 {{- range $key, $_ := $extra }}{{ if hasKey $config $key }}{{ $text = "" }}{{ end }}{{ end -}}
 {{- if not $text }}{{ $config = mergeOverwrite $config $extra }}{{ end -}}
-{{- if dig "http" "tls" "client_ca" "" $config -}}
-  {{- fail "config.http.tls.client_ca is not supported: the kubelet's probes have no client certificate" -}}
+{{- if and (dig "http" "tls" "client_ca" "" $config) (not $v.tls.clientAuth) -}}
+  {{- fail "config.http.tls.client_ca needs tls.clientAuth: the kubelet's probes have no client certificate" -}}
 {{- end -}}
 {{- toYaml $config }}
 {{ $text }}

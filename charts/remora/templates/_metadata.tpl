@@ -5,8 +5,8 @@ app.kubernetes.io/instance: {{ .names.release | quote }}
 {{- end -}}
 
 {{/*
-An object's metadata. Takes `v` and `name`, and optionally `labels`, `annotations`, and `hook` (Helm's
-events) with `weight`.
+An object's metadata. Takes `v` and `name`, and optionally `labels`, `annotations`, `namespace` or
+`clusterScoped`, and `hook` (Helm's events) with `weight`.
 */}}
 {{- define "remora.metadata" -}}
 {{- $own := include "remora.selector" .v | fromYaml -}}
@@ -21,7 +21,9 @@ events) with `weight`.
 {{- end -}}
 metadata:
   name: {{ .name | quote }}
-  namespace: {{ .v.names.namespace | quote }}
+  {{- if not .clusterScoped }}
+  namespace: {{ .namespace | default .v.names.namespace | quote }}
+  {{- end }}
   labels: {{- include "remora.strings" (list $own .labels .v.commonLabels) | nindent 4 }}
   {{- with $annotations }}
   annotations: {{- include "remora.strings" (list .) | nindent 4 }}
@@ -44,4 +46,20 @@ metadata:
 {{/* A scalar as text. toString would write a large number with an exponent. */}}
 {{- define "remora.string" -}}
 {{- if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end -}}
+{{- end -}}
+
+{{/* A Role with `rules`, bound to `account`. Also takes the arguments of `remora.metadata`. */}}
+{{- define "remora.role" -}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+{{ include "remora.metadata" (set . "weight" -20) }}
+rules: {{ toJson .rules }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+{{ include "remora.metadata" (set . "weight" -15) }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .name }} }
+subjects:
+  - { kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote .v.names.namespace }} }
 {{- end -}}

@@ -73,6 +73,25 @@ initContainers:
     volumeMounts: [{ name: {{ .volume }}, mountPath: /volume }]
 {{- end -}}
 
+{{/* The mode of a Secret's files, which belong to root. Without an fsGroup, the pod is one of the others. */}}
+{{- define "remora.secretMode" -}}
+{{- if (include "remora.podSecurityContext" . | fromJson).fsGroup }}{{ 0440 }}{{ else }}{{ 0444 }}{{ end -}}
+{{- end -}}
+
+{{/*
+A hook Job. Takes the arguments of `remora.job` and `remora.metadata`, with a suffix as `name`.
+`kubectl apply` neither deletes hooks nor can change a Job, so the name follows the spec.
+*/}}
+{{- define "remora.hook" -}}
+{{- $spec := include "remora.job" . -}}
+apiVersion: batch/v1
+kind: Job
+{{ include "remora.metadata" (set . "name" (printf "%s-%s-%s" .v.names.job .name (sha256sum $spec | trunc 8))) }}
+spec:
+  ttlSecondsAfterFinished: 3600
+  {{- $spec | nindent 2 }}
+{{- end -}}
+
 {{/* The line for a claim's class, if any. */}}
 {{- define "remora.storageClass" -}}
 {{- with . }}storageClassName: {{ eq . "-" | ternary "" . | quote }}{{ end -}}
@@ -123,6 +142,10 @@ template:
           {{- if $tls }}
           - { name: REMORA_CACERT, value: /etc/remora-tls/ca.crt }
           {{- end }}
+          {{- if $v.tls.clientAuth }}
+          - { name: REMORA_CLIENT_CERT, value: /etc/remora-tls/tls.crt }
+          - { name: REMORA_CLIENT_KEY, value: /etc/remora-tls/tls.key }
+          {{- end }}
         {{- end }}
     {{- if or $tls .claim }}
         volumeMounts:
@@ -135,7 +158,15 @@ template:
     volumes:
       {{- if $tls }}
       - name: tls
-        secret: { secretName: {{ quote $v.tls.existingSecret }}, items: [{ key: ca.crt, path: ca.crt }] }
+        projected:
+          defaultMode: {{ include "remora.secretMode" $v }}
+          sources:
+            - secret: { name: {{ quote $v.tls.existingSecret }}, items: [{ key: ca.crt, path: ca.crt }] }
+            {{- if $v.tls.clientAuth }}
+            - secret:
+                name: {{ $v.tls.clientSecret | default $v.tls.existingSecret | quote }}
+                items: [{ key: tls.crt, path: tls.crt }, { key: tls.key, path: tls.key }]
+            {{- end }}
       {{- end }}
       {{- with .claim }}
       - name: backup

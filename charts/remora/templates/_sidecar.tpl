@@ -6,20 +6,53 @@ An agent as a native sidecar: one entry of a pod's `initContainers`. Takes a dic
   upstreams     list of SERVICE:PORT[/PROTOCOL]
   templates     list of SOURCE:FILE[:COMMAND]
   args, env, volumeMounts   lists that are added to the container's
+  volumes       true if the pod has `remora.sidecarVolumes`, which sidecar.auth=serviceAccount requires
 
 The app starts once the agent has joined. The agent's API listens on loopback only.
 */}}
 {{- define "remora.sidecar" -}}
-{{- range $key, $_ := omit . "remora" "services" "upstreams" "templates" "args" "env" "volumeMounts" -}}
+{{- range $key, $_ := omit . "remora" "services" "upstreams" "templates" "args" "env" "volumeMounts" "volumes" -}}
   {{- fail (printf "remora.sidecar: unknown argument %s" $key) -}}
 {{- end -}}
 {{- $v := include "remora.values" (required "remora.sidecar: pass \"remora\" .Subcharts.remora" .remora) | fromJson -}}
-{{- if not (or $v.servers.enabled (and $v.sidecar.join $v.tokens.edgeSecret)) -}}
-  {{- fail "remora.sidecar: with servers.enabled=false, set sidecar.join and tokens.edgeSecret" -}}
+{{- include "remora.edge" (set (omit . "remora") "v" $v) -}}
+{{- end -}}
+
+{{/* The entries of a pod's `volumes` for `remora.sidecar`. The app may mount remora-files too. */}}
+{{- define "remora.sidecarVolumes" -}}
+- { name: remora-files, emptyDir: { medium: Memory } }
+- { name: remora-tmp, emptyDir: {} }
+- name: remora-login
+  projected:
+    sources: [{ serviceAccountToken: { audience: remora-join, expirationSeconds: 600, path: token } }]
+{{- end -}}
+
+{{- define "remora.sidecarNamespaces" -}}
+{ matchExpressions: [{ key: kubernetes.io/metadata.name, operator: In, values: {{ toJson .sidecar.namespaces }} }] }
+{{- end -}}
+
+{{/* `remora.sidecar`, with the values as `v`, and optionally a `node`. */}}
+{{- define "remora.edge" -}}
+{{- $v := .v -}}
+{{- $login := eq $v.sidecar.auth "serviceAccount" -}}
+{{- if not (or $v.servers.enabled (and $v.sidecar.join ($login | ternary $v.sidecar.rootConfigMap $v.tokens.edgeSecret))) -}}
+  {{- fail (printf "remora.sidecar: with servers.enabled=false, set sidecar.join and %s" ($login | ternary "sidecar.rootConfigMap" "tokens.edgeSecret")) -}}
 {{- end -}}
 {{- /* The full name also works in other namespaces, and in a pod with its own dnsConfig. */ -}}
 {{- $join := $v.sidecar.join | default (printf "%s.%s.svc.%s:8300" $v.names.peers $v.names.namespace $v.clusterDomain) -}}
-{{- $args := list "agent" "--sidecar" "--node=$(POD_NAME).$(POD_NAMESPACE)" (printf "--join=%s" $join) -}}
+{{- $args := list "agent" "--sidecar" (printf "--node=%s" (.node | default "$(POD_NAME).$(POD_NAMESPACE)")) (printf "--join=%s" $join) -}}
+{{- $mounts := .volumeMounts | default list -}}
+{{- $env := .env | default list -}}
+{{- if or .volumes $login -}}
+  {{- /* For `kubectl exec`. The app cannot reach it, because it does not share /tmp. */ -}}
+  {{- $args = append $args "--control-socket=/tmp/control.sock" -}}
+  {{- $env = prepend $env (dict "name" "REMORA_HTTP_ADDR" "value" "unix:/tmp/control.sock") -}}
+  {{- $mounts = concat $mounts (list (dict "name" "remora-files" "mountPath" "/run/remora") (dict "name" "remora-tmp" "mountPath" "/tmp")) -}}
+{{- end -}}
+{{- if $login -}}
+  {{- $args = concat $args (list "--login-method=remora-sidecars" "--login-jwt-file=/run/remora-login/token" "--login-root=$(LOGIN_ROOT)") -}}
+  {{- $mounts = append $mounts (dict "name" "remora-login" "mountPath" "/run/remora-login" "readOnly" true) -}}
+{{- end -}}
 {{- range .services }}{{ $args = append $args (printf "--service=%s" .) }}{{ end -}}
 {{- range .upstreams }}{{ $args = append $args (printf "--upstream=%s" .) }}{{ end -}}
 {{- range .templates }}{{ $args = append $args (printf "--template=%s" .) }}{{ end -}}
@@ -33,15 +66,19 @@ The app starts once the agent has joined. The agent's API listens on loopback on
   env:
     - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
     - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+    {{- if $login }}
+    - { name: LOGIN_ROOT, valueFrom: { configMapKeyRef: { name: {{ quote $v.names.root }}, key: root } } }
+    {{- else }}
     - { name: REMORA_JOIN_TOKEN, valueFrom: { secretKeyRef: { name: {{ quote $v.names.edgeSecret }}, key: token } } }
-    {{- range .env }}
+    {{- end }}
+    {{- range $env }}
     - {{ toJson . }}
     {{- end }}
   startupProbe: { exec: { command: [/remora, ready] }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 300 }
   lifecycle: { preStop: { exec: { command: [/remora, drain] } } }
   resources: {{ toJson $v.sidecar.resources }}
   securityContext: {{ toJson $security }}
-  {{- with .volumeMounts }}
+  {{- with $mounts }}
   volumeMounts: {{ toJson . }}
   {{- end }}
 {{- end -}}

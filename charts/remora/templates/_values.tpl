@@ -17,6 +17,13 @@ Every other template reads them through this one.
 {{- $_ := set $v "limits" ($v.limits | default dict) -}}
 {{- include "remora.translateBitnami" $v -}}
 {{- $_ := set $v "replicas" (int $v.replicas) -}}
+{{- $_ := set $v "login" (or $v.inject.enabled (eq $v.sidecar.auth "serviceAccount")) -}}
+{{- if $v.login }}{{ $_ := set $v.acl "serviceAccountLogin" true }}{{ end -}}
+{{- range list $v.sidecar $v.sync }}{{ $_ := set . "namespaces" (.namespaces | default (list $.Release.Namespace)) }}{{ end -}}
+{{- $jobs := $v.jobs.resources | default dict -}}
+{{- with and (not (hasKey $jobs "limits")) ($v.resources | default dict).limits -}}
+  {{- $_ := set $v.jobs "resources" (set $jobs "limits" (pick . "cpu" "memory")) -}}
+{{- end -}}
 
 {{- $name := $v.nameOverride | default (eq .Chart.Name "etcd" | ternary "etcd" "remora") -}}
 {{- $full := printf "%s-%s" .Release.Name $name -}}
@@ -35,6 +42,7 @@ Every other template reads them through this one.
   "serverSecret" ($v.tokens.serverSecret | default (printf "%s-server-token" $full))
   "edgeSecret" ($v.tokens.edgeSecret | default (printf "%s-edge-token" $full))
   "managementSecret" ($v.acl.existingSecret | default (printf "%s-management-token" $full))
+  "root" ($v.sidecar.rootConfigMap | default (printf "%s-root" $full))
   "backupClaim" ($v.backup.existingClaim | default (printf "%s-backup" $full))
   "serviceAccount" ($v.serviceAccount.name | default ($v.serviceAccount.create | ternary $full "default"))
 ) -}}
@@ -59,7 +67,22 @@ Every other template reads them through this one.
 {{- if regexMatch "(^|/)etcd$" .image.repository -}}
   {{- fail (printf "image.repository is %s, an image of etcd: set image.registry, image.repository and image.tag to Remora's image" .image.repository) -}}
 {{- end -}}
+{{- if and .sync.enabled (not .sync.cluster) -}}
+  {{- fail "sync.enabled needs sync.cluster, a name that no other Kubernetes cluster uses with these servers" -}}
+{{- end -}}
+{{- if and .inject.enabled (has "kube-system" .sidecar.namespaces) -}}
+  {{- fail "inject.enabled cannot apply to kube-system, which the servers depend on: set sidecar.namespaces" -}}
+{{- end -}}
 {{- if .servers.enabled -}}
+  {{- if and .login .insecure -}}
+    {{- fail "inject.enabled and sidecar.auth=serviceAccount need ACLs: remove insecure=true" -}}
+  {{- end -}}
+  {{- range $account, $prefixes := .sidecar.keys -}}
+    {{- if and $prefixes (not (and $.login (has (dir $account) $.sidecar.namespaces))) -}}
+      {{- fail (printf "sidecar.keys: %s needs its namespace in sidecar.namespaces, and inject.enabled or sidecar.auth=serviceAccount" $account) -}}
+    {{- end -}}
+  {{- end -}}
+  {{- if and .tls.clientAuth (not .tls.enabled) }}{{ fail "tls.clientAuth needs tls.enabled" }}{{ end -}}
   {{- if ne (mod .replicas 2) 1 -}}
     {{- fail (printf "replicas must be odd, not %d: an even number of voters survives no more failures than one voter fewer" .replicas) -}}
   {{- end -}}

@@ -9,12 +9,12 @@ spec:
   selector:
     matchLabels: {{- include "remora.selector" $v | nindent 6 }}
   podMetricsEndpoints:
-    - port: http
+    - port: {{ $v.tls.clientAuth | ternary "metrics" "http" }}
       path: /metrics
       interval: {{ $v.metrics.podMonitor.interval }}
       # The alerts expect this name of the job.
       relabelings: [{ action: replace, targetLabel: job, replacement: remora }]
-      {{- if $v.tls.enabled }}
+      {{- if and $v.tls.enabled (not $v.tls.clientAuth) }}
       scheme: https
       tlsConfig:
         serverName: {{ quote $v.names.host }}

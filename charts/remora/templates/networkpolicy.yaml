@@ -10,21 +10,25 @@ spec:
     matchLabels: {{- include "remora.selector" $v | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # The chart's own pods: servers, Jobs and the example.
+    # The chart's own pods: servers, Jobs, the sync and the example.
     - from:
         - podSelector:
             matchLabels: { app.kubernetes.io/instance: {{ quote $v.names.release }} }
             matchExpressions:
               - key: app.kubernetes.io/name
                 operator: In
-                values: {{ list $v.names.app (printf "%s-job" $v.names.app) (printf "%s-sidecar-example" $v.names.app) | toJson }}
+                values: {{ list $v.names.app (printf "%s-job" $v.names.app) (printf "%s-sync" $v.names.app) (printf "%s-sidecar-example" $v.names.app) | toJson }}
       ports: [{ port: 8300 }, { port: 8500 }]
     - from: {{ $policy.apiFrom | default $namespace | toJson }}
-      ports: [{ port: 8500 }, { port: 2379 }]
+      ports: [{ port: 8500 }, { port: 2379 }{{ if $v.tls.clientAuth }}, { port: 8502 }{{ end }}]
     - from: {{ $policy.dnsFrom | default $namespace | toJson }}
       ports: [{ port: 8600, protocol: UDP }, { port: 8600, protocol: TCP }]
     - from: {{ $policy.agentsFrom | default $namespace | toJson }}
       ports: [{ port: 8300 }]
+    {{- if and $v.login (not $policy.agentsFrom) }}
+    - from: [{ namespaceSelector: {{ include "remora.sidecarNamespaces" $v }} }]
+      ports: [{ port: 8300 }]
+    {{- end }}
     {{- with $policy.extraIngress }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

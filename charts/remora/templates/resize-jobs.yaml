@@ -22,17 +22,13 @@ data: { CURRENT_REPLICAS: {{ quote $replicas }} }
 ---
 # Moves the votes away from the servers that are about to be removed. If it fails, nothing changes.
 {{- $envFrom := list (dict "configMapRef" (dict "name" $fallback)) (dict "configMapRef" (dict "name" $record "optional" true)) }}
-apiVersion: batch/v1
-kind: Job
-{{ include "remora.metadata" (dict "v" $v "name" (printf "%s-prepare" $v.names.job) "hook" (empty $installed | ternary "pre-upgrade,pre-rollback" "pre-rollback")) }}
-spec: {{- include "remora.job" (dict "v" $v "args" (concat $resize (list "--from" "$(CURRENT_REPLICAS)")) "envFrom" $envFrom) | nindent 2 }}
+{{ include "remora.hook" (dict "v" $v "name" "prepare" "hook" (empty $installed | ternary "pre-upgrade,pre-rollback" "pre-rollback")
+  "args" (concat $resize (list "--from" "$(CURRENT_REPLICAS)")) "envFrom" $envFrom) }}
 {{- if gt $current $replicas }}
 ---
 # The same, for an upgrade that is known to remove servers.
-apiVersion: batch/v1
-kind: Job
-{{ include "remora.metadata" (dict "v" $v "name" (printf "%s-shrink" $v.names.job) "hook" "pre-upgrade") }}
-spec: {{- include "remora.job" (dict "v" $v "args" (concat $resize (list "--from" (toString $current)))) | nindent 2 }}
+{{ include "remora.hook" (dict "v" $v "name" "shrink" "hook" "pre-upgrade"
+  "args" (concat $resize (list "--from" (toString $current)))) }}
 {{- end }}
 {{- /* With insecure=true, ACLs may be on without a token for the chart. The Job then runs only if needed. */}}
 {{- $hasToken := or (not $v.insecure) $v.acl.existingSecret }}
@@ -41,8 +37,6 @@ spec: {{- include "remora.job" (dict "v" $v "args" (concat $resize (list "--from
 {{- if $hasToken }}{{ $events = prepend $events "post-install" }}{{ end }}
 ---
 # Waits until all servers vote, and removes the members whose pods are gone.
-apiVersion: batch/v1
-kind: Job
-{{ include "remora.metadata" (dict "v" $v "name" (printf "%s-resize" $v.names.job) "hook" (join "," $events)) }}
-spec: {{- include "remora.job" (dict "v" $v "args" (append $resize "--prune")) | nindent 2 }}
+{{ include "remora.hook" (dict "v" $v "name" "resize" "hook" (join "," $events)
+  "args" (append $resize "--prune")) }}
 {{- end }}

@@ -2,8 +2,8 @@
 {{- $optional := dict }}
 {{- if not (or $v.insecure $v.acl.existingSecret) }}{{ $_ := set $optional "--management" $v.names.managementSecret }}{{ end }}
 {{- if $v.root.generated }}{{ $_ := set $optional "--root-password" $v.root.secret }}{{ end }}
-{{- $needsEdge := and $v.sidecarExample.enabled (not $v.tokens.edgeSecret) }}
-{{- if and $v.servers.enabled (or (not $v.tokens.serverSecret) $optional $needsEdge) }}
+{{- $needsEdge := and (or $v.sidecarExample.enabled $v.sync.enabled) (not $v.tokens.edgeSecret) }}
+{{- if and $v.servers.enabled (or (not $v.tokens.serverSecret) $optional $needsEdge $v.login) }}
 {{- $name := printf "%s-secrets" $v.names.job }}
 {{- $account := dict "v" $v "name" $name "hook" "pre-install,pre-upgrade" "weight" -20 }}
 {{- $args := list "kubernetes" "secrets" }}
@@ -19,24 +19,19 @@
 apiVersion: v1
 kind: ServiceAccount
 {{ include "remora.metadata" $account }}
+{{- /* Kubernetes cannot restrict `create` to names. */}}
+{{- $rules := list
+  (dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create"))
+  (dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "get") "resourceNames" $secrets) }}
+{{ include "remora.role" (dict "v" $v "name" $name "account" $name "hook" $account.hook "rules" $rules) }}
+{{- if $v.login }}
+{{- /* It can for a server-side apply. */}}
+{{- $rules = list (dict "apiGroups" (list "") "resources" (list "configmaps") "verbs" (list "create" "patch") "resourceNames" (list $v.names.root)) }}
+{{- range $v.sidecar.namespaces }}
+{{- $args = append $args (printf "--root=%s/%s" . $v.names.root) }}
+{{ include "remora.role" (dict "v" $v "name" $v.names.root "namespace" . "account" $name "hook" $account.hook "rules" $rules) }}
+{{- end }}
+{{- end }}
 ---
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-{{ include "remora.metadata" $account }}
-rules:
-  # Kubernetes cannot restrict `create` to names.
-  - { apiGroups: [""], resources: [secrets], verbs: [create] }
-  - { apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: {{ toJson $secrets }} }
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-{{ include "remora.metadata" (set $account "weight" -15) }}
-roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
-subjects:
-  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote $v.names.namespace }} }
----
-apiVersion: batch/v1
-kind: Job
-{{ include "remora.metadata" (set $account "weight" -10) }}
-spec: {{- include "remora.job" (dict "v" $v "args" $args "retries" 3 "serviceAccount" $name) | nindent 2 }}
+{{ include "remora.hook" (dict "v" $v "name" "secrets" "hook" $account.hook "weight" -10 "args" $args "retries" 3 "serviceAccount" $name) }}
 {{- end }}

@@ -15,10 +15,14 @@ spec:
     metadata:
       labels: {{- include "remora.strings" (list $selector $v.commonLabels) | nindent 8 }}
     spec:
+      {{- if eq $v.sidecar.auth "serviceAccount" }}
+      serviceAccountName: web
+      {{- end }}
       automountServiceAccountToken: false
       {{- include "remora.pod" $v | nindent 6 }}
       initContainers:
-        {{- include "remora.sidecar" (dict "remora" . "services" (list "web:8080/hosts")) | nindent 8 }}
+        {{- include "remora.sidecar" (dict "remora" . "services" (list "web:8080/hosts") "volumes" true) | nindent 8 }}
+      volumes: {{- include "remora.sidecarVolumes" . | nindent 8 }}
       containers:
         - name: app
           image: {{ quote $v.sidecarExample.image }}
@@ -31,5 +35,12 @@ spec:
             preStop: { exec: { command: [busybox, sleep, "3"] } }
           resources:
             requests: { cpu: 10m, memory: 8Mi }
+            limits: { cpu: 100m, memory: 32Mi }
           securityContext: {{ include "remora.containerSecurityContext" $v }}
+{{- if eq $v.sidecar.auth "serviceAccount" }}
+---
+apiVersion: v1
+kind: ServiceAccount
+{{ include "remora.metadata" (dict "v" $v "name" "web") }}
+{{- end }}
 {{- end }}

@@ -2,6 +2,10 @@
 {{- if $v.servers.enabled }}
 {{- $selector := include "remora.selector" $v | fromYaml }}
 {{- $secrets := or $v.tls.enabled (not $v.insecure) }}
+{{- /* Imports and restores need temporary files. The cluster autoscaler may discard those. */}}
+{{- $needsTmp := true }}
+{{- range $v.extraVolumeMounts }}{{ if eq (clean .mountPath) "/tmp" }}{{ $needsTmp = false }}{{ end }}{{ end }}
+{{- $evictable := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "remora-tmp" }}
 {{- /* Voters change without a restart, so the checksum leaves out `replicas`. */}}
 {{- $checksum := dict "checksum/config" (include "remora.config" (dict "v" $v "replicas" 1) | sha256sum) }}
 apiVersion: apps/v1
@@ -17,7 +21,7 @@ spec:
   template:
     metadata:
       labels: {{- include "remora.strings" (list $selector $v.podLabels $v.commonLabels) | nindent 8 }}
-      annotations: {{- include "remora.strings" (list $checksum $v.podAnnotations) | nindent 8 }}
+      annotations: {{- include "remora.strings" (list $checksum $v.podAnnotations $evictable) | nindent 8 }}
     spec:
       serviceAccountName: {{ quote $v.names.serviceAccount }}
       automountServiceAccountToken: {{ $v.acl.serviceAccountLogin }}
@@ -49,7 +53,7 @@ spec:
             - name: REMORA_JOIN_TOKEN
               valueFrom:
                 secretKeyRef: { name: {{ quote $v.names.serverSecret }}, key: token }
-            {{- /* The next two are for commands in `kubectl exec`. */}}
+            {{- /* The others are for commands in `kubectl exec`. */}}
             {{- if not $v.insecure }}
             - { name: REMORA_TOKEN_FILE, value: /etc/remora-secrets/management-token }
             {{- end }}
@@ -68,6 +72,9 @@ spec:
             - { name: peers, containerPort: 8300 }
             - { name: dns-udp, containerPort: 8600, protocol: UDP }
             - { name: dns-tcp, containerPort: 8600, protocol: TCP }
+            {{- if $v.tls.clientAuth }}
+            - { name: metrics, containerPort: 8502 }
+            {{- end }}
           {{- /*
           Startup: an update stops the next server only once the quorum survives that.
           Readiness: without a quorum every server still answers lookups, so clients must reach it.
@@ -76,7 +83,11 @@ spec:
           {{- $settings := get $v $probe }}
           {{- if $settings.enabled }}
           {{ $probe }}:
+            {{- if $v.tls.clientAuth }}
+            httpGet: { path: {{ quote $path }}, port: metrics, scheme: HTTP }
+            {{- else }}
             httpGet: { path: {{ quote $path }}, port: http, scheme: {{ $v.tls.enabled | ternary "HTTPS" "HTTP" }} }
+            {{- end }}
             {{- omit $settings "enabled" | toYaml | nindent 12 }}
           {{- end }}
           {{- end }}
@@ -94,6 +105,9 @@ spec:
             {{- if $secrets }}
             - { name: secrets, mountPath: /etc/remora-secrets, readOnly: true }
             {{- end }}
+            {{- if $needsTmp }}
+            - { name: remora-tmp, mountPath: /tmp }
+            {{- end }}
             {{- with $v.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -104,8 +118,7 @@ spec:
         {{- if $secrets }}
         - name: secrets
           projected:
-            {{- /* The files belong to root. Without an fsGroup, the server is one of the others. */}}
-            defaultMode: {{ if (include "remora.podSecurityContext" $v | fromJson).fsGroup }}{{ 0440 }}{{ else }}{{ 0444 }}{{ end }}
+            defaultMode: {{ include "remora.secretMode" $v }}
             sources:
               {{- if not $v.insecure }}
               - secret:
@@ -120,11 +133,14 @@ spec:
               {{- if $v.tls.enabled }}
               - secret:
                   name: {{ quote $v.tls.existingSecret }}
-                  items: [{ key: tls.crt, path: tls.crt }, { key: tls.key, path: tls.key }]
+                  items: [{ key: tls.crt, path: tls.crt }, { key: tls.key, path: tls.key }{{ if $v.tls.clientAuth }}, { key: ca.crt, path: ca.crt }{{ end }}]
               {{- end }}
         {{- end }}
         {{- if not $v.storage.enabled }}
         - { name: data, emptyDir: {} }
+        {{- end }}
+        {{- if $needsTmp }}
+        - { name: remora-tmp, emptyDir: {} }
         {{- end }}
         {{- with $v.extraVolumes }}
         {{- toYaml . | nindent 8 }}

@@ -1,0 +1,93 @@
+{{- /* A value as a literal of CEL, whose maps and lists must otherwise have a single type. */}}
+{{- define "remora.cel" -}}
+dyn(
+  {{- if kindIs "map" . }}{ {{ range $key, $value := . }}{{ toJson $key }}: {{ include "remora.cel" $value }}, {{ end }}}
+  {{- else if kindIs "slice" . }}[{{ range . }}{{ include "remora.cel" . }}, {{ end }}]
+  {{- else }}{{ toJson . }}{{ end -}}
+)
+{{- end }}
+
+{{- define "remora.annotatedPods" -}}
+failurePolicy: Fail
+matchConstraints:
+  namespaceSelector: {{ include "remora.sidecarNamespaces" . }}
+  resourceRules: [{ apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods] }]
+matchConditions:
+  - name: annotated
+    expression: object.metadata.?annotations.orValue({}).exists(key, key in ["remora.io/services", "remora.io/upstreams", "remora.io/config"])
+{{- end }}
+
+{{- $v := include "remora.values" . | fromJson }}
+{{- if $v.inject.enabled }}
+{{- $version := "" }}
+{{- range list "admissionregistration.k8s.io/v1beta1" "admissionregistration.k8s.io/v1" }}
+  {{- if $.Capabilities.APIVersions.Has (printf "%s/MutatingAdmissionPolicy" .) }}{{ $version = . }}{{ end }}
+{{- end }}
+{{- if not $version }}
+  {{- fail "inject.enabled needs the API MutatingAdmissionPolicy: Kubernetes 1.36, or 1.34 with its feature gate and beta API. Without it, use the template remora.sidecar with sidecar.auth=serviceAccount. For `helm template`, add --api-versions admissionregistration.k8s.io/v1/MutatingAdmissionPolicy" }}
+{{- end }}
+{{- $name := printf "%s.%s" $v.names.full $v.names.namespace }}
+{{- $metadata := include "remora.metadata" (dict "v" $v "name" $name "clusterScoped" true) }}
+{{- /* The agent reads the annotations itself, so the policy parses nothing. */}}
+{{- $env := list }}
+{{- range $variable, $key := dict "REMORA_SERVICES" "services" "REMORA_UPSTREAMS" "upstreams" "REMORA_CONFIG_YAML" "config" }}
+  {{- $env = append $env (dict "name" $variable "valueFrom" (dict "fieldRef" (dict "fieldPath" (printf "metadata.annotations['remora.io/%s']" $key)))) }}
+{{- end }}
+{{- $_ := set $v.sidecar "auth" "serviceAccount" }}
+apiVersion: {{ $version }}
+kind: MutatingAdmissionPolicy
+{{ $metadata }}
+spec:
+  reinvocationPolicy: IfNeeded
+  {{- include "remora.annotatedPods" $v | nindent 2 }}
+    - name: without-agent
+      expression: '!object.spec.?initContainers.orValue([]).exists(c, c.name == "remora") && !object.spec.containers.exists(c, c.name == "remora")'
+  # One JSONPatch: an ApplyConfiguration cannot set `args`, and an empty list is lost between two patches.
+  mutations:
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: |
+          {{- range list "initContainers" "volumes" }}
+          (size(object.spec.?{{ . }}.orValue([])) > 0 ? [] : [JSONPatch{op: "add", path: "/spec/{{ . }}", value: []}]) +
+          {{- end }}
+          {{- range include "remora.sidecarVolumes" . | fromYamlArray }}
+          [JSONPatch{op: "add", path: "/spec/volumes/-", value: {{ include "remora.cel" . }}}] +
+          {{- end }}
+          {{- $mount := dict "name" "remora-files" "mountPath" "/run/remora" | toJson }}
+          {{- range list "initContainers" "containers" }}
+          object.spec.?{{ . }}.orValue([]).transformList(i, c, size(c.?volumeMounts.orValue([])) > 0
+            ? JSONPatch{op: "add", path: "/spec/{{ . }}/" + string(i) + "/volumeMounts/-", value: {{ $mount }}}
+            : JSONPatch{op: "add", path: "/spec/{{ . }}/" + string(i) + "/volumeMounts", value: [{{ $mount }}]}) +
+          {{- end }}
+          // The app serves until its clients have seen its removal. Kubernetes rejects a sleep beyond the grace period.
+          object.spec.containers.transformList(i, c, !c.?lifecycle.?preStop.hasValue() && object.spec.terminationGracePeriodSeconds > 5, has(c.lifecycle)
+            ? JSONPatch{op: "add", path: "/spec/containers/" + string(i) + "/lifecycle/preStop", value: {"sleep": {"seconds": 5}}}
+            : JSONPatch{op: "add", path: "/spec/containers/" + string(i) + "/lifecycle", value: {"preStop": {"sleep": {"seconds": 5}}}}) +
+          // First, so that the other init containers have files and upstreams.
+          [JSONPatch{op: "add", path: "/spec/initContainers/0", value: {{ include "remora.edge" (dict "v" $v "env" $env) | fromYamlArray | first | include "remora.cel" }}}] +
+          // The agent has the pod's user, unless that is root.
+          (object.spec.?securityContext.?runAsUser.orValue(1) != 0 ? [] :
+            [JSONPatch{op: "add", path: "/spec/initContainers/0/securityContext/runAsUser", value: 65534}]) +
+          {{- $evictable := "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" }}
+          [JSONPatch{op: "add", path: "/metadata/annotations/{{ replace "/" "~1" $evictable }}",
+            value: object.metadata.annotations[?{{ quote $evictable }}].optMap(own, own + ",").orValue("") + "remora-tmp"}]
+---
+apiVersion: {{ $version }}
+kind: MutatingAdmissionPolicyBinding
+{{ $metadata }}
+spec: { policyName: {{ $name }} }
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+{{ $metadata }}
+spec:
+  {{- include "remora.annotatedPods" $v | nindent 2 }}
+  validations:
+    - expression: "!object.spec.?hostNetwork.orValue(false)"
+      message: "Remora injects no sidecar into a pod with hostNetwork: the whole node would share its ports"
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+{{ $metadata }}
+spec: { policyName: {{ $name }}, validationActions: [Deny] }
+{{- end }}

@@ -1,0 +1,37 @@
+{{- $v := include "remora.values" . | fromJson }}
+{{- if $v.sync.enabled }}
+{{- $name := printf "%s-sync" $v.names.full }}
+{{- $selector := dict "app.kubernetes.io/name" (printf "%s-sync" $v.names.app) "app.kubernetes.io/instance" $v.names.release }}
+{{- $_ := set $v.sidecar "auth" "token" }}
+{{- with $v.sync.tokenSecret }}{{ $_ := set $v.names "edgeSecret" . }}{{ $_ := set $v.tokens "edgeSecret" . }}{{ end }}
+{{- /* The instances stay healthy while this pod is replaced. */}}
+{{- $config := dict "cluster" (dict "presence_ttl" "2m") "kubernetes_sync" (pick $v.sync "namespaces") }}
+{{- $env := list (dict "name" "REMORA_CONFIG_YAML" "value" (toJson $config)) }}
+{{- $edge := include "remora.edge" (dict "v" $v "node" (printf "kubernetes-%s" $v.sync.cluster) "env" $env "volumes" true) | fromYamlArray | first }}
+apiVersion: apps/v1
+kind: Deployment
+{{ include "remora.metadata" (dict "v" $v "name" $name) }}
+spec:
+  # Only one agent can have the node's name.
+  replicas: 1
+  strategy: { type: Recreate }
+  selector:
+    matchLabels: {{- toYaml $selector | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "remora.strings" (list $selector $v.commonLabels) | nindent 8 }}
+      annotations: { cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: remora-tmp }
+    spec:
+      serviceAccountName: {{ $name }}
+      {{- include "remora.pod" $v | nindent 6 }}
+      volumes: {{- include "remora.sidecarVolumes" . | nindent 8 }}
+      containers: {{- omit $edge "restartPolicy" "lifecycle" | list | toYaml | nindent 8 }}
+---
+apiVersion: v1
+kind: ServiceAccount
+{{ include "remora.metadata" (dict "v" $v "name" $name) }}
+{{- $rules := list (dict "apiGroups" (list "discovery.k8s.io") "resources" (list "endpointslices") "verbs" (list "list" "watch")) }}
+{{- range $v.sync.namespaces }}
+{{ include "remora.role" (dict "v" $v "name" $name "namespace" . "account" $name "rules" $rules) }}
+{{- end }}
+{{- end }}
