@@ -366,3 +366,21 @@ fn clients_reach_a_node_server_as_if_they_called_it_directly() {
         assert!(lines.any(|line| line == expected));
     }
 }
+
+#[test]
+fn a_stopping_agent_prefers_other_instances_to_its_own() {
+    let spec = AgentSpec::server("one");
+    let ip = spec.loopback.0;
+    let [own, other] = [8001, 8002].map(|port| std::net::TcpListener::bind((ip, port)).unwrap());
+    let agent = Agent::start(spec.with(&format!(
+        "services: [{{ name: web, port: 8001 }}]\n\
+         upstreams: [{{ service: web, listen: '{ip}:9000', drain: 60s, fallback: [{{ service: spare }}] }}]"
+    )));
+    let spare = serde_json::json!({ "Node": "two", "Address": ip, "Service": { "Service": "spare", "Port": 8002 } });
+    agent.client().put("/v1/catalog/register", spare.to_string()).unwrap();
+    let connect = || TcpStream::connect((ip, 9000)).unwrap();
+    let _open = (connect(), own.accept().unwrap());
+    agent.signal("-TERM");
+    agent.wait_for_log("uses a fallback");
+    let _new = (connect(), other.accept().unwrap());
+}

@@ -234,7 +234,7 @@ impl Proxy {
             }
         }
         for gone in &before {
-            gone.replaced.begin();
+            self.starter.retire(&gone.listener.upstream.load(), &gone.replaced);
             gone.listener.closing.begin();
             if let Some(addr) = gone.listen.addr() {
                 self.shared.sockets.forget(addr);
@@ -295,7 +295,7 @@ impl Proxy {
             }
             return running;
         }
-        running.replaced.begin();
+        self.starter.retire(&old, &running.replaced);
         let changes_instances = !config.keeps_instances_of(&old.config);
         // Connections through the old upstream end together with those of the new one, if both have
         // the same instances.

@@ -177,9 +177,13 @@ impl Forwarder {
             datagram.steps += 1;
             let session = self.sessions.get(flow);
             let session = session.filter(|session| session.serves(&upstream) && session.touch());
+            // Only once, or a datagram would never find a session that is young enough.
+            let is_aged = |session: &Session| datagram.steps == 1 && session.is_aged(&upstream);
             let session = match (session, refusal) {
                 (Some(session), Some(_)) => session,
-                (Some(session), None) if !session.should_move(&upstream) => session,
+                (Some(session), None) if !session.should_move(&upstream) && !is_aged(session) => {
+                    session
+                }
                 (None, Some(refusal)) => {
                     reason = refusal;
                     break;

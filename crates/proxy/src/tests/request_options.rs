@@ -166,3 +166,21 @@ async fn the_host_of_an_ipv6_instance_has_brackets() {
     };
     assert!(head.contains("[::ffff:127.0.0.10]:"), "{head}");
 }
+
+#[tokio::test]
+async fn the_age_of_a_udp_session_loses_no_reply() {
+    let mut config =
+        UpstreamConfig::new("api", Listen::Udp(([127, 0, 0, 1], 0).into()), Protocol::Udp);
+    config.timeouts.max_age = Some(Duration::from_nanos(1));
+    let harness = Harness::of(config).await;
+    let bind = async || tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let (client, app) = (bind().await, bind().await);
+    harness.register("one", "127.0.0.1", app.local_addr().unwrap().port(), 1).await;
+    harness.wait_for_instances(1).await;
+    for _ in 0..200 {
+        client.send_to(b"?", harness.addr).await.unwrap();
+        let (_, session) = soon(app.recv_from(&mut [0; 1])).await.unwrap();
+        app.send_to(b"!", session).await.unwrap();
+        assert_eq!(soon(client.recv(&mut [0; 1])).await.unwrap(), 1);
+    }
+}

@@ -112,7 +112,7 @@ impl Upstream {
         }
     }
 
-    /// Like [`Upstream::closing`], for a tunnel or a session, which also ends at its maximum age.
+    /// Like [`Upstream::closing`], for a tunnel, which also ends at its maximum age.
     pub(crate) async fn closing_or_aged(&self, target: &EndpointTarget, begun: Instant) -> Fault {
         let aged = aged(self.config.timeouts.max_age);
         tokio::select! {

@@ -124,13 +124,16 @@ impl EndpointWatch {
         synced
     }
 
-    /// Keeps the instances of this agent's own node. A stopping agent removes its node from the
-    /// catalog, but the apps on it still run and have to find each other.
+    /// Keeps the instances of this agent's own node, if there are no others. A stopping agent
+    /// removes its node from the catalog, but the apps on it may still have to find each other.
     fn keep_own(&self, instances: &mut Instances) {
         let own = |(_, endpoint): &(Tier, Endpoint)| {
             endpoint.node.eq_ignore_ascii_case(self.cluster.name().as_str())
         };
-        instances.endpoints.retain(|endpoint| !own(endpoint));
+        if !instances.endpoints.iter().all(own) {
+            return;
+        }
+        instances.endpoints.clear();
         let before = self.last.iter().flat_map(|last| &last.endpoints);
         instances.endpoints.extend(before.filter(|endpoint| own(endpoint)).cloned());
     }
@@ -189,6 +192,11 @@ pub(crate) fn subject(label: &str) -> String {
     format!("proxy/{label}")
 }
 
+/// It has the listener, because upstreams with other fallbacks share the label.
+pub(crate) fn denied_fallback_subject(upstream: &Upstream) -> String {
+    format!("{} at {}", subject(&upstream.label), upstream.config.listen)
+}
+
 fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard) {
     let service = &upstream.label;
     let subject = subject(service);
@@ -196,7 +204,14 @@ fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard
     let count = priorities.clone().filter(|priority| *priority == 0).count();
     let fallback =
         priorities.min().and_then(|min| upstream.config.fallback.get(min.checked_sub(1)?));
+    status_board.clear(&denied_fallback_subject(upstream));
     if let Some(service) = &instances.denied {
+        let subject = if upstream.config.fallback.contains(service) {
+            status_board.clear(&subject);
+            denied_fallback_subject(upstream)
+        } else {
+            subject
+        };
         tracing::error!(%service, "{}", Failure::NotHeld);
         status_board.set(&subject, Level::Failed, format!("{} {service}", Failure::NotHeld));
     } else if let Some(fallback) = fallback {

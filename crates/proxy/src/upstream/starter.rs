@@ -66,8 +66,14 @@ impl Starter {
 
     /// Stops an upstream that the config does not name. Open connections may go on.
     pub(crate) fn stop(&self, started: &Started) {
-        started.replaced.begin();
+        self.retire(&started.upstream, &started.replaced);
         self.forget(&started.upstream.label);
+    }
+
+    /// Ends the reports of an upstream that no longer gets new connections.
+    pub(crate) fn retire(&self, upstream: &Upstream, replaced: &Shutdown) {
+        replaced.begin();
+        self.context.status_board.clear(&discovery::denied_fallback_subject(upstream));
     }
 
     /// Removes the status and the metrics of an upstream that no listener uses any more.

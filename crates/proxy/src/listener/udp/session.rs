@@ -41,6 +41,7 @@ pub(super) struct Session {
 struct State {
     /// The time of the last datagram, in either direction.
     used: Instant,
+    picked_at: Instant,
     /// None: the instance could not be reached.
     picked: Option<PickedInstance>,
     /// The instances that have failed this client since one last worked.
@@ -64,7 +65,13 @@ impl State {
         let used = Instant::now();
         let end = used + timeouts.connect.min(timeouts.idle);
         let trial = Trial { end, errors: picked.target.meter.series.errors() };
-        State { used, picked: Some(picked), attempts: Some(search.attempts), trial: Some(trial) }
+        State {
+            used,
+            picked_at: used,
+            picked: Some(picked),
+            attempts: Some(search.attempts),
+            trial: Some(trial),
+        }
     }
 }
 
@@ -105,6 +112,11 @@ impl Session {
             && (self.has_failed()
                 || self.target.has_departed()
                 || current.is_outranked(&self.target))
+    }
+
+    pub(super) fn is_aged(&self, current: &Upstream) -> bool {
+        let max = current.config.timeouts.max_age;
+        max.is_some_and(|max| self.state.lock().picked_at.elapsed() >= max)
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -174,7 +186,7 @@ impl Session {
         tokio::select! {
             () = self.forward_replies(&listener, &mut unsent) => {}
             () = self.until_idle() => {}
-            _ = self.upstream.closing_or_aged(&self.target, begun) => {}
+            _ = self.upstream.closing(&self.target, begun) => {}
             () = self.closed.begun() => {}
         }
         self.close();
