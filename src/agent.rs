@@ -64,6 +64,11 @@ const APP_EXIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Interval at which a sidecar checks whether its app has exited.
 const APP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Set for an agent that has restarted to join reinstalled servers.
+const REJOINING: &str = "REMORA_REJOINING";
+/// The time for the other sidecars to do the same. Before, their services would seem to be empty.
+const REJOIN_PAUSE: Duration = Duration::from_secs(5);
+
 /// A running agent. [`Agent::stop`] shuts it down in order. Dropping it is like a crash.
 pub struct Agent {
     /// The context of the cluster's tasks, which end last.
@@ -185,6 +190,9 @@ impl Agent {
             let sync = KubernetesSync { api_server, namespaces, cluster, registration, context };
             frontends.tasks.spawn("kubernetes sync", sync.run());
         }
+        if std::env::var_os(REJOINING).is_some() {
+            sleep(REJOIN_PAUSE).await;
+        }
         let dns =
             remora_dns::start(resolved.dns, cluster.clone(), frontends.clone(), &metrics).await?;
         let upstreams =
@@ -283,7 +291,8 @@ impl Agent {
         }
         process::stop_all_trees();
         let mut command = std::process::Command::new(std::env::current_exe()?);
-        Err(command.args(std::env::args_os().skip(1)).exec()).context("cannot restart the agent")
+        command.args(std::env::args_os().skip(1)).env(REJOINING, "1");
+        Err(command.exec()).context("cannot restart the agent")
     }
 
     /// `has_clients` is false once the app has exited: no client of the upstreams is left to wait

@@ -23,7 +23,7 @@ def sync(namespace: Namespace) -> None:
     def wait_for_pods(names: str) -> None:
         def matches() -> bool:
             addresses = {f"{namespace.get('pod', name)['status'].get('podIP')}:5432" for name in names}
-            return set(release.remora("lookup", "postgres").split()) == addresses
+            return {row.split()[0] for row in release.remora("lookup", "postgres").splitlines()[1:]} == addresses
 
         wait_for(f"the instances {names}", matches, True)
 

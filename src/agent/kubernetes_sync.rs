@@ -12,7 +12,7 @@ use remora_cluster::Cluster;
 use remora_kubernetes::{ApiServer, Instance, Instances, NAMESPACE_META, SliceWatch};
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_model::{CheckDef, CheckKind, Folded};
-use remora_registration::{Registration, RegistrationError};
+use remora_registration::{Registration, RegistrationError, SERVERS};
 use remora_state::State;
 
 const SUBJECT: &str = "kubernetes";
@@ -78,19 +78,7 @@ impl KubernetesSync {
         for update in updates {
             let (result, id) = match update {
                 Update::Remove(id) => (self.registration.deregister(&id).await, id),
-                Update::Put(Instance { def, is_ready }) => {
-                    let id = def.id.clone();
-                    let checks = Vec::from_iter((!is_ready).then(|| unready_check(&id)));
-                    let mut result = self.registration.register(def, checks, false).await;
-                    // Other checks stay, such as an operator's maintenance.
-                    if result.is_ok()
-                        && is_ready
-                        && is_unready(&self.cluster.snapshot(), &self.cluster.name().folded(), &id)
-                    {
-                        result = self.registration.deregister_check(&unready_check(&id).id).await;
-                    }
-                    (result, id)
-                }
+                Update::Put(instance) => (self.put(&instance).await, instance.def.id),
             };
             let is_outage = matches!(result, Err(RegistrationError::Cluster(_)));
             outcome = outcome.and(result.map_err(|error| format!("cannot sync {id}: {error}")));
@@ -99,6 +87,26 @@ impl KubernetesSync {
             }
         }
         outcome
+    }
+
+    async fn put(&self, Instance { def, is_ready }: &Instance) -> Result<(), RegistrationError> {
+        let (state, node) = (self.cluster.snapshot(), self.cluster.name().folded());
+        // If the new name is refused, the instance must not stay under the old one.
+        if state.instance(&node, &def.id).is_some_and(|row| row.def.name != def.name) {
+            self.registration.deregister(&def.id).await?;
+        }
+        if def.name.eq_ignore_ascii_case(SERVERS) {
+            return Err(RegistrationError::Reserved(SERVERS.to_owned()));
+        }
+        let check = unready_check(&def.id);
+        // Other checks stay, such as an operator's maintenance.
+        self.registration
+            .register(def.clone(), Vec::from_iter((!is_ready).then(|| check.clone())), false)
+            .await?;
+        if *is_ready && is_unready(&self.cluster.snapshot(), &node, &def.id) {
+            self.registration.deregister_check(&check.id).await?;
+        }
+        Ok(())
     }
 
     fn warn(&self, subject: &str, text: String) {

@@ -183,7 +183,7 @@ extraVolumeMounts: []
 
 # The pods of the hook Jobs and of the backups.
 jobs:
-  # Without `limits`, those of the servers apply: a restore holds as much data as they do.
+  # Unless you change these, the servers' memory limit applies: a restore holds as much data.
   resources:
     requests: { cpu: 50m, memory: 32Mi }
   podLabels: {}

@@ -5,6 +5,7 @@ Every other template reads them through this one.
 {{- define "remora.values" -}}
 {{- /* `helm upgrade --reuse-values` hides the defaults of values.yaml, so they come from its copy. */ -}}
 {{- $defaults := omit (.Files.Get "files/defaults.yaml" | fromYaml) "resources" "limits" -}}
+{{- $defaultJobs := toJson $defaults.jobs.resources -}}
 {{- $given := .Values | toJson | fromJson -}}
 {{- /* Where Helm has applied the defaults, a missing key was removed on purpose, by null. */ -}}
 {{- range $key := list "podSecurityContext" "containerSecurityContext" -}}
@@ -20,9 +21,10 @@ Every other template reads them through this one.
 {{- $_ := set $v "login" (or $v.inject.enabled (eq $v.sidecar.auth "serviceAccount")) -}}
 {{- if $v.login }}{{ $_ := set $v.acl "serviceAccountLogin" true }}{{ end -}}
 {{- range list $v.sidecar $v.sync }}{{ $_ := set . "namespaces" (.namespaces | default (list $.Release.Namespace)) }}{{ end -}}
-{{- $jobs := $v.jobs.resources | default dict -}}
-{{- with and (not (hasKey $jobs "limits")) ($v.resources | default dict).limits -}}
-  {{- $_ := set $v.jobs "resources" (set $jobs "limits" (pick . "cpu" "memory")) -}}
+{{- /* Only beside the default requests: others may exceed these limits. */ -}}
+{{- with and (eq (toJson $v.jobs.resources) $defaultJobs) ($v.resources | default dict).limits -}}
+  {{- $_ := set $v.jobs.resources "limits" (pick . "memory") -}}
+  {{- if .cpu }}{{ $_ := set $v.jobs.resources.limits "cpu" "500m" }}{{ end -}}
 {{- end -}}
 
 {{- $name := $v.nameOverride | default (eq .Chart.Name "etcd" | ternary "etcd" "remora") -}}

@@ -284,13 +284,16 @@ fn members(
     let login =
         login.map(|login| login.resolve(&file.services, role, token.is_some())).transpose()?;
     let role = match role {
-        _ if login.is_some() => ConfiguredRole::Edge,
         // The token that it joined with did not allow it to be a server, so it keeps its role.
         ConfiguredRole::Auto if token.is_none() => {
             previous.and_then(PreviousRun::previous_role).unwrap_or(ConfiguredRole::Auto)
         }
         role => role,
     };
+    if login.is_some() && data_dir.is_some() {
+        let why = "cannot be combined with a data_dir, which would keep an earlier pod's rights";
+        return Err(ConfigError::setting("cluster.login", why));
+    }
     check_role(role, data_dir.is_some(), join)?;
     let expect = expect(section, join)?;
     let presence_ttl = section.presence_ttl.map_or(PRESENCE_TTL, |period| period.0);

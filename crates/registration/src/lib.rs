@@ -42,6 +42,7 @@ pub use config::Config;
 pub use error::RegistrationError;
 pub use first_probes::have_probes_run;
 pub use handle::Registration;
+pub use local_state::SERVERS;
 pub use plan::is_drained;
 pub use remora_health::{CheckTls, TlsTable};
 pub use restart::{

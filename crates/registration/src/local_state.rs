@@ -13,7 +13,7 @@ use super::former_instances::FormerInstances;
 use super::scope::RowIds;
 
 /// The id and name of the service whose instances are the servers.
-pub(super) const SERVERS: &str = "consul";
+pub const SERVERS: &str = "consul";
 
 /// An instance that this agent runs.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -86,6 +86,7 @@ fn a_join_is_refused_unless_everything_matches() {
         (("remora-join", "remora"), ("remora-sidecars", "kubernetes"), "AllowJoin is not set"),
         (SAME, (&root, &other_root), "cluster.login.root is of another cluster"),
         (SAME, ("--sidecar", "--role=relay"), "only an edge"),
+        (SAME, ("--sidecar", "--data-dir=data"), "cannot be combined with a data_dir"),
     ] {
         setup.sidecar(&setup.jwt(claims), flags).wait_for_log(expected);
     }
@@ -129,6 +130,7 @@ fn sidecars_rejoin_a_reinstalled_cluster_once_it_is_restored() {
         Agent::launch(with_token.with_args(&["--sidecar"])),
     ];
     sidecars.iter().for_each(Agent::wait_ready);
+    setup.remora("kubernetes login --namespace shop");
     setup.remora("snapshot save backup");
     setup.server.kill();
     fs::remove_dir_all(setup.server.path("data")).unwrap();
@@ -136,6 +138,8 @@ fn sidecars_rejoin_a_reinstalled_cluster_once_it_is_restored() {
     sidecars[0].wait_for_log("there is no such auth method");
     sidecars[1].wait_for_log("for a restore");
     setup.remora("snapshot restore --if-empty backup");
+    sidecars[0].wait_for_log("lacks the policy remora-sidecars_shop_web");
+    setup.remora(LOGIN);
     setup.remora("kv put web/color green");
     for sidecar in &sidecars {
         wait_for_color(sidecar, "green");

@@ -94,6 +94,12 @@ fn the_catalog_follows_the_slices_and_keeps_them_without_a_complete_list() {
     assert_eq!(endpoints(&server), all);
     mock.objects.lock().slices.list = vec![slice("a", &[(2, true)])];
     wait_for(&server, &[(2, true)]);
+
+    let mut renamed = slice("a", &[(2, true)]);
+    renamed["metadata"]["labels"]["remora.io/service"] = "Consul".into();
+    send(&mock, "MODIFIED", &renamed);
+    edge.wait_for_log("cannot sync pg.prod.127.0.0.2");
+    wait_for(&server, &[]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use rand::seq::SliceRandom;
 
 use remora_identity::{CertificateAuthority, IdentityError, LocalMember, prove};
 use remora_lifecycle::rng;
-use remora_model::{Revision, Role, limits};
+use remora_model::{Role, limits};
 use remora_replica::Replica;
 use remora_rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_state::Admission;
@@ -22,7 +22,7 @@ use crate::peer::messages::PeerInfo;
 use crate::peer::messages::auth::JwtLogin;
 use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::{
-    AnyJoinRequest, JoinRefusal, JoinRequest, JoinResponse, LoginJoinRequest,
+    AnyJoinRequest, JoinPreview, JoinRefusal, JoinRequest, JoinResponse, LoginJoinRequest,
 };
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,14 +91,13 @@ pub async fn request_join(
     adopt(agent_credentials, admission.role, joined)
 }
 
-/// Asks the server at `addr` whether this agent's credential is valid. Returns the revision of the
-/// cluster's keys.
+/// Asks the server at `addr` whether this agent's credential is valid.
 pub async fn check_join(
     credentials: &AgentCredentials,
     pool: &ConnectionPool,
     addr: SocketAddr,
     admission: &Admission,
-) -> Result<Revision, JoinRejection> {
+) -> Result<JoinPreview, JoinRejection> {
     let (mut connection, request) = prepare(credentials, pool, addr, admission).await?;
     Ok(calls::check_join(request).send_over(&mut connection, limits::JOIN_TIMEOUT).await??)
 }

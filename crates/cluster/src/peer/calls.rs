@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 
-use remora_model::{AclId, KeyRange, NodeId, Revision, TokenId};
+use remora_model::{AclId, KeyRange, NodeId, TokenId};
 use remora_rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_state::{Command, Effect, HistoryPage, HistoryQuery, KeyDiff, KnownKeys};
 
@@ -17,7 +17,7 @@ use super::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secre
 use super::messages::checksum::{ChecksumReport, ChecksumVerdict};
 use super::messages::denial::Denial;
 use super::messages::health::{Liveness, ServerReport};
-use super::messages::join::{AnyJoinRequest, JoinRefusal, JoinResponse};
+use super::messages::join::{AnyJoinRequest, JoinPreview, JoinRefusal, JoinResponse};
 use super::messages::{
     FollowedKeys, Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex,
     ReadIndexUnavailable, TokenComparison, decode, encode,
@@ -135,10 +135,9 @@ pub fn admin(request: AdminRequest) -> Call<AdminResponse> {
     })
 }
 
-/// The response is the revision of the cluster's keys.
-pub fn check_join(request: AnyJoinRequest) -> Call<Result<Revision, JoinRefusal>> {
+pub fn check_join(request: AnyJoinRequest) -> Call<Result<JoinPreview, JoinRefusal>> {
     Call::new(PeerRequest::CheckJoin(request), |response| match response {
-        PeerResponse::MayJoin(revision) => Some(Ok(revision)),
+        PeerResponse::MayJoin(preview) => Some(Ok(preview)),
         PeerResponse::Denied(denial) => Some(Err(JoinRefusal::Denied(denial))),
         PeerResponse::Failed(error) => Some(Err(JoinRefusal::NotYet(error))),
         _ => None,

@@ -27,7 +27,9 @@ use auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
 use checksum::{ChecksumReport, ChecksumVerdict};
 use denial::Denial;
 use health::{ClusterHealth, Liveness, ServerReport};
-use join::{AnyJoinRequest, BootstrapCandidate, JoinRequest, JoinResponse, LoginJoinRequest};
+use join::{
+    AnyJoinRequest, BootstrapCandidate, JoinPreview, JoinRequest, JoinResponse, LoginJoinRequest,
+};
 
 /// Request from one agent to another. Released variants are frozen; a change is a new variant.
 #[derive(Debug, Serialize, Deserialize)]
@@ -185,8 +187,8 @@ pub enum PeerResponse {
     TokenComparison(TokenComparison),
     /// What the edge lacks, and the log index at which it was read.
     KeyDiff(u64, KeyDiff),
-    /// The credential is valid in this cluster, whose keys are at this revision.
-    MayJoin(Revision),
+    /// The credential is valid in this cluster.
+    MayJoin(JoinPreview),
 }
 
 /// Result of comparing the restrictions of a join token with those of a member.

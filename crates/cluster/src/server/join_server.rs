@@ -23,7 +23,9 @@ use crate::peer::error::{ProposeError, ReadError};
 use crate::peer::messages::PeerResponse;
 use crate::peer::messages::auth::JwtLoginError;
 use crate::peer::messages::denial::Denial;
-use crate::peer::messages::join::{AnyJoinRequest, JoinRefusal, JoinResponse, nonce_hash};
+use crate::peer::messages::join::{
+    AnyJoinRequest, JoinPreview, JoinRefusal, JoinResponse, nonce_hash,
+};
 use crate::peer::{calls, retry};
 
 /// A server that does not answer for this long is gone, and another server may take its name.
@@ -86,7 +88,9 @@ impl JoinServer {
         let response = async {
             let grant = verify(server, caller, join).await?;
             if let JoinMode::Check = mode {
-                return Ok(PeerResponse::MayJoin(server.replica.snapshot().revision()));
+                let policies = grant.as_ref().map(|grant| &grant.policies);
+                let preview = JoinPreview::new(&server.replica.snapshot(), policies);
+                return Ok(PeerResponse::MayJoin(preview));
             }
             let joined = self.admit(server, caller, join, grant).await?;
             tracing::info!(%from, %name, role, token, id = %joined.id, "agent joined");

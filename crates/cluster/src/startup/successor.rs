@@ -13,10 +13,11 @@ use crate::membership::credentials::AgentCredentials;
 use crate::membership::join_client::{ask_servers, check_join};
 use crate::peer::config::Config;
 use crate::peer::error::ClusterError;
+use crate::peer::messages::join::JoinPreview;
 use crate::peer::status::OTHER_CLUSTER;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long a cluster without keys has to be restored, before an edge gives up the keys that it has.
+/// How long a cluster has to be restored, before an edge gives up keys or policies to join it.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns once this agent's servers are gone, and `cluster.join` leads to a cluster that accepts its
@@ -32,7 +33,6 @@ pub async fn wait_for_successor(
     let (network, tls) = (config.environment.network.clone(), PeerTls::new(credentials.clone()));
     let pool = ConnectionPool::new(&context.tasks, &context.shutdown, network, &tls);
     let admission = config.admission(config.follower_role(), credentials.follower_nonce()?);
-    let initial = empty.snapshot().revision();
     let (mut accepted_at, mut repeats) = (None, Repeats::default());
     loop {
         sleep(INTERVAL).await;
@@ -42,14 +42,14 @@ pub async fn wait_for_successor(
         }
         let ask = |addr| check_join(&credentials, &pool, addr, &admission);
         let why = match ask_servers(&pool, &empty, &config.join, ask).await {
-            Ok(revision) => {
-                let loses_keys =
-                    revision <= initial && cluster.snapshot().keys_revision() > initial;
+            Ok(new) => {
+                let state = cluster.snapshot();
+                let old = JoinPreview::new(&state, state.policies_of(cluster.cluster_status().id));
                 let waited = accepted_at.get_or_insert_with(Instant::now).elapsed();
-                if !loses_keys || waited >= RESTORE_TIMEOUT {
+                let Some(lost) = new.lacks(&old).filter(|_| waited < RESTORE_TIMEOUT) else {
                     return Ok(());
-                }
-                format!("it has no keys: waiting up to {RESTORE_TIMEOUT:?} for a restore")
+                };
+                format!("it lacks {lost}: waiting up to {RESTORE_TIMEOUT:?} for a restore")
             }
             Err(rejection) => rejection.to_string(),
         };

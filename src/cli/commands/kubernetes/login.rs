@@ -74,7 +74,7 @@ fn plan(args: &Args) -> Result<Plan> {
         let name = format!("{NAME}_{namespace}_{account}").replace('.', "_");
         let selector = format!("value.namespace == {namespace:?} and value.name == {account:?}");
         let rule = format!("key_prefix {} {{ policy = \"read\" }}\n", json!(prefix));
-        policies.entry(name.clone()).or_default().push_str(&rule);
+        policies.entry(name.clone()).or_insert_with(|| CATALOG_RULES.to_owned()).push_str(&rule);
         rules.insert([selector, "policy".into(), name]);
     }
     Ok(Plan { policies, rules })
@@ -150,6 +150,9 @@ async fn put_rules(api: &Client, wanted: &BTreeSet<[String; 3]>) -> Result {
             api.delete_object(kind, field(&old, "ID")).await?;
         }
     }
+    // A waiting pod joins as soon as one rule matches, so the rules for its keys come first.
+    let mut missing = Vec::from_iter(missing);
+    missing.sort_by_key(|[_, bind_type, name]| (bind_type == "service", name == NAME));
     for [selector, bind_type, bind_name] in missing {
         let rule = json!({
             "AuthMethod": NAME,

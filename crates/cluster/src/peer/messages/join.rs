@@ -1,13 +1,14 @@
 //! What agents exchange to bootstrap or join a cluster.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use remora_identity::{BootstrapPromise, Proof, Sha256};
-use remora_model::{NodeId, NodeName, TokenId};
-use remora_state::Admission;
+use remora_model::{AclId, NodeId, NodeName, TokenId};
+use remora_state::{Admission, State};
 
 use super::auth::JwtLogin;
 use super::denial::Denial;
@@ -68,6 +69,31 @@ impl AnyJoinRequest {
             AnyJoinRequest::Token(join) => Some(join.token),
             AnyJoinRequest::Login(_) => None,
         }
+    }
+}
+
+/// What an agent has in a cluster, or would have after a join.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct JoinPreview {
+    pub has_keys: bool,
+    /// By name.
+    pub policies: BTreeSet<Arc<str>>,
+}
+
+impl JoinPreview {
+    pub fn new(state: &State, policies: Option<&Arc<[AclId]>>) -> JoinPreview {
+        let ids = policies.into_iter().flat_map(|ids| ids.iter());
+        let policies = ids.filter_map(|id| state.acl().policy(*id)).map(|it| it.name.clone());
+        let has_keys = state.keys_revision() > State::default().revision();
+        JoinPreview { has_keys, policies: policies.collect() }
+    }
+
+    /// Names something that `old` has, and this lacks.
+    pub fn lacks(&self, old: &JoinPreview) -> Option<String> {
+        if old.has_keys && !self.has_keys {
+            return Some("keys".to_owned());
+        }
+        old.policies.difference(&self.policies).next().map(|name| format!("the policy {name}"))
     }
 }
 
