@@ -39,7 +39,7 @@ use remora_lifecycle::{
 use remora_model::Source;
 use remora_proxy::{Listen, Proxy};
 use remora_registration::{Registration, is_drained};
-use remora_telemetry::{Logs, Metrics, register_output_metrics};
+use remora_telemetry::{Logs, Metrics, flush_outputs, register_output_metrics};
 
 use app::{ForwardedSignals, Listing};
 use frontends::Frontends;
@@ -191,7 +191,8 @@ impl Agent {
             frontends.tasks.spawn("kubernetes sync", sync.run());
         }
         if std::env::var_os(REJOINING).is_some() {
-            sleep(REJOIN_PAUSE).await;
+            // This thread may block. A timer would panic if a signal ended the runtime.
+            std::thread::sleep(REJOIN_PAUSE);
         }
         let dns =
             remora_dns::start(resolved.dns, cluster.clone(), frontends.clone(), &metrics).await?;
@@ -286,10 +287,14 @@ impl Agent {
     async fn restart(mut self, signals: &mut Signals) -> Result<u8> {
         tracing::warn!("the servers were reinstalled: restarting to join the new cluster");
         self.withdraws = false;
-        if signals.or(self.close(false)).await.is_none() {
+        let closed = async {
+            self.close(false).await;
+            process::stop_all_trees();
+            run_blocking(flush_outputs).await
+        };
+        if signals.or(closed).await.is_none() {
             return Ok(0);
         }
-        process::stop_all_trees();
         let mut command = std::process::Command::new(std::env::current_exe()?);
         command.args(std::env::args_os().skip(1)).env(REJOINING, "1");
         Err(command.exec()).context("cannot restart the agent")

@@ -55,6 +55,10 @@ def inject(namespace: Namespace) -> None:
 
     expect_refusal(apps, "services", "api:8080", f"to the service account {apps.name}/default")
     expect_refusal(apps, "config", "files: [{key: api/motd, file: /run/remora/motd}]", "api/motd")
+    own_mount = busybox("test ! -e /run/remora") | {"volumeMounts": [{"name": "remora-files", "mountPath": "/conf"}]}
+    volumes = [{"name": "remora-files", "emptyDir": {}}]
+    apps.apply(annotated_pod("job", "upstreams", "api:9000", containers=[own_mount], volumes=volumes, restartPolicy="Never"))
+    wait_for("a pod with its own volume", lambda: apps.get("pod", "job")["status"]["phase"], "Succeeded")
     apps.kubectl("label", "namespace", apps.name, "pod-security.kubernetes.io/enforce-")
     on_host = annotated_pod("host", "upstreams", "api:9000", hostNetwork=True)
     expect_failure("a pod with hostNetwork", lambda: apps.apply(on_host), "injects no sidecar")

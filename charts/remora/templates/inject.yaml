@@ -51,11 +51,13 @@ spec:
           (size(object.spec.?{{ . }}.orValue([])) > 0 ? [] : [JSONPatch{op: "add", path: "/spec/{{ . }}", value: []}]) +
           {{- end }}
           {{- range include "remora.sidecarVolumes" . | fromYamlArray }}
-          [JSONPatch{op: "add", path: "/spec/volumes/-", value: {{ include "remora.cel" . }}}] +
+          (object.spec.?volumes.orValue([]).exists(volume, volume.name == {{ quote .name }}) ? [] :
+            [JSONPatch{op: "add", path: "/spec/volumes/-", value: {{ include "remora.cel" . }}}]) +
           {{- end }}
           {{- $mount := dict "name" "remora-files" "mountPath" "/run/remora" | toJson }}
           {{- range list "initContainers" "containers" }}
-          object.spec.?{{ . }}.orValue([]).transformList(i, c, size(c.?volumeMounts.orValue([])) > 0
+          object.spec.?{{ . }}.orValue([]).transformList(i, c,
+            !c.?volumeMounts.orValue([]).exists(mount, mount.name == "remora-files" || mount.mountPath == "/run/remora"), size(c.?volumeMounts.orValue([])) > 0
             ? JSONPatch{op: "add", path: "/spec/{{ . }}/" + string(i) + "/volumeMounts/-", value: {{ $mount }}}
             : JSONPatch{op: "add", path: "/spec/{{ . }}/" + string(i) + "/volumeMounts", value: [{{ $mount }}]}) +
           {{- end }}

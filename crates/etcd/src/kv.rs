@@ -25,6 +25,7 @@ use super::{EtcdContext, history, members, txn};
 const LOG_OVERHEAD: usize = 18;
 /// This many shortened pages fit into the memory for responses: Kubernetes lists in parallel.
 const PAGES_PER_BUDGET: usize = 8;
+const KUBERNETES_PREFIX: &[u8] = b"/registry/";
 
 /// Returns the header of a response: cluster, member, term, and the store's revision.
 pub(super) fn header(frontend: &EtcdContext, state: &State) -> ResponseHeader {
@@ -164,12 +165,13 @@ pub(super) async fn range(
     let (result, header) = read_range(&ctx, &request).await?;
     let mut response = range_response(&result, request.keys_only, header);
     let max = max_response_size();
-    if response.encoded_len() > max {
-        // A client that pages by key continues after the last one. Any other would miss keys.
-        if request.limit > 0 && query(&request)?.sort_by == SortBy::Key {
-            shorten(&mut response, max / PAGES_PER_BUDGET);
-            return Ok(response);
-        }
+    let (size, page) = (response.encoded_len(), max / PAGES_PER_BUDGET);
+    // Other clients may ignore `more`, so they get a whole page whenever it fits.
+    let max_page = if request.key.starts_with(KUBERNETES_PREFIX) { page } else { max };
+    // Only a client that pages by key can continue after the last one.
+    if size > max_page && request.limit > 0 && query(&request)?.sort_by == SortBy::Key {
+        shorten(&mut response, page);
+    } else if size > max {
         let message = format!(
             "etcdserver: response is too large: this agent's memory allows at most {max} bytes; \
              set a limit or narrow the range"

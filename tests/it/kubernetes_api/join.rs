@@ -147,3 +147,14 @@ fn sidecars_rejoin_a_reinstalled_cluster_once_it_is_restored() {
     }
     assert!(setup.remora("services web").contains("p.shop"));
 }
+
+#[test]
+fn a_pod_does_not_take_the_node_of_a_host() {
+    let setup = Setup::new();
+    let host = AgentSpec { name: "p.shop".into(), extra: String::new(), ..setup.edge() };
+    Agent::start(host).kill();
+    let pod = setup.sidecar(&setup.jwt(SAME), SAME);
+    pod.wait_for_log("give each agent its own");
+    setup.remora("revoke p.shop");
+    pod.wait_ready();
+}

@@ -70,4 +70,13 @@ fn a_page_that_is_too_large_has_fewer_keys_and_more() {
     assert!(page["kvs"].as_array().unwrap().len() < count);
     range["sort_target"] = "MOD".into();
     assert_eq!(agent.client().post("/v3/kv/range", range.to_string()).unwrap().status, 429);
+
+    let page_size = |key: &str| {
+        let range = json!({ "key": key, "range_end": "bA==", "limit": count / 7 });
+        let page = agent.client().post("/v3/kv/range", range.to_string()).unwrap().json();
+        page["kvs"].as_array().unwrap().len()
+    };
+    assert_eq!(page_size("aw=="), count / 7);
+    let registry = "L3JlZ2lzdHJ5Lw==";
+    assert!(page_size(registry) <= count / 8);
 }

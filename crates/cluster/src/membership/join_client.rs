@@ -152,7 +152,7 @@ pub async fn join_any(
 }
 
 /// Asks the servers of the member table, which is empty after a start, and then those behind the
-/// names in `join`, until one grants the request. If none does, returns the last one's reason.
+/// names in `join`, until one grants the request. If none does, returns the last refusal or error.
 pub async fn ask_servers<T, F: Future<Output = Result<T, JoinRejection>>>(
     pool: &ConnectionPool,
     replica: &Replica,
@@ -173,6 +173,7 @@ pub async fn ask_servers<T, F: Future<Output = Result<T, JoinRejection>>>(
             Ok(granted) => return Ok(granted),
             // The leader has decided that, so every server would answer alike.
             Err(rejection) if rejection.is_name_conflict() => return Err(rejection),
+            Err(JoinRejection::NotYet(_)) if matches!(last, JoinRejection::Refused(_)) => {}
             Err(rejection) => last = rejection,
         }
     }

@@ -76,6 +76,14 @@ fn join(
     let services = admission.token.and_then(|token| base.token_services(token));
     let services = grant.map(|grant| &grant.services).or(services);
     base.check_not_external_for(admission.name.as_str(), services)?;
+    // Whoever creates a pod chooses its name, which must not cost a restarting host its node.
+    if let Some(owner) = holder.or_else(|| base.lost_member_named(admission.name.as_str()))
+        && grant.is_some()
+        && has_joined_by_token(base, owner.id)
+        && base.node(admission.name.as_str()).is_some()
+    {
+        return Err(CommandRejected::name_held(owner));
+    }
     let Some(holder) = holder else { return Ok(admitted) };
     let (key, addr) = (admission.nonce, admission.peer_addr.ip());
     let rival = Rival { key, addr, seen: change_set.stamp(), refused: false };
@@ -86,6 +94,11 @@ fn join(
     }
     forget(change_set, holder.id);
     Ok(admitted)
+}
+
+/// The token of an old member is not recorded, but a login always limits the services.
+fn has_joined_by_token(state: &State, id: NodeId) -> bool {
+    state.names.member_tokens.contains_key(&id) || state.member_services(id).is_none()
 }
 
 fn claim(change_set: &mut ChangeSet<'_>, term: u64, id: NodeId, claimant: Rival) -> Decision {
