@@ -1,6 +1,6 @@
 //! Writes the files of a layout to a directory, and removes old ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -17,6 +17,8 @@ pub(super) struct Directory {
     scratch_dir: Option<PathBuf>,
     /// The files that Remora wrote here, as the manifest on disk lists them.
     owned: Manifest,
+    /// The entry of each owned file, as far as this process has rendered it.
+    labels: BTreeMap<String, String>,
 }
 
 /// All new files, staged beside their destinations. No file has changed yet.
@@ -27,6 +29,9 @@ pub(super) struct StagedUpdate {
     /// Errors that a retry may resolve.
     pub(super) problems: Vec<String>,
     wanted: Manifest,
+    /// Old files whose entries may still exist. They are removed only once all new ones are written.
+    spared: BTreeSet<String>,
+    is_partial: bool,
     kept: bool,
 }
 
@@ -48,7 +53,7 @@ impl Directory {
         fs::create_dir_all(root).map_err(WriteError::io("create the directory", root))?;
         let owned = manifest::load(root)?;
         atomic_write::sweep_tree(root);
-        Ok(Directory { root: root.to_owned(), scratch_dir, owned })
+        Ok(Directory { labels: BTreeMap::new(), root: root.to_owned(), scratch_dir, owned })
     }
 
     pub(super) fn files(&self) -> Vec<PathBuf> {
@@ -59,12 +64,16 @@ impl Directory {
     /// the prefix, the old files stay. Most likely the cluster is new, and its keys are yet to be
     /// written.
     pub(super) fn prepare(
-        &self,
+        &mut self,
         cluster: String,
         layout: Layout,
         required: RequiredAttributes,
     ) -> StagedUpdate {
-        let mut prepared = StagedUpdate { refused: layout.refused, ..StagedUpdate::default() };
+        let spared = self.files_of_listed_entries(&layout);
+        self.labels.retain(|file, _| self.owned.files.contains(file));
+        self.labels.extend(layout.labels);
+        let mut prepared =
+            StagedUpdate { refused: layout.refused, spared, ..StagedUpdate::default() };
         let moved = self.owned.cluster.as_ref().is_some_and(|before| *before != cluster);
         if moved && layout.files.is_empty() && !self.owned.files.is_empty() {
             prepared.wanted = self.owned.clone();
@@ -72,9 +81,7 @@ impl Directory {
             return prepared;
         }
         prepared.wanted.cluster = Some(cluster);
-        let held =
-            self.owned.files.iter().filter(|file| layout.is_partial || layout.held.contains(*file));
-        prepared.wanted.files.extend(held.cloned());
+        prepared.wanted.files.extend(self.owned.files.intersection(&layout.held).cloned());
         for (file, value) in layout.files {
             match self.stage(&file, &value, required) {
                 Ok(Some(staged)) => prepared.staged.push((file.clone(), staged)),
@@ -86,7 +93,20 @@ impl Directory {
             }
             prepared.wanted.files.insert(file);
         }
+        prepared.is_partial = layout.is_partial
+            || !prepared.refused.is_empty()
+            || !layout.held.is_subset(&self.owned.files);
         prepared
+    }
+
+    fn files_of_listed_entries(&self, layout: &Layout) -> BTreeSet<String> {
+        let Some(entries) = &layout.entries else { return BTreeSet::new() };
+        let listed = self
+            .owned
+            .files
+            .iter()
+            .filter(|file| self.labels.get(*file).is_none_or(|label| entries.contains(label)));
+        listed.filter(|file| !layout.is_obstructed_by(file)).cloned().collect()
     }
 
     fn stage(
@@ -138,9 +158,12 @@ impl Directory {
         prepared: StagedUpdate,
         pending_reload: Option<&PendingReload>,
     ) -> UpdateResult {
-        let StagedUpdate { staged, wanted, kept, problems, refused: _ } = prepared;
+        let StagedUpdate { staged, wanted, kept, problems, spared, is_partial, refused: _ } =
+            prepared;
         let mut finished = UpdateResult { kept, problems, ..UpdateResult::default() };
-        let gone: Vec<String> = self.owned.files.difference(&wanted.files).cloned().collect();
+        let is_complete = !is_partial && finished.problems.is_empty();
+        let mut gone: Vec<String> = self.owned.files.difference(&wanted.files).cloned().collect();
+        gone.retain(|file| is_complete || !spared.contains(file));
         if let Some(pending_reload) = pending_reload
             && !(staged.is_empty() && gone.is_empty())
             && let Err(error) = pending_reload.mark()
@@ -172,6 +195,7 @@ impl Directory {
                 Err(error) => finished.problems.push(error.to_string()),
             }
         }
+        gone.retain(|file| finished.problems.is_empty() || !spared.contains(file));
         if !gone.is_empty() {
             self.remove(gone, &mut finished);
         }

@@ -69,7 +69,7 @@ impl DirectoryWriter {
         let (scratch_dir, directory) = (self.scratch_dir.clone(), self.directory.take());
         writers::run(move || {
             let required = RequiredAttributes::find(&attributes)?;
-            let directory = match directory {
+            let mut directory = match directory {
                 Some(directory) => directory,
                 None => Directory::open(&root, scratch_dir)?,
             };

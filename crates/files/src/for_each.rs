@@ -101,7 +101,8 @@ impl Templates {
     ) -> Option<Layout> {
         let (items, listing) = self.each.list(state, &self.environment, host);
         self.add_guarded("for_each", listing, state, batch)?;
-        let mut layout = Layout::default();
+        let entries = Some(items.iter().map(Item::label).collect());
+        let mut layout = Layout { entries, ..Layout::default() };
         let mut named: BTreeMap<String, Vec<Item>> = BTreeMap::new();
         for item in items {
             let name = self.each.file_name.render_item(&item, state, &self.environment, host);
@@ -118,9 +119,9 @@ impl Templates {
             if let Err(why) = check_path(&layout, &name) {
                 layout.refused.insert(name, why);
             } else if let Some(text) = self.render_file(&name, &items, state, host, batch) {
+                layout.labels.extend(items.first().map(|item| (name.clone(), item.label())));
                 layout.files.insert(name, text.into());
             } else {
-                // One of the entries may have its file under an earlier name.
                 layout.is_partial |= items.len() > 1;
                 layout.held.insert(name);
             }

@@ -19,8 +19,26 @@ pub(super) struct Layout {
     pub(super) refused: BTreeMap<String, LayoutError>,
     /// Files that stay as they are, because their new content is unknown.
     pub(super) held: BTreeSet<String>,
-    /// The name of some file is unknown, so none may be removed.
+    /// The name of some file is unknown, or shared.
     pub(super) is_partial: bool,
+    /// With `for_each`, whose entries can change their file: the labels of all entries.
+    pub(super) entries: Option<BTreeSet<String>>,
+    /// The label of each file's entry.
+    pub(super) labels: BTreeMap<String, String>,
+}
+
+impl Layout {
+    /// Returns whether an old file is a directory of a new one, or the reverse.
+    pub(super) fn is_obstructed_by(&self, old: &str) -> bool {
+        let below = format!("{old}/");
+        let mut parents = old.match_indices('/').filter_map(|(end, _)| old.get(..end));
+        parents.any(|parent| self.files.contains_key(parent))
+            || self
+                .files
+                .range(below.clone()..)
+                .next()
+                .is_some_and(|(new, _)| new.starts_with(&below))
+    }
 }
 
 /// Why a key cannot be a file.

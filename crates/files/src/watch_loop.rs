@@ -31,6 +31,8 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Polling interval while the agent waits for its first sync or its own instances.
 const SYNC_POLL: Duration = Duration::from_millis(50);
+/// Without a leader, a server writes its files from its own state after this time.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which to check whether an operator has removed a file that the shrink guard holds.
 const HELD_POLL: Duration = Duration::from_secs(5);
 /// Maximum wait at the start for this agent's own instances to be back in the catalog.
@@ -327,6 +329,11 @@ impl Runner {
     async fn synced(&self) {
         while self.cluster.read(Consistency::Local).await.is_err() {
             tokio::time::sleep(SYNC_POLL).await;
+        }
+        // After a crash, a server's state can be older than its files until there is a leader.
+        if self.cluster.cluster_status().raft.is_some() {
+            let current = self.cluster.read(Consistency::Linearizable);
+            let _ = tokio::time::timeout(LEADER_TIMEOUT, current).await;
         }
     }
 

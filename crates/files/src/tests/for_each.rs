@@ -119,3 +119,22 @@ async fn min_instances_guards_the_list() {
     world.start(vec![spec], vec![]);
     until("the list waits", || world.status("d").1.starts_with("\"for_each\": ")).await;
 }
+
+#[tokio::test]
+async fn a_rename_that_cannot_be_written_keeps_the_old_file_and_delays_no_removal() {
+    for name in ["/absolute", "waits", "directory"] {
+        let world = World::new();
+        std::fs::create_dir_all(world.path("d/directory")).unwrap();
+        world.put("s/a", "a").await;
+        world.put("s/b", "b").await;
+        let contents = "{{ key('missing') if item.value == 'waits' else 1 }}";
+        world.start(vec![template(&world, "ls('s')", "{{ item.value }}", contents)], vec![]);
+        world.rendered().await;
+        world.put("s/a", name).await;
+        world.delete("s/b").await;
+        until("b is removed", || !world.path("d/b").exists()).await;
+        assert_eq!(world.read("d/a"), "1", "{name}");
+        world.put("s/a", "a/below").await;
+        until("a is renamed", || world.path("d/a/below").exists()).await;
+    }
+}

@@ -51,6 +51,8 @@ pub(crate) struct EndpointWatch {
     replaced: Shutdown,
     watch: Watch,
     last: Option<Instances>,
+    /// The instances of this node when the agent began to stop.
+    own: Option<Vec<(Tier, Endpoint)>>,
 }
 
 impl EndpointWatch {
@@ -65,8 +67,16 @@ impl EndpointWatch {
         let targets = upstream.config.targets();
         let watch =
             cluster.watch(targets.iter().map(|it| Topic::Service(Folded::new(&it.service))));
-        let mut endpoint_watch =
-            EndpointWatch { upstream, cluster, context, leaving, replaced, watch, last: None };
+        let mut endpoint_watch = EndpointWatch {
+            upstream,
+            cluster,
+            context,
+            leaving,
+            replaced,
+            watch,
+            last: None,
+            own: None,
+        };
         endpoint_watch.refresh();
         endpoint_watch
     }
@@ -126,16 +136,15 @@ impl EndpointWatch {
 
     /// Keeps the instances of this agent's own node, if there are no others. A stopping agent
     /// removes its node from the catalog, but the apps on it may still have to find each other.
-    fn keep_own(&self, instances: &mut Instances) {
+    fn keep_own(&mut self, instances: &mut Instances) {
         let own = |(_, endpoint): &(Tier, Endpoint)| {
             endpoint.node.eq_ignore_ascii_case(self.cluster.name().as_str())
         };
-        if !instances.endpoints.iter().all(own) {
-            return;
+        let before = self.last.iter().flat_map(|last| &last.endpoints).filter(|it| own(it));
+        let kept = self.own.get_or_insert_with(|| before.cloned().collect());
+        if instances.endpoints.iter().all(own) {
+            instances.endpoints.clone_from(kept);
         }
-        instances.endpoints.clear();
-        let before = self.last.iter().flat_map(|last| &last.endpoints);
-        instances.endpoints.extend(before.filter(|endpoint| own(endpoint)).cloned());
     }
 }
 
