@@ -114,7 +114,7 @@ def store(namespace: Namespace) -> None:
     cluster = namespace.cluster
     etcd, remora = Store(namespace, "etcd", "127.0.0.1"), Store(namespace, "remora", "127.0.0.2")
     api, base = Api(local(cluster.directory) / "proxy"), f"/api/v1/namespaces/{namespace.name}"
-    proxy = ["kubectl", f"--kubeconfig={cluster.kubeconfig}", "proxy", f"--unix-socket={api.proxy}"]
+    proxy = [f"{cluster.tools}/kubectl", f"--kubeconfig={cluster.kubeconfig}", "proxy", f"--unix-socket={api.proxy}"]
     run([KUBE, "start", "proxy", *proxy])
     wait_for("the proxy", api.proxy.exists, True)
     pod = Client.start(namespace)
