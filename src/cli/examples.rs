@@ -67,6 +67,7 @@ pub(super) const EXAMPLES: &[&str] = &[
     "remora import consul --from https://10.0.0.5:8501 --follow",
     "remora recover --data-dir /var/lib/remora",
     "remora kubernetes secrets --server remora-server --edge remora-edge",
+    "remora kubernetes login --namespace shop --keys shop/web=web/",
     "remora join-token --role edge --ttl 24h",
     "remora join-token list",
     "remora join-token retire 3f9a1c2e7b40d865",

@@ -79,6 +79,9 @@ Every other template reads them through this one.
   {{- if and .login .insecure -}}
     {{- fail "inject.enabled and sidecar.auth=serviceAccount need ACLs: remove insecure=true" -}}
   {{- end -}}
+  {{- if and .sidecarExample.enabled (eq .sidecar.auth "serviceAccount") (not (has .names.namespace .sidecar.namespaces)) -}}
+    {{- fail "sidecarExample.enabled needs the release's namespace in sidecar.namespaces" -}}
+  {{- end -}}
   {{- range $account, $prefixes := .sidecar.keys -}}
     {{- if and $prefixes (not (and $.login (has (dir $account) $.sidecar.namespaces))) -}}
       {{- fail (printf "sidecar.keys: %s needs its namespace in sidecar.namespaces, and inject.enabled or sidecar.auth=serviceAccount" $account) -}}

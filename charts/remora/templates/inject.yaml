@@ -77,7 +77,7 @@ spec:
 apiVersion: {{ $version }}
 kind: MutatingAdmissionPolicyBinding
 {{ $metadata }}
-spec: { policyName: {{ $name }} }
+spec: { policyName: {{ quote $name }} }
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -91,5 +91,5 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 {{ $metadata }}
-spec: { policyName: {{ $name }}, validationActions: [Deny] }
+spec: { policyName: {{ quote $name }}, validationActions: [Deny] }
 {{- end }}

@@ -18,7 +18,7 @@ pub(super) struct Directory {
     /// The files that Remora wrote here, as the manifest on disk lists them.
     owned: Manifest,
     /// The entry of each owned file, as far as this process has rendered it.
-    labels: BTreeMap<String, String>,
+    identities: BTreeMap<String, String>,
 }
 
 /// All new files, staged beside their destinations. No file has changed yet.
@@ -53,7 +53,7 @@ impl Directory {
         fs::create_dir_all(root).map_err(WriteError::io("create the directory", root))?;
         let owned = manifest::load(root)?;
         atomic_write::sweep_tree(root);
-        Ok(Directory { labels: BTreeMap::new(), root: root.to_owned(), scratch_dir, owned })
+        Ok(Directory { identities: BTreeMap::new(), root: root.to_owned(), scratch_dir, owned })
     }
 
     pub(super) fn files(&self) -> Vec<PathBuf> {
@@ -70,8 +70,8 @@ impl Directory {
         required: RequiredAttributes,
     ) -> StagedUpdate {
         let spared = self.files_of_listed_entries(&layout);
-        self.labels.retain(|file, _| self.owned.files.contains(file));
-        self.labels.extend(layout.labels);
+        self.identities.retain(|file, _| self.owned.files.contains(file));
+        self.identities.extend(layout.identities);
         let mut prepared =
             StagedUpdate { refused: layout.refused, spared, ..StagedUpdate::default() };
         let moved = self.owned.cluster.as_ref().is_some_and(|before| *before != cluster);
@@ -105,7 +105,7 @@ impl Directory {
             .owned
             .files
             .iter()
-            .filter(|file| self.labels.get(*file).is_none_or(|label| entries.contains(label)));
+            .filter(|file| self.identities.get(*file).is_none_or(|it| entries.contains(it)));
         listed.filter(|file| !layout.is_obstructed_by(file)).cloned().collect()
     }
 

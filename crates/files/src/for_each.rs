@@ -101,7 +101,7 @@ impl Templates {
     ) -> Option<Layout> {
         let (items, listing) = self.each.list(state, &self.environment, host);
         self.add_guarded("for_each", listing, state, batch)?;
-        let entries = Some(items.iter().map(Item::label).collect());
+        let entries = Some(items.iter().filter_map(Item::identity).collect());
         let mut layout = Layout { entries, ..Layout::default() };
         let mut named: BTreeMap<String, Vec<Item>> = BTreeMap::new();
         for item in items {
@@ -119,7 +119,9 @@ impl Templates {
             if let Err(why) = check_path(&layout, &name) {
                 layout.refused.insert(name, why);
             } else if let Some(text) = self.render_file(&name, &items, state, host, batch) {
-                layout.labels.extend(items.first().map(|item| (name.clone(), item.label())));
+                layout
+                    .identities
+                    .extend(items.first().and_then(Item::identity).map(|it| (name.clone(), it)));
                 layout.files.insert(name, text.into());
             } else {
                 layout.is_partial |= items.len() > 1;

@@ -21,10 +21,10 @@ pub(super) struct Layout {
     pub(super) held: BTreeSet<String>,
     /// The name of some file is unknown, or shared.
     pub(super) is_partial: bool,
-    /// With `for_each`, whose entries can change their file: the labels of all entries.
+    /// With `for_each`, whose entries can change their file: the identities of all entries.
     pub(super) entries: Option<BTreeSet<String>>,
-    /// The label of each file's entry.
-    pub(super) labels: BTreeMap<String, String>,
+    /// The identity of each file's entry.
+    pub(super) identities: BTreeMap<String, String>,
 }
 
 impl Layout {

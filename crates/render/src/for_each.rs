@@ -30,6 +30,18 @@ impl Item {
         let mut fields = ["name", "path"].into_iter().flat_map(|name| self.0.get_attr(name));
         fields.find(|field| !field.is_undefined()).as_ref().unwrap_or(&self.0).to_string()
     }
+
+    /// Returns what tells the entry from others, and outlasts its edits. An arbitrary map has nothing
+    /// of the kind.
+    pub fn identity(&self) -> Option<String> {
+        if self.0.as_object().is_none() {
+            return Some(self.0.to_string());
+        }
+        let fields =
+            ["path", "name", "node", "id"].into_iter().flat_map(|name| self.0.get_attr(name));
+        let fields: Vec<_> = fields.filter(|field| !field.is_undefined()).collect();
+        (!fields.is_empty()).then(|| format!("{fields:?}"))
+    }
 }
 
 impl ForEach {

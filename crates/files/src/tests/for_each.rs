@@ -138,3 +138,22 @@ async fn a_rename_that_cannot_be_written_keeps_the_old_file_and_delays_no_remova
         until("a is renamed", || world.path("d/a/below").exists()).await;
     }
 }
+
+#[tokio::test]
+async fn only_an_entry_with_an_identity_vanishes_while_another_waits() {
+    let world = World::new();
+    for (key, value) in [
+        ("a", "1"),
+        ("b", "1"),
+        ("list", r#"[{"file": "a"}, {"name": "web", "id": 1, "file": "b"}]"#),
+    ] {
+        world.put(key, value).await;
+    }
+    let spec =
+        template(&world, "key('list') | from_json", "{{ item.file }}", "{{ key(item.file) }}");
+    world.start(vec![spec], vec![]);
+    world.rendered().await;
+    world.put("list", r#"[{"file": "c"}, {"name": "web", "id": 2, "file": "d"}]"#).await;
+    until("b is removed", || !world.path("d/b").exists()).await;
+    assert_eq!(world.read("d/a"), "1");
+}

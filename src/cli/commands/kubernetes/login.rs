@@ -34,7 +34,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "NAMESPACE/ACCOUNT=PREFIX", value_parser = parse_keys)]
     keys: Vec<((String, String), String)>,
     /// Retry for this long, while the servers start or are updated
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::flags::duration)]
     wait: Option<Duration>,
     #[command(flatten)]
     api: ApiArgs,

@@ -76,14 +76,17 @@ impl AnyJoinRequest {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct JoinPreview {
     pub has_keys: bool,
-    /// By name.
+    /// The names of those that grant anything.
     pub policies: BTreeSet<Arc<str>>,
 }
 
 impl JoinPreview {
     pub fn new(state: &State, policies: Option<&Arc<[AclId]>>) -> JoinPreview {
         let ids = policies.into_iter().flat_map(|ids| ids.iter());
-        let policies = ids.filter_map(|id| state.acl().policy(*id)).map(|it| it.name.clone());
+        let policies =
+            ids.filter_map(|id| state.acl().policy(*id)).filter(|it| !it.text.is_empty());
+        // An earlier restore may have appended the id.
+        let policies = policies.map(|it| it.name.trim_end_matches(&format!("-{}", it.id)).into());
         let has_keys = state.keys_revision() > State::default().revision();
         JoinPreview { has_keys, policies: policies.collect() }
     }
