@@ -29,7 +29,7 @@ pub(super) struct Args {
     /// After the change: wait until all servers vote, and remove those that have stopped
     #[arg(long)]
     prune: bool,
-    /// Fail after this time; 0s for no limit
+    /// Fail after this time
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = crate::cli::flags::duration)]
     timeout: Duration,
     #[command(flatten)]
@@ -53,10 +53,7 @@ pub(super) async fn run(args: &Args) -> Result {
     }
     let mut resize = Resize { goal, previous_voters: None };
     if let Err(failure) =
-        retry(&args.api, remora_config::Span(args.timeout).as_timeout(), async |api| {
-            resize.advance(api).await
-        })
-        .await
+        retry(&args.api, args.timeout, async |api| resize.advance(api).await).await
     {
         resize.roll_back(&args.api).await;
         let error = failure.error.context(format!("cannot resize to {}", args.replicas));
