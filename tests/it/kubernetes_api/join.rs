@@ -132,6 +132,10 @@ fn sidecars_rejoin_a_reinstalled_cluster_once_it_is_restored() {
     sidecars.iter().for_each(Agent::wait_ready);
     setup.remora("kubernetes login --namespace shop");
     setup.remora("snapshot save backup");
+    // The sidecar gets keys that the backup's rules do not grant.
+    setup.remora(LOGIN);
+    setup.remora("kv put web/color red");
+    wait_for_color(&sidecars[0], "red");
     setup.server.kill();
     fs::remove_dir_all(setup.server.path("data")).unwrap();
     setup.server.start_again();
