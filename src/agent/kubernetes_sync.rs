@@ -111,7 +111,7 @@ impl KubernetesSync {
 
     fn warn(&self, subject: &str, text: String) {
         let board = &self.context.status_board;
-        if board.entries().iter().all(|(known, _)| known != subject) {
+        if !board.contains(subject) {
             tracing::warn!("{text}");
         }
         board.set(subject, Level::Warning, text);

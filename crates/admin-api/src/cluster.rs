@@ -120,7 +120,7 @@ pub struct ImportParams {
     pub dry_run: bool,
     /// The data is from a file, so etcd may have gone further.
     pub stale: bool,
-    /// A digest of the id of etcd's cluster, or 0 if that is unknown.
+    /// A digest of etcd's cluster id and keys, or 0 if that is unknown.
     pub source: u32,
 }
 

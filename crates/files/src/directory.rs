@@ -101,11 +101,9 @@ impl Directory {
 
     fn files_of_listed_entries(&self, layout: &Layout) -> BTreeSet<String> {
         let Some(entries) = &layout.entries else { return BTreeSet::new() };
-        let listed = self
-            .owned
-            .files
-            .iter()
-            .filter(|file| self.identities.get(*file).is_none_or(|it| entries.contains(it)));
+        let old = self.owned.files.iter().filter(|file| !layout.files.contains_key(*file));
+        let listed =
+            old.filter(|file| self.identities.get(*file).is_none_or(|it| entries.contains(it)));
         listed.filter(|file| !layout.is_obstructed_by(file)).cloned().collect()
     }
 

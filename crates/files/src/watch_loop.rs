@@ -240,7 +240,7 @@ impl Runner {
         // A changed file differs from what was read until the next run.
         let mut file_changed = false;
         let mut is_reported = false;
-        // Its destinations are not watched then, but some files of a directory can be repaired.
+        // The last run may have left an edited file as it was, so a reload must run the job again.
         let is_outdated = report.result.outdated().is_some();
         loop {
             let due = [debounce.due(), retry].into_iter().flatten().min();

@@ -57,6 +57,10 @@ impl StatusBoard {
         self.entries.lock().remove(subject);
     }
 
+    pub fn contains(&self, subject: &str) -> bool {
+        self.entries.lock().contains_key(subject)
+    }
+
     /// Returns all entries, ordered by subject.
     pub fn entries(&self) -> Vec<(String, StatusEntry)> {
         self.entries

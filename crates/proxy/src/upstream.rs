@@ -281,8 +281,7 @@ impl Upstream {
         let set = PrioritySet::new(policy, choices.collect(), registered, rand::random());
         self.meter.endpoints.set(i64::try_from(set.len()).unwrap_or(i64::MAX));
         // At the start, a fallback may only have been checked sooner than the upstream's own target.
-        let has_own =
-            set.levels().any(|level| level.priority == 0 && level.members().next().is_some());
+        let has_own = set.levels().any(|level| level.priority == 0);
         if has_own || !self.config.fallback.is_empty() {
             self.set.settled.store(has_own, Ordering::Relaxed);
         }

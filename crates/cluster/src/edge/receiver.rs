@@ -197,7 +197,7 @@ impl ReplicationReceiver {
              its old data_dir, and with a join token of the new cluster"
         );
         let board = &self.context.status_board;
-        if board.entries().iter().all(|(subject, _)| subject != OTHER_CLUSTER) {
+        if !board.contains(OTHER_CLUSTER) {
             tracing::error!("{text}");
             board.set(OTHER_CLUSTER, Level::Failed, text);
         }

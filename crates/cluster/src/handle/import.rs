@@ -43,7 +43,7 @@ pub struct ImportOptions {
     pub force: bool,
     /// etcd may have taken writes after the data was saved, so numbers jump as in a restore.
     pub stale: bool,
-    /// A digest of the id of etcd's cluster, or 0 if that is unknown.
+    /// A digest of etcd's cluster id and keys, or 0 if that is unknown.
     pub source: u32,
 }
 

@@ -138,9 +138,7 @@ pub fn admin(request: AdminRequest) -> Call<AdminResponse> {
 pub fn check_join(request: AnyJoinRequest) -> Call<Result<JoinPreview, JoinRefusal>> {
     Call::new(PeerRequest::CheckJoin(request), |response| match response {
         PeerResponse::MayJoin(preview) => Some(Ok(preview)),
-        PeerResponse::Denied(denial) => Some(Err(JoinRefusal::Denied(denial))),
-        PeerResponse::Failed(error) => Some(Err(JoinRefusal::NotYet(error))),
-        _ => None,
+        other => join_refusal(other).map(Err),
     })
 }
 
@@ -151,10 +149,16 @@ pub fn join(request: AnyJoinRequest) -> Call<Result<JoinResponse, JoinRefusal>> 
     };
     Call::new(request, |response| match response {
         PeerResponse::Joined(joined) => Some(Ok(*joined)),
-        PeerResponse::Denied(denial) => Some(Err(JoinRefusal::Denied(denial))),
-        PeerResponse::Failed(error) => Some(Err(JoinRefusal::NotYet(error))),
-        _ => None,
+        other => join_refusal(other).map(Err),
     })
+}
+
+fn join_refusal(response: PeerResponse) -> Option<JoinRefusal> {
+    match response {
+        PeerResponse::Denied(denial) => Some(JoinRefusal::Denied(denial)),
+        PeerResponse::Failed(error) => Some(JoinRefusal::NotYet(error)),
+        _ => None,
+    }
 }
 
 /// The response is the new certificate chain.

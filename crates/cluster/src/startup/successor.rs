@@ -36,7 +36,7 @@ pub async fn wait_for_successor(
     let (mut accepted_at, mut repeats) = (None, Repeats::default());
     loop {
         sleep(INTERVAL).await;
-        if context.status_board.entries().iter().all(|(subject, _)| subject != OTHER_CLUSTER) {
+        if !context.status_board.contains(OTHER_CLUSTER) {
             accepted_at = None;
             continue;
         }
