@@ -55,7 +55,7 @@ SCENARIOS: dict[str, Scenario] = {
 QUICK: dict[str, Scenario] = {
     "inject": injection.inject,
     "docs": page.first_sections,
-    **{name: SCENARIOS[name] for name in ("rolling-servers", "closed")},
+    **{name: SCENARIOS[name] for name in ("rolling-servers", "rolling-app", "closed")},
 }
 
 

@@ -112,10 +112,10 @@ fn a_sidecar_has_only_the_services_and_keys_of_its_account() {
     sidecar.spec.extra =
         "files: [{ key: db/password, file: password }, { key: web/color, file: color }]".into();
     sidecar.launch_again();
-    sidecar.wait_for_log("db/password");
+    sidecar.wait_for_log(r#"do not let it read the key "db/password""#);
     assert!(!sidecar.path("password").exists());
     setup.remora("kubernetes login");
-    sidecar.wait_for_log("web/color");
+    sidecar.wait_for_log(r#"do not let it read the key "web/color""#);
     sidecar.kill();
     sidecar.launch_again();
     sidecar.wait_for_log("no binding rule matches");
