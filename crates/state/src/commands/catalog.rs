@@ -6,10 +6,14 @@ use remora_model::{CheckDef, Folded, Health, NodeId, ServiceDef, Source};
 
 use super::change_set::ChangeSet;
 use super::{members, node_ids, take_over};
+use crate::State;
 use crate::catalog::agent_health::{ABSENT, PRESENCE_CHECK, presence_check};
 use crate::change::Change;
 use crate::command::{CatalogOp, CommandRejected, Outcome};
 use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef, NodeRow};
+
+/// The feature level from which on a removed member cannot register its node again.
+const REMOVED_MEMBER_LEVEL: u32 = 5;
 
 pub(super) fn apply_op(
     change_set: &mut ChangeSet<'_>,
@@ -36,6 +40,7 @@ pub(super) fn apply_op(
 }
 
 fn put_node(change_set: &mut ChangeSet<'_>, def: &NodeDef) -> Result<(), CommandRejected> {
+    check_not_removed(change_set.state(), def)?;
     node_ids::claim(change_set, def)?;
     let name = Folded::new(&def.name);
     let index = change_set.index();
@@ -64,6 +69,17 @@ fn put_node(change_set: &mut ChangeSet<'_>, def: &NodeDef) -> Result<(), Command
     let create = old.map_or(index, |old| old.create);
     let row = NodeRow { def, create, modified: index };
     change_set.push(Change::Node(name, Some(Arc::new(row))));
+    Ok(())
+}
+
+/// A server's write that was authorized before its removal may be applied after it. No agent would
+/// keep that node up to date.
+fn check_not_removed(state: &State, def: &NodeDef) -> Result<(), CommandRejected> {
+    let Some(id) = def.agent else { return Ok(()) };
+    let is_removed = id.0 < state.identity.next_node && state.agent(id).is_none();
+    if is_removed && state.identity.level >= REMOVED_MEMBER_LEVEL {
+        return Err(CommandRejected::NoMember(id));
+    }
     Ok(())
 }
 

@@ -127,6 +127,20 @@ fn a_holder_that_does_not_answer_loses_its_name() {
 }
 
 #[test]
+fn a_late_write_does_not_register_the_node_of_a_removed_member() {
+    for (level, expected) in
+        [(4, Outcome::Done), (5, Outcome::Refused(CommandRejected::NoMember(EDGE)))]
+    {
+        let mut store = with_edge(ANY);
+        store.state.identity.level = level;
+        assert_eq!(store.apply(at(1), Command::RemoveMember(EDGE)), Outcome::Done);
+        let late = Command::Catalog(vec![node("vm", Some(EDGE), "a")]);
+        assert_eq!(store.apply(at(1), late), expected);
+        assert_eq!(store.state.node("vm").is_some(), level == 4);
+    }
+}
+
+#[test]
 fn a_challenge_starts_again_under_another_leader() {
     for rival in rivals() {
         let mut store = with_edge(ANY);
