@@ -3,6 +3,7 @@
 mod extra;
 mod gains;
 mod names;
+mod plan;
 mod read;
 mod rights;
 mod select;
@@ -14,7 +15,6 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use remora_admin_api::{AclRequest, DefaultPolicyParam};
 use remora_client::Error;
-use remora_text::printable;
 
 use super::catalog;
 use super::client::Consul;
@@ -23,9 +23,11 @@ use super::origins::Origins;
 use super::target::{Obstacles, Target};
 use crate::report::{Report, omitted};
 use crate::with_hint;
+use plan::Plan;
 use read::Side;
 use select::{INEFFECTIVE, Selection, select};
 
+pub(super) use plan::{Mode, plan};
 pub(super) use rights::check_access;
 
 /// Number of requests for single items that are in flight.
@@ -41,9 +43,6 @@ const LINKED: &str = "it came from Consul, where it is deleted or can no longer 
                       deletes it only once no token or role links it";
 const CASE: &str =
     "Remora ignores case in the names of nodes and services, and has the rule `backup`";
-const UNKNOWN: &str = "only Remora has it, and the record of the earlier import is missing (see \
-                       --state): delete it if it was deleted in Consul. From now on, it counts as \
-                       created in Remora";
 
 /// What is copied, and from which datacenter.
 #[derive(Default)]
@@ -69,28 +68,6 @@ impl Scope {
         } else {
             "/v1/query?consistent"
         }
-    }
-}
-
-/// Which of Remora's items a plan may change.
-#[derive(Clone, Copy)]
-pub(super) enum Mode<'a> {
-    Import(&'a super::Options<'a>),
-    /// Only what Consul has changed or deleted since it was copied.
-    Follow,
-}
-
-pub(super) struct Plan {
-    writes: Vec<(Item, Action)>,
-    /// What came from Consul and is gone there.
-    deletions: Vec<Item>,
-    enables_key_list_policy: bool,
-}
-
-impl Plan {
-    fn creates_method(&self, name: &str) -> bool {
-        let mut created = self.writes.iter().filter(|(_, action)| *action == Action::Create);
-        created.any(|(item, _)| item.kind == Kind::Method && item.id == name)
     }
 }
 
@@ -137,194 +114,6 @@ fn report_omissions(selection: &Selection, report: &mut Report) {
         let kind = if item.kind == Kind::Query { omitted::QUERIES } else { omitted::ACLS };
         report.omit(kind, item.label(), reason);
     }
-}
-
-pub(super) async fn plan(
-    consul: &Consul,
-    target: &Target<'_>,
-    scope: &Scope,
-    mode: Mode<'_>,
-    origins: &mut Origins,
-    obstacles: &mut Obstacles,
-    report: &mut Report,
-) -> Result<Plan> {
-    let history = target.identity().await?.history;
-    let enables_key_list_policy = scope.lacks_key_list_policy(consul, target).await?;
-    let (selection, items) = read_both(consul, target, scope).await?;
-    let present = Present::new(&items);
-    let (force, prune, dry_run) = match mode {
-        Mode::Import(args) => (args.force, args.prune, args.dry_run),
-        Mode::Follow => (true, true, false),
-    };
-    let own = if scope.kinds.contains(&Kind::Token) {
-        Side::Remora(target).own_token().await?
-    } else {
-        None
-    };
-    let is_own = |id: &str| own.as_ref().is_some_and(|own| own.id == id);
-    let extra = extra::only_in_remora(&items, &selection.copied);
-    let is_unknown = !origins.has_items() && extra::shows_earlier_import(&items, &selection.copied);
-    obstacles.refusals.extend(names::refusals(&items, &selection));
-    let mut gone = Vec::new();
-    for item in extra.iter().copied().filter(|item| !is_own(&item.id)) {
-        let is_needed = || own.as_ref().is_some_and(|own| extra::supports(item, own, &items));
-        if is_unknown {
-            report.differ(item.label(), UNKNOWN);
-        } else if !origins.has(item) {
-            report.skip(item.label(), "it was created in Remora");
-        } else if prune && !is_needed() {
-            gone.push(item);
-        } else if dry_run {
-            report.differ(item.label(), GONE);
-        }
-    }
-    let (deleted, kept) = extra::split_linked(gone, &extra);
-    let mut deletions: Vec<Item> = deleted.into_iter().cloned().collect();
-    for item in &deletions {
-        report.note(format!("--prune deletes {}.", item.label()));
-    }
-    if dry_run {
-        for label in kept.iter().filter_map(|item| extra::label_with_holders(item, &items)) {
-            report.differ(label, LINKED);
-        }
-    }
-    for (item, reason) in &selection.left_out {
-        let is_kept =
-            |old: &Item| !deletions.iter().any(|it| it.kind == old.kind && it.id == old.id);
-        if item.is_anonymous() {
-            obstacles.refusals.push(format!("the anonymous token cannot be copied: {reason}"));
-        } else if item.kind == Kind::Token && present.find(item).is_some_and(is_kept) {
-            let label = item.label();
-            obstacles
-                .refusals
-                .push(format!("delete {label} in Remora: it is outdated, and {reason}"));
-        }
-        if matches!(mode, Mode::Follow) && item.kind == Kind::Token && !is_kept(item) {
-            target
-                .console
-                .note(&printable(&format!("deleting {} in Remora: {reason}", item.label())));
-        }
-        if reason == INEFFECTIVE {
-            report.skip(item.label(), reason);
-        }
-    }
-    report_omissions(&selection, report);
-    if scope.kinds.contains(&Kind::Token)
-        && !target.allows_by_default
-        && !rights::allows_anonymous_lookups(&selection.copied)
-    {
-        report.note(
-            "The anonymous token cannot read all services and nodes. Before you point DNS at \
-             Remora, put the token of Consul's DNS (`acl.tokens.default` or `acl.tokens.dns`) in \
-             `dns.token_file` or `acl.token_file`.",
-        );
-    }
-
-    let is_restored = origins.enter_history(history);
-    let mut writes = Vec::new();
-    let mut unchanged = Vec::new();
-    for item in selection.copied.iter().cloned() {
-        if matches!(mode, Mode::Follow) {
-            if is_restored
-                && origins.is_current(&item)
-                && !matches!(present.action(&item), Action::Keep(_))
-            {
-                if gains::narrows(
-                    &item,
-                    &present,
-                    &items,
-                    &selection.copied,
-                    target.allows_by_default,
-                ) {
-                    origins.set_outdated(&item);
-                } else {
-                    let text =
-                        format!("Remora was restored, and {} differs: {CHANGED}", item.label());
-                    target.console.note(&printable(&text));
-                }
-            }
-            // What was revoked or narrowed in Remora must not come back.
-            let is_deleted = item.kind == Kind::Token
-                && present.find(&item).is_none()
-                && origins.was_copied(&item);
-            if origins.is_current(&item) || is_deleted {
-                continue;
-            }
-            if !origins.has(&item)
-                && present.find(&item).is_some_and(|old| !origins.has(old))
-                && !matches!(present.action(&item), Action::Keep(_))
-            {
-                obstacles
-                    .refusals
-                    .push(format!("{} was also created in Remora: rename one", item.label()));
-                continue;
-            }
-        }
-        origins.add(&item);
-        let action = match present.action(&item) {
-            // Whether the token of a query has changed is unknown.
-            Action::Keep(id) if force && !item.text("Token").is_empty() => Action::Update(id),
-            action => action,
-        };
-        match &action {
-            Action::Keep(_) => {
-                origins.set_current(&item);
-                unchanged.push(item.kind);
-                continue;
-            }
-            Action::Update(id) | Action::Replace(id) if is_own(id) => {
-                let label = item.label();
-                obstacles
-                    .refusals
-                    .push(format!("{label} would change this command's token: use another"));
-            }
-            Action::Update(_) | Action::Replace(_) => obstacles.conflicts.push(item.label()),
-            Action::Create | Action::Fill => {}
-        }
-        writes.push((item, action));
-    }
-    let written: Vec<&Item> = writes.iter().map(|(item, _)| item).collect();
-    let in_consul = Present::new(&selection.copied);
-    for (token, right) in
-        gains::by_update(&items, &selection.copied, &written, target.allows_by_default)
-    {
-        let is_replaceable = |item: &&Item| {
-            !token.is_anonymous()
-                && !is_own(&token.id)
-                && (matches!(mode, Mode::Import(_))
-                    || !origins.is_current(item)
-                    || matches!(present.action(item), Action::Keep(_)))
-        };
-        if let Some(item) = in_consul.find(token).filter(is_replaceable) {
-            // It is absent while its policies change, and then gets its new links.
-            writes.retain(|(other, _)| (other.kind, &other.id) != (item.kind, &item.id));
-            writes.push((item.clone(), Action::Create));
-            deletions.push(token.clone());
-        } else if !deletions.iter().any(|gone| gone.id == token.id) {
-            let remedy =
-                "unlink the changed policy or role from it in Remora, or delete it (see --prune)";
-            obstacles.refusals.push(format!("{} would gain {right}: {remedy}", token.label()));
-        }
-    }
-    for &kind in &scope.kinds {
-        let created = writes.iter().filter(|(_, action)| *action == Action::Create);
-        let all = created.map(|(item, _)| item).chain(&items);
-        if all.filter(|item| item.kind == kind).count() > kind.max_count() {
-            let plural = kind.words().1;
-            obstacles.refusals.push(format!("Remora holds at most {} {plural}", kind.max_count()));
-        }
-        let copied = writes.iter().filter(|(item, _)| item.kind == kind).count();
-        report.tally(kind.words().1, copied, unchanged.iter().filter(|of| **of == kind).count());
-    }
-    if !obstacles.refusals.is_empty() {
-        // A follower still copies what it can, so that nothing delays a revocation.
-        deletions.retain(|item| item.kind == Kind::Token && in_consul.find(item).is_none());
-        let wanted = writes.into_iter().map(|(item, _)| item).filter(|item| {
-            present.find(item).is_none_or(|old| old.id == item.id && !is_own(&old.id))
-        });
-        writes = gains::independent(wanted, &items, &selection.copied, target.allows_by_default);
-    }
-    Ok(Plan { writes, deletions, enables_key_list_policy })
 }
 
 /// Copies what Consul has changed since the last round. Returns Consul's index, and the reasons why

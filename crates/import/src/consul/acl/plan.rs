@@ -1,0 +1,305 @@
+//! Decides which ACL objects and prepared queries an import writes and deletes.
+
+use anyhow::Result;
+
+use remora_text::printable;
+
+use super::super::client::Consul;
+use super::super::items::{Action, Item, Kind, Present};
+use super::super::origins::Origins;
+use super::super::target::{Obstacles, Target};
+use super::read::Side;
+use super::select::{INEFFECTIVE, Selection};
+use super::{
+    CHANGED, GONE, LINKED, Scope, extra, gains, names, read_both, report_omissions, rights,
+};
+use crate::consul::Options;
+use crate::report::Report;
+
+const UNKNOWN: &str = "only Remora has it, and the record of the earlier import is missing (see \
+                       --state): delete it if it was deleted in Consul. From now on, it counts as \
+                       created in Remora";
+const DNS_NEEDS_TOKEN: &str = "The anonymous token cannot read all services and nodes. Before you \
+                               point DNS at Remora, put the token of Consul's DNS \
+                               (`acl.tokens.default` or `acl.tokens.dns`) in `dns.token_file` or \
+                               `acl.token_file`.";
+
+/// Which of Remora's items a plan may change.
+#[derive(Clone, Copy)]
+pub(in crate::consul) enum Mode<'a> {
+    Import(&'a Options<'a>),
+    /// Only what Consul has changed or deleted since it was copied.
+    Follow,
+}
+
+impl Mode<'_> {
+    fn follows(self) -> bool {
+        matches!(self, Mode::Follow)
+    }
+
+    fn forces(self) -> bool {
+        matches!(self, Mode::Follow | Mode::Import(Options { force: true, .. }))
+    }
+
+    fn prunes(self) -> bool {
+        matches!(self, Mode::Follow | Mode::Import(Options { prune: true, .. }))
+    }
+
+    fn is_dry_run(self) -> bool {
+        matches!(self, Mode::Import(Options { dry_run: true, .. }))
+    }
+}
+
+pub(in crate::consul) struct Plan {
+    pub(super) writes: Vec<(Item, Action)>,
+    /// What came from Consul and is gone there.
+    pub(super) deletions: Vec<Item>,
+    pub(super) enables_key_list_policy: bool,
+}
+
+impl Plan {
+    pub(super) fn creates_method(&self, name: &str) -> bool {
+        self.creations().any(|item| item.kind == Kind::Method && item.id == name)
+    }
+
+    fn creations(&self) -> impl Iterator<Item = &Item> {
+        self.writes.iter().filter(|(_, action)| *action == Action::Create).map(|(item, _)| item)
+    }
+}
+
+/// Reads both sides, and returns the changes that make Remora's items equal to Consul's.
+pub(in crate::consul) async fn plan(
+    consul: &Consul,
+    target: &Target<'_>,
+    scope: &Scope,
+    mode: Mode<'_>,
+    origins: &mut Origins,
+    obstacles: &mut Obstacles,
+    report: &mut Report,
+) -> Result<Plan> {
+    let history = target.identity().await?.history;
+    let enables_key_list_policy = scope.lacks_key_list_policy(consul, target).await?;
+    let (selection, items) = read_both(consul, target, scope).await?;
+    let has_tokens = scope.kinds.contains(&Kind::Token);
+    let own = if has_tokens { Side::Remora(target).own_token().await? } else { None };
+    let planner = Planner {
+        target,
+        mode,
+        selection: &selection,
+        in_consul: Present::new(&selection.copied),
+        items: &items,
+        present: Present::new(&items),
+        own,
+    };
+
+    obstacles.refusals.extend(names::refusals(&items, &selection));
+    let deletions = planner.plan_deletions(origins, report);
+    planner.check_left_out(&deletions, obstacles, report);
+    report_omissions(&selection, report);
+    if has_tokens
+        && !target.allows_by_default
+        && !rights::allows_anonymous_lookups(&selection.copied)
+    {
+        report.note(DNS_NEEDS_TOKEN);
+    }
+
+    if origins.enter_history(history) && mode.follows() {
+        planner.review_after_restore(origins);
+    }
+    let (writes, unchanged) = planner.plan_writes(origins, obstacles);
+    let mut plan = Plan { writes, deletions, enables_key_list_policy };
+    planner.prevent_gains(&mut plan, origins, obstacles);
+    for &kind in &scope.kinds {
+        let plural = kind.words().1;
+        let count = plan.creations().chain(&items).filter(|item| item.kind == kind).count();
+        if count > kind.max_count() {
+            obstacles.refusals.push(format!("Remora holds at most {} {plural}", kind.max_count()));
+        }
+        let copied = plan.writes.iter().filter(|(item, _)| item.kind == kind).count();
+        report.tally(plural, copied, unchanged.iter().filter(|of| **of == kind).count());
+    }
+    Ok(if obstacles.refusals.is_empty() { plan } else { planner.keep_independent(plan) })
+}
+
+/// Both sides, as one round has read them.
+struct Planner<'a> {
+    target: &'a Target<'a>,
+    mode: Mode<'a>,
+    /// Consul's items, and the index of those that are copied.
+    selection: &'a Selection,
+    in_consul: Present<'a>,
+    /// Remora's items, and their index.
+    items: &'a [Item],
+    present: Present<'a>,
+    /// The token with which the command runs.
+    own: Option<Item>,
+}
+
+impl Planner<'_> {
+    fn is_own(&self, id: &str) -> bool {
+        self.own.as_ref().is_some_and(|own| own.id == id)
+    }
+
+    fn is_equal(&self, item: &Item) -> bool {
+        matches!(self.present.action(item), Action::Keep(_))
+    }
+
+    fn note(&self, text: &str) {
+        self.target.console.note(&printable(text));
+    }
+
+    /// Returns the imported items that Consul no longer has, and reports the others that it lacks.
+    fn plan_deletions(&self, origins: &Origins, report: &mut Report) -> Vec<Item> {
+        let (items, copied) = (self.items, &self.selection.copied);
+        let extra = extra::only_in_remora(items, copied);
+        let is_unknown = !origins.has_items() && extra::shows_earlier_import(items, copied);
+        let mut gone = Vec::new();
+        for item in extra.iter().copied().filter(|item| !self.is_own(&item.id)) {
+            if is_unknown {
+                report.differ(item.label(), UNKNOWN);
+            } else if !origins.has(item) {
+                report.skip(item.label(), "it was created in Remora");
+            } else if self.mode.prunes()
+                && !self.own.as_ref().is_some_and(|own| extra::supports(item, own, items))
+            {
+                gone.push(item);
+            } else if self.mode.is_dry_run() {
+                report.differ(item.label(), GONE);
+            }
+        }
+        let (deleted, kept) = extra::split_linked(gone, &extra);
+        for item in &deleted {
+            report.note(format!("--prune deletes {}.", item.label()));
+        }
+        if self.mode.is_dry_run() {
+            for label in kept.iter().filter_map(|item| extra::label_with_holders(item, items)) {
+                report.differ(label, LINKED);
+            }
+        }
+        deleted.into_iter().cloned().collect()
+    }
+
+    /// Refuses to leave an outdated version of a token that cannot be copied.
+    fn check_left_out(&self, deletions: &[Item], obstacles: &mut Obstacles, report: &mut Report) {
+        let is_deleted =
+            |old: &Item| deletions.iter().any(|it| it.kind == old.kind && it.id == old.id);
+        for (item, reason) in &self.selection.left_out {
+            let (label, is_token) = (item.label(), item.kind == Kind::Token);
+            if item.is_anonymous() {
+                obstacles.refusals.push(format!("the anonymous token cannot be copied: {reason}"));
+            } else if is_token && self.present.find(item).is_some_and(|old| !is_deleted(old)) {
+                let why = format!("delete {label} in Remora: it is outdated, and {reason}");
+                obstacles.refusals.push(why);
+            }
+            if self.mode.follows() && is_token && is_deleted(item) {
+                self.note(&format!("deleting {label} in Remora: {reason}"));
+            }
+            if reason == INEFFECTIVE {
+                report.skip(label, reason);
+            }
+        }
+    }
+
+    /// A restore may have undone a follower's writes. It repeats those that only take rights away.
+    fn review_after_restore(&self, origins: &mut Origins) {
+        let (copied, allows) = (&self.selection.copied, self.target.allows_by_default);
+        for item in copied {
+            if !origins.is_current(item) || self.is_equal(item) {
+                continue;
+            }
+            if gains::narrows(item, &self.present, self.items, copied, allows) {
+                origins.set_outdated(item);
+            } else {
+                self.note(&format!("Remora was restored, and {} differs: {CHANGED}", item.label()));
+            }
+        }
+    }
+
+    /// Returns the writes, and the kind of each item that needs none.
+    fn plan_writes(
+        &self,
+        origins: &mut Origins,
+        obstacles: &mut Obstacles,
+    ) -> (Vec<(Item, Action)>, Vec<Kind>) {
+        let (mut writes, mut unchanged) = (Vec::new(), Vec::new());
+        for item in &self.selection.copied {
+            if self.mode.follows() && !self.may_follow(item, origins, obstacles) {
+                continue;
+            }
+            origins.add(item);
+            let action = match self.present.action(item) {
+                // Whether the token of a query has changed is unknown.
+                Action::Keep(id) if self.mode.forces() && !item.text("Token").is_empty() => {
+                    Action::Update(id)
+                }
+                action => action,
+            };
+            match &action {
+                Action::Keep(_) => {
+                    origins.set_current(item);
+                    unchanged.push(item.kind);
+                    continue;
+                }
+                Action::Update(id) | Action::Replace(id) if self.is_own(id) => {
+                    let label = item.label();
+                    let why = format!("{label} would change this command's token: use another");
+                    obstacles.refusals.push(why);
+                }
+                Action::Update(_) | Action::Replace(_) => obstacles.conflicts.push(item.label()),
+                Action::Create | Action::Fill => {}
+            }
+            writes.push((item.clone(), action));
+        }
+        (writes, unchanged)
+    }
+
+    /// Returns whether a follower may write an item. What was revoked or narrowed in Remora must not
+    /// come back.
+    fn may_follow(&self, item: &Item, origins: &Origins, obstacles: &mut Obstacles) -> bool {
+        let old = self.present.find(item);
+        let is_revoked = item.kind == Kind::Token && old.is_none() && origins.was_copied(item);
+        if origins.is_current(item) || is_revoked {
+            return false;
+        }
+        if !origins.has(item) && old.is_some_and(|old| !origins.has(old)) && !self.is_equal(item) {
+            let why = format!("{} was also created in Remora: rename one", item.label());
+            obstacles.refusals.push(why);
+            return false;
+        }
+        true
+    }
+
+    /// A token that would gain a right between two writes is absent while its policies change, and
+    /// then gets its new links. If it cannot be created again, the plan is refused.
+    fn prevent_gains(&self, plan: &mut Plan, origins: &Origins, obstacles: &mut Obstacles) {
+        let (copied, allows) = (&self.selection.copied, self.target.allows_by_default);
+        let written: Vec<&Item> = plan.writes.iter().map(|(item, _)| item).collect();
+        for (token, right) in gains::by_update(self.items, copied, &written, allows) {
+            let replacement = self.in_consul.find(token).filter(|item| {
+                !token.is_anonymous()
+                    && !self.is_own(&token.id)
+                    && (!self.mode.follows() || !origins.is_current(item) || self.is_equal(item))
+            });
+            if let Some(item) = replacement {
+                plan.writes.retain(|(other, _)| (other.kind, &other.id) != (item.kind, &item.id));
+                plan.writes.push((item.clone(), Action::Create));
+                plan.deletions.push(token.clone());
+            } else if !plan.deletions.iter().any(|gone| gone.id == token.id) {
+                let remedy = "unlink the changed policy or role from it in Remora, or delete it \
+                              (see --prune)";
+                obstacles.refusals.push(format!("{} would gain {right}: {remedy}", token.label()));
+            }
+        }
+    }
+
+    /// Reduces a refused plan to what a follower still copies, so that nothing delays a revocation.
+    fn keep_independent(&self, mut plan: Plan) -> Plan {
+        let (copied, allows) = (&self.selection.copied, self.target.allows_by_default);
+        plan.deletions
+            .retain(|item| item.kind == Kind::Token && self.in_consul.find(item).is_none());
+        let wanted = plan.writes.into_iter().map(|(item, _)| item).filter(|item| {
+            self.present.find(item).is_none_or(|old| old.id == item.id && !self.is_own(&old.id))
+        });
+        Plan { writes: gains::independent(wanted, self.items, copied, allows), ..plan }
+    }
+}
