@@ -77,7 +77,9 @@ fn put_node(change_set: &mut ChangeSet<'_>, def: &NodeDef) -> Result<(), Command
 fn check_not_removed(state: &State, def: &NodeDef) -> Result<(), CommandRejected> {
     let Some(id) = def.agent else { return Ok(()) };
     let is_removed = id.0 < state.identity.next_node && state.agent(id).is_none();
-    if is_removed && state.identity.level >= REMOVED_MEMBER_LEVEL {
+    // The node of a replaced edge stays until its successor takes it, and clients may update it.
+    let has_node = state.nodes_of_agent(id).next().is_some();
+    if is_removed && !has_node && state.identity.level >= REMOVED_MEMBER_LEVEL {
         return Err(CommandRejected::NoMember(id));
     }
     Ok(())

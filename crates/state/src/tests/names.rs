@@ -141,6 +141,17 @@ fn a_late_write_does_not_register_the_node_of_a_removed_member() {
 }
 
 #[test]
+fn the_node_of_a_replaced_edge_can_be_updated() {
+    let mut store = with_edge(ANY);
+    store.state.identity.level = 5;
+    let Command::Name(NameCommand::Join(admission)) = join("vm", 8, ANY) else { panic!() };
+    store.apply(at(1), Command::AddMember(Admission { level: 5, ..admission }));
+    assert!(store.state.agent(EDGE).is_none());
+    let update = Command::Catalog(vec![node("vm", Some(EDGE), "b")]);
+    assert_eq!(store.apply(at(1), update), Outcome::Done);
+}
+
+#[test]
 fn a_challenge_starts_again_under_another_leader() {
     for rival in rivals() {
         let mut store = with_edge(ANY);
