@@ -247,6 +247,18 @@ fn a_rollback_changes_nothing_in_another_etcd_or_one_that_refuses_a_value() {
 }
 
 #[test]
+fn a_dry_run_raises_no_alarm_in_a_nearly_full_etcd() {
+    let agent = Agent::start(AgentSpec::server("one"));
+    let url = format!("http://{}:2379", agent.spec.loopback.0);
+    let _etcd = start_etcd(&agent, &url, "--quota-backend-bytes 400000");
+    let (old, import) =
+        (format!("etcdctl --endpoints {url}"), format!("remora import etcd --from {url}"));
+    run_ok(&agent, &format!("{old} put a 1 && {import}"));
+    assert_eq!(agent.client().put("/v1/kv/large", "x".repeat(500_000)).unwrap().status, 200);
+    run_ok(&agent, &format!("{import} --roll-back --dry-run && {old} put a 2"));
+}
+
+#[test]
 fn a_rollback_carries_deletions_leases_and_the_order_of_a_lock() {
     let agent = Agent::start(AgentSpec::server("one"));
     let (_etcd, old, new) = start_filled_etcd(&agent);

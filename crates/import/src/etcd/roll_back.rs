@@ -10,6 +10,7 @@ use prost::Message as _;
 
 use remora_admin_api::{AgentStatus, ImportParams};
 use remora_client::Client;
+use remora_etcd_proto::request_op::Request;
 use remora_etcd_proto::{self as pb, KeyValue};
 use remora_text::units::count;
 
@@ -22,6 +23,7 @@ use crate::{Console, check_rollback, usage};
 /// Keys in one response. Even the largest values fit.
 const PAGE_KEYS: usize = 64;
 const CONCURRENCY: usize = 32;
+const ANY_KEY: Bytes = Bytes::from_static(b"?");
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
@@ -85,7 +87,7 @@ pub async fn roll_back(
         "Copied keys get new revisions. Clients have seen revisions up to {revision}."
     ));
     let largest = plain.iter().chain(&leased).max_by_key(|entry| put_request(entry).encoded_len());
-    let smallest = KeyValue { key: Bytes::from_static(b"?"), ..KeyValue::default() };
+    let smallest = KeyValue { key: ANY_KEY, ..KeyValue::default() };
     check_put(&member, &smallest).await.context("nothing was changed")?;
     if let Some(entry) = largest {
         let unchanged = || format!("nothing was changed: key {}", key_name(&entry.key));
@@ -195,8 +197,13 @@ async fn put(member: &Member<'_>, entry: &KeyValue) -> Result<()> {
 
 /// Has etcd check a put against its limits and alarms, in a branch that is never taken.
 async fn check_put(member: &Member<'_>, entry: &KeyValue) -> Result<()> {
-    let request = Some(pb::request_op::Request::RequestPut(put_request(entry)));
-    let txn = pb::TxnRequest { failure: vec![pb::RequestOp { request }], ..Default::default() };
+    // etcd raises its alarm even for an untaken put above the quota, so a read carries the value.
+    let put = pb::PutRequest { value: Bytes::new(), ..put_request(entry) };
+    let read =
+        pb::RangeRequest { key: ANY_KEY, range_end: entry.value.clone(), ..Default::default() };
+    let failure = [Request::RequestPut(put), Request::RequestRange(read)];
+    let failure = failure.map(|request| pb::RequestOp { request: Some(request) }).into();
+    let txn = pb::TxnRequest { failure, ..Default::default() };
     member.call(&txn).await.map(drop)
 }
 
