@@ -76,18 +76,18 @@ fn save_failure(error: ExportError) -> ConsulError {
 async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     call.check_scope()?;
     let cluster = &call.frontend.cluster;
-    if let Err(error) = cluster.require_server() {
-        if !is_forwardable(&call) {
-            return Err(operator::failed(error));
-        }
-        return ForwardedRequest::new(&call).write(ForwardedBody::read_upload(body).await?).await;
-    }
     let Ok(_permit) = call.frontend.limits.restores.try_acquire() else {
         return Err(ConsulError::new(
             StatusCode::TOO_MANY_REQUESTS,
             "too many snapshots are being restored through this agent",
         ));
     };
+    if let Err(error) = cluster.require_server() {
+        if !is_forwardable(&call) {
+            return Err(operator::failed(error));
+        }
+        return ForwardedRequest::new(&call).write(ForwardedBody::read_upload(body).await?).await;
+    }
     let pieces = unpack_upload(pieces(body, limits::HTTP_BODY_TIMEOUT));
     let options = RestoreOptions {
         allow_open: call.params.all("allow_open").any(|value| matches!(value, "" | "true")),
