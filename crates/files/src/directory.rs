@@ -57,7 +57,8 @@ impl Directory {
     }
 
     pub(super) fn files(&self) -> Vec<PathBuf> {
-        self.owned.files.iter().map(|file| self.root.join(file)).collect()
+        let files = self.owned.files.iter().map(|file| self.root.join(file));
+        files.chain([manifest::path(&self.root)]).collect()
     }
 
     /// Stages the files of a layout. If the cluster has changed and the new one has no keys below

@@ -29,8 +29,8 @@ pub(super) struct DirectoryWriter {
 }
 
 impl DirectoryWriter {
-    pub(super) fn files(&self) -> Vec<PathBuf> {
-        self.directory.as_ref().map(Directory::files).unwrap_or_default()
+    pub(super) fn destinations(&self) -> (Vec<PathBuf>, Attributes) {
+        (self.directory.as_ref().map(Directory::files).unwrap_or_default(), self.attributes.clone())
     }
 
     /// Returns the number of changed files with the result, or `None` if `stop` began before the

@@ -12,6 +12,7 @@ use remora_model::limits;
 use remora_render::{Dependency, Error, ForEach, Host, Item, Outcome, Rendering, Template};
 use remora_state::State;
 
+use super::config::Attributes;
 use super::directory_writer::{DirectoryWriter, and_more};
 use super::error::WriteError;
 use super::guard::missing_instances;
@@ -168,8 +169,8 @@ impl Templates {
 }
 
 impl FileJob for ForEachJob {
-    fn destinations(&self) -> Vec<PathBuf> {
-        self.writer.files()
+    fn destinations(&self) -> (Vec<PathBuf>, Attributes) {
+        self.writer.destinations()
     }
 
     fn writes_partially(&self) -> bool {

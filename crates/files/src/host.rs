@@ -14,6 +14,8 @@ use remora_lifecycle::process;
 use remora_model::limits;
 use remora_render::{Host, HostAddress};
 
+use super::config::Attributes;
+
 /// Interval at which the files that a template has read are checked for changes.
 const FILE_POLL: Duration = Duration::from_secs(2);
 const DESTINATIONS_PER_POLL: usize = 256;
@@ -37,6 +39,8 @@ struct FileStamp {
     inode: u64,
     len: u64,
     modified: Option<SystemTime>,
+    /// Mode, owner and group, where they are configured. The others are the operator's to change.
+    access: [Option<u32>; 3],
 }
 
 impl LocalHost {
@@ -47,7 +51,7 @@ impl LocalHost {
 
     fn note(&self, path: &Path) {
         let mut read = self.read.lock();
-        read.0.entry(path.to_owned()).or_insert_with(|| FileStamp::of(path));
+        read.0.entry(path.to_owned()).or_insert_with(|| FileStamp::of_content(path));
     }
 }
 
@@ -139,24 +143,34 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 /// The files that a job has left up to date, as they were then.
 #[derive(Default)]
-pub(super) struct Destinations(Vec<(PathBuf, Option<FileStamp>)>);
+pub(super) struct Destinations {
+    files: Vec<(PathBuf, Option<FileStamp>)>,
+    attributes: Attributes,
+}
 
 impl Destinations {
     /// Blocks while it reads the files' metadata.
-    pub(super) fn of(paths: Vec<PathBuf>) -> Destinations {
-        Destinations(paths.into_iter().map(|path| (path.clone(), FileStamp::of(&path))).collect())
+    pub(super) fn of(paths: Vec<PathBuf>, attributes: Attributes) -> Destinations {
+        let files = paths.iter().map(|path| (path.clone(), FileStamp::of(path, &attributes)));
+        Destinations { files: files.collect(), attributes }
+    }
+
+    fn first_changed<'a>(&self, files: &'a [(PathBuf, Option<FileStamp>)]) -> Option<&'a Path> {
+        let changed =
+            files.iter().find(|(path, was)| FileStamp::of(path, &self.attributes) != *was);
+        changed.map(|(path, _)| path.as_path())
     }
 
     pub(super) fn are_intact(&self) -> bool {
-        self.0.iter().all(|(path, was)| FileStamp::of(path) == *was)
+        self.first_changed(&self.files).is_none()
     }
 
     /// Returns the first file that was edited or deleted, once there is one.
     pub(super) async fn changed(&self) -> &Path {
         // Batches bound the time for which a large directory blocks this thread.
-        for batch in self.0.chunks(DESTINATIONS_PER_POLL).cycle() {
+        for batch in self.files.chunks(DESTINATIONS_PER_POLL).cycle() {
             tokio::time::sleep(FILE_POLL).await;
-            if let Some((path, _)) = batch.iter().find(|(path, was)| FileStamp::of(path) != *was) {
+            if let Some(path) = self.first_changed(batch) {
                 return path;
             }
         }
@@ -170,18 +184,27 @@ impl ReadFiles {
         if self.0.is_empty() {
             return std::future::pending().await;
         }
-        while self.0.iter().all(|(path, stamp)| FileStamp::of(path) == *stamp) {
+        while self.0.iter().all(|(path, stamp)| FileStamp::of_content(path) == *stamp) {
             tokio::time::sleep(FILE_POLL).await;
         }
     }
 }
 
 impl FileStamp {
-    fn of(path: &Path) -> Option<FileStamp> {
+    fn of_content(path: &Path) -> Option<FileStamp> {
+        FileStamp::of(path, &Attributes::default())
+    }
+
+    fn of(path: &Path, configured: &Attributes) -> Option<FileStamp> {
         let stamp = |metadata: Metadata| FileStamp {
             inode: metadata.ino(),
             len: metadata.len(),
             modified: metadata.modified().ok(),
+            access: [
+                configured.mode.is_some().then(|| metadata.mode()),
+                configured.owner.is_some().then(|| metadata.uid()),
+                configured.group.is_some().then(|| metadata.gid()),
+            ],
         };
         fs::metadata(path).ok().map(stamp)
     }

@@ -9,6 +9,7 @@ use remora_lifecycle::Shutdown;
 use remora_model::{KeyPath, KeySource, PathDialect};
 use remora_state::{NotHeld, State, Topic};
 
+use super::config::Attributes;
 use super::directory_writer::DirectoryWriter;
 use super::error::WriteError;
 use super::host::ReadFiles;
@@ -28,8 +29,8 @@ impl PrefixJob {
 }
 
 impl FileJob for PrefixJob {
-    fn destinations(&self) -> Vec<PathBuf> {
-        self.writer.files()
+    fn destinations(&self) -> (Vec<PathBuf>, Attributes) {
+        self.writer.destinations()
     }
 
     fn may_name_instances(&self) -> bool {

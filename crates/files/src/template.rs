@@ -15,7 +15,7 @@ use remora_state::{State, Topic};
 
 use super::atomic_write::{self, RequiredAttributes, StagedFile, WriteMethod};
 use super::command;
-use super::config::{ShrinkLimit, TemplateSpec};
+use super::config::{Attributes, ShrinkLimit, TemplateSpec};
 use super::error::WriteError;
 use super::guard::{ShrinkGuard, missing_instances};
 use super::host::{LocalHost, ReadFiles};
@@ -36,6 +36,8 @@ pub(super) struct TemplateJob {
     /// True once temporary files of a crash were removed.
     swept: bool,
     shrink_guard: ShrinkGuard,
+    /// The size of the text that this job has left in the file, if it knows that.
+    size: Option<u64>,
 }
 
 /// The dependencies of a rendering.
@@ -45,6 +47,7 @@ struct Reads {
     files: ReadFiles,
     /// The digest of the path and the text, if there is one.
     digest: Option<u64>,
+    size: u64,
 }
 
 /// The result of the blocking part.
@@ -79,6 +82,7 @@ impl TemplateJob {
             scratch_dir,
             swept: false,
             shrink_guard: ShrinkGuard::default(),
+            size: None,
         }
     }
 
@@ -91,6 +95,8 @@ impl TemplateJob {
         let swept = std::mem::replace(&mut self.swept, true);
         let now = Instant::now();
         let shrink = self.spec.guard.shrink.filter(|limit| !self.shrink_guard.accepts(*limit, now));
+        // Text that another program has added is no reason to keep the file.
+        let max_old = self.size.unwrap_or(u64::MAX);
         let work = writers::run(move || {
             if !swept {
                 let directory = atomic_write::directory_of(&spec.destination);
@@ -99,7 +105,8 @@ impl TemplateJob {
             let host = Arc::new(LocalHost::default());
             let shared_host: Arc<dyn Host> = host.clone();
             let rendering = template.render(&state, &environment, &shared_host);
-            let mut reads = Reads { rows: rendering.reads, files: host.take_files(), digest: None };
+            let mut reads =
+                Reads { rows: rendering.reads, files: host.take_files(), ..Reads::default() };
             let text = match rendering.outcome {
                 Outcome::Text(text) => text,
                 Outcome::Waiting(keys) => return (reads, WriteOutcome::Waiting(missing(&keys))),
@@ -107,15 +114,16 @@ impl TemplateJob {
             };
             let hasher = BuildHasherDefault::<DefaultHasher>::new();
             reads.digest = Some(hasher.hash_one((&spec.destination, &text)));
+            reads.size = text.len() as u64;
             let min = spec.guard.min_instances;
             if let Some(missing) = missing_instances(min, &reads.rows, &state) {
                 return (reads, WriteOutcome::Waiting(missing));
             }
             if let Some(limit) = shrink
-                && let Ok(old) = fs::metadata(&spec.destination).map(|old| old.len())
-                && limit.is_exceeded(old, text.len() as u64)
+                && let Ok(old) = fs::metadata(&spec.destination).map(|old| old.len().min(max_old))
+                && limit.is_exceeded(old, reads.size)
             {
-                let new = text.len() as u64;
+                let new = reads.size;
                 return (reads, WriteOutcome::TooSmall { old, new, limit });
             }
             let outcome = match stage(&spec, &text, scratch_dir.as_deref()) {
@@ -147,8 +155,8 @@ impl TemplateJob {
 }
 
 impl FileJob for TemplateJob {
-    fn destinations(&self) -> Vec<PathBuf> {
-        vec![self.spec.destination.clone()]
+    fn destinations(&self) -> (Vec<PathBuf>, Attributes) {
+        (vec![self.spec.destination.clone()], self.spec.attributes.clone())
     }
 
     fn may_name_instances(&self) -> bool {
@@ -183,6 +191,9 @@ impl FileJob for TemplateJob {
         };
         let topics = reads.rows.into_iter().map(topic).collect();
         let is_current = matches!(result, RunResult::Done | RunResult::Warned(_));
+        if is_current {
+            self.size = Some(reads.size);
+        }
         let digest = reads.digest.filter(|_| is_current);
         Some(RunReport { topics, files: reads.files, result, written, digest })
     }
@@ -190,6 +201,7 @@ impl FileJob for TemplateJob {
     async fn restore(&mut self) -> Result<bool, WriteError> {
         let Some(pending_reload) = self.pending_reload.clone() else { return Ok(false) };
         let spec = self.spec.clone();
+        self.size = None;
         writers::run(move || restore(&spec, &pending_reload)).await?
     }
 }

@@ -16,7 +16,7 @@ use remora_registration::{app_instances, have_probes_run};
 use remora_replica::Watch;
 use remora_state::{State, Topic};
 
-use super::Wait;
+use super::config::{Attributes, Wait};
 use super::debounce::Debounce;
 use super::error::WriteError;
 use super::host::{Destinations, ReadFiles};
@@ -51,8 +51,8 @@ pub(super) trait FileJob: Send + 'static {
     /// Brings back the text of the last successful reload. Returns false if there is none.
     fn restore(&mut self) -> impl Future<Output = Result<bool, WriteError>> + Send;
 
-    /// Returns the files that this job keeps up to date.
-    fn destinations(&self) -> Vec<PathBuf>;
+    /// Returns the files that this job keeps up to date, and their configured attributes.
+    fn destinations(&self) -> (Vec<PathBuf>, Attributes);
 
     /// Returns whether a run that waits or fails still writes some of the destinations.
     fn writes_partially(&self) -> bool {
@@ -155,9 +155,7 @@ impl Runner {
             self.metrics.durations.observe(begun.elapsed().as_secs_f64());
             self.destinations = Destinations::default();
             if report.result.outdated().is_none() || job.writes_partially() {
-                let paths = job.destinations();
-                self.destinations =
-                    writers::run(|| Destinations::of(paths)).await.unwrap_or_default();
+                self.record_destinations(job.destinations()).await;
             }
             if let Some(reload_handle) = &mut self.reload_handle
                 && (report.written > 0 || overdue)
@@ -202,6 +200,11 @@ impl Runner {
                 return;
             }
         }
+    }
+
+    async fn record_destinations(&mut self, (paths, attributes): (Vec<PathBuf>, Attributes)) {
+        let destinations = writers::run(|| Destinations::of(paths, attributes));
+        self.destinations = destinations.await.unwrap_or_default();
     }
 
     /// Returns the newest state. Waits while the agent takes its own instances out of service. The
@@ -294,7 +297,6 @@ impl Runner {
     /// Brings the old text back. The next change tries a new one.
     async fn roll_back(&mut self, job: &mut impl FileJob, rollback: Rollback) {
         let Rollback { error, done, .. } = rollback;
-        self.destinations = Destinations::default();
         let restored = job.restore().await;
         let text = match &restored {
             Ok(false) => None,
@@ -314,6 +316,7 @@ impl Runner {
         }
         let is_back = restored.unwrap_or(false);
         if is_back {
+            self.record_destinations(job.destinations()).await;
             self.metrics.writes.inc();
             self.progress.send_modify(|progress| {
                 progress.writes += 1;

@@ -53,6 +53,23 @@ async fn the_first_text_has_nothing_to_go_back_to() {
 }
 
 #[tokio::test]
+async fn a_deletion_is_reported_after_a_rollback_with_or_without_an_old_text() {
+    for (first, log) in [("good", "good\nbad\ngood\n"), ("bad", "bad\nbad\n")] {
+        let world = World::new();
+        world.put("k", first).await;
+        world.start(vec![template(&world)], vec![]);
+        until("the first reload", || world.read("log").starts_with(first)).await;
+        if first == "good" {
+            until("it is settled", || world.names_in(".") == ["log", "out"]).await;
+            world.put("k", "bad").await;
+        }
+        until("the rollback", || world.read("log").starts_with(log)).await;
+        std::fs::remove_file(world.path("out")).unwrap();
+        until("it is reported", || world.status("out").1.contains("edited or deleted")).await;
+    }
+}
+
+#[tokio::test]
 async fn a_restart_before_the_reload_does_not_lose_the_old_text() {
     let mut world = World::new();
     world.put("k", "good").await;

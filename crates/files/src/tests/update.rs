@@ -1,9 +1,13 @@
 //! `templates:` and `files:` changed by a config reload.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
+
 use remora_lifecycle::{Gate, Level};
 
 use super::{World, until};
-use crate::{Config, PrefixSpec, TemplateSource, TemplateSpec};
+use crate::{Config, PrefixSpec, ShrinkLimit, TemplateSource, TemplateSpec};
 
 fn config(templates: Vec<TemplateSpec>, files: Vec<PrefixSpec>) -> Config {
     Config { templates, files, ..Config::default() }
@@ -129,10 +133,34 @@ async fn what_was_written_before_the_stop_is_reloaded() {
 }
 
 #[tokio::test]
+async fn a_configured_mode_is_reported_and_restored_and_any_other_is_left() {
+    let world = World::new();
+    world.put("conf/a", "secret").await;
+    let mut templates = ["configured", "free"].map(|name| world.template("secret", name));
+    let mut prefix = world.prefix("conf", "d");
+    templates[0].attributes.mode = Some(0o600);
+    prefix.attributes.mode = Some(0o600);
+    let mut files = world.start(templates.to_vec(), vec![prefix.clone()]);
+    world.rendered().await;
+    let paths = ["free", "configured", "d/a"].map(|name| world.path(name));
+    for path in &paths {
+        std::fs::set_permissions(path, Permissions::from_mode(0o666)).unwrap();
+    }
+    let levels = || ["free", "configured", "d"].map(|name| world.status(name).0);
+    until("both are reported", || levels() == [Level::Ok, Level::Warning, Level::Warning]).await;
+
+    files.update(&config(templates.into(), vec![prefix])).await.unwrap();
+    until("each is up to date", || levels() == [Level::Ok; 3]).await;
+    let modes = paths.map(|path| path.metadata().unwrap().permissions().mode() & 0o777);
+    assert_eq!(modes, [0o666, 0o600, 0o600]);
+}
+
+#[tokio::test]
 async fn edited_and_deleted_destinations_are_reported_until_a_reload_restores_them() {
     let world = World::new();
     world.put("conf/a", "right").await;
-    let templates = ["edited", "deleted"].map(|name| world.template("right", name));
+    let mut templates = ["edited", "deleted"].map(|name| world.template("right", name));
+    templates[0].guard.shrink = Some(ShrinkLimit { percent: 10, wait: Duration::from_secs(3600) });
     let prefixes = ["d", "emptied"].map(|name| world.prefix("conf", name));
     let mut files = world.start(templates.to_vec(), prefixes.to_vec());
     world.rendered().await;
