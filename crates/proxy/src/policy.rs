@@ -23,6 +23,8 @@ const SAFE_IDLE_TIME: Duration = Duration::from_millis(900);
 pub(crate) enum Outcome {
     Good,
     Bad,
+    /// An error that does not count toward an ejection.
+    Tolerated,
     /// The response has begun, and its end decides. An ejected instance has passed its trial.
     Open,
     /// The instance works, but has found fault with the request.

@@ -50,8 +50,10 @@ fn without_instances(
     let fails_calls = rows.iter().any(|row| row.recent_unserved > 0);
     let level =
         if fails_calls || entry.level == "failed" { Level::Critical } else { Level::Warning };
+    // The subject of a denied fallback ends with its listener.
+    let service = label.rsplit_once(" at ").filter(|_| rows.is_empty()).map_or(label, |it| it.0);
     Problem {
-        command: remora_command(&["upstreams"], label),
+        command: remora_command(&["upstreams"], service),
         since: since(entry, now),
         ..Problem::new(level, Kind::Upstream, label, entry.text.clone())
     }

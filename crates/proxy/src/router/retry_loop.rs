@@ -200,7 +200,7 @@ impl<C: Client> Search<'_, '_, C> {
                 if !(502..=504).contains(&response.status)
                     && exchange.upstream.ejection_needs_fallback(&attempt.picked.target) =>
             {
-                Outcome::Refused
+                Outcome::Tolerated
             }
             Outcome::Good if response.has_body => Outcome::Open,
             Outcome::Good => grpc_status.map_or(Outcome::Good, Outcome::of_grpc_status),

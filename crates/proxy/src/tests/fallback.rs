@@ -106,5 +106,7 @@ async fn only_unavailability_ejects_the_last_instance() {
             harness.get("/").await;
         }
         assert_eq!(harness.ejection_reason("one").is_some(), is_ejected, "{status}");
+        let errors = harness.metric("remora_proxy_instance_errors_total", "api");
+        assert_eq!(errors, app.requests() as f64, "{status}");
     }
 }

@@ -20,7 +20,7 @@ impl Upstream {
         target.meter.responded(now, latency);
         match outcome {
             Outcome::Good | Outcome::Open => target.load.observe(now, latency),
-            Outcome::Bad => target.load.observe_error(now, latency),
+            Outcome::Bad | Outcome::Tolerated => target.load.observe_error(now, latency),
             Outcome::ClientError | Outcome::Refused => target.load.observe_at_least(now, latency),
             Outcome::Neutral => {}
         }
@@ -80,6 +80,7 @@ impl Upstream {
                     tracing::info!(%service, %instance, "ejected instance works again");
                 }
             }
+            Outcome::Tolerated => target.meter.failed(self.now()),
             Outcome::Bad => {
                 target.meter.failed(self.now());
                 if target.health.record_error() {
