@@ -10,8 +10,8 @@ use remora_etcd_proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use remora_http::max_response_size;
-use remora_model::{KeyRange, LeaseId, Revision};
+use remora_http::{max_response_size, spare_response_size};
+use remora_model::{KeyRange, LeaseId, Revision, limits};
 use remora_state::{
     Command, CommandRejected, DeleteRange, Key, KeyRow, Outcome, Put, RangeError, RangeQuery,
     RangeResult, SortBy, State, Txn, TxnAnswer, TxnOp,
@@ -23,8 +23,9 @@ use super::{EtcdContext, history, members, txn};
 
 /// Bytes that etcd's log adds to a request.
 const LOG_OVERHEAD: usize = 18;
-/// This many shortened pages fit into the memory for responses: Kubernetes lists in parallel.
-const PAGES_PER_BUDGET: usize = 8;
+/// A shortened page takes at most this fraction of the spare memory for responses, because Kubernetes
+/// lists in parallel.
+const PAGE_DIVISOR: usize = 8;
 const KUBERNETES_PREFIX: &[u8] = b"/registry/";
 
 /// Returns the header of a response: cluster, member, term, and the store's revision.
@@ -164,13 +165,13 @@ pub(super) async fn range(
 ) -> Result<RangeResponse, EtcdError> {
     let (result, header) = read_range(&ctx, &request).await?;
     let mut response = range_response(&result, request.keys_only, header);
-    let max = max_response_size();
-    let (size, page) = (response.encoded_len(), max / PAGES_PER_BUDGET);
-    // Other clients may ignore `more`, so they get a whole page whenever it fits.
-    let max_page = if request.key.starts_with(KUBERNETES_PREFIX) { page } else { max };
+    let (size, max) = (response.encoded_len(), max_response_size());
+    // Other clients may ignore `more`, so they get a whole page whenever it can fit.
+    let whole =
+        if request.key.starts_with(KUBERNETES_PREFIX) { limits::RESPONSE_SMALL } else { max };
     // Only a client that pages by key can continue after the last one.
-    if size > max_page && request.limit > 0 && query(&request)?.sort_by == SortBy::Key {
-        shorten(&mut response, page);
+    if size > whole && request.limit > 0 && query(&request)?.sort_by == SortBy::Key {
+        shorten(&mut response, spare_response_size() / PAGE_DIVISOR);
     } else if size > max {
         let message = format!(
             "etcdserver: response is too large: this agent's memory allows at most {max} bytes; \

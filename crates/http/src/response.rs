@@ -39,6 +39,11 @@ pub fn max_response_size() -> usize {
     memory_limit() / limits::RESPONSE_MEMORY_DIVISOR
 }
 
+/// Returns the size in bytes up to which a response would be accepted now.
+pub fn spare_response_size() -> usize {
+    MEDIUM.spare().min(LARGE.spare())
+}
+
 /// The body of a response. Small frames pass through, and others wait in a budget.
 pub(crate) struct BudgetedBody<B> {
     state: State<B>,

@@ -118,6 +118,14 @@ impl ResponseBudget {
         id.map(|id| Reservation { budget: self, id })
     }
 
+    /// Returns how many bytes fit without a refusal.
+    pub(super) fn spare(&self) -> usize {
+        let now = Instant::now();
+        let table = self.table.lock();
+        let kept = table.frames.values().filter(|frame| frame.due > now);
+        self.max.saturating_sub(kept.map(|frame| frame.data.len()).sum())
+    }
+
     /// Counts a frame for as long as a connection holds the result. The progress of its client is
     /// unknown, so that counts as slow after [`limits::RESPONSE_LAG`].
     pub(super) fn lend(&'static self, data: Bytes, connection: ConnectionTimer) -> Bytes {
@@ -211,9 +219,11 @@ mod tests {
         let fast = read(&budget, 4 * MIB).unwrap();
         let trickling = read(&budget, 4 * MIB).unwrap();
         assert!(read(&budget, MIB).is_none());
+        assert_eq!(budget.spare(), 0);
         advance(limits::RESPONSE_LAG * 5 / 4).await;
         (0..100).for_each(|_| assert!(fast.next_chunk().is_some()));
         assert!(trickling.next_chunk().is_some());
+        assert_eq!(budget.spare(), 4 * MIB);
         let newcomer = read(&budget, 4 * MIB).unwrap();
         assert!(trickling.next_chunk().is_none());
         assert!(read(&budget, MIB).is_none());
