@@ -1,6 +1,7 @@
 //! Registers the endpoints of labelled Kubernetes Services as instances of this agent's node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ use remora_state::State;
 const SUBJECT: &str = "kubernetes";
 /// The interval at which failed writes are retried, and changes by others are undone.
 const RESYNC: Duration = Duration::from_secs(5);
+/// The number of updates that are requested together, and so share log entries.
+const BATCH: usize = 256;
 
 /// The instances of each configured namespace. None before its first complete list.
 type Namespaces = BTreeMap<String, Option<Instances>>;
@@ -64,7 +67,7 @@ impl KubernetesSync {
         let node = self.cluster.name().folded();
         loop {
             let updates = plan(&self.cluster.snapshot(), &node, &wanted.borrow_and_update());
-            match self.apply(updates).await {
+            match self.apply(&updates).await {
                 Ok(()) => self.context.status_board.clear(SUBJECT),
                 Err(text) => self.warn(SUBJECT, text),
             }
@@ -73,20 +76,27 @@ impl KubernetesSync {
     }
 
     /// Returns the first failure. A refused instance does not hold up the others.
-    async fn apply(&self, updates: Vec<Update>) -> Result<(), String> {
+    async fn apply(&self, updates: &[Update]) -> Result<(), String> {
         let mut outcome = Ok(());
-        for update in updates {
-            let (result, id) = match update {
-                Update::Remove(id) => (self.registration.deregister(&id).await, id),
-                Update::Put(instance) => (self.put(&instance).await, instance.def.id),
-            };
-            let is_outage = matches!(result, Err(RegistrationError::Cluster(_)));
-            outcome = outcome.and(result.map_err(|error| format!("cannot sync {id}: {error}")));
+        let phases = updates.chunk_by(|a, b| discriminant(a) == discriminant(b));
+        for batch in phases.flat_map(|phase| phase.chunks(BATCH)) {
+            let mut is_outage = false;
+            for (id, result) in join_all(batch.iter().map(|update| self.apply_one(update))).await {
+                is_outage |= matches!(result, Err(RegistrationError::Cluster(_)));
+                outcome = outcome.and(result.map_err(|error| format!("cannot sync {id}: {error}")));
+            }
             if is_outage {
                 break;
             }
         }
         outcome
+    }
+
+    async fn apply_one<'a>(&self, update: &'a Update) -> (&'a str, Result<(), RegistrationError>) {
+        match update {
+            Update::Remove(id) => (id, self.registration.deregister(id).await),
+            Update::Put(instance) => (&instance.def.id, self.put(instance).await),
+        }
     }
 
     async fn put(&self, Instance { def, is_ready }: &Instance) -> Result<(), RegistrationError> {

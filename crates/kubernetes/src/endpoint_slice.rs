@@ -63,11 +63,14 @@ impl EndpointSlice {
     fn instance(&self, namespace: &str, endpoint: &Endpoint) -> Option<Instance> {
         let Metadata { name, labels, .. } = &self.metadata;
         let address = endpoint.addresses.first()?;
-        let id = format!("{}.{namespace}.{address}", labels.get(OWNER_LABEL).unwrap_or(name));
+        let (owner, ports) = (labels.get(OWNER_LABEL).unwrap_or(name), self.ports());
+        // Pods in the host's network share an address.
+        let port = ports.first().map_or(0, |it| it.port);
+        let id = format!("{owner}.{namespace}.{address}.{port}");
         let mut def = ServiceDef::new(&id, labels.get(SERVICE_LABEL)?);
         def.address = address.as_str().into();
         def.meta.insert(NAMESPACE_META.to_owned(), namespace.to_owned());
-        match self.ports().as_slice() {
+        match ports.as_slice() {
             [] => {}
             [only] if only.name.is_empty() => def.port = only.port.into(),
             ports => def.set_ports(ports),
@@ -86,7 +89,7 @@ impl EndpointSlice {
     }
 }
 
-/// Returns one instance per Service and address. An address is in two slices while it moves, or
+/// Returns one instance per Service, address and port. An address is in two slices while it moves, or
 /// when a new pod reuses it. The ready endpoint counts then.
 pub(crate) fn instances<'a>(
     namespace: &str,

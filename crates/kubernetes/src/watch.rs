@@ -22,6 +22,8 @@ const WATCH_SECONDS: &str = "25";
 #[derive(Deserialize)]
 struct Page {
     metadata: Metadata,
+    /// Null if there are none. A response without the field is not a list.
+    #[serde(deserialize_with = "Option::deserialize")]
     items: Option<Vec<EndpointSlice>>,
 }
 

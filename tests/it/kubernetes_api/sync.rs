@@ -1,5 +1,6 @@
 //! The sync of EndpointSlices into the catalog.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use remora_testkit::eventually;
@@ -23,6 +24,9 @@ impl Slices {
             return self.watch.take().unwrap_or((200, String::new()));
         };
         let page: usize = page.parse().unwrap_or(0);
+        if self.list[page]["kind"] == "Status" {
+            return (200, self.list[page].to_string());
+        }
         let next = if page + 1 < self.list.len() { (page + 1).to_string() } else { String::new() };
         let body = json!({ "metadata": { "continue": next }, "items": [self.list[page]] });
         (if self.list[page].is_null() { 503 } else { 200 }, body.to_string())
@@ -100,6 +104,43 @@ fn the_catalog_follows_the_slices_and_keeps_them_without_a_complete_list() {
     send(&mock, "MODIFIED", &renamed);
     edge.wait_for_log("cannot sync pg.prod.127.0.0.2");
     wait_for(&server, &[]);
+}
+
+#[test]
+fn many_endpoints_share_log_entries() {
+    let mock = Mock::start();
+    let all: Vec<_> = (100..=255).map(|n| (n, n % 2 == 0)).collect();
+    let (server, _edge) = start(&mock, vec![slice("a", &all)]);
+    wait_for(&server, &all);
+    let rows = server.client().get("/v1/catalog/service/db").unwrap().json();
+    let indexes = rows.as_array().unwrap().iter().map(|row| row["CreateIndex"].as_u64().unwrap());
+    let entries = indexes.collect::<BTreeSet<_>>().len();
+    assert!(entries < all.len() / 2, "{entries}");
+}
+
+#[test]
+fn endpoints_with_one_address_and_different_ports_are_two_instances() {
+    let mock = Mock::start();
+    let (a, mut b) = (slice("a", &[(1, true)]), slice("b", &[(1, true)]));
+    b["ports"][1]["port"] = 3.into();
+    let (server, _edge) = start(&mock, vec![a, b]);
+    eventually("both ports", Duration::from_secs(90), || {
+        let rows = server.client().get("/v1/catalog/service/db")?.json();
+        let ports: Vec<_> =
+            rows.as_array().unwrap().iter().map(|row| &row["ServicePort"]).collect();
+        if ports == [1, 3] { Ok(()) } else { Err(rows.to_string()) }
+    });
+}
+
+#[test]
+fn a_response_that_is_not_a_list_removes_nothing() {
+    let mock = Mock::start();
+    let (server, edge) = start(&mock, vec![slice("a", &[(1, true)])]);
+    wait_for(&server, &[(1, true)]);
+    mock.objects.lock().slices.list = vec![json!({ "kind": "Status", "metadata": {} })];
+    send(&mock, "ERROR", &json!({ "code": 410 }));
+    edge.wait_for_log("may be stale");
+    assert_eq!(endpoints(&server), [(1, true)]);
 }
 
 #[test]
