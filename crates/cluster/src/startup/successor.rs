@@ -33,20 +33,21 @@ pub async fn wait_for_successor(
     let (network, tls) = (config.environment.network.clone(), PeerTls::new(credentials.clone()));
     let pool = ConnectionPool::new(&context.tasks, &context.shutdown, network, &tls);
     let admission = config.admission(config.follower_role(), credentials.follower_nonce()?);
-    let (mut accepted_at, mut repeats) = (None, Repeats::default());
+    let (mut replaced_at, mut repeats) = (None, Repeats::default());
     loop {
         sleep(INTERVAL).await;
         if !context.status_board.contains(OTHER_CLUSTER) {
-            accepted_at = None;
+            replaced_at = None;
             continue;
         }
+        // Not from when the credential is accepted, which differs between agents.
+        let replaced_at = *replaced_at.get_or_insert_with(Instant::now);
         let ask = |addr| check_join(&credentials, &pool, addr, &admission);
         let why = match ask_servers(&pool, &empty, &config.join, ask).await {
             Ok(new) => {
-                let state = cluster.snapshot();
-                let old = JoinPreview::new(&state, state.policies_of(cluster.cluster_status().id));
-                let waited = accepted_at.get_or_insert_with(Instant::now).elapsed();
-                let Some(lost) = new.lacks(&old).filter(|_| waited < RESTORE_TIMEOUT) else {
+                let old = JoinPreview::of_edge(&cluster.snapshot(), cluster.cluster_status().id);
+                let may_wait = replaced_at.elapsed() < RESTORE_TIMEOUT;
+                let Some(lost) = new.lacks(&old).filter(|_| may_wait) else {
                     return Ok(());
                 };
                 format!("it lacks {lost}: waiting up to {RESTORE_TIMEOUT:?} for a restore")

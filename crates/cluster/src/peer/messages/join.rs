@@ -75,7 +75,8 @@ impl AnyJoinRequest {
 /// What an agent has in a cluster, or would have after a join.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct JoinPreview {
-    pub has_keys: bool,
+    /// False until the first write of a key, or a restore.
+    pub has_data: bool,
     /// The names of those that grant anything.
     pub policies: BTreeSet<Arc<str>>,
 }
@@ -87,14 +88,24 @@ impl JoinPreview {
             ids.filter_map(|id| state.acl().policy(*id)).filter(|it| !it.text.is_empty());
         // An earlier restore may have appended the id.
         let policies = policies.map(|it| it.name.trim_end_matches(&format!("-{}", it.id)).into());
-        let has_keys = state.keys_revision() > State::default().revision();
-        JoinPreview { has_keys, policies: policies.collect() }
+        let has_data = state.revision() > State::default().revision();
+        JoinPreview { has_data, policies: policies.collect() }
+    }
+
+    /// Returns what the edge `id` has now.
+    ///
+    /// All edges must agree whether a restore is due, or some would join before the services that
+    /// they call. One with policies cannot see whether there are keys, so policies count as data.
+    pub fn of_edge(state: &State, id: NodeId) -> JoinPreview {
+        let mut preview = JoinPreview::new(state, state.policies_of(id));
+        preview.has_data |= state.has_members_with_policies();
+        preview
     }
 
     /// Names something that `old` has, and this lacks.
     pub fn lacks(&self, old: &JoinPreview) -> Option<String> {
-        if old.has_keys && !self.has_keys {
-            return Some("keys".to_owned());
+        if old.has_data && !self.has_data {
+            return Some("data".to_owned());
         }
         old.policies.difference(&self.policies).next().map(|name| format!("the policy {name}"))
     }
