@@ -84,9 +84,9 @@ impl Listeners {
             bound.push(bind("http.listen", listen)?);
         }
         for listen in config.metrics_listen {
-            let metrics = bind("http.metrics_listen", listen)?;
-            let listener = ListenerInfo::new(METRICS, metrics.listener.address, false);
-            bound.push(BoundListener { listener, ..metrics });
+            let mut metrics = bind("http.metrics_listen", listen)?;
+            METRICS.clone_into(&mut metrics.listener.name);
+            bound.push(metrics);
         }
         if let Some(path) = config.control_socket {
             bound.push(bind_unix("http.control_socket", path, Audience::Control)?);

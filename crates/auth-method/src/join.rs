@@ -25,6 +25,9 @@ pub fn grant_join(
     else {
         return Err("the JWT is not bound to a pod: use a projected service account token".into());
     };
+    if !claims.contains_key("exp") {
+        return Err("the JWT never expires: use a projected service account token".into());
+    }
     if node != format!("{pod}.{namespace}") {
         return Err(format!("the JWT is for the node {pod}.{namespace}, not for {node}"));
     }

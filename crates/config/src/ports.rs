@@ -1,8 +1,11 @@
-//! Detects two listeners on the same port of the same address. Pure.
+//! Detects two listeners, or a sidecar and its app, on the same port of the same address. Pure.
 
 use std::net::SocketAddr;
 
+use http::Uri;
+
 use remora_cluster::ConfiguredRole;
+use remora_model::{CheckDef, CheckKind, Target};
 
 use super::error::ConfigError;
 use super::resolved::Resolved;
@@ -26,7 +29,39 @@ pub(super) fn check_conflicts(config: &Resolved) -> Result<(), ConfigError> {
     // An edge listens there only until it knows its role.
     let serves = config.cluster.join.is_empty() || config.cluster.role == ConfiguredRole::Server;
     let own = serves.then(|| ("cluster.bind".to_owned(), config.cluster.bind));
-    find(own.into_iter().chain(http).chain(dns).chain(upstreams).collect())
+    let listeners: Vec<_> = own.into_iter().chain(http).chain(dns).chain(upstreams).collect();
+    if config.sidecar {
+        check_app_ports(config, &listeners)?;
+    }
+    find(listeners)
+}
+
+/// An app whose port its sidecar has taken cannot start, and its check would pass at the sidecar.
+fn check_app_ports(config: &Resolved, listeners: &[NamedListener]) -> Result<(), ConfigError> {
+    for (service, checks) in &config.registration.services {
+        let probed = checks.iter().filter_map(probed_address);
+        for addr in
+            probed.filter(|it| it.ip().is_loopback() && service.port == i32::from(it.port()))
+        {
+            if let Some((key, _)) = listeners.iter().find(|(_, listener)| *listener == addr) {
+                let name = &service.name;
+                let message = format!("{addr} is the port of the service {name}: choose another");
+                return Err(ConfigError::setting(key, message));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn probed_address(check: &CheckDef) -> Option<SocketAddr> {
+    let CheckKind::Probe { target, .. } = &check.kind else { return None };
+    match &**target {
+        Target::Http(http) => http.url.parse::<Uri>().ok()?.authority()?.as_str().parse().ok(),
+        Target::Tcp { address, .. }
+        | Target::Grpc { address, .. }
+        | Target::H2Ping { address, .. } => address.parse().ok(),
+        Target::Udp { .. } | Target::Exec { .. } => None,
+    }
 }
 
 fn find(listeners: Vec<NamedListener>) -> Result<(), ConfigError> {

@@ -82,9 +82,12 @@ fn a_join_is_refused_unless_everything_matches() {
         ),
         (SAME, ("p.shop", "q.shop"), "is for the node p.shop, not for q.shop"),
         (("\"pod\"", "\"secret\""), SAME, "not bound to a pod"),
+        (("\"exp\"", "\"other\""), SAME, "never expires"),
         (SAME, ("web:1", "db:1"), "to the service account shop/web"),
         (("remora-join", "remora"), ("remora-sidecars", "kubernetes"), "AllowJoin is not set"),
         (SAME, (&root, &other_root), "cluster.login.root is of another cluster"),
+        (SAME, ("web:1", "web:8500 --http=127.0.0.1:8500"), "is the port of the service web"),
+        (SAME, ("web:1", "web:8500/ --http=127.0.0.1:8500"), "is the port of the service web"),
         (SAME, ("--sidecar", "--role=relay"), "only an edge"),
         (SAME, ("--sidecar", "--data-dir=data"), "cannot be combined with a data_dir"),
     ] {
@@ -150,6 +153,24 @@ fn sidecars_rejoin_a_reinstalled_cluster_once_it_is_restored() {
         sidecar.wait_ready();
     }
     assert!(setup.remora("services web").contains("p.shop"));
+}
+
+#[test]
+fn a_sidecar_that_reads_no_keys_waits_for_the_restore_like_the_others() {
+    let mut setup = Setup::new();
+    let flags = ("--service=web:1", "--service=client:1");
+    let sidecar = setup.sidecar(&setup.jwt(("web", "client")), flags);
+    eventually("the join", TIMEOUT, || match setup.remora("services") {
+        services if services.contains("client") => Ok(()),
+        _ => Err(sidecar.log()),
+    });
+    setup.server.kill();
+    fs::remove_dir_all(setup.server.path("data")).unwrap();
+    setup.server.start_again();
+    setup.remora(LOGIN);
+    sidecar.wait_for_log("it lacks data");
+    setup.remora("kv put any key");
+    sidecar.wait_for_log("were reinstalled");
 }
 
 #[test]

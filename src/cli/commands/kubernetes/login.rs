@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use remora_client::{Client, Object, ObjectKind};
 use remora_kubernetes::parse_name;
+use remora_model::limits::ACL_POLICY_NAME;
 
 use super::parse_qualified_name;
 use crate::cli::commands::acl::presets::policy;
@@ -72,6 +73,12 @@ fn plan(args: &Args) -> Result<Plan> {
             return Err(CliError::usage(anyhow!("--keys: no --namespace lists {namespace}")));
         }
         let name = format!("{NAME}_{namespace}_{account}").replace('.', "_");
+        if name.len() > ACL_POLICY_NAME {
+            return Err(CliError::usage(anyhow!(
+                "--keys: {namespace}/{account} is too long for the name of its policy, which has at \
+                 most {ACL_POLICY_NAME} bytes: {name}"
+            )));
+        }
         let selector = format!("value.namespace == {namespace:?} and value.name == {account:?}");
         let rule = format!("key_prefix {} {{ policy = \"read\" }}\n", json!(prefix));
         policies.entry(name.clone()).or_insert_with(|| CATALOG_RULES.to_owned()).push_str(&rule);
