@@ -38,8 +38,7 @@ pub fn check_node_limits(def: &NodeDef) -> Result<(), LimitError> {
     catalog_limits::check_node(&def.name, &def.address, &def.tagged_addresses, &def.meta)
 }
 
-/// Returns the operations that register a node, its instance and its checks, as one change. `state`
-/// tells which agent runs the node, because the registration must keep that.
+/// Returns the operations that register a node, its instance and its checks, as one change.
 pub fn register(
     body: &[u8],
     datacenter: &str,
@@ -60,12 +59,8 @@ pub fn register(
         }
     }
     if !entry.skip_node_update || state.node(node.as_str()).is_none() {
-        let mut def = entry.node.clone();
-        if let Some(known) = state.node(node.as_str()) {
-            def.agent = known.def.agent;
-            def.presence_ttl = known.def.presence_ttl;
-        }
-        ops.push(CatalogOp::PutNode(def));
+        // Without its agent, which may change before this is applied. The node keeps the one it has.
+        ops.push(CatalogOp::PutNode(entry.node.clone()));
     }
     if let Some(def) = entry.service {
         ops.push(CatalogOp::PutInstance { node: node.clone(), def, source: Source::Catalog });

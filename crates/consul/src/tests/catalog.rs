@@ -3,8 +3,10 @@
 use serde_json::json;
 
 use remora_model::{Folded, limits};
+use remora_state::CatalogOp;
 
 use super::{Api, check};
+use crate::catalog::register::register;
 
 const EVERYTHING: &str = r#"{"ID":"adf4238a-882b-9ddc-4a9d-5b6758e4159e","Node":"b",
     "Address":"10.0.0.2","TaggedAddresses":{"lan":"10.0.0.2"},"NodeMeta":{"k":"v","rack":"r2"},
@@ -295,6 +297,17 @@ async fn a_node_keeps_its_name_while_it_lives_and_its_id_when_it_moves() {
     assert_eq!(refused.status, 500);
     assert!(refused.body.contains("Node name n1 is reserved by node"), "{}", refused.body);
     assert_eq!(api.get("/v1/catalog/node/new").await.json()["Node"]["ID"], id);
+}
+
+#[tokio::test]
+async fn a_registration_keeps_the_agent_of_a_node_without_naming_it() {
+    let api = Api::with_presence().await;
+    let agent = || api.cluster.snapshot().node("n1").unwrap().def.agent;
+    let (before, body) = (agent(), r#"{"Node":"n1","Address":"10.0.0.9"}"#);
+    let ops = register(body.as_bytes(), "dc1", &api.cluster.snapshot()).unwrap();
+    assert!(matches!(&ops[..], [CatalogOp::PutNode(def)] if def.agent.is_none()), "{ops:?}");
+    assert_eq!(api.put("/v1/catalog/register", body).await.body, "true");
+    assert!(before.is_some() && agent() == before);
 }
 
 #[tokio::test]
