@@ -165,16 +165,15 @@ impl Directory {
         gone.retain(|file| is_complete || !spared.contains(file));
         if let Some(pending_reload) = pending_reload
             && !(staged.is_empty() && gone.is_empty())
-            && let Err(error) = pending_reload.mark()
+            && let Err(error) = pending_reload.mark(None)
         {
             finished.problems.push(error.to_string());
             return finished;
         }
         let mut owned = Manifest { cluster: wanted.cluster, files: self.owned.files.clone() };
         owned.files.extend(staged.iter().map(|(file, _)| file.clone()));
-        // The manifest is lost if someone has emptied the directory.
-        let is_stored = owned == self.owned && manifest::exists(&self.root);
-        if !is_stored && !owned.files.is_empty() {
+        // Also without a change, because someone may have edited or deleted the manifest.
+        if !owned.files.is_empty() {
             // No new file may be written before the manifest lists it. Otherwise no later run would
             // remove it.
             if let Err(error) = manifest::store(&self.root, &owned) {

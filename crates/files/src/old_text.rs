@@ -1,6 +1,6 @@
 //! Copies a file with its attributes before it is replaced, for backups and rollbacks.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -26,8 +26,17 @@ pub(super) fn keep(file: &Path, copy: &Path) -> Result<(), WriteError> {
         Err(error) => return Err(WriteError::io("look at", file)(error)),
     };
     let text = fs::read(file).map_err(WriteError::io("read", file))?;
+    store(file, Some(&had), &text, copy)
+}
+
+/// Like [`keep`], for a text that `file` may no longer have. Only the agent can read the copy.
+pub(super) fn keep_text(file: &Path, text: &[u8], copy: &Path) -> Result<(), WriteError> {
+    store(file, None, text, copy)
+}
+
+fn store(file: &Path, had: Option<&Metadata>, text: &[u8], copy: &Path) -> Result<(), WriteError> {
     let staged = directory_of(copy).join(stage_name(file, false));
-    let written = write(file, &had, &staged, &text).and_then(|()| fs::rename(&staged, copy));
+    let written = write(file, had, &staged, text).and_then(|()| fs::rename(&staged, copy));
     written.map_err(|error| {
         // A file that cannot be removed now is removed at the next start.
         let _ = fs::remove_file(&staged);
@@ -35,12 +44,14 @@ pub(super) fn keep(file: &Path, copy: &Path) -> Result<(), WriteError> {
     })
 }
 
-fn write(file: &Path, had: &fs::Metadata, staged: &Path, text: &[u8]) -> io::Result<()> {
+fn write(file: &Path, had: Option<&Metadata>, staged: &Path, text: &[u8]) -> io::Result<()> {
     let mut new: File = OpenOptions::new().write(true).create_new(true).mode(0o600).open(staged)?;
-    let mode = had.mode() & PERMISSION_BITS;
-    // With another owner or group, the same mode would let other users read it.
-    if attributes::copy(file, had, &new, (Owner::default(), mode))? != CopiedAttributes::Full {
-        attributes::set_mode(&new, 0o600)?;
+    if let Some(had) = had {
+        let mode = had.mode() & PERMISSION_BITS;
+        // With another owner or group, the same mode would let other users read it.
+        if attributes::copy(file, had, &new, (Owner::default(), mode))? != CopiedAttributes::Full {
+            attributes::set_mode(&new, 0o600)?;
+        }
     }
     new.write_all(text)?;
     sync(&new)

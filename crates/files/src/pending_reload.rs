@@ -43,14 +43,17 @@ impl PendingReload {
     /// Creates the mark. Called before the file changes. Without a mark, a crash between the change
     /// and the reload loses the reload. Such a failure is logged at debug level, once per write. An
     /// old text that cannot be kept for a rollback is an error.
-    pub(super) fn mark(&self) -> Result<(), WriteError> {
+    ///
+    /// `last_text` is what the agent has left in the file, if it knows that. It takes precedence over
+    /// the file, which another program may have edited or deleted.
+    pub(super) fn mark(&self, last_text: Option<&[u8]>) -> Result<(), WriteError> {
         // The text to go back to is the one of the last successful reload. So it stays while a
         // reload is pending.
         if let Some(file) = &self.rollback
             && !self.is_marked()
         {
-            old_text::keep(file, &old_text_of(&self.beside))
-                .or_else(|_| old_text::keep(file, &old_text_of(&self.fallback)))?;
+            keep_old_text(file, last_text, &self.beside)
+                .or_else(|_| keep_old_text(file, last_text, &self.fallback))?;
         }
 
         let make = |path| OpenOptions::new().write(true).create(true).truncate(false).open(path);
@@ -84,6 +87,13 @@ impl PendingReload {
         self.forget_old_text();
         remove(&self.beside);
         remove(&self.fallback);
+    }
+}
+
+fn keep_old_text(file: &Path, text: Option<&[u8]>, mark: &Path) -> Result<(), WriteError> {
+    match text {
+        Some(text) => old_text::keep_text(file, text, &old_text_of(mark)),
+        None => old_text::keep(file, &old_text_of(mark)),
     }
 }
 

@@ -6,6 +6,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use remora_lifecycle::Shutdown;
@@ -36,8 +37,9 @@ pub(super) struct TemplateJob {
     /// True once temporary files of a crash were removed.
     swept: bool,
     shrink_guard: ShrinkGuard,
-    /// The size of the text that this job has left in the file, if it knows that.
-    size: Option<u64>,
+    /// The text that this job has left in the file, if a rollback or the shrink guard needs it. What
+    /// another program has made of the file is no measure for them.
+    last_text: Option<Bytes>,
 }
 
 /// The dependencies of a rendering.
@@ -47,7 +49,7 @@ struct Reads {
     files: ReadFiles,
     /// The digest of the path and the text, if there is one.
     digest: Option<u64>,
-    size: u64,
+    text: Option<Bytes>,
 }
 
 /// The result of the blocking part.
@@ -82,7 +84,7 @@ impl TemplateJob {
             scratch_dir,
             swept: false,
             shrink_guard: ShrinkGuard::default(),
-            size: None,
+            last_text: None,
         }
     }
 
@@ -95,8 +97,8 @@ impl TemplateJob {
         let swept = std::mem::replace(&mut self.swept, true);
         let now = Instant::now();
         let shrink = self.spec.guard.shrink.filter(|limit| !self.shrink_guard.accepts(*limit, now));
-        // Text that another program has added is no reason to keep the file.
-        let max_old = self.size.unwrap_or(u64::MAX);
+        let last_text = self.last_text.clone();
+        let max_old = last_text.as_ref().map_or(u64::MAX, |text| text.len() as u64);
         let work = writers::run(move || {
             if !swept {
                 let directory = atomic_write::directory_of(&spec.destination);
@@ -108,28 +110,30 @@ impl TemplateJob {
             let mut reads =
                 Reads { rows: rendering.reads, files: host.take_files(), ..Reads::default() };
             let text = match rendering.outcome {
-                Outcome::Text(text) => text,
+                Outcome::Text(text) => Bytes::from(text),
                 Outcome::Waiting(keys) => return (reads, WriteOutcome::Waiting(missing(&keys))),
                 Outcome::Failed(error) => return (reads, failed(&error)),
             };
             let hasher = BuildHasherDefault::<DefaultHasher>::new();
-            reads.digest = Some(hasher.hash_one((&spec.destination, &text)));
-            reads.size = text.len() as u64;
+            reads.digest = Some(hasher.hash_one((&spec.destination, &*text)));
+            reads.text = Some(text.clone());
             let min = spec.guard.min_instances;
             if let Some(missing) = missing_instances(min, &reads.rows, &state) {
                 return (reads, WriteOutcome::Waiting(missing));
             }
             if let Some(limit) = shrink
                 && let Ok(old) = fs::metadata(&spec.destination).map(|old| old.len().min(max_old))
-                && limit.is_exceeded(old, reads.size)
+                && limit.is_exceeded(old, text.len() as u64)
             {
-                let new = reads.size;
+                let new = text.len() as u64;
                 return (reads, WriteOutcome::TooSmall { old, new, limit });
             }
             let outcome = match stage(&spec, &text, scratch_dir.as_deref()) {
                 Ok(None) => WriteOutcome::Unchanged,
                 Ok(Some(staged)) if spec.check.is_some() => WriteOutcome::Staged(staged),
-                Ok(Some(staged)) => commit(staged, &spec, pending_reload.as_ref()),
+                Ok(Some(staged)) => {
+                    commit(staged, &spec, pending_reload.as_ref(), last_text.as_deref())
+                }
                 Err(error) => failed(&error),
             };
             (reads, outcome)
@@ -149,7 +153,8 @@ impl TemplateJob {
             }
         }
         let (spec, pending_reload) = (self.spec.clone(), self.pending_reload.clone());
-        let commit = move || commit(staged, &spec, pending_reload.as_ref());
+        let last_text = self.last_text.clone();
+        let commit = move || commit(staged, &spec, pending_reload.as_ref(), last_text.as_deref());
         Some(writers::run(commit).await.unwrap_or_else(|error| failed(&error)))
     }
 }
@@ -191,8 +196,9 @@ impl FileJob for TemplateJob {
         };
         let topics = reads.rows.into_iter().map(topic).collect();
         let is_current = matches!(result, RunResult::Done | RunResult::Warned(_));
-        if is_current {
-            self.size = Some(reads.size);
+        let rolls_back = self.spec.reload.as_ref().is_some_and(|reload| reload.rollback);
+        if is_current && (rolls_back || self.spec.guard.shrink.is_some()) {
+            self.last_text = reads.text;
         }
         let digest = reads.digest.filter(|_| is_current);
         Some(RunReport { topics, files: reads.files, result, written, digest })
@@ -201,8 +207,10 @@ impl FileJob for TemplateJob {
     async fn restore(&mut self) -> Result<bool, WriteError> {
         let Some(pending_reload) = self.pending_reload.clone() else { return Ok(false) };
         let spec = self.spec.clone();
-        self.size = None;
-        writers::run(move || restore(&spec, &pending_reload)).await?
+        let restored = writers::run(move || restore(&spec, &pending_reload)).await??;
+        let is_restored = restored.is_some();
+        self.last_text = restored.or(self.last_text.take());
+        Ok(is_restored)
     }
 }
 
@@ -228,24 +236,28 @@ pub(super) fn commit(
     staged: StagedFile,
     spec: &TemplateSpec,
     pending_reload: Option<&PendingReload>,
+    last_text: Option<&[u8]>,
 ) -> WriteOutcome {
     let prepare = || {
         if spec.backup {
             old_text::keep(&spec.destination, &old_text::backup_path(&spec.destination))?;
         }
-        pending_reload.map_or(Ok(()), PendingReload::mark)
+        pending_reload.map_or(Ok(()), |reload| reload.mark(last_text))
     };
     let committed = prepare().and_then(|()| staged.commit());
     committed.map_or_else(|error| failed(&error), WriteOutcome::Committed)
 }
 
-/// Brings back the text of the last successful reload. Returns false if there is none, or if the
+/// Brings back the text of the last successful reload. Returns it, unless there is none or the
 /// file still has it.
-fn restore(spec: &TemplateSpec, pending_reload: &PendingReload) -> Result<bool, WriteError> {
-    let Some(old) = pending_reload.old_text() else { return Ok(false) };
+fn restore(
+    spec: &TemplateSpec,
+    pending_reload: &PendingReload,
+) -> Result<Option<Bytes>, WriteError> {
+    let Some(old) = pending_reload.old_text() else { return Ok(None) };
     let staged = stage(spec, &old, None)?;
     // The old text is kept until a reload has succeeded: the next text may fail before that.
-    Ok(staged.map(StagedFile::commit).transpose()?.is_some())
+    Ok(staged.map(StagedFile::commit).transpose()?.map(|_| old.into()))
 }
 
 fn too_small(old: u64, new: u64, limit: ShrinkLimit) -> String {

@@ -266,9 +266,11 @@ impl Runner {
                     let path = path.display();
                     let text = format!("{path} was edited or deleted: `remora reload` restores it");
                     tracing::warn!(subject = self.subject, "{text}");
-                    let is_failed = matches!(report.result, RunResult::Failed(_));
+                    // From the last run, or from a rollback after it.
+                    let outdated = self.progress.borrow().outdated.get(&self.file).cloned();
+                    let is_failed = outdated.as_ref().is_some_and(|it| it.obstacle == Obstacle::Failure);
                     let level = if is_failed { Level::Failed } else { Level::Warning };
-                    let other = report.result.outdated().map(|it| it.reason + "; ");
+                    let other = outdated.map(|it| it.reason + "; ");
                     self.status_board.set(&self.subject, level, other.unwrap_or_default() + &text);
                     is_reported = true;
                     continue;

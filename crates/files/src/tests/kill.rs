@@ -34,7 +34,7 @@ fn write(directory: &Path, n: usize) {
     spec.backup = true;
     let reload = PendingReload::for_file(&spec.destination, directory, true);
     let staged = stage(&spec, text(n).as_bytes(), None).expect("staged").expect("a new text");
-    let outcome = commit(staged, &spec, Some(&reload));
+    let outcome = commit(staged, &spec, Some(&reload), None);
     assert!(matches!(outcome, WriteOutcome::Committed(_)));
     reload.settle();
 }

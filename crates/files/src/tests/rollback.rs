@@ -70,6 +70,25 @@ async fn a_deletion_is_reported_after_a_rollback_with_or_without_an_old_text() {
 }
 
 #[tokio::test]
+async fn a_rollback_returns_to_the_agents_text_and_not_to_an_edit() {
+    for edit in [Some("edited"), None] {
+        let world = World::new();
+        world.put("k", "good").await;
+        world.start(vec![template(&world)], vec![]);
+        until("it is settled", || world.names_in(".") == ["log", "out"]).await;
+        match edit {
+            Some(text) => world.write("out", text),
+            None => std::fs::remove_file(world.path("out")).unwrap(),
+        }
+        world.put("k", "bad").await;
+        until("the old text is reloaded", || world.read("log") == "good\nbad\ngood\n").await;
+        world.write("out", "edited again");
+        until("it is reported", || world.status("out").1.contains("edited or deleted")).await;
+        assert_eq!(world.status("out").0, Level::Failed);
+    }
+}
+
+#[tokio::test]
 async fn a_restart_before_the_reload_does_not_lose_the_old_text() {
     let mut world = World::new();
     world.put("k", "good").await;

@@ -166,6 +166,8 @@ async fn edited_and_deleted_destinations_are_reported_until_a_reload_restores_th
     world.rendered().await;
     world.write("edited", "other text");
     world.write("d/a", "other text");
+    let manifest = world.read("d/.remora-files");
+    world.write("d/.remora-files", "{}");
     std::fs::remove_file(world.path("deleted")).unwrap();
     std::fs::remove_dir_all(world.path("emptied")).unwrap();
     let levels = || ["edited", "deleted", "d", "emptied"].map(|name| world.status(name).0);
@@ -177,5 +179,6 @@ async fn edited_and_deleted_destinations_are_reported_until_a_reload_restores_th
         ["edited", "deleted", "d/a", "emptied/a"].map(|name| world.read(name)),
         ["right"; 4]
     );
+    assert_eq!(world.read("d/.remora-files"), manifest);
     assert!(crate::manifest::exists(&world.path("emptied")));
 }
