@@ -26,6 +26,8 @@ const LOG_OVERHEAD: usize = 18;
 /// A shortened page takes at most this fraction of the spare memory for responses, because Kubernetes
 /// lists in parallel.
 const PAGE_DIVISOR: usize = 8;
+/// In bytes. Such a page needs none of that memory, so stalled clients cannot shrink it further.
+const MIN_PAGE: usize = limits::RESPONSE_SMALL / 2;
 const KUBERNETES_PREFIX: &[u8] = b"/registry/";
 
 /// Returns the header of a response: cluster, member, term, and the store's revision.
@@ -171,7 +173,7 @@ pub(super) async fn range(
         if request.key.starts_with(KUBERNETES_PREFIX) { limits::RESPONSE_SMALL } else { max };
     // Only a client that pages by key can continue after the last one.
     if size > whole && request.limit > 0 && query(&request)?.sort_by == SortBy::Key {
-        shorten(&mut response, spare_response_size() / PAGE_DIVISOR);
+        shorten(&mut response, MIN_PAGE.max(spare_response_size() / PAGE_DIVISOR));
     } else if size > max {
         let message = format!(
             "etcdserver: response is too large: this agent's memory allows at most {max} bytes; \

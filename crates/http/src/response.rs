@@ -39,7 +39,7 @@ pub fn max_response_size() -> usize {
     memory_limit() / limits::RESPONSE_MEMORY_DIVISOR
 }
 
-/// Returns the size in bytes up to which a response would be accepted now.
+/// Returns the size in bytes up to which a response fits now, without evicting another.
 pub fn spare_response_size() -> usize {
     MEDIUM.spare().min(LARGE.spare())
 }

@@ -118,12 +118,9 @@ impl ResponseBudget {
         id.map(|id| Reservation { budget: self, id })
     }
 
-    /// Returns how many bytes fit without a refusal.
+    /// Returns how many bytes fit without a refusal or an eviction.
     pub(super) fn spare(&self) -> usize {
-        let now = Instant::now();
-        let table = self.table.lock();
-        let kept = table.frames.values().filter(|frame| frame.due > now);
-        self.max.saturating_sub(kept.map(|frame| frame.data.len()).sum())
+        self.max.saturating_sub(self.table.lock().bytes)
     }
 
     /// Counts a frame for as long as a connection holds the result. The progress of its client is
@@ -219,16 +216,16 @@ mod tests {
         let fast = read(&budget, 4 * MIB).unwrap();
         let trickling = read(&budget, 4 * MIB).unwrap();
         assert!(read(&budget, MIB).is_none());
-        assert_eq!(budget.spare(), 0);
         advance(limits::RESPONSE_LAG * 5 / 4).await;
         (0..100).for_each(|_| assert!(fast.next_chunk().is_some()));
         assert!(trickling.next_chunk().is_some());
-        assert_eq!(budget.spare(), 4 * MIB);
+        assert_eq!(budget.spare(), 0);
         let newcomer = read(&budget, 4 * MIB).unwrap();
         assert!(trickling.next_chunk().is_none());
         assert!(read(&budget, MIB).is_none());
         let write = budget.reserve(vec![0; MIB].into(), Box::new(()), WhenFull::Evict).unwrap();
         assert_eq!(budget.table.lock().bytes, 5 * MIB);
+        assert_eq!(budget.spare(), 3 * MIB);
         drop((fast, trickling, newcomer, write));
         assert_eq!(budget.table.lock().bytes, 0);
     }
