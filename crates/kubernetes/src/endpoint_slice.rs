@@ -41,10 +41,18 @@ pub(crate) struct Metadata {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Endpoint {
     addresses: Vec<String>,
     #[serde(default)]
     conditions: Conditions,
+    target_ref: Option<Reference>,
+}
+
+#[derive(Deserialize)]
+struct Reference {
+    #[serde(default)]
+    name: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -64,9 +72,12 @@ impl EndpointSlice {
         let Metadata { name, labels, .. } = &self.metadata;
         let address = endpoint.addresses.first()?;
         let (owner, ports) = (labels.get(OWNER_LABEL).unwrap_or(name), self.ports());
-        // Pods in the host's network share an address.
-        let port = ports.first().map_or(0, |it| it.port);
-        let id = format!("{owner}.{namespace}.{address}.{port}");
+        // Pods in the host's network share an address. Unlike the port, a pod's name never changes.
+        let suffix = match &endpoint.target_ref {
+            Some(target) => target.name.clone(),
+            None => ports.first().map_or(0, |it| it.port).to_string(),
+        };
+        let id = format!("{owner}.{namespace}.{address}.{suffix}");
         let mut def = ServiceDef::new(&id, labels.get(SERVICE_LABEL)?);
         def.address = address.as_str().into();
         def.meta.insert(NAMESPACE_META.to_owned(), namespace.to_owned());
@@ -89,8 +100,8 @@ impl EndpointSlice {
     }
 }
 
-/// Returns one instance per Service, address and port. An address is in two slices while it moves, or
-/// when a new pod reuses it. The ready endpoint counts then.
+/// Returns one instance per Service and endpoint. An endpoint is in two slices while it moves, and
+/// the ready one counts then.
 pub(crate) fn instances<'a>(
     namespace: &str,
     slices: impl Iterator<Item = &'a EndpointSlice>,
@@ -104,4 +115,26 @@ pub(crate) fn instances<'a>(
         }
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_id_of_a_pod_does_not_depend_on_its_ports() {
+        let pod = |name| json!({ "addresses": ["127.0.0.1"], "targetRef": { "name": name } });
+        for port in [1, 2] {
+            let slice = json!({
+                "metadata": { "labels": { SERVICE_LABEL: "db", OWNER_LABEL: "pg" } },
+                "ports": [{ "port": port }],
+                "endpoints": [pod("a"), pod("b")],
+            });
+            let slice: EndpointSlice = serde_json::from_value(slice).unwrap();
+            let ids: Vec<_> = instances("prod", [&slice].into_iter()).into_keys().collect();
+            assert_eq!(ids, ["pg.prod.127.0.0.1.a".into(), "pg.prod.127.0.0.1.b".into()]);
+        }
+    }
 }
