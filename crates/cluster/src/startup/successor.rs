@@ -33,20 +33,22 @@ pub async fn wait_for_successor(
     let (network, tls) = (config.environment.network.clone(), PeerTls::new(credentials.clone()));
     let pool = ConnectionPool::new(&context.tasks, &context.shutdown, network, &tls);
     let admission = config.admission(config.follower_role(), credentials.follower_nonce()?);
-    let (mut replaced_at, mut repeats) = (None, Repeats::default());
+    // The id of the cluster that has last accepted the credential, and since when it does.
+    let mut accepted: Option<(u128, Instant)> = None;
+    let mut repeats = Repeats::default();
     loop {
         sleep(INTERVAL).await;
         if !context.status_board.contains(OTHER_CLUSTER) {
-            replaced_at = None;
+            accepted = None;
             continue;
         }
-        // Not from when the credential is accepted, which differs between agents.
-        let replaced_at = *replaced_at.get_or_insert_with(Instant::now);
         let ask = |addr| check_join(&credentials, &pool, addr, &admission);
         let why = match ask_servers(&pool, &empty, &config.join, ask).await {
             Ok(new) => {
                 let old = JoinPreview::of_edge(&cluster.snapshot(), cluster.cluster_status().id);
-                let may_wait = replaced_at.elapsed() < RESTORE_TIMEOUT;
+                accepted.take_if(|(id, _)| *id != new.cluster);
+                let (_, since) = accepted.get_or_insert((new.cluster, Instant::now()));
+                let may_wait = since.elapsed() < RESTORE_TIMEOUT;
                 let Some(lost) = new.lacks(&old).filter(|_| may_wait) else {
                     return Ok(());
                 };

@@ -75,6 +75,7 @@ impl AnyJoinRequest {
 /// What an agent has in a cluster, or would have after a join.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct JoinPreview {
+    pub cluster: u128,
     /// False until the first write of a key, or a restore.
     pub has_data: bool,
     /// The names of those that grant anything.
@@ -89,7 +90,7 @@ impl JoinPreview {
         // An earlier restore may have appended the id.
         let policies = policies.map(|it| it.name.trim_end_matches(&format!("-{}", it.id)).into());
         let has_data = state.revision() > State::default().revision();
-        JoinPreview { has_data, policies: policies.collect() }
+        JoinPreview { cluster: state.identity().cluster, has_data, policies: policies.collect() }
     }
 
     /// Returns what the edge `id` has now.
