@@ -40,7 +40,7 @@ impl InsecureListeners {
                 continue;
             }
             let ListenerInfo { name, address, .. } = listener;
-            let text = "reached from other hosts without TLS, as `insecure: true` allows";
+            let text = "reached from other hosts without TLS, as its config allows";
             tracing::warn!(listener = %name, %address, "{text}");
             self.status_board.set(&subject(listener), Level::Warning, text);
         }

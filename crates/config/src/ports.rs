@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use http::Uri;
 
 use remora_cluster::ConfiguredRole;
-use remora_model::{CheckDef, CheckKind, Target};
+use remora_model::{CheckDef, CheckKind, ServiceDef, Target};
 
 use super::error::ConfigError;
 use super::resolved::Resolved;
@@ -37,12 +37,11 @@ pub(super) fn check_conflicts(config: &Resolved) -> Result<(), ConfigError> {
 }
 
 /// An app whose port its sidecar has taken cannot start, and its check would pass at the sidecar.
+/// A listener beyond loopback is exempt, because it may itself be the service.
 fn check_app_ports(config: &Resolved, listeners: &[NamedListener]) -> Result<(), ConfigError> {
     for (service, checks) in &config.registration.services {
         let probed = checks.iter().filter_map(probed_address);
-        for addr in
-            probed.filter(|it| it.ip().is_loopback() && service.port == i32::from(it.port()))
-        {
+        for addr in probed.filter(|it| it.ip().is_loopback() && has_port(service, it.port())) {
             if let Some((key, _)) = listeners.iter().find(|(_, listener)| *listener == addr) {
                 let name = &service.name;
                 let message = format!("{addr} is the port of the service {name}: choose another");
@@ -53,15 +52,20 @@ fn check_app_ports(config: &Resolved, listeners: &[NamedListener]) -> Result<(),
     Ok(())
 }
 
+fn has_port(service: &ServiceDef, port: u16) -> bool {
+    service.port == i32::from(port) || service.ports().iter().any(|named| named.port == port)
+}
+
 fn probed_address(check: &CheckDef) -> Option<SocketAddr> {
     let CheckKind::Probe { target, .. } = &check.kind else { return None };
-    match &**target {
-        Target::Http(http) => http.url.parse::<Uri>().ok()?.authority()?.as_str().parse().ok(),
+    let address = match &**target {
+        Target::Http(http) => http.url.parse::<Uri>().ok()?.authority()?.to_string(),
         Target::Tcp { address, .. }
         | Target::Grpc { address, .. }
-        | Target::H2Ping { address, .. } => address.parse().ok(),
-        Target::Udp { .. } | Target::Exec { .. } => None,
-    }
+        | Target::H2Ping { address, .. } => address.clone(),
+        Target::Udp { .. } | Target::Exec { .. } => return None,
+    };
+    address.replace("localhost:", "127.0.0.1:").parse().ok()
 }
 
 fn find(listeners: Vec<NamedListener>) -> Result<(), ConfigError> {
@@ -86,7 +90,31 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+    use crate::Flags;
+
+    #[test]
+    fn a_sidecar_refuses_the_loopback_port_of_its_app() {
+        for (port, check, is_refused) in [
+            (8500, "tcp: 'localhost:8500'", true),
+            (81, "http: 'http://127.0.0.1:81/'", true),
+            (80, "tcp: '127.0.0.1:80'", false),
+            (80, "tcp: '127.0.0.1:81'", false),
+        ] {
+            let text = format!(
+                "services: [{{ name: web, port: {port}, checks: [{{ {check}, interval: 1s }}] }}]\n\
+                 upstreams: [{{ service: db, listen: '127.0.0.1:81' }}]\n\
+                 cluster: {{ bind: '127.0.0.1:8300' }}\n\
+                 data_dir: data"
+            );
+            let file = crate::parse(Path::new("remora.yaml"), &text).unwrap();
+            let mut config = crate::resolve(file, &Flags::default()).unwrap();
+            config.sidecar = true;
+            assert_eq!(check_conflicts(&config).is_err(), is_refused, "{text}");
+        }
+    }
 
     #[test]
     fn conflicting_listeners_are_reported() {
