@@ -90,11 +90,7 @@ impl<'a> CatalogAuthorizer<'a> {
     /// Checks the registration of a node. An unchanged node needs no permission, because every
     /// registration of a service names its node.
     fn may_put_node(&self, def: &NodeDef) -> Result<(), Denied> {
-        let same = self.state.node(&def.name).is_some_and(|row| {
-            let NodeDef { agent, presence_ttl, .. } = &row.def;
-            let def = NodeDef { agent: *agent, presence_ttl: *presence_ttl, ..def.clone() };
-            def == row.def
-        });
+        let same = self.state.node(&def.name).is_some_and(|row| row.def.eq_ignoring_agent(def));
         if same { Ok(()) } else { self.writes(Resource::Node, &def.name) }
     }
 

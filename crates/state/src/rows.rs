@@ -168,6 +168,13 @@ pub struct NodeDef {
     pub presence_ttl: Duration,
 }
 
+impl NodeDef {
+    /// Compares the fields that a client's registration sets.
+    pub(crate) fn eq_ignoring_agent(&self, other: &NodeDef) -> bool {
+        *self == NodeDef { agent: self.agent, presence_ttl: self.presence_ttl, ..other.clone() }
+    }
+}
+
 /// A node, with the indexes that created and last changed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRow {

@@ -11,6 +11,7 @@ use crate::authorize_catalog::has_foreign_id;
 use crate::change::Change;
 use crate::command::{Admission, CatalogOp, Command, CommandRejected, Outcome, TokenPut};
 use crate::names::{NameChange, ServiceNames};
+use crate::rows::NodeDef;
 
 /// Creates a join token with a limit.
 pub(super) fn put_token(
@@ -105,6 +106,14 @@ impl State {
         }
     }
 
+    /// A definition without an agent keeps the node's.
+    fn is_node_unchanged_by(&self, def: &NodeDef) -> bool {
+        self.node(&def.name).is_some_and(|row| match def.agent {
+            Some(_) => row.def == *def,
+            None => row.def.eq_ignoring_agent(def),
+        })
+    }
+
     /// Returns the services whose instances, addresses or health an operation changes.
     fn services_changed_by(&self, op: &CatalogOp) -> Vec<Arc<str>> {
         let node = op.node();
@@ -123,9 +132,7 @@ impl State {
             None => Vec::new(),
         };
         match op {
-            CatalogOp::PutNode(def) if self.node(&def.name).is_some_and(|row| row.def == *def) => {
-                Vec::new()
-            }
+            CatalogOp::PutNode(def) if self.is_node_unchanged_by(def) => Vec::new(),
             CatalogOp::PutNode(_) | CatalogOp::RemoveNode(_) => of(None),
             CatalogOp::PutInstance { def, .. } => {
                 [vec![def.name.clone()], of(Some(&def.id))].concat()

@@ -292,7 +292,7 @@ fn a_limited_edge_passes_on_no_change_of_another_service() {
     };
     let reserved = |id: &str| CheckDef { id: id.into(), ..check_of(Some("web")) };
     let on_db = check("ext", check_of(Some("db")), Source::Catalog);
-    let rows = vec![node("ext", None, "a"), instance("ext", "db", "db"), on_db.clone()];
+    let rows = vec![node("ext", Some(NodeId(1)), "a"), instance("ext", "db", "db"), on_db.clone()];
     assert_eq!(store.apply(at(1), Command::Catalog(rows)), Outcome::Done);
     let ext = || Folded::new("ext");
     let is_allowed = |op: CatalogOp| {
