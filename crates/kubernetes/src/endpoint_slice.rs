@@ -74,8 +74,8 @@ impl EndpointSlice {
         let (owner, ports) = (labels.get(OWNER_LABEL).unwrap_or(name), self.ports());
         // Pods in the host's network share an address. Unlike the port, a pod's name never changes.
         let suffix = match &endpoint.target_ref {
-            Some(target) => target.name.clone(),
-            None => ports.first().map_or(0, |it| it.port).to_string(),
+            Some(target) if !target.name.is_empty() => target.name.clone(),
+            _ => ports.first().map_or(0, |it| it.port).to_string(),
         };
         let id = format!("{owner}.{namespace}.{address}.{suffix}");
         let mut def = ServiceDef::new(&id, labels.get(SERVICE_LABEL)?);

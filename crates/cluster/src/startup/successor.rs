@@ -1,18 +1,22 @@
 //! Waits for the cluster that has replaced an edge's own, as after a reinstallation.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use remora_lifecycle::{Repeats, TaskContext};
+use remora_lifecycle::{Repeats, TaskContext, rng};
 use remora_rpc::{ConnectionPool, PeerTls};
 use remora_state::SnapshotScope;
 
 use crate::handle::Cluster;
+use crate::membership::bootstrap_expect::Discovered;
 use crate::membership::credentials::AgentCredentials;
+use crate::membership::discovery::discover;
 use crate::membership::join_client::{ask_servers, check_join};
 use crate::peer::config::Config;
 use crate::peer::error::ClusterError;
+use crate::peer::messages::PeerInfo;
 use crate::peer::messages::join::JoinPreview;
 use crate::peer::status::OTHER_CLUSTER;
 
@@ -33,21 +37,27 @@ pub async fn wait_for_successor(
     let (network, tls) = (config.environment.network.clone(), PeerTls::new(credentials.clone()));
     let pool = ConnectionPool::new(&context.tasks, &context.shutdown, network, &tls);
     let admission = config.admission(config.follower_role(), credentials.follower_nonce()?);
-    // The id of the cluster that has last accepted the credential, and since when it does.
-    let mut accepted: Option<(u128, Instant)> = None;
+    let me = PeerInfo::without_cluster(rng::random(), config.advertise);
+    // By cluster id. All agents see a cluster at about the same time, while it may accept their
+    // credentials minutes apart.
+    let mut first_seen: BTreeMap<u128, Instant> = BTreeMap::new();
     let mut repeats = Repeats::default();
     loop {
         sleep(INTERVAL).await;
         if !context.status_board.contains(OTHER_CLUSTER) {
-            accepted = None;
+            first_seen.clear();
             continue;
+        }
+        for agent in discover(&pool, &config.join, &me).await {
+            if let Discovered::Member(_, server) = agent {
+                first_seen.entry(server.cluster).or_insert_with(Instant::now);
+            }
         }
         let ask = |addr| check_join(&credentials, &pool, addr, &admission);
         let why = match ask_servers(&pool, &empty, &config.join, ask).await {
             Ok(new) => {
                 let old = JoinPreview::of_edge(&cluster.snapshot(), cluster.cluster_status().id);
-                accepted.take_if(|(id, _)| *id != new.cluster);
-                let (_, since) = accepted.get_or_insert((new.cluster, Instant::now()));
+                let since = first_seen.entry(new.cluster).or_insert_with(Instant::now);
                 let may_wait = since.elapsed() < RESTORE_TIMEOUT;
                 let Some(lost) = new.lacks(&old).filter(|_| may_wait) else {
                     return Ok(());
