@@ -30,7 +30,8 @@ pub(super) fn check_conflicts(config: &Resolved) -> Result<(), ConfigError> {
     let serves = config.cluster.join.is_empty() || config.cluster.role == ConfiguredRole::Server;
     let own = serves.then(|| ("cluster.bind".to_owned(), config.cluster.bind));
     let listeners: Vec<_> = own.into_iter().chain(http).chain(dns).chain(upstreams).collect();
-    if config.sidecar {
+    // Released sidecars with a join token start with such a config, so they still must.
+    if config.cluster.login.is_some() {
         check_app_ports(config, &listeners)?;
     }
     find(listeners)
@@ -92,11 +93,14 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 mod tests {
     use std::path::Path;
 
+    use remora_cluster::JoinLogin;
+    use remora_model::Digest;
+
     use super::*;
     use crate::Flags;
 
     #[test]
-    fn a_sidecar_refuses_the_loopback_port_of_its_app() {
+    fn only_a_sidecar_with_a_login_refuses_the_loopback_port_of_its_app() {
         for (port, check, is_refused) in [
             (8500, "tcp: 'localhost:8500'", true),
             (81, "http: 'http://127.0.0.1:81/'", true),
@@ -112,6 +116,13 @@ mod tests {
             let file = crate::parse(Path::new("remora.yaml"), &text).unwrap();
             let mut config = crate::resolve(file, &Flags::default()).unwrap();
             config.sidecar = true;
+            assert!(check_conflicts(&config).is_ok(), "{text}");
+            config.cluster.login = Some(JoinLogin {
+                method: "m".into(),
+                jwt_file: "jwt".into(),
+                root: Digest::parse(&"0".repeat(64)).unwrap(),
+                services: Vec::new(),
+            });
             assert_eq!(check_conflicts(&config).is_err(), is_refused, "{text}");
         }
     }
