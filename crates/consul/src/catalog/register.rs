@@ -18,6 +18,9 @@ use crate::attributes::{Attributes, RawLocality};
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::ConsulError;
 
+/// The feature level from which servers compare a client's node without its agent.
+const IMPLICIT_AGENT_LEVEL: u32 = 5;
+
 /// Decoding errors have Go's text. Consul explains only one unknown field: `Namespace`.
 fn undecodable(error: DecodeError) -> ConsulError {
     let why = if error.text == "json: unknown field \"Namespace\"" {
@@ -60,7 +63,15 @@ pub fn register(
     }
     if !entry.skip_node_update || state.node(node.as_str()).is_none() {
         // Without its agent, which may change before this is applied. The node keeps the one it has.
-        ops.push(CatalogOp::PutNode(entry.node.clone()));
+        let mut def = entry.node.clone();
+        // Older servers take a definition without the agent for a change, which a limited edge may
+        // not make.
+        if let Some(known) = state.node(node.as_str())
+            && state.identity().level < IMPLICIT_AGENT_LEVEL
+        {
+            (def.agent, def.presence_ttl) = (known.def.agent, known.def.presence_ttl);
+        }
+        ops.push(CatalogOp::PutNode(def));
     }
     if let Some(def) = entry.service {
         ops.push(CatalogOp::PutInstance { node: node.clone(), def, source: Source::Catalog });

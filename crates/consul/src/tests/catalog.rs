@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use remora_model::{Folded, limits};
-use remora_state::CatalogOp;
+use remora_state::{CatalogOp, Change, Identity, State};
 
 use super::{Api, check};
 use crate::catalog::register::register;
@@ -308,6 +308,13 @@ async fn a_registration_keeps_the_agent_of_a_node_without_naming_it() {
     assert!(matches!(&ops[..], [CatalogOp::PutNode(def)] if def.agent.is_none()), "{ops:?}");
     assert_eq!(api.put("/v1/catalog/register", body).await.body, "true");
     assert!(before.is_some() && agent() == before);
+
+    let mut state = State::clone(&api.cluster.snapshot());
+    let mut older = state.blank(state.applied());
+    older.rows.push(Change::Identity(Identity { level: 4, ..state.identity().clone() }));
+    state.apply_changes(&older);
+    let ops = register(body.as_bytes(), "dc1", &state).unwrap();
+    assert!(matches!(&ops[..], [CatalogOp::PutNode(def)] if def.agent == before), "{ops:?}");
 }
 
 #[tokio::test]

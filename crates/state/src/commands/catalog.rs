@@ -77,9 +77,12 @@ fn put_node(change_set: &mut ChangeSet<'_>, def: &NodeDef) -> Result<(), Command
 fn check_not_removed(state: &State, def: &NodeDef) -> Result<(), CommandRejected> {
     let Some(id) = def.agent else { return Ok(()) };
     let is_removed = id.0 < state.identity.next_node && state.agent(id).is_none();
-    // The node of a replaced edge stays until its successor takes it, and clients may update it.
-    let has_node = state.nodes_of_agent(id).next().is_some();
-    if is_removed && !has_node && state.identity.level >= REMOVED_MEMBER_LEVEL {
+    // The node of a replaced edge stays until its successor takes it. A client's update names that
+    // edge if its agent has not seen this feature level yet.
+    if is_removed
+        && state.identity.level >= REMOVED_MEMBER_LEVEL
+        && state.nodes_of_agent(id).next().is_none()
+    {
         return Err(CommandRejected::NoMember(id));
     }
     Ok(())
