@@ -410,15 +410,17 @@ fn a_server_with_a_rolled_back_log_detects_it_and_rejoins_as_a_new_one() {
 }
 
 #[test]
-fn a_server_that_lists_only_itself_warns_once_it_has_peers() {
-    let spec = AgentSpec::server("first");
-    let join = vec![spec.loopback.peer()];
-    let first = Agent::start(spec.joining(join.clone()));
+fn a_server_that_lists_no_other_server_warns_once_it_has_peers() {
     let warns = |agent: &Agent| {
-        remora_testkit::run_ok(agent, "remora status").contains("lists only this server")
+        remora_testkit::run_ok(agent, "remora status").contains("lists no other server")
     };
-    assert!(!warns(&first));
-    let second = Agent::start(AgentSpec::server("second").joining(join));
-    eventually("the first warns", TIMEOUT, || warns(&first).then_some(()).ok_or(String::new()));
-    assert!(!warns(&second));
+    for lists_itself in [true, false] {
+        let spec = AgentSpec::server("first");
+        let join = vec![spec.loopback.peer()];
+        let first = Agent::start(if lists_itself { spec.joining(join.clone()) } else { spec });
+        assert!(!warns(&first));
+        let second = Agent::start(AgentSpec::server("second").joining(join));
+        eventually("the warning", TIMEOUT, || warns(&first).then_some(()).ok_or(String::new()));
+        assert!(!warns(&second));
+    }
 }

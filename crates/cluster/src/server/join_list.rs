@@ -13,8 +13,8 @@ use crate::membership::bootstrap_expect::Discovered;
 use crate::membership::discovery::discover;
 
 const SUBJECT: &str = "cluster/join_list";
-const ONLY_ITSELF: &str = "cluster.join lists only this server, which would bootstrap another \
-                           cluster after the loss of its data: list all servers";
+const NO_OTHER_SERVER: &str = "cluster.join lists no other server, so this one would bootstrap \
+                               another cluster after the loss of its data: list all servers";
 /// A name in the list may get further addresses.
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -26,17 +26,9 @@ pub async fn check(server: Arc<Server>, join: Vec<String>, status_board: StatusB
             status_board.clear(SUBJECT);
             members.changed().await;
         }
-        // Without the setting, the operator has asked for a bootstrap, so it is no fault.
-        if join.is_empty() {
-            tracing::warn!(
-                "set cluster.join now: without it, this server bootstraps another cluster after the \
-                 loss of its data"
-            );
-            return;
-        }
         let found = discover(&server.pool, &join, &server.peer_info()).await;
         if found.iter().all(|agent| *agent == Discovered::Myself) {
-            status_board.set(SUBJECT, Level::Warning, ONLY_ITSELF);
+            status_board.set(SUBJECT, Level::Warning, NO_OTHER_SERVER);
         } else {
             status_board.clear(SUBJECT);
         }
