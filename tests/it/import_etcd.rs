@@ -237,11 +237,13 @@ fn a_rollback_changes_nothing_in_another_etcd_or_one_that_refuses_a_value() {
     );
     assert_refused("key large");
     drop(etcd);
-    for (flags, key) in
-        [("--data-dir other --initial-cluster-token other", "b"), ("--data-dir twin", "c")]
-    {
+    for (flags, keys) in [
+        ("--data-dir other --initial-cluster-token other", "a b"),
+        ("--data-dir twin", "a c"),
+        ("--data-dir later-twin", "a c a"),
+    ] {
         let _other = start_etcd(&agent, &url, flags);
-        run_ok(&agent, &format!("{old} put a 1 && {old} put {key} 1"));
+        run_ok(&agent, &format!("set -e; for key in {keys}; do {old} put $key 1; done"));
         assert_refused("no record of an import from this etcd");
     }
 }

@@ -69,10 +69,14 @@ pub async fn roll_back(args: &Options<'_>, consul: &Consul, target: &Target<'_>)
     let (_, scope) = inspect(args, consul, target, &mut Report::default()).await?;
     let identity = target.identity().await?;
     let mut origins = Origins::load(args.state, &identity.cluster)?;
-    origins.baseline.take_if(|baseline| baseline.history != identity.history);
+    if let Some(baseline) = &origins.baseline
+        && (baseline.history != identity.history || !baseline.is_of(consul).await?)
+    {
+        origins.baseline = None;
+    }
     if origins.baseline.is_none() && !args.force {
         return Err(usage(
-            "no complete import of keys into this cluster is recorded (see --state), or it was \
+            "no complete import of keys from this Consul is recorded (see --state), or Remora was \
              restored since; --force replaces Consul's keys anyway",
         ));
     }
@@ -148,7 +152,8 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
     target.console.note("copying");
     let rejections = acl::apply(target, &acls, &mut origins).await?;
     keys::apply(target, &keys.changes).await?;
-    origins.baseline = Some(Baseline { history, digests: follow::digests(&keys.source.keys) });
+    let digests = follow::digests(&keys.source.keys);
+    origins.baseline = Some(Baseline::new(consul, history, digests).await?);
     origins.save()?;
     catalog::apply(target, &nodes, &mut report).await?;
     let checkpoint = follower.as_ref().map(|it| it.record(&keys, nodes)).transpose()?;

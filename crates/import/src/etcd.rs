@@ -73,7 +73,7 @@ pub async fn import(
     let leaves_catalog_open = !is_etcd_open && stays_open(&api).await?;
     // A server that reports no feature level rejects the parameter.
     if api.acl_settings().await?.feature_level.is_some() {
-        params.source = member.source_digest(&snapshot.keys).await?;
+        params.source = member.source_digest(&snapshot, snapshot.revision).await?;
     }
     let summary = upload(&api, snapshot, params, console).await?;
     let mut report = describe(&summary);

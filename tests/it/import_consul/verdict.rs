@@ -190,6 +190,19 @@ fn a_rollback_makes_consuls_keys_equal_and_names_the_rest() {
 }
 
 #[test]
+fn a_rollback_changes_nothing_in_another_consul() {
+    let setup = Setup::new();
+    let consul = setup.start_consul();
+    import(&setup, &[]).unwrap();
+    put(&setup.remora, "/v1/kv/new", "1");
+    import(&setup, &["--roll-back", "--dry-run"]).unwrap();
+    drop(consul);
+    let _other = setup.start_consul();
+    assert_has(&import(&setup, &["--roll-back"]).unwrap_err(), &["no complete import"]);
+    assert_eq!(setup.consul.get("/v1/kv/new").unwrap().status, 404);
+}
+
+#[test]
 fn a_rollback_needs_every_right_and_a_follower_that_has_ended() {
     let setup = Setup::new();
     let _consul = setup.start_consul();

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
+use super::client::Consul;
 use super::items::Item;
 use super::state_file;
 
@@ -39,6 +41,29 @@ pub(super) struct Baseline {
     /// The id of Remora's history at that time.
     pub(super) history: String,
     pub(super) digests: BTreeMap<String, u64>,
+    /// The node ids of Consul's servers. Consul has no id of a cluster.
+    #[serde(default)]
+    servers: BTreeSet<String>,
+}
+
+impl Baseline {
+    pub(super) async fn new(
+        consul: &Consul,
+        history: String,
+        digests: BTreeMap<String, u64>,
+    ) -> Result<Baseline> {
+        Ok(Baseline { history, digests, servers: read_servers(consul).await? })
+    }
+
+    /// Returns whether one of the recorded servers still belongs to this Consul.
+    pub(super) async fn is_of(&self, consul: &Consul) -> Result<bool> {
+        Ok(!self.servers.is_disjoint(&read_servers(consul).await?))
+    }
+}
+
+async fn read_servers(consul: &Consul) -> Result<BTreeSet<String>> {
+    let (servers, _) = consul.get::<Vec<Value>>("/v1/catalog/service/consul?consistent").await?;
+    Ok(servers.iter().filter_map(|server| server["ID"].as_str()).map(str::to_owned).collect())
 }
 
 fn name(item: &Item) -> String {
@@ -48,7 +73,7 @@ fn name(item: &Item) -> String {
 fn version(item: &Item) -> Vec<u8> {
     let mut body = item.linked_by_id();
     body.remove("SecretID");
-    Sha256::digest(serde_json::Value::from(body).to_string()).into_iter().take(8).collect()
+    Sha256::digest(Value::from(body).to_string()).into_iter().take(8).collect()
 }
 
 impl Origins {

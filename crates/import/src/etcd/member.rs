@@ -8,8 +8,8 @@ use http::HeaderValue;
 
 use remora_client::Call;
 use remora_etcd_proto::{
-    AuthStatusRequest, AuthenticateRequest, KeyValue, RangeRequest, ResponseHeader,
-    SnapshotRequest, SnapshotResponse,
+    AuthStatusRequest, AuthenticateRequest, RangeRequest, ResponseHeader, SnapshotRequest,
+    SnapshotResponse,
 };
 use remora_model::limits;
 use remora_state::BackupReader;
@@ -21,9 +21,6 @@ use super::grpc::{self, Channel};
 use super::snapshot::Snapshot;
 use super::{Connection, Login, spool_file};
 use crate::Console;
-
-/// The part of [`Member::source_digest`] that no write changes.
-pub(super) const CLUSTER_BITS: u32 = 0xffff;
 
 /// The number of bytes that is enough for the head of a backup.
 const BACKUP_START: u64 = 4096;
@@ -88,11 +85,10 @@ impl Member<'_> {
         Ok(self.read_header().await?.revision)
     }
 
-    /// Returns a digest of the cluster's id, which is itself a hash, and of the names of its keys.
-    pub(super) async fn source_digest(&self, keys: &[KeyValue]) -> Result<u32> {
-        let names = keys.iter().map(|entry| crc32fast::hash(&entry.key)).fold(0, u32::wrapping_add);
-        let cluster = self.read_header().await?.cluster_id as u32;
-        Ok((cluster & CLUSTER_BITS) | (names & !CLUSTER_BITS))
+    /// Returns a digest of the cluster's id, which is itself a hash, and of its keys at `revision`.
+    /// The id is not enough: etcd derives it from its flags, so all with the default flags share one.
+    pub(super) async fn source_digest(&self, snapshot: &Snapshot, revision: i64) -> Result<u32> {
+        Ok(self.read_header().await?.cluster_id as u32 ^ snapshot.digest_at(revision))
     }
 
     async fn read_header(&self) -> Result<ResponseHeader> {

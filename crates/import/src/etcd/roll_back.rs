@@ -1,6 +1,5 @@
 //! Makes etcd's keys equal to Remora's, with their leases.
 
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
@@ -15,7 +14,7 @@ use remora_etcd_proto::{self as pb, KeyValue};
 use remora_text::units::count;
 
 use super::compare::{Side, diff_accounts, key_name};
-use super::member::{CLUSTER_BITS, Member, fetch_snapshot};
+use super::member::{Member, fetch_snapshot};
 use super::{Connection, use_login};
 use crate::report::{Report, omitted};
 use crate::{Console, check_rollback, usage};
@@ -40,15 +39,10 @@ pub async fn roll_back(
     let ours = read(&api).await?;
     let AgentStatus { revision, imported_revision, imported_source, .. } =
         api.status().await?.value;
-    let source = member.source_digest(&snapshot.keys).await?;
+    let source = member.source_digest(&snapshot, imported_revision.unwrap_or_default()).await?;
+    let imported = imported_revision
+        .filter(|imported| *imported <= snapshot.revision && imported_source == Some(source));
     let theirs = by_name(snapshot.keys);
-    let imported = imported_revision.filter(|imported| match imported.cmp(&snapshot.revision) {
-        Ordering::Equal => imported_source == Some(source),
-        Ordering::Less => {
-            imported_source.is_some_and(|it| it & CLUSTER_BITS == source & CLUSTER_BITS)
-        }
-        Ordering::Greater => false,
-    });
     match imported.filter(|imported| is_source(&theirs, &ours, *imported)) {
         Some(imported) => {
             check_rollback("etcd", later_writes(&theirs, &ours, imported), params.force)?
@@ -142,8 +136,7 @@ pub async fn roll_back(
     Ok(report)
 }
 
-/// Returns whether Remora's keys can stem from etcd's at the revision `imported`. The id of a
-/// cluster is not enough: etcd derives it from its flags, so all with the default flags share one.
+/// Returns whether Remora's keys can stem from etcd's at the revision `imported`.
 fn is_source(theirs: &Keys, ours: &Keys, imported: i64) -> bool {
     let mut has_shared = theirs.is_empty();
     for (entry, own) in theirs.values().filter_map(|entry| Some((entry, ours.get(&entry.key)?))) {

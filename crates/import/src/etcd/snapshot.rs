@@ -31,6 +31,9 @@ pub struct Snapshot {
     pub auth_enabled: bool,
     /// Increases with every change of users, passwords and roles.
     pub(super) auth_revision: u64,
+    /// Each change that is not compacted, oldest first: its revision, its key, and the key's digest
+    /// from then on.
+    pub(super) history: Vec<(i64, Bytes, u32)>,
 }
 
 /// etcd's `leasepb.Lease`.
@@ -97,6 +100,14 @@ impl Snapshot {
         Ok(snapshot)
     }
 
+    /// Returns a digest of the names and revisions that the keys had at `revision`. Keys with a lease
+    /// are left out, so that it outlasts their expiry and a compaction.
+    pub(super) fn digest_at(&self, revision: i64) -> u32 {
+        let changes = self.history.iter().take_while(|(at, ..)| *at <= revision);
+        let keys: BTreeMap<_, _> = changes.map(|(_, key, digest)| (key, *digest)).collect();
+        keys.into_values().fold(0, u32::wrapping_add)
+    }
+
     fn add(
         &mut self,
         bucket: &str,
@@ -109,6 +120,13 @@ impl Snapshot {
                 let (revision, is_deletion) = parse_revision(key)?;
                 let entry: KeyValue = decode(value)?;
                 self.revision = self.revision.max(revision);
+                let is_permanent = !is_deletion && entry.lease == 0;
+                let digest = crc32fast::hash(&[&entry.key, &key[..size_of::<i64>()]].concat());
+                self.history.push((
+                    revision,
+                    entry.key.clone(),
+                    if is_permanent { digest } else { 0 },
+                ));
                 if is_deletion {
                     keys.remove(&entry.key);
                 } else if entry.mod_revision == revision {

@@ -81,7 +81,7 @@ pub(super) async fn compare_keys(
     checkpoint.misses = misses;
     if is_equal {
         checkpoint.history.clone_from(&history);
-        origins.baseline = Some(Baseline { history, digests: in_consul });
+        origins.baseline = Some(Baseline::new(rounds.consul, history, in_consul).await?);
     }
     checkpoint.save(rounds.path)?;
     origins.save()

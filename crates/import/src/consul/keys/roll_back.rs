@@ -67,7 +67,7 @@ pub(in crate::consul) async fn roll_back(
     }
     if last.changes.is_empty() && last.locked.is_empty() {
         let history = target.identity().await?.history;
-        origins.baseline = Some(Baseline { history, digests: digests(&last.source.keys) });
+        origins.baseline = Some(Baseline::new(consul, history, digests(&last.source.keys)).await?);
         origins.save()?;
     }
     Ok(())
