@@ -86,6 +86,7 @@ fn a_bad_config_is_refused_with_the_line_and_the_key() {
         ("node: 'a b'\n", &["remora.yaml:1:", "node", "' '"]),
         ("upstreams: [{ service: x, listen: nowhere }]\n", &["upstreams[0].listen", "nowhere"]),
         ("http: { listen: [\"0.0.0.0:8500\"] }\n", &["http.listen", "http.insecure"]),
+        ("http: { metrics_listen: ['*:8502'] }\n", &["http.metrics_listen", "http.insecure"]),
         ("http: { listen: [\"https://0.0.0.0:1\"] }\n", &["http.listen[0]", "needs http.tls"]),
         ("http: { tls: { cert: a, key: b } }\n", &["http.tls", "https://"]),
         (

@@ -13,6 +13,7 @@
 {{- if $v.tls.clientAuth -}}
   {{- $_ := set $http.tls "client_ca" "/etc/remora-secrets/ca.crt" -}}
   {{- $_ := set $http "metrics_listen" (list "*:8502") -}}
+  {{- $_ := set $http "insecure" true -}}
 {{- end -}}
 {{- $config := dict
   "data_dir" "/var/lib/remora"

@@ -30,8 +30,11 @@ pub(super) fn check(
     upstreams: &[UpstreamSection],
 ) -> Result<(), ConfigError> {
     let listen = addresses(section);
-    for (i, listen) in listen.iter().enumerate() {
-        let key = format!("http.listen[{i}]");
+    let apis = listen.iter().enumerate().map(|(i, it)| (format!("http.listen[{i}]"), it));
+    let metrics = section.metrics_listen.iter().enumerate();
+    for (key, listen) in
+        apis.chain(metrics.map(|(i, it)| (format!("http.metrics_listen[{i}]"), it)))
+    {
         match listen {
             HttpListen::Plain(addr) => {
                 let allow = "https:// with http.tls secures it, `http.insecure: true` allows it";
@@ -52,9 +55,6 @@ pub(super) fn check(
     {
         let message = "https:// needs http.tls: { cert: FILE, key: FILE }";
         return Err(ConfigError::setting(format!("upstreams[{i}].listen"), message));
-    }
-    if section.tls.is_none() && section.metrics_listen.iter().any(is_secure) {
-        return Err(ConfigError::setting("http.metrics_listen", "https:// needs http.tls"));
     }
     let is_used =
         secure_upstream.is_some() || listen.iter().chain(&section.metrics_listen).any(is_secure);

@@ -78,10 +78,8 @@ pub(super) fn section(settings: &Settings, warnings: &mut Vec<String>) -> Result
     let urls = urls.into_iter().map(|url| ("--listen-client-urls", url));
     let http_urls = http_urls.into_iter().map(|url| ("--listen-client-http-urls", url));
     let mut listen = Vec::new();
-    let mut insecure = false;
     for (flag, url) in urls.chain(http_urls) {
         let listener = listener(flag, url)?;
-        insecure |= matches!(listener.parse(), Ok(HttpListen::Plain(addr)) if !remora_net::is_loopback(addr));
         if !listen.contains(&listener) {
             listen.push(listener);
         }
@@ -89,6 +87,9 @@ pub(super) fn section(settings: &Settings, warnings: &mut Vec<String>) -> Result
     let metrics = settings.list("listen-metrics-urls").into_iter();
     let metrics: Vec<_> =
         metrics.map(|url| listener("--listen-metrics-urls", url)).collect::<Result<_>>()?;
+    let insecure = listen.iter().chain(&metrics).any(|listener| {
+        matches!(listener.parse(), Ok(HttpListen::Plain(addr)) if !remora_net::is_loopback(addr))
+    });
     let tls = if listen.iter().chain(&metrics).any(|listener| listener.starts_with("https://")) {
         tls(settings)?
     } else {
