@@ -42,6 +42,7 @@ use remora_registration::{Registration, is_drained};
 use remora_telemetry::{Logs, Metrics, flush_outputs, register_output_metrics};
 
 use app::{ForwardedSignals, Listing};
+use control_loop::{app_port_warning, report_app_port};
 use frontends::Frontends;
 use insecure_listeners::InsecureListeners;
 use kubernetes_sync::KubernetesSync;
@@ -159,6 +160,7 @@ impl Agent {
     async fn build(mut resolved: Resolved) -> Result<Agent> {
         let core = TaskContext::default();
         let frontends = core.child();
+        report_app_port(&core.status_board, app_port_warning(&resolved));
         let metrics = Metrics::default();
         register_output_metrics(&metrics);
         let (traces, tracer) = TraceExporter::start(resolved.traces, &metrics)?;

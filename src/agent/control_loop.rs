@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::Result;
 
 use remora_cluster::OwnToken;
-use remora_config::{Advertise, ConfigError, File, Flags, Origin};
-use remora_lifecycle::{ControlRequest, Gate, Level, Signal, TaskContext};
+use remora_config::{Advertise, ConfigError, File, Flags, Origin, Resolved};
+use remora_lifecycle::{ControlRequest, Gate, Level, Signal, StatusBoard, TaskContext};
 use remora_registration::TlsTable;
 
 use super::Agent;
@@ -14,6 +14,7 @@ use super::config_watch::ConfigWatch;
 use super::signals::Signals;
 
 const SUBJECT: &str = "config";
+const APP_PORT: &str = "config/app_port";
 
 /// The config that the agent was started with, and where it came from. The default is for an agent
 /// whose reload does nothing.
@@ -30,6 +31,19 @@ pub struct ConfigSource {
 fn log_warnings(file: &File) {
     for warning in &file.warnings {
         tracing::warn!("{warning}");
+    }
+}
+
+/// Returns the warning of a sidecar that has taken its app's port.
+pub(super) fn app_port_warning(config: &Resolved) -> Option<String> {
+    let error = remora_config::check_app_ports(config).err().filter(|_| config.sidecar)?;
+    Some(format!("a check passes without its app: {error}"))
+}
+
+pub(super) fn report_app_port(board: &StatusBoard, warning: Option<String>) {
+    match warning {
+        Some(text) => board.set(APP_PORT, Level::Warning, text),
+        None => board.clear(APP_PORT),
     }
 }
 
@@ -168,6 +182,7 @@ impl Agent {
             remora_config::resolve(file.clone(), &flags).map_err(|error| error.to_string())?;
         // The steps that can fail without having changed anything come first.
         remora_files::check(&resolved.files).map_err(|error| error.to_string())?;
+        let port_warning = app_port_warning(&resolved);
         let upstreams = self.upstreams.bind(resolved.proxy).map_err(|error| error.to_string())?;
         let remora_registration::Config { services, checks, check_tls, .. } = resolved.registration;
         // First, because a new check is probed at once.
@@ -179,6 +194,7 @@ impl Agent {
         }
         self.upstreams.apply(upstreams);
         self.listeners.publish(&self.upstreams);
+        report_app_port(&self.core.status_board, port_warning);
         self.files.update(&resolved.files).await.map_err(|error| error.to_string())?;
         for kind in [OwnToken::Default, OwnToken::Dns] {
             if let Some(token) = resolved.cluster.own.get(kind) {

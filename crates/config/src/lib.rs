@@ -43,6 +43,7 @@ pub use host::check_host;
 pub use kubernetes::LoginSection;
 pub use listeners::is_host;
 pub use load::{Origin, load, parse};
+pub use ports::check_app_ports;
 pub use resolve::{Flags, resolve};
 pub use resolved::{HttpConfig, Resolved};
 pub use run::RunSection;

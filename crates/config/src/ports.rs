@@ -15,6 +15,14 @@ use super::value_types::HttpListen;
 type NamedListener = (String, SocketAddr);
 
 pub(super) fn check_conflicts(config: &Resolved) -> Result<(), ConfigError> {
+    // Released sidecars with a join token start with such a config, so they only warn.
+    if config.cluster.login.is_some() {
+        check_app_ports(config)?;
+    }
+    find(listeners(config))
+}
+
+fn listeners(config: &Resolved) -> Vec<NamedListener> {
     let http = [("listen", &config.http.listen), ("metrics_listen", &config.http.metrics_listen)];
     let http = http.into_iter().flat_map(|(key, all)| {
         let addrs = all.iter().map(HttpListen::addr).enumerate();
@@ -29,17 +37,13 @@ pub(super) fn check_conflicts(config: &Resolved) -> Result<(), ConfigError> {
     // An edge listens there only until it knows its role.
     let serves = config.cluster.join.is_empty() || config.cluster.role == ConfiguredRole::Server;
     let own = serves.then(|| ("cluster.bind".to_owned(), config.cluster.bind));
-    let listeners: Vec<_> = own.into_iter().chain(http).chain(dns).chain(upstreams).collect();
-    // Released sidecars with a join token start with such a config, so they still must.
-    if config.cluster.login.is_some() {
-        check_app_ports(config, &listeners)?;
-    }
-    find(listeners)
+    own.into_iter().chain(http).chain(dns).chain(upstreams).collect()
 }
 
 /// An app whose port its sidecar has taken cannot start, and its check would pass at the sidecar.
 /// A listener beyond loopback is exempt, because it may itself be the service.
-fn check_app_ports(config: &Resolved, listeners: &[NamedListener]) -> Result<(), ConfigError> {
+pub fn check_app_ports(config: &Resolved) -> Result<(), ConfigError> {
+    let listeners = listeners(config);
     for (service, checks) in &config.registration.services {
         let probed = checks.iter().filter_map(probed_address);
         for addr in probed.filter(|it| it.ip().is_loopback() && has_port(service, it.port())) {
@@ -117,6 +121,7 @@ mod tests {
             let mut config = crate::resolve(file, &Flags::default()).unwrap();
             config.sidecar = true;
             assert!(check_conflicts(&config).is_ok(), "{text}");
+            assert_eq!(check_app_ports(&config).is_err(), is_refused, "{text}");
             config.cluster.login = Some(JoinLogin {
                 method: "m".into(),
                 jwt_file: "jwt".into(),
