@@ -82,10 +82,6 @@ impl State {
         self.member_policies.get(&id)
     }
 
-    pub fn has_members_with_policies(&self) -> bool {
-        !self.member_policies.is_empty()
-    }
-
     /// Returns the policies of a join token, if it has any and this is a server's state.
     pub fn token_policies(&self, id: TokenId) -> Option<&Arc<[AclId]>> {
         self.token_policies.get(&id)

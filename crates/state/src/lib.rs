@@ -246,6 +246,11 @@ impl State {
         self.revision
     }
 
+    /// Returns false until the first write of a key, or a restore. Every view knows this.
+    pub fn has_data(&self) -> bool {
+        self.revision > 1
+    }
+
     /// Returns the cluster's id, lineage and settings.
     pub fn identity(&self) -> &Identity {
         &self.identity

@@ -156,21 +156,32 @@ fn sidecars_rejoin_a_reinstalled_cluster_once_it_is_restored() {
 }
 
 #[test]
-fn a_sidecar_that_reads_no_keys_waits_for_the_restore_like_the_others() {
-    let mut setup = Setup::new();
-    let flags = ("--service=web:1", "--service=client:1");
-    let sidecar = setup.sidecar(&setup.jwt(("web", "client")), flags);
-    eventually("the join", TIMEOUT, || match setup.remora("services") {
-        services if services.contains("client") => Ok(()),
-        _ => Err(sidecar.log()),
-    });
-    setup.server.kill();
-    fs::remove_dir_all(setup.server.path("data")).unwrap();
-    setup.server.start_again();
-    setup.remora(LOGIN);
-    sidecar.wait_for_log("it lacks data");
-    setup.remora("kv put any key");
-    sidecar.wait_for_log("were reinstalled");
+fn a_sidecar_that_reads_no_keys_waits_for_a_restore_only_if_the_cluster_had_keys() {
+    for has_keys in [true, false] {
+        let mut setup = Setup::new();
+        let flags = ("--service=web:1", "--service=client:1");
+        let sidecar = setup.sidecar(&setup.jwt(("web", "client")), flags);
+        eventually("the join", TIMEOUT, || match setup.remora("services") {
+            services if services.contains("client") => Ok(()),
+            _ => Err(sidecar.log()),
+        });
+        if has_keys {
+            setup.remora("kv put any key");
+            eventually("the revision", TIMEOUT, || {
+                let status = sidecar.client().get("/status").unwrap().json();
+                (status["revision"] == 2).then_some(()).ok_or(status.to_string())
+            });
+        }
+        setup.server.kill();
+        fs::remove_dir_all(setup.server.path("data")).unwrap();
+        setup.server.start_again();
+        setup.remora(LOGIN);
+        if has_keys {
+            sidecar.wait_for_log("it lacks data");
+            setup.remora("kv put any key");
+        }
+        sidecar.wait_for_log("were reinstalled");
+    }
 }
 
 #[test]

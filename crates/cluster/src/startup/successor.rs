@@ -56,7 +56,8 @@ pub async fn wait_for_successor(
         let ask = |addr| check_join(&credentials, &pool, addr, &admission);
         let why = match ask_servers(&pool, &empty, &config.join, ask).await {
             Ok(new) => {
-                let old = JoinPreview::of_edge(&cluster.snapshot(), cluster.cluster_status().id);
+                let state = cluster.snapshot();
+                let old = JoinPreview::new(&state, state.policies_of(cluster.cluster_status().id));
                 let since = first_seen.entry(new.cluster).or_insert_with(Instant::now);
                 let may_wait = since.elapsed() < RESTORE_TIMEOUT;
                 let Some(lost) = new.lacks(&old).filter(|_| may_wait) else {

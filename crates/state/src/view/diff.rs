@@ -80,7 +80,9 @@ impl<'a> StateDiff<'a> {
             let mut agents = [self.old, self.new].into_iter().filter_map(|it| it.agent_named(name));
             agents.any(|agent| agent.role != Role::Edge)
         };
-        !self.common.is_empty() || self.changed_nodes().any(is_upstream)
+        !self.common.is_empty()
+            || self.old.has_data() != self.new.has_data()
+            || self.changed_nodes().any(is_upstream)
     }
 
     /// Returns whether a changed row is visible with these permissions.

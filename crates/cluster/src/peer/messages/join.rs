@@ -89,18 +89,8 @@ impl JoinPreview {
             ids.filter_map(|id| state.acl().policy(*id)).filter(|it| !it.text.is_empty());
         // An earlier restore may have appended the id.
         let policies = policies.map(|it| it.name.trim_end_matches(&format!("-{}", it.id)).into());
-        let has_data = state.revision() > State::default().revision();
+        let has_data = state.has_data();
         JoinPreview { cluster: state.identity().cluster, has_data, policies: policies.collect() }
-    }
-
-    /// Returns what the edge `id` has now.
-    ///
-    /// All edges must agree whether a restore is due, or some would join before the services that
-    /// they call. One with policies cannot see whether there are keys, so policies count as data.
-    pub fn of_edge(state: &State, id: NodeId) -> JoinPreview {
-        let mut preview = JoinPreview::new(state, state.policies_of(id));
-        preview.has_data |= state.has_members_with_policies();
-        preview
     }
 
     /// Names something that `old` has, and this lacks.
