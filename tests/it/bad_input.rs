@@ -65,7 +65,7 @@ fn check_config_needs_no_default_route() {
 
 #[test]
 fn a_bad_config_is_refused_with_the_line_and_the_key() {
-    let cases: [(&str, &[&str]); 17] = [
+    let cases: [(&str, &[&str]); 18] = [
         ("nodee: x\n", &["remora.yaml:1:", "nodee"]),
         ("node: a\ndns:\n  listn: []\n", &["remora.yaml:3:", "listn"]),
         ("services:\n  - name: web\n    port: eighty\n", &["remora.yaml:3:", "services[0].port"]),
