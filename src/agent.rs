@@ -36,6 +36,7 @@ use remora_kubernetes::ApiServer;
 use remora_lifecycle::{
     AgentControl, Gate, PendingRequest, Signal, TaskContext, process, run_blocking,
 };
+use remora_link::Links;
 use remora_model::Source;
 use remora_proxy::{Listen, Proxy};
 use remora_registration::{Registration, is_drained};
@@ -82,6 +83,7 @@ pub struct Agent {
     upstreams: Proxy,
     sockets: remora_net::SocketStore,
     files: Files,
+    links: Links,
     listeners: ListenerStatus,
     traces: TraceExporter,
     unit_state: UnitState,
@@ -196,6 +198,9 @@ impl Agent {
             // This thread may block. A timer would panic if a signal ended the runtime.
             std::thread::sleep(REJOIN_PAUSE);
         }
+        let links = Links::default();
+        links.configure(resolved.links);
+        links.start(&cluster, &frontends, &metrics);
         let dns =
             remora_dns::start(resolved.dns, cluster.clone(), frontends.clone(), &metrics).await?;
         let upstreams =
@@ -235,6 +240,7 @@ impl Agent {
         let handles = remora_consul::Handles {
             cluster: cluster.clone(),
             forwarder,
+            links: links.clone(),
             registration: registration.clone(),
             requests,
             metrics,
@@ -257,6 +263,7 @@ impl Agent {
             upstreams,
             sockets,
             files,
+            links,
             listeners,
             traces,
             control_requests,

@@ -39,6 +39,7 @@ NAMES = [
     "edges",
     "views",
     "files",
+    "datacenters",
 ]
 MODULES = {name: importlib.import_module(f"benchmarks.suites.{name}") for name in NAMES}
 SUITES: dict[str, Suite] = {name: module.SUITE for name, module in MODULES.items()}

@@ -192,6 +192,7 @@ impl Agent {
             self.registration.check_tls().replace(&former_tls);
             return Err(error.to_string());
         }
+        self.links.configure(resolved.links);
         self.upstreams.apply(upstreams);
         self.listeners.publish(&self.upstreams);
         report_app_port(&self.core.status_board, port_warning);
@@ -234,7 +235,7 @@ fn keys_changed(old: &File, new: &File) -> Vec<&'static str> {
         node, node_id, data_dir, datacenter, meta, locality, role, cluster, limits, sessions, acl,
         etcd, http, dns, traces, exec_checks, kubernetes_sync, run;
         reloaded: services, checks, check_tls, service_dir, upstreams, templates, files, reloads,
-        warnings
+        datacenters, translate_wan_addrs, warnings
     );
     keys.into_iter().filter(|(_, changed)| *changed).map(|(key, _)| key).collect()
 }

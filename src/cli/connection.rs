@@ -42,6 +42,9 @@ pub(in crate::cli) struct ApiArgs {
     /// File with that token [env: REMORA_TOKEN_FILE, then CONSUL_HTTP_TOKEN_FILE]
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
+    /// Linked datacenter whose services, keys or ACLs to use [default: the agent's own]
+    #[arg(long, value_name = "NAME")]
+    datacenter: Option<String>,
 }
 
 /// Returns an environment variable without surrounding space and quotes. An empty one counts as
@@ -109,6 +112,7 @@ impl ApiArgs {
             endpoint: parse_endpoint(&address, ssl).map_err(|why| CliError::usage(anyhow!(why)))?,
             tls: files.config().map_err(CliError::usage)?,
             authorization: token.as_ref().map(Token::header).transpose()?,
+            datacenter: self.datacenter.clone().filter(|name| !name.is_empty()),
             explain_referral: |agent, server| {
                 referral::explain(agent, server, &translated_arguments())
             },
@@ -118,7 +122,11 @@ impl ApiArgs {
 
     /// Returns the given flags as arguments, for a child process that connects to the same agent.
     pub(in crate::cli) fn arguments(&self) -> Vec<OsString> {
-        let texts = [("--http-addr", &self.http_addr), ("--token", &self.token)];
+        let texts = [
+            ("--http-addr", &self.http_addr),
+            ("--token", &self.token),
+            ("--datacenter", &self.datacenter),
+        ];
         let texts = texts.map(|(flag, value)| (flag, value.as_ref().map(OsString::from)));
         let files = [
             ("--ca-file", &self.ca_file),

@@ -18,6 +18,7 @@ mod commands;
 mod consul_commands;
 mod consul_snapshots;
 mod current_consul;
+mod datacenters;
 mod definitions;
 mod discovery;
 mod dns;

@@ -109,6 +109,7 @@ impl Agent {
         let forwarder = Forwarder::new(&cluster, &context);
         let handles = remora_consul::Handles {
             forwarder: forwarder.clone(),
+            links: remora_link::Links::default(),
             cluster: cluster.clone(),
             registration,
             requests: requests.clone(),

@@ -9,6 +9,7 @@ use remora_cluster::{Cluster, Config};
 use remora_forward::Forwarder;
 use remora_http::HttpMetrics;
 use remora_lifecycle::{AgentControl, TaskContext};
+use remora_link::{LinkConfig, Links};
 use remora_registration::Registration;
 use remora_telemetry::{Logs, Metrics};
 
@@ -19,6 +20,13 @@ pub const PRESENCE_TTL: Duration = Duration::from_secs(5);
 /// Time for open requests to end in a clean stop, and then for the cluster's tasks.
 const DRAIN: Duration = Duration::from_secs(10);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The settings of an agent for several datacenters.
+#[derive(Clone, Default)]
+pub struct Site {
+    pub datacenter: Option<&'static str>,
+    pub links: Vec<LinkConfig>,
+}
 
 /// The handles of a started agent.
 #[derive(Clone)]
@@ -36,6 +44,7 @@ impl Agent {
         core: TaskContext,
         metrics: &Metrics,
         port: &Port,
+        site: Site,
     ) -> Result<Agent, String> {
         let node = remora_registration::Config {
             node: config.name.clone(),
@@ -58,13 +67,16 @@ impl Agent {
             remora_registration::start(node, cluster.clone(), frontends.clone(), metrics)
                 .map_err(|error| error.to_string())?;
         let agent = Agent { cluster, registration, core, frontends };
-        let endpoint = agent.endpoint(metrics);
+        let endpoint = agent.endpoint(metrics, site);
         *port.lock().unwrap() = Some(endpoint);
         Ok(agent)
     }
 
-    fn endpoint(&self, metrics: &Metrics) -> Endpoint {
+    fn endpoint(&self, metrics: &Metrics, site: Site) -> Endpoint {
         let context = self.frontends.clone();
+        let links = Links::default();
+        links.configure(site.links);
+        links.start(&self.cluster, &context, metrics);
         let requests = HttpMetrics::new(metrics);
         let forwarder = Forwarder::new(&self.cluster, &context);
         let (etcd, _) = remora_etcd::routers(
@@ -78,6 +90,7 @@ impl Agent {
         let handles = remora_consul::Handles {
             cluster: self.cluster.clone(),
             forwarder,
+            links,
             registration: self.registration.clone(),
             requests,
             metrics: metrics.clone(),
@@ -87,7 +100,8 @@ impl Agent {
         };
         // Sessions have to expire within a run.
         let session_ttl_min = Duration::from_millis(100);
-        let config = remora_consul::Config { session_ttl_min, ..Default::default() };
+        let datacenter = site.datacenter.unwrap_or("dc1").to_owned();
+        let config = remora_consul::Config { datacenter, session_ttl_min, ..Default::default() };
         let router = remora_consul::router(config, handles).merge(etcd);
         Endpoint { runtime: Handle::current(), router, context }
     }

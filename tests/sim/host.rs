@@ -15,7 +15,7 @@ use remora_raft::{LogSizes, SimDisk};
 use remora_state::Settings;
 use remora_telemetry::Metrics;
 
-use super::agent::Agent;
+use super::agent::{Agent, Site};
 use super::api::Port;
 use super::clock::{self, Now, Wall, now};
 use super::net::{Net, dns_name};
@@ -41,6 +41,7 @@ pub struct Host {
     pub disk: SimDisk,
     pub wall: Wall,
     pub port: Port,
+    pub site: Site,
     net: Net,
     token: JoinToken,
     running: Option<Running>,
@@ -79,6 +80,7 @@ impl Host {
             disk,
             wall: Wall::default(),
             port: Port::default(),
+            site: Site::default(),
             net,
             token,
             running: None,
@@ -140,8 +142,9 @@ impl Host {
         };
         let slot: Arc<OnceLock<_>> = Arc::clone(&agent);
         let (own, registry, port) = (context.clone(), metrics.clone(), self.port.clone());
+        let site = self.site.clone();
         runtime.spawn(async move {
-            let _ = slot.set(Agent::start(config, own, &registry, &port).await);
+            let _ = slot.set(Agent::start(config, own, &registry, &port, site).await);
         });
         self.paused = false;
         let has_exited = Arc::default();

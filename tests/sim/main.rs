@@ -14,6 +14,7 @@ mod faults;
 mod full_disks;
 mod host;
 mod leases;
+mod links;
 mod lockers;
 mod net;
 mod openings;

@@ -112,6 +112,11 @@ impl World {
         world
     }
 
+    /// Creates another cluster of three servers, on a network of its own.
+    pub fn beside(&self) -> World {
+        World { now: self.now, ..World::new(Net::new(rng::random()), 3, false) }
+    }
+
     /// Resets this thread's random generator and clock, and returns a new network.
     fn reset(seed: u64) -> Net {
         rng::seed(seed);

@@ -72,10 +72,26 @@ pub struct AgentStatus {
     pub upstreams: Option<Vec<UpstreamInstance>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upstream_totals: Option<Vec<UpstreamTotal>>,
+    /// The links to other datacenters. Empty if the caller may not read this agent.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<LinkStatus>,
     /// The members that the caller may see.
     pub members: Vec<Member>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub board: Option<Vec<BoardEntry>>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkStatus {
+    pub datacenter: String,
+    /// `connecting`, `current`, `stale` or `expired`.
+    pub state: String,
+    /// The time for which the link has been failing.
+    pub age_ms: u64,
+    pub error: Option<String>,
+    /// The number of its services that this agent holds.
+    pub services: usize,
 }
 
 impl AgentStatus {

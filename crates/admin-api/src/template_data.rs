@@ -15,6 +15,9 @@ use remora_state::{CheckRow, InstanceKey, InstanceRow, KeyRow, Lock, NodeRow};
 pub struct TemplateAgent {
     pub node: String,
     pub datacenter: String,
+    /// The linked datacenters.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<Arc<str>>,
 }
 
 /// The response to one read. It has nothing that Consul's routes hide from the same caller.

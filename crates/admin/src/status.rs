@@ -8,7 +8,7 @@ use axum::extract::State;
 use http::Response;
 
 use remora_access::{RequiredPermission, Resource, Visibility};
-use remora_admin_api::{AgentStatus, BoardEntry, ListenerInfo, Member};
+use remora_admin_api::{AgentStatus, BoardEntry, LinkStatus, ListenerInfo, Member};
 use remora_cluster::{ClusterStatus, Credential, Liveness, RaftRole};
 use remora_lifecycle::{Gate, Level};
 use remora_model::{NodeId, Role};
@@ -71,9 +71,21 @@ pub(super) async fn read(parts: &AdminParts, credential: &Credential) -> AgentSt
         listeners: may_read_agent.then(|| listeners(parts, &status)),
         upstreams: may_read_agent.then(|| parts.frontends.upstreams()),
         upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),
+        links: if may_read_agent { links(&state) } else { Vec::new() },
         members: members.map(|member| describe(&state, &status, &liveness, member)).collect(),
         board: may_read_agent.then(|| status_board(parts)),
     }
+}
+
+fn links(state: &remora_state::State) -> Vec<LinkStatus> {
+    let links = state.links().into_iter().map(|(name, row)| LinkStatus {
+        datacenter: name.to_string(),
+        state: row.state().to_owned(),
+        age_ms: row.age().unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX),
+        error: row.error.as_ref().map(|error| error.text.clone()),
+        services: state.link_catalog(name).service_names().count(),
+    });
+    links.collect()
 }
 
 fn role_name(role: RaftRole) -> &'static str {

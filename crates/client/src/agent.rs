@@ -101,6 +101,7 @@ impl Client {
     pub async fn template_data(
         &self,
         subject: TemplateSubject<'_>,
+        datacenter: Option<&str>,
     ) -> Result<Listing<TemplateData>> {
         // Names are sent in the query, where no parser removes dots or slashes from them.
         let query = match subject {
@@ -110,7 +111,8 @@ impl Client {
             TemplateSubject::Services => "services".to_owned(),
             TemplateSubject::Nodes => "nodes".to_owned(),
         };
-        self.fetch(&format!("{TEMPLATE_DATA}?{query}")).await?.listing()
+        let datacenter = datacenter.map(|name| format!("&dc={}", escape(name))).unwrap_or_default();
+        self.fetch(&format!("{TEMPLATE_DATA}?{query}{datacenter}")).await?.listing()
     }
 
     async fn put(&self, path: &str) -> Result {

@@ -39,6 +39,10 @@ pub enum Error {
         count(.0.conflict_count, "conflict")
     )]
     Conflicts(Box<ImportSummary>),
+    #[error(
+        "this command cannot use --datacenter: select an agent of that datacenter with --http-addr"
+    )]
+    OnlyLocal,
     #[error("a key must not be empty")]
     EmptyKey,
     #[error("{0:?}: a key with a part . or .. cannot be named in a URL; use the etcd API for it")]
@@ -73,6 +77,7 @@ impl Error {
             Error::Rejected { status, .. } => status.is_server_error(),
             Error::Login(error) => error.is_transient(),
             Error::TooLarge { .. }
+            | Error::OnlyLocal
             | Error::Unexpected { .. }
             | Error::Conflicts(_)
             | Error::EmptyKey

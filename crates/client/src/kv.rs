@@ -101,6 +101,18 @@ impl Client {
         let path = format!("{}?{}", key_path(key)?, params.join("&"));
         self.send(Method::PUT, &path, value).await?.json()
     }
+
+    /// Returns false if the key is not at the revision `cas`.
+    pub async fn delete_key(&self, key: &str, cas: Option<u64>) -> Result<bool> {
+        let cas = cas.map(|revision| format!("?cas={revision}")).unwrap_or_default();
+        self.send(Method::DELETE, &format!("{}{cas}", key_path(key)?), Vec::new()).await?.json()
+    }
+
+    pub async fn delete_prefix(&self, prefix: &str) -> Result<bool> {
+        self.send(Method::DELETE, &format!("{}?recurse", prefix_path(prefix)?), Vec::new())
+            .await?
+            .json()
+    }
 }
 
 #[cfg(test)]

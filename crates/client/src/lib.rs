@@ -58,6 +58,9 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 /// Timeout of a request. It is longer than an agent waits for a leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The routes of the commands that work in another datacenter.
+const LINKED_ROUTES: [&str; 4] = ["/v1/kv/", "/v1/health/", "/v1/catalog/", "/v1/acl/"];
+
 /// Returns the message for a request that an edge or relay, at this address, has referred to a
 /// server.
 pub type ExplainReferral = fn(&str, &Referral) -> String;
@@ -73,6 +76,8 @@ pub struct Config {
     /// The header that carries the caller's token.
     pub authorization: Option<HeaderValue>,
     pub user: Option<UserLogin>,
+    /// The datacenter that requests are for. None: the agent's own.
+    pub datacenter: Option<String>,
     pub explain_referral: ExplainReferral,
 }
 
@@ -83,12 +88,13 @@ pub struct Client {
     /// True if requests that meet an overload or an election are repeated.
     pub retries: bool,
     user: Option<UserLogin>,
+    datacenter: Option<String>,
     explain_referral: ExplainReferral,
 }
 
 impl Client {
     pub fn new(config: Config) -> reqwest::Result<Client> {
-        let Config { endpoint, tls, authorization, user, explain_referral } = config;
+        let Config { endpoint, tls, authorization, user, datacenter, explain_referral } = config;
         let has_token = authorization.is_some();
         let headers = HeaderMap::from_iter(authorization.map(|value| (AUTHORIZATION, value)));
         let mut builder = reqwest::Client::builder()
@@ -107,8 +113,27 @@ impl Client {
             has_token,
             retries: false,
             user,
+            datacenter,
             explain_referral,
         })
+    }
+
+    pub fn datacenter(&self) -> Option<&str> {
+        self.datacenter.as_deref()
+    }
+
+    /// Adds the datacenter to a path. A route that would ignore it is an error, because the request
+    /// would read or change the agent's own datacenter instead.
+    fn in_datacenter(&self, path: &str) -> Result<String> {
+        // The local ACLs also apply to linked catalogs.
+        let Some(name) = self.datacenter().filter(|_| path != "/status/caller") else {
+            return Ok(path.to_owned());
+        };
+        if !LINKED_ROUTES.iter().any(|route| path.starts_with(route)) {
+            return Err(Error::OnlyLocal);
+        }
+        let separator = if path.contains('?') { '&' } else { '?' };
+        Ok(format!("{path}{separator}dc={}", escape(name)))
     }
 
     pub fn has_credentials(&self) -> bool {
@@ -196,6 +221,7 @@ mod tests {
             tls: ClientFiles::default().config().unwrap(),
             authorization: None,
             user: None,
+            datacenter: None,
             explain_referral: |_, _| String::new(),
         };
         let error = Client::new(config).unwrap().status().await.unwrap_err();

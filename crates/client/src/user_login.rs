@@ -38,6 +38,7 @@ impl Client {
 
     /// Begins a request with the client's credentials. `path` is already percent-encoded.
     pub(crate) async fn request(&self, method: Method, path: &str) -> Result<RequestBuilder> {
+        let path = self.in_datacenter(path)?;
         let request = self.http.request(method, format!("{}{path}", self.endpoint.base));
         Ok(match self.login_token().await.map_err(|error| Error::Login(error.into()))? {
             Some(token) => request.bearer_auth(token),

@@ -11,6 +11,8 @@
 //! 7. `dispatch`: serves other agents.
 //! 8. `handle`: serves the frontends, as [`Cluster`].
 //! 9. `startup`: builds all of the above, in [`start`].
+// The futures of the backend nest deeper than the default allows.
+#![recursion_limit = "256"]
 
 mod backend;
 mod dispatch;

@@ -8,11 +8,11 @@ use zeroize::Zeroizing;
 
 use remora_access::{AclCommand, DefaultPolicy};
 use remora_cluster::{ConfiguredAccess, OwnToken, OwnTokens};
-use remora_model::{bare, limits, without_line_end};
+use remora_model::{limits, without_line_end};
 
 use super::error::ConfigError;
 use super::schema::{AclSection, DefaultSetting, File};
-use super::token::{TokenSource, read};
+use super::token::{TokenSource, read, read_token};
 
 /// Returns the command that enables ACLs in a cluster that this agent bootstraps. Returns `None` if
 /// ACLs stay disabled.
@@ -52,7 +52,7 @@ pub(super) fn configured_access(file: &File) -> Result<ConfiguredAccess, ConfigE
 
 fn management_token(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
     let key = "acl.management_token_file";
-    let secret = Zeroizing::new(token(key, path)?);
+    let secret = Zeroizing::new(read_token(key, path)?);
     if secret.parse::<Hyphenated>().is_err() {
         return Err(ConfigError::setting(key, format!("{}: expected a UUID", path.display())));
     }
@@ -78,20 +78,10 @@ pub fn own_tokens(file: &File) -> Result<OwnTokens, ConfigError> {
         (OwnToken::Dns, "dns.token_file", &file.dns.token_file),
     ] {
         if let Some(path) = path {
-            own.set(kind, &token(key, path)?);
+            own.set(kind, &read_token(key, path)?);
         }
     }
     Ok(own)
-}
-
-fn token(key: &'static str, path: &Path) -> Result<String, ConfigError> {
-    let text = read(&TokenSource { key, path, what: "token" })?;
-    match bare(&text) {
-        token if token.len() > limits::ACCESS_TOKEN || token.contains(char::is_whitespace) => {
-            Err(ConfigError::setting(key, format!("{}: that is not a token", path.display())))
-        }
-        token => Ok(token.to_owned()),
-    }
 }
 
 #[cfg(test)]
@@ -130,13 +120,14 @@ mod tests {
             ("two words", Err("that is not a token")),
         ] {
             std::fs::write(&path, text).unwrap();
-            let read = token("acl.token_file", &path).map_err(|error| error.to_string());
+            let read = read_token("acl.token_file", &path).map_err(|error| error.to_string());
             match expected {
                 Ok(token) => assert_eq!(read.as_deref(), Ok(token)),
                 Err(part) => assert!(read.as_ref().is_err_and(|e| e.contains(part)), "{read:?}"),
             }
         }
-        let missing = token("dns.token_file", &dir.path().join("none")).unwrap_err().to_string();
+        let missing =
+            read_token("dns.token_file", &dir.path().join("none")).unwrap_err().to_string();
         assert!(missing.contains("dns.token_file") && missing.contains("cannot read the token"));
     }
 }

@@ -8,6 +8,7 @@ mod app;
 mod check;
 mod check_tls;
 mod client_urls;
+mod datacenters;
 mod definitions;
 mod dns;
 mod env_names;

@@ -82,7 +82,10 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     let dns = super::dns::dns(file.dns.clone(), &flags.dns, datacenter.clone())?;
     let (cluster, registration) = members(&file, flags, node, previous.as_ref())?;
     let http = listeners::resolve(&file.http, &cluster)?;
+    let may_be_server = cluster.data_dir.is_some()
+        && !matches!(cluster.role, ConfiguredRole::Edge | ConfiguredRole::Relay);
     let resolved = Resolved {
+        links: file.datacenters.resolve(&datacenter, file.translate_wan_addrs, may_be_server)?,
         app: super::run::app(file.run.take(), flags.run.clone(), &http.listen)?,
         registration,
         consul: remora_consul::Config {
@@ -101,7 +104,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
         },
         etcd,
         dns,
-        proxy: remora_proxy::Config { upstreams: upstreams(file.upstreams)? },
+        proxy: remora_proxy::Config { upstreams: upstreams(file.upstreams, &datacenter)? },
         files: remora_files::Config {
             data_dir: data_dir.cloned(),
             datacenter: Some(datacenter.clone()),

@@ -22,6 +22,7 @@ pub struct Resolved {
     pub dns: remora_dns::Config,
     pub proxy: remora_proxy::Config,
     pub files: remora_files::Config,
+    pub links: Vec<remora_link::LinkConfig>,
     /// The trace export. `None` if tracing is off.
     pub traces: TracesConfig,
     pub app: Option<AppSpec>,

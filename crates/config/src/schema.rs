@@ -15,6 +15,7 @@ use remora_render::Format;
 
 use super::check::Check;
 use super::check_tls::CheckTlsSection;
+use super::datacenters::DatacentersSection;
 use super::kubernetes::{LoginSection, SyncSection};
 use super::run::RunSection;
 use super::service::Service;
@@ -34,6 +35,11 @@ pub struct File {
     pub node_id: Option<NodeId>,
     pub data_dir: Option<PathBuf>,
     pub datacenter: Option<String>,
+    #[serde(deserialize_with = "given")]
+    pub datacenters: DatacentersSection,
+    /// The default of each link's setting. Consul has the same key.
+    #[serde(deserialize_with = "given")]
+    pub translate_wan_addrs: bool,
     #[serde(deserialize_with = "given")]
     pub meta: SortedMap<String>,
     /// Where the node runs. Its services run there too, unless they say otherwise.
@@ -142,6 +148,7 @@ impl File {
             .chain(files)
             .chain(pid_files)
             .chain(instance_tls)
+            .chain(self.datacenters.paths())
             .chain(self.check_tls.iter_mut().flat_map(CheckTlsSection::paths))
             .collect()
     }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use remora_identity::JoinToken;
-use remora_model::{bare, decode_text};
+use remora_model::{bare, decode_text, limits};
 use remora_text::errors::os_error_text;
 
 use super::error::ConfigError;
@@ -91,6 +91,17 @@ pub(super) fn read(source: &TokenSource<'_>) -> Result<Zeroizing<String>, Config
         Some(text) if bare(&text).is_empty() => Err(missing(&format!("the {what} is empty"))),
         Some(text) => Ok(Zeroizing::new(text.into_owned())),
         None => Err(failed(format!("not a {what}: the file is not text"))),
+    }
+}
+
+/// Reads a token of the Consul API.
+pub(super) fn read_token(key: &'static str, path: &Path) -> Result<String, ConfigError> {
+    let text = read(&TokenSource { key, path, what: "token" })?;
+    match bare(&text) {
+        token if token.len() > limits::ACCESS_TOKEN || token.contains(char::is_whitespace) => {
+            Err(ConfigError::setting(key, format!("{}: that is not a token", path.display())))
+        }
+        token => Ok(token.to_owned()),
     }
 }
 

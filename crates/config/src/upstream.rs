@@ -28,6 +28,7 @@ type Invalid = (&'static str, String);
 pub struct UpstreamSection {
     pub service: String,
     pub tag: Option<String>,
+    datacenter: Option<String>,
     #[serde(default, deserialize_with = "given")]
     fallback: Vec<FallbackSection>,
     pub listen: HttpListen,
@@ -72,6 +73,7 @@ pub struct UpstreamSection {
 struct FallbackSection {
     service: Option<String>,
     tag: Option<String>,
+    datacenter: Option<String>,
 }
 
 /// The value of an upstream's `protocol`.
@@ -110,17 +112,27 @@ pub struct InstanceTlsSection {
 
 pub(super) fn upstreams(
     sections: Vec<UpstreamSection>,
+    datacenter: &str,
 ) -> Result<Vec<remora_proxy::UpstreamConfig>, ConfigError> {
-    sections.into_iter().enumerate().map(|(i, section)| section.resolve(i)).collect()
+    sections.into_iter().enumerate().map(|(i, section)| section.resolve(i, datacenter)).collect()
+}
+
+/// Returns the datacenter, unless it is the `own` one.
+fn linked(datacenter: Option<String>, own: &str) -> Result<Option<String>, String> {
+    let linked = datacenter.filter(|name| name != own);
+    linked.as_deref().map(super::datacenters::check_name).transpose()?;
+    Ok(linked)
 }
 
 impl UpstreamSection {
-    fn resolve(self, i: usize) -> Result<remora_proxy::UpstreamConfig, ConfigError> {
+    fn resolve(self, i: usize, own: &str) -> Result<remora_proxy::UpstreamConfig, ConfigError> {
         let invalid = |(key, message): Invalid| {
             ConfigError::setting(format!("upstreams[{i}].{key}"), message)
         };
         self.check().map_err(invalid)?;
-        let fallback = self.fallback().map_err(invalid)?;
+        let datacenter =
+            linked(self.datacenter.clone(), own).map_err(|why| invalid(("datacenter", why)))?;
+        let fallback = self.fallback(datacenter.clone(), own).map_err(invalid)?;
         let headers = requests::header_rules(&self).map_err(invalid)?;
         let retry_on =
             self.retry_on.as_ref().map(RetrySection::resolve).transpose().map_err(invalid)?;
@@ -163,6 +175,7 @@ impl UpstreamSection {
         };
         Ok(remora_proxy::UpstreamConfig {
             tag: self.tag,
+            datacenter,
             fallback,
             headers,
             retry_on: retry_on.unwrap_or_default(),
@@ -219,6 +232,9 @@ impl UpstreamSection {
             () if is_for_every_service && !self.fallback.is_empty() => {
                 error("fallback", "needs a listener for one service")
             }
+            () if is_for_every_service && self.datacenter.is_some() => {
+                error("datacenter", "needs a listener for one service")
+            }
             () if self.retry_on.is_some() && self.retries == Some(0) => {
                 error("retry_on", "has no effect with `retries: 0`")
             }
@@ -244,13 +260,22 @@ impl UpstreamSection {
         }
     }
 
-    fn fallback(&self) -> Result<Vec<Target>, Invalid> {
+    fn fallback(&self, primary: Option<String>, own: &str) -> Result<Vec<Target>, Invalid> {
         if self.fallback.len() > limits::PROXY_FALLBACKS {
             return Err(("fallback", format!("at most {} are allowed", limits::PROXY_FALLBACKS)));
         }
-        let mut targets = vec![Target { service: self.service.clone(), tag: self.tag.clone() }];
-        for FallbackSection { service, tag } in self.fallback.clone() {
-            let target = Target { service: service.unwrap_or_else(|| self.service.clone()), tag };
+        let (service, tag) = (self.service.clone(), self.tag.clone());
+        let mut targets = vec![Target { service, tag, datacenter: primary.clone() }];
+        for FallbackSection { service, tag, datacenter } in self.fallback.clone() {
+            let is_own = datacenter.as_deref() == Some(own);
+            // Another datacenter alone keeps the tag: traffic must not spread to other versions.
+            let is_same_service = datacenter.is_some() && service.is_none();
+            let target = Target {
+                service: service.unwrap_or_else(|| self.service.clone()),
+                tag: tag.or_else(|| self.tag.clone().filter(|_| is_same_service)),
+                datacenter: linked(datacenter.or(primary.clone()), own)
+                    .map_err(|why| ("fallback", why))?,
+            };
             if matches!(&*target.service, "" | EVERY_SERVICE) || target.tag.as_deref() == Some("") {
                 return Err((
                     "fallback",
@@ -259,8 +284,13 @@ impl UpstreamSection {
             }
             if let Some(earlier) = targets.iter().find(|earlier| {
                 earlier.service.eq_ignore_ascii_case(&target.service)
+                    && earlier.datacenter == target.datacenter
                     && (earlier.tag.is_none() || earlier.tag == target.tag)
             }) {
+                // All sites may share one list of datacenters.
+                if is_own {
+                    continue;
+                }
                 return Err((
                     "fallback",
                     format!("{target} is never used: {earlier} has all its instances"),
@@ -352,7 +382,7 @@ mod tests {
                 "upstreams: [{{ service: db, listen: '127.0.0.1:1', protocol: http, {setting} }}]"
             );
             let file = parse(Path::new("remora.yaml"), &text).unwrap();
-            let error = upstreams(file.upstreams).unwrap_err().to_string();
+            let error = upstreams(file.upstreams, "dc1").unwrap_err().to_string();
             assert!(error.contains(&format!("upstreams[0].{expected}")), "{error}");
         }
     }
@@ -366,7 +396,7 @@ mod tests {
         ] {
             let text = format!("upstreams: [{{ service: db, listen: \"127.0.0.1:1\"{setting} }}]");
             let file = parse(Path::new("remora.yaml"), &text).unwrap();
-            let resolved = upstreams(file.upstreams).unwrap();
+            let resolved = upstreams(file.upstreams, "dc1").unwrap();
             assert_eq!(resolved[0].close_on_failed_check, expected, "{setting}");
         }
     }

@@ -10,6 +10,7 @@ pub mod cache_key;
 pub mod cached_body;
 pub mod cached_query;
 pub mod leader_loss;
+mod linked_query;
 pub mod query;
 pub mod rights;
 #[cfg(test)]

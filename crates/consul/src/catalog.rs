@@ -1,5 +1,6 @@
 //! `/v1/catalog`: nodes, services and their instances, read and written directly.
 
+pub mod dump;
 pub mod health;
 pub mod json;
 pub mod register;
@@ -24,10 +25,13 @@ use super::http::{params, response};
 use json::{NodeJson, ServiceJson, ServiceNodeJson};
 use service_query::{ServiceSelector, matches_meta, near};
 
-/// Returns the only datacenter.
+/// Returns the own datacenter, then the linked ones.
 pub fn datacenters(call: &ConsulRequest<'_>) -> HttpResult {
     params::consistency(&call.params)?;
-    Ok(response::json(&[&call.frontend.config.datacenter], call.pretty()))
+    let state = call.frontend.cluster.snapshot();
+    let mut names = vec![call.datacenter()];
+    names.extend(state.links().into_iter().map(|(name, _)| &**name));
+    Ok(response::json(&names, call.pretty()))
 }
 
 pub async fn nodes(call: &ConsulRequest<'_>) -> HttpResult {
@@ -36,7 +40,7 @@ pub async fn nodes(call: &ConsulRequest<'_>) -> HttpResult {
             filter: Filter::of(&call.params, schema::NODE)?,
             meta: params::node_meta(&call.params),
             near: near(call),
-            datacenter: call.frontend.config.datacenter.clone(),
+            datacenter: call.datacenter().to_owned(),
             pretty: call.pretty(),
         }))
     })
@@ -89,7 +93,7 @@ pub async fn services(call: &ConsulRequest<'_>) -> HttpResult {
         Ok(Box::new(Services {
             filter: Filter::of(&call.params, schema::SERVICE_NODE)?,
             meta: params::node_meta(&call.params),
-            datacenter: call.frontend.config.datacenter.clone(),
+            datacenter: call.datacenter().to_owned(),
             pretty: call.pretty(),
         }))
     })
@@ -246,8 +250,8 @@ pub async fn node_services(call: &ConsulRequest<'_>) -> HttpResult {
 async fn of_node(call: &ConsulRequest<'_>, listed: bool) -> HttpResult {
     let asked = call.name().into_owned();
     // A node that is requested by its id is still watched by its name.
-    let known =
-        look_up(&call.frontend.cluster.snapshot(), &asked).map(|(folded, _)| folded.clone());
+    let state = call.catalog_of(call.frontend.cluster.snapshot()).ok();
+    let known = state.and_then(|state| look_up(&state, &asked).map(|(folded, _)| folded.clone()));
     let folded = known.unwrap_or_else(|| Folded::new(&asked));
     cached_query::of_catalog(call, folded.clone().as_str(), || {
         call.required("Missing node name")?;
@@ -256,7 +260,7 @@ async fn of_node(call: &ConsulRequest<'_>, listed: bool) -> HttpResult {
             folded,
             listed,
             filter: Filter::of(&call.params, schema::SERVICE)?,
-            datacenter: call.frontend.config.datacenter.clone(),
+            datacenter: call.datacenter().to_owned(),
             pretty: call.pretty(),
         }))
     })

@@ -14,7 +14,7 @@ use http::header::ALLOW;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use tokio::time::timeout_at;
 
-use remora_access::Caller;
+use remora_access::{Caller, RoutePermission};
 use remora_forward::{ForwardError, FromEdge, NOT_FORWARDED, SentAt};
 use remora_http::{AuditEntry, url};
 use remora_model::limits;
@@ -23,6 +23,7 @@ use remora_telemetry::set_route;
 
 use crate::agent::{self, maintenance, members};
 use crate::catalog::{self, health};
+use crate::datacenter::{self, Destination};
 use crate::http::error::{ConsulError, plain};
 use crate::http::forward::ForwardedRequest;
 use crate::http::params::{self, Mode, Params};
@@ -112,7 +113,14 @@ async fn enter(
     scope::check_request(&params, &parts.headers)?;
     let method = &parts.method;
     let cached = params.has("cached") && route.is_cached(&rest);
-    let request_auth = auth::authenticate(frontend, route.permission(method), &params, parts)
+    let destination = datacenter::destination(frontend, route.endpoint, &params, &parts.headers)
+        .await
+        .map_err(|failure| failed_read(route, method, failure))?;
+    let permission = match destination {
+        Destination::Remote(_) => RoutePermission::Open,
+        Destination::Local | Destination::Replica(_) => route.permission(method),
+    };
+    let request_auth = auth::authenticate(frontend, permission, &params, parts)
         .await
         .map_err(|failure| failed_read(route, method, failure))?;
     let hidden = Arc::<AtomicBool>::default();
@@ -129,8 +137,13 @@ async fn enter(
         hidden: hidden.clone(),
         from_edge: parts.extensions.get::<FromEdge>().map(|edge| edge.0),
         sent_at: parts.extensions.get().copied(),
+        destination,
     };
     AuditEntry::record(|entry| call.audit_keys(entry));
+    if let Destination::Remote(name) = &call.destination {
+        let response = datacenter::forward(&call, name, body).boxed().await;
+        return response.map_err(|failure| call.failed_read(failure));
+    }
     if call.from_edge.is_some() && placement(&call) == Placement::Local {
         return Err(ConsulError::new(StatusCode::FORBIDDEN, NOT_FORWARDED));
     }
@@ -260,6 +273,7 @@ async fn serve_locally(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         Endpoint::CatalogService => catalog::service(&call).boxed().await,
         Endpoint::CatalogNode => catalog::node(&call).boxed().await,
         Endpoint::CatalogNodeServices => catalog::node_services(&call).boxed().await,
+        Endpoint::CatalogDump => catalog::dump::answer(&call).boxed().await,
         Endpoint::CatalogRegister => catalog::register(call, body).boxed().await,
         Endpoint::CatalogDeregister => catalog::deregister(call, body).boxed().await,
         Endpoint::Mesh(mesh) => service_mesh::answer(call, mesh, body).boxed().await,

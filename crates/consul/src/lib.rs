@@ -7,6 +7,7 @@ mod attributes;
 mod blocking;
 mod catalog;
 mod coordinate;
+mod datacenter;
 mod definition_file;
 mod dispatch;
 mod filter;
@@ -44,6 +45,7 @@ use remora_forward::Forwarder;
 use remora_http::HttpMetrics;
 use remora_lifecycle::rng::Rng;
 use remora_lifecycle::{AgentControl, Shutdown, TaskContext};
+use remora_link::Links;
 use remora_model::limits;
 use remora_registration::Registration;
 use remora_telemetry::{Logs, Metrics};
@@ -65,7 +67,7 @@ pub use snapshot::{BackupFileError, Unpacker, UploadError, unpack_upload};
 /// The settings of the Consul API.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The cluster's one datacenter.
+    /// The cluster's own datacenter.
     pub datacenter: String,
     /// Largest value of a key in bytes.
     pub kv_value_limit: usize,
@@ -126,6 +128,7 @@ impl Default for Config {
 pub struct Handles {
     pub cluster: Cluster,
     pub forwarder: Forwarder,
+    pub links: Links,
     pub registration: Registration,
     pub requests: HttpMetrics,
     pub metrics: Metrics,
@@ -140,6 +143,7 @@ struct ConsulContext {
     config: Config,
     cluster: Cluster,
     forwarder: Forwarder,
+    links: Links,
     registration: Registration,
     requests: HttpMetrics,
     telemetry: Telemetry,
@@ -186,6 +190,7 @@ fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
     let Handles {
         cluster,
         forwarder,
+        links,
         registration,
         requests,
         metrics,
@@ -215,6 +220,7 @@ fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
         config,
         cluster,
         forwarder,
+        links,
         registration,
         requests,
         telemetry: Telemetry { metrics, logs, started: SystemTime::now() },

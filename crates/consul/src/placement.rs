@@ -41,6 +41,7 @@ pub fn placement(call: &ConsulRequest<'_>) -> Placement {
         | E::CatalogNode
         | E::CatalogNodeServices
         | E::CatalogRegister
+        | E::CatalogDump
         | E::AgentMembers
         | E::Agent(Agent::ForceLeave)
         | E::Operator(Operator::Usage) => Subject::Catalog,

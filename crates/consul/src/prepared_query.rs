@@ -12,7 +12,10 @@ use rand::seq::SliceRandom as _;
 use remora_access::{Level, RequiredPermission, Resource};
 use remora_go::strconv::{atoi, parse_bool};
 use remora_model::{Folded, QueryId, limits};
-use remora_state::{Command, CommandRejected, Outcome, QueryRejected, QueryRow, State, Topic};
+use remora_state::{
+    Command, CommandRejected, InstanceView, Outcome, QueryRejected, QueryRow, QueryTarget, State,
+    Topic,
+};
 
 use super::acl::is_import;
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody};
@@ -236,27 +239,41 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
     let acl_filter = AclFilter::new(&view.state, caller, &call.hidden)?;
     let target = &row.def.target;
     view.state.require_service(&target.service)?;
-    let mut instances = match meshed {
-        true => Vec::new(),
-        false => view.state.execute(target),
+    let failover = view.state.fail_over(target, |state| {
+        !meshed && !visible_instances(state, target, &acl_filter).is_empty()
+    });
+    let (datacenter, state) = match &failover.last {
+        Some((name, remote)) => (&***name, remote),
+        None => (&*call.frontend.config.datacenter, &*view.state),
     };
-    instances.retain(|view| acl_filter.instance(view.instance));
+    let mut instances =
+        if meshed { Vec::new() } else { visible_instances(state, target, &acl_filter) };
     instances.shuffle(&mut rand::rng());
     if let Some(near) = near(call, &target.near) {
         instances.sort_by_key(|view| view.instance.node != near);
     }
     instances.truncate(most);
-    let datacenter = &*call.frontend.config.datacenter;
+    let mut view = View { state: view.state.clone(), freshness: view.freshness };
+    view.freshness.add_age_of(view.state.link(datacenter).map(Arc::as_ref));
     let executed = ExecuteResponse {
         service: &target.service,
         nodes: instances.into_iter().map(|view| HealthJson { view, datacenter }).collect(),
         dns: Dns { ttl: &row.def.ttl_text },
         datacenter,
-        // There is no other datacenter to fail over to. Those that a query names are ignored.
-        failovers: 0,
+        failovers: failover.attempts,
         inline: inline(&view.freshness),
     };
     Ok(view.respond(call, &executed))
+}
+
+fn visible_instances<'a>(
+    state: &'a State,
+    target: &QueryTarget,
+    acl_filter: &AclFilter<'_>,
+) -> Vec<InstanceView<'a>> {
+    let mut instances = state.execute(target);
+    instances.retain(|view| acl_filter.instance(view.instance));
+    instances
 }
 
 /// Returns whether only instances in a service mesh are requested, of which there are none.

@@ -41,6 +41,8 @@ pub enum Endpoint {
     CatalogNodeServices,
     CatalogRegister,
     CatalogDeregister,
+    /// All nodes with their instances and checks.
+    CatalogDump,
     /// The endpoints of the service mesh, which Remora does not have.
     Mesh(Mesh),
     Queries,
@@ -318,6 +320,7 @@ pub const ROUTES: &[Route] = &[
         "catalog",
         writes(R::Node, Message),
     ),
+    route("/v1/internal/ui/nodes", M::Get, E::CatalogDump, "catalog", Rows(R::Node)),
     mesh_list("/v1/catalog/connect/", Mesh::Instances(schema::SERVICE_NODE)),
     mesh_list("/v1/health/connect/", Mesh::Instances(schema::HEALTH)),
     mesh_list("/v1/health/ingress/", Mesh::Instances(schema::HEALTH)),

@@ -73,11 +73,17 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let Some(read) = Read::of(&call.params) else {
         let node = call.frontend.cluster.name().to_string();
         let datacenter = call.frontend.config.datacenter.clone();
-        return Ok(response::json(&TemplateAgent { node, datacenter }, call.pretty()));
+        let state = call.frontend.cluster.snapshot();
+        let links = state.links().into_iter().map(|(name, _)| name.clone()).collect();
+        return Ok(response::json(&TemplateAgent { node, datacenter, links }, call.pretty()));
     };
     // Without a leader, the agent's own templates read the local keys, too.
     let (state, _) = blocking::fresh(&call.frontend.cluster, Class::Catalog, &options).await?;
+    let state = call.catalog_of(state)?;
     let data = match read {
+        Read::Key(_) | Read::Prefix(_) if call.linked().is_some() => {
+            return Err(ConsulError::bad("templates cannot read the keys of another datacenter"));
+        }
         Read::Key(key) => get_key(&call, &state, &key)?,
         Read::Prefix(prefix) => list_keys(&call, &state, &prefix)?,
         Read::Service(name) => get_service(&call, &state, name)?,

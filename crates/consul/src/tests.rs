@@ -129,6 +129,7 @@ impl Api {
             Handles {
                 cluster: cluster.clone(),
                 forwarder: remora_forward::Forwarder::new(&cluster, &context),
+                links: remora_link::Links::default(),
                 registration: presence,
                 requests,
                 metrics: metrics.clone(),

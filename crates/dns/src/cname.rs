@@ -152,7 +152,7 @@ impl Lookup<'_> {
         let wire = WireName::from_dotted(name)?;
         let labels = Labels::new(wire.as_bytes());
         let domain = name::domain_of(self.zone, &labels)?;
-        let target = name::target(&labels.before(domain)?, &self.zone.datacenter);
+        let target = name::target(&labels.before(domain)?, self.datacenter);
         Some(self.find_dotted_service(&target).unwrap_or(target))
     }
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use remora_access::Visibility;
 use remora_model::Folded;
-use remora_state::{InstanceRow, InstanceView, NodeRow, State};
+use remora_state::{InstanceRow, InstanceView, NodeRow, QueryRow, State};
 
 use super::cname::{Aliases, Host};
 use super::dual_stack;
@@ -49,6 +49,8 @@ pub struct Lookup<'a> {
     pub visibility: &'a Visibility,
     pub domain: &'a Domain,
     pub state: &'a State,
+    /// The datacenter whose catalog `state` has.
+    pub datacenter: &'a str,
 }
 
 impl<'a> Lookup<'a> {
@@ -64,6 +66,25 @@ impl<'a> Lookup<'a> {
             Found::Empty if qtype == rtype::SOA => self.apex(qtype),
             found => found,
         }
+    }
+
+    /// Looks up a prepared query without a local result in other datacenters. Returns the one that
+    /// has a result, and that result.
+    pub fn fail_over(
+        &self,
+        query: &QueryRow,
+        name: &NameTarget,
+        qtype: u16,
+    ) -> Option<(&'a str, Found)> {
+        let target = &query.def.target;
+        let visibility = self.query_visibility(name);
+        let lookup = Lookup { visibility: visibility.as_ref().unwrap_or(self.visibility), ..*self };
+        let has_result = |state: &State| {
+            state.execute(target).iter().any(|view| lookup.is_visible(view.instance))
+        };
+        let (datacenter, state) = self.state.fail_over(target, has_result).last?;
+        let found = || Lookup { state: &state, datacenter, ..*self }.find(name, qtype);
+        has_result(&state).then(|| (&**datacenter, found()))
     }
 
     /// Returns the service with dots in its name that the target refers to, if there is one.
@@ -137,9 +158,8 @@ impl<'a> Lookup<'a> {
     /// Returns whether the name's service, node or query is in this agent's view.
     fn is_held(&self, target: &NameTarget) -> bool {
         match target {
-            _ if self.state.holds_catalog() => true,
             NameTarget::Service { name, .. } => self.state.holds_service(name),
-            NameTarget::Node(name) => self.state.holds_node(name),
+            NameTarget::Node(name) => self.state.holds_catalog() || self.state.holds_node(name),
             NameTarget::Query(name) => self.state.holds_query(name),
             _ => true,
         }
@@ -241,7 +261,7 @@ impl<'a> Lookup<'a> {
 
     /// Returns `<node>.node.<dc>.<domain>`; none if that isn't a valid DNS name.
     pub(super) fn node_name(&self, node: &str) -> Option<WireName> {
-        self.domain.name.below(node.split('.').chain(["node", &self.zone.datacenter]))
+        self.domain.name.below(node.split('.').chain(["node", self.datacenter]))
     }
 
     /// Returns the names of an address: those of its nodes, else those of the services that have it
@@ -272,7 +292,7 @@ impl<'a> Lookup<'a> {
     }
 
     fn service_name(&self, service: &str) -> Option<WireName> {
-        self.domain.name.below(service.split('.').chain(["service", &self.zone.datacenter]))
+        self.domain.name.below(service.split('.').chain(["service", self.datacenter]))
     }
 }
 

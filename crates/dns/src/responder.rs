@@ -16,6 +16,10 @@ use super::record_set::RecordSet;
 use super::wire::{HEADER, NAME, PLAIN_UDP, Rcode, class, rtype};
 use super::zone::{Domain, Zone};
 
+/// Extended error codes (RFC 8914).
+const STALE_ANSWER: u16 = 3;
+const NO_REACHABLE_AUTHORITY: u16 = 22;
+
 /// The transport of a query, which limits the size of its answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Channel {
@@ -59,8 +63,8 @@ impl<'a> StateAge<'a> {
     fn extended(self) -> Option<u16> {
         match self {
             StateAge::Current(_) => None,
-            StateAge::Stale(_) => Some(3),
-            StateAge::Expired => Some(22),
+            StateAge::Stale(_) => Some(STALE_ANSWER),
+            StateAge::Expired => Some(NO_REACHABLE_AUTHORITY),
             StateAge::Nothing => Some(14),
         }
     }
@@ -244,12 +248,34 @@ impl ActiveQuery<'_> {
             return self.write(out, kept, state, queried, rng);
         }
         let labels = queried.labels.before(queried.domain);
-        let target = labels
-            .map_or(NameTarget::Unknown, |labels| name::target(&labels, &self.zone.datacenter));
-        let ActiveQuery { zone, visibility, .. } = self;
-        let lookup = Lookup { zone, visibility, domain: queried.domain, state };
+        let labels = labels.as_deref();
+        let lookup = self.lookup(state, queried);
+        let target =
+            labels.map_or(NameTarget::Unknown, |labels| name::target(labels, lookup.datacenter));
+        if target == NameTarget::Unknown
+            && let Some(labels) = labels
+            && let Some(datacenter) = linked_datacenter(state, labels)
+        {
+            let Ok(remote) = state.in_datacenter(datacenter) else {
+                let dead = ActiveQuery { extended: Some(NO_REACHABLE_AUTHORITY), ..*self };
+                return dead.refuse(out, Rcode::ServFail, false);
+            };
+            let lookup = Lookup { state: &remote, datacenter, ..lookup };
+            let target = name::target(labels, datacenter);
+            let mut found =
+                lookup.find(&lookup.find_dotted_service(&target).unwrap_or(target), qtype);
+            return self.over_link(state, datacenter).write(out, &mut found, state, queried, rng);
+        }
         let dotted = lookup.find_dotted_service(&target);
         let mut found = lookup.find(dotted.as_ref().unwrap_or(&target), qtype);
+        // The cache does not follow other datacenters, so it keeps none of these answers.
+        if let (NameTarget::Query(name), Found::Absent) = (&target, &found)
+            && let Some(query) = state.find_query(name).filter(|it| it.def.target.has_failover())
+        {
+            let (datacenter, mut found) =
+                lookup.fail_over(&query, &target, qtype).unwrap_or((lookup.datacenter, found));
+            return self.over_link(state, datacenter).write(out, &mut found, state, queried, rng);
+        }
         let kind = self.write(out, &mut found, state, queried, rng);
         // A cached answer depends on one service. These also depend on the other ways to split the
         // name into a tag and a service.
@@ -259,6 +285,17 @@ impl ActiveQuery<'_> {
             cache.put(queried.name, qtype, state, &target, found);
         }
         kind
+    }
+
+    fn lookup<'l>(&'l self, state: &'l State, queried: &QueriedName<'l>) -> Lookup<'l> {
+        let ActiveQuery { zone, visibility, .. } = self;
+        Lookup { zone, visibility, domain: queried.domain, state, datacenter: &zone.datacenter }
+    }
+
+    /// Returns this query for an answer from a datacenter, which says so if its link is failing.
+    fn over_link(&self, state: &State, datacenter: &str) -> ActiveQuery<'_> {
+        let is_stale = state.link(datacenter).is_some_and(|link| link.age().is_some());
+        ActiveQuery { extended: self.extended.or(is_stale.then_some(STALE_ANSWER)), ..*self }
     }
 
     fn write(
@@ -352,8 +389,7 @@ impl ActiveQuery<'_> {
         queried: &QueriedName<'_>,
         rng: &mut SmallRng,
     ) -> ResponseKind {
-        let ActiveQuery { zone, visibility, .. } = self;
-        let lookup = Lookup { zone, visibility, domain: queried.domain, state };
+        let (zone, lookup) = (self.zone, self.lookup(state, queried));
         let Some(labels) = queried.labels.all() else { return self.foreign(out) };
         let Some(reverse) = name::reverse(&labels) else { return self.foreign(out) };
         let mut names = match reverse {
@@ -385,6 +421,12 @@ impl ActiveQuery<'_> {
         message.finish(rcode, flags);
         self.answered(rcode)
     }
+}
+
+/// Returns the linked datacenter that the labels before the domain end with: `<dc>` or `<dc>.dc`.
+fn linked_datacenter<'s>(state: &'s State, labels: &[&str]) -> Option<&'s str> {
+    let ([.., label, "dc"] | [.., label]) = labels else { return None };
+    state.links().into_iter().map(|(name, _)| &**name).find(|name| name.eq_ignore_ascii_case(label))
 }
 
 /// Writes the response to a packet that couldn't be parsed.

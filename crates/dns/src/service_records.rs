@@ -245,7 +245,7 @@ impl Srv<'_> {
             IpAddr::V4(ip) => format!("{:08x}", ip.to_bits()),
             IpAddr::V6(ip) => format!("{:032x}", ip.to_bits()),
         };
-        let labels = [hex.as_str(), "addr", &self.lookup.zone.datacenter];
+        let labels = [hex.as_str(), "addr", self.lookup.datacenter];
         let name = self.lookup.domain.name.below(labels)?;
         let ttl = self.ttl;
         let bodies = || Bodies { addresses: wire::address_body(ip, ttl), ..Bodies::default() };

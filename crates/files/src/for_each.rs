@@ -18,7 +18,7 @@ use super::error::WriteError;
 use super::guard::missing_instances;
 use super::host::LocalHost;
 use super::layout::{Layout, LayoutError, check_path};
-use super::template::{missing, topic};
+use super::template::{missing, topics};
 use super::watch_loop::{FileJob, RunReport, RunResult};
 use super::{manifest, writers};
 
@@ -201,7 +201,7 @@ impl FileJob for ForEachJob {
             None => (0, RunResult::Done),
         };
         let result = batch.result(result);
-        let topics = batch.reads.into_iter().map(topic).collect();
+        let topics = batch.reads.into_iter().flat_map(topics).collect();
         Some(RunReport { topics, files: host.take_files(), result, written, digest: None })
     }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use remora_model::{Folded, Health};
 use remora_render::Dependency;
 use remora_state::State;
 
@@ -19,12 +18,10 @@ pub(super) fn missing_instances(
     if min == 0 {
         return None;
     }
-    let count = |name: &Folded| {
-        state.instances(name.as_str()).filter(|view| view.health() != Health::Critical).count()
-    };
     reads.iter().find_map(|read| {
-        let Dependency::Service(name) = read else { return None };
-        let has = count(name);
+        let (datacenter, Dependency::Service(name)) = read.split() else { return None };
+        let remote = datacenter.map(|datacenter| state.link_catalog(datacenter));
+        let has = remote.as_ref().unwrap_or(state).healthy(name.as_str(), None).count();
         (has < min).then(|| {
             format!("waiting for {min} healthy instances of {:?}: there are {has}", name.as_str())
         })

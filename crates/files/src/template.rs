@@ -194,7 +194,7 @@ impl FileJob for TemplateJob {
                 (RunResult::Failed("the check gave no result".to_owned()), 0)
             }
         };
-        let topics = reads.rows.into_iter().map(topic).collect();
+        let topics = reads.rows.into_iter().flat_map(topics).collect();
         let is_current = matches!(result, RunResult::Done | RunResult::Warned(_));
         let rolls_back = self.spec.reload.as_ref().is_some_and(|reload| reload.rollback);
         if is_current && (rolls_back || self.spec.guard.shrink.is_some()) {
@@ -287,12 +287,20 @@ pub(super) fn missing(keys: &BTreeSet<String>) -> String {
     format!("waiting for {noun} {}{more}", shown.join(", "))
 }
 
-pub(super) fn topic(read: Dependency) -> Topic {
-    match read {
+pub(super) fn topics(read: Dependency) -> Vec<Topic> {
+    let topic = match read {
         Dependency::Key(key) => Topic::Key(key.into()),
         Dependency::Prefix(prefix) => Topic::Prefix(prefix.into()),
         Dependency::Service(name) => Topic::Service(name),
         Dependency::Services => Topic::Services,
         Dependency::Nodes => Topic::Nodes,
-    }
+        Dependency::Datacenters => Topic::Links,
+        Dependency::Linked(name, read) => {
+            return topics(*read)
+                .into_iter()
+                .flat_map(|it| it.in_datacenter(Some(&name)))
+                .collect();
+        }
+    };
+    vec![topic]
 }

@@ -21,7 +21,7 @@ use remora_client::Client;
 use super::report::{Report, omitted};
 use crate::usage;
 use follow::Follower;
-use origins::{Baseline, Origins};
+use origins::{Baseline, Origins, read_servers};
 use target::{Obstacles, field};
 
 pub use catalog::remove_mirror;
@@ -153,7 +153,7 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
     let rejections = acl::apply(target, &acls, &mut origins).await?;
     keys::apply(target, &keys.changes).await?;
     let digests = follow::digests(&keys.source.keys);
-    origins.baseline = Some(Baseline::new(consul, history, digests).await?);
+    origins.baseline = Some(Baseline { history, digests, servers: read_servers(consul).await? });
     origins.save()?;
     catalog::apply(target, &nodes, &mut report).await?;
     let checkpoint = follower.as_ref().map(|it| it.record(&keys, nodes)).transpose()?;

@@ -605,3 +605,19 @@ pub const ACL_ROLE_NAME: usize = 256;
 pub const ACL_TTL: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(24 * 3600));
 /// The maximum length of a JWT in bytes. Those with hundreds of groups have about 16 KiB.
 pub const JWT: usize = 256 * 1024;
+
+/// Maximum links to other datacenters.
+pub const LINKS: usize = 32;
+/// Maximum names in the `services` of a link.
+pub const LINK_SERVICES: usize = 4096;
+/// Maximum size of a linked datacenter's response, after decompression.
+pub const LINK_RESPONSE: usize = 64 * 1024 * 1024;
+/// Maximum JSON values in a linked catalog. Tiny values take far more memory than text.
+pub const LINK_VALUES: usize = 5_000_000;
+/// Maximum nodes, instances and checks that one link replicates.
+pub const LINK_ROWS: usize = 250_000;
+/// Maximum blocking queries that a server forwards over one link. Together with [`LINK_REQUESTS`],
+/// they stay below the 200 connections that Consul allows a client.
+pub const LINK_WAITERS: usize = 128;
+/// Maximum other requests that a server forwards over one link at once.
+pub const LINK_REQUESTS: usize = 64;

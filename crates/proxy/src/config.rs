@@ -23,6 +23,8 @@ pub struct UpstreamConfig {
     pub service: String,
     /// Only instances with this tag are used.
     pub tag: Option<String>,
+    /// The linked datacenter of the service. None: the own one.
+    pub datacenter: Option<String>,
     /// Each gets traffic only while those before it have no usable instance.
     pub fallback: Vec<Target>,
     pub listen: Listen,
@@ -62,9 +64,16 @@ pub struct UpstreamConfig {
 pub struct Target {
     pub service: String,
     pub tag: Option<String>,
+    /// A linked datacenter. None: the own one.
+    pub datacenter: Option<String>,
 }
 
 impl Target {
+    /// Returns what follows the names of its nodes and its service, so that they differ from local ones.
+    pub(crate) fn suffix(&self) -> String {
+        self.datacenter.as_ref().map(|name| format!("@{name}")).unwrap_or_default()
+    }
+
     pub(crate) fn contains(&self, instance: &ServiceDef) -> bool {
         Folded::new(&instance.name) == Folded::new(&self.service) && self.matches_tags(instance)
     }
@@ -77,8 +86,8 @@ impl Target {
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.tag {
-            Some(tag) => write!(f, "{tag}.{}", self.service),
-            None => f.write_str(&self.service),
+            Some(tag) => write!(f, "{tag}.{}{}", self.service, self.suffix()),
+            None => write!(f, "{}{}", self.service, self.suffix()),
         }
     }
 }
@@ -167,6 +176,7 @@ impl UpstreamConfig {
         UpstreamConfig {
             service: service.to_owned(),
             tag: None,
+            datacenter: None,
             fallback: Vec::new(),
             retry_on: RetryOn::default(),
             headers: HeaderRules::default(),
@@ -190,7 +200,11 @@ impl UpstreamConfig {
     }
 
     fn primary(&self) -> Target {
-        Target { service: self.service.clone(), tag: self.tag.clone() }
+        Target {
+            service: self.service.clone(),
+            tag: self.tag.clone(),
+            datacenter: self.datacenter.clone(),
+        }
     }
 
     /// Returns the targets in the order of their priority.
@@ -209,7 +223,7 @@ impl UpstreamConfig {
         self.service == EVERY_SERVICE
     }
 
-    /// Returns the name in logs and error responses: the service, or `tag.service`.
+    /// Returns the name in logs and error responses: the service, or `tag.service@datacenter`.
     pub fn label(&self) -> String {
         self.primary().to_string()
     }

@@ -80,6 +80,8 @@ pub(crate) struct Instances {
     pub registered: BTreeMap<Tier, usize>,
     /// The first target whose service this agent may not read.
     pub denied: Option<config::Target>,
+    /// Why the first unreadable target in another datacenter is skipped.
+    pub unavailable: Option<String>,
 }
 
 /// The properties of a request that influence which instance is picked.

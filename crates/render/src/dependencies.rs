@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use remora_model::{Folded, KeyListing, KeyPath, KeySource, limits};
-use remora_state::{KeyRow, NotHeld, State};
+use remora_state::{KeyRow, NoPath, NotHeld, State};
 
 use super::host::Host;
 
@@ -25,6 +25,20 @@ pub enum Dependency {
     Services,
     /// The nodes, without what runs on them.
     Nodes,
+    /// The names of the linked datacenters.
+    Datacenters,
+    /// A read of the catalog in a linked datacenter.
+    Linked(Arc<str>, Box<Dependency>),
+}
+
+impl Dependency {
+    /// Returns the linked datacenter, if there is one, and what is read there.
+    pub fn split(&self) -> (Option<&Arc<str>>, &Dependency) {
+        match self {
+            Dependency::Linked(datacenter, read) => (Some(datacenter), read),
+            read => (None, read),
+        }
+    }
 }
 
 /// State shared by the functions of one rendering: the data they may read, and their recorded
@@ -56,6 +70,8 @@ pub(super) enum ReadRejected {
     /// This agent does not hold the keys, the service or the node.
     #[error("{0}")]
     NotHeld(NotHeld),
+    #[error(transparent)]
+    NoPath(#[from] NoPath),
 }
 
 impl ReadRejected {
@@ -79,18 +95,36 @@ impl Session {
         })
     }
 
-    /// Records a read of the catalog before it happens. Keys are read with [`Session::keys`].
-    pub(super) fn read(&self, read: Dependency) -> Result<(), ReadRejected> {
-        let held = match &read {
-            Dependency::Service(name) => self.state.require_service(name.as_str()),
-            // Lists are filtered by the policies, as Consul filters them by the token.
-            _ => Ok(()),
+    /// Records a read of a datacenter's catalog, and returns the state that has it. `None` is the own
+    /// datacenter. Keys are read with [`Session::keys`].
+    pub(super) fn read(
+        &self,
+        datacenter: Option<&str>,
+        read: Dependency,
+    ) -> Result<Arc<State>, ReadRejected> {
+        let state = match datacenter.filter(|name| *name != self.datacenter()) {
+            Some(name) => {
+                self.record(Dependency::Linked(name.into(), Box::new(read.clone())))?;
+                Arc::new(self.state.in_datacenter(name)?)
+            }
+            None => {
+                self.record(read.clone())?;
+                self.state.clone()
+            }
         };
-        self.record(read)?;
-        match held {
-            Ok(()) | Err(NotHeld::Pending(_)) => Ok(()),
-            Err(why) => Err(ReadRejected::NotHeld(why)),
+        // Lists are filtered by the policies, as Consul filters them by the token.
+        if let Dependency::Service(name) = read {
+            state.require_service(name.as_str()).map_err(ReadRejected::NotHeld)?;
         }
+        Ok(state)
+    }
+
+    /// Returns the names of the own and the linked datacenters, sorted.
+    pub(super) fn datacenters(&self, only_readable: bool) -> Result<Vec<String>, ReadRejected> {
+        self.record(Dependency::Datacenters)?;
+        let links = self.state.links().into_iter().map(|(name, _)| name.to_string());
+        let links = links.filter(|name| !only_readable || self.state.in_datacenter(name).is_ok());
+        Ok(BTreeSet::from_iter(links.chain([self.datacenter()])).into_iter().collect())
     }
 
     /// Returns the keys of a path, and records each spelling that can change them. An agent with
@@ -122,10 +156,15 @@ impl Session {
         Ok(())
     }
 
-    /// Records the read of one node.
-    pub(super) fn read_node(&self, name: &str) -> Result<(), ReadRejected> {
-        self.read(Dependency::Nodes)?;
-        self.state.require_node(name).map_err(ReadRejected::NotHeld)
+    /// Like [`Session::read`], for one node.
+    pub(super) fn read_node(
+        &self,
+        datacenter: Option<&str>,
+        name: &str,
+    ) -> Result<Arc<State>, ReadRejected> {
+        let state = self.read(datacenter, Dependency::Nodes)?;
+        state.require_node(name).map_err(ReadRejected::NotHeld)?;
+        Ok(state)
     }
 
     pub(super) fn miss(&self, key: &str) {
@@ -136,7 +175,7 @@ impl Session {
         std::mem::take(&mut *self.recorded.lock())
     }
 
-    /// Returns the name of the datacenter. One cluster is one datacenter.
+    /// Returns the name of the own datacenter.
     pub(super) fn datacenter(&self) -> String {
         self.environment.get(OWN_DATACENTER).cloned().unwrap_or_else(|| "dc1".to_owned())
     }

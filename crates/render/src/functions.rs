@@ -20,7 +20,7 @@ pub const OWN_NODE: &str = "REMORA_NODE";
 /// Registers the functions as globals, all with the same session.
 pub(super) fn install(engine: &mut Environment<'static>, session: &Arc<Session>) {
     let s = session.clone();
-    engine.add_function("services", move |e: &Engine| services(&s, e));
+    engine.add_function("services", move |e: &Engine, options: Kwargs| services(&s, e, &options));
     let s = session.clone();
     engine.add_function("service", move |e: &Engine, name: &str, options: Kwargs| {
         service(&s, e, name, &options)
@@ -46,17 +46,25 @@ pub(super) fn install(engine: &mut Environment<'static>, session: &Arc<Session>)
     let s = session.clone();
     engine.add_function("folders", move |e: &Engine, prefix: &str| folders(&s, e, prefix));
     let s = session.clone();
-    engine.add_function("nodes", move |e: &Engine| nodes(&s, e));
+    engine.add_function("nodes", move |e: &Engine, options: Kwargs| nodes(&s, e, &options));
     let s = session.clone();
-    engine.add_function("node", move |name: Option<&str>| node(&s, name));
+    engine
+        .add_function("node", move |name: Option<&str>, options: Kwargs| node(&s, name, &options));
     let s = session.clone();
     engine.add_function("env", move |name: &str, default: Option<Value>| env(&s, name, default));
 }
 
+/// Returns the option `datacenter`, which must be the last unused one.
+fn datacenter(options: &Kwargs) -> Result<Option<&str>, Error> {
+    let datacenter = options.get("datacenter")?;
+    options.assert_all_used()?;
+    Ok(datacenter)
+}
+
 /// Returns all services with the tags of their instances, sorted by name.
-fn services(session: &Session, engine: &Engine) -> Result<Value, Error> {
-    session.read(Dependency::Services).map_err(fail)?;
-    let services = session.state.services();
+fn services(session: &Session, engine: &Engine, options: &Kwargs) -> Result<Value, Error> {
+    let services =
+        session.read(datacenter(options)?, Dependency::Services).map_err(fail)?.services();
     engine.consume_fuel(services.len() as u64)?;
     let rows = services.into_iter().map(|(name, tags)| Value::from_object(Service { name, tags }));
     Ok(Value::from(rows.collect::<Vec<_>>()))
@@ -72,11 +80,10 @@ fn service(
 ) -> Result<Value, Error> {
     let tag: Option<&str> = options.get("tag")?;
     let health: Option<&str> = options.get("health")?;
-    options.assert_all_used()?;
-    session.read(Dependency::Service(Folded::new(name))).map_err(fail)?;
+    let read = Dependency::Service(Folded::new(name));
+    let state = session.read(datacenter(options)?, read).map_err(fail)?;
     let health_filter = HealthFilter::parse(health)?;
-    let chosen: Vec<Value> = session
-        .state
+    let chosen: Vec<Value> = state
         .instances(name)
         .filter(|view| tag.is_none_or(|tag| view.instance.def.has_tag(tag)))
         .filter(|view| health_filter.matches(view))
@@ -87,20 +94,19 @@ fn service(
 }
 
 /// Returns all nodes, sorted by name.
-fn nodes(session: &Session, engine: &Engine) -> Result<Value, Error> {
-    session.read(Dependency::Nodes).map_err(fail)?;
-    let nodes = session.state.nodes().map(|(_, row)| Value::from_object(Node(row.clone())));
+fn nodes(session: &Session, engine: &Engine, options: &Kwargs) -> Result<Value, Error> {
+    let state = session.read(datacenter(options)?, Dependency::Nodes).map_err(fail)?;
+    let nodes = state.nodes().map(|(_, row)| Value::from_object(Node(row.clone())));
     let nodes: Vec<Value> = nodes.collect();
     engine.consume_fuel(nodes.len() as u64)?;
     Ok(Value::from(nodes))
 }
 
 /// Returns a node by its name, or the agent's own one.
-fn node(session: &Session, name: Option<&str>) -> Result<Value, Error> {
+fn node(session: &Session, name: Option<&str>, options: &Kwargs) -> Result<Value, Error> {
     let own = session.environment.get(OWN_NODE).map(String::as_str);
     let name = name.or(own).unwrap_or_default();
-    session.read_node(name).map_err(fail)?;
-    match session.state.node(name) {
+    match session.read_node(datacenter(options)?, name).map_err(fail)?.node(name) {
         Some(row) => Ok(Value::from_object(Node(row.clone()))),
         None => Err(fail(format!("there is no node {name:?}"))),
     }

@@ -147,6 +147,7 @@ impl State {
             }
             Change::Name(change) => self.names.apply(change, touch),
             Change::Imported(record) => self.import = record.clone().filter(|_| is_server),
+            Change::Link(name, change) => self.apply_link(name, change, touch),
             Change::Checkpoint => {}
         }
     }

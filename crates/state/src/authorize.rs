@@ -117,6 +117,7 @@ impl State {
             | Command::UpdateMember { .. }
             | Command::LeaseExpire { .. }
             | Command::LeaseExpireGrant { .. }
+            | Command::Link(_)
             | Command::SessionExpire { .. }
             | Command::LockDelayEnd { .. }
             | Command::QueryPut { .. }

@@ -95,6 +95,19 @@ pub(super) struct TableIndexes {
     pub(super) lost_service: Index,
 }
 
+impl From<[Index; 5]> for TableIndexes {
+    fn from([nodes, services, checks, lost_node, lost_service]: [Index; 5]) -> TableIndexes {
+        TableIndexes { nodes, services, checks, lost_node, lost_service }
+    }
+}
+
+impl From<TableIndexes> for [Index; 5] {
+    fn from(indexes: TableIndexes) -> [Index; 5] {
+        let TableIndexes { nodes, services, checks, lost_node, lost_service } = indexes;
+        [nodes, services, checks, lost_node, lost_service]
+    }
+}
+
 /// The kind of change to a service, which decides which of its indexes advance.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ServiceChange {
@@ -315,6 +328,17 @@ impl Catalog {
         if catalog {
             touch.mark(of_catalog, Topic::NodeCatalog(name.clone()));
         }
+    }
+
+    /// Sets the index of every query.
+    pub(super) fn advance_indexes(&mut self, index: Index) {
+        for name in self.nodes.clone().keys() {
+            self.load_node_indexes(name, [index; 2]);
+        }
+        for name in self.services.clone().keys() {
+            self.load_service_indexes(name, [index; 3]);
+        }
+        self.indexes = TableIndexes::from([index; 5]);
     }
 
     pub(super) fn instances_on(&self, node: &Folded) -> Vec<InstanceKey> {

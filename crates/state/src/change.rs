@@ -15,6 +15,7 @@ use super::alarms::{Alarm, RaisedBy};
 use super::autopilot::AutopilotRow;
 use super::catalog::user_events::EventDef;
 use super::import::record::ImportRecord;
+use super::links::LinkChange;
 use super::mvcc::history::KeyEvent;
 use super::mvcc::quota_usage;
 use super::names::NameChange;
@@ -89,6 +90,8 @@ pub enum Change {
     Name(NameChange),
     /// The record of the last import. Servers only; not replicated to edges.
     Imported(Option<Arc<ImportRecord>>),
+    /// A change of the link to this datacenter. Sent from feature level 6 on.
+    Link(Arc<str>, LinkChange),
 }
 
 impl Changes {
@@ -137,7 +140,10 @@ impl Changes {
 impl Change {
     /// Returns true if the change isn't visible to any query, and advances no index.
     pub(super) fn is_quiet(&self) -> bool {
-        matches!(self, Change::Staged(_) | Change::Checkpoint)
+        matches!(
+            self,
+            Change::Staged(_) | Change::Checkpoint | Change::Link(_, LinkChange::TableIndexes(_))
+        )
     }
 
     fn weight(&self) -> usize {
@@ -147,7 +153,9 @@ impl Change {
             Change::Key(key, row) => {
                 ROW / 2 + key.len() + row.as_ref().map_or(0, |row| row.value.len())
             }
-            Change::Check(_, Some(row)) => ROW + row.output.len(),
+            Change::Check(_, Some(row)) | Change::Link(_, LinkChange::Check(_, Some(row))) => {
+                ROW + row.output.len()
+            }
             Change::Query(_, Some(row)) => ROW + row.def.size(),
             Change::Session(_, Some(row)) => ROW + quota_usage::session(row) as usize,
             Change::LockDelay(key, _) => ROW / 4 + key.len(),

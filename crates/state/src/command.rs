@@ -20,6 +20,7 @@ use super::autopilot::Autopilot;
 use super::catalog::user_events::EventDef;
 use super::import::IMPORT_LEVEL;
 use super::import::summary::{ImportRejected, ImportSummary};
+use super::links::{LINK_LEVEL, LinkUpdate};
 use super::mvcc::range::RangeError;
 use super::names::{FENCED_WRITE_LEVEL, LOGIN_JOIN_LEVEL, NAMES_LEVEL, NameCommand};
 use super::prepared_query::{QueryDef, QueryRejected};
@@ -185,6 +186,8 @@ pub enum Command {
         decided: Index,
         term: u64,
     },
+    /// Valid from [`LINK_LEVEL`] on.
+    Link(Box<LinkUpdate>),
 }
 
 /// The feature level from which servers know [`Command::LeaseExpireGrant`].
@@ -230,6 +233,7 @@ impl Command {
             Command::Name(_) => NAMES_LEVEL,
             Command::ImportEtcd { .. } => IMPORT_LEVEL,
             Command::Replace(_) => REPLACE_LEVEL,
+            Command::Link(_) => LINK_LEVEL,
             Command::LeaseExpireGrant { .. } => EXPIRE_GRANT_LEVEL,
             Command::Kv(KvCommand::ReleaseAcquisition { .. }) => RELEASE_ACQUISITION_LEVEL,
             // A new cluster has no level yet, and will have that of its first server.
@@ -260,6 +264,7 @@ impl Command {
             | Command::LockDelayEnd { term, .. }
             | Command::MarkAgentFailed { term, .. }
             | Command::RemoveFailedAgent { term, .. } => Some(*term),
+            Command::Link(update) => Some(update.term),
             _ => None,
         }
     }

@@ -11,6 +11,7 @@ mod join_tokens;
 mod kv_consul;
 mod kv_etcd;
 mod leases;
+mod links;
 mod members;
 mod names;
 mod node_ids;
@@ -146,6 +147,7 @@ fn evaluate(
             import::import_etcd(change_set, *id, *lineage, *force, None)
         }
         Command::Replace(replacement) => replace::replace(change_set, replacement),
+        Command::Link(update) => links::update(change_set, at, update),
         Command::Unstage(id) => Ok(restore::unstage(change_set, *id)),
         Command::Recover { survivor, lineage } => restore::recover(change_set, *survivor, *lineage),
         Command::EtcdTxn(txn) => txn_etcd::txn(change_set, txn),

@@ -38,6 +38,8 @@ pub enum NotHeld {
     #[error("{0} does not fit: an agent with policies holds at most {max} bytes of keys",
         max = limits::HELD_KEYS)]
     TooLarge(String),
+    #[error("the service {0:?} is not in the `services` of the link to its datacenter")]
+    NotLinked(String),
 }
 
 /// A server's response to an edge that has requested ranges of keys.

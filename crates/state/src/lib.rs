@@ -17,6 +17,7 @@ mod held_keys;
 mod import;
 pub mod interpolation;
 mod key_diff;
+mod links;
 mod mirror;
 mod mvcc;
 pub mod names;
@@ -49,6 +50,7 @@ use catalog::sessions::Sessions;
 use catalog::user_events::Events;
 use held_keys::HeldRanges;
 use import::record::ImportRecord;
+use links::Links;
 use mvcc::key_table::{Keys, Tombstones};
 use mvcc::recent_revisions::RecentRevisions;
 use names::Names;
@@ -77,6 +79,10 @@ pub use import::etcd_data::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, In
 pub use import::record::ImportId;
 pub use import::summary::{ImportConflict, ImportCounts, ImportRejected, ImportSummary};
 pub use key_diff::{KEY_DIFF_LEVEL, KeyDiff, KnownKeys};
+pub use links::{
+    Freshness, LINK_LEVEL, LinkChange, LinkError, LinkErrorKind, LinkRow, LinkUpdate,
+    LinkedServices, NoPath,
+};
 pub use mirror::{IMPORT_MARK, MIRRORED};
 pub use mvcc::folder::FolderEntry;
 pub use mvcc::hash::KeyHash;
@@ -86,7 +92,7 @@ pub use mvcc::key_table::KeyVersion;
 pub use mvcc::quota_usage::VERSION as KEY_OVERHEAD;
 pub use mvcc::range::{RangeError, RangeQuery, RangeResult, SortBy};
 pub use prepared_query::{
-    QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, is_near_agent, near,
+    Failover, QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, is_near_agent, near,
 };
 pub use replacement::{REPLACE_LEVEL, Replacement, ReplacementSource, Safeguards};
 pub use rows::{
@@ -107,7 +113,7 @@ pub use view::{StateDiff, View, ViewChanges};
 
 /// The highest feature level that this build supports. All servers must evaluate a command alike,
 /// so a change to the decisions of `State::apply` takes effect only from a new level on.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 
 /// The whole state at one position of the log. Rows are private: only `apply_changes` mutates them.
 #[derive(Clone)]
@@ -134,6 +140,9 @@ pub struct State {
     sessions: Sessions,
     alarms: OrdMap<Alarm, RaisedBy>,
     catalog: Catalog,
+    links: Links,
+    /// If `catalog` is that of a link: the only services that it replicates.
+    linked_services: Option<LinkedServices>,
     queries: Queries,
     events: Events,
     autopilot: AutopilotRow,
@@ -199,6 +208,8 @@ impl State {
             sessions: Sessions::default(),
             alarms: OrdMap::new(),
             catalog: Catalog::default(),
+            links: Links::new(),
+            linked_services: None,
             queries: Queries::default(),
             events: Events::new(),
             autopilot: AutopilotRow::default(),

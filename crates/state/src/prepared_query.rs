@@ -18,7 +18,7 @@ use remora_model::{Digest, Index, QueryId, SessionId, limits};
 use super::State;
 use super::topic::{Topic, Touch};
 
-pub use execute::{is_near_agent, near};
+pub use execute::{Failover, is_near_agent, near};
 
 /// The definition of a prepared query, as the client sent it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

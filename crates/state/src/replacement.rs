@@ -16,7 +16,6 @@ use remora_access::{AclChange, AclPolicy, AclSwitch, DefaultPolicy, InitialAcces
 use remora_model::{NodeId, Revision};
 
 use crate::State;
-use crate::catalog::TableIndexes;
 use crate::change::Change;
 use crate::command::{Command, CommandRejected, Outcome, Proposal};
 use crate::commands::keeps_a_lock;
@@ -187,19 +186,10 @@ impl State {
     /// queries. A client of a lost cluster may wait with a higher index, even on unchanged rows.
     pub(crate) fn advance_indexes(&mut self, touch: &Touch) {
         let index = touch.index;
-        for name in self.catalog.nodes.clone().keys() {
-            self.catalog.load_node_indexes(name, [index; 2]);
+        self.catalog.advance_indexes(index);
+        for name in self.links.clone().keys() {
+            self.links[name].catalog.advance_indexes(index);
         }
-        for name in self.catalog.services.clone().keys() {
-            self.catalog.load_service_indexes(name, [index; 3]);
-        }
-        self.catalog.indexes = TableIndexes {
-            nodes: index,
-            services: index,
-            checks: index,
-            lost_node: index,
-            lost_service: index,
-        };
         self.sessions.index = index;
         self.queries.index = index;
     }

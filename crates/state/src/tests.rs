@@ -12,6 +12,7 @@ mod housekeeping;
 mod import;
 mod indexes;
 mod key_diff;
+mod links;
 mod members;
 mod model;
 mod names;

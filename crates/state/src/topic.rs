@@ -1,6 +1,7 @@
 //! Topics of subscriptions, and how indexes advance.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -57,8 +58,26 @@ pub enum Topic {
     Events,
     /// Tokens, policies and roles, whose index is `Acl::index`, and etcd's users and roles.
     Acl,
+    /// The links to other datacenters, without their catalogs.
+    Links,
+    /// A topic in the catalog of a linked datacenter. Its readers also depend on `Topic::Links`.
+    Linked(Arc<str>, Box<Topic>),
     /// Any change.
     All,
+}
+
+impl Topic {
+    pub(crate) fn in_link(self, name: &Arc<str>) -> Topic {
+        Topic::Linked(name.clone(), Box::new(self))
+    }
+
+    /// Returns the topics for a read of this one in a linked datacenter, or in the own one.
+    pub fn in_datacenter(self, linked: Option<&str>) -> Vec<Topic> {
+        match linked {
+            Some(name) => vec![self.in_link(&name.into()), Topic::Links],
+            None => vec![self],
+        }
+    }
 }
 
 /// Advances indexes and records their topics together, so that neither is forgotten.

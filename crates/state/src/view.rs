@@ -11,11 +11,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use remora_access::CatalogRights;
-use remora_model::{AclId, Folded, Member, NodeId, Role};
+use remora_model::{AclId, Folded, Member, NodeId, Role, fold};
 
 use super::State;
 use super::catalog::{Catalog, InstanceEntry};
 use super::held_keys::{HeldRanges, NotHeld};
+use super::links::Link;
 use super::rows::{CheckRow, InstanceRow};
 use super::snapshot::head::Head;
 use super::topic::Touch;
@@ -115,6 +116,11 @@ impl View {
             }
         }
         selected.catalog = self.select_catalog(state, &agents);
+        for (name, link) in &state.links {
+            let mut catalog = self.select_catalog(&link.to_state(), &BTreeSet::new());
+            catalog.indexes = link.catalog.indexes;
+            selected.links.insert(name.clone(), Link { row: link.row.clone(), catalog });
+        }
         Head::of(state).apply_to(&mut selected);
         selected
     }
@@ -214,7 +220,11 @@ impl State {
 
     /// Returns whether this agent holds all instances that the service has, if it has any.
     pub fn holds_service(&self, name: &str) -> bool {
-        self.view().is_none_or(|view| view.rights.service(name))
+        self.is_linked(name) && self.view().is_none_or(|view| view.rights.service(name))
+    }
+
+    fn is_linked(&self, service: &str) -> bool {
+        self.linked_services.as_ref().is_none_or(|linked| linked.contains(&*fold(service)))
     }
 
     /// Returns whether this agent holds the service of a prepared query, if the query exists.
@@ -235,6 +245,9 @@ impl State {
 
     /// Like `holds_service`, with an error for users.
     pub fn require_service(&self, name: &str) -> Result<(), NotHeld> {
+        if !self.is_linked(name) {
+            return Err(NotHeld::NotLinked(name.to_owned()));
+        }
         let denied = || NotHeld::Denied(format!("the service {name:?}"));
         self.holds_service(name).then_some(()).ok_or_else(denied)
     }

@@ -29,13 +29,20 @@ pub(super) async fn run(args: &Args) -> Result {
 
 /// Lists all services. The JSON output is Consul's: names with their tags.
 async fn list_services(api: &Client, form: OutputArgs) -> Result {
-    if form.json {
+    // Only local services have summaries.
+    if form.json || api.datacenter().is_some() {
         let services = api.services(Consistency::Default).await?.items;
-        return if services.is_empty() {
-            visibility::explain_empty_list(api).await
-        } else {
-            output::print_json(&services)
-        };
+        if services.is_empty() {
+            return visibility::explain_empty_list(api).await;
+        }
+        if form.json {
+            return output::print_json(&services);
+        }
+        let rows = services.into_iter().map(|(name, tags)| {
+            let tags = tags.as_array().into_iter().flatten().filter_map(|tag| tag.as_str());
+            [name, tags.collect::<Vec<_>>().join(", ")]
+        });
+        return output::print(&output::table(["SERVICE", "TAGS"], rows.collect()));
     }
     let services = api.service_summaries().await?;
     if services.is_empty() {

@@ -24,14 +24,15 @@ const MESH: &str = "Remora has no service mesh; `remora agent --upstream` balanc
                     over a service";
 const LOGIN: &str = "use the HTTP API below /v1/acl/, or create a token with \
                      `remora acl token create`";
-const DATACENTER: &str = "a cluster is one datacenter; select an agent of another with --http-addr";
+const DATACENTER: &str =
+    "datacenters are joined by links in the servers' config, which `remora status` lists";
 
 /// Commands without a counterpart, and the advice. The first row that matches counts.
 pub(super) const UNSUPPORTED_COMMANDS: &[(&str, &str)] = &[
     ("acl auth-method", LOGIN),
     ("acl binding-rule", LOGIN),
     ("acl set-agent-token", "agents authenticate with certificates; see `remora join-token`"),
-    ("catalog datacenters", "a cluster is one datacenter, which `remora status` shows"),
+    ("catalog datacenters", DATACENTER),
     ("catalog", "use `remora services` or `remora members`"),
     ("config", "settings are in the agent's config file; apply changes with `remora reload`"),
     ("connect", MESH),
@@ -99,7 +100,7 @@ pub(super) const FLAGS: &[(&str, &[&str], Rewrite)] = &[
     (CLIENTS, &["client-cert"], Rename("cert-file")),
     (CLIENTS, &["client-key"], Rename("key-file")),
     (CLIENTS, &["ca-path"], Unsupported("put the certificates into one file for --ca-file")),
-    (CLIENTS, &["datacenter", "wan"], Unsupported(DATACENTER)),
+    (CLIENTS, &["wan"], Unsupported(DATACENTER)),
     // It permits a stale response, and does not require one.
     (CLIENTS, &["stale"], Switch(None)),
     (WITH_JSON, &["format"], Format),

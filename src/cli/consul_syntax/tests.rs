@@ -73,7 +73,7 @@ fn what_remora_lacks_is_answered_with_its_alternative() {
         ("watch -type=key -key=a", "remora kv watch"),
         ("kv put -cas a b", "-modify-index"),
         ("kv delete -cas=false -modify-index=1 a", "--cas N"),
-        ("kv get -datacenter=dc2 a", "--http-addr"),
+        ("members -wan", "links"),
         ("agent -client=0.0.0.0", "--http"),
     ] {
         let message = translated(line).expect_err(line).to_string();

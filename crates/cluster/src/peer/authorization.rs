@@ -317,6 +317,7 @@ fn permission_for(command: &Command) -> CommandPermission {
         Command::Bootstrap(_)
         | Command::LeaseExpire { .. }
         | Command::LeaseExpireGrant { .. }
+        | Command::Link(_)
         | Command::SessionExpire { .. }
         | Command::LockDelayEnd { .. }
         | Command::MarkAgentFailed { .. }

@@ -136,6 +136,12 @@ fn commands() -> [(&'static str, Vec<Command>); 5] {
         }),
         Command::LeaseExpire { ids: Vec::new(), term: 1 },
         Command::LeaseExpireGrant { id: LeaseId(1), decided: 1, term: 1 },
+        Command::Link(Box::new(remora_state::LinkUpdate {
+            name: "dc2".into(),
+            term: 1,
+            ops: Vec::new(),
+            row: None,
+        })),
         Command::MarkAgentFailed { nodes: Vec::new(), term: 1 },
         Command::RemoveFailedAgent { nodes: Vec::new(), term: 1 },
         Command::PruneHistory { tombstones: ClusterTime(0), history: ClusterTime(0) },

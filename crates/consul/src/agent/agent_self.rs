@@ -179,7 +179,7 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
             "consul",
             words(&[
                 ("acl", if state.acl().enabled() { "enabled" } else { "disabled" }.to_owned()),
-                ("known_datacenters", "1".to_owned()),
+                ("known_datacenters", (1 + state.links().len()).to_string()),
                 ("known_servers", cluster_status.voters.len().to_string()),
                 ("leader", leads.to_string()),
                 ("leader_addr", leader),

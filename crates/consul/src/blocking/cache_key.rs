@@ -19,11 +19,11 @@ pub struct CacheKey {
 
 impl CacheKey {
     /// Returns the key of a query. `path` is the route's path, `rest` is what follows it in the
-    /// request, and `about` is what `rest` resolves to.
+    /// request, and `about` is the linked datacenter and what `rest` resolves to.
     pub fn new(
         path: &str,
         rest: &[u8],
-        about: &str,
+        about: [&str; 2],
         params: &Params<'_>,
         caller: &Caller,
     ) -> CacheKey {
@@ -31,7 +31,7 @@ impl CacheKey {
         // Each part follows its length, so that different queries never have equal keys.
         part(&mut text, path.as_bytes());
         part(&mut text, rest);
-        part(&mut text, about.as_bytes());
+        about.iter().for_each(|about| part(&mut text, about.as_bytes()));
         let asked = params.iter().filter(|(name, _)| !IGNORED_PARAMS.contains(&name.as_ref()));
         let mut asked: Vec<&(Cow<'_, str>, Cow<'_, str>)> = asked.collect();
         // Sorted by name alone: of equal names, the first may be the one that counts.
@@ -64,7 +64,7 @@ mod tests {
 
     fn key(rest: &str, query: &str) -> CacheKey {
         let params = Params::parse(Some(query)).unwrap();
-        CacheKey::new("/v1/health/service/", rest.as_bytes(), "", &params, &Caller::Nobody)
+        CacheKey::new("/v1/health/service/", rest.as_bytes(), [""; 2], &params, &Caller::Nobody)
     }
 
     #[test]
@@ -91,7 +91,7 @@ mod tests {
             }
         }
         let params = Params::default();
-        let of = |caller| CacheKey::new("/v1/kv/", b"a", "", &params, &caller);
+        let of = |caller| CacheKey::new("/v1/kv/", b"a", [""; 2], &params, &caller);
         assert_ne!(of(Caller::Nobody), of(Caller::InvalidToken));
     }
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use http::StatusCode;
 
 use remora_model::Index;
+use remora_state::NoPath;
 
+use super::linked_query::LinkedQuery;
 use super::rights::RightsWatch;
 use super::{Class, End, wait_for_change};
 use crate::ConsulContext;
@@ -48,7 +50,20 @@ pub async fn of_catalog_or(
     let cached = async {
         let options = call.options()?;
         let key = call.key(about);
-        read(call, Class::Catalog, &options, key, make).await
+        let Some(datacenter) = call.linked() else {
+            return read(call, Class::Catalog, &options, key, make).await;
+        };
+        let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> {
+            Ok(Box::new(LinkedQuery { datacenter: datacenter.to_owned(), query: make()? }))
+        };
+        let mut cached = read(call, Class::Catalog, &options, key, make).await?;
+        let link = call.frontend.cluster.snapshot().link(datacenter).cloned();
+        let age = link.as_ref().and_then(|link| link.age());
+        if options.max_stale.is_some_and(|max| age > Some(max)) {
+            return Err(NoPath::Expired(datacenter.to_owned()).into());
+        }
+        cached.freshness.add_age_of(link.as_deref());
+        Ok(cached)
     };
     let cached = cached.await.map_err(ConsulError::with_index)?;
     let mut response = response::content(&cached.evaluated.content).ok_or_else(missing)?;

@@ -218,7 +218,7 @@ fn a_wait_ends_with_other_rows_of_a_higher_index() {
 
 /// Returns the cache entry of the query for the instances of web.
 fn of_web(api: &Api) -> Arc<CacheEntry> {
-    let key = CacheKey::new("", b"web", "", &Params::default(), &Caller::Nobody);
+    let key = CacheKey::new("", b"web", [""; 2], &Params::default(), &Caller::Nobody);
     let wanted = ServiceSelector::all("web".to_owned(), "dc1".to_owned());
     let query = ServiceHealthQuery { wanted, passing: false, filter: Filter::default() };
     api.frontend.cache.entry(key, || Ok(Box::new(query))).expect("an entry")

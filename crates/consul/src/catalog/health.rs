@@ -161,7 +161,7 @@ pub async fn node(call: &ConsulRequest<'_>) -> HttpResult {
         let name = call.required("Missing node name")?;
         let node = Folded::new(&name);
         Ok(Box::new(NodeChecksQuery {
-            is_own: node == call.node(),
+            is_own: node == call.node() && call.linked().is_none(),
             node,
             which: CheckSelector::of(call)?,
         }))

@@ -26,7 +26,7 @@ impl ServiceSelector {
         Ok(ServiceSelector {
             folded: Folded::new(&name),
             name,
-            datacenter: call.frontend.config.datacenter.clone(),
+            datacenter: call.datacenter().to_owned(),
             tags: call.params.all("tag").map(str::to_owned).collect(),
             meta: params::node_meta(&call.params),
             near: near(call),

@@ -265,6 +265,11 @@ impl<'a> AclFilter<'a> {
         Ok(AclFilter { state, authorizer: state.authorizer_or_anonymous(caller)?, hidden })
     }
 
+    /// Returns this filter for the rows of another state.
+    pub fn for_state<'b>(&'b self, state: &'b State) -> AclFilter<'b> {
+        AclFilter { state, authorizer: self.authorizer.clone(), hidden: self.hidden }
+    }
+
     pub fn may(&self, need: RequiredPermission<'_>) -> Result<(), ConsulError> {
         Ok(self.authorizer.may(need)?)
     }

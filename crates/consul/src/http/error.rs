@@ -10,7 +10,7 @@ use remora_cluster::{ProposeError, ReadError};
 use remora_forward::ForwardError;
 use remora_http::{AuditEntry, BodyError};
 use remora_registration::RegistrationError;
-use remora_state::{CommandRejected, NotHeld};
+use remora_state::{CommandRejected, NoPath, NotHeld};
 
 use super::response;
 
@@ -97,7 +97,14 @@ const NOT_SYNCED: &str = "No cluster leader: this agent has not synced with the 
 
 impl From<NotHeld> for ConsulError {
     fn from(why: NotHeld) -> ConsulError {
-        ConsulError { not_held: true, ..ConsulError::internal(why.to_string()) }
+        let not_held = !matches!(why, NotHeld::NotLinked(_));
+        ConsulError { not_held, ..ConsulError::internal(why.to_string()) }
+    }
+}
+
+impl From<NoPath> for ConsulError {
+    fn from(why: NoPath) -> ConsulError {
+        ConsulError::internal(why.to_string())
     }
 }
 

@@ -129,7 +129,12 @@ fn with_overrides(uri: &Uri, near: Option<&str>, wait: Option<Duration>) -> Uri 
     let near = near.map(|node| format!("near={node}&")).unwrap_or_default();
     // A wait of zero would mean the default.
     let wait = wait.map(|wait| format!("wait={}ms&", wait.as_millis() + 1)).unwrap_or_default();
-    let target = format!("{}?{near}{wait}{}", uri.path(), uri.query().unwrap_or_default());
+    with_first_params(uri, &format!("{near}{wait}"))
+}
+
+/// `params` ends with `&`.
+pub fn with_first_params(uri: &Uri, params: &str) -> Uri {
+    let target = format!("{}?{params}{}", uri.path(), uri.query().unwrap_or_default());
     target.parse::<PathAndQuery>().map_or_else(|_| uri.clone(), Uri::from)
 }
 

@@ -142,11 +142,19 @@ pub fn consistency(params: &Params<'_>) -> Result<(Mode, Option<Duration>), Cons
     }
 }
 
+/// Returns the datacenter that the request names.
+pub fn datacenter<'a>(params: &'a Params<'_>) -> Option<&'a str> {
+    ["datacenter", "dc"].into_iter().find_map(|name| params.get(name).filter(|it| !it.is_empty()))
+}
+
+pub fn no_path() -> ConsulError {
+    ConsulError::internal("No path to datacenter")
+}
+
 /// Rejects any datacenter other than the cluster's own.
 pub fn same_datacenter(params: &Params<'_>, own: &str) -> Result<(), ConsulError> {
-    let asked = |name| params.get(name).filter(|asked| !asked.is_empty());
-    match asked("datacenter").or_else(|| asked("dc")) {
-        Some(asked) if asked != own => Err(ConsulError::internal("No path to datacenter")),
+    match datacenter(params) {
+        Some(requested) if requested != own => Err(no_path()),
         _ => Ok(()),
     }
 }

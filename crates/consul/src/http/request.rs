@@ -14,12 +14,13 @@ use remora_cluster::AuthenticatedCaller;
 use remora_forward::SentAt;
 use remora_http::{BodyError, collect, url};
 use remora_model::{NodeId, limits};
-use remora_state::{Command, Outcome};
+use remora_state::{Command, Outcome, State};
 
 use super::error::ConsulError;
 use super::params::{self, Options, Params};
 use crate::ConsulContext;
 use crate::blocking::cached_query::CacheKey;
+use crate::datacenter::Destination;
 use crate::routes::Route;
 
 /// The result of a handler.
@@ -46,14 +47,35 @@ pub struct ConsulRequest<'a> {
     /// The edge that has forwarded the request to this server, if one has.
     pub from_edge: Option<NodeId>,
     pub sent_at: Option<SentAt>,
+    pub destination: Destination,
 }
 
 impl ConsulRequest<'_> {
     pub fn options(&self) -> Result<Options, ConsulError> {
-        let datacenter = &self.frontend.config.datacenter;
-        let options = Options::parse(&self.params, self.cache_control(), datacenter)?;
+        let options = Options::parse(&self.params, self.cache_control(), self.datacenter())?;
         super::scope::check_options(&self.params)?;
         Ok(options)
+    }
+
+    /// Returns the linked datacenter whose catalog the request reads.
+    pub fn linked(&self) -> Option<&str> {
+        match &self.destination {
+            Destination::Replica(name) => Some(name),
+            Destination::Local | Destination::Remote(_) => None,
+        }
+    }
+
+    /// Returns the datacenter of the catalog's rows.
+    pub fn datacenter(&self) -> &str {
+        self.linked().unwrap_or(&self.frontend.config.datacenter)
+    }
+
+    /// Returns the state with the catalog that the request reads.
+    pub fn catalog_of(&self, state: Arc<State>) -> Result<Arc<State>, ConsulError> {
+        match self.linked() {
+            Some(name) => Ok(Arc::new(state.in_datacenter(name)?)),
+            None => Ok(state),
+        }
     }
 
     /// Rejects another datacenter, for requests that have no query options.
@@ -82,15 +104,12 @@ impl ConsulRequest<'_> {
     /// Returns the cache key of the request. `about` is what the path resolves to, apart from its
     /// text.
     pub fn key(&self, about: &str) -> CacheKey {
+        let about = [self.linked().unwrap_or_default(), about];
         CacheKey::new(self.route.path, &self.rest, about, &self.params, &self.requester.caller)
     }
 
     /// Checks that the caller has a permission in this state.
-    pub fn may(
-        &self,
-        state: &remora_state::State,
-        need: RequiredPermission<'_>,
-    ) -> Result<(), ConsulError> {
+    pub fn may(&self, state: &State, need: RequiredPermission<'_>) -> Result<(), ConsulError> {
         Ok(state.authorize(&self.requester.caller, need)?)
     }
 

@@ -7,6 +7,8 @@ use http::header::{CONTENT_TYPE, VARY};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use serde::Serialize;
 
+use remora_state::LinkRow;
+
 use super::error::ConsulError;
 use super::go_json;
 use crate::blocking::cached_query::CachedBody;
@@ -32,6 +34,16 @@ pub struct QueryMeta {
     pub last_contact: Duration,
     /// `leader`, `consistent` or `stale`. Only catalog and health set it.
     pub effective: Option<&'static str>,
+}
+
+impl QueryMeta {
+    /// Marks the rows of a failing link as those of an agent without a leader are.
+    pub fn add_age_of(&mut self, link: Option<&LinkRow>) {
+        if let Some(age) = link.and_then(LinkRow::age) {
+            self.known_leader = false;
+            self.last_contact = self.last_contact.max(age);
+        }
+    }
 }
 
 /// The response to the creation of a session or a prepared query.

@@ -128,7 +128,7 @@ fn key(kind: SubscriptionKind, name: &str, caller: &Caller) -> CacheKey {
         SubscriptionKind::Prefix => (routes::KV, Some("recurse")),
     };
     let params = Params::parse(query).unwrap_or_default();
-    CacheKey::new(path, name.as_bytes(), "", &params, caller)
+    CacheKey::new(path, name.as_bytes(), [""; 2], &params, caller)
 }
 
 fn query(

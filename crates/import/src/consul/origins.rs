@@ -43,25 +43,17 @@ pub(super) struct Baseline {
     pub(super) digests: BTreeMap<String, u64>,
     /// The node ids of Consul's servers. Consul has no id of a cluster.
     #[serde(default)]
-    servers: BTreeSet<String>,
+    pub(super) servers: BTreeSet<String>,
 }
 
 impl Baseline {
-    pub(super) async fn new(
-        consul: &Consul,
-        history: String,
-        digests: BTreeMap<String, u64>,
-    ) -> Result<Baseline> {
-        Ok(Baseline { history, digests, servers: read_servers(consul).await? })
-    }
-
     /// Returns whether one of the recorded servers still belongs to this Consul.
     pub(super) async fn is_of(&self, consul: &Consul) -> Result<bool> {
         Ok(!self.servers.is_disjoint(&read_servers(consul).await?))
     }
 }
 
-async fn read_servers(consul: &Consul) -> Result<BTreeSet<String>> {
+pub(super) async fn read_servers(consul: &Consul) -> Result<BTreeSet<String>> {
     let (servers, _) = consul.get::<Vec<Value>>("/v1/catalog/service/consul?consistent").await?;
     Ok(servers.iter().filter_map(|server| server["ID"].as_str()).map(str::to_owned).collect())
 }

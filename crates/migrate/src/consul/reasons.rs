@@ -2,7 +2,8 @@
 
 pub(super) const MESH: &str = "Remora has no service mesh: `upstreams` provides local listeners";
 pub(super) const ONE_CLUSTER: &str =
-    "Remora is one cluster, without federation, peering, segments, partitions or namespaces";
+    "Remora has no WAN gossip, peering, segments, partitions or namespaces; `datacenters` \
+     links to other datacenters";
 
 /// Top-level keys that are always translated or get a specific note.
 const TRANSLATED: &str = "node_name node_id node_meta datacenter locality server bind_addr \
@@ -82,7 +83,7 @@ const REASONS: &[(&str, &str)] = &[
     ("acl.default_policy acl_default_policy", "ignored: these files do not enable ACLs"),
     (
         "acl_datacenter",
-        "enables ACLs unless `acl.enabled` is false; there are no other datacenters",
+        "enables ACLs unless `acl.enabled` is false; each datacenter has its own",
     ),
     (
         "acl.enable_key_list_policy acl_enable_key_list_policy",

@@ -8,7 +8,11 @@ use super::*;
 
 fn with_fallback(config: UpstreamConfig) -> UpstreamConfig {
     // The first one overlaps with the upstream's own target.
-    let targets = ["api", "second", "third"].map(|name| Target { service: name.into(), tag: None });
+    let targets = ["api", "second", "third"].map(|name| Target {
+        service: name.into(),
+        tag: None,
+        datacenter: None,
+    });
     UpstreamConfig { tag: Some(TAG.into()), fallback: targets.into(), ..config }
 }
 

@@ -130,17 +130,27 @@ pub(crate) fn standing(
     endpoint: &Endpoint,
     (before, duration): (Standing, Duration),
 ) -> Standing {
-    let key = InstanceKey::new(&Folded::new(&endpoint.node), &endpoint.id);
-    let Some(view) = state.instance_view(&key) else {
+    let mut targets = config.targets();
+    let linked = targets.iter().filter(|target| target.datacenter.is_some()).find_map(|target| {
+        Some((target.datacenter.clone(), endpoint.node.strip_suffix(&target.suffix())?))
+    });
+    let (datacenter, node) = linked.unwrap_or((None, &endpoint.node));
+    targets.retain(|target| target.datacenter == datacenter);
+    // An expired link is no reason to close a connection that still works.
+    let remote = datacenter.map(|name| state.link_catalog(&name));
+    let catalog = remote.as_ref().unwrap_or(state);
+    let endpoint = &Endpoint { node: node.into(), ..endpoint.clone() };
+    let key = InstanceKey::new(&Folded::new(node), &endpoint.id);
+    let Some(view) = catalog.instance_view(&key) else {
         // The cluster removes the node of a lost agent after a grace time. A much earlier removal is
         // an operator's.
         let has_expired = before == Standing::AgentLost
-            && state.node(&endpoint.node).is_none()
+            && catalog.node(node).is_none()
             && duration >= state.identity().settings.node_grace / 2;
         return if has_expired { Standing::AgentLost } else { Standing::Left };
     };
     let def = &view.instance.def;
-    let is_member = config.targets().iter().any(|target| target.contains(def))
+    let is_member = targets.iter().any(|target| target.contains(def))
         && view.endpoint().is_some_and(|now| EndpointKey::of(&now) == EndpointKey::of(endpoint));
     let failing = || view.all_checks().filter(|check| check.status == Health::Critical);
     let is_agent_lost = failing().any(|check| check.def.kind == CheckKind::Presence);

@@ -9,7 +9,7 @@ use remora_cluster::Cluster;
 use remora_lifecycle::{Level, Shutdown, StatusBoard, TaskContext};
 use remora_model::{Endpoint, Folded, Health, Locality};
 use remora_replica::Watch;
-use remora_state::{State, Topic};
+use remora_state::{NotHeld, State, Topic};
 
 use super::departure::standing;
 use super::starter::Starter;
@@ -65,8 +65,9 @@ impl EndpointWatch {
         let (cluster, context) = (starter.cluster.clone(), starter.context.clone());
         let leaving = starter.leaving.clone();
         let targets = upstream.config.targets();
-        let watch =
-            cluster.watch(targets.iter().map(|it| Topic::Service(Folded::new(&it.service))));
+        let watch = cluster.watch(targets.iter().flat_map(|target| {
+            Topic::Service(Folded::new(&target.service)).in_datacenter(target.datacenter.as_deref())
+        }));
         let mut endpoint_watch = EndpointWatch {
             upstream,
             cluster,
@@ -162,17 +163,29 @@ pub(crate) fn healthy_instances(
     let targets = upstream.targets();
     let mut instances = Instances::default();
     for (priority, target) in targets.iter().enumerate() {
+        let remote = match linked_catalog(state, target) {
+            Ok(remote) => remote,
+            Err(why) => {
+                instances.unavailable.get_or_insert(format!("{target} cannot be used: {why}"));
+                continue;
+            }
+        };
+        let (state, suffix) = (remote.as_ref().unwrap_or(state), target.suffix());
+        let earlier = targets.iter().take(priority).filter(|it| it.datacenter == target.datacenter);
         for view in state.instances(&target.service) {
             let def = &view.instance.def;
-            let is_listed = targets.iter().take(priority).any(|earlier| earlier.contains(def));
+            let is_listed = earlier.clone().any(|earlier| earlier.contains(def));
             if is_listed || !target.matches_tags(def) {
                 continue;
             }
             let tier = Tier { priority, distance: distance(own, view.locality()) };
             *instances.registered.entry(tier).or_default() += 1;
             if view.health() != Health::Critical
-                && let Some(endpoint) = view.endpoint()
+                && let Some(mut endpoint) = view.endpoint()
             {
+                if remote.is_some() {
+                    endpoint.node = format!("{}{suffix}", endpoint.node).into();
+                }
                 instances.endpoints.push((tier, endpoint));
             }
         }
@@ -183,6 +196,16 @@ pub(crate) fn healthy_instances(
         }
     }
     Some(instances)
+}
+
+/// Returns the state with the target's catalog, if that is in another datacenter.
+fn linked_catalog(state: &State, target: &config::Target) -> Result<Option<State>, String> {
+    let Some(name) = &target.datacenter else { return Ok(None) };
+    let remote = state.in_datacenter(name).map_err(|why| why.to_string())?;
+    match remote.require_service(&target.service) {
+        Err(why @ NotHeld::NotLinked(_)) => Err(why.to_string()),
+        _ => Ok(Some(remote)),
+    }
 }
 
 /// Returns the distance between this agent and an instance. An unknown locality counts as near.
@@ -214,6 +237,9 @@ fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard
     let fallback =
         priorities.min().and_then(|min| upstream.config.fallback.get(min.checked_sub(1)?));
     status_board.clear(&denied_fallback_subject(upstream));
+    if let Some(why) = &instances.unavailable {
+        status_board.set(&denied_fallback_subject(upstream), Level::Warning, why);
+    }
     if let Some(service) = &instances.denied {
         let subject = if upstream.config.fallback.contains(service) {
             status_board.clear(&subject);

@@ -86,7 +86,7 @@ fn errors_name_file_line_and_cause() {
         ("{{ add 1 }}", "add takes 2 arguments, not 1"),
         ("{{ with secret \"a\" }}{{ end }}", "secret is not available: Vault is not supported"),
         ("{{ sprig_uuidv4 }}", "uuidv4 is not available: its result is random"),
-        ("{{ key \"a@dc2\" }}", "asks for the datacenter \"dc2\": only \"dc1\", the own one"),
+        ("{{ key \"a@dc2\" }}", "only the keys of their own datacenter, \"dc1\""),
         ("{{ range service \"web|bad\" }}{{ end }}", "there is no status \"bad\""),
     ] {
         let error = error(source);

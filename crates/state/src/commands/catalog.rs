@@ -43,7 +43,6 @@ fn put_node(change_set: &mut ChangeSet<'_>, def: &NodeDef) -> Result<(), Command
     check_not_removed(change_set.state(), def)?;
     node_ids::claim(change_set, def)?;
     let name = Folded::new(&def.name);
-    let index = change_set.index();
     let state = change_set.state();
     let old = state.catalog.nodes.get(&name).map(|entry| entry.row.clone());
     let mut def = def.clone();
@@ -66,10 +65,15 @@ fn put_node(change_set: &mut ChangeSet<'_>, def: &NodeDef) -> Result<(), Command
     if def.agent.is_some() && old.as_ref().is_some_and(|old| state.is_mirrored_node(old)) {
         take_over::node(change_set, &name);
     }
-    let create = old.map_or(index, |old| old.create);
-    let row = NodeRow { def, create, modified: index };
-    change_set.push(Change::Node(name, Some(Arc::new(row))));
+    store_node(change_set, def);
     Ok(())
+}
+
+pub(super) fn store_node(change_set: &mut ChangeSet<'_>, def: NodeDef) {
+    let index = change_set.index();
+    let create = change_set.state().node(&def.name).map_or(index, |old| old.create);
+    let name = Folded::new(&def.name);
+    change_set.push(Change::Node(name, Some(Arc::new(NodeRow { def, create, modified: index }))));
 }
 
 /// A server's write that was authorized before its removal may be applied after it. No agent would

@@ -1,10 +1,20 @@
 //! Executes a prepared query.
 
+use std::sync::Arc;
+
 use remora_model::{Folded, Health, NodeName};
 
 use super::QueryTarget;
 use crate::State;
 use crate::catalog::health_view::InstanceView;
+
+/// The outcome of a query's failover.
+pub struct Failover<'a> {
+    /// The last datacenter that could be read, with its catalog.
+    pub last: Option<(&'a Arc<str>, State)>,
+    /// The number of datacenters that were tried, also unreadable ones.
+    pub attempts: u32,
+}
 
 impl State {
     /// Returns the instances that match the query, ordered by node and id. The API frontend
@@ -15,6 +25,41 @@ impl State {
         }
         let all = self.instances(&target.service);
         all.filter(|view| target.matches_health(view) && target.matches_filters(view)).collect()
+    }
+
+    /// Tries other datacenters until one has a result, unless this one has.
+    pub fn fail_over(
+        &self,
+        target: &QueryTarget,
+        has_result: impl Fn(&State) -> bool,
+    ) -> Failover<'_> {
+        let mut failover = Failover { last: None, attempts: 0 };
+        if !target.has_failover() || has_result(self) {
+            return failover;
+        }
+        for name in self.failover_order(target) {
+            failover.attempts += 1;
+            let Ok(remote) = self.in_datacenter(name) else { continue };
+            let is_found = has_result(&remote);
+            failover.last = Some((name, remote));
+            if is_found {
+                break;
+            }
+        }
+        failover
+    }
+
+    /// Returns the nearest datacenters, then those that the query lists. As in Consul, unknown names
+    /// are skipped.
+    pub(crate) fn failover_order(&self, target: &QueryTarget) -> Vec<&Arc<str>> {
+        let links: Vec<_> = self.links().into_iter().map(|(name, _)| name).collect();
+        let nearest = usize::try_from(target.nearest).unwrap_or_default();
+        let mut order: Vec<_> = links.iter().copied().take(nearest).collect();
+        for listed in target.listed_datacenters() {
+            let link = links.iter().copied().find(|name| ***name == **listed);
+            order.extend(link.filter(|name| !order.contains(name)));
+        }
+        order
     }
 }
 
@@ -34,6 +79,14 @@ pub fn is_near_agent(wanted: &str) -> bool {
 }
 
 impl QueryTarget {
+    pub fn has_failover(&self) -> bool {
+        self.nearest > 0 || self.listed_datacenters().next().is_some()
+    }
+
+    fn listed_datacenters(&self) -> impl Iterator<Item = &String> {
+        self.datacenters.iter().chain(&self.elsewhere).flatten()
+    }
+
     fn matches_health(&self, view: &InstanceView<'_>) -> bool {
         let ignored = |id: &str| self.ignored_checks.iter().flatten().any(|other| other == id);
         let counted = view.all_checks().filter(|check| !ignored(&check.def.id));

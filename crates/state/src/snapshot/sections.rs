@@ -17,6 +17,7 @@ use crate::autopilot::AutopilotRow;
 use crate::catalog::row_table::OnNode;
 use crate::catalog::user_events::EventDef;
 use crate::import::record::ImportRecord;
+use crate::links::LinkChange;
 use crate::mvcc::history::History;
 use crate::mvcc::key_table::KeyVersion;
 use crate::mvcc::recent_revisions::RecentRevisions;
@@ -56,6 +57,8 @@ const LOST_MEMBERS: u8 = 19;
 const MEMBER_POLICIES: u8 = 20;
 /// Claims of names, and the service limits of members. Absent below feature level 4.
 const NAMES: u8 = 21;
+/// The links with their catalogs. Absent below feature level 6.
+const LINKS: u8 = 22;
 /// The server part starts here.
 const HISTORY: u8 = 128;
 /// The versions that a compaction kept. They aren't part of the log, so they have a section of
@@ -130,6 +133,9 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
     }
     state.member_policies.iter().try_for_each(|row| out.row(MEMBER_POLICIES, &row))?;
     state.names.shared_rows().try_for_each(|row| out.row(NAMES, &row))?;
+    for (name, link) in &state.links {
+        state.link_rows(link).try_for_each(|row| out.row(LINKS, &(name, row)))?;
+    }
     match (part, &state.history) {
         (SnapshotScope::Server, Some(history)) => {
             write_history(state, history, out)?;
@@ -255,6 +261,7 @@ impl Tables {
                 state.member_policies.insert(id, policies);
             }),
             NAMES => each(rows, |row: NameChange| state.names.apply(&row, &mut Touch::default())),
+            LINKS => each(rows, |(name, row): (Arc<str>, LinkChange)| state.load_link(&name, row)),
             HISTORY.. if part == SnapshotScope::Server => self.take_server_part(kind, rows),
             _ => Ok(()),
         }

@@ -47,6 +47,8 @@ fn index_of(state: &State, topic: &Topic) -> u64 {
         | Topic::Members
         | Topic::Policies(_)
         | Topic::Claims
+        | Topic::Links
+        | Topic::Linked(..)
         | Topic::Acl
         | Topic::Events
         | Topic::All
@@ -118,6 +120,8 @@ fn answer(state: &State, topic: &Topic) -> Option<String> {
         | Topic::Members
         | Topic::Policies(_)
         | Topic::Claims
+        | Topic::Links
+        | Topic::Linked(..)
         | Topic::Acl
         | Topic::Events
         | Topic::All

@@ -193,6 +193,7 @@ impl Model {
             | Command::ImportEtcd { .. }
             | Command::Replace(_)
             | Command::LeaseExpireGrant { .. }
+            | Command::Link(_)
             | Command::Unstage(_)
             | Command::Recover { .. }
             | Command::Alarm { .. }

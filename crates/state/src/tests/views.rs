@@ -11,8 +11,11 @@ use remora_model::{AclId, Applied, ClusterTime, Folded, Member, NodeId, NodeName
 
 use super::TestStore;
 use super::commands::{NODES, SERVICES, catalog_op, command};
+use super::links::{link_row, update_link};
 use super::replication::dump;
-use crate::{Change, Changes, Command, SnapshotScope, State, StateDiff, ViewChanges};
+use crate::{
+    CatalogOp, Change, Changes, Command, LinkRow, SnapshotScope, State, StateDiff, ViewChanges,
+};
 
 const EDGE: NodeId = NodeId(70);
 const RELAY: NodeId = NodeId(71);
@@ -95,7 +98,18 @@ fn rules() -> impl Strategy<Value = String> {
 /// Generates commands in batches, each of which an upstream sends as one change.
 fn batches() -> impl Strategy<Value = Vec<Vec<(ClusterTime, Command)>>> {
     let of_catalog = catalog_op().prop_map(|op| (ClusterTime(0), Command::Catalog(vec![op])));
-    vec(vec(prop_oneof![1 => command(), 3 => of_catalog], 1..6), 1..40)
+    vec(vec(prop_oneof![1 => command(), 3 => of_catalog, 3 => link_update()], 1..6), 1..40)
+}
+
+/// Generates a change of a link's catalog, or now and then its removal.
+fn link_update() -> impl Strategy<Value = (ClusterTime, Command)> {
+    (catalog_op(), 0..60_u32).prop_map(|(mut op, die)| {
+        if let CatalogOp::PutNode(def) = &mut op {
+            def.agent = None;
+        }
+        let row = (die > 0).then(|| LinkRow { position: u32::from(die == 1), ..link_row() });
+        (ClusterTime(0), update_link(vec![op], row))
+    })
 }
 
 /// Checks that an edge has no row beyond its permissions, and answers permitted queries like the
@@ -117,6 +131,16 @@ fn assert_exact(edge: &State, server: &State, own: &Folded) {
             false => assert!(edge.require_service(name).is_err() && !edge.has_service(name)),
         }
     }
+    assert_eq!(edge.links(), server.links());
+    if let (Ok(edge), Ok(server)) = (edge.in_datacenter("dc2"), server.in_datacenter("dc2")) {
+        for name in SERVICES {
+            match rights.service(name) {
+                true => assert_eq!(answer(&edge, name), answer(&server, name)),
+                false => assert!(edge.require_service(name).is_err()),
+            }
+        }
+    }
+    assert!(edge.link_catalog("dc2").service_names().all(|name| rights.service(name.as_str())));
     assert!(edge.instances_on_node(own).eq(server.instances_on_node(own)));
     assert!(edge.checks_on_node(own).eq(server.checks_on_node(own)));
     assert!(edge.sessions().eq(server.sessions_on(own)));

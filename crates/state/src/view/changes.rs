@@ -1,6 +1,7 @@
 //! The changes that bring a view from one state to a later one, over any number of log entries.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +11,7 @@ use super::diff::{NodeDiff, StateDiff};
 use super::{NodePart, View};
 use crate::State;
 use crate::change::Change;
+use crate::links::LinkChange;
 use crate::names::NameChange;
 use crate::rows::CheckKey;
 use crate::snapshot::head::Head;
@@ -29,7 +31,11 @@ pub struct ViewChanges {
 impl ViewChanges {
     /// Returns the changes for a view in which no row has changed up to this state.
     pub fn position(state: &State) -> ViewChanges {
-        let (rows, service_indexes, node_indexes) = Default::default();
+        let (service_indexes, node_indexes) = Default::default();
+        let indexes = state.links.iter().map(|(name, link)| {
+            Change::Link(name.clone(), LinkChange::TableIndexes(link.catalog.indexes.into()))
+        });
+        let rows = indexes.collect();
         ViewChanges { head: Head::of(state), rows, service_indexes, node_indexes }
     }
 
@@ -53,8 +59,13 @@ fn differing<T: PartialEq + Clone>([old, new]: [Option<&T>; 2]) -> Option<Option
 impl View {
     /// Returns the changes of this view. It must be the agent's view in both states.
     pub fn changes(&self, diff: StateDiff<'_>) -> ViewChanges {
-        let StateDiff { old, new, common, members, nodes, services } = diff;
-        let mut changes = ViewChanges { rows: common, ..ViewChanges::position(new) };
+        let StateDiff { old, new, common, members, nodes, services, links } = diff;
+        let mut changes = ViewChanges::position(new);
+        // Last, because the other rows advance them.
+        let link_indexes = std::mem::replace(&mut changes.rows, common);
+        for link in links {
+            self.diff_link(old, new, link.name, &mut changes.rows);
+        }
         for id in members {
             self.diff_member(old, new, id, &mut changes.rows);
         }
@@ -74,7 +85,19 @@ impl View {
             let entry = new.catalog.services.get(name);
             changes.service_indexes.extend(entry.map(|entry| (name.clone(), entry.indexes())));
         }
+        changes.rows.extend(link_indexes);
         changes
+    }
+
+    fn diff_link(&self, old: &State, new: &State, name: &Arc<str>, rows: &mut Vec<Change>) {
+        let (old, new) = (old.link_catalog(name), new.link_catalog(name));
+        let changes = self.changes(StateDiff::between(&old, &new));
+        rows.extend(changes.rows.into_iter().filter_map(|change| change.in_link(name)));
+        let services = changes.service_indexes.into_iter();
+        let services = services.map(|(name, indexes)| LinkChange::ServiceIndexes(name, indexes));
+        let nodes = changes.node_indexes.into_iter();
+        let nodes = nodes.map(|(name, indexes)| LinkChange::NodeIndexes(name, indexes));
+        rows.extend(services.chain(nodes).map(|change| Change::Link(name.clone(), change)));
     }
 
     pub(super) fn diff_member(&self, old: &State, new: &State, id: NodeId, rows: &mut Vec<Change>) {

@@ -1,13 +1,16 @@
 //! The diff of two states: the changed rows, and the views that they affect.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use remora_access::CatalogRights;
 use remora_access::table_diff::{changed, changes};
 use remora_model::{Folded, NodeId, Role, SessionId};
 
 use crate::State;
+use crate::catalog::Catalog;
 use crate::change::Change;
+use crate::links::{Link, LinkChange};
 use crate::rows::{CheckKey, Identity, InstanceKey};
 
 /// The differences between two states of one lineage, limited to the tables that views contain.
@@ -20,6 +23,14 @@ pub struct StateDiff<'a> {
     pub(super) nodes: BTreeMap<Folded, NodeDiff>,
     /// The services whose indexes have advanced.
     pub(super) services: Vec<&'a Folded>,
+    /// The links whose catalogs have changed.
+    pub(super) links: Vec<LinkDiff<'a>>,
+}
+
+/// The changes in the catalog of a link.
+pub(super) struct LinkDiff<'a> {
+    pub name: &'a Arc<str>,
+    services: Vec<Folded>,
 }
 
 /// The changed rows of one node.
@@ -66,12 +77,16 @@ impl<'a> StateDiff<'a> {
             }
         }
         let services = changed(&was.services, &is.services).map(|(name, _)| name).collect();
-        StateDiff { old, new, common: common_changes(old, new), members, nodes, services }
+        let (common, links) = (common_changes(old, new), changed_links(old, new));
+        StateDiff { old, new, common, members, nodes, services, links }
     }
 
     /// Returns whether no view is affected, as after changes of keys and leases only.
     pub fn is_empty(&self) -> bool {
-        self.common.is_empty() && self.nodes.is_empty() && self.services.is_empty()
+        self.common.is_empty()
+            && self.nodes.is_empty()
+            && self.services.is_empty()
+            && self.links.is_empty()
     }
 
     /// Returns whether every view is affected. Permissions can have changed only in this case.
@@ -87,7 +102,9 @@ impl<'a> StateDiff<'a> {
 
     /// Returns whether a changed row is visible with these permissions.
     pub fn concerns(&self, rights: &CatalogRights) -> bool {
-        self.services.iter().any(|name| rights.service(name.as_str()))
+        let linked = self.links.iter().flat_map(|link| &link.services);
+        self.services.iter().copied().chain(linked).any(|name| rights.service(name.as_str()))
+            || !self.links.is_empty() && (rights.is_unlimited() || rights.may_allow_nodes())
             || self.changed_nodes().any(|name| rights.node(name.as_str()))
             || rights.is_unlimited() && !self.old.catalog.nodes.ptr_eq(&self.new.catalog.nodes)
     }
@@ -101,6 +118,20 @@ impl<'a> StateDiff<'a> {
     fn changed_nodes(&self) -> impl Iterator<Item = &Folded> {
         self.nodes.iter().filter(|(_, node)| node.itself).map(|(name, _)| name)
     }
+}
+
+fn changed_links<'a>(old: &'a State, new: &'a State) -> Vec<LinkDiff<'a>> {
+    let empty = Catalog::default();
+    let mut links = Vec::new();
+    for (name, Link { catalog: is, .. }) in &new.links {
+        let was = old.links.get(name).map_or(&empty, |link| &link.catalog);
+        // Every change of a row advances an index of its node.
+        if changed(&was.nodes, &is.nodes).next().is_some() {
+            let services = changed(&was.services, &is.services).map(|(name, _)| name.clone());
+            links.push(LinkDiff { name, services: services.collect() });
+        }
+    }
+    links
 }
 
 fn common_changes(old: &State, new: &State) -> Vec<Change> {
@@ -117,5 +148,10 @@ fn common_changes(old: &State, new: &State) -> Vec<Change> {
     rows.extend(changes(&old.alarms, &new.alarms, Change::Alarm));
     rows.extend(changes(&old.queries.rows, &new.queries.rows, Change::Query));
     rows.extend(changes(&old.events, &new.events, Change::Event));
+    for name in BTreeSet::from_iter(old.links.keys().chain(new.links.keys())) {
+        if old.link(name) != new.link(name) {
+            rows.push(Change::Link(name.clone(), LinkChange::Row(new.link(name).cloned())));
+        }
+    }
     rows
 }

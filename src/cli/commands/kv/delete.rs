@@ -32,6 +32,9 @@ pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
     // A prefix is taken literally: a second `--recurse /` would otherwise delete every key.
     let key = &if args.recurse { args.key.clone() } else { resolve_key(&api, &args.key).await };
+    if api.datacenter().is_some() {
+        return delete_remotely(&api, key, args).await;
+    }
     // Rejects the same names as the other `kv` commands.
     let range = if args.recurse {
         check_prefix(key)?;
@@ -60,6 +63,25 @@ pub(super) async fn run(args: &Args) -> Result {
         0 => format!("deleted 0 keys: there is no key {key:?}"),
         _ => format!("deleted {}", printable(key)),
     })
+}
+
+/// Links carry only Consul's API, so the number of keys is unknown.
+async fn delete_remotely(api: &Client, key: &str, args: &Args) -> Result {
+    let is_deleted = if args.recurse {
+        api.delete_prefix(key).await?
+    } else {
+        api.delete_key(key, args.cas).await?
+    };
+    if !is_deleted {
+        return Err(anyhow!("not deleted: {key:?} is at another revision").into());
+    }
+    if args.common.output.json {
+        return output::print_json(&true);
+    }
+    output::print(&format!(
+        "deleted {} {key:?}",
+        if args.recurse { "any keys with the prefix" } else { "any key" }
+    ))
 }
 
 /// Deletes a key if it is at a revision, and returns the number of deleted keys. As in Consul, a

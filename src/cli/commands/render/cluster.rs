@@ -41,15 +41,16 @@ pub(super) fn render(api: &Client, template: &Template) -> Result<Outcome> {
     let runtime = runtime()?;
     let name = template.name();
     let mut environment = environment();
+    let mut state = PartialState::default();
     match runtime.block_on(api.template_agent()) {
-        Ok(TemplateAgent { node, datacenter }) => {
+        Ok(TemplateAgent { node, datacenter, links }) => {
+            links.into_iter().for_each(|name| state.add_link(name));
             environment.insert(OWN_NODE.to_owned(), node);
             environment.insert(OWN_DATACENTER.to_owned(), datacenter);
         }
         Err(failure) => return render_without_agent(template, explain(failure)),
     }
-    let mut state = PartialState::default();
-    let mut results = Results::new();
+    let mut results = Results::from([(Dependency::Datacenters, Fetched::Complete)]);
     for _ in 0..RENDER_ROUNDS {
         let rendering = render_once(template, state.snapshot(), environment.clone());
         let new: Vec<&Dependency> =
@@ -90,7 +91,8 @@ fn is_denial(outcome: &Outcome) -> bool {
 
 /// Renders a template that reads nothing from the cluster. For any other, returns `failure`.
 fn render_without_agent(template: &Template, failure: CliError) -> Result<Outcome> {
-    let rendering = render_once(template, State::default(), environment());
+    let mut rendering = render_once(template, State::default(), environment());
+    rendering.reads.remove(&Dependency::Datacenters);
     match rendering.outcome {
         Outcome::Text(_) if rendering.reads.is_empty() => {
             note!("remora: rendered without an agent, so its node and datacenter are unknown");
@@ -106,11 +108,12 @@ fn render_without_agent(template: &Template, failure: CliError) -> Result<Outcom
 
 /// Returns the responses in the order of the reads. Fails if a request has no response.
 async fn fetch(api: &Client, reads: &[&Dependency]) -> Result<Vec<Reply>> {
-    let requests =
-        stream::iter(reads).map(async |read| match api.template_data(subject(read)).await {
+    let requests = stream::iter(reads).map(async |read| {
+        match api.template_data(subject(read), read.split().0.map(|name| &**name)).await {
             Err(error) if error.status().is_none() => Err(error.into()),
             reply => Ok(reply),
-        });
+        }
+    });
     requests.buffered(MAX_CONCURRENT_READS).try_collect().await
 }
 
@@ -121,6 +124,8 @@ fn subject(read: &Dependency) -> TemplateSubject<'_> {
         Dependency::Service(name) => TemplateSubject::Service(name.as_str()),
         Dependency::Services => TemplateSubject::Services,
         Dependency::Nodes => TemplateSubject::Nodes,
+        Dependency::Linked(_, read) => subject(read),
+        Dependency::Datacenters => unreachable!("the datacenters are known before the first read"),
     }
 }
 
@@ -143,7 +148,7 @@ fn store(state: &mut PartialState, read: &Dependency, reply: Reply) -> Fetched {
         Ok(Listing { items: data, visibility, .. }) => {
             let is_empty = data.services.is_empty() && data.nodes.is_empty();
             state.insert(read, data);
-            match read {
+            match read.split().1 {
                 Dependency::Services | Dependency::Nodes => Fetched::List { is_empty, visibility },
                 _ => Fetched::Complete,
             }
@@ -203,6 +208,8 @@ fn describe(read: &Dependency) -> String {
         Dependency::Service(name) => format!("the service {:?}", name.as_str()),
         Dependency::Services => "the list of services".to_owned(),
         Dependency::Nodes => "the list of nodes".to_owned(),
+        Dependency::Datacenters => "the list of datacenters".to_owned(),
+        Dependency::Linked(datacenter, read) => format!("{} in {datacenter}", describe(read)),
     }
 }
 

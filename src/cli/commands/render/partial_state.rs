@@ -2,25 +2,36 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use remora_admin_api::{TemplateData, TemplateKey, TemplateService};
 use remora_model::{Applied, ClusterTime, Folded, KeyRange, LeaseId, ServiceDef, Source};
 use remora_render::Dependency;
-use remora_state::{Change, Changes, CheckKey, InstanceKey, InstanceRow, KeyGrant, KeyRow, State};
+use remora_state::{
+    Change, Changes, CheckKey, Freshness, InstanceKey, InstanceRow, KeyGrant, KeyRow, LinkChange,
+    LinkRow, State,
+};
 
 #[derive(Default)]
 pub(super) struct PartialState {
     state: State,
     /// The keys that were read or denied. A template waits for all others.
     grants: BTreeMap<KeyRange, KeyGrant>,
-    /// The placeholder instances of each service, which stand for its entry in the list of
+    /// The placeholder instances of each service of each datacenter, which stand for its entry in the list of
     /// services. Empty once the service itself has been read.
-    placeholders: BTreeMap<Folded, Vec<InstanceKey>>,
+    placeholders: BTreeMap<(Option<Arc<str>>, Folded), Vec<InstanceKey>>,
 }
 
 impl PartialState {
+    /// Adds a link that counts as current. If it is not, the agent fails the reads of its catalog.
+    pub(super) fn add_link(&mut self, name: Arc<str>) {
+        let (max_stale, freshness) = (Duration::MAX, Freshness::Current);
+        let row = LinkRow { position: 0, services: None, max_stale, freshness, error: None };
+        apply(&mut self.state, vec![Change::Link(name, LinkChange::Row(Some(Arc::new(row))))]);
+    }
+
     pub(super) fn snapshot(&self) -> State {
         self.state.clone().with_key_grants(self.grants.clone())
     }
@@ -35,12 +46,14 @@ impl PartialState {
     pub(super) fn insert(&mut self, read: &Dependency, data: TemplateData) {
         self.grants.extend(key_range(read).map(|range| (range, KeyGrant::Held)));
         let mut rows = Vec::new();
+        let (datacenter, read) = read.split();
         if let Dependency::Service(name) = read {
-            let replaced = self.placeholders.insert(name.clone(), Vec::new()).unwrap_or_default();
+            let service = (datacenter.cloned(), name.clone());
+            let replaced = self.placeholders.insert(service, Vec::new()).unwrap_or_default();
             rows.extend(replaced.into_iter().map(|key| Change::Instance(key, None)));
         }
         for service in &data.services {
-            rows.extend(self.add_placeholders(service));
+            rows.extend(self.add_placeholders(datacenter, service));
         }
         rows.extend(data.keys.into_iter().map(put_key));
         for row in data.nodes {
@@ -52,13 +65,20 @@ impl PartialState {
         for row in data.checks {
             rows.push(Change::Check(CheckKey::new(&row.node, &row.def.id), Some(Arc::new(row))));
         }
+        if let Some(name) = datacenter {
+            rows = rows.into_iter().filter_map(|row| row.in_link(name)).collect();
+        }
         apply(&mut self.state, rows);
     }
 
     /// Returns the rows from which the state derives a service's entry in the list of services, and
     /// by which `node` finds the services that it has to read.
-    fn add_placeholders(&mut self, service: &TemplateService) -> Vec<Change> {
-        let name = Folded::of(&service.name);
+    fn add_placeholders(
+        &mut self,
+        datacenter: Option<&Arc<str>>,
+        service: &TemplateService,
+    ) -> Vec<Change> {
+        let name = (datacenter.cloned(), Folded::of(&service.name));
         if self.placeholders.contains_key(&name) {
             return Vec::new();
         }
@@ -69,7 +89,7 @@ impl PartialState {
             Change::Instance(key.clone(), Some(Arc::new(row)))
         };
         // The caller may see a service without any of its nodes, so the tags are on no node.
-        let entry = InstanceKey::new(&Folded::new(""), name.as_str());
+        let entry = InstanceKey::new(&Folded::new(""), name.1.as_str());
         let mut rows = vec![put(&entry, &service.tags)];
         rows.extend(service.instances.iter().map(|key| put(key, &[])));
         self.placeholders.insert(name, service.instances.iter().cloned().chain([entry]).collect());
@@ -89,7 +109,7 @@ pub(super) fn key_range(read: &Dependency) -> Option<KeyRange> {
     match read {
         Dependency::Key(key) => Some(KeyRange::one(Bytes::from(key.clone()))),
         Dependency::Prefix(prefix) => Some(KeyRange::prefix(&Bytes::from(prefix.clone()))),
-        Dependency::Service(_) | Dependency::Services | Dependency::Nodes => None,
+        _ => None,
     }
 }
 

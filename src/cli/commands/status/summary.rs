@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use remora_admin::diagnosis::Quorum;
-use remora_admin_api::{AgentStatus, ListenerInfo, ServiceSummary, Status};
+use remora_admin_api::{AgentStatus, LinkStatus, ListenerInfo, ServiceSummary, Status};
 use remora_text::printable;
 use remora_text::units::{count, human_bytes, human_duration};
 
@@ -27,6 +27,7 @@ pub(super) fn lines(
     }
     let sections = [
         ("Cluster", vec![quorum(status), population, storage(status)]),
+        ("Links", status.links.iter().map(link).collect()),
         ("Agent", vec![identity(status), condition(status, now)]),
         ("Listeners", listeners(status, columns.saturating_sub(TITLE_WIDTH))),
     ];
@@ -77,6 +78,17 @@ fn breakdown(total: usize, noun: &str, parts: &[(usize, &str)]) -> String {
 fn storage(status: &AgentStatus) -> String {
     let keys = count(status.keys, "key");
     format!("{keys}, {} of {} quota used", human_bytes(status.size), human_bytes(status.quota))
+}
+
+fn link(LinkStatus { datacenter, state, age_ms, services, .. }: &LinkStatus) -> String {
+    let services = count(*services, "service");
+    match age_ms {
+        0 => format!("{datacenter}: {state}, {services}"),
+        _ => {
+            let age = human_duration(Duration::from_millis(*age_ms));
+            format!("{datacenter}: {state}, {services}, no contact for {age}")
+        }
+    }
 }
 
 fn identity(status: &AgentStatus) -> String {

@@ -5,7 +5,7 @@ import { describeStatus } from "./catalog.js";
 import { chart, chartRow, rates, traffic } from "./charts.js";
 import { diagnose } from "./diagnosis.js";
 import { h, svg } from "./dom.js";
-import { bytes, number, plural } from "./format.js";
+import { bytes, duration, number, plural } from "./format.js";
 import { hiddenBy } from "./permissions.js";
 import { href, setParams } from "./route.js";
 import { forThisAgent } from "./shell.js";
@@ -170,6 +170,15 @@ function changesCard(showsAll) {
       : empty(hidden ?? "No health has changed since this agent started.")));
 }
 
+function linkEntry({ datacenter, state, age_ms, error, services }) {
+  const level = state === "expired" ? "critical" : state === "current" && !error ? "passing" : "warning";
+  return h("li", { key: datacenter },
+    h("div", { class: "entry" },
+      badge(level, state),
+      h("div", null, datacenter, " ", muted(plural(services, "service")), error && h("small", null, error)),
+      age_ms > 0 && muted(`no contact for ${duration(age_ms / 1000)}`)));
+}
+
 function verdictBadge({ verdict, complete, count }) {
   if (count) return badge(verdict, count.summary);
   return verdict === "passing" && !complete ? badge("neutral", "partial view") : badge(verdict);
@@ -192,5 +201,7 @@ export function overview({ params }) {
       card({ title: "Problems", note: data?.count && `${data.count.total}, causes first` },
         loaded(diagnosis, problems)),
       changesCard(params.get("changes") === "all")),
+    status.links?.length > 0 && card({ title: "Linked datacenters" },
+      h("ul", { class: "entries changes" }, status.links.map(linkEntry))),
   ];
 }

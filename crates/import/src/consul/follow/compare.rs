@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 
 use super::super::keys;
-use super::super::origins::{Baseline, Origins};
+use super::super::origins::{Baseline, Origins, read_servers};
 use super::checkpoint::{Miss, digests};
 use super::rounds::Rounds;
 use crate::report::Report;
@@ -54,6 +54,7 @@ pub(super) async fn compare_keys(
     let in_consul = digests(&source.keys);
     let in_remora = digests(&present);
     let plan = keys::diff(&source, &present, |_| true);
+    let servers = read_servers(rounds.consul).await?;
     let mut checkpoint = rounds.checkpoint.borrow_mut();
     let mut misses = BTreeMap::new();
     let mut is_equal = true;
@@ -81,7 +82,7 @@ pub(super) async fn compare_keys(
     checkpoint.misses = misses;
     if is_equal {
         checkpoint.history.clone_from(&history);
-        origins.baseline = Some(Baseline::new(rounds.consul, history, in_consul).await?);
+        origins.baseline = Some(Baseline { history, digests: in_consul, servers });
     }
     checkpoint.save(rounds.path)?;
     origins.save()

@@ -11,7 +11,7 @@ use remora_text::units::count;
 use super::super::Options;
 use super::super::client::{Consul, Response};
 use super::super::follow::digests;
-use super::super::origins::{Baseline, Origins};
+use super::super::origins::{Baseline, Origins, read_servers};
 use super::super::target::Target;
 use super::write::{batches, transaction};
 use super::{ALL_KEYS, Change, Plan, Row, Snapshot, diff, read_source};
@@ -66,8 +66,8 @@ pub(in crate::consul) async fn roll_back(
         }
     }
     if last.changes.is_empty() && last.locked.is_empty() {
-        let history = target.identity().await?.history;
-        origins.baseline = Some(Baseline::new(consul, history, digests(&last.source.keys)).await?);
+        let (history, servers) = (target.identity().await?.history, read_servers(consul).await?);
+        origins.baseline = Some(Baseline { history, digests: digests(&last.source.keys), servers });
         origins.save()?;
     }
     Ok(())

@@ -27,14 +27,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("services", &[], services).and(TEXT),
     function("nodes", &[], nodes).and(TEXT),
     function("node", &[], node).and(TEXT),
-    function("datacenters", &[], |m, _| Ok(Value::texts([m.session.datacenter()]))).and(Type::Bool),
+    function("datacenters", &[], datacenters).and(Type::Bool),
     missing("connect", "there is no service mesh"),
     missing("caRoots", "there is no service mesh"),
     missing("caLeaf", "there is no service mesh"),
     missing("partitions", "there are no partitions"),
-    missing("peerings", "one cluster is one datacenter, without peers"),
-    missing("exportedServices", "one cluster is one datacenter, without peers"),
-    missing("importedServices", "one cluster is one datacenter, without peers"),
+    missing("peerings", "cluster peering is not supported"),
+    missing("exportedServices", "cluster peering is not supported"),
+    missing("importedServices", "cluster peering is not supported"),
     missing("secret", "Vault is not supported"),
     missing("secrets", "Vault is not supported"),
     missing("pkiCert", "Vault is not supported"),
@@ -72,12 +72,17 @@ pub(super) fn status(checks: &[Arc<CheckRow>]) -> &'static str {
     Health::worst(checks.iter().map(|check| check.status)).as_str()
 }
 
+/// With `true`, leaves out the datacenters whose lookups fail.
+fn datacenters(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
+    Ok(Value::texts(m.session.datacenters(a.len() > 0 && a.is_true(0))?))
+}
+
 fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     if a.text(0).is_empty() {
         return Ok(Value::list_of(INSTANCES, Vec::new()));
     }
     let text = joined(a, "|");
-    let query = Query::parse(m, &text)?;
+    let query = Query::parse(&text)?;
     let accepted = accepted(query.filter)?;
     let (tag, name) = match query.name.rsplit_once('.') {
         Some((tag, name)) => (Some(tag), name),
@@ -87,10 +92,9 @@ fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     if name.is_empty() || !name.chars().all(is_word) {
         return Err(format!("{text:?} does not specify a service: use \"tag.name|status\"").into());
     }
-    let session = m.session;
-    session.read(Dependency::Service(Folded::new(name)))?;
+    let state = m.session.read(query.datacenter, Dependency::Service(Folded::new(name)))?;
     let mut found: Vec<Rc<Instance>> = Vec::new();
-    for view in session.state.instances(name) {
+    for view in state.instances(name) {
         m.spend(0)?;
         if tag.is_some_and(|tag| !view.instance.def.has_tag(tag)) {
             continue;
@@ -106,10 +110,9 @@ fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 }
 
 fn services(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
-    Query::parse(m, &joined(a, ""))?;
-    let session = m.session;
-    session.read(Dependency::Services)?;
-    let mut services = session.state.services();
+    let text = joined(a, "");
+    let mut services =
+        m.session.read(Query::parse(&text)?.datacenter, Dependency::Services)?.services();
     services.sort();
     let mut rows = Vec::with_capacity(services.len());
     for (name, tags) in services {
@@ -124,13 +127,13 @@ fn services(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 }
 
 fn nodes(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
-    Query::parse(m, &joined(a, ""))?;
-    let session = m.session;
-    session.read(Dependency::Nodes)?;
-    let mut rows: Vec<_> = session.state.nodes().map(|(_, row)| row.clone()).collect();
+    let text = joined(a, "");
+    let datacenter = Query::parse(&text)?.datacenter;
+    let state = m.session.read(datacenter, Dependency::Nodes)?;
+    let mut rows: Vec<_> = state.nodes().map(|(_, row)| row.clone()).collect();
     m.spend(rows.len() * 64)?;
     rows.sort_by(|a, b| (&a.def.name, &a.def.address).cmp(&(&b.def.name, &b.def.address)));
-    let place = m.session.datacenter();
+    let place = datacenter.map_or_else(|| m.session.datacenter(), str::to_owned);
     let nodes = rows.into_iter().map(|row| NodeRecord::value(row, &place));
     Ok(Value::list_of(Type::List(&NODE), nodes.collect()))
 }
@@ -138,28 +141,28 @@ fn nodes(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 /// Returns a node with its services. Without a name it is the agent's own one.
 fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let text = joined(a, "");
-    let query = Query::parse(m, &text)?;
+    let query = Query::parse(&text)?;
     let session = m.session;
     let own = session.environment.get(OWN_NODE).map_or("", String::as_str);
     let name = if query.name.is_empty() { own } else { query.name };
-    session.read_node(name)?;
+    let state = session.read_node(query.datacenter, name)?;
     let kind = Type::Pointer("dependency.CatalogNode");
     let fields: &[&str] = &["Node", "Services"];
-    let Some(row) = session.state.node(name) else {
+    let Some(row) = state.node(name) else {
         let none = Value::nil_list(Type::List(&NODE_SERVICE));
         return Ok(PlainRecord::value(kind, fields, vec![Value::Nil, none]));
     };
     let folded = Folded::new(name);
     // Each service that runs there is read, so that its changes render the template again.
-    session.read(Dependency::Services)?;
-    let mut instances: Vec<_> = session.state.instances_on_node(&folded).cloned().collect();
-    instances.retain(|row| session.state.holds_service(&row.def.name));
+    session.read(query.datacenter, Dependency::Services)?;
+    let mut instances: Vec<_> = state.instances_on_node(&folded).cloned().collect();
+    instances.retain(|row| state.holds_service(&row.def.name));
     instances.sort_by(|a, b| (&a.def.name, &a.def.id).cmp(&(&b.def.name, &b.def.id)));
     let mut services = Vec::with_capacity(instances.len());
     for instance in instances {
         m.spend(0)?;
         let def = &instance.def;
-        session.read(Dependency::Service(Folded::new(&def.name)))?;
+        session.read(query.datacenter, Dependency::Service(Folded::new(&def.name)))?;
         let fields: &[&str] =
             &["ID", "Service", "Tags", "Meta", "Port", "Address", "EnableTagOverride"];
         services.push(PlainRecord::value(
@@ -176,7 +179,7 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
             ],
         ));
     }
-    let node = NodeRecord::value(row.clone(), &m.session.datacenter());
+    let node = NodeRecord::value(row.clone(), query.datacenter.unwrap_or(&session.datacenter()));
     let services = Value::list_of(Type::List(&NODE_SERVICE), services);
     Ok(PlainRecord::value(kind, fields, vec![node, services]))
 }

@@ -1,0 +1,111 @@
+//! Requests for another datacenter: answered from its replicated catalog, or forwarded to it.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::{HeaderMap, Method, StatusCode};
+use tokio::time::timeout;
+
+use remora_link::{ForwardError, Forwarded, VIA_LINK};
+use remora_model::Role;
+
+use crate::ConsulContext;
+use crate::http::error::ConsulError;
+use crate::http::forward::{ForwardedRequest, with_first_params};
+use crate::http::params::{self, Options, Params};
+use crate::http::request::{ConsulRequest, HttpResult, whole};
+use crate::routes::{Endpoint as E, Operator};
+
+/// The time in which a stopping server ends a forwarded blocking query with the current result.
+const LAST_READ_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// The datacenter that serves a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Destination {
+    /// The own one. Handlers reject any other that the request names.
+    Local,
+    /// The replicated catalog of this one.
+    Replica(String),
+    Remote(String),
+}
+
+pub async fn destination(
+    frontend: &ConsulContext,
+    endpoint: E,
+    params: &Params<'_>,
+    headers: &HeaderMap,
+) -> Result<Destination, ConsulError> {
+    let Some(name) = params::datacenter(params).filter(|it| *it != frontend.config.datacenter)
+    else {
+        return Ok(Destination::Local);
+    };
+    let Some(destination) = classify(endpoint, params.has("consistent"), name) else {
+        return Ok(Destination::Local);
+    };
+    if headers.contains_key(VIA_LINK) {
+        let own = &frontend.config.datacenter;
+        return Err(ConsulError::internal(format!(
+            "No path to datacenter: this agent is in {own}"
+        )));
+    }
+    let state = frontend.cluster.synced().await?;
+    match state.link(name) {
+        Some(_) => Ok(destination),
+        // As in Consul, a registration ignores the parameter. With links, a typo must not write here.
+        None if state.links().is_empty() => Ok(Destination::Local),
+        None => Err(params::no_path()),
+    }
+}
+
+/// Returns `None` for the endpoints of the agent itself, for streams and for snapshots.
+fn classify(endpoint: E, is_consistent: bool, name: &str) -> Option<Destination> {
+    let is_replicated = match endpoint {
+        E::TemplateData => true,
+        E::HealthService | E::HealthChecks | E::HealthNode | E::HealthState => !is_consistent,
+        E::CatalogNodes | E::CatalogServices | E::CatalogService => !is_consistent,
+        E::CatalogNode | E::CatalogNodeServices => !is_consistent,
+        E::Operator(Operator::Keyring) => return None,
+        E::Kv | E::Txn | E::CatalogRegister | E::CatalogDeregister | E::CatalogDump => false,
+        E::SessionCreate | E::SessionDestroy | E::SessionRenew => false,
+        E::SessionInfo | E::SessionNode | E::SessionList => false,
+        E::Acl(_) | E::Queries | E::Query | E::EventFire | E::Operator(_) => false,
+        E::StatusLeader | E::StatusPeers | E::CoordinateNodes | E::CoordinateNode => false,
+        _ => return None,
+    };
+    let name = name.to_owned();
+    Some(if is_replicated { Destination::Replica(name) } else { Destination::Remote(name) })
+}
+
+/// Forwards a request, through a server if this agent is none. Only the other datacenter knows the
+/// caller's token, so the request is neither authenticated here, nor given a default token.
+pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> HttpResult {
+    let frontend = call.frontend;
+    if frontend.cluster.cluster_status().role != Role::Server {
+        return ForwardedRequest::new(call).send(body).await;
+    }
+    let is_read = call.method == Method::GET;
+    let body = if is_read { Bytes::new() } else { whole(body, frontend.config.max_body()).await? };
+    let blocking = Options::of_agent(&call.params).ok().filter(|it| is_read && it.index > 0);
+    let wait = blocking.map(|options| options.wait);
+    let mut request =
+        Forwarded { method: call.method, uri: call.uri.clone(), headers: call.headers, body, wait };
+    tokio::select! {
+        response = frontend.links.forward(datacenter, &request) => return Ok(response?),
+        () = frontend.shutdown.begun(), if wait.is_some() => {}
+    }
+    request.uri = with_first_params(call.uri, "index=0&");
+    let last = timeout(LAST_READ_TIMEOUT, frontend.links.forward(datacenter, &request)).await;
+    Ok(last.map_err(|_| ConsulError::internal("rpc error making call: the server is stopping"))??)
+}
+
+impl From<ForwardError> for ConsulError {
+    fn from(error: ForwardError) -> ConsulError {
+        let status = match error {
+            ForwardError::Busy(_) => StatusCode::TOO_MANY_REQUESTS,
+            ForwardError::Disabled => StatusCode::FORBIDDEN,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        ConsulError::new(status, error.to_string())
+    }
+}

@@ -1,0 +1,163 @@
+//! Commits what the leader observes of one datacenter: its catalog, or the age of an outage.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use remora_cluster::{Cluster, Consistency};
+use remora_lifecycle::run_blocking;
+use remora_state::{CatalogOp, Command, Freshness, LinkErrorKind, LinkRow, LinkUpdate, Outcome};
+
+use crate::decode::Catalog;
+use crate::diff::{Outputs, diff};
+use crate::fetch::{Observation, Outage, error};
+
+/// A shorter outage is not reported: the other side elects a leader, or restarts a server.
+const GRACE: Duration = Duration::from_secs(3);
+/// Each update of the age wakes every agent, so they become rarer as an outage lasts.
+const AGE_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+const OUTPUT_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Writes one link, in one term of this leader.
+pub struct Writer<'a> {
+    pub cluster: &'a Cluster,
+    pub name: Arc<str>,
+    pub term: u64,
+}
+
+/// The local cluster has not confirmed a read or a write.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NotCommitted(String);
+
+impl Writer<'_> {
+    /// `configured` is the row of the link before any contact.
+    pub async fn run(
+        &self,
+        configured: &LinkRow,
+        mut observed: watch::Receiver<Observation>,
+    ) -> Infallible {
+        let mut next_outputs = Instant::now();
+        loop {
+            let observation = observed.borrow_and_update().clone();
+            let result = match &observation {
+                Observation::Pending => self.write_outage(configured, None).await,
+                Observation::Failing(outage) => self.write_outage(configured, Some(outage)).await,
+                Observation::Catalog(catalog) => {
+                    let is_due = Instant::now() >= next_outputs;
+                    if is_due {
+                        next_outputs = Instant::now() + OUTPUT_INTERVAL;
+                    }
+                    let outputs = if is_due { Outputs::Compare } else { Outputs::Ignore };
+                    self.write_catalog(configured, catalog.clone(), outputs).await
+                }
+            };
+            if let Err(error) = result {
+                tracing::debug!(datacenter = %self.name, %error, "cannot update the link");
+                sleep(RETRY_DELAY).await;
+            } else if let Observation::Failing(outage) = observation {
+                let recovered = observed.wait_for(|it| matches!(it, Observation::Catalog(_)));
+                let _ = timeout(next_update(&outage, configured.max_stale), recovered).await;
+            } else {
+                drop(observation);
+                let _ = observed.changed().await;
+            }
+        }
+    }
+
+    /// Returns the link's row after every write of this and of earlier leaders, even one whose
+    /// outcome is unknown.
+    pub async fn read_row(&self) -> Result<Option<Arc<LinkRow>>, NotCommitted> {
+        let state = self.cluster.read(Consistency::Linearizable).await.map_err(not_committed)?;
+        Ok(state.link(&self.name).cloned())
+    }
+
+    async fn write_outage(
+        &self,
+        configured: &LinkRow,
+        outage: Option<&Outage>,
+    ) -> Result<(), NotCommitted> {
+        let old = self.read_row().await?;
+        let row = row_during(outage, old.as_deref(), configured);
+        if old.as_deref() == Some(&row) {
+            return Ok(());
+        }
+        self.write(Vec::new(), Some(Arc::new(row))).await
+    }
+
+    async fn write_catalog(
+        &self,
+        configured: &LinkRow,
+        catalog: Arc<Catalog>,
+        outputs: Outputs,
+    ) -> Result<(), NotCommitted> {
+        let old = self.read_row().await?;
+        let error = catalog.omission.as_ref().map(|text| error(LinkErrorKind::Incomplete, text));
+        let row = Arc::new(LinkRow { freshness: Freshness::Current, error, ..configured.clone() });
+        let local = self.cluster.snapshot().link_catalog(&self.name);
+        let batches = run_blocking(move || diff(&local, &catalog, outputs)).await;
+        let mut batches = batches.map_err(not_committed)?;
+        if batches.is_empty() && old.as_ref() == Some(&row) {
+            return Ok(());
+        }
+        // Only the last entry declares the catalog complete.
+        let last = batches.pop().unwrap_or_default();
+        let old = old.unwrap_or_else(|| Arc::new(configured.clone()));
+        for ops in batches {
+            let begun = Instant::now();
+            self.write(ops, Some(old.clone())).await?;
+            // Leaves at least half of the log's time to local writes.
+            sleep(begun.elapsed()).await;
+        }
+        self.write(last, Some(row)).await
+    }
+
+    pub async fn write(
+        &self,
+        ops: Vec<CatalogOp>,
+        row: Option<Arc<LinkRow>>,
+    ) -> Result<(), NotCommitted> {
+        let update = LinkUpdate { name: self.name.clone(), term: self.term, ops, row };
+        match self.cluster.propose(Command::Link(Box::new(update))).await.map_err(not_committed)? {
+            Outcome::Refused(why) => Err(not_committed(why)),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn not_committed(why: impl ToString) -> NotCommitted {
+    NotCommitted(why.to_string())
+}
+
+impl Outage {
+    fn age(&self) -> Duration {
+        self.inherited + self.since.elapsed()
+    }
+}
+
+/// Returns the row of a link from which no new catalog has arrived.
+fn row_during(outage: Option<&Outage>, old: Option<&LinkRow>, configured: &LinkRow) -> LinkRow {
+    // The old `services` describe the catalog that is stored.
+    let old = old.unwrap_or(configured).clone();
+    let mut row = LinkRow { position: configured.position, max_stale: configured.max_stale, ..old };
+    let Some(outage) = outage else { return row };
+    if row.freshness == Freshness::Current && outage.age() < GRACE {
+        return row;
+    }
+    if row.freshness != Freshness::Connecting {
+        row.freshness = Freshness::Stale(outage.age());
+    }
+    LinkRow { error: Some(outage.error.clone()), ..row }
+}
+
+/// Returns the time until the row of a failing link is written again.
+fn next_update(outage: &Outage, max_stale: Duration) -> Duration {
+    let age = outage.age();
+    let interval = (age / 10).clamp(AGE_INTERVAL.0, AGE_INTERVAL.1);
+    let deadlines = [GRACE, max_stale].into_iter().filter_map(|at| at.checked_sub(age));
+    deadlines.fold(interval, Duration::min)
+}

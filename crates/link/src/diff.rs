@@ -1,0 +1,106 @@
+//! Computes the log entries that make a replicated catalog equal to the remote one. Pure.
+
+use std::collections::BTreeSet;
+
+use remora_model::{Folded, Source};
+use remora_state::{CatalogOp, State};
+
+use crate::decode::{Catalog, Check, Node};
+
+/// The size at which an entry is closed. Local writes wait while one is applied.
+const BATCH_OPS: usize = 256;
+const BATCH_BYTES: usize = 256 * 1024;
+
+/// Whether a change of a check's output alone is replicated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outputs {
+    Compare,
+    Ignore,
+}
+
+/// Returns the operations of each entry. Readers see the state after each, so a node or an instance
+/// changes together with its checks, and new instances come before removals.
+pub fn diff(local: &State, remote: &Catalog, outputs: Outputs) -> Vec<Vec<CatalogOp>> {
+    let mut groups = Vec::new();
+    for (name, node) in &remote.nodes {
+        let is_same = local.node(name.as_str()).is_some_and(|row| row.def == node.def);
+        let mut ops = Vec::from_iter((!is_same).then(|| CatalogOp::PutNode(node.def.clone())));
+        ops.extend(changed_checks(local, name, &node.checks, outputs));
+        groups.push(ops);
+        for (id, (def, checks)) in &node.instances {
+            let mut ops = Vec::new();
+            if local.instance(name, id).is_none_or(|row| row.def != *def) {
+                let (node, def) = (name.clone(), def.clone());
+                ops.push(CatalogOp::PutInstance { node, def, source: Source::Catalog });
+            }
+            ops.extend(changed_checks(local, name, checks, outputs));
+            groups.push(ops);
+        }
+    }
+    for (name, _) in local.nodes() {
+        groups.extend(removals(local, name, remote.nodes.get(name)).into_iter().map(|op| vec![op]));
+    }
+    batches(groups)
+}
+
+fn changed_checks<'a>(
+    local: &'a State,
+    node: &'a Folded,
+    checks: &'a [Check],
+    outputs: Outputs,
+) -> impl Iterator<Item = CatalogOp> + 'a {
+    let changed = checks.iter().filter(move |check| {
+        local.check(node, &check.def.id).is_none_or(|row| {
+            row.def != check.def
+                || row.status != check.status
+                || outputs == Outputs::Compare && row.output != check.output
+        })
+    });
+    changed.map(|Check { def, status, output }| CatalogOp::PutCheck {
+        node: node.clone(),
+        def: def.clone(),
+        status: *status,
+        output: output.clone(),
+        source: Source::Catalog,
+    })
+}
+
+/// Removes instances before checks, because one without its critical check would seem healthy.
+fn removals(local: &State, name: &Folded, remote: Option<&Node>) -> Vec<CatalogOp> {
+    let mut ops = Vec::new();
+    for row in local.instances_on_node(name) {
+        if remote.is_none_or(|node| !node.instances.contains_key(&row.def.id)) {
+            ops.push(CatalogOp::RemoveInstance { node: name.clone(), id: row.def.id.clone() });
+        }
+    }
+    let Some(remote) = remote else {
+        ops.push(CatalogOp::RemoveNode(name.clone()));
+        return ops;
+    };
+    let checks = remote.instances.values().flat_map(|(_, checks)| checks).chain(&remote.checks);
+    let kept: BTreeSet<_> = checks.map(|check| &check.def.id).collect();
+    for row in local.checks_on_node(name).filter(|row| !kept.contains(&row.def.id)) {
+        ops.push(CatalogOp::RemoveCheck { node: name.clone(), id: row.def.id.clone() });
+    }
+    ops
+}
+
+/// Joins groups of operations, without splitting one.
+fn batches(groups: Vec<Vec<CatalogOp>>) -> Vec<Vec<CatalogOp>> {
+    let mut batches: Vec<Vec<CatalogOp>> = Vec::new();
+    let mut bytes = 0;
+    for mut group in groups.into_iter().filter(|group| !group.is_empty()) {
+        let size = postcard::experimental::serialized_size(&group).unwrap_or(BATCH_BYTES);
+        match batches.last_mut().filter(|batch| batch.len() < BATCH_OPS && bytes < BATCH_BYTES) {
+            Some(batch) => {
+                batch.append(&mut group);
+                bytes += size;
+            }
+            None => {
+                batches.push(group);
+                bytes = size;
+            }
+        }
+    }
+    batches
+}

@@ -1,0 +1,119 @@
+//! Forwards a client's request to another datacenter, with the client's own token.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::header::{
+    ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, VARY,
+    X_CONTENT_TYPE_OPTIONS,
+};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
+use http_body_util::{BodyExt as _, Limited};
+use tokio::sync::OwnedSemaphorePermit;
+
+use remora_model::limits;
+
+use crate::{Links, SendError, TOKEN, VIA_LINK};
+
+/// Longer than an agent waits for its leader.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A client's request.
+pub struct Forwarded<'a> {
+    pub method: &'a Method,
+    pub uri: Uri,
+    pub headers: &'a HeaderMap,
+    pub body: Bytes,
+    /// The longest wait, if it is a blocking query.
+    pub wait: Option<Duration>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ForwardError {
+    #[error("No path to datacenter: this server's config lacks the link")]
+    Unconfigured,
+    #[error("the link to the datacenter forwards no requests: see its setting `forward`")]
+    Disabled,
+    #[error("this server already forwards {0} such requests to the datacenter")]
+    Busy(usize),
+    #[error("No path to datacenter: {0}")]
+    Unreachable(String),
+    #[error("the outcome is unknown: the other datacenter may have applied the write: {0}")]
+    Unknown(String),
+}
+
+impl Links {
+    /// Tries the datacenter's servers in turn. A write goes to another one only if it was not sent.
+    pub async fn forward(
+        &self,
+        datacenter: &str,
+        request: &Forwarded<'_>,
+    ) -> Result<Response<Body>, ForwardError> {
+        let link = self.0.borrow().iter().find(|link| &*link.config.name == datacenter).cloned();
+        let link = link.ok_or(ForwardError::Unconfigured)?;
+        if !link.config.forwards {
+            return Err(ForwardError::Disabled);
+        }
+        let (permits, max) = match request.wait {
+            Some(_) => (&link.waiters, limits::LINK_WAITERS),
+            None => (&link.requests, limits::LINK_REQUESTS),
+        };
+        let permit = permits.clone().try_acquire_owned().map_err(|_| ForwardError::Busy(max))?;
+        // Servers add up to a sixteenth to a wait.
+        let timeout = TIMEOUT + request.wait.map_or(Duration::ZERO, |wait| wait + wait / 16);
+        let mut failure = String::new();
+        for (position, server) in link.servers() {
+            let error = match server.send(request.build(), timeout).await {
+                Ok(response) => return Ok(sanitize(response, permit)),
+                Err(error) => error,
+            };
+            link.prefer_successor_of(position);
+            // The caller is not authenticated here, so it does not learn the address.
+            failure = error.to_string();
+            if matches!(error, SendError::Lost(_)) && request.method != Method::GET {
+                return Err(ForwardError::Unknown(failure));
+            }
+        }
+        Err(ForwardError::Unreachable(failure))
+    }
+}
+
+impl Forwarded<'_> {
+    fn build(&self) -> Request<Bytes> {
+        let mut request = Request::new(self.body.clone());
+        *request.method_mut() = self.method.clone();
+        *request.uri_mut() = self.uri.clone();
+        let headers = request.headers_mut();
+        for name in [ACCEPT_ENCODING, CONTENT_TYPE] {
+            headers.extend(self.headers.get(&name).map(|value| (name, value.clone())));
+        }
+        let token = remora_http::token(self.headers).and_then(|it| HeaderValue::from_str(it).ok());
+        headers.extend(token.map(|token| (TOKEN, token)));
+        headers.insert(VIA_LINK, HeaderValue::from_static("true"));
+        request
+    }
+}
+
+/// Keeps the headers of Consul's API. The response has the origin of the local web UI, so it must
+/// not set a cookie, redirect or run a script.
+fn sanitize(remote: Response<Body>, permit: OwnedSemaphorePermit) -> Response<Body> {
+    let (parts, body) = remote.into_parts();
+    let body = Limited::new(body, limits::LINK_RESPONSE).map_frame(move |frame| {
+        let _held_until_the_end = &permit;
+        frame
+    });
+    let mut response = Response::new(Body::new(body));
+    *response.status_mut() = parts.status;
+    let headers = response.headers_mut();
+    for (name, value) in &parts.headers {
+        if name.as_str().starts_with("x-consul-")
+            || [CONTENT_TYPE, CONTENT_ENCODING, VARY].contains(name)
+        {
+            headers.append(name, value.clone());
+        }
+    }
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}

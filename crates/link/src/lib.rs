@@ -1,0 +1,106 @@
+//! Links to other datacenters, through their Consul API. The other side is Remora or Consul.
+//!
+//! The leader reads each linked catalog with one blocking query (`fetch`), and commits the
+//! differences (`diff`, `commit`). Lookups then read memory, also while the WAN is down. Any server
+//! forwards other requests (`forward`).
+//!
+//! The query returns the whole catalog at one index. A query per service would transfer less per
+//! change, but needs a connection for each, and Consul allows a client 200.
+
+mod commit;
+mod decode;
+mod diff;
+mod fetch;
+mod forward;
+mod report;
+mod server;
+mod supervisor;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use http::{HeaderName, HeaderValue};
+use tokio::sync::{Semaphore, watch};
+
+use remora_cluster::Cluster;
+use remora_lifecycle::TaskContext;
+use remora_model::limits;
+use remora_state::LinkedServices;
+use remora_telemetry::Metrics;
+
+pub use forward::{ForwardError, Forwarded};
+pub use server::{HttpServer, InvalidServer, RemoteServer, SendError};
+
+/// Marks a request that has crossed a link. It never crosses a second one, so links cannot loop.
+pub const VIA_LINK: HeaderName = HeaderName::from_static("x-remora-via-link");
+const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+
+#[derive(Debug, Clone)]
+pub struct LinkConfig {
+    /// The name that the other datacenter has for itself.
+    pub name: Arc<str>,
+    /// Not empty. One is used until it fails.
+    pub servers: Vec<Arc<dyn RemoteServer>>,
+    /// Reads the catalog. Forwarded requests never have it.
+    pub token: Option<HeaderValue>,
+    /// `None` replicates all services that the token may read.
+    pub services: Option<LinkedServices>,
+    pub max_stale: Duration,
+    /// True if tagged `wan` addresses replace the addresses of nodes and instances.
+    pub translates_wan: bool,
+    /// False if requests for the datacenter are refused instead of forwarded.
+    pub forwards: bool,
+}
+
+/// The links in this agent's config, nearest first. Clones share them.
+#[derive(Clone, Default)]
+pub struct Links(watch::Sender<Vec<Arc<Link>>>);
+
+struct Link {
+    config: LinkConfig,
+    /// The index of the server that is tried first.
+    preferred: AtomicUsize,
+    /// Blocking queries have their own permits, so that they leave room for other requests.
+    waiters: Arc<Semaphore>,
+    requests: Arc<Semaphore>,
+}
+
+impl Links {
+    /// Replaces the links. Each reads its catalog again, with the new credentials.
+    pub fn configure(&self, links: Vec<LinkConfig>) {
+        self.0.send_replace(links.into_iter().map(|config| Arc::new(Link::new(config))).collect());
+    }
+
+    /// Starts the tasks that replicate while this agent is the leader, and that report the links.
+    pub fn start(&self, cluster: &Cluster, context: &TaskContext, metrics: &Metrics) {
+        let supervisor = supervisor::run(self.0.subscribe(), cluster.clone());
+        context.spawn_until_shutdown("links", supervisor);
+        let reporter = report::Reporter::new(context.status_board.clone(), metrics);
+        context
+            .spawn_until_shutdown("link status", reporter.run(self.0.subscribe(), cluster.clone()));
+    }
+}
+
+impl Link {
+    fn new(config: LinkConfig) -> Link {
+        Link {
+            config,
+            preferred: AtomicUsize::new(0),
+            waiters: Arc::new(Semaphore::new(limits::LINK_WAITERS)),
+            requests: Arc::new(Semaphore::new(limits::LINK_REQUESTS)),
+        }
+    }
+
+    /// Returns each server once with its index, beginning with the preferred one.
+    fn servers(&self) -> impl Iterator<Item = (usize, &Arc<dyn RemoteServer>)> {
+        let all = self.config.servers.iter().enumerate().cycle();
+        all.skip(self.preferred.load(Ordering::Relaxed)).take(self.config.servers.len())
+    }
+
+    fn prefer_successor_of(&self, failed: usize) {
+        self.preferred.store((failed + 1) % self.config.servers.len(), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,222 @@
+//! Hostile catalogs, the order of changes, and forwarding, with scripted servers.
+
+use std::io::Write as _;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use remora_model::{Applied, ClusterTime, Folded, NodeName, limits};
+use remora_state::{
+    ClusterBootstrap, Command, Freshness, LinkErrorKind, LinkRow, LinkUpdate, Outcome, Proposal,
+    State,
+};
+
+use crate::decode::{Catalog, decode};
+use crate::diff::{Outputs, diff};
+use crate::fetch::{self, Observation};
+use crate::{ForwardError, Forwarded, Link, LinkConfig, Links, RemoteServer, SendError, TOKEN};
+
+type Script = fn() -> Result<Response<Body>, SendError>;
+
+#[derive(Debug)]
+struct Scripted {
+    script: Script,
+    requests: Mutex<Vec<Request<Bytes>>>,
+}
+
+impl RemoteServer for Scripted {
+    fn address(&self) -> &str {
+        "remote"
+    }
+
+    fn send(
+        &self,
+        request: Request<Bytes>,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<Response<Body>, SendError>> {
+        self.requests.lock().unwrap().push(request);
+        std::future::ready((self.script)()).boxed()
+    }
+}
+
+fn server(script: Script) -> Arc<Scripted> {
+    Arc::new(Scripted { script, requests: Mutex::default() })
+}
+
+fn config(servers: &[&Arc<Scripted>]) -> LinkConfig {
+    LinkConfig {
+        name: "dc2".into(),
+        servers: servers.iter().map(|it| Arc::clone(it) as Arc<dyn RemoteServer>).collect(),
+        token: Some(HeaderValue::from_static("of the link")),
+        services: None,
+        max_stale: Duration::from_secs(60),
+        translates_wan: false,
+        forwards: true,
+    }
+}
+
+fn node(name: &str, services: Value, checks: Value) -> Value {
+    json!({ "Node": name, "Address": "10.0.0.1", "Services": services, "Checks": checks })
+}
+
+fn service(id: &str) -> Value {
+    json!({ "ID": id, "Service": "web", "Address": "", "Port": 80 })
+}
+
+fn check(id: &str, status: &str, output: &str) -> Value {
+    json!({ "CheckID": id, "Name": "", "ServiceID": id, "Status": status, "Output": output })
+}
+
+fn catalog(nodes: &Value, config: &LinkConfig) -> Catalog {
+    decode(nodes.to_string().as_bytes(), config).unwrap()
+}
+
+fn ok(body: impl Into<Body>) -> Result<Response<Body>, SendError> {
+    Ok(Response::builder().header("x-consul-index", 1).body(body.into()).unwrap())
+}
+
+fn gzip_bomb() -> Result<Response<Body>, SendError> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(&vec![b' '; limits::LINK_RESPONSE]).and(encoder.write_all(b"[]")).unwrap();
+    let mut response = ok(encoder.finish().unwrap())?;
+    response.headers_mut().insert("content-encoding", HeaderValue::from_static("gzip"));
+    Ok(response)
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_broken_response_passes_for_a_catalog() {
+    use LinkErrorKind::{Invalid, Rejected, Unreachable};
+    let cases: [(Script, LinkErrorKind, &str); 10] = [
+        (|| Err(SendError::NotSent("refused".into())), Unreachable, "remote: refused"),
+        (
+            || Ok(Response::builder().status(403).body("no\n\x1b".into()).unwrap()),
+            Rejected,
+            "no\\n",
+        ),
+        (|| Ok(Response::new("[]".into())), Invalid, "X-Consul-Index"),
+        (|| ok("[{"), Invalid, "not a catalog"),
+        (|| ok(r#"[{"Node":"a","Address":""}]"#), Invalid, "missing field `Services`"),
+        (
+            || {
+                ok(json!([node("a", json!([]), json!([])), node("A", json!([]), json!([]))])
+                    .to_string())
+            },
+            Invalid,
+            "node \"a\" twice",
+        ),
+        (
+            || ok(json!([node("a", json!([service("x"), service("x")]), json!([]))]).to_string()),
+            Invalid,
+            "instance \"x\" twice",
+        ),
+        (|| ok(",".repeat(limits::LINK_VALUES + 1)), Invalid, "more than 5000000 values"),
+        (|| ok(vec![b' '; limits::LINK_RESPONSE + 1]), Invalid, "exceeds 64"),
+        (gzip_bomb, Invalid, "exceeds 64"),
+    ];
+    for (script, kind, text) in cases {
+        let link = Link::new(config(&[&server(script)]));
+        let (observed, mut receiver) = watch::channel(Observation::Pending);
+        tokio::select! {
+            never = fetch::run(&link, &observed) => match never {},
+            _ = receiver.changed() => {}
+        }
+        let Observation::Failing(outage) = receiver.borrow().clone() else { panic!("{text}") };
+        assert!(outage.error.kind == kind && outage.error.text.contains(text), "{outage:?}");
+    }
+}
+
+#[test]
+fn rows_are_selected_translated_and_limited() {
+    let mut web = service("web");
+    web["TaggedAddresses"] = json!({ "wan": { "Address": "192.0.2.1", "Port": 443 } });
+    web["SocketPath"] = "/run/docker.sock".into();
+    let mut db = service("db");
+    db["Service"] = "db".into();
+    let mut oversized = check("sick", "critical", "");
+    oversized["Name"] = "x".repeat(limits::CHECK_NAME + 1).into();
+    let mut peered = node("peered", json!([service("web")]), Value::Null);
+    peered["PeerName"] = "third".into();
+    let nodes = json!([node("a", json!([web, db, service("sick")]), json!([oversized])), peered]);
+    let services = Some(Arc::new([Folded::new("web")].into()));
+    let catalog = catalog(&nodes, &LinkConfig { services, translates_wan: true, ..config(&[]) });
+    let instances = catalog.nodes.values().flat_map(|node| node.instances.values());
+    let found: Vec<_> =
+        instances.map(|(def, _)| (&*def.address, def.port, def.socket_path())).collect();
+    assert_eq!(found, [("192.0.2.1", 443, "")]);
+    assert!(catalog.omission.unwrap().starts_with("the instance sick is missing: check name"));
+}
+
+fn apply(state: &mut State, command: Command) {
+    let at = Applied { term: 1, index: state.applied().index + 1 };
+    let (outcome, changes) = state.apply(at, &Proposal { stamp: ClusterTime(0), command });
+    assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+    state.apply_changes(&changes);
+}
+
+#[test]
+fn between_entries_a_service_is_never_empty_and_no_critical_instance_is_healthy() {
+    let generation = |name: &str, output| {
+        let nodes = (0..300).map(|n| {
+            let checks = json!([check("sick", "critical", output)]);
+            node(&format!("{name}{n}"), json!([service("sick"), service("well")]), checks)
+        });
+        catalog(&nodes.collect(), &config(&[]))
+    };
+    let mut state = State::default();
+    apply(&mut state, Command::Bootstrap(ClusterBootstrap::unshared(NodeName::new("n").unwrap())));
+    let (max_stale, freshness) = (Duration::MAX, Freshness::Current);
+    let row = Arc::new(LinkRow { position: 0, services: None, max_stale, freshness, error: None });
+    for remote in [generation("a", "1"), generation("b", "1")] {
+        let batches = diff(&state.link_catalog("dc2"), &remote, Outputs::Ignore);
+        assert!(batches.len() > 2);
+        for ops in batches {
+            let update = LinkUpdate { name: "dc2".into(), term: 1, ops, row: Some(row.clone()) };
+            apply(&mut state, Command::Link(Box::new(update)));
+            let local = state.link_catalog("dc2");
+            let healthy: Vec<_> =
+                local.healthy("web", None).map(|it| &*it.instance.def.id).collect();
+            assert!(!healthy.is_empty() && !healthy.contains(&"sick"));
+        }
+        assert_eq!(state.link_catalog("dc2").instance_count("web"), 600);
+        assert!(diff(&state.link_catalog("dc2"), &remote, Outputs::Compare).is_empty());
+    }
+    let (local, chatty) = (state.link_catalog("dc2"), generation("b", "2"));
+    assert!(diff(&local, &chatty, Outputs::Ignore).is_empty());
+    assert_eq!(diff(&local, &chatty, Outputs::Compare).concat().len(), 300);
+}
+
+#[tokio::test]
+async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
+    let refuses: Script = || Err(SendError::NotSent("refused".into()));
+    let drops: Script = || Err(SendError::Lost("closed".into()));
+    let redirects: Script = || {
+        let response = Response::builder().header("location", "/").header("x-consul-index", 7);
+        Ok(response.body(Body::empty()).unwrap())
+    };
+    for (method, first, is_repeated) in
+        [(Method::PUT, refuses, true), (Method::PUT, drops, false), (Method::GET, drops, true)]
+    {
+        let (links, second, headers) = (Links::default(), server(redirects), HeaderMap::new());
+        links.configure(vec![config(&[&server(first), &second])]);
+        let uri = "/v1/kv/a?dc=dc2".parse().unwrap();
+        let request =
+            Forwarded { method: &method, uri, headers: &headers, body: Bytes::new(), wait: None };
+        match links.forward("dc2", &request).await {
+            Ok(response) => {
+                assert_eq!(response.headers()["x-consul-index"], "7");
+                assert!(is_repeated && !response.headers().contains_key("location"));
+            }
+            Err(error) => assert!(!is_repeated && matches!(error, ForwardError::Unknown(_))),
+        }
+        let requests = second.requests.lock().unwrap();
+        assert_eq!(requests.len(), usize::from(is_repeated));
+        assert!(requests.iter().all(|request| !request.headers().contains_key(TOKEN)));
+    }
+}

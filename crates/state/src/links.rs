@@ -1,0 +1,282 @@
+//! The catalogs of other datacenters, which the leader replicates over links.
+//!
+//! Readers get such a catalog as a [`State`], so every query of the local catalog works on it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use remora_model::{Folded, Index};
+
+use crate::State;
+use crate::catalog::recent_changes::RecentChanges;
+use crate::catalog::{Catalog, TableIndexes};
+use crate::change::Change;
+use crate::command::CatalogOp;
+use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
+use crate::topic::{Topic, Touch};
+
+/// The feature level from which agents know links.
+pub const LINK_LEVEL: u32 = 6;
+
+/// The folded names of the services that a link replicates.
+pub type LinkedServices = Arc<BTreeSet<Folded>>;
+
+/// A link as every agent knows it. Addresses and credentials stay in the servers' config.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkRow {
+    /// The position in the leader's config, which counts as the distance.
+    pub position: u32,
+    /// `None` replicates all services that the link's token may read.
+    pub services: Option<LinkedServices>,
+    pub max_stale: Duration,
+    pub freshness: Freshness,
+    pub error: Option<LinkError>,
+}
+
+/// How current the catalog of a link is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Freshness {
+    /// No complete catalog has arrived yet.
+    Connecting,
+    Current,
+    /// The link has been failing for at least this long. The leader updates the age, so that no
+    /// reader needs a clock.
+    Stale(Duration),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkError {
+    pub kind: LinkErrorKind,
+    pub text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkErrorKind {
+    Unreachable,
+    /// The response has an error status.
+    Rejected,
+    /// The response is malformed, contradictory or too large.
+    Invalid,
+    /// The catalog is current, but lacks something that the operator expects.
+    Incomplete,
+    /// The leader's config lacks the link.
+    Unconfigured,
+}
+
+/// Why the catalog of another datacenter cannot be read. The texts begin like Consul's.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoPath {
+    #[error("No path to datacenter {0:?}: the cluster has no link to it")]
+    Unknown(String),
+    #[error("No path to datacenter {0:?}: its catalog has not arrived yet")]
+    Connecting(String),
+    #[error("No path to datacenter {0:?}: it has been out of contact for longer than max_stale")]
+    Expired(String),
+}
+
+/// Changes the catalog of a link, and then its row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkUpdate {
+    pub name: Arc<str>,
+    /// The term of the leader that has read the other datacenter. Its successor reads a newer catalog.
+    pub term: u64,
+    pub ops: Vec<CatalogOp>,
+    /// `None` removes the link with its catalog.
+    pub row: Option<Arc<LinkRow>>,
+}
+
+/// A change of one link. Snapshots have the same rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkChange {
+    Row(Option<Arc<LinkRow>>),
+    Node(Folded, Option<Arc<NodeRow>>),
+    Instance(InstanceKey, Option<Arc<InstanceRow>>),
+    Check(CheckKey, Option<Arc<CheckRow>>),
+    /// The indexes are only in snapshots and in the changes of views, where they cannot be derived.
+    NodeIndexes(Folded, [Index; 2]),
+    ServiceIndexes(Folded, [Index; 3]),
+    TableIndexes([Index; 5]),
+}
+
+#[derive(Clone)]
+pub(crate) struct Link {
+    pub row: Arc<LinkRow>,
+    pub catalog: Catalog,
+}
+
+pub(crate) type Links = OrdMap<Arc<str>, Link>;
+
+impl LinkRow {
+    /// Returns for how long the link has been failing, or `None` if its catalog is not stale.
+    pub fn age(&self) -> Option<Duration> {
+        match self.freshness {
+            Freshness::Stale(age) => Some(age),
+            Freshness::Connecting | Freshness::Current => None,
+        }
+    }
+
+    pub fn is_expired(&self) -> bool {
+        self.age().is_some_and(|age| age >= self.max_stale)
+    }
+
+    pub fn state(&self) -> &'static str {
+        match self.freshness {
+            Freshness::Connecting => "connecting",
+            Freshness::Current => "current",
+            Freshness::Stale(_) if self.is_expired() => "expired",
+            Freshness::Stale(_) => "stale",
+        }
+    }
+}
+
+impl LinkErrorKind {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            LinkErrorKind::Unreachable => "unreachable",
+            LinkErrorKind::Rejected => "rejected",
+            LinkErrorKind::Invalid => "invalid",
+            LinkErrorKind::Incomplete => "incomplete",
+            LinkErrorKind::Unconfigured => "unconfigured",
+        }
+    }
+}
+
+impl Change {
+    /// Returns this change of the catalog as one of a link's. Other changes have no counterpart.
+    pub fn in_link(self, name: &Arc<str>) -> Option<Change> {
+        let change = match self {
+            Change::Node(name, row) => LinkChange::Node(name, row),
+            Change::Instance(key, row) => LinkChange::Instance(key, row),
+            Change::Check(key, row) => LinkChange::Check(key, row),
+            _ => return None,
+        };
+        Some(Change::Link(name.clone(), change))
+    }
+}
+
+impl Link {
+    fn new(row: Arc<LinkRow>, index: Index) -> Link {
+        let mut catalog = Catalog::default();
+        catalog.advance_indexes(index);
+        Link { row, catalog }
+    }
+
+    /// Returns a state with this catalog and nothing else.
+    pub(crate) fn to_state(&self) -> State {
+        State { catalog: self.catalog.clone(), ..State::default() }
+    }
+
+    fn apply(&mut self, change: &LinkChange, touch: &mut Touch) {
+        let catalog = &mut self.catalog;
+        match change {
+            LinkChange::Row(_) => {}
+            LinkChange::Node(name, row) => catalog.apply_node(name, row.as_ref(), touch),
+            LinkChange::Instance(key, row) => catalog.apply_instance(key, row.as_ref(), touch),
+            LinkChange::Check(key, row) => catalog.apply_check(key, row.as_ref(), touch),
+            LinkChange::NodeIndexes(name, indexes) => catalog.load_node_indexes(name, *indexes),
+            LinkChange::ServiceIndexes(name, indexes) => {
+                catalog.load_service_indexes(name, *indexes);
+            }
+            LinkChange::TableIndexes(indexes) => catalog.indexes = TableIndexes::from(*indexes),
+        }
+    }
+}
+
+impl State {
+    /// Returns the links, nearest first.
+    pub fn links(&self) -> Vec<(&Arc<str>, &Arc<LinkRow>)> {
+        let mut links: Vec<_> = self.links.iter().map(|(name, link)| (name, &link.row)).collect();
+        links.sort_by_key(|(_, row)| row.position);
+        links
+    }
+
+    pub fn link(&self, name: &str) -> Option<&Arc<LinkRow>> {
+        self.links.get(name).map(|link| &link.row)
+    }
+
+    /// Returns this state with the catalog of a linked datacenter in place of its own.
+    pub fn in_datacenter(&self, name: &str) -> Result<State, NoPath> {
+        let link = self.links.get(name).ok_or_else(|| NoPath::Unknown(name.to_owned()))?;
+        if link.row.freshness == Freshness::Connecting {
+            return Err(NoPath::Connecting(name.to_owned()));
+        }
+        if link.row.is_expired() {
+            return Err(NoPath::Expired(name.to_owned()));
+        }
+        Ok(State {
+            catalog: link.catalog.clone(),
+            linked_services: link.row.services.clone(),
+            // A remote node is not the local agent of the same name.
+            agent_names: OrdSet::new(),
+            upstreams: OrdSet::new(),
+            links: Links::new(),
+            recent_changes: RecentChanges::default(),
+            ..self.clone()
+        })
+    }
+
+    /// Returns all that a link has replicated, however stale or incomplete it is.
+    pub fn link_catalog(&self, name: &str) -> State {
+        self.links.get(name).map(Link::to_state).unwrap_or_default()
+    }
+
+    pub(crate) fn apply_link(&mut self, name: &Arc<str>, change: &LinkChange, touch: &mut Touch) {
+        match (change, self.links.get_mut(name)) {
+            (LinkChange::Row(None), _) => _ = self.links.remove(name),
+            (LinkChange::Row(Some(row)), Some(link)) => link.row = row.clone(),
+            (LinkChange::Row(Some(row)), None) => {
+                self.links.insert(name.clone(), Link::new(row.clone(), touch.index));
+            }
+            (_, Some(link)) => {
+                let mut remote = Touch::at(touch.index);
+                link.apply(change, &mut remote);
+                touch.topics.extend(remote.topics.into_iter().map(|topic| topic.in_link(name)));
+            }
+            (_, None) => {}
+        }
+        if matches!(change, LinkChange::Row(_)) {
+            touch.topics.insert(Topic::Links);
+        }
+    }
+
+    /// Adds a row of a snapshot.
+    pub(crate) fn load_link(&mut self, name: &Arc<str>, change: LinkChange) {
+        match (change, self.links.get_mut(name)) {
+            (LinkChange::Node(name, Some(row)), Some(link)) => link.catalog.load_node(name, row),
+            (LinkChange::Instance(_, Some(row)), Some(link)) => link.catalog.load_instance(row),
+            (LinkChange::Check(_, Some(row)), Some(link)) => link.catalog.load_check(row),
+            (change, _) => self.apply_link(name, &change, &mut Touch::default()),
+        }
+    }
+
+    /// Returns the rows of a link for a snapshot, in the order in which they must be loaded.
+    pub(crate) fn link_rows<'a>(&'a self, link: &'a Link) -> impl Iterator<Item = LinkChange> + 'a {
+        let Catalog { nodes, instances, checks, services, indexes, .. } = &link.catalog;
+        let node_rows =
+            nodes.iter().map(|(name, node)| LinkChange::Node(name.clone(), Some(node.row.clone())));
+        let instances = instances.iter().map(|entry| &entry.row).map(|row| {
+            LinkChange::Instance(InstanceKey::new(&row.node, &row.def.id), Some(row.clone()))
+        });
+        let checks = checks
+            .iter()
+            .map(|row| LinkChange::Check(CheckKey::new(&row.node, &row.def.id), Some(row.clone())));
+        // A view has the servers' indexes of nodes only if it holds all of them.
+        let nodes = nodes.iter().filter(|_| self.holds_catalog());
+        let nodes = nodes.map(|(name, node)| LinkChange::NodeIndexes(name.clone(), node.indexes()));
+        let services = services
+            .iter()
+            .map(|(name, entry)| LinkChange::ServiceIndexes(name.clone(), entry.indexes()));
+        let head =
+            [LinkChange::Row(Some(link.row.clone())), LinkChange::TableIndexes((*indexes).into())];
+        head.into_iter()
+            .chain(node_rows)
+            .chain(instances)
+            .chain(checks)
+            .chain(nodes)
+            .chain(services)
+    }
+}
