@@ -246,6 +246,14 @@ fn a_rollback_changes_nothing_in_another_etcd_or_one_that_refuses_a_value() {
         run_ok(&agent, &format!("set -e; for key in {keys}; do {old} put $key 1; done"));
         assert_refused("no record of an import from this etcd");
     }
+    let source = start_etcd(&agent, &url, "--data-dir leased");
+    let lease = format!("$({old} lease grant 600 | cut -d' ' -f2)");
+    run_ok(&agent, &format!("{old} put a 1 && {old} put b 1 --lease {lease}"));
+    run_ok(&agent, &format!("{new} del large && {import} --force"));
+    drop(source);
+    let _other = start_etcd(&agent, &url, "--data-dir other-leases");
+    run_ok(&agent, &format!("{old} put a 1 && {old} put x 1 --lease {lease}"));
+    assert_refused("no record of an import from this etcd");
 }
 
 #[test]

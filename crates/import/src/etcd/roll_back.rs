@@ -15,6 +15,7 @@ use remora_text::units::count;
 
 use super::compare::{Side, diff_accounts, key_name};
 use super::member::{Member, fetch_snapshot};
+use super::snapshot::PERMANENT_BITS;
 use super::{Connection, use_login};
 use crate::report::{Report, omitted};
 use crate::{Console, check_rollback, usage};
@@ -40,18 +41,22 @@ pub async fn roll_back(
     let AgentStatus { revision, imported_revision, imported_source, .. } =
         api.status().await?.value;
     let source = member.source_digest(&snapshot, imported_revision.unwrap_or_default()).await?;
-    let imported = imported_revision
-        .filter(|imported| *imported <= snapshot.revision && imported_source == Some(source));
     let theirs = by_name(snapshot.keys);
-    match imported.filter(|imported| is_source(&theirs, &ours, *imported)) {
+    let is_source = |imported: &i64| match imported_source.map(|recorded| recorded ^ source) {
+        _ if *imported > snapshot.revision => false,
+        Some(0) => true,
+        Some(bits) => bits & PERMANENT_BITS == 0 && has_leased_keys(&ours, &theirs, *imported),
+        None => false,
+    };
+    match imported_revision.filter(is_source) {
         Some(imported) => {
             check_rollback("etcd", later_writes(&theirs, &ours, imported), params.force)?
         }
         None if params.force => {}
         None => {
             return Err(usage(
-                "this agent is no server, or has no record of an import from this etcd; --force \
-                 replaces etcd's keys anyway",
+                "this agent is no server, or has no record of an import from this etcd, or etcd \
+                 has compacted the imported versions; --force replaces etcd's keys anyway",
             ));
         }
     }
@@ -136,17 +141,13 @@ pub async fn roll_back(
     Ok(report)
 }
 
-/// Returns whether Remora's keys can stem from etcd's at the revision `imported`.
-fn is_source(theirs: &Keys, ours: &Keys, imported: i64) -> bool {
-    let mut has_shared = theirs.is_empty();
-    for (entry, own) in theirs.values().filter_map(|entry| Some((entry, ours.get(&entry.key)?))) {
-        let is_equal = is_same(Some(entry), Some(own));
-        if !is_equal && entry.mod_revision.max(own.mod_revision) <= imported {
-            return false;
-        }
-        has_shared |= is_equal || entry.create_revision == own.create_revision;
-    }
-    has_shared
+/// Returns whether Remora has all keys with a lease that etcd has kept since the revision `imported`.
+fn has_leased_keys(ours: &Keys, theirs: &Keys, imported: i64) -> bool {
+    let mut kept =
+        theirs.values().filter(|entry| entry.lease != 0 && entry.mod_revision <= imported);
+    kept.all(|entry| {
+        ours.get(&entry.key).is_some_and(|own| own.create_revision == entry.create_revision)
+    })
 }
 
 /// Returns the keys that etcd has written or deleted since the import, and that Remora has otherwise.
@@ -218,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_cluster_and_later_writes_are_recognized() {
+    fn later_writes_are_recognized() {
         let keys = |entries: &[(&'static str, &'static str, i64)]| {
             let entry =
                 |&(key, value, mod_revision): &(&'static str, &'static str, i64)| KeyValue {
@@ -232,16 +233,12 @@ mod tests {
         };
         let ours = keys(&[("a", "1", 2), ("b", "new", 9)]);
         for (case, theirs, expected) in [
-            ("untouched", &[("a", "1", 2), ("b", "1", 3)][..], Some(0)),
-            ("rolled back", &[("a", "1", 2), ("b", "new", 6)], Some(0)),
-            ("written", &[("a", "2", 6), ("b", "1", 3)], Some(1)),
-            ("deleted", &[("b", "1", 3)], Some(1)),
-            ("other values", &[("a", "2", 2), ("b", "1", 3)], None),
-            ("other keys", &[("c", "1", 2)], None),
+            ("untouched", &[("a", "1", 2), ("b", "1", 3)][..], 0),
+            ("rolled back", &[("a", "1", 2), ("b", "new", 6)], 0),
+            ("written", &[("a", "2", 6), ("b", "1", 3)], 1),
+            ("deleted", &[("b", "1", 3)], 1),
         ] {
-            let theirs = keys(theirs);
-            let later = later_writes(&theirs, &ours, 5).count();
-            assert_eq!(is_source(&theirs, &ours, 5).then_some(later), expected, "{case}");
+            assert_eq!(later_writes(&keys(theirs), &ours, 5).count(), expected, "{case}");
         }
     }
 }

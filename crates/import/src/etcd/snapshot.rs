@@ -36,6 +36,8 @@ pub struct Snapshot {
     pub(super) history: Vec<(i64, Bytes, u32)>,
 }
 
+pub(super) const PERMANENT_BITS: u32 = 0xffff;
+
 /// etcd's `leasepb.Lease`.
 #[derive(Message)]
 pub struct Lease {
@@ -100,8 +102,8 @@ impl Snapshot {
         Ok(snapshot)
     }
 
-    /// Returns a digest of the names and revisions that the keys had at `revision`. Keys with a lease
-    /// are left out, so that it outlasts their expiry and a compaction.
+    /// Returns a digest of the keys at `revision`. Its [`PERMANENT_BITS`] leave out the keys with a
+    /// lease, so that they outlast their expiry and a compaction.
     pub(super) fn digest_at(&self, revision: i64) -> u32 {
         let changes = self.history.iter().take_while(|(at, ..)| *at <= revision);
         let keys: BTreeMap<_, _> = changes.map(|(_, key, digest)| (key, *digest)).collect();
@@ -120,13 +122,9 @@ impl Snapshot {
                 let (revision, is_deletion) = parse_revision(key)?;
                 let entry: KeyValue = decode(value)?;
                 self.revision = self.revision.max(revision);
-                let is_permanent = !is_deletion && entry.lease == 0;
-                let digest = crc32fast::hash(&[&entry.key, &key[..size_of::<i64>()]].concat());
-                self.history.push((
-                    revision,
-                    entry.key.clone(),
-                    if is_permanent { digest } else { 0 },
-                ));
+                let bits = if entry.lease == 0 { u32::MAX } else { !PERMANENT_BITS };
+                let digest = if is_deletion { 0 } else { crc32fast::hash(value) & bits };
+                self.history.push((revision, entry.key.clone(), digest));
                 if is_deletion {
                     keys.remove(&entry.key);
                 } else if entry.mod_revision == revision {
