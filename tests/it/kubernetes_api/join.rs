@@ -17,12 +17,18 @@ struct Setup {
 
 impl Setup {
     fn new() -> Setup {
+        let setup = Setup::without_keys();
+        for command in [LOGIN, "kv put web/color blue", "kv put db/password secret"] {
+            setup.remora(command);
+        }
+        setup
+    }
+
+    fn without_keys() -> Setup {
         let (mock, key) = (Mock::start(), signing_key());
         publish(&mock, &key);
         let setup = Setup { server: start_server(&mock, true), _mock: mock, key };
-        for command in [LOGIN, LOGIN, "kv put web/color blue", "kv put db/password secret"] {
-            setup.remora(command);
-        }
+        setup.remora(LOGIN);
         setup
     }
 
@@ -158,7 +164,7 @@ fn sidecars_rejoin_a_reinstalled_cluster_once_it_is_restored() {
 #[test]
 fn a_sidecar_that_reads_no_keys_waits_for_a_restore_only_if_the_cluster_had_keys() {
     for has_keys in [true, false] {
-        let mut setup = Setup::new();
+        let mut setup = Setup::without_keys();
         let flags = ("--service=web:1", "--service=client:1");
         let sidecar = setup.sidecar(&setup.jwt(("web", "client")), flags);
         eventually("the join", TIMEOUT, || match setup.remora("services") {

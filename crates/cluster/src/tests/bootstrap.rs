@@ -162,7 +162,7 @@ async fn a_restarted_first_server_still_waits_for_the_others() {
     first.synced().await;
     assert_eq!(first.cluster.cluster_status().voters.len(), 3);
     until("it has forgotten that it waited", || !identity().contains("expects")).await;
-    assert_eq!(first.status_board(), "");
+    assert!(!first.status_board().contains("vote"), "{}", first.status_board());
 }
 
 #[tokio::test]

@@ -352,8 +352,12 @@ async fn relay_and_edge_hold_the_services_that_their_policies_allow_now() {
 async fn changes_outside_a_view_do_not_wake_its_stream_unless_the_edge_waits_for_them() {
     let world = World::new();
     let [edge, relay, server] = chain_with_services(&world).await;
-    until("the claims are in the views", || {
-        edge.cluster.holds_name() && relay.cluster.holds_name()
+    // Every view learns of the cluster's first key.
+    server.put("key", "0").await;
+    until("the claims and the revision are in the views", || {
+        edge.cluster.holds_name()
+            && relay.cluster.holds_name()
+            && edge.cluster.snapshot().has_data()
     })
     .await;
     let views = relay.cluster.replica.views();
