@@ -19,8 +19,8 @@ const GROUPS: [(&str, &[&str]); 9] = [
 ];
 
 /// The flags that every command has which connects to an agent.
-const CONNECTION_FLAGS: [&str; 6] =
-    ["http-addr", "ca-file", "cert-file", "key-file", "token", "token-file"];
+const CONNECTION_FLAGS: [&str; 7] =
+    ["http-addr", "ca-file", "cert-file", "key-file", "token", "token-file", "datacenter"];
 
 /// Maximum number of examples that a command borrows from its subcommands.
 const MAX_BORROWED_EXAMPLES: usize = 3;

@@ -67,6 +67,7 @@ fn an_edge_answers_from_memory_through_an_outage_until_max_stale() {
         "templates: {}",
         json!([{ "source": "go.ctmpl", "destination": "go" }, { "contents": jinja, "destination": "j2" }])
     ));
+    let edge = AgentSpec { before: r#"cd "$(dirname "$4")""#.to_owned(), ..edge };
     let edge = Agent::launch_on(edge, |dir| fs::write(dir.join("go.ctmpl"), go).unwrap());
     await_file(&edge, "go", "[dc1 dc2] 10.0.0.2");
     let client = edge.client();
@@ -109,12 +110,29 @@ fn an_edge_answers_from_memory_through_an_outage_until_max_stale() {
         fs::write(&config, fs::read_to_string(&config).unwrap().replace(from, to)).unwrap();
         run_ok(&server, "remora reload");
     };
+    assert!(run_ok(&edge, "remora lookup web --datacenter dc2 2>&1").contains("may be stale"));
     reload(":8500', ", ":8500', max_stale: 1s");
     wait_until("the expiry", || dig_in_full(&edge, "web.service.dc2.consul").contains("SERVFAIL"));
     assert!(remote_addresses(&client, "web").unwrap_err().contains("max_stale"));
+    let query =
+        json!({ "Name": "q", "Service": { "Service": "web", "Failover": { "NearestN": 1 } } });
+    assert_eq!(client.post("/v1/query", query.to_string()).unwrap().status, 200);
+    wait_until("the failover", || dig_in_full(&edge, "q.query.consul").contains("SERVFAIL"));
+    assert!(client.get("/v1/query/q/execute").unwrap().text().contains("max_stale"));
+    fs::write(edge.path("go.ctmpl"), "{{ datacenters true }}").unwrap();
+    assert_eq!(run_ok(&edge, &render), "[dc1]");
     await_file(&edge, "j2", "10.0.0.3");
     remote.start_again();
     await_addresses(&client, "web", &["10.0.0.3"]);
+    // A waiter also learns of the second expiry.
+    let current = client.get("/v1/health/service/web?dc=dc2").unwrap();
+    let index = current.header("x-consul-index").unwrap();
+    std::thread::scope(|scope| {
+        let waiter =
+            scope.spawn(|| client.get(&format!("/v1/health/service/web?dc=dc2&index={index}")));
+        remote.kill();
+        assert_eq!(waiter.join().unwrap().unwrap().status, 500);
+    });
     reload("datacenters:", "#");
     wait_until("the removal", || dig_in_full(&edge, "web.service.dc2.consul").contains("NXDOMAIN"));
 }
@@ -181,12 +199,12 @@ fn the_remote_policy_and_the_local_ones_limit_what_is_shared() {
     });
     let cluster = RestrictedCluster::start_with(|spec| match spec.server {
         true => spec.with(&format!("datacenter: east\ndatacenters: {}", json!({ "dc1": link }))),
-        false => spec.with("datacenter: east").with_dns("ignore_acls: true, listen: []"),
+        false => spec.with("datacenter: east"),
     });
     cluster.set_rules(r#"service "web" { policy = "read" }"#);
     let list = |client: &Client| client.get("/v1/catalog/services?dc=dc1").unwrap().text();
     wait_until("the link", || list(&cluster.manager()) == r#"{"db":["v1"],"web":["v1"]}"#);
-    assert_eq!(list(&cluster.server.client().with_token(&cluster.app)), "{}");
+    assert_eq!(list(&cluster.server.client().with_token(&cluster.app)), r#"{"web":["v1"]}"#);
     let unlisted = cluster.manager().get("/v1/health/service/unlisted?dc=dc1").unwrap();
     assert!(unlisted.status == 500 && unlisted.text().contains("`services`"));
     let edge = cluster.edge.client();

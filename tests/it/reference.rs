@@ -239,8 +239,9 @@ fn the_documented_commands_match_the_program() {
 // metrics.md
 
 /// Metrics that have no value until the feature that they measure is used.
-const USED: [&str; 11] = [
+const USED: [&str; 12] = [
     "remora_http_response_seconds",
+    "remora_link_error",
     "remora_proxy_aggregated_instances",
     "remora_proxy_ejections_total",
     "remora_proxy_instance_errors_total",
@@ -268,6 +269,7 @@ fn start_full_cluster() -> [Agent; 3] {
          {{ service: stats, protocol: udp, listen: \"{ip}:8125\" }}]\n\
          templates: [{{ contents: a, destination: out/a, reload: [\"true\"] }}]\n\
          files: [{{ prefix: conf/, directory: out/conf }}]\n\
+         datacenters: {{ dc2: {{ http: \"http://{ip}:1\" }} }}\n\
          traces: {{ endpoint: \"http://{ip}:4318\" }}"
     ));
     let server = Agent::launch_on(spec, |dir| {

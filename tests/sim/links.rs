@@ -110,6 +110,7 @@ impl Sites {
             max_stale: MAX_STALE,
             translates_wan: false,
             forwards: true,
+            fingerprint: 0,
         };
         for host in local.hosts.iter_mut().filter(|host| host.is_server()) {
             host.site.links = vec![link.clone()];

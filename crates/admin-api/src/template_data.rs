@@ -1,5 +1,6 @@
 //! `/v1/agent/template-data`: the rows behind one read of a template.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -15,9 +16,9 @@ use remora_state::{CheckRow, InstanceKey, InstanceRow, KeyRow, Lock, NodeRow};
 pub struct TemplateAgent {
     pub node: String,
     pub datacenter: String,
-    /// The linked datacenters.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub links: Vec<Arc<str>>,
+    /// The linked datacenters, and whether their catalogs can be read.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub links: BTreeMap<Arc<str>, bool>,
 }
 
 /// The response to one read. It has nothing that Consul's routes hide from the same caller.

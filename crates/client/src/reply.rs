@@ -1,5 +1,7 @@
 //! An agent's response, and its conversion into a value or an error.
 
+use std::time::Duration;
+
 use http::{HeaderMap, StatusCode};
 use serde::de::DeserializeOwned;
 
@@ -17,6 +19,8 @@ pub struct Listing<T> {
     /// Number of keys that the agent omitted because they are not UTF-8.
     pub omitted: u64,
     pub visibility: Visibility,
+    /// The age of the data, if its source is unreachable.
+    pub age: Option<Duration>,
 }
 
 /// An HTTP response whose body has been read.
@@ -94,6 +98,9 @@ impl Reply {
             index: self.number("x-consul-index"),
             omitted: self.number("x-remora-omitted").unwrap_or(0),
             visibility: Visibility::of(&self.headers, self.has_token),
+            age: self.number("x-consul-lastcontact").map(Duration::from_millis).filter(|_| {
+                self.headers.get("x-consul-knownleader").is_some_and(|it| it == "false")
+            }),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The config section `datacenters`: the links to other datacenters.
 
 use std::fmt;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -117,6 +118,11 @@ pub(super) fn check_name(name: &str) -> Result<(), String> {
 
 impl LinkSection {
     fn resolve(&self, name: &str, translates_wan: bool) -> Result<LinkConfig, ConfigError> {
+        // Before the files are used, so that the next reload sees a change in between.
+        let files = [&self.ca_file, &self.cert_file, &self.key_file, &self.token_file];
+        let files = files.map(|path| std::fs::read(path.as_ref()?).ok());
+        let inputs = (format!("{self:?}"), translates_wan, files);
+        let fingerprint = BuildHasherDefault::<DefaultHasher>::default().hash_one(inputs);
         let section = format!("datacenters.{name}");
         let invalid = |key, why: String| ConfigError::setting(format!("{section}.{key}"), why);
         let services = self.services.as_ref();
@@ -145,6 +151,7 @@ impl LinkSection {
             translates_wan: self.translate_wan_addrs.unwrap_or(translates_wan),
             // A certificate is a credential, which every local caller would borrow.
             forwards: self.forward.unwrap_or(self.cert_file.is_none()),
+            fingerprint,
         })
     }
 
@@ -203,6 +210,22 @@ mod tests {
         let link = "{ http: 'https://a:1' }";
         let links = resolve(&format!("z: {link}, dc1: {link}, a: {link}")).unwrap();
         assert_eq!(links.iter().map(|link| &*link.name).collect::<Vec<_>>(), ["z", "a"]);
+    }
+
+    #[test]
+    fn the_fingerprint_changes_with_a_setting_or_a_file() {
+        let token = tempfile::NamedTempFile::new().unwrap();
+        let fingerprint = |secret, port| {
+            std::fs::write(&token, secret).unwrap();
+            let link = format!(
+                "dc2: {{ http: 'https://a:{port}', token_file: {} }}",
+                token.path().display()
+            );
+            resolve(&link).unwrap()[0].fingerprint
+        };
+        assert_eq!(fingerprint("a", 1), fingerprint("a", 1));
+        assert_ne!(fingerprint("a", 1), fingerprint("b", 1));
+        assert_ne!(fingerprint("a", 1), fingerprint("a", 2));
     }
 
     #[test]

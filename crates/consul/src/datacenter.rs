@@ -5,8 +5,9 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use remora_forward::{REPEAT_PAUSE, ServerStopping};
 use remora_link::{ForwardError, Forwarded, VIA_LINK};
 use remora_model::Role;
 
@@ -53,7 +54,7 @@ pub async fn destination(
     match state.link(name) {
         Some(_) => Ok(destination),
         // As in Consul, a registration ignores the parameter. With links, a typo must not write here.
-        None if state.links().is_empty() => Ok(Destination::Local),
+        None if state.links().is_empty() && frontend.links.is_empty() => Ok(Destination::Local),
         None => Err(params::no_path()),
     }
 }
@@ -62,9 +63,8 @@ pub async fn destination(
 fn classify(endpoint: E, is_consistent: bool, name: &str) -> Option<Destination> {
     let is_replicated = match endpoint {
         E::TemplateData => true,
-        E::HealthService | E::HealthChecks | E::HealthNode | E::HealthState => !is_consistent,
-        E::CatalogNodes | E::CatalogServices | E::CatalogService => !is_consistent,
-        E::CatalogNode | E::CatalogNodeServices => !is_consistent,
+        _ if is_lookup(endpoint) => !is_consistent,
+        E::HealthChecks | E::HealthNode | E::HealthState | E::CatalogServices => !is_consistent,
         E::Operator(Operator::Keyring) => return None,
         E::Kv | E::Txn | E::CatalogRegister | E::CatalogDeregister | E::CatalogDump => false,
         E::SessionCreate | E::SessionDestroy | E::SessionRenew => false,
@@ -77,26 +77,60 @@ fn classify(endpoint: E, is_consistent: bool, name: &str) -> Option<Destination>
     Some(if is_replicated { Destination::Replica(name) } else { Destination::Remote(name) })
 }
 
+/// Returns whether the endpoint reads addresses from the catalog.
+fn is_lookup(endpoint: E) -> bool {
+    use E::{CatalogNode, CatalogNodeServices, CatalogNodes, CatalogService, HealthService};
+    [HealthService, CatalogService, CatalogNodes, CatalogNode, CatalogNodeServices]
+        .contains(&endpoint)
+}
+
 /// Forwards a request, through a server if this agent is none. Only the other datacenter knows the
 /// caller's token, so the request is neither authenticated here, nor given a default token.
 pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> HttpResult {
     let frontend = call.frontend;
     if frontend.cluster.cluster_status().role != Role::Server {
-        return ForwardedRequest::new(call).send(body).await;
+        return forward_through_server(call, body).await;
     }
     let is_read = call.method == Method::GET;
     let body = if is_read { Bytes::new() } else { whole(body, frontend.config.max_body()).await? };
     let blocking = Options::of_agent(&call.params).ok().filter(|it| is_read && it.index > 0);
     let wait = blocking.map(|options| options.wait);
-    let mut request =
-        Forwarded { method: call.method, uri: call.uri.clone(), headers: call.headers, body, wait };
+    let endpoint = call.route.endpoint;
+    let has_addresses = is_read && (is_lookup(endpoint) || endpoint == E::Query);
+    let (method, uri, headers) = (call.method, call.uri.clone(), call.headers);
+    let mut request = Forwarded { method, uri, headers, body, wait, has_addresses };
     tokio::select! {
         response = frontend.links.forward(datacenter, &request) => return Ok(response?),
         () = frontend.shutdown.begun(), if wait.is_some() => {}
     }
+    let stopping = || ConsulError::internal("rpc error making call: the server is stopping");
+    if call.from_edge.is_some() {
+        return Err(stopping());
+    }
     request.uri = with_first_params(call.uri, "index=0&");
     let last = timeout(LAST_READ_TIMEOUT, frontend.links.forward(datacenter, &request)).await;
-    Ok(last.map_err(|_| ConsulError::internal("rpc error making call: the server is stopping"))??)
+    Ok(last.map_err(|_| stopping())??)
+}
+
+/// A read that a stopping server has ended continues at another one.
+async fn forward_through_server(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
+    let request = ForwardedRequest::new(call);
+    if call.method != Method::GET {
+        let lost = ConsulError::from(remora_forward::ForwardError::Lost);
+        let explain = |error: ConsulError| match error == lost {
+            true => ForwardError::Unknown(error.text.into()).into(),
+            false => error,
+        };
+        return request.send(body).await.map_err(explain);
+    }
+    loop {
+        let response = request.send(Body::empty()).await?;
+        let is_stopping = response.extensions().get::<ServerStopping>().is_some();
+        if !is_stopping || !response.status().is_server_error() {
+            return Ok(response);
+        }
+        sleep(REPEAT_PAUSE).await;
+    }
 }
 
 impl From<ForwardError> for ConsulError {

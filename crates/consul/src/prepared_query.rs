@@ -242,6 +242,9 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
     let failover = view.state.fail_over(target, |state| {
         !meshed && !visible_instances(state, target, &acl_filter).is_empty()
     });
+    if let Some(why) = failover.error {
+        return Err(ConsulError::internal(why));
+    }
     let (datacenter, state) = match &failover.last {
         Some((name, remote)) => (&***name, remote),
         None => (&*call.frontend.config.datacenter, &*view.state),

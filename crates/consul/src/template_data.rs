@@ -74,7 +74,9 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
         let node = call.frontend.cluster.name().to_string();
         let datacenter = call.frontend.config.datacenter.clone();
         let state = call.frontend.cluster.snapshot();
-        let links = state.links().into_iter().map(|(name, _)| name.clone()).collect();
+        let links = state.links().into_iter();
+        let links =
+            links.map(|(name, _)| (name.clone(), state.in_datacenter(name).is_ok())).collect();
         return Ok(response::json(&TemplateAgent { node, datacenter, links }, call.pretty()));
     };
     // Without a leader, the agent's own templates read the local keys, too.

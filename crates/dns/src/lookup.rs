@@ -69,7 +69,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// Looks up a prepared query without a local result in other datacenters. Returns the one that
-    /// has a result, and that result.
+    /// has a result, and that result, or `None` if only an unreadable one may have it.
     pub fn fail_over(
         &self,
         query: &QueryRow,
@@ -82,9 +82,13 @@ impl<'a> Lookup<'a> {
         let has_result = |state: &State| {
             state.execute(target).iter().any(|view| lookup.is_visible(view.instance))
         };
-        let (datacenter, state) = self.state.fail_over(target, has_result).last?;
-        let found = || Lookup { state: &state, datacenter, ..*self }.find(name, qtype);
-        has_result(&state).then(|| (&**datacenter, found()))
+        let failover = self.state.fail_over(target, has_result);
+        match failover.last.filter(|(_, state)| has_result(state)) {
+            Some((datacenter, state)) => {
+                Some((datacenter, Lookup { state: &state, datacenter, ..*self }.find(name, qtype)))
+            }
+            None => failover.error.is_none().then_some((self.datacenter, Found::Absent)),
+        }
     }
 
     /// Returns the service with dots in its name that the target refers to, if there is one.

@@ -256,10 +256,7 @@ impl ActiveQuery<'_> {
             && let Some(labels) = labels
             && let Some(datacenter) = linked_datacenter(state, labels)
         {
-            let Ok(remote) = state.in_datacenter(datacenter) else {
-                let dead = ActiveQuery { extended: Some(NO_REACHABLE_AUTHORITY), ..*self };
-                return dead.refuse(out, Rcode::ServFail, false);
-            };
+            let Ok(remote) = state.in_datacenter(datacenter) else { return self.no_path(out) };
             let lookup = Lookup { state: &remote, datacenter, ..lookup };
             let target = name::target(labels, datacenter);
             let mut found =
@@ -272,8 +269,9 @@ impl ActiveQuery<'_> {
         if let (NameTarget::Query(name), Found::Absent) = (&target, &found)
             && let Some(query) = state.find_query(name).filter(|it| it.def.target.has_failover())
         {
-            let (datacenter, mut found) =
-                lookup.fail_over(&query, &target, qtype).unwrap_or((lookup.datacenter, found));
+            let Some((datacenter, mut found)) = lookup.fail_over(&query, &target, qtype) else {
+                return self.no_path(out);
+            };
             return self.over_link(state, datacenter).write(out, &mut found, state, queried, rng);
         }
         let kind = self.write(out, &mut found, state, queried, rng);
@@ -290,6 +288,11 @@ impl ActiveQuery<'_> {
     fn lookup<'l>(&'l self, state: &'l State, queried: &QueriedName<'l>) -> Lookup<'l> {
         let ActiveQuery { zone, visibility, .. } = self;
         Lookup { zone, visibility, domain: queried.domain, state, datacenter: &zone.datacenter }
+    }
+
+    fn no_path(&self, out: &mut Vec<u8>) -> ResponseKind {
+        let query = ActiveQuery { extended: Some(NO_REACHABLE_AUTHORITY), ..*self };
+        query.refuse(out, Rcode::ServFail, false)
     }
 
     /// Returns this query for an answer from a datacenter, which says so if its link is failing.

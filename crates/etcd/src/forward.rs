@@ -5,7 +5,6 @@ mod stream;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -22,16 +21,14 @@ use remora_access::{Call, Caller};
 use remora_cluster::{Credential, ReadError};
 use remora_etcd_proto::RangeRequest;
 use remora_forward::{
-    ForwardError, ForwardedBody, FromEdge, Lifetime, NOT_FORWARDED, SentAt, ServerStopping, Subject,
+    ForwardError, ForwardedBody, FromEdge, Lifetime, NOT_FORWARDED, REPEAT_PAUSE, SentAt,
+    ServerStopping, Subject,
 };
 use remora_http::AuditEntry;
 
 use super::auth_interceptor::default_token;
 use super::error::{Code, EtcdError};
 use super::{EtcdContext, kv};
-
-/// Time for this agent to leave a stopping server, before a waiter or a stream is forwarded again.
-const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns how long a call that depends on keys stays open, or `None` if every agent serves the
 /// call itself. The match has no wildcard, so a new call does not compile until it is listed here.

@@ -64,6 +64,9 @@ pub enum Lifetime {
 #[derive(Debug, Clone, Copy)]
 pub struct ServerStopping;
 
+/// Time for this agent to leave a stopping server, before a waiter or a stream is forwarded again.
+pub const REPEAT_PAUSE: Duration = Duration::from_millis(100);
+
 /// Sends requests to a server. Clones share the connections.
 #[derive(Clone)]
 pub struct Forwarder {

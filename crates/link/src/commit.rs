@@ -42,6 +42,7 @@ impl Writer<'_> {
         mut observed: watch::Receiver<Observation>,
     ) -> Infallible {
         let mut next_outputs = Instant::now();
+        let mut failures = 0;
         loop {
             let observation = observed.borrow_and_update().clone();
             let result = match &observation {
@@ -56,8 +57,11 @@ impl Writer<'_> {
                     self.write_catalog(configured, catalog.clone(), outputs).await
                 }
             };
+            failures = if result.is_err() { failures + 1 } else { 0_u32 };
             if let Err(error) = result {
-                tracing::debug!(datacenter = %self.name, %error, "cannot update the link");
+                if failures.is_power_of_two() {
+                    tracing::warn!(datacenter = %self.name, %error, "cannot update the link");
+                }
                 sleep(RETRY_DELAY).await;
             } else if let Observation::Failing(outage) = observation {
                 let recovered = observed.wait_for(|it| matches!(it, Observation::Catalog(_)));
@@ -131,12 +135,6 @@ impl Writer<'_> {
 
 fn not_committed(why: impl ToString) -> NotCommitted {
     NotCommitted(why.to_string())
-}
-
-impl Outage {
-    fn age(&self) -> Duration {
-        self.inherited + self.since.elapsed()
-    }
 }
 
 /// Returns the row of a link from which no new catalog has arrived.

@@ -15,8 +15,7 @@ use remora_model::{
 use remora_state::{NodeDef, PRESENCE_CHECK};
 
 use crate::LinkConfig;
-
-const WAN: &str = "wan";
+use crate::translate::WAN;
 
 /// A complete catalog.
 #[derive(Debug, Default)]
@@ -44,6 +43,9 @@ pub struct Check {
 pub enum InvalidCatalog {
     #[error("the response is not a catalog: {0}")]
     Malformed(#[from] serde_json::Error),
+    /// Every datacenter has the nodes of its servers.
+    #[error("the catalog has no node: the link's token needs node:read")]
+    Empty,
     #[error("the catalog has the {0} {1:?} twice")]
     Duplicate(&'static str, String),
     #[error("the catalog has more than {0} {1}: narrow the policy of the link's token")]
@@ -141,13 +143,12 @@ pub fn decode(body: &[u8], config: &LinkConfig) -> Result<Catalog, InvalidCatalo
         return Err(InvalidCatalog::TooLarge(limits::LINK_VALUES, "values"));
     }
     let dump: Option<Vec<NodeJson>> = serde_json::from_slice(body)?;
-    let dump = dump.unwrap_or_default();
-    let mut catalog = Catalog::default();
-    if dump.is_empty() {
-        catalog.omit("every node", "the link's token needs node:read");
-    }
     // A link reads only the other side's own catalog.
-    let own: Vec<_> = dump.into_iter().filter(|node| node.peer_name.is_empty()).collect();
+    let own: Vec<_> = dump.into_iter().flatten().filter(|node| node.peer_name.is_empty()).collect();
+    if own.is_empty() {
+        return Err(InvalidCatalog::Empty);
+    }
+    let mut catalog = Catalog::default();
     check_unique("node", own.iter().map(|json| Folded::new(&json.node).as_str().to_owned()))?;
     for json in own {
         catalog.add(json, config)?;
@@ -210,7 +211,6 @@ impl Catalog {
 }
 
 fn check_limits(checks: &[Check]) -> Result<(), LimitError> {
-    catalog_limits::check_count(checks.len())?;
     checks.iter().try_for_each(|check| catalog_limits::check_health_check(&check.def))
 }
 

@@ -1,5 +1,6 @@
 //! Computes the log entries that make a replicated catalog equal to the remote one. Pure.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use remora_model::{Folded, Source};
@@ -40,7 +41,7 @@ pub fn diff(local: &State, remote: &Catalog, outputs: Outputs) -> Vec<Vec<Catalo
     for (name, _) in local.nodes() {
         groups.extend(removals(local, name, remote.nodes.get(name)).into_iter().map(|op| vec![op]));
     }
-    batches(groups)
+    batches(&groups)
 }
 
 fn changed_checks<'a>(
@@ -56,7 +57,10 @@ fn changed_checks<'a>(
                 || outputs == Outputs::Compare && row.output != check.output
         })
     });
-    changed.map(|Check { def, status, output }| CatalogOp::PutCheck {
+    // If they need several entries, the first already has the worst status.
+    let mut changed: Vec<_> = changed.collect();
+    changed.sort_by_key(|check| Reverse(check.status));
+    changed.into_iter().map(|Check { def, status, output }| CatalogOp::PutCheck {
         node: node.clone(),
         def: def.clone(),
         status: *status,
@@ -85,19 +89,19 @@ fn removals(local: &State, name: &Folded, remote: Option<&Node>) -> Vec<CatalogO
     ops
 }
 
-/// Joins groups of operations, without splitting one.
-fn batches(groups: Vec<Vec<CatalogOp>>) -> Vec<Vec<CatalogOp>> {
+/// Joins groups of operations. Only a group that is larger than an entry is split.
+fn batches(groups: &[Vec<CatalogOp>]) -> Vec<Vec<CatalogOp>> {
     let mut batches: Vec<Vec<CatalogOp>> = Vec::new();
     let mut bytes = 0;
-    for mut group in groups.into_iter().filter(|group| !group.is_empty()) {
-        let size = postcard::experimental::serialized_size(&group).unwrap_or(BATCH_BYTES);
+    for group in groups.iter().flat_map(|group| group.chunks(BATCH_OPS)) {
+        let size = postcard::experimental::serialized_size(group).unwrap_or(BATCH_BYTES);
         match batches.last_mut().filter(|batch| batch.len() < BATCH_OPS && bytes < BATCH_BYTES) {
             Some(batch) => {
-                batch.append(&mut group);
+                batch.extend_from_slice(group);
                 bytes += size;
             }
             None => {
-                batches.push(group);
+                batches.push(group.to_vec());
                 bytes = size;
             }
         }

@@ -38,8 +38,9 @@ const PAUSE_FACTOR: u32 = 3;
 const MAX_ERROR_TEXT: usize = 300;
 
 /// The latest that the leader knows of a datacenter.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub enum Observation {
+    #[default]
     Pending,
     Catalog(Arc<Catalog>),
     Failing(Outage),
@@ -49,8 +50,27 @@ pub enum Observation {
 pub struct Outage {
     pub error: LinkError,
     pub since: Instant,
-    /// How long it had lasted under earlier leaders.
+    /// How long it had lasted at `since`.
     pub inherited: Duration,
+}
+
+impl Observation {
+    pub fn outage(&self) -> Option<Outage> {
+        let Observation::Failing(outage) = self else { return None };
+        Some(outage.clone())
+    }
+
+    /// Begins an outage, or replaces its error.
+    pub fn fail(&mut self, error: LinkError) {
+        let inherited = self.outage().map_or(Duration::ZERO, |outage| outage.age());
+        *self = Observation::Failing(Outage { error, since: Instant::now(), inherited });
+    }
+}
+
+impl Outage {
+    pub fn age(&self) -> Duration {
+        self.inherited + self.since.elapsed()
+    }
 }
 
 pub async fn run(link: &Link, observed: &watch::Sender<Observation>) -> Infallible {
@@ -59,13 +79,7 @@ pub async fn run(link: &Link, observed: &watch::Sender<Observation>) -> Infallib
         for (position, server) in link.servers() {
             let error = follow(&link.config, &**server, observed, &mut backoff).await;
             link.prefer_successor_of(position);
-            observed.send_modify(|observation| match observation {
-                Observation::Failing(outage) => outage.error = error,
-                _ => {
-                    let outage = Outage { error, since: Instant::now(), inherited: Duration::ZERO };
-                    *observation = Observation::Failing(outage);
-                }
-            });
+            observed.send_modify(|observation| observation.fail(error));
         }
         sleep(backoff.next_delay()).await;
     }
@@ -99,8 +113,10 @@ async fn follow(
         match decoded.unwrap_or_else(|why| Err(why.to_string())) {
             Ok(catalog) => observed.send_replace(Observation::Catalog(Arc::new(catalog))),
             Err(text) => {
+                let error = failure(Invalid, text);
+                observed.send_modify(|observation| observation.fail(error.clone()));
                 pause.await;
-                return failure(Invalid, text);
+                return error;
             }
         };
         index = new_index;

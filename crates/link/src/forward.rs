@@ -14,7 +14,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use remora_model::limits;
 
-use crate::{Links, SendError, TOKEN, VIA_LINK};
+use crate::{Links, SendError, TOKEN, VIA_LINK, translate};
 
 /// Longer than an agent waits for its leader.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -27,6 +27,8 @@ pub struct Forwarded<'a> {
     pub body: Bytes,
     /// The longest wait, if it is a blocking query.
     pub wait: Option<Duration>,
+    /// Whether the response is JSON with the addresses of nodes or instances.
+    pub has_addresses: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +43,8 @@ pub enum ForwardError {
     Unreachable(String),
     #[error("the outcome is unknown: the other datacenter may have applied the write: {0}")]
     Unknown(String),
+    #[error("the addresses in the datacenter's response cannot be translated: {0}")]
+    Untranslatable(String),
 }
 
 impl Links {
@@ -62,9 +66,14 @@ impl Links {
         let permit = permits.clone().try_acquire_owned().map_err(|_| ForwardError::Busy(max))?;
         // Servers add up to a sixteenth to a wait.
         let timeout = TIMEOUT + request.wait.map_or(Duration::ZERO, |wait| wait + wait / 16);
+        let translates = request.has_addresses && link.config.translates_wan;
         let mut failure = String::new();
         for (position, server) in link.servers() {
-            let error = match server.send(request.build(), timeout).await {
+            let error = match server.send(request.build(translates), timeout).await {
+                Ok(response) if translates && response.status().is_success() => {
+                    let response = translate::response(sanitize(response, permit)).await;
+                    return response.map_err(ForwardError::Untranslatable);
+                }
                 Ok(response) => return Ok(sanitize(response, permit)),
                 Err(error) => error,
             };
@@ -80,13 +89,16 @@ impl Links {
 }
 
 impl Forwarded<'_> {
-    fn build(&self) -> Request<Bytes> {
+    fn build(&self, translates: bool) -> Request<Bytes> {
         let mut request = Request::new(self.body.clone());
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = self.uri.clone();
         let headers = request.headers_mut();
         for name in [ACCEPT_ENCODING, CONTENT_TYPE] {
             headers.extend(self.headers.get(&name).map(|value| (name, value.clone())));
+        }
+        if translates {
+            headers.remove(ACCEPT_ENCODING);
         }
         let token = remora_http::token(self.headers).and_then(|it| HeaderValue::from_str(it).ok());
         headers.extend(token.map(|token| (TOKEN, token)));

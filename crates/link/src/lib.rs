@@ -17,6 +17,7 @@ mod server;
 mod supervisor;
 #[cfg(test)]
 mod tests;
+mod translate;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -53,25 +54,44 @@ pub struct LinkConfig {
     pub translates_wan: bool,
     /// False if requests for the datacenter are refused instead of forwarded.
     pub forwards: bool,
+    /// A hash of the settings and of the files that they name.
+    pub fingerprint: u64,
 }
 
 /// The links in this agent's config, nearest first. Clones share them.
 #[derive(Clone, Default)]
 pub struct Links(watch::Sender<Vec<Arc<Link>>>);
 
+#[derive(Clone)]
 struct Link {
     config: LinkConfig,
     /// The index of the server that is tried first.
-    preferred: AtomicUsize,
+    preferred: Arc<AtomicUsize>,
     /// Blocking queries have their own permits, so that they leave room for other requests.
     waiters: Arc<Semaphore>,
     requests: Arc<Semaphore>,
 }
 
 impl Links {
-    /// Replaces the links. Each reads its catalog again, with the new credentials.
-    pub fn configure(&self, links: Vec<LinkConfig>) {
-        self.0.send_replace(links.into_iter().map(|config| Arc::new(Link::new(config))).collect());
+    /// Replaces the links. If any has changed, each reads its catalog again.
+    pub fn configure(&self, configs: Vec<LinkConfig>) {
+        self.0.send_if_modified(|links| {
+            let new = configs.iter().map(|config| (&config.name, config.fingerprint));
+            if new.eq(links.iter().map(|link| (&link.config.name, link.config.fingerprint))) {
+                return false;
+            }
+            let link =
+                |config: LinkConfig| match links.iter().find(|it| it.config.name == config.name) {
+                    Some(old) => Link { config, ..Link::clone(old) },
+                    None => Link::new(config),
+                };
+            *links = configs.into_iter().map(link).map(Arc::new).collect();
+            true
+        });
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.borrow().is_empty()
     }
 
     /// Starts the tasks that replicate while this agent is the leader, and that report the links.
@@ -88,7 +108,7 @@ impl Link {
     fn new(config: LinkConfig) -> Link {
         Link {
             config,
-            preferred: AtomicUsize::new(0),
+            preferred: Arc::default(),
             waiters: Arc::new(Semaphore::new(limits::LINK_WAITERS)),
             requests: Arc::new(Semaphore::new(limits::LINK_REQUESTS)),
         }

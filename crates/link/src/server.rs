@@ -20,7 +20,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A blocking query is silent, so only these probes detect a broken WAN before its timeout.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-const KEEPALIVE_RETRIES: u32 = 3;
+/// The time without an acknowledgement of data or probes after which a connection fails.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(11);
 /// Shorter than a server's, because a write on a connection that is being closed has an unknown outcome.
 const POOL_IDLE: Duration = Duration::from_secs(20);
 
@@ -109,7 +110,7 @@ impl HttpServer {
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_keepalive(KEEPALIVE_TIME)
             .tcp_keepalive_interval(KEEPALIVE_INTERVAL)
-            .tcp_keepalive_retries(KEEPALIVE_RETRIES)
+            .tcp_user_timeout(SILENCE_TIMEOUT)
             .pool_idle_timeout(POOL_IDLE)
             .build()?;
         Ok(HttpServer { address, base, client })

@@ -1,13 +1,13 @@
 //! Runs the links while this agent is the leader, with its current config.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use remora_cluster::{Cluster, RaftRole};
 use remora_state::{Freshness, LINK_LEVEL, LinkErrorKind, LinkRow, Topic};
@@ -20,10 +20,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const UNCONFIGURED: &str =
     "the leader's config lacks this link: it is removed after max_stale, unless the config gets it";
 
+/// What the leader has seen of each datacenter in its term. An outage outlasts a reload here, because
+/// the stored age lags behind.
+type Observations = BTreeMap<Arc<str>, watch::Sender<Observation>>;
+
 pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) {
     let mut rows = cluster.watch([Topic::Links]);
     // The names of the links that this process has had in its config.
     let mut known: BTreeSet<Arc<str>> = BTreeSet::new();
+    let mut observations = Observations::new();
     loop {
         let links = config.borrow_and_update().clone();
         known.retain(|name| cluster.snapshot().link(name).is_some());
@@ -40,8 +45,8 @@ pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) 
         };
         tokio::select! {
             Ok(()) = config.changed() => {}
-            () = outdated => {}
-            () = lead(&cluster, term, &links, &known) => {}
+            () = outdated => observations.clear(),
+            () = lead(&cluster, term, &links, &known, &mut observations) => {}
         }
     }
 }
@@ -59,6 +64,7 @@ async fn lead(
     term: Option<u64>,
     links: &[Arc<Link>],
     known: &BTreeSet<Arc<str>>,
+    observations: &mut Observations,
 ) {
     let Some(term) = term else { return pending().await };
     let writer = |name: &Arc<str>| Writer { cluster, name: name.clone(), term };
@@ -75,16 +81,35 @@ async fn lead(
             Err(_) => sleep(POLL_INTERVAL).await,
         }
     };
+    let resumed =
+        stored.iter().map(|(name, row)| (name.clone(), resume(observations.get(name), row)));
+    *observations = resumed.collect();
+    for link in links {
+        observations.entry(link.config.name.clone()).or_default();
+    }
     let replicated = (0..).zip(links).map(|(position, link)| {
-        let row = stored.iter().find(|(name, _)| *name == link.config.name);
-        replicate(writer(&link.config.name), link, position, row.map(|(_, row)| &**row))
+        replicate(writer(&link.config.name), link, position, &observations[&link.config.name])
     });
     let orphans = stored.iter().filter(|(name, _)| links.iter().all(|it| it.config.name != *name));
-    let retired = orphans.map(|(name, row)| retire(writer(name), row, known.contains(name)));
+    let retired = orphans
+        .map(|(name, row)| retire(writer(name), row, known.contains(name), &observations[name]));
     tokio::join!(join_all(replicated), join_all(retired), pending::<()>());
 }
 
-async fn replicate(writer: Writer<'_>, link: &Link, position: u32, stored: Option<&LinkRow>) {
+/// Continues an outage. A catalog is read again, because the config may select other rows.
+fn resume(old: Option<&watch::Sender<Observation>>, row: &LinkRow) -> watch::Sender<Observation> {
+    let outage = old.and_then(|old| old.borrow().outage()).or_else(|| {
+        Some(Outage { inherited: row.age()?, error: row.error.clone()?, since: Instant::now() })
+    });
+    watch::Sender::new(outage.map_or(Observation::Pending, Observation::Failing))
+}
+
+async fn replicate(
+    writer: Writer<'_>,
+    link: &Link,
+    position: u32,
+    observed: &watch::Sender<Observation>,
+) {
     let configured = LinkRow {
         position,
         services: link.config.services.clone(),
@@ -92,27 +117,22 @@ async fn replicate(writer: Writer<'_>, link: &Link, position: u32, stored: Optio
         freshness: Freshness::Connecting,
         error: None,
     };
-    let outage = stored.and_then(|row| {
-        Some(Outage { inherited: row.age()?, error: row.error.clone()?, since: Instant::now() })
-    });
-    let (observed, receiver) =
-        watch::channel(outage.map_or(Observation::Pending, Observation::Failing));
-    tokio::join!(fetch::run(link, &observed), writer.run(&configured, receiver));
+    tokio::join!(fetch::run(link, observed), writer.run(&configured, observed.subscribe()));
 }
 
 /// Removes a link that is not in this leader's config. Unless a reload has removed it there, the
 /// config may only be older than that of the other servers, so the catalog stays until it expires.
-async fn retire(writer: Writer<'_>, row: &LinkRow, is_removed_by_reload: bool) {
+async fn retire(
+    writer: Writer<'_>,
+    row: &LinkRow,
+    is_removed_by_reload: bool,
+    observed: &watch::Sender<Observation>,
+) {
     if !is_removed_by_reload && row.freshness != Freshness::Connecting {
-        let inherited = row.age().unwrap_or_default();
-        let error = fetch::error(LinkErrorKind::Unconfigured, UNCONFIGURED);
-        let outage = Outage { error, since: Instant::now(), inherited };
-        let (_observed, receiver) = watch::channel(Observation::Failing(outage));
-        let _ = tokio::time::timeout(
-            row.max_stale.saturating_sub(inherited),
-            writer.run(row, receiver),
-        )
-        .await;
+        observed.send_modify(|it| it.fail(fetch::error(LinkErrorKind::Unconfigured, UNCONFIGURED)));
+        let age = observed.borrow().outage().map_or(Duration::ZERO, |outage| outage.age());
+        let _ =
+            timeout(row.max_stale.saturating_sub(age), writer.run(row, observed.subscribe())).await;
     }
     while writer.write(Vec::new(), None).await.is_err() {
         sleep(POLL_INTERVAL).await;

@@ -12,10 +12,10 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use remora_model::{Applied, ClusterTime, Folded, NodeName, limits};
+use remora_model::{Applied, ClusterTime, Folded, Health, NodeName, limits};
 use remora_state::{
-    ClusterBootstrap, Command, Freshness, LinkErrorKind, LinkRow, LinkUpdate, Outcome, Proposal,
-    State,
+    CatalogOp, ClusterBootstrap, Command, Freshness, LinkErrorKind, LinkRow, LinkUpdate, Outcome,
+    Proposal, State,
 };
 
 use crate::decode::{Catalog, decode};
@@ -59,6 +59,7 @@ fn config(servers: &[&Arc<Scripted>]) -> LinkConfig {
         max_stale: Duration::from_secs(60),
         translates_wan: false,
         forwards: true,
+        fingerprint: 0,
     }
 }
 
@@ -93,7 +94,7 @@ fn gzip_bomb() -> Result<Response<Body>, SendError> {
 #[tokio::test(start_paused = true)]
 async fn no_broken_response_passes_for_a_catalog() {
     use LinkErrorKind::{Invalid, Rejected, Unreachable};
-    let cases: [(Script, LinkErrorKind, &str); 10] = [
+    let cases: [(Script, LinkErrorKind, &str); 11] = [
         (|| Err(SendError::NotSent("refused".into())), Unreachable, "remote: refused"),
         (
             || Ok(Response::builder().status(403).body("no\n\x1b".into()).unwrap()),
@@ -101,6 +102,7 @@ async fn no_broken_response_passes_for_a_catalog() {
             "no\\n",
         ),
         (|| Ok(Response::new("[]".into())), Invalid, "X-Consul-Index"),
+        (|| ok("[]"), Invalid, "needs node:read"),
         (|| ok("[{"), Invalid, "not a catalog"),
         (|| ok(r#"[{"Node":"a","Address":""}]"#), Invalid, "missing field `Services`"),
         (
@@ -192,6 +194,64 @@ fn between_entries_a_service_is_never_empty_and_no_critical_instance_is_healthy(
     assert_eq!(diff(&local, &chatty, Outputs::Compare).concat().len(), 300);
 }
 
+#[test]
+fn many_checks_of_a_node_are_split_with_the_worst_first() {
+    let checks = (0..1000).map(|n| {
+        let mut check = check(&n.to_string(), if n == 999 { "critical" } else { "passing" }, "");
+        check["ServiceID"] = "".into();
+        check
+    });
+    let remote =
+        catalog(&json!([node("a", json!([service("x")]), checks.collect())]), &config(&[]));
+    let batches = diff(&State::default(), &remote, Outputs::Ignore);
+    assert_eq!((batches.len(), batches.concat().len()), (4, 1002));
+    assert!(matches!(batches[0][1], CatalogOp::PutCheck { status: Health::Critical, .. }));
+}
+
+#[test]
+fn a_reload_interrupts_only_after_a_change_and_keeps_the_working_address() {
+    let server = server(|| ok(""));
+    let config = |fingerprint| vec![LinkConfig { fingerprint, ..config(&[&server, &server]) }];
+    let links = Links::default();
+    links.configure(config(1));
+    let changes = links.0.subscribe();
+    changes.borrow()[0].prefer_successor_of(0);
+    for fingerprint in [1, 2] {
+        links.configure(config(fingerprint));
+        assert_eq!(changes.has_changed().unwrap(), fingerprint == 2);
+        assert_eq!(changes.borrow()[0].servers().next().unwrap().0, 1);
+    }
+}
+
+fn forwarded<'a>(method: &'a Method, headers: &'a HeaderMap) -> Forwarded<'a> {
+    let (uri, body) = ("/v1/any?dc=dc2".parse().unwrap(), Bytes::new());
+    Forwarded { method, uri, headers, body, wait: None, has_addresses: true }
+}
+
+#[tokio::test]
+async fn forwarded_lookups_are_translated_like_replicated_ones() {
+    let rows: Script = || {
+        let (node, service) =
+            (json!({ "wan": "far" }), json!({ "wan": { "Address": "", "Port": 443 } }));
+        let rows = json!([
+            { "Node": { "Address": "near", "TaggedAddresses": node },
+              "Service": { "Address": "own", "Port": 80, "TaggedAddresses": service } },
+            { "Address": "near", "TaggedAddresses": node, "ServicePort": 80, "ServiceTaggedAddresses": service },
+        ]);
+        Ok(Response::new(Body::from(rows.to_string())))
+    };
+    for (translates_wan, address, port) in [(true, "far", 443), (false, "near", 80)] {
+        let (links, headers) = (Links::default(), HeaderMap::new());
+        links.configure(vec![LinkConfig { translates_wan, ..config(&[&server(rows)]) }]);
+        let response = links.forward("dc2", &forwarded(&Method::GET, &headers)).await.unwrap();
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        let rows: Value = serde_json::from_slice(&body).unwrap();
+        assert_eq!([&rows[0]["Node"]["Address"], &rows[1]["Address"]], [address; 2]);
+        assert_eq!([&rows[0]["Service"]["Port"], &rows[1]["ServicePort"]], [port; 2]);
+        assert_eq!(rows[0]["Service"]["Address"], "own");
+    }
+}
+
 #[tokio::test]
 async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
     let refuses: Script = || Err(SendError::NotSent("refused".into()));
@@ -205,10 +265,7 @@ async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
     {
         let (links, second, headers) = (Links::default(), server(redirects), HeaderMap::new());
         links.configure(vec![config(&[&server(first), &second])]);
-        let uri = "/v1/kv/a?dc=dc2".parse().unwrap();
-        let request =
-            Forwarded { method: &method, uri, headers: &headers, body: Bytes::new(), wait: None };
-        match links.forward("dc2", &request).await {
+        match links.forward("dc2", &forwarded(&method, &headers)).await {
             Ok(response) => {
                 assert_eq!(response.headers()["x-consul-index"], "7");
                 assert!(is_repeated && !response.headers().contains_key("location"));

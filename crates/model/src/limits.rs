@@ -612,6 +612,8 @@ pub const LINKS: usize = 32;
 pub const LINK_SERVICES: usize = 4096;
 /// Maximum size of a linked datacenter's response, after decompression.
 pub const LINK_RESPONSE: usize = 64 * 1024 * 1024;
+/// Maximum size of a forwarded response whose addresses are translated, which is held in memory.
+pub const LINK_TRANSLATED: usize = 4 * 1024 * 1024;
 /// Maximum JSON values in a linked catalog. Tiny values take far more memory than text.
 pub const LINK_VALUES: usize = 5_000_000;
 /// Maximum nodes, instances and checks that one link replicates.

@@ -67,7 +67,7 @@ type Failing = (Vec<Document<Check>>, Visibility);
 /// Returns the failing checks of the whole cluster. Fails if the list is empty and ACLs may have
 /// filtered it.
 async fn failing_in_cluster(api: &Client) -> Result<Failing> {
-    let Listing { items, visibility, .. } = api.failing_checks().await?;
+    let Listing { items, visibility, .. } = visibility::note_age(api, api.failing_checks().await?);
     match visibility.why() {
         Some(why) if items.is_empty() => Err(anyhow!("no checks are shown: {why}").into()),
         _ => Ok((items, visibility)),

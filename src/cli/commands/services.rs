@@ -31,7 +31,7 @@ pub(super) async fn run(args: &Args) -> Result {
 async fn list_services(api: &Client, form: OutputArgs) -> Result {
     // Only local services have summaries.
     if form.json || api.datacenter().is_some() {
-        let services = api.services(Consistency::Default).await?.items;
+        let services = visibility::note_age(api, api.services(Consistency::Default).await?).items;
         if services.is_empty() {
             return visibility::explain_empty_list(api).await;
         }

@@ -1,4 +1,4 @@
-//! Tells the user when ACLs may have filtered a list.
+//! Tells the user when a list is stale, or ACLs may have filtered it.
 
 use anyhow::anyhow;
 use http::StatusCode;
@@ -39,7 +39,15 @@ pub(in crate::cli) async fn instances(
 ) -> Result<Instances> {
     let instances = api.instances(service, tag, Consistency::Default).await?;
     check_instances(api, service, &instances).await?;
-    Ok(instances)
+    Ok(note_age(api, instances))
+}
+
+/// Warns if the catalog of another datacenter is stale.
+pub(in crate::cli) fn note_age<T>(api: &Client, listing: Listing<T>) -> Listing<T> {
+    if let Some((datacenter, age)) = api.datacenter().zip(listing.age) {
+        note!("remora: this may be stale: no contact with {datacenter} for {} s", age.as_secs());
+    }
+    listing
 }
 
 /// Fails if a service's list of instances is empty, and ACLs may be the cause.

@@ -184,6 +184,7 @@ pub fn documented() -> Vec<Limit> {
         LINKS "Links to other datacenters"
         LINK_SERVICES "Names in a link's `services`"
         LINK_RESPONSE "Response of a linked datacenter"
+        LINK_TRANSLATED "Forwarded response with translated addresses"
         LINK_VALUES "JSON values in a linked catalog"
         LINK_ROWS "Nodes, instances and checks per link"
         LINK_WAITERS "Forwarded blocking queries per link and server"

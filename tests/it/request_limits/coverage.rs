@@ -10,14 +10,18 @@ const OTHER_SECTIONS: [&str; 6] =
     ["TLS", "Upstreams", "Templates and files", "Cluster", "Backups", "Logs"];
 
 /// The limits that have no case, by the reason.
-const WITHOUT_CASE: [(&str, &str); 6] = [
+const WITHOUT_CASE: [(&str, &str); 7] = [
     ("needs a signed request; the unit tests of logins have it", "JWT"),
     (
         "has a test of its own here",
         "CHECK_OUTPUT INCOMPLETE_BODIES RESPONSE_MEDIUM RESPONSE_MEMORY_DIVISOR REQUEST_SMALL \
          REQUEST_MEMORY_DIVISOR",
     ),
-    ("limits the config or the log", "QUOTA_RANGE CLI_RESPONSE"),
+    ("limits the config or the log", "QUOTA_RANGE CLI_RESPONSE LINKS LINK_SERVICES"),
+    (
+        "limits the response of another datacenter",
+        "LINK_RESPONSE LINK_VALUES LINK_ROWS LINK_TRANSLATED",
+    ),
     (
         "refuses nothing: the size of a cache, a queue or a buffer",
         "PROBES_IN_FLIGHT MONITOR_LINES EVENTS DNS_ALIASES RESPONSE_SMALL RESPONSE_RATE \
@@ -31,7 +35,8 @@ const WITHOUT_CASE: [(&str, &str); 6] = [
     (
         "limits how many requests or connections are open",
         "CONNECTIONS HTTP2_STREAMS WAITERS WATCHES HASHES_WAITING DNS_CONNECTIONS \
-         DNS_CONNECTIONS_PER_SOURCE DNS_PIPELINE DNS_FORWARDS DNS_FORWARDS_PER_SOURCE",
+         DNS_CONNECTIONS_PER_SOURCE DNS_PIPELINE DNS_FORWARDS DNS_FORWARDS_PER_SOURCE \
+         LINK_WAITERS LINK_REQUESTS",
     ),
 ];
 

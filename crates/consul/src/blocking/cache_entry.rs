@@ -150,7 +150,9 @@ impl CacheEntry {
             state.authorizer_or_anonymous(self.key.caller()).inspect_err(|_| self.deny(state))?;
         }
         let latest = self.latest.lock().found();
-        Ok(latest.filter(|latest| latest.stamp == self.stamp(state)))
+        // After a denial, only an evaluation tells the waiters that the query is allowed again.
+        Ok(latest
+            .filter(|latest| latest.stamp == self.stamp(state) && self.versions.borrow().allowed))
     }
 
     fn stamp(&self, state: &State) -> EntryVersion {

@@ -84,11 +84,12 @@ impl RequestAuth {
     }
 }
 
-/// Adds the default policy, which every response has. It is `allow` while ACLs are disabled.
+/// Adds the default policy, which every response has. It is `allow` while ACLs are disabled. A
+/// forwarded response keeps that of its origin.
 pub fn note_default(frontend: &ConsulContext, response: &mut Response<Body>) {
     let switch = frontend.cluster.snapshot().acl().switch();
     let word = if switch.enabled { switch.default.word() } else { "allow" };
-    response.headers_mut().insert(DEFAULT_POLICY, HeaderValue::from_static(word));
+    response.headers_mut().entry(DEFAULT_POLICY).or_insert(HeaderValue::from_static(word));
 }
 
 /// Extends the error for an unknown token if ACLs are not bootstrapped yet. Clients look for this

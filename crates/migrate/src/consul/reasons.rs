@@ -1,8 +1,7 @@
 //! Why a key of Consul is not translated, or what replaces it.
 
 pub(super) const MESH: &str = "Remora has no service mesh: `upstreams` provides local listeners";
-pub(super) const ONE_CLUSTER: &str =
-    "Remora has no WAN gossip, peering, segments, partitions or namespaces; `datacenters` \
+pub(super) const ONE_CLUSTER: &str = "Remora has no WAN gossip, peering, segments, partitions or namespaces; `datacenters` \
      links to other datacenters";
 
 /// Top-level keys that are always translated or get a specific note.
@@ -81,10 +80,7 @@ const REASONS: &[(&str, &str)] = &[
         "there is no recovery token: `remora acl reset` replaces a lost management token",
     ),
     ("acl.default_policy acl_default_policy", "ignored: these files do not enable ACLs"),
-    (
-        "acl_datacenter",
-        "enables ACLs unless `acl.enabled` is false; each datacenter has its own",
-    ),
+    ("acl_datacenter", "enables ACLs unless `acl.enabled` is false; each datacenter has its own"),
     (
         "acl.enable_key_list_policy acl_enable_key_list_policy",
         "a setting of the cluster: `remora import consul` copies it, or use `remora acl enable --key-list-policy`",

@@ -14,6 +14,8 @@ pub struct Failover<'a> {
     pub last: Option<(&'a Arc<str>, State)>,
     /// The number of datacenters that were tried, also unreadable ones.
     pub attempts: u32,
+    /// If none had a result: why one of them could not tell.
+    pub error: Option<String>,
 }
 
 impl State {
@@ -33,17 +35,25 @@ impl State {
         target: &QueryTarget,
         has_result: impl Fn(&State) -> bool,
     ) -> Failover<'_> {
-        let mut failover = Failover { last: None, attempts: 0 };
+        let mut failover = Failover { last: None, attempts: 0, error: None };
         if !target.has_failover() || has_result(self) {
             return failover;
         }
         for name in self.failover_order(target) {
             failover.attempts += 1;
-            let Ok(remote) = self.in_datacenter(name) else { continue };
-            let is_found = has_result(&remote);
-            failover.last = Some((name, remote));
-            if is_found {
-                break;
+            let remote =
+                self.in_datacenter(name).map_err(|why| why.to_string()).and_then(|remote| {
+                    remote
+                        .require_service(&target.service)
+                        .map_err(|why| format!("{name}: {why}"))?;
+                    Ok(remote)
+                });
+            match remote {
+                Ok(remote) if has_result(&remote) => {
+                    return Failover { last: Some((name, remote)), error: None, ..failover };
+                }
+                Ok(remote) => failover.last = Some((name, remote)),
+                Err(why) => failover.error = Some(why),
             }
         }
         failover

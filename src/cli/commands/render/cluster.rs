@@ -44,7 +44,7 @@ pub(super) fn render(api: &Client, template: &Template) -> Result<Outcome> {
     let mut state = PartialState::default();
     match runtime.block_on(api.template_agent()) {
         Ok(TemplateAgent { node, datacenter, links }) => {
-            links.into_iter().for_each(|name| state.add_link(name));
+            links.into_iter().for_each(|(name, is_readable)| state.add_link(name, is_readable));
             environment.insert(OWN_NODE.to_owned(), node);
             environment.insert(OWN_DATACENTER.to_owned(), datacenter);
         }

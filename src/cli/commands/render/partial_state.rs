@@ -25,9 +25,10 @@ pub(super) struct PartialState {
 }
 
 impl PartialState {
-    /// Adds a link that counts as current. If it is not, the agent fails the reads of its catalog.
-    pub(super) fn add_link(&mut self, name: Arc<str>) {
-        let (max_stale, freshness) = (Duration::MAX, Freshness::Current);
+    /// The agent tells why a link is not readable, when it fails the reads of its catalog.
+    pub(super) fn add_link(&mut self, name: Arc<str>, is_readable: bool) {
+        let freshness = if is_readable { Freshness::Current } else { Freshness::Connecting };
+        let max_stale = Duration::MAX;
         let row = LinkRow { position: 0, services: None, max_stale, freshness, error: None };
         apply(&mut self.state, vec![Change::Link(name, LinkChange::Row(Some(Arc::new(row))))]);
     }
