@@ -251,9 +251,11 @@ fn a_rollback_changes_nothing_in_another_etcd_or_one_that_refuses_a_value() {
     run_ok(&agent, &format!("{old} put a 1 && {old} put b 1 --lease {lease}"));
     run_ok(&agent, &format!("{new} del large && {import} --force"));
     drop(source);
-    let _other = start_etcd(&agent, &url, "--data-dir other-leases");
-    run_ok(&agent, &format!("{old} put a 1 && {old} put x 1 --lease {lease}"));
-    assert_refused("no record of an import from this etcd");
+    for key in ["x", "b"] {
+        let _other = start_etcd(&agent, &url, &format!("--data-dir leased-{key}"));
+        run_ok(&agent, &format!("{old} put a 1 && {old} put {key} 1 --lease {lease}"));
+        assert_refused("no record of an import from this etcd");
+    }
 }
 
 #[test]

@@ -146,7 +146,9 @@ fn has_leased_keys(ours: &Keys, theirs: &Keys, imported: i64) -> bool {
     let mut kept =
         theirs.values().filter(|entry| entry.lease != 0 && entry.mod_revision <= imported);
     kept.all(|entry| {
-        ours.get(&entry.key).is_some_and(|own| own.create_revision == entry.create_revision)
+        let Some(own) = ours.get(&entry.key) else { return false };
+        (own.create_revision, own.lease) == (entry.create_revision, entry.lease)
+            && (own.mod_revision > imported || own.value == entry.value)
     })
 }
 
