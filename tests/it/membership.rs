@@ -417,10 +417,18 @@ fn a_server_that_lists_no_other_server_warns_once_it_has_peers() {
     for lists_itself in [true, false] {
         let spec = AgentSpec::server("first");
         let join = vec![spec.loopback.peer()];
-        let first = Agent::start(if lists_itself { spec.joining(join.clone()) } else { spec });
+        let mut first = Agent::start(if lists_itself { spec.joining(join.clone()) } else { spec });
         assert!(!warns(&first));
         let second = Agent::start(AgentSpec::server("second").joining(join));
         eventually("the warning", TIMEOUT, || warns(&first).then_some(()).ok_or(String::new()));
         assert!(!warns(&second));
+
+        first.kill();
+        fs::remove_dir_all(first.path("data")).unwrap();
+        first.start_again();
+        eventually("the warning of the second cluster", TIMEOUT, || {
+            let status = remora_testkit::run_ok(&first, "remora status || true");
+            status.contains("agents of another cluster").then_some(()).ok_or(status)
+        });
     }
 }

@@ -62,6 +62,10 @@ impl ConnectionPool {
         }
     }
 
+    pub fn peer_tls(&self) -> &PeerTls {
+        &self.shared.peer_tls
+    }
+
     /// Returns a pool with connections of its own over another network.
     pub fn with_network(&self, network: Arc<dyn PeerNetwork>) -> ConnectionPool {
         let Shared { tasks, shutdown, peer_tls, .. } = &*self.shared;

@@ -1,4 +1,5 @@
-//! Warns of a `cluster.join` with which a replacement of this server would not find its cluster.
+//! Warns of a `cluster.join` with which a replacement of this server would not find its cluster, and
+//! of the signs that this has happened.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,10 @@ use crate::membership::discovery::discover;
 const SUBJECT: &str = "cluster/join_list";
 const NO_OTHER_SERVER: &str = "cluster.join lists no other server, so this one would bootstrap \
                                another cluster after the loss of its data: list all servers";
+const OTHER_CLUSTER: &str = "agents of another cluster connect to this server: if it was their \
+                             member and has lost its data, empty its data_dir and set cluster.join";
+/// Longer than the time between two attempts of such an agent.
+const QUIET: Duration = Duration::from_secs(30);
 /// A name in the list may get further addresses.
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -22,9 +27,18 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub async fn check(server: Arc<Server>, join: Vec<String>, status_board: StatusBoard) {
     let mut members = server.replica.watch([Topic::Members]);
     loop {
-        while server.replica.snapshot().servers().count() < 2 {
+        let is_alone = || server.replica.snapshot().servers().count() < 2;
+        if is_alone() {
             status_board.clear(SUBJECT);
-            members.changed().await;
+        }
+        while is_alone() {
+            tokio::select! {
+                () = members.changed() => {}
+                () = server.pool.peer_tls().rejected() => {
+                    status_board.set(SUBJECT, Level::Warning, OTHER_CLUSTER);
+                }
+                () = sleep(QUIET), if status_board.contains(SUBJECT) => status_board.clear(SUBJECT),
+            }
         }
         let found = discover(&server.pool, &join, &server.peer_info()).await;
         if found.iter().all(|agent| *agent == Discovered::Myself) {

@@ -9,6 +9,7 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::sign::CertifiedKey;
 use rustls::{AlertDescription, ConnectionCommon, Error};
+use tokio::sync::Notify;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use remora_lifecycle::Repeats;
@@ -38,6 +39,7 @@ struct Shared {
     unauthenticated: SourceLimit,
     /// Suppresses repeated log lines: a rejected peer reconnects.
     repeats: Mutex<Repeats>,
+    rejections: Notify,
     /// The certificate that was last presented, with its parsed key.
     certified_key: Mutex<Option<(Arc<LocalCertificate>, Arc<CertifiedKey>)>>,
 }
@@ -74,9 +76,15 @@ impl PeerTls {
             handshakes: Handshakes::new(limits::PEER_HANDSHAKES),
             unauthenticated: SourceLimit::new(limits::PEER_HANDSHAKES),
             repeats: Mutex::default(),
+            rejections: Notify::new(),
             certified_key: Mutex::default(),
         };
         PeerTls { shared: Arc::new(shared) }
+    }
+
+    /// Waits until the next caller rejects this agent's certificate.
+    pub async fn rejected(&self) {
+        self.shared.rejections.notified().await;
     }
 
     /// Closes the connections of peers that are no longer accepted, in both directions.
@@ -158,7 +166,11 @@ impl PeerTls {
         };
         let config = verifier::server_config(&verifier, certificate).map_err(io::Error::other)?;
         let secured = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
-        let stream = secured.map_err(|error| explained(error, &verifier))?;
+        let secured = secured.map_err(|error| explained(error, &verifier));
+        if secured.as_ref().is_err_and(is_not_known_yet) {
+            self.shared.rejections.notify_waiters();
+        }
+        let stream = secured?;
         let binding = binding(&**stream.get_ref().1)?;
         self.admit(Box::new(stream), binding, &verifier, false)
     }
