@@ -176,6 +176,10 @@ fn an_upstream_fails_over_to_another_datacenter_and_returns() {
         });
     }
     assert!(run_ok(&server, "remora status").contains("web@dc9 cannot be used"));
+    register(&remote.client(), "vm", &far.to_string(), "web", "critical");
+    wait_until("the error", || {
+        caller.get("/who").unwrap().text().contains("no path to the datacenter")
+    });
 }
 
 #[test]

@@ -281,7 +281,8 @@ fn run(seed: u64) -> Result<(), String> {
 #[test]
 fn a_link_converges_and_loses_nothing() {
     let first = setting("REMORA_SIM_FIRST", 1);
-    for seed in first..first + setting("REMORA_SIM_SEEDS", 2) {
+    // A seed runs two clusters, for about ten times as long as one of the other simulation.
+    for seed in first..first + (setting("REMORA_SIM_SEEDS", 0) / 10).max(2) {
         let result = std::thread::spawn(move || run(seed)).join().unwrap();
         assert_eq!(result, Ok(()), "seed {seed}");
     }

@@ -43,8 +43,8 @@ pub struct Check {
 pub enum InvalidCatalog {
     #[error("the response is not a catalog: {0}")]
     Malformed(#[from] serde_json::Error),
-    /// Every datacenter has the nodes of its servers.
-    #[error("the catalog has no node: the link's token needs node:read")]
+    /// It looks like the response to a token that has lost its policy.
+    #[error("the catalog has no node: the link's token needs node:read, also for the servers")]
     Empty,
     #[error("the catalog has the {0} {1:?} twice")]
     Duplicate(&'static str, String),

@@ -1,7 +1,7 @@
 //! Applies `translate_wan_addrs` to a forwarded response.
 
 use axum::body::Body;
-use http::{HeaderValue, Response};
+use http::Response;
 use serde_json::{Map, Value};
 
 use remora_model::limits;
@@ -10,12 +10,11 @@ use remora_model::limits;
 pub const WAN: &str = "wan";
 
 pub async fn response(remote: Response<Body>) -> Result<Response<Body>, String> {
-    let (mut parts, body) = remote.into_parts();
+    let (parts, body) = remote.into_parts();
     let body = axum::body::to_bytes(body, limits::LINK_TRANSLATED).await;
     let mut json: Value = serde_json::from_slice(&body.map_err(|why| why.to_string())?)
         .map_err(|why| why.to_string())?;
     translate(&mut json);
-    parts.headers.insert("x-consul-translate-addresses", HeaderValue::from_static("true"));
     Ok(Response::from_parts(parts, Body::from(json.to_string())))
 }
 

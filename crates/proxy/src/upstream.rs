@@ -70,6 +70,8 @@ struct InstanceSet {
     settled: AtomicBool,
     /// This agent may not read the service.
     denied: AtomicBool,
+    /// A target is in a datacenter whose catalog is unreadable.
+    unavailable: AtomicBool,
 }
 
 /// The healthy instances of an upstream.
@@ -195,6 +197,7 @@ impl Upstream {
         match set.as_deref().map(PrioritySet::is_empty) {
             None => Err(Failure::NotSynced),
             Some(true) if self.set.denied.load(Ordering::Relaxed) => Err(Failure::NotHeld),
+            Some(true) if self.set.unavailable.load(Ordering::Relaxed) => Err(Failure::NoPath),
             Some(true) => Err(Failure::NoInstance),
             Some(false) => Ok(set),
         }
@@ -288,6 +291,7 @@ impl Upstream {
             self.set.settled.store(has_own, Ordering::Relaxed);
         }
         self.set.denied.store(instances.denied.is_some(), Ordering::Relaxed);
+        self.set.unavailable.store(instances.unavailable.is_some(), Ordering::Relaxed);
         self.set.current.store(Some(Arc::new(set)));
         self.serve_queue();
     }

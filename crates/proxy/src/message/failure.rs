@@ -29,6 +29,8 @@ pub(crate) enum Failure {
     NotSynced,
     /// The service is outside the view of this agent, which has policies.
     NotHeld,
+    /// The catalog of a target in another datacenter is unreadable, and no other has an instance.
+    NoPath,
     /// All instances are critical, or there are none.
     NoInstance,
     /// All instances are at their limit of concurrent requests.
@@ -59,9 +61,11 @@ pub(crate) enum Failure {
 impl Failure {
     pub(crate) fn status(&self) -> StatusCode {
         match self {
-            Failure::NotSynced | Failure::NotHeld | Failure::NoInstance | Failure::Busy => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            Failure::NotSynced
+            | Failure::NotHeld
+            | Failure::NoPath
+            | Failure::NoInstance
+            | Failure::Busy => StatusCode::SERVICE_UNAVAILABLE,
             Failure::UnknownService(_) => StatusCode::NOT_FOUND,
             Failure::Unreachable(_) | Failure::NoResponse(_) => StatusCode::BAD_GATEWAY,
             Failure::Slow { .. } => StatusCode::GATEWAY_TIMEOUT,
@@ -77,7 +81,7 @@ impl Failure {
     /// Returns the type of the error in `Proxy-Status` (RFC 9209, section 2.3).
     fn kind(&self) -> Option<&'static str> {
         Some(match self {
-            Failure::NotSynced | Failure::NotHeld | Failure::NoInstance => {
+            Failure::NotSynced | Failure::NotHeld | Failure::NoPath | Failure::NoInstance => {
                 "destination_unavailable"
             }
             Failure::Busy => "connection_limit_reached",
@@ -112,6 +116,7 @@ impl Failure {
             self,
             Failure::NotSynced
                 | Failure::NotHeld
+                | Failure::NoPath
                 | Failure::NoInstance
                 | Failure::Busy
                 | Failure::UnknownService(_)
@@ -146,6 +151,7 @@ impl fmt::Display for Failure {
             Failure::NotHeld => f.write_str(
                 "the policies of this agent's join token do not let it read the service",
             ),
+            Failure::NoPath => f.write_str("no path to the datacenter: see `remora status`"),
             Failure::NoInstance => f.write_str("no healthy instance"),
             Failure::Busy => f.write_str("all instances are at their request limit"),
             Failure::UnknownService(host) => write!(

@@ -41,6 +41,7 @@ pub(crate) fn code_of_failure(failure: &Failure) -> usize {
         // Clients retry this status. An unknown service may not be registered yet.
         Failure::NotSynced
         | Failure::NotHeld
+        | Failure::NoPath
         | Failure::NoInstance
         | Failure::Busy
         | Failure::UnknownService(_)

@@ -29,7 +29,8 @@ impl State {
         all.filter(|view| target.matches_health(view) && target.matches_filters(view)).collect()
     }
 
-    /// Tries other datacenters until one has a result, unless this one has.
+    /// Tries other datacenters until one has a result, unless this one has. One whose link is failing
+    /// may be down, so it counts only if no other has a result.
     pub fn fail_over(
         &self,
         target: &QueryTarget,
@@ -39,6 +40,7 @@ impl State {
         if !target.has_failover() || has_result(self) {
             return failover;
         }
+        let mut stale = None;
         for name in self.failover_order(target) {
             failover.attempts += 1;
             let remote =
@@ -50,13 +52,17 @@ impl State {
                 });
             match remote {
                 Ok(remote) if has_result(&remote) => {
-                    return Failover { last: Some((name, remote)), error: None, ..failover };
+                    let found = Failover { last: Some((name, remote)), error: None, ..failover };
+                    if self.link(name).is_some_and(|link| link.age().is_none()) {
+                        return found;
+                    }
+                    stale.get_or_insert(found);
                 }
                 Ok(remote) => failover.last = Some((name, remote)),
                 Err(why) => failover.error = Some(why),
             }
         }
-        failover
+        stale.unwrap_or(failover)
     }
 
     /// Returns the nearest datacenters, then those that the query lists. As in Consul, unknown names

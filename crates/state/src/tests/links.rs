@@ -93,6 +93,29 @@ fn the_update_of_a_former_leader_is_refused() {
 }
 
 #[test]
+fn a_query_uses_a_stale_datacenter_only_as_the_last_resort() {
+    let (current, stale) = (Freshness::Current, Freshness::Stale(MAX_STALE / 2));
+    let target = QueryTarget { service: "web".into(), nearest: 2, ..QueryTarget::default() };
+    let mut store = TestStore::founded();
+    for (links, expected) in [
+        ([current, current], Ok("a")),
+        ([stale, current], Ok("b")),
+        ([stale, stale], Ok("a")),
+        ([Freshness::Connecting, stale], Ok("b")),
+        ([Freshness::Connecting; 2], Err(())),
+    ] {
+        for ((position, name), freshness) in (0..).zip(["a", "b"]).zip(links) {
+            let row = Some(Arc::new(LinkRow { position, freshness, ..link_row() }));
+            let update = LinkUpdate { name: name.into(), term: 1, ops: web_at(name), row };
+            store.apply(ClusterTime(0), Command::Link(Box::new(update)));
+        }
+        let failover = store.state.fail_over(&target, |state| !addresses(state).is_empty());
+        assert_eq!(failover.error.is_some(), expected.is_err());
+        assert_eq!(failover.last.map(|(name, _)| &**name).ok_or(()), expected);
+    }
+}
+
+#[test]
 fn a_query_fails_over_to_the_nearest_and_then_to_its_known_datacenters() {
     let mut store = TestStore::founded();
     for (position, name) in (0..).zip(["c", "a", "b"]) {
