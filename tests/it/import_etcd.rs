@@ -255,6 +255,9 @@ fn a_rollback_changes_nothing_in_another_etcd_or_one_that_refuses_a_value() {
         let _other = start_etcd(&agent, &url, &format!("--data-dir leased-{key}"));
         run_ok(&agent, &format!("{old} put a 1 && {old} put {key} 1 --lease {lease}"));
         assert_refused("no record of an import from this etcd");
+        let change = if key == "x" { "del x" } else { "put c 1 && $old del c && $old compact 5" };
+        run_ok(&agent, &format!("old='{old}'; $old {change}"));
+        assert_refused("no record of an import from this etcd");
     }
 }
 

@@ -153,7 +153,9 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
     let rejections = acl::apply(target, &acls, &mut origins).await?;
     keys::apply(target, &keys.changes).await?;
     let digests = follow::digests(&keys.source.keys);
-    origins.baseline = Some(Baseline { history, digests, servers: read_servers(consul).await? });
+    // Unknown servers must not stop the import halfway. A rollback then needs `--force`.
+    let servers = read_servers(consul).await.unwrap_or_default();
+    origins.baseline = Some(Baseline { history, digests, servers });
     origins.save()?;
     catalog::apply(target, &nodes, &mut report).await?;
     let checkpoint = follower.as_ref().map(|it| it.record(&keys, nodes)).transpose()?;

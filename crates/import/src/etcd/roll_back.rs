@@ -45,6 +45,7 @@ pub async fn roll_back(
     let is_source = |imported: &i64| match imported_source.map(|recorded| recorded ^ source) {
         _ if *imported > snapshot.revision => false,
         Some(0) => true,
+        Some(_) if snapshot.compacted <= *imported => false,
         Some(bits) => bits & PERMANENT_BITS == 0 && has_leased_keys(&ours, &theirs, *imported),
         None => false,
     };

@@ -31,6 +31,7 @@ pub struct Snapshot {
     pub auth_enabled: bool,
     /// Increases with every change of users, passwords and roles.
     pub(super) auth_revision: u64,
+    pub(super) compacted: i64,
     /// Each change that is not compacted, oldest first: its revision, its key, and the key's digest
     /// from then on.
     pub(super) history: Vec<(i64, Bytes, u32)>,
@@ -135,7 +136,8 @@ impl Snapshot {
             }
             // A compaction can remove the last change, if that is a deletion.
             ("meta", b"finishedCompactRev" | b"scheduledCompactRev") => {
-                self.revision = self.revision.max(parse_revision(value)?.0);
+                self.compacted = self.compacted.max(parse_revision(value)?.0);
+                self.revision = self.revision.max(self.compacted);
             }
             ("lease", _) => self.leases.push(decode(value)?),
             ("auth", b"authEnabled") => self.auth_enabled = value != [0],
