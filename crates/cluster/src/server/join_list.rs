@@ -16,8 +16,9 @@ use crate::membership::discovery::discover;
 const SUBJECT: &str = "cluster/join_list";
 const NO_OTHER_SERVER: &str = "cluster.join lists no other server, so this one would bootstrap \
                                another cluster after the loss of its data: list all servers";
-const OTHER_CLUSTER: &str = "agents of another cluster connect to this server: if it was their \
-                             member and has lost its data, empty its data_dir and set cluster.join";
+const OTHER_CLUSTER: &str = "agents of another cluster connect to this server: check their join \
+                             token and cluster.join. If this server has lost its data and their \
+                             cluster still runs, there are now two clusters";
 /// Longer than the time between two attempts of such an agent.
 const QUIET: Duration = Duration::from_secs(30);
 /// A name in the list may get further addresses.

@@ -253,7 +253,10 @@ fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard
         tracing::warn!(%service, %fallback, "upstream has no healthy instance, and uses a fallback");
         let text = format!("no healthy instance of {service}: traffic goes to {fallback}");
         status_board.set(&subject, Level::Warning, text);
-    } else if let Some(why) = instances.unavailable.as_ref().filter(|_| count == 0) {
+    } else if let Some(why) = &instances.unavailable
+        && count == 0
+        && upstream.config.targets().iter().all(|target| target.datacenter.is_some())
+    {
         tracing::warn!(%service, "{why}");
         status_board.clear(&subject);
     } else if count == 0 {
