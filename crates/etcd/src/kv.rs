@@ -10,7 +10,7 @@ use remora_etcd_proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use remora_http::{max_response_size, spare_response_size};
+use remora_http::{await_response_memory, max_response_size, spare_response_size};
 use remora_model::{KeyRange, LeaseId, Revision, limits};
 use remora_state::{
     Command, CommandRejected, DeleteRange, Key, KeyRow, Outcome, Put, RangeError, RangeQuery,
@@ -173,6 +173,9 @@ pub(super) async fn range(
         if request.key.starts_with(KUBERNETES_PREFIX) { limits::RESPONSE_SMALL } else { max };
     // Only a client that pages by key can continue after the last one.
     if size > whole && request.limit > 0 && query(&request)?.sort_by == SortBy::Key {
+        // No page is shorter than its first key. Until it is encoded, it shares the state's memory.
+        let shortest = response.kvs.first().map_or(0, KeyValue::encoded_len);
+        await_response_memory(shortest + MIN_PAGE, PAGE_DIVISOR).await;
         shorten(&mut response, MIN_PAGE.max(spare_response_size() / PAGE_DIVISOR));
     } else if size > max {
         let message = format!(

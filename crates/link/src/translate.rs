@@ -11,7 +11,7 @@ pub const WAN: &str = "wan";
 
 pub async fn response(remote: Response<Body>) -> Result<Response<Body>, String> {
     let (parts, body) = remote.into_parts();
-    let body = axum::body::to_bytes(body, limits::LINK_TRANSLATED).await;
+    let body = axum::body::to_bytes(body, limits::LINK_BUFFERED).await;
     let mut json: Value = serde_json::from_slice(&body.map_err(|why| why.to_string())?)
         .map_err(|why| why.to_string())?;
     translate(&mut json);

@@ -108,6 +108,11 @@ pub const RESPONSE_CHUNK: usize = 16 * 1024;
 pub const RESPONSE_RATE: usize = 4 * 1024 * 1024;
 /// Time by which a client may fall behind [`RESPONSE_RATE`].
 pub const RESPONSE_LAG: Duration = Duration::from_millis(250);
+/// Time by which a response may fall behind its share of [`RESPONSE_RATE`] before a page, which can
+/// wait, displaces it.
+pub const PAGE_PATIENCE: Duration = Duration::from_secs(3);
+/// Maximum time for which a page waits for memory.
+pub const PAGE_WAIT: Duration = Duration::from_secs(30);
 /// Maximum objects in a JSON body. Each takes hundreds of bytes once it is decoded.
 pub const JSON_OBJECTS: usize = 64 * 1024;
 /// Maximum values of any type in a JSON body.
@@ -612,8 +617,9 @@ pub const LINKS: usize = 32;
 pub const LINK_SERVICES: usize = 4096;
 /// Maximum size of a linked datacenter's response, after decompression.
 pub const LINK_RESPONSE: usize = 64 * 1024 * 1024;
-/// Maximum size of a forwarded response whose addresses are translated, which is held in memory.
-pub const LINK_TRANSLATED: usize = 4 * 1024 * 1024;
+/// Maximum size of a forwarded response that is held in memory: one to a write, or one whose
+/// addresses are translated.
+pub const LINK_BUFFERED: usize = 4 * 1024 * 1024;
 /// Maximum JSON values in a linked catalog. Tiny values take far more memory than text.
 pub const LINK_VALUES: usize = 5_000_000;
 /// Maximum nodes, instances and checks that one link replicates.

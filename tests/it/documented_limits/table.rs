@@ -184,7 +184,7 @@ pub fn documented() -> Vec<Limit> {
         LINKS "Links to other datacenters"
         LINK_SERVICES "Names in a link's `services`"
         LINK_RESPONSE "Response of a linked datacenter"
-        LINK_TRANSLATED "Forwarded response with translated addresses"
+        LINK_BUFFERED "Forwarded response with translated addresses"
         LINK_VALUES "JSON values in a linked catalog"
         LINK_ROWS "Nodes, instances and checks per link"
         LINK_WAITERS "Forwarded blocking queries per link and server"
@@ -215,7 +215,7 @@ pub const DOCUMENTED_ELSEWHERE: &str = "\
 pub const INTERNAL: &str = "\
     RECENT_LOCK_GRANTS \
     ETCD_MESSAGE_ROOM SCANS EXPORT_CATCH_UP BACKUP_CHUNK BACKUP_CHUNK_TIMEOUT TXN_DEPTH \
-    COMMAND_DEPTH RESPONSE_MEASURED RESPONSE_CHUNK RESPONSE_LAG TUNNEL_STREAM_WINDOW \
+    COMMAND_DEPTH RESPONSE_MEASURED RESPONSE_CHUNK RESPONSE_LAG PAGE_PATIENCE PAGE_WAIT TUNNEL_STREAM_WINDOW \
     TUNNELS_DRAINING HTTP2_FRAME HTTP2_HEADER_FRAMES HPACK_TABLE REJECTED_BODY_DRAIN \
     TLS_SHUTDOWN MONITOR_TEXT CONTROL_REQUESTS GZIP_MIN GZIP_BLOCKING GZIP_MEMORY \
     STREAM_HEARTBEAT RESPONSE_CACHE RESPONSE_CACHE_SHARDS PEER_FRAME PEER_IN_FLIGHT RESOLVE \

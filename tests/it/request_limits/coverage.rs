@@ -20,7 +20,7 @@ const WITHOUT_CASE: [(&str, &str); 7] = [
     ("limits the config or the log", "QUOTA_RANGE CLI_RESPONSE LINKS LINK_SERVICES"),
     (
         "limits the response of another datacenter",
-        "LINK_RESPONSE LINK_VALUES LINK_ROWS LINK_TRANSLATED",
+        "LINK_RESPONSE LINK_VALUES LINK_ROWS LINK_BUFFERED",
     ),
     (
         "refuses nothing: the size of a cache, a queue or a buffer",

@@ -90,6 +90,28 @@ fn unread_grpc_responses_end_with_an_error_and_their_connection_goes_on() {
 }
 
 #[test]
+fn parallel_pages_of_large_values_are_all_served() {
+    let agent = Agent::start(capped());
+    let put = agent.client().put("/v1/kv/%2Fregistry%2Fa", text(limits::KV_VALUE));
+    assert_eq!(outcome(put).0, 200);
+    let limit = vec![3 << 3, 100];
+    let page = [http2::field(1, b"/registry/"), http2::field(2, b"/registry0"), limit].concat();
+    let pages = 3 * (256 << 20) / limits::RESPONSE_MEMORY_DIVISOR / limits::KV_VALUE;
+    Runtime::new().unwrap().block_on(async {
+        let stream = tokio::net::TcpStream::connect(agent.spec.loopback.http()).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        let mut builder = h2::client::Builder::new();
+        builder.initial_connection_window_size(1 << 30);
+        let (client, connection) = builder.handshake::<_, Bytes>(stream).await.unwrap();
+        tokio::spawn(connection);
+        let read = async |_| drain(call(&agent, &client, "Range", &page).await).await.unwrap();
+        for (len, status) in futures::future::join_all((0..pages).map(read)).await {
+            assert!(len > limits::KV_VALUE && status == "0", "{len} {status}");
+        }
+    });
+}
+
+#[test]
 fn unread_http1_responses_do_not_keep_smaller_ones_out() {
     let agent = start_with_keys();
     let stall = |_| {
