@@ -143,7 +143,8 @@ impl Rejection<'_> {
             413 => format!("the request is too large for {agent}: check the limits of its proxy"),
             429 => format!("{agent} is overloaded: try again later"),
             502..=504 => format!(
-                "{agent} is unavailable: if it is a proxy, check that the agent behind it is running"
+                "{agent} is unavailable: if it is a proxy, check that the agent behind it is running; \
+                 a write may have taken effect"
             ),
             _ => format!("{agent} does not respond like a Remora agent: check --http-addr"),
         }

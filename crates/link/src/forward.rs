@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::{
     ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, VARY,
     X_CONTENT_TYPE_OPTIONS,
 };
-use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use tokio::sync::OwnedSemaphorePermit;
 
 use remora_model::limits;
 
-use crate::{Links, SendError, TOKEN, VIA_LINK, translate};
+use crate::{Links, RemoteServer, SendError, TOKEN, VIA_LINK, translate};
 
 /// Longer than an agent waits for its leader.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -69,7 +70,7 @@ impl Links {
         let translates = request.has_addresses && link.config.translates_wan;
         let mut failure = String::new();
         for (position, server) in link.servers() {
-            let error = match server.send(request.build(translates), timeout).await {
+            let error = match request.send(&**server, translates, timeout).await {
                 Ok(response) if translates && response.status().is_success() => {
                     let response = translate::response(sanitize(response, permit)).await;
                     return response.map_err(ForwardError::Untranslatable);
@@ -89,6 +90,22 @@ impl Links {
 }
 
 impl Forwarded<'_> {
+    /// Returns a response only if it tells the outcome of the request.
+    async fn send(
+        &self,
+        server: &dyn RemoteServer,
+        translates: bool,
+        timeout: Duration,
+    ) -> Result<Response<Body>, SendError> {
+        let (parts, body) = server.send(self.build(translates), timeout).await?.into_parts();
+        // These statuses come from a proxy, which may have passed the request on.
+        if parts.status >= StatusCode::BAD_GATEWAY {
+            return Err(SendError::Lost(format!("its address answers with {}", parts.status)));
+        }
+        let body = if self.method == Method::GET { body } else { read_ahead(body).await? };
+        Ok(Response::from_parts(parts, body))
+    }
+
     fn build(&self, translates: bool) -> Request<Bytes> {
         let mut request = Request::new(self.body.clone());
         *request.method_mut() = self.method.clone();
@@ -105,6 +122,18 @@ impl Forwarded<'_> {
         headers.insert(VIA_LINK, HeaderValue::from_static("true"));
         request
     }
+}
+
+/// Buffers the response to a write, because its body has the result, such as `false` for a failed
+/// comparison. Only a transaction that reads many keys exceeds the buffer.
+async fn read_ahead(body: Body) -> Result<Body, SendError> {
+    let lost = |error| SendError::Lost(format!("the response was cut off: {error}"));
+    let (mut rest, mut buffer) = (body.into_data_stream(), Vec::new());
+    while buffer.len() <= limits::LINK_BUFFERED {
+        let Some(chunk) = rest.try_next().await.map_err(lost)? else { return Ok(buffer.into()) };
+        buffer.extend_from_slice(&chunk);
+    }
+    Ok(Body::from_stream(stream::iter([Ok(Bytes::from(buffer))]).chain(rest)))
 }
 
 /// Keeps the headers of Consul's API. The response has the origin of the local web UI, so it must

@@ -253,6 +253,19 @@ async fn forwarded_lookups_are_translated_like_replicated_ones() {
 }
 
 #[tokio::test]
+async fn the_response_to_a_write_arrives_whole_beyond_the_buffer() {
+    let large: Script = || {
+        let chunks = [1, 2, 3].map(|byte| Ok::<_, SendError>(vec![byte; limits::LINK_BUFFERED]));
+        Ok(Response::new(Body::from_stream(futures::stream::iter(chunks))))
+    };
+    let (links, headers) = (Links::default(), HeaderMap::new());
+    links.configure(vec![config(&[&server(large)])]);
+    let response = links.forward("dc2", &forwarded(&Method::PUT, &headers)).await.unwrap();
+    let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+    assert!(body.len() == 3 * limits::LINK_BUFFERED && body.is_sorted());
+}
+
+#[tokio::test]
 async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
     let refuses: Script = || Err(SendError::NotSent("refused".into()));
     let drops: Script = || Err(SendError::Lost("closed".into()));
@@ -260,9 +273,21 @@ async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
         let response = Response::builder().header("location", "/").header("x-consul-index", 7);
         Ok(response.body(Body::empty()).unwrap())
     };
-    for (method, first, is_repeated) in
-        [(Method::PUT, refuses, true), (Method::PUT, drops, false), (Method::GET, drops, true)]
-    {
+    let proxy_fails: Script = || Ok(Response::builder().status(502).body(Body::empty()).unwrap());
+    let proxy_expires: Script = || Ok(Response::builder().status(504).body(Body::empty()).unwrap());
+    let cuts: Script = || {
+        let chunks = [Ok("tr"), Err(SendError::Lost("closed".into()))];
+        Ok(Response::new(Body::from_stream(futures::stream::iter(chunks))))
+    };
+    for (method, first, is_repeated) in [
+        (Method::PUT, refuses, true),
+        (Method::PUT, drops, false),
+        (Method::PUT, proxy_fails, false),
+        (Method::DELETE, proxy_expires, false),
+        (Method::PUT, cuts, false),
+        (Method::GET, drops, true),
+        (Method::GET, proxy_fails, true),
+    ] {
         let (links, second, headers) = (Links::default(), server(redirects), HeaderMap::new());
         links.configure(vec![config(&[&server(first), &second])]);
         match links.forward("dc2", &forwarded(&method, &headers)).await {
