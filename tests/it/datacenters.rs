@@ -110,7 +110,17 @@ fn an_edge_answers_from_memory_through_an_outage_until_max_stale() {
         fs::write(&config, fs::read_to_string(&config).unwrap().replace(from, to)).unwrap();
         run_ok(&server, "remora reload");
     };
-    assert!(run_ok(&edge, "remora lookup web --datacenter dc2 2>&1").contains("may be stale"));
+    for command in [
+        "remora lookup web --datacenter dc2",
+        "remora services --datacenter dc2",
+        "remora checks --datacenter dc2",
+        // The handler ends the watch.
+        "(remora watch service web --datacenter dc2 -- sh -c 'kill $PPID' || true)",
+        &render,
+    ] {
+        let output = run_ok(&edge, &format!("{command} 2>&1"));
+        assert!(output.contains("may be stale: no contact with dc2"), "{command}: {output}");
+    }
     reload(":8500', ", ":8500', max_stale: 1s");
     wait_until("the expiry", || dig_in_full(&edge, "web.service.dc2.consul").contains("SERVFAIL"));
     assert!(remote_addresses(&client, "web").unwrap_err().contains("max_stale"));
@@ -180,6 +190,8 @@ fn an_upstream_fails_over_to_another_datacenter_and_returns() {
     wait_until("the error", || {
         caller.get("/who").unwrap().text().contains("no path to the datacenter")
     });
+    let table = run_ok(&server, "remora upstreams");
+    assert!(table.contains("unknown") && table.contains("no path to the datacenter"), "{table}");
 }
 
 #[test]

@@ -16,6 +16,9 @@ pub struct UpstreamInstance {
     pub recent_unserved: u64,
     /// Since the agent's start. In the state `none`, the calls that got no instance.
     pub errors: Option<u64>,
+    /// In the state `none`: why the agent cannot tell whether there are instances.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreadable: Option<String>,
     #[serde(flatten)]
     pub recent: Recent,
     #[serde(flatten)]

@@ -134,7 +134,7 @@ impl LinkSection {
             return Err(invalid("services", format!("{pattern:?}: patterns are not supported")));
         }
         let token = self.token_file.as_deref().map(|path| {
-            let token = read_token("datacenters.<name>.token_file", path)?;
+            let token = read_token(&format!("{section}.token_file"), path)?;
             let mut token = HeaderValue::from_str(&token).map_err(|_| {
                 invalid("token_file", format!("{}: that is not a token", path.display()))
             })?;

@@ -95,7 +95,7 @@ pub(super) fn read(source: &TokenSource<'_>) -> Result<Zeroizing<String>, Config
 }
 
 /// Reads a token of the Consul API.
-pub(super) fn read_token(key: &'static str, path: &Path) -> Result<String, ConfigError> {
+pub(super) fn read_token(key: &str, path: &Path) -> Result<String, ConfigError> {
     let text = read(&TokenSource { key, path, what: "token" })?;
     match bare(&text) {
         token if token.len() > limits::ACCESS_TOKEN || token.contains(char::is_whitespace) => {

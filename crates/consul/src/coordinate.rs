@@ -11,7 +11,7 @@ use remora_state::State;
 use super::blocking::{self, Class, QueryIndex};
 use super::http::decode::{self, DecodeError};
 use super::http::error::ConsulError;
-use super::http::params::Options;
+use super::http::params::{self, Options};
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
 
@@ -52,7 +52,7 @@ pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         decode::object(&body, "structs.CoordinateUpdateRequest").map_err(undecodable)?;
     let datacenter = fields.string(&["Datacenter"]).map_err(undecodable)?;
     if !datacenter.is_empty() && datacenter != call.frontend.config.datacenter {
-        return Err(ConsulError::internal("No path to datacenter"));
+        return Err(params::no_path());
     }
     let node = fields.string(&["Node"]).map_err(undecodable)?;
     fields.string(&["Segment"]).map_err(undecodable)?;

@@ -80,7 +80,11 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
         return Ok(response::json(&TemplateAgent { node, datacenter, links }, call.pretty()));
     };
     // Without a leader, the agent's own templates read the local keys, too.
-    let (state, _) = blocking::fresh(&call.frontend.cluster, Class::Catalog, &options).await?;
+    let (state, has_leader) =
+        blocking::fresh(&call.frontend.cluster, Class::Catalog, &options).await?;
+    let mut freshness =
+        blocking::freshness(call.frontend, Class::Catalog, &options, state.index(), has_leader);
+    freshness.add_age_of(call.linked().and_then(|name| state.link(name)).map(|link| &**link));
     let state = call.catalog_of(state)?;
     let data = match read {
         Read::Key(_) | Read::Prefix(_) if call.linked().is_some() => {
@@ -92,7 +96,9 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
         Read::Services => list_services(&call.acl_filter(&state)?),
         Read::Nodes => list_nodes(&call.acl_filter(&state)?),
     };
-    Ok(response::json(&data, call.pretty()))
+    let mut response = response::json(&data, call.pretty());
+    response::add_freshness(response.headers_mut(), &freshness);
+    Ok(response)
 }
 
 fn get_key(

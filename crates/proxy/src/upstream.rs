@@ -61,17 +61,15 @@ pub(crate) struct Upstream {
     epoch: Instant,
 }
 
-/// The set of instances, with flags that explain an empty one.
+/// The set of instances, with the reason for an empty one.
 #[derive(Default)]
 struct InstanceSet {
     /// None until the agent has received the state.
     current: ArcSwapOption<PrioritySet<WeightedTarget>>,
     /// Clients need not wait for the first checks of a starting agent.
     settled: AtomicBool,
-    /// This agent may not read the service.
-    denied: AtomicBool,
-    /// A target is in a datacenter whose catalog is unreadable.
-    unavailable: AtomicBool,
+    /// Why a target may have healthy instances that the set lacks.
+    unreadable: ArcSwapOption<Failure>,
 }
 
 /// The healthy instances of an upstream.
@@ -84,6 +82,16 @@ pub(crate) struct Instances {
     pub denied: Option<config::Target>,
     /// Why the first unreadable target in another datacenter is skipped.
     pub unavailable: Option<String>,
+}
+
+impl Instances {
+    fn unreadable(&self) -> Option<Failure> {
+        match (&self.denied, &self.unavailable) {
+            (Some(_), _) => Some(Failure::NotHeld),
+            (None, Some(_)) => Some(Failure::NoPath),
+            (None, None) => None,
+        }
+    }
 }
 
 /// The properties of a request that influence which instance is picked.
@@ -196,9 +204,9 @@ impl Upstream {
         let set = self.set.current.load();
         match set.as_deref().map(PrioritySet::is_empty) {
             None => Err(Failure::NotSynced),
-            Some(true) if self.set.denied.load(Ordering::Relaxed) => Err(Failure::NotHeld),
-            Some(true) if self.set.unavailable.load(Ordering::Relaxed) => Err(Failure::NoPath),
-            Some(true) => Err(Failure::NoInstance),
+            Some(true) => {
+                Err(self.set.unreadable.load().as_deref().cloned().unwrap_or(Failure::NoInstance))
+            }
             Some(false) => Ok(set),
         }
     }
@@ -290,8 +298,7 @@ impl Upstream {
         if has_own || !self.config.fallback.is_empty() {
             self.set.settled.store(has_own, Ordering::Relaxed);
         }
-        self.set.denied.store(instances.denied.is_some(), Ordering::Relaxed);
-        self.set.unavailable.store(instances.unavailable.is_some(), Ordering::Relaxed);
+        self.set.unreadable.store(instances.unreadable().map(Arc::new));
         self.set.current.store(Some(Arc::new(set)));
         self.serve_queue();
     }

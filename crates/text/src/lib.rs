@@ -6,10 +6,11 @@ pub mod errors;
 pub mod shell;
 pub mod units;
 
-/// Escapes control characters, so that the text is one line and safe for a terminal.
+/// Escapes control characters and bidirectional overrides, so that the text is one line and safe for a terminal.
 pub fn printable(text: &str) -> String {
     let escaped = |c: char| {
-        if c.is_control() { c.escape_default().to_string() } else { c.to_string() }
+        let reorders = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if c.is_control() || reorders { c.escape_default().to_string() } else { c.to_string() }
     };
     text.chars().map(escaped).collect()
 }

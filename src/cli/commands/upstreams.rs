@@ -89,7 +89,7 @@ fn unserved_notes(instances: &[UpstreamInstance]) -> String {
 }
 
 fn cells(row: UpstreamInstance) -> [String; 12] {
-    let UpstreamInstance { service, listen, state, errors, instance, .. } = row;
+    let UpstreamInstance { service, listen, state, errors, unreadable, instance, .. } = row;
     let errors = errors.map_or_else(|| "-".to_owned(), |errors| errors.to_string());
     let Some(InstanceDetails {
         node,
@@ -106,7 +106,7 @@ fn cells(row: UpstreamInstance) -> [String; 12] {
         let cells = [
             service.as_str(),
             &listen,
-            "no instance",
+            if unreadable.is_some() { "unknown" } else { "no instance" },
             "-",
             "-",
             "-",
@@ -115,7 +115,7 @@ fn cells(row: UpstreamInstance) -> [String; 12] {
             &errors,
             "-",
             "-",
-            "",
+            unreadable.as_deref().unwrap_or_default(),
         ];
         return cells.map(str::to_owned);
     };

@@ -51,6 +51,7 @@ pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let (mut index, mut reported) = (None, None);
+    let mut was_stale = false;
     loop {
         let mode = index.map_or(Consistency::Default, Consistency::After);
         let listing = match api.instances(&args.name, args.tag.as_deref(), mode).await {
@@ -68,6 +69,9 @@ pub(super) async fn run(args: &Args) -> Result {
         };
         backoff.reset();
         index = listing.index;
+        // Once per outage, although the query returns whenever the age is updated.
+        let is_new_outage = !std::mem::replace(&mut was_stale, listing.age.is_some());
+        let listing = if is_new_outage { visibility::note_age(&api, listing) } else { listing };
         let is_filtered = listing.visibility == Visibility::Filtered;
         // A handler would take an empty list for an outage.
         visibility::check_instances(&api, &args.name, &listing).await?;

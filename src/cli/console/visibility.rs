@@ -1,5 +1,7 @@
 //! Tells the user when a list is stale, or ACLs may have filtered it.
 
+use std::time::Duration;
+
 use anyhow::anyhow;
 use http::StatusCode;
 
@@ -45,9 +47,13 @@ pub(in crate::cli) async fn instances(
 /// Warns if the catalog of another datacenter is stale.
 pub(in crate::cli) fn note_age<T>(api: &Client, listing: Listing<T>) -> Listing<T> {
     if let Some((datacenter, age)) = api.datacenter().zip(listing.age) {
-        note!("remora: this may be stale: no contact with {datacenter} for {} s", age.as_secs());
+        note!("remora: {}", staleness(datacenter, age));
     }
     listing
+}
+
+pub(in crate::cli) fn staleness(datacenter: &str, age: Duration) -> String {
+    format!("this may be stale: no contact with {datacenter} for {} s", age.as_secs())
 }
 
 /// Fails if a service's list of instances is empty, and ACLs may be the cause.

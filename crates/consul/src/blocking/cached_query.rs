@@ -5,7 +5,6 @@ use std::sync::Arc;
 use http::StatusCode;
 
 use remora_model::Index;
-use remora_state::NoPath;
 
 use super::linked_query::LinkedQuery;
 use super::rights::RightsWatch;
@@ -60,7 +59,9 @@ pub async fn of_catalog_or(
         let link = call.frontend.cluster.snapshot().link(datacenter).cloned();
         let age = link.as_ref().and_then(|link| link.age());
         if options.max_stale.is_some_and(|max| age > Some(max)) {
-            return Err(NoPath::Expired(datacenter.to_owned()).into());
+            return Err(ConsulError::internal(format!(
+                "No path to datacenter {datacenter:?}: its catalog is older than the request's max_stale"
+            )));
         }
         cached.freshness.add_age_of(link.as_deref());
         Ok(cached)

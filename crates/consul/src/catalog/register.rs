@@ -17,6 +17,7 @@ use crate::agent::check_target::CheckRequest;
 use crate::attributes::{Attributes, RawLocality};
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::ConsulError;
+use crate::http::params;
 
 /// The feature level from which servers compare a client's node without its agent.
 const IMPLICIT_AGENT_LEVEL: u32 = 5;
@@ -126,7 +127,7 @@ impl Entry {
 
     fn check(&self, datacenter: &str) -> Result<(), ConsulError> {
         if !self.datacenter.is_empty() && self.datacenter != datacenter {
-            return Err(ConsulError::internal("No path to datacenter"));
+            return Err(params::no_path());
         }
         if self.node.name.is_empty() {
             return Err(ConsulError::internal("Must provide node"));
@@ -300,7 +301,7 @@ pub fn deregister(body: &[u8], datacenter: &str) -> Result<CatalogOp, ConsulErro
     fields.skip(&["WriteRequest", "Token"]);
     fields.finish().map_err(undecodable)?;
     if !asked.is_empty() && asked != datacenter {
-        return Err(ConsulError::internal("No path to datacenter"));
+        return Err(params::no_path());
     }
     if node.is_empty() {
         return Err(ConsulError::internal("Must provide node"));

@@ -9,6 +9,7 @@ use super::Proxy;
 use crate::balance::RecentSummary;
 use crate::config::Listen;
 use crate::listener::Listener;
+use crate::message::failure::Failure;
 use crate::upstream::Upstream;
 use crate::upstream::traffic::Traffic;
 
@@ -66,11 +67,16 @@ pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamIns
         recent_unserved: summary.unserved,
         errors: Some(upstream.meter.unserved_total()),
         recent: recent(summary),
+        unreadable: None,
         instance: None,
     };
     let targets = upstream.targets_by_priority();
     if targets.is_empty() {
-        return vec![empty];
+        let unreadable = upstream.set().err().filter(|why| *why != Failure::NoInstance);
+        return vec![UpstreamInstance {
+            unreadable: unreadable.map(|why| why.to_string()),
+            ..empty
+        }];
     }
     let rows = targets.into_iter().map(|(priority, target)| {
         let until = target.health.ejected_until(now);

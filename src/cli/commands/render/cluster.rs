@@ -16,6 +16,7 @@ use remora_state::{NotHeld, State};
 
 use super::partial_state::{PartialState, key_range};
 use super::render_once;
+use crate::cli::console::visibility::staleness;
 use crate::cli::{CliError, Result, runtime};
 
 const MAX_CONCURRENT_READS: usize = 16;
@@ -51,6 +52,7 @@ pub(super) fn render(api: &Client, template: &Template) -> Result<Outcome> {
         Err(failure) => return render_without_agent(template, explain(failure)),
     }
     let mut results = Results::from([(Dependency::Datacenters, Fetched::Complete)]);
+    let mut ages = BTreeMap::new();
     for _ in 0..RENDER_ROUNDS {
         let rendering = render_once(template, state.snapshot(), environment.clone());
         let new: Vec<&Dependency> =
@@ -60,6 +62,11 @@ pub(super) fn render(api: &Client, template: &Template) -> Result<Outcome> {
             let warnings =
                 check_reads(&rendering.reads, &results).map_err(|why| anyhow!("{name}: {why}"))?;
             warnings.iter().for_each(|warning| note!("remora: {name}: {warning}"));
+            for (datacenter, age) in ages {
+                if rendering.reads.iter().any(|read| read.split().0 == Some(&datacenter)) {
+                    note!("remora: {name}: {}", staleness(&datacenter, age));
+                }
+            }
             if !is_denial(&rendering.outcome)
                 && let Some(warning) = warn_of_spellings(&rendering.reads, &results)
             {
@@ -72,6 +79,8 @@ pub(super) fn render(api: &Client, template: &Template) -> Result<Outcome> {
         }
         let replies = runtime.block_on(fetch(api, &new))?;
         for (read, reply) in new.into_iter().zip(replies) {
+            let age = reply.as_ref().ok().and_then(|listing| listing.age);
+            ages.extend(read.split().0.cloned().zip(age));
             results.insert(read.clone(), store(&mut state, read, reply));
         }
     }

@@ -39,8 +39,8 @@ function seriesOf(history, upstream) {
 }
 
 /** Returns the level of an upstream, and the reason for it. */
-function healthOf({ recent_errors }, instances, series) {
-  if (instances.length === 0) return ["critical", "no instance"];
+function healthOf({ recent_errors, unreadable }, instances, series) {
+  if (instances.length === 0) return ["critical", unreadable ? "unknown" : "no instance"];
   const latest = ({ values }) => sum(values.slice(-3));
   const errors = series ? latest(series.errors) : 0;
   if (errors > 0 && errors >= latest(series.requests)) return ["critical", "all failing"];
@@ -52,14 +52,17 @@ function healthOf({ recent_errors }, instances, series) {
 /** Joins the totals, the instances and the history of each upstream. The worst come first. */
 function listUpstreams(history) {
   const instances = new Map(status.upstream_totals.map((total) => [keyOf(total), []]));
+  const reasons = new Map();
   for (const row of status.upstreams) {
-    if (row.state !== "none") instances.get(keyOf(row))?.push(row);
+    if (row.state === "none") reasons.set(keyOf(row), row.unreadable);
+    else instances.get(keyOf(row))?.push(row);
   }
   const all = status.upstream_totals.map((total) => {
     const own = instances.get(keyOf(total));
     const series = history && seriesOf(history, total);
-    const [level, health] = healthOf(total, own, series);
-    return { ...total, instances: own, series, level, health };
+    const unreadable = reasons.get(keyOf(total));
+    const [level, health] = healthOf({ ...total, unreadable }, own, series);
+    return { ...total, unreadable, instances: own, series, level, health };
   });
   return all.sort((a, b) => LEVELS.indexOf(a.level) - LEVELS.indexOf(b.level));
 }
@@ -228,6 +231,7 @@ function detailPage(service, candidates, listen) {
         ". A retried request counts once per attempt.",
       ],
     }),
+    upstream.unreadable !== undefined && banner("critical", `Its instances are unknown: ${upstream.unreadable}.`),
     unserved > 0 && banner("critical", `${plural(unserved, "request")} got no instance in the last minute.`),
     loaded(traffic(), (history) => detailCharts(history, upstream)),
     card({ title: "Map", note: MAP_NOTE }, upstreamMap([upstream], NAMED_IN_DETAIL)),
