@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use remora_model::{
-    Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, LeaseId, NodeName, ServiceDef,
-    Source,
+    Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, KeyRange, LeaseId, NodeName,
+    ServiceDef, Source,
 };
 use remora_replica::{Replica, Writer};
 use remora_state::{
-    CatalogOp, ClusterBootstrap, Command, KvCommand, NodeDef, Proposal, Put, SnapshotScope, State,
-    Topic,
+    CatalogOp, ClusterBootstrap, Command, KvCommand, NodeDef, Proposal, Put, RangeQuery,
+    SnapshotScope, State, Topic,
 };
 
 const KEYS: usize = 100_000;
@@ -28,6 +28,7 @@ fn main() {
     println!("{KEYS} keys, {SERVICES} services of {INSTANCES} instances\n");
     writes(&mut writer);
     reads(&replica.snapshot());
+    past_reads(&replica.snapshot());
     waiters(&mut writer, &replica);
     snapshots(&replica.snapshot(), SnapshotScope::Server);
     housekeeping(&mut writer);
@@ -87,6 +88,24 @@ fn reads(state: &State) {
     measure("clone of the state", KEYS, |_| {
         black_box(state.clone());
     });
+}
+
+fn past_reads(state: &State) {
+    let at = |revision, range| RangeQuery { revision, ..RangeQuery::new(range) };
+    for age in [1_000, 2 * KEYS as i64] {
+        let revision = state.revision() - age;
+        measure(&format!("get a key {age} revisions ago"), KEYS, |n| {
+            black_box(state.range(&at(revision, KeyRange::one(key(n * 7919 % KEYS)))).is_ok());
+        });
+        let all = at(revision, KeyRange::prefix(&Bytes::new()));
+        measure(&format!("all keys {age} revisions ago"), 5, |_| {
+            black_box(state.range(&all).is_ok());
+        });
+        let page = RangeQuery { limit: 500, ..all };
+        measure(&format!("a page of 500 keys {age} revisions ago"), 5, |_| {
+            black_box(state.range(&page).is_ok());
+        });
+    }
 }
 
 fn waiters(writer: &mut Writer, replica: &Replica) {

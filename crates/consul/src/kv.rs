@@ -301,10 +301,10 @@ fn acquisition_at(
 ) -> Result<(Revision, u64), ConsulError> {
     let mut row = state.key(key);
     if row.is_some_and(|row| row.modified > revision) {
-        let Some(history) = state.history().filter(|it| it.compacted() <= revision) else {
+        let Some(past) = state.past().filter(|past| past.history.compacted() <= revision) else {
             return Err(ConsulError::internal("the release was delayed for too long: repeat it"));
         };
-        row = history.at(key, revision);
+        row = past.row_at(key, revision);
     }
     Ok(row.map(|row| row.acquisition()).unwrap_or_default())
 }

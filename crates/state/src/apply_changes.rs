@@ -10,7 +10,7 @@ use super::State;
 use super::change::{Change, Changes};
 use super::held_keys::HeldRanges;
 use super::key_diff::KeyDiff;
-use super::mvcc::history::{History, KeyEvent};
+use super::mvcc::history::{History, KeyEvent, KeyWrite};
 use super::mvcc::history_query::HistoryEvent;
 use super::mvcc::key_table::KeyVersion;
 use super::mvcc::quota_usage;
@@ -36,18 +36,20 @@ impl State {
         if self.history.is_none() && !rebased {
             self.push_recent(changes);
         }
-        let mut versions = Vec::new();
+        let mut writes = Vec::new();
         for change in &changes.rows {
             match change {
                 Change::Key(key, row) if is_logged => {
-                    let version = self.apply_key(key, row.as_ref(), &mut touch);
-                    versions.push(version.at(changes.revision));
+                    let write = self.apply_key(key, row.as_ref(), &mut touch);
+                    // Older rows are copied only when the history starts over.
+                    debug_assert_eq!(write.version.revision, changes.revision);
+                    writes.push(write);
                 }
                 _ => self.apply_row(change, &mut touch),
             }
         }
         if let Some(history) = &mut self.history {
-            history.push(changes.stamp, &versions);
+            history.push(changes.revision, changes.stamp, writes);
         }
         if changes.rows.iter().any(|row| !row.is_quiet()) {
             touch.topics.insert(Topic::All);
@@ -211,26 +213,21 @@ impl State {
         topics
     }
 
-    fn apply_key(
-        &mut self,
-        key: &Key,
-        row: Option<&Arc<KeyRow>>,
-        touch: &mut Touch,
-    ) -> Arc<KeyVersion> {
+    fn apply_key(&mut self, key: &Key, row: Option<&Arc<KeyRow>>, touch: &mut Touch) -> KeyWrite {
         touch.topics.insert(Topic::Key(key.clone()));
         if let Some((key, tombstone)) = self.tombstones.remove(key) {
             self.deletions.remove(&(tombstone.revision, key));
         }
-        let version = self.put_key(key, row);
+        let write = self.put_key(key, row);
         if row.is_none() {
             let tombstone = Tombstone { revision: self.revision, at: self.stamp };
-            self.add_tombstone(&version.key, tombstone);
+            self.add_tombstone(&write.version.key, tombstone);
         }
-        version
+        write
     }
 
-    /// Puts or removes a key's row, updates what is derived from it, and returns the new version.
-    pub(super) fn put_key(&mut self, key: &Key, row: Option<&Arc<KeyRow>>) -> Arc<KeyVersion> {
+    /// Puts or removes a key's row, and updates what is derived from it.
+    pub(super) fn put_key(&mut self, key: &Key, row: Option<&Arc<KeyRow>>) -> KeyWrite {
         let old = self.keys.entry(key).cloned();
         // All versions of a key share its bytes.
         let key = old.as_ref().map_or_else(|| unshared(key), |old| old.key.clone());
@@ -241,7 +238,7 @@ impl State {
             None => self.keys.remove(&version.key),
         };
         self.index_key(&version.key, old.as_ref().and_then(|old| old.row.as_ref()), row);
-        version
+        KeyWrite { version, replaced: old }
     }
 
     fn index_key(&mut self, key: &Key, old: Option<&Arc<KeyRow>>, row: Option<&Arc<KeyRow>>) {

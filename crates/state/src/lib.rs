@@ -89,6 +89,7 @@ pub use mvcc::hash::KeyHash;
 pub use mvcc::history::{History, KeyEvent, KeyVersions, RevisionLog};
 pub use mvcc::history_query::{EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery};
 pub use mvcc::key_table::KeyVersion;
+pub use mvcc::past::Past;
 pub use mvcc::quota_usage::VERSION as KEY_OVERHEAD;
 pub use mvcc::range::{RangeError, RangeQuery, RangeResult, SortBy};
 pub use prepared_query::{

@@ -5,6 +5,7 @@ pub mod hash;
 pub mod history;
 pub mod history_query;
 pub mod key_table;
+pub mod past;
 pub mod quota_usage;
 pub mod range;
 pub mod recent_revisions;

@@ -4,6 +4,7 @@ pub mod backup;
 pub mod decode_depth;
 pub mod format;
 pub mod head;
+pub mod history_rows;
 mod load_catalog;
 pub mod restore_staging;
 pub mod sections;

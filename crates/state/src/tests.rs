@@ -33,6 +33,7 @@ mod table;
 mod tokens;
 mod txn_consul;
 mod txn_etcd;
+mod undo_log;
 mod views;
 
 use std::sync::Arc;

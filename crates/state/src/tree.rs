@@ -7,8 +7,13 @@
 //! pointer, and several tables can share it. An item's *rank* is its position in that order.
 //!
 //! So a version is stored once for both the keys and the history. Small tables use imbl's maps.
+//!
+//! If the items have an [`Item::sort_key`], a search can pass the wanted key as well. It then calls the
+//! order only for the items that the node's [`Heads`] cannot tell from that key.
 
 mod differences;
+mod heads;
+mod node;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +23,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use remora_model::Revision;
+
+use node::{Entries, Node};
 
 /// The maximum number of items or children in a node. A write to a shared tree copies one node per
 /// level, at the cost of a reference count per entry. Narrower nodes would take more memory.
@@ -34,6 +41,11 @@ pub trait Item: Clone {
     fn bytes(&self) -> usize {
         0
     }
+
+    /// Returns the bytes by which the items are sorted first. Either all items have them, or none.
+    fn sort_key(&self) -> Option<&[u8]> {
+        None
+    }
 }
 
 /// A sorted sequence. A clone is O(1), and shares all nodes until one side changes them.
@@ -42,35 +54,13 @@ pub struct Tree<T> {
     root: Option<Subtree<T>>,
 }
 
-/// A node that isn't empty, with the summary that its parent searches.
+/// A node that isn't empty, with its summary.
 #[derive(Clone)]
 struct Subtree<T> {
-    /// Always an item that is still there, so that the tree keeps no removed value in memory.
-    first: T,
     len: usize,
     newest: Revision,
     bytes: usize,
     node: Arc<Node<T>>,
-}
-
-enum Node<T> {
-    Leaf(Vec<T>),
-    Branch(Vec<Subtree<T>>),
-}
-
-/// A node is copied only to be changed, so the copy has room for another entry.
-impl<T: Clone> Clone for Node<T> {
-    fn clone(&self) -> Node<T> {
-        fn with_room<E: Clone>(entries: &[E]) -> Vec<E> {
-            let mut copy = Vec::with_capacity(entries.len() + 1);
-            copy.extend_from_slice(entries);
-            copy
-        }
-        match self {
-            Node::Leaf(items) => Node::Leaf(with_room(items)),
-            Node::Branch(children) => Node::Branch(with_room(children)),
-        }
-    }
 }
 
 impl<T> Default for Tree<T> {
@@ -85,35 +75,33 @@ impl<T: Item> Tree<T> {
     }
 
     /// Returns the item for which `order` is `Equal`. `order` compares an item with the wanted one.
-    pub fn get(&self, order: impl Fn(&T) -> Ordering) -> Option<&T> {
-        self.last_where(|item| order(item).is_le()).filter(|item| order(item).is_eq())
+    pub fn get(&self, key: Option<&[u8]>, order: impl Fn(&T) -> Ordering) -> Option<&T> {
+        self.last_where(key, |item| order(item).is_le()).filter(|item| order(item).is_eq())
     }
 
     /// Returns the last item for which `is_before` holds. It must hold for a prefix of the items.
-    pub fn last_where(&self, is_before: impl Fn(&T) -> bool) -> Option<&T> {
-        let mut subtree = self.root.as_ref()?;
+    pub fn last_where(&self, key: Option<&[u8]>, is_before: impl Fn(&T) -> bool) -> Option<&T> {
+        let mut node = &self.root.as_ref()?.node;
         loop {
-            match &*subtree.node {
-                Node::Leaf(items) => {
-                    return items.get(items.partition_point(&is_before).checked_sub(1)?);
-                }
-                Node::Branch(children) => subtree = &children[child_for(children, &is_before)],
+            let at = node.position(key, &is_before).checked_sub(1)?;
+            match &node.entries {
+                Entries::Leaf(items) => return items.get(at),
+                Entries::Branch { children, .. } => node = &children[at].node,
             }
         }
     }
 
     /// Returns the number of items for which `is_before` holds. It must hold for a prefix of them.
-    pub fn rank(&self, is_before: impl Fn(&T) -> bool) -> usize {
-        let Some(mut subtree) = self.root.as_ref() else { return 0 };
-        let mut rank = 0;
+    pub fn rank(&self, key: Option<&[u8]>, is_before: impl Fn(&T) -> bool) -> usize {
+        let Some(Subtree { node, .. }) = &self.root else { return 0 };
+        let (mut node, mut rank) = (node, 0);
         loop {
-            match &*subtree.node {
-                Node::Leaf(items) => return rank + items.partition_point(&is_before),
-                Node::Branch(children) => {
-                    let at = child_for(children, &is_before);
-                    rank += children[..at].iter().map(|child| child.len).sum::<usize>();
-                    subtree = &children[at];
+            match (&node.entries, node.position(key, &is_before)) {
+                (Entries::Branch { children, .. }, after @ 1..) => {
+                    rank += children[..after - 1].iter().map(|child| child.len).sum::<usize>();
+                    node = &children[after - 1].node;
                 }
+                (_, position) => return rank + position,
             }
         }
     }
@@ -156,38 +144,33 @@ impl<T: Item> Tree<T> {
     /// with the new one.
     pub fn insert(&mut self, item: T, order: impl Fn(&T, &T) -> Ordering) -> Option<T> {
         let Some(root) = &mut self.root else {
-            self.root = Some(Subtree::of(Node::Leaf(vec![item])));
+            self.root = Some(Subtree::of(Node::leaf(vec![item])));
             return None;
         };
-        let replaced = root.insert(item, &order);
+        let (replaced, _) = root.insert(item, &order);
         if let Some(right) = root.split_if_overfull() {
-            *root = Subtree::of(Node::Branch(vec![root.clone(), right]));
+            *root = Subtree::of(Node::branch(vec![root.clone(), right]));
         }
         replaced
     }
 
     /// Removes the item for which `order` is `Equal`, and returns it.
-    pub fn remove(&mut self, order: impl Fn(&T) -> Ordering) -> Option<T> {
+    pub fn remove(&mut self, key: Option<&[u8]>, order: impl Fn(&T) -> Ordering) -> Option<T> {
         // A write would copy shared nodes even if the item is absent.
-        let found = self.get(&order)?.clone();
+        let found = self.get(key, &order)?.clone();
         let root = self.root.as_mut().filter(|root| root.len > 1);
         let Some(root) = root else {
             self.root = None;
             return Some(found);
         };
-        root.remove(&order);
-        if let Node::Branch(children) = &*root.node
+        root.remove(&found, &order);
+        if let Entries::Branch { children, .. } = &root.node.entries
             && let [only] = children.as_slice()
         {
             *root = only.clone();
         }
         Some(found)
     }
-}
-
-/// Returns the index of the child that holds the last item for which `is_before` holds, or 0.
-fn child_for<T>(children: &[Subtree<T>], is_before: impl Fn(&T) -> bool) -> usize {
-    children[1..].partition_point(|child| is_before(&child.first))
 }
 
 /// Returns the children that overlap `ranks`, each with its first rank and its part of `ranks`.
@@ -205,162 +188,16 @@ fn overlapping<T>(
     })
 }
 
-/// Inserts without the spare capacity that a vector would add.
-fn insert_exact<E>(entries: &mut Vec<E>, at: usize, entry: E) {
-    entries.reserve_exact(1);
-    entries.insert(at, entry);
-}
-
-fn split_half<E>(entries: &mut Vec<E>) -> Vec<E> {
-    let right = entries.split_off(entries.len() / 2);
-    entries.shrink_to_fit();
-    right
-}
-
-impl<T: Item> Node<T> {
-    fn width(&self) -> usize {
-        match self {
-            Node::Leaf(items) => items.len(),
-            Node::Branch(children) => children.len(),
-        }
-    }
-
-    fn first(&self) -> &T {
-        match self {
-            Node::Leaf(items) => &items[0],
-            Node::Branch(children) => &children[0].first,
-        }
-    }
-
-    fn newest(&self) -> Revision {
-        let newest = match self {
-            Node::Leaf(items) => items.iter().map(Item::revision).max(),
-            Node::Branch(children) => children.iter().map(|child| child.newest).max(),
-        };
-        newest.unwrap_or(Revision::MIN)
-    }
-
-    fn len(&self) -> usize {
-        match self {
-            Node::Leaf(items) => items.len(),
-            Node::Branch(children) => children.iter().map(|child| child.len).sum(),
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        match self {
-            Node::Leaf(items) => items.iter().map(Item::bytes).sum(),
-            Node::Branch(children) => children.iter().map(|child| child.bytes).sum(),
-        }
-    }
-
-    fn append(&mut self, right: Node<T>) {
-        match (self, right) {
-            (Node::Leaf(left), Node::Leaf(right)) => left.extend(right),
-            (Node::Branch(left), Node::Branch(right)) => left.extend(right),
-            _ => unreachable!("all leaves are at the same depth"),
-        }
-    }
-}
-
 impl<T: Item> Subtree<T> {
-    fn of(node: Node<T>) -> Subtree<T> {
-        let (first, len, newest) = (node.first().clone(), node.len(), node.newest());
-        Subtree { first, len, newest, bytes: node.bytes(), node: Arc::new(node) }
-    }
-
-    fn summarize(&mut self) {
-        let node = &self.node;
-        (self.first, self.len, self.newest) = (node.first().clone(), node.len(), node.newest());
-        self.bytes = node.bytes();
-    }
-
-    /// May leave this node one entry too wide, for its parent to split.
-    fn insert(&mut self, item: T, order: &impl Fn(&T, &T) -> Ordering) -> Option<T> {
-        let revision = item.revision();
-        self.bytes += item.bytes();
-        let (at, replaced) = match Arc::make_mut(&mut self.node) {
-            Node::Leaf(items) => match items.binary_search_by(|known| order(known, &item)) {
-                Ok(at) => (at, Some(std::mem::replace(&mut items[at], item))),
-                Err(at) => {
-                    insert_exact(items, at, item);
-                    (at, None)
-                }
-            },
-            Node::Branch(children) => {
-                let at = child_for(children, |known| order(known, &item).is_le());
-                let replaced = children[at].insert(item, order);
-                if let Some(right) = children[at].split_if_overfull() {
-                    insert_exact(children, at + 1, right);
-                }
-                (at, replaced)
-            }
-        };
-        if at == 0 {
-            self.first = self.node.first().clone();
-        }
-        self.len += usize::from(replaced.is_none());
-        self.bytes -= replaced.as_ref().map_or(0, Item::bytes);
-        if revision >= self.newest {
-            self.newest = revision;
-        } else if replaced.is_some() {
-            self.newest = self.node.newest();
-        }
-        replaced
-    }
-
-    fn split_if_overfull(&mut self) -> Option<Subtree<T>> {
-        if self.node.width() <= MAX_WIDTH {
-            return None;
-        }
-        let right = match Arc::make_mut(&mut self.node) {
-            Node::Leaf(items) => Node::Leaf(split_half(items)),
-            Node::Branch(children) => Node::Branch(split_half(children)),
-        };
-        self.summarize();
-        Some(Subtree::of(right))
-    }
-
-    /// Removes an item that exists and isn't the only one. May leave this node one entry too narrow,
-    /// for its parent to merge.
-    fn remove(&mut self, order: &impl Fn(&T) -> Ordering) {
-        match Arc::make_mut(&mut self.node) {
-            Node::Leaf(items) => {
-                if let Ok(at) = items.binary_search_by(order) {
-                    items.remove(at);
-                }
-            }
-            Node::Branch(children) => {
-                let at = child_for(children, |known| order(known).is_le());
-                children[at].remove(order);
-                if children[at].node.width() < MIN_WIDTH {
-                    Subtree::merge(children, at.saturating_sub(1));
-                }
-            }
-        }
-        self.summarize();
-    }
-
-    /// Merges a child with the next one, and splits the result evenly if it is too wide.
-    fn merge(children: &mut Vec<Subtree<T>>, at: usize) {
-        let right = Arc::unwrap_or_clone(children.remove(at + 1).node);
-        let merged = &mut children[at];
-        Arc::make_mut(&mut merged.node).append(right);
-        merged.summarize();
-        if let Some(right) = merged.split_if_overfull() {
-            children.insert(at + 1, right);
-        }
-    }
-
     fn newest_in(&self, ranks: Range<usize>) -> Option<Revision> {
         if ranks.start == 0 && ranks.end >= self.len {
             return Some(self.newest);
         }
-        match &*self.node {
-            Node::Leaf(items) => {
+        match &self.node.entries {
+            Entries::Leaf(items) => {
                 items.iter().take(ranks.end).skip(ranks.start).map(Item::revision).max()
             }
-            Node::Branch(children) => overlapping(children, ranks)
+            Entries::Branch { children, .. } => overlapping(children, ranks)
                 .filter_map(|(_, child, own)| child.newest_in(own))
                 .max(),
         }
@@ -370,11 +207,11 @@ impl<T: Item> Subtree<T> {
         if ranks.start == 0 && ranks.end >= self.len {
             return self.bytes;
         }
-        match &*self.node {
-            Node::Leaf(items) => {
+        match &self.node.entries {
+            Entries::Leaf(items) => {
                 items.iter().take(ranks.end).skip(ranks.start).map(Item::bytes).sum()
             }
-            Node::Branch(children) => {
+            Entries::Branch { children, .. } => {
                 overlapping(children, ranks).map(|(_, child, own)| child.bytes_in(own)).sum()
             }
         }
@@ -384,12 +221,12 @@ impl<T: Item> Subtree<T> {
         if self.newest <= revision {
             return None;
         }
-        match &*self.node {
-            Node::Leaf(items) => {
+        match &self.node.entries {
+            Entries::Leaf(items) => {
                 let mut items = items.iter().enumerate().take(ranks.end).skip(ranks.start);
                 items.find(|(_, item)| item.revision() > revision)
             }
-            Node::Branch(children) => {
+            Entries::Branch { children, .. } => {
                 overlapping(children, ranks).find_map(|(offset, child, own)| {
                     child.first_newer(own, revision).map(|(rank, item)| (offset + rank, item))
                 })
@@ -401,9 +238,9 @@ impl<T: Item> Subtree<T> {
     fn leaf(&self, rank: usize) -> Option<Leaf<'_, T>> {
         let (mut subtree, mut first) = (self, 0);
         loop {
-            match &*subtree.node {
-                Node::Leaf(items) => return Some((first, items)),
-                Node::Branch(children) => {
+            match &subtree.node.entries {
+                Entries::Leaf(items) => return Some((first, items)),
+                Entries::Branch { children, .. } => {
                     subtree = children.iter().find(|child| {
                         let is_here = rank < first + child.len;
                         first += if is_here { 0 } else { child.len };

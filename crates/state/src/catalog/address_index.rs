@@ -90,7 +90,7 @@ impl AddressIndex {
         new: Option<&Arc<InstanceRow>>,
     ) {
         if let Some(old) = old.and_then(AtAddress::of) {
-            self.instances.remove(|known| known.order(&old));
+            self.instances.remove(None, |known| known.order(&old));
         }
         if let Some(new) = new.and_then(AtAddress::of) {
             self.instances.insert(new, AtAddress::order);
@@ -134,7 +134,7 @@ impl State {
     /// Returns the instances that have this address as their own, ordered by node and id.
     pub fn instances_at(&self, ip: IpAddr) -> impl Iterator<Item = &Arc<InstanceRow>> {
         let index = &self.catalog.address_index.instances;
-        let ranks = index.rank(|known| known.0 < ip)..index.rank(|known| known.0 <= ip);
+        let ranks = index.rank(None, |known| known.0 < ip)..index.rank(None, |known| known.0 <= ip);
         index.range(ranks).map(|AtAddress(_, row)| row)
     }
 

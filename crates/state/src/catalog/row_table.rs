@@ -70,12 +70,12 @@ impl<T: OnNode> RowTable<T> {
     }
 
     pub fn get(&self, node: &Folded, id: &str) -> Option<&T> {
-        self.0.get(|row| key_of(row).cmp(&(node, id)))
+        self.0.get(None, |row| key_of(row).cmp(&(node, id)))
     }
 
     /// Returns the row with this key, or else the one before it.
     pub fn at_or_before(&self, node: &Folded, id: &str) -> Option<&T> {
-        self.0.last_where(|row| key_of(row) <= (node, id))
+        self.0.last_where(None, |row| key_of(row) <= (node, id))
     }
 
     /// Returns the highest index at which one of the rows was written.
@@ -89,8 +89,8 @@ impl<T: OnNode> RowTable<T> {
 
     /// Returns the rows of one node, ordered by id.
     pub fn on(&self, node: &Folded) -> Iter<'_, T> {
-        let first = self.0.rank(|row| row.key().0 < node);
-        self.0.range(first..self.0.rank(|row| row.key().0 <= node))
+        let first = self.0.rank(None, |row| row.key().0 < node);
+        self.0.range(first..self.0.rank(None, |row| row.key().0 <= node))
     }
 
     pub fn insert(&mut self, row: T) -> Option<T> {
@@ -98,7 +98,7 @@ impl<T: OnNode> RowTable<T> {
     }
 
     pub fn remove(&mut self, node: &Folded, id: &str) -> Option<T> {
-        self.0.remove(|row| key_of(row).cmp(&(node, id)))
+        self.0.remove(None, |row| key_of(row).cmp(&(node, id)))
     }
 
     /// Returns the keys of the rows that were added, changed or removed since `old`. The time

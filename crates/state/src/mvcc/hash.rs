@@ -26,7 +26,8 @@ impl State {
         if revision > current {
             return Err(RangeError::Future { asked: revision, current });
         }
-        let history = self.history.as_ref().ok_or(RangeError::NoHistory)?;
+        let past = self.past().ok_or(RangeError::NoHistory)?;
+        let history = past.history;
         let compacted = history.compacted();
         if revision > 0 && revision < compacted {
             return Err(RangeError::Compacted { asked: revision, compacted });
@@ -37,7 +38,7 @@ impl State {
             self.keys.iter().for_each(|(key, row)| add(&mut sum, key, row));
         } else {
             let all = KeyRange::prefix(&Default::default());
-            history.rows_at(&all, revision).for_each(|(key, row)| add(&mut sum, &key, &row));
+            past.rows_at(&all, revision).for_each(|(key, row)| add(&mut sum, &key, &row));
         }
         let compacted = if revision > compacted { compacted } else { history.compacted_before() };
         Ok(KeyHash { hash: sum.finalize(), revision, compacted })

@@ -1,4 +1,8 @@
-//! All revisions of the keys since the last compaction.
+//! All revisions of the keys since the last compaction, as an undo log.
+//!
+//! Each write records the version that it replaced, so it only appends. A read of the past walks
+//! back from the current version (`past.rs`). Few versions enter a table by key, the *anchors*:
+//! deletions, which have no current version to start from, and enough others to keep walks short.
 
 use std::cmp::Ordering;
 use std::ops::Deref;
@@ -6,12 +10,15 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use remora_model::{ClusterTime, KeyRange, Revision};
+use remora_model::{ClusterTime, Revision};
 
-use super::key_table::{self, KeyVersion, Keys};
+use super::key_table::{KeyVersion, Keys};
 use super::quota_usage;
 use crate::rows::{Key, KeyRow};
-use crate::tree::{Item, Iter, Tree};
+use crate::tree::{Item, Tree};
+
+/// The maximum number of a key's versions from one anchor to the next.
+pub(crate) const ANCHOR_INTERVAL: i64 = if cfg!(test) { 3 } else { 16 };
 
 /// A key put (`Some`) or deleted (`None`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,35 +27,37 @@ pub struct KeyEvent {
     pub row: Option<Arc<KeyRow>>,
 }
 
-/// The events of one revision, in the order of their sub-revisions.
+/// A version, and the one that its key had before, unless the key was absent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct KeyWrite {
+    pub version: Arc<KeyVersion>,
+    pub replaced: Option<Arc<KeyVersion>>,
+}
+
+/// The events of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevisionLog {
+    revision: Revision,
     pub at: ClusterTime,
     pub events: KeyVersions,
 }
 
-/// At least one version. Most revisions write a single key, which needs no list.
+/// At least one version, in the order of the sub-revisions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum KeyVersions {
-    One(Arc<KeyVersion>),
-    Many(Arc<[Arc<KeyVersion>]>),
+pub struct KeyVersions(Writes);
+
+/// Most revisions write a single key, which needs no list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Writes {
+    One(KeyWrite),
+    Many(Arc<Batch>),
 }
 
-impl Deref for KeyVersions {
-    type Target = [Arc<KeyVersion>];
-
-    fn deref(&self) -> &[Arc<KeyVersion>] {
-        match self {
-            KeyVersions::One(version) => std::slice::from_ref(version),
-            KeyVersions::Many(versions) => versions,
-        }
-    }
-}
-
-impl Item for RevisionLog {
-    fn revision(&self) -> Revision {
-        self.events.first().map_or(0, |version| version.revision)
-    }
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Batch {
+    events: Box<[Arc<KeyVersion>]>,
+    /// The net change of each key, which may have several events. Sorted by key.
+    writes: Box<[KeyWrite]>,
 }
 
 /// The history of the keys, for reads at past revisions and for watches that start there. Revisions
@@ -58,12 +67,82 @@ pub struct History {
     pub compacted: Revision,
     /// The compaction before `compacted`.
     pub compacted_before: Revision,
-    /// Sorted by revision.
+    /// Sorted by revision. The entry of `compacted` has no replaced versions.
     log: Tree<RevisionLog>,
-    /// Sorted by key, then revision.
-    versions: Tree<Arc<KeyVersion>>,
-    /// Derived: the bytes of all versions.
+    /// Sorted by key, then revision. All are newer than `compacted`.
+    pub(crate) anchors: Tree<Arc<KeyVersion>>,
+    /// Derived: the number and the bytes of all versions that a read can see.
+    count: usize,
     size: u64,
+}
+
+impl KeyWrite {
+    fn is_anchor(&self) -> bool {
+        let Some(new) = &self.version.row else { return true };
+        let old = self.replaced.as_ref().and_then(|old| old.row.as_ref());
+        // A transaction that deletes and creates a key restarts its count.
+        old.is_some_and(|old| {
+            new.version <= old.version
+                || new.version / ANCHOR_INTERVAL != old.version / ANCHOR_INTERVAL
+        })
+    }
+}
+
+impl KeyVersions {
+    fn new(mut writes: Vec<KeyWrite>) -> Option<KeyVersions> {
+        if writes.len() <= 1 {
+            return writes.pop().map(|write| KeyVersions(Writes::One(write)));
+        }
+        let events = writes.iter().map(|write| write.version.clone()).collect();
+        writes.sort_by(|left, right| left.version.key.cmp(&right.version.key));
+        writes.dedup_by(|later, first| {
+            let is_same_key = later.version.key == first.version.key;
+            if is_same_key {
+                first.version = later.version.clone();
+            }
+            is_same_key
+        });
+        Some(KeyVersions(Writes::Many(Arc::new(Batch { events, writes: writes.into() }))))
+    }
+
+    pub(crate) fn writes(&self) -> &[KeyWrite] {
+        match &self.0 {
+            Writes::One(write) => std::slice::from_ref(write),
+            Writes::Many(batch) => &batch.writes,
+        }
+    }
+
+    /// Returns the key's version before this revision, unless it was absent or is compacted.
+    pub(super) fn replaced(&self, key: &[u8]) -> Option<&Arc<KeyVersion>> {
+        let writes = self.writes();
+        let at = writes.binary_search_by(|write| write.version.key[..].cmp(key)).ok()?;
+        writes[at].replaced.as_ref()
+    }
+
+    fn forget_replaced(&mut self) {
+        let writes = match &mut self.0 {
+            Writes::One(write) => std::slice::from_mut(write),
+            Writes::Many(batch) => &mut Arc::make_mut(batch).writes,
+        };
+        writes.iter_mut().for_each(|write| write.replaced = None);
+    }
+}
+
+impl Deref for KeyVersions {
+    type Target = [Arc<KeyVersion>];
+
+    fn deref(&self) -> &[Arc<KeyVersion>] {
+        match &self.0 {
+            Writes::One(write) => std::slice::from_ref(&write.version),
+            Writes::Many(batch) => &batch.events,
+        }
+    }
+}
+
+impl Item for RevisionLog {
+    fn revision(&self) -> Revision {
+        self.revision
+    }
 }
 
 impl History {
@@ -82,52 +161,21 @@ impl History {
         self.size
     }
 
+    /// Returns the number of all versions, including the current ones.
+    pub(crate) fn count(&self) -> usize {
+        self.count
+    }
+
     /// Returns the events since `revision`, inclusive, in order.
     pub fn from(&self, revision: Revision) -> impl Iterator<Item = (Revision, &RevisionLog)> {
-        let first = self.log.rank(|log| log.revision() < revision);
-        self.log.range(first..self.log.len()).map(|log| (log.revision(), log))
+        let first = self.log.rank(None, |log| log.revision < revision);
+        self.log.range(first..self.log.len()).map(|log| (log.revision, log))
     }
 
-    /// Returns the key as it was at `revision`.
-    pub fn at(&self, key: &[u8], revision: Revision) -> Option<&Arc<KeyRow>> {
-        self.version_at(key, revision)?.row.as_ref()
-    }
-
-    /// Returns the key's newest version up to `revision`.
-    fn version_at(&self, key: &[u8], revision: Revision) -> Option<&Arc<KeyVersion>> {
-        let newest = self.versions.last_where(|version| order(version, key, revision).is_le());
-        newest.filter(|version| version.key == key)
-    }
-
-    /// Returns all versions, ordered by key and revision.
-    pub(crate) fn versions(&self) -> Iter<'_, Arc<KeyVersion>> {
-        self.versions.iter()
-    }
-
-    /// Returns all versions of the range's keys, ordered by key and revision.
-    pub(super) fn versions_in(&self, range: &KeyRange) -> Iter<'_, Arc<KeyVersion>> {
-        self.versions.range(key_table::ranks(&self.versions, range.bounds()))
-    }
-
-    /// Returns the keys of the range as they were at `revision`, in order. A key's other versions
-    /// are skipped, however many there are.
-    pub fn rows_at(
-        &self,
-        range: &KeyRange,
-        revision: Revision,
-    ) -> impl Iterator<Item = (Key, Arc<KeyRow>)> + use<'_> {
-        let ranks = key_table::ranks(&self.versions, range.bounds());
-        let mut versions = self.versions.range(ranks.clone()).peekable();
-        let current = std::iter::from_fn(move || {
-            let oldest = versions.next()?;
-            if versions.peek().is_none_or(|next| next.key != oldest.key) {
-                return Some(Some(oldest).filter(|only| only.revision <= revision));
-            }
-            let next_key = self.versions.rank(|version| version.key <= oldest.key);
-            versions = self.versions.range(next_key..ranks.end).peekable();
-            Some(self.version_at(&oldest.key, revision))
-        });
-        current.flatten().filter_map(|version| Some((version.key.clone(), version.row.clone()?)))
+    /// Returns the version that this one replaced, unless its key was absent or that is compacted.
+    pub(super) fn previous(&self, version: &KeyVersion) -> Option<&Arc<KeyVersion>> {
+        let log = self.log.get(None, |log| log.revision.cmp(&version.revision))?;
+        log.events.replaced(&version.key)
     }
 
     /// Returns the newest revision that is older than `age`, if there is one.
@@ -138,7 +186,7 @@ impl History {
     /// Returns a history that starts with the current keys.
     pub(crate) fn beginning(revision: Revision, keys: &Keys) -> History {
         let mut history = History::since(revision, 0);
-        keys.entries().for_each(|version| history.keep(version.clone()));
+        keys.entries().for_each(|version| history.add_version(version));
         history
     }
 
@@ -147,27 +195,35 @@ impl History {
         History { compacted, compacted_before, ..History::default() }
     }
 
-    /// Stores a version for reads at past revisions.
-    pub(crate) fn keep(&mut self, version: Arc<KeyVersion>) {
-        self.size += size(&version);
-        let old = self.versions.insert(version, |known, new| order(known, &new.key, new.revision));
-        self.size -= old.map_or(0, |old| size(&old));
+    /// Counts a version that a read can see.
+    pub(crate) fn add_version(&mut self, version: &KeyVersion) {
+        self.count += 1;
+        self.size += quota_usage::version(&version.key, version.row.as_deref());
     }
 
-    /// Stores the versions that one revision wrote.
-    pub(crate) fn push(&mut self, at: ClusterTime, versions: &[Arc<KeyVersion>]) {
-        let events = match versions {
-            [] => return,
-            [version] => KeyVersions::One(version.clone()),
-            _ => KeyVersions::Many(versions.into()),
-        };
-        let log = RevisionLog { at, events };
-        // The versions of the compacted revision itself are stored already, as far as the
+    /// Saturates, because a backup's author chooses what its history holds.
+    fn remove_version(&mut self, version: &KeyVersion) {
+        self.count = self.count.saturating_sub(1);
+        let size = quota_usage::version(&version.key, version.row.as_deref());
+        self.size = self.size.saturating_sub(size);
+    }
+
+    /// Stores the writes of one revision, in the order of their sub-revisions.
+    pub(crate) fn push(&mut self, revision: Revision, at: ClusterTime, writes: Vec<KeyWrite>) {
+        let Some(events) = KeyVersions::new(writes) else { return };
+        // The versions of the compacted revision itself are counted already, as far as the
         // compaction kept them.
-        if log.revision() > self.compacted {
-            versions.iter().for_each(|version| self.keep(version.clone()));
+        for write in if revision > self.compacted { events.writes() } else { &[] } {
+            self.add_version(&write.version);
+            if write.is_anchor() {
+                self.anchors.insert(write.version.clone(), |known, new| order(known, new));
+            }
         }
-        self.log.insert(log, |known, new| known.revision().cmp(&new.revision()));
+        self.append(RevisionLog { revision, at, events });
+    }
+
+    fn append(&mut self, log: RevisionLog) {
+        self.log.insert(log, |known, new| known.revision.cmp(&new.revision));
     }
 
     /// Removes all versions that no read at `revision` or later can see. Incremental: it visits
@@ -177,34 +233,33 @@ impl History {
             return;
         }
         let before = self.log.clone();
-        for log in before.iter().take_while(|log| log.revision() <= revision) {
-            // A watch that starts at this revision must still get its events, including deletions.
-            if log.revision() < revision {
-                self.log.remove(|known| known.revision().cmp(&log.revision()));
+        for log in before.iter().take_while(|log| log.revision <= revision) {
+            if log.revision > self.compacted {
+                log.events.writes().iter().for_each(|write| self.compact_write(write));
             }
-            for event in log.events.iter() {
-                self.compact_key(&event.key, revision);
+            if log.revision < revision {
+                self.log.remove(None, |known| known.revision.cmp(&log.revision));
+            } else {
+                // A watch that starts at this revision must still get its events.
+                let mut log = log.clone();
+                log.events.forget_replaced();
+                self.append(log);
             }
         }
         (self.compacted_before, self.compacted) = (self.compacted, revision);
     }
 
-    /// Keeps only the version that is current at `upto`, and removes that one, too, if it is a
-    /// deletion.
-    fn compact_key(&mut self, key: &[u8], upto: Revision) {
-        let Some(current) = self.version_at(key, upto) else { return };
-        let hidden = current.revision - Revision::from(current.row.is_some());
-        while let Some(revision) = self.version_at(key, hidden).map(|version| version.revision) {
-            let removed = self.versions.remove(|version| order(version, key, revision));
-            self.size -= removed.map_or(0, |version| size(&version));
+    /// No read sees the replaced version any more, nor a deletion.
+    fn compact_write(&mut self, write: &KeyWrite) {
+        let KeyWrite { version, replaced } = write;
+        let deletion = version.row.is_none().then_some(version);
+        replaced.iter().chain(deletion).for_each(|hidden| self.remove_version(hidden));
+        if write.is_anchor() {
+            self.anchors.remove(Some(&version.key), |known| order(known, version));
         }
     }
 }
 
-fn order(version: &KeyVersion, key: &[u8], revision: Revision) -> Ordering {
-    (&version.key[..], version.revision).cmp(&(key, revision))
-}
-
-fn size(version: &KeyVersion) -> u64 {
-    quota_usage::version(&version.key, version.row.as_deref())
+fn order(left: &KeyVersion, right: &KeyVersion) -> Ordering {
+    (&left.key, left.revision).cmp(&(&right.key, right.revision))
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{KeyRange, Revision, limits};
 
-use super::history::{History, KeyEvent};
+use super::history::{KeyEvent, RevisionLog};
 use super::key_table::KeyVersion;
 use super::quota_usage;
 use super::range::RangeError;
@@ -101,8 +101,9 @@ impl PageBuilder<'_> {
         self.events.push(past);
     }
 
-    fn add_version(&mut self, history: &History, KeyVersion { key, revision, row }: &KeyVersion) {
-        let prev = if self.query.prev { history.before(key, *revision) } else { None };
+    fn add_version(&mut self, log: &RevisionLog, KeyVersion { key, revision, row }: &KeyVersion) {
+        let prev = if self.query.prev { log.events.replaced(key) } else { None };
+        let prev = prev.and_then(|prev| prev.row.as_ref());
         self.add(*revision, KeyEvent { key: key.clone(), row: row.clone() }, prev);
     }
 
@@ -121,14 +122,6 @@ impl HistoryEvent {
     }
 }
 
-impl History {
-    /// Returns the key's row before a revision, or `None` if there was none or it was compacted.
-    fn before(&self, key: &Key, revision: Revision) -> Option<&Arc<KeyRow>> {
-        let before = revision - 1;
-        if before >= self.compacted() { self.at(key, before) } else { None }
-    }
-}
-
 impl State {
     /// Returns a page of events. `RangeError::NoHistory` means that the caller must ask a server.
     pub fn events(&self, query: &EventsQuery) -> Result<EventsPage, RangeError> {
@@ -140,7 +133,7 @@ impl State {
                 history.from(query.from).take(PAGE_REVISIONS).any(|(revision, log)| {
                     for event in log.events.iter().filter(|event| query.range.contains(&event.key))
                     {
-                        page.add_version(history, event);
+                        page.add_version(log, event);
                     }
                     page.is_done(revision)
                 })
@@ -215,13 +208,14 @@ impl State {
         let (revision, current) = (query.from, self.revision);
         let mut part = PageBuilder { query, events: Vec::new(), weight: 0, next: revision };
         let log = history.from(revision).next().filter(|(at, _)| *at == revision);
-        let events = log.iter().flat_map(|(_, log)| log.events.iter());
-        for event in events.filter(|event| query.range.contains(&event.key)).skip(told) {
+        let events = log.iter().flat_map(|(_, log)| log.events.iter().map(move |it| (log, it)));
+        for (log, event) in events.filter(|(_, event)| query.range.contains(&event.key)).skip(told)
+        {
             if part.weight > PAGE_BYTES {
                 let page = EventsPage { events: part.events, next: revision, current };
                 return Ok(HistoryPage::Part(page));
             }
-            part.add_version(history, event);
+            part.add_version(log, event);
         }
         Ok(HistoryPage::Events(EventsPage { events: part.events, next: revision + 1, current }))
     }
@@ -248,8 +242,8 @@ impl State {
         revision: Revision,
         after: Option<&Key>,
     ) -> Result<HistoryPage, RangeError> {
-        let history = self.history.as_ref().ok_or(RangeError::NoHistory)?;
-        let (compacted, current) = (history.compacted(), self.revision);
+        let past = self.past().ok_or(RangeError::NoHistory)?;
+        let (compacted, current) = (past.history.compacted(), self.revision);
         if revision < compacted {
             return Err(RangeError::Compacted { asked: revision, compacted });
         }
@@ -259,7 +253,7 @@ impl State {
         let (mut page, mut weight) = (Vec::new(), 0);
         let rest = after.map_or_else(|| Some(range.clone()), |after| range.after(after));
         let Some(rest) = rest else { return Ok(HistoryPage::Rows(page, false)) };
-        for (key, row) in history.rows_at(&rest, revision) {
+        for (key, row) in past.rows_at(&rest, revision) {
             if weight > PAGE_BYTES {
                 return Ok(HistoryPage::Rows(page, true));
             }

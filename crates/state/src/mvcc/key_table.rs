@@ -25,15 +25,6 @@ impl KeyVersion {
     pub(crate) fn of(key: Key, row: Arc<KeyRow>) -> Arc<KeyVersion> {
         Arc::new(KeyVersion { key, revision: row.modified, row: Some(row) })
     }
-
-    /// Returns this version as an event of `revision`. A copied row may be older than the revision
-    /// that stores it.
-    pub(crate) fn at(self: Arc<Self>, revision: Revision) -> Arc<KeyVersion> {
-        if self.revision == revision {
-            return self;
-        }
-        Arc::new(KeyVersion { key: self.key.clone(), revision, row: self.row.clone() })
-    }
 }
 
 /// An entry of a [`KeyTable`].
@@ -52,6 +43,10 @@ impl Item for Arc<KeyVersion> {
     fn bytes(&self) -> usize {
         self.row.as_ref().map_or(0, |row| row.value.len())
     }
+
+    fn sort_key(&self) -> Option<&[u8]> {
+        Some(&self.key)
+    }
 }
 
 impl Keyed for Arc<KeyVersion> {
@@ -69,6 +64,10 @@ impl Keyed for Arc<KeyVersion> {
 impl Item for (Key, Tombstone) {
     fn revision(&self) -> Revision {
         self.1.revision
+    }
+
+    fn sort_key(&self) -> Option<&[u8]> {
+        Some(&self.0)
     }
 }
 
@@ -105,7 +104,7 @@ impl<T: Keyed> KeyTable<T> {
     }
 
     pub fn entry(&self, key: &[u8]) -> Option<&T> {
-        self.0.get(|entry| entry.key()[..].cmp(key))
+        self.0.get(Some(key), |entry| entry.key()[..].cmp(key))
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&T::Row> {
@@ -120,6 +119,10 @@ impl<T: Keyed> KeyTable<T> {
         self.0.iter()
     }
 
+    pub fn entries_in(&self, bounds: Bounds<'_>) -> Iter<'_, T> {
+        self.0.range(self.ranks(bounds))
+    }
+
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&Key, &T::Row)> {
         self.entries().filter_map(with_key)
     }
@@ -132,7 +135,7 @@ impl<T: Keyed> KeyTable<T> {
         &'a self,
         bounds: Bounds<'_>,
     ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a T::Row)> + use<'a, T> {
-        self.0.range(self.ranks(bounds)).filter_map(with_key)
+        self.entries_in(bounds).filter_map(with_key)
     }
 
     pub fn count(&self, bounds: Bounds<'_>) -> usize {
@@ -162,7 +165,7 @@ impl<T: Keyed> KeyTable<T> {
     }
 
     pub fn remove(&mut self, key: &[u8]) -> Option<T> {
-        self.0.remove(|entry| entry.key()[..].cmp(key))
+        self.0.remove(Some(key), |entry| entry.key()[..].cmp(key))
     }
 
     fn ranks(&self, bounds: Bounds<'_>) -> Range<usize> {
@@ -172,8 +175,8 @@ impl<T: Keyed> KeyTable<T> {
 
 /// Returns the ranks of the entries in a range, for a tree that is sorted by key first.
 pub(super) fn ranks<T: Keyed>(tree: &Tree<T>, (start, end): Bounds<'_>) -> Range<usize> {
-    let below = |key: &[u8]| tree.rank(|entry| &entry.key()[..] < key);
-    let up_to = |key: &[u8]| tree.rank(|entry| &entry.key()[..] <= key);
+    let below = |key: &[u8]| tree.rank(Some(key), |entry| &entry.key()[..] < key);
+    let up_to = |key: &[u8]| tree.rank(Some(key), |entry| &entry.key()[..] <= key);
     let start = match start {
         Bound::Included(key) => below(key),
         Bound::Excluded(key) => up_to(key),

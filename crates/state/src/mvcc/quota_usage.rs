@@ -142,8 +142,8 @@ impl History {
                 break;
             }
             for event in log.events.iter() {
-                let before = self.at(&event.key, revision - 1);
-                freed += before.map_or(0, |row| version(&event.key, Some(row)));
+                let before = log.events.replaced(&event.key);
+                freed += before.map_or(0, |before| version(&event.key, before.row.as_deref()));
                 if event.row.is_none() {
                     freed += version(&event.key, None);
                 }

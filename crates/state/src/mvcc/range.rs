@@ -254,8 +254,8 @@ impl State {
             return Ok(self.current_range(query, visit));
         }
         self.holds(query.revision)?;
-        let history = self.history.as_ref().ok_or(RangeError::NoHistory)?;
-        let mut rows = history.rows_at(&query.range, query.revision).inspect(|_| visit());
+        let past = self.past().ok_or(RangeError::NoHistory)?;
+        let mut rows = past.rows_at(&query.range, query.revision).inspect(|_| visit());
         let is_partial = query.count_only || query.limit > 0 && query.is_ascending();
         if !is_partial || !self.knows_changes_after(query.revision) {
             return Ok(query.select(rows));
@@ -263,13 +263,18 @@ impl State {
         // Clients page through a range at one revision, and each page has the count of the rest.
         let mut count = self.count_in(&query.range);
         for (key, row) in self.changes_in(&query.range, query.revision).inspect(|_| visit()) {
-            count += usize::from(history.at(key, query.revision).is_some());
+            count += usize::from(past.row_at(key, query.revision).is_some());
             count -= usize::from(row.is_some());
         }
         Ok(first_rows(query, &mut rows, count))
     }
 
     fn current_range(&self, query: &RangeQuery, visit: &dyn Fn()) -> RangeResult {
+        if query.range.end.is_empty() {
+            let entry = self.keys.entry(&query.range.key).inspect(|_| visit());
+            let row = entry.and_then(|entry| Some((entry.key.clone(), entry.row.clone()?)));
+            return query.select(row.into_iter());
+        }
         let bounds = query.range.bounds();
         let count = self.count_in(&query.range);
         let mut read = |(key, row): (&Key, &Arc<KeyRow>)| {

@@ -3,9 +3,10 @@
 //! The limit on operations doesn't bound the work, because each operation may cover all keys.
 //! Deletions aren't counted: a key that one of them has removed is gone for the next.
 
-use remora_model::limits;
+use remora_model::{KeyRange, limits};
 
 use super::key_table::KeyVersion;
+use super::past::Past;
 use super::range::{RangeQuery, SortBy};
 use crate::State;
 use crate::command::CommandRejected;
@@ -17,17 +18,23 @@ pub const SCAN_LIMIT_LEVEL: u32 = 4;
 const BYTES_PER_KEY: u64 = 1024;
 
 /// The keys that a transaction has examined, and how many it may.
-pub struct ScanBudget {
+pub struct ScanBudget<'a> {
     used: u64,
     max: u64,
+    /// As it was before the transaction, where its reads of the past are evaluated.
+    past: Option<Past<'a>>,
+    /// Ranges whose versions are missing from `used`. Counting those visits them, so it is put off
+    /// while even their upper bound, `max_uncounted`, fits.
+    uncounted: Vec<KeyRange>,
+    max_uncounted: u64,
 }
 
-impl ScanBudget {
+impl<'a> ScanBudget<'a> {
     /// Returns the budget of a transaction that starts in this state.
-    pub fn new(state: &State) -> ScanBudget {
+    pub fn new(state: &'a State) -> ScanBudget<'a> {
         let enforced = state.identity.level >= SCAN_LIMIT_LEVEL;
         let max = if enforced { allowed(state.keys.len(), state.keys_size) } else { u64::MAX };
-        ScanBudget { used: 0, max }
+        ScanBudget { used: 0, max, past: state.past(), uncounted: Vec::new(), max_uncounted: 0 }
     }
 
     /// Counts one key, of whose value `compared` bytes are compared.
@@ -37,6 +44,12 @@ impl ScanBudget {
 
     fn take_keys(&mut self, count: u64) -> Result<(), CommandRejected> {
         self.used += count;
+        if let Some(past) = self.past.filter(|_| self.used + self.max_uncounted > self.max) {
+            let versions = self.uncounted.drain(..).flat_map(|range| past.versions_in(&range));
+            let enough = self.max.saturating_sub(self.used) + 1;
+            self.used += versions.take(enough as usize).count() as u64;
+            self.max_uncounted = 0;
+        }
         if self.used > self.max { Err(CommandRejected::ScanTooLarge(self.max)) } else { Ok(()) }
     }
 
@@ -45,7 +58,7 @@ impl ScanBudget {
     pub fn take_range(&mut self, state: &State, query: &RangeQuery) -> Result<(), CommandRejected> {
         let by_value = query.sort_by == SortBy::Value && !query.count_only;
         let is_past = query.revision > 0 && query.revision != state.revision;
-        let Some(history) = state.history().filter(|_| is_past) else {
+        let Some(past) = self.past.filter(|_| is_past) else {
             if !by_value {
                 return self.take_keys(state.count_in(&query.range) as u64);
             }
@@ -53,12 +66,13 @@ impl ScanBudget {
             return rows.try_for_each(|(key, row)| self.take(key, row.value.len()));
         };
         // There may be far more versions than keys.
-        self.max = self.max.max(allowed(history.versions().len(), history.size()));
-        let mut versions = history.versions_in(&query.range);
+        self.max = self.max.max(allowed(past.history.count(), past.history.size()));
         if !by_value {
-            return self.take_keys(versions.len() as u64);
+            self.uncounted.push(query.range.clone());
+            self.max_uncounted += past.max_versions_in(&query.range) as u64;
+            return self.take_keys(0);
         }
-        versions.try_for_each(|version| {
+        past.versions_in(&query.range).try_for_each(|version| {
             let KeyVersion { key, row, .. } = &**version;
             self.take(key, row.as_ref().map_or(0, |row| row.value.len()))
         })

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use remora_access::{AclChange, EncryptedSecret, PasswordHash, UserChange};
-use remora_model::{AclId, ClusterTime, Folded, Index, LeaseId, Member, NodeId, Revision, TokenId};
+use remora_model::{AclId, Folded, Index, LeaseId, Member, NodeId, Revision, TokenId};
 
 use super::format::{SectionWriter, SnapshotError, SnapshotScope};
 use super::head::Head;
+use super::history_rows::{CurrentVersions, HistoryLoader, kept_rows};
 use super::restore_staging::{Piece, Staging};
 use crate::State;
 use crate::alarms::{Alarm, RaisedBy};
@@ -19,7 +19,6 @@ use crate::catalog::user_events::EventDef;
 use crate::import::record::ImportRecord;
 use crate::links::LinkChange;
 use crate::mvcc::history::History;
-use crate::mvcc::key_table::KeyVersion;
 use crate::mvcc::recent_revisions::RecentRevisions;
 use crate::names::{NameChange, ServiceNames};
 use crate::prepared_query::QueryRow;
@@ -81,15 +80,6 @@ const IMPORT_OWN_KEYS: u8 = 138;
 /// Both are absent below feature level 5.
 const MEMBER_TOKENS: u8 = 139;
 const TRACKED_TOKENS: u8 = 140;
-
-/// A version of a key in the history. A row that is still current is stored in the shared part
-/// only.
-#[derive(Serialize, Deserialize)]
-enum Version {
-    Deleted,
-    Current,
-    Past(Arc<KeyRow>),
-}
 
 /// Writes every row of a part of the state.
 pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
@@ -160,13 +150,6 @@ fn write_history<E, S: FnMut(&[u8]) -> Result<(), E>>(
     history: &History,
     out: &mut SectionWriter<S>,
 ) -> Result<(), E> {
-    let stored = |KeyVersion { key, revision, row }: &KeyVersion| match row {
-        None => Version::Deleted,
-        Some(_) if state.keys.entry(key).is_some_and(|current| current.revision == *revision) => {
-            Version::Current
-        }
-        Some(row) => Version::Past(row.clone()),
-    };
     out.row(HISTORY, &(history.compacted, history.compacted_before))?;
     if let Some(Staging { id, at, pieces, .. }) = &state.staging {
         for (offset, bytes) in pieces {
@@ -174,12 +157,11 @@ fn write_history<E, S: FnMut(&[u8]) -> Result<(), E>>(
             out.row(STAGED, &piece)?;
         }
     }
-    for version in history.versions().filter(|version| version.revision <= history.compacted) {
-        out.row(KEPT, &(&version.key, version.revision, stored(version)))?;
-    }
+    let currents = CurrentVersions::of(&state.keys, history);
+    kept_rows(&state.keys, history).try_for_each(|row| out.row(KEPT, &row))?;
     for (revision, log) in history.from(Revision::MIN) {
         for version in log.events.iter() {
-            out.row(PAST, &(revision, log.at, &version.key, stored(version)))?;
+            out.row(PAST, &(revision, log.at, &version.key, currents.stored(version)))?;
         }
     }
     Ok(())
@@ -196,9 +178,7 @@ pub enum RowError {
 pub struct Tables {
     state: State,
     head: Option<Head>,
-    history: Option<History>,
-    /// The revision whose events are being read.
-    past: Option<(Revision, ClusterTime, Vec<Arc<KeyVersion>>)>,
+    history: Option<HistoryLoader>,
     import: Option<ImportRecord>,
 }
 
@@ -302,7 +282,7 @@ impl Tables {
     fn take_history(&mut self, kind: u8, rows: &[u8]) -> Result<(), RowError> {
         if kind == HISTORY {
             return each(rows, |(compacted, before)| {
-                self.history = Some(History::since(compacted, before));
+                self.history = Some(HistoryLoader::new(History::since(compacted, before)));
             });
         }
         if kind == STAGED {
@@ -311,50 +291,17 @@ impl Tables {
         let Some(history) = &mut self.history else {
             return Err(RowError::Malformed("it comes before the history's header".to_owned()));
         };
-        let (keys, past) = (&self.state.keys, &mut self.past);
-        let load = |key: Key, revision, version| {
-            let current = keys.entry(&key);
-            let row = match version {
-                Version::Deleted => None,
-                Version::Past(row) => Some(row),
-                Version::Current => {
-                    let current = current.filter(|current| current.revision == revision);
-                    return current.cloned().ok_or(RowError::DanglingRow(revision));
-                }
-            };
-            let key = current.map_or(key, |current| current.key.clone());
-            Ok(Arc::new(KeyVersion { key, revision, row }))
-        };
         match kind {
-            KEPT => try_each(rows, |(key, revision, version): (Key, Revision, Version)| {
-                history.keep(load(key, revision, version)?);
-                Ok(())
-            }),
-            PAST => try_each(rows, |event: (Revision, ClusterTime, Key, Version)| {
-                let (revision, at, key, version) = event;
-                let version = load(key, revision, version)?;
-                match past {
-                    Some((open, _, versions)) if *open == revision => versions.push(version),
-                    _ => {
-                        if let Some((_, at, versions)) = past.take() {
-                            history.push(at, &versions);
-                        }
-                        *past = Some((revision, at, vec![version]));
-                    }
-                }
-                Ok(())
-            }),
+            KEPT => try_each(rows, |row| history.take_kept(&self.state.keys, row)),
+            PAST => try_each(rows, |row| history.take_event(&self.state.keys, row)),
             _ => Ok(()),
         }
     }
 
     pub fn finish(self, part: SnapshotScope) -> Result<State, SnapshotError> {
-        let Tables { mut state, head, mut history, past, import, .. } = self;
+        let Tables { mut state, head, history, import } = self;
         head.ok_or(SnapshotError::Missing("shared"))?.apply_to(&mut state);
-        if let (Some(history), Some((_, at, versions))) = (&mut history, past) {
-            history.push(at, &versions);
-        }
-        state.history = history;
+        state.history = history.map(HistoryLoader::finish);
         state.import = import.map(Arc::new);
         if part == SnapshotScope::Server && state.history.is_none() {
             return Err(SnapshotError::Missing("server"));

@@ -56,7 +56,7 @@ proptest! {
                     .map(|(key, found)| (key, key_row(found))).collect();
                 prop_assert_eq!(rows, expected);
                 for key in KEYS.map(bytes::Bytes::from_static) {
-                    let row = state.history().unwrap().at(&key, revision).map(|r| (**r).clone());
+                    let row = state.past().unwrap().row_at(&key, revision).map(|r| (**r).clone());
                     let expected = model.keys.get_at(&key, revision as u64).map(key_row);
                     prop_assert_eq!(row, expected);
                 }
@@ -67,7 +67,7 @@ proptest! {
             }).collect();
             prop_assert_eq!(&events, &model.keys.since(floor as u64), "watches see every event");
             let needed = model.keys.all_at(floor as u64).len() + events.len();
-            prop_assert_eq!(history.versions().len(), needed, "no unreachable version is kept");
+            prop_assert_eq!(history.count(), needed, "no unreachable version is kept");
         }
     }
 }

@@ -22,7 +22,10 @@ fn recount(state: &State) -> (u64, u64) {
     let weight = |key: &Bytes, value: usize| VERSION + (key.len() + value) as u64;
     let leases = state.leases().count() as u64 * LEASE;
     let keys: u64 = state.keys.iter().map(|(key, row)| weight(key, row.value.len())).sum();
-    let versions = state.history.iter().flat_map(|history| history.versions());
+    let versions = state
+        .past()
+        .into_iter()
+        .flat_map(|past| past.versions_in(&KeyRange::prefix(&Bytes::new())));
     let versions: u64 = versions
         .map(|version| weight(&version.key, version.row.as_ref().map_or(0, |row| row.value.len())))
         .sum();

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::{Item, Node, Subtree, Tree};
+use super::{Entries, Item, Subtree, Tree};
 
 /// A part of a tree that wasn't compared yet.
 enum Part<'a, T> {
@@ -14,7 +14,7 @@ enum Part<'a, T> {
 /// The parts that remain of one tree, last first.
 struct Rest<'a, T>(Vec<Part<'a, T>>);
 
-impl<'a, T> Rest<'a, T> {
+impl<'a, T: Item> Rest<'a, T> {
     fn of(tree: &'a Tree<T>) -> Rest<'a, T> {
         Rest(tree.root.iter().map(Part::Subtree).collect())
     }
@@ -22,7 +22,7 @@ impl<'a, T> Rest<'a, T> {
     /// Returns the first item of the next part, and its number of items if it is a subtree.
     fn peek(&self) -> Option<(&'a T, Option<usize>)> {
         Some(match self.0.last()? {
-            Part::Subtree(subtree) => (&subtree.first, Some(subtree.len)),
+            Part::Subtree(subtree) => (subtree.node.first(), Some(subtree.len)),
             Part::Item(item) => (*item, None),
         })
     }
@@ -31,9 +31,11 @@ impl<'a, T> Rest<'a, T> {
     fn advance(&mut self) -> Option<&'a T> {
         match self.0.pop()? {
             Part::Item(item) => return Some(item),
-            Part::Subtree(subtree) => match &*subtree.node {
-                Node::Leaf(items) => self.0.extend(items.iter().rev().map(Part::Item)),
-                Node::Branch(children) => self.0.extend(children.iter().rev().map(Part::Subtree)),
+            Part::Subtree(subtree) => match &subtree.node.entries {
+                Entries::Leaf(items) => self.0.extend(items.iter().rev().map(Part::Item)),
+                Entries::Branch { children, .. } => {
+                    self.0.extend(children.iter().rev().map(Part::Subtree))
+                }
             },
         }
         None

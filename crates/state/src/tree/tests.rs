@@ -1,5 +1,6 @@
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use proptest::prelude::*;
 
@@ -21,6 +22,25 @@ impl Item for Row {
     fn bytes(&self) -> usize {
         usize::try_from(self.1).unwrap()
     }
+
+    fn sort_key(&self) -> Option<&[u8]> {
+        hint(self.0)
+    }
+}
+
+/// Sorted keys with long and short prefixes, keys that are prefixes of others, and trailing zeros.
+static KEYS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
+    let parts: [&[u8]; 7] = [b"", b"\0", b"\0\0", b"a", b"abcdefghi", &[b'b'; 300], b"\xff"];
+    let mut keys = BTreeSet::from([Vec::new()]);
+    for _ in 0..4 {
+        keys = keys.iter().flat_map(|key| parts.map(|part| [key, part].concat())).collect();
+    }
+    keys.into_iter().step_by(2).take(400).collect()
+});
+
+/// Numbers beyond the keys share the last one, like the versions of a key.
+fn hint(number: u32) -> Option<&'static [u8]> {
+    KEYS.get(number as usize).or(KEYS.last()).map(Vec::as_slice)
 }
 
 fn put(tree: &mut Tree<Row>, row: Row) -> Option<Row> {
@@ -30,10 +50,11 @@ fn put(tree: &mut Tree<Row>, row: Row) -> Option<Row> {
 /// Checks the summaries and widths below a subtree, and returns its depth.
 fn check(subtree: &Subtree<Row>, min_width: usize) -> usize {
     let node = &subtree.node;
-    assert_eq!((&subtree.first, subtree.len), (node.first(), node.len()));
-    assert_eq!(subtree.newest, node.newest());
+    let Subtree { len, newest, bytes, .. } = Subtree::of(Node::clone(node));
+    assert_eq!((subtree.len, subtree.newest, subtree.bytes), (len, newest, bytes));
     assert!((min_width..=MAX_WIDTH).contains(&node.width()), "width {}", node.width());
-    let Node::Branch(children) = &**node else { return 1 };
+    let Entries::Branch { children, firsts } = &node.entries else { return 1 };
+    assert!(firsts.iter().eq(children.iter().map(|child| child.node.first())));
     let depths: Vec<usize> = children.iter().map(|child| check(child, MIN_WIDTH)).collect();
     assert!(depths.len() > 1 && depths.iter().all(|depth| *depth == depths[0]), "{depths:?}");
     depths[0] + 1
@@ -42,9 +63,12 @@ fn check(subtree: &Subtree<Row>, min_width: usize) -> usize {
 fn compare(tree: &Tree<Row>, model: &BTreeMap<u32, Row>, (from, to): (u32, u32), since: Revision) {
     tree.root.iter().for_each(|root| _ = check(root, 1));
     assert!(tree.iter().eq(model.values()));
-    assert_eq!(tree.get(|row| row.0.cmp(&from)), model.get(&from));
-    assert_eq!(tree.last_where(|row| row.0 < from), model.range(..from).last().map(|(_, row)| row));
-    let ranks = tree.rank(|row| row.0 < from)..tree.rank(|row| row.0 < to);
+    assert_eq!(tree.get(hint(from), |row| row.0.cmp(&from)), model.get(&from));
+    assert_eq!(
+        tree.last_where(hint(from), |row| row.0 < from),
+        model.range(..from).last().map(|(_, row)| row)
+    );
+    let ranks = tree.rank(hint(from), |row| row.0 < from)..tree.rank(None, |row| row.0 < to);
     let rows: Vec<&Row> = model.values().filter(|row| (from..to).contains(&row.0)).collect();
     assert_eq!(tree.range(ranks.clone()).count(), rows.len());
     assert_eq!(tree.range(ranks.clone()).collect::<Vec<_>>(), rows);
@@ -65,7 +89,7 @@ proptest! {
         let mut clones = Vec::new();
         for (step, (key, end, revision, kind)) in steps.iter().copied().enumerate() {
             if kind == 0 {
-                prop_assert_eq!(tree.remove(|row: &Row| row.0.cmp(&key)), model.remove(&key));
+                prop_assert_eq!(tree.remove(hint(key), |row: &Row| row.0.cmp(&key)), model.remove(&key));
             } else {
                 let row = Row(key, revision);
                 prop_assert_eq!(put(&mut tree, row), model.insert(key, row));
@@ -82,7 +106,7 @@ proptest! {
             }
         }
         for (step, (key, end, revision, _)) in steps.iter().copied().enumerate() {
-            prop_assert_eq!(tree.remove(|row| row.0.cmp(&key)), model.remove(&key));
+            prop_assert_eq!(tree.remove(hint(key), |row| row.0.cmp(&key)), model.remove(&key));
             if step % 16 == 0 {
                 compare(&tree, &model, (end, key), revision);
             }
@@ -111,4 +135,21 @@ fn the_changes_of_a_range_are_found_without_visiting_it() {
     };
     assert_eq!(tree.differences(&old, order).collect::<Vec<_>>(), [&Row(12_345, 2)]);
     assert!(comparisons.get() <= 4 * MAX_WIDTH, "{comparisons:?}");
+}
+
+#[test]
+fn a_search_by_key_compares_few_items() {
+    let keys =
+        crate::tests::state_with_keys((0..2000).map(|n| format!("/registry/pods/{n:04}"))).keys;
+    let mut tree = Tree::default();
+    keys.entries().for_each(|entry| _ = tree.insert(entry.clone(), |a, b| a.key.cmp(&b.key)));
+    let comparisons = Cell::new(0);
+    for (rank, key) in keys.keys().enumerate() {
+        let is_before = |entry: &Arc<crate::KeyVersion>| {
+            comparisons.set(comparisons.get() + 1);
+            entry.key < key
+        };
+        assert_eq!(tree.rank(Some(key), is_before), rank);
+    }
+    assert!(comparisons.get() <= 2 * keys.len(), "{comparisons:?}");
 }
