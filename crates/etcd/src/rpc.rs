@@ -24,7 +24,7 @@ use super::require_leader::LeaderRequirement;
 use request_body::{RequestMessages, check_txn};
 use services::{Handler, Messages};
 
-pub(super) use response_body::encode;
+pub(super) use response_body::{encode, encode_into};
 pub use router::{GrpcRouter, Rpc};
 pub(super) use router::{SERVICES, is_rpc};
 

@@ -3,20 +3,21 @@
 //! Only a few responses are buffered. While the client doesn't read them, no events are looked up.
 //! Each watch then continues from its own revision in the history.
 
+mod broadcast;
 mod far_start;
+mod groups;
 mod quota;
 mod watcher;
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, pending};
-use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt as _};
+use futures::future::{BoxFuture, FutureExt as _, pending};
+use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt as _, TryStreamExt as _};
 use prost::Message as _;
 use rand::RngExt as _;
 use tokio::sync::mpsc;
@@ -32,21 +33,22 @@ use remora_http::AuditEntry;
 use remora_lifecycle::Backoff;
 use remora_lifecycle::rng::Rng;
 use remora_model::{KeyRange, Revision};
-use remora_replica::Watch;
-use remora_state::{CommandRejected, EventsQuery, HistoryPage, State, Topic};
+use remora_state::{CommandRejected, EventsQuery, HistoryEvent, HistoryPage, State, Topic};
 
 use super::auth_interceptor::CallContext;
 use super::error::EtcdError;
 use super::history;
-use super::kv::{header, header_at};
+use super::kv::{header, header_at, header_now};
 use super::metrics::GaugeGuard;
-use quota::{WatchPermit, WatchQuota};
+use broadcast::Broadcast;
+use groups::{Group, GroupId, Groups};
+use quota::WatchQuota;
 use watcher::{Next, WatchRejected, Watcher};
 
 pub(super) use far_start::FarStartLog;
 pub(super) use watcher::range_of;
 
-/// Responses that are buffered between the watch and the connection.
+/// Broadcasts that are buffered between the watch and the connection.
 const RESPONSE_BUFFER: usize = 4;
 /// How often an idle watch with `progress_notify` is sent the store's revision, plus up to a tenth.
 /// If its server fails, the revision that a client knows must be younger than the last compaction,
@@ -66,8 +68,17 @@ pub(super) type Requests = BoxStream<'static, Result<WatchRequest, EtcdError>>;
 /// The agent's side of a watch stream.
 pub(super) type Answers = BoxStream<'static, Result<WatchResponse, EtcdError>>;
 
-/// Responds until the client is gone, even if it has closed its side of the stream.
+/// Like [`broadcasts`], with a response for each watch.
 pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
+    let responses = |broadcast: Broadcast| stream::iter(broadcast.into_responses().map(Ok));
+    broadcasts(ctx, requests).map_ok(responses).try_flatten().boxed()
+}
+
+/// Responds until the client is gone, even if it has closed its side of the stream.
+pub(super) fn broadcasts(
+    ctx: CallContext,
+    requests: Requests,
+) -> BoxStream<'static, Result<Broadcast, EtcdError>> {
     let (out, answers) = mpsc::channel(RESPONSE_BUFFER);
     let work = async move {
         let ending = ctx.frontend.context.shutdown.clone();
@@ -111,36 +122,25 @@ enum End {
 
 struct WatchStream {
     ctx: CallContext,
-    out: mpsc::Sender<Result<WatchResponse, EtcdError>>,
-    watchers: BTreeMap<i64, OpenWatch>,
-    /// Where the search for an unused id begins.
-    free: i64,
-    /// Number of watches created so far. Ids are reused, these numbers aren't.
-    serial: u64,
+    out: mpsc::Sender<Result<Broadcast, EtcdError>>,
+    groups: Groups,
     /// A progress request is pending. It waits for past events from a server, or until this agent
     /// has reached the revision at which a watch begins.
     progress: bool,
     /// The revision that this agent has to reach first.
     awaited_revision: Option<Revision>,
-    wakes: FuturesUnordered<BoxFuture<'static, (i64, Wake)>>,
+    wakes: FuturesUnordered<BoxFuture<'static, (GroupId, Wake)>>,
     /// The number of watches in the metrics.
     counted: GaugeGuard,
     quota: WatchQuota,
 }
 
-/// A watch, and the subscription that wakes it.
-struct OpenWatch {
-    watcher: Watcher,
-    watch: Watch,
-    _permit: WatchPermit,
-}
-
-/// Why a watch is checked again.
+/// Why a group is checked again.
 enum Wake {
-    /// Its range has changed, or the watch is gone.
-    Touched { serial: u64 },
+    /// Its range has changed, or the group is gone.
+    Touched,
     /// A server has responded to a request for past events.
-    HistoryFetched { serial: u64, answer: HistoryPage },
+    HistoryFetched(HistoryPage),
 }
 
 /// Returns once this agent has reached that revision; never if there is none.
@@ -153,11 +153,11 @@ async fn reached(cluster: &Cluster, revision: Option<Revision>) {
 }
 
 /// Requests past events until a server responds: a watch survives a time without servers.
-async fn fetch_history(cluster: Cluster, id: i64, serial: u64, query: EventsQuery) -> (i64, Wake) {
+async fn fetch_history(cluster: Cluster, id: GroupId, query: EventsQuery) -> (GroupId, Wake) {
     let mut backoff = Backoff::new(HISTORY_BACKOFF.0, HISTORY_BACKOFF.1);
     loop {
         match history::events(&cluster, &query).await {
-            Ok(answer) => return (id, Wake::HistoryFetched { serial, answer }),
+            Ok(answer) => return (id, Wake::HistoryFetched(answer)),
             Err(error) => tracing::debug!(%error, "cannot read past events for a watch"),
         }
         sleep(backoff.next_delay()).await;
@@ -165,14 +165,12 @@ async fn fetch_history(cluster: Cluster, id: i64, serial: u64, query: EventsQuer
 }
 
 impl WatchStream {
-    fn new(ctx: CallContext, out: mpsc::Sender<Result<WatchResponse, EtcdError>>) -> WatchStream {
+    fn new(ctx: CallContext, out: mpsc::Sender<Result<Broadcast, EtcdError>>) -> WatchStream {
         let counted = GaugeGuard::new(&ctx.frontend.counts.watchers, 0);
         WatchStream {
             ctx,
             out,
-            watchers: BTreeMap::new(),
-            free: 0,
-            serial: 0,
+            groups: Groups::default(),
             progress: false,
             awaited_revision: None,
             wakes: FuturesUnordered::new(),
@@ -203,30 +201,21 @@ impl WatchStream {
                 () = self.out.closed() => return Err(End::Gone),
                 // The edge resumes each watch where this leaves it, which must not be compacted.
                 () = shutdown.begun(), if self.ctx.is_from_edge => {
-                    self.watchers.values_mut().for_each(|it| it.watcher.has_sent_events = false);
+                    self.groups.iter_mut().for_each(|(_, it)| it.watcher.has_sent_events = false);
                     self.notify().await?;
                     return Err(End::Failed(EtcdError::stopped()));
                 }
             }
-            self.counted.set(self.watchers.len());
+            self.counted.set(self.groups.watch_count());
         }
     }
 
-    /// Checks a watch again. A wake-up of a cancelled watch is ignored.
-    async fn wake(&mut self, id: i64, wake: Wake) -> Result<(), End> {
-        let (Wake::Touched { serial } | Wake::HistoryFetched { serial, .. }) = &wake;
-        let open = self.watchers.get_mut(&id);
-        let Some(OpenWatch { watcher, .. }) = open.filter(|now| now.watcher.serial == *serial)
-        else {
-            return Ok(());
-        };
+    /// Checks a group again. A wake-up of one that was cancelled or merged is ignored.
+    async fn wake(&mut self, id: GroupId, wake: Wake) -> Result<(), End> {
+        let Some(Group { watcher, .. }) = self.groups.get_mut(id) else { return Ok(()) };
         match wake {
-            Wake::Touched { .. } => {
-                self.send_pending(id).await?;
-                self.wait(id);
-                Ok(())
-            }
-            Wake::HistoryFetched { answer, .. } => {
+            Wake::Touched => self.send_and_wait(id).await,
+            Wake::HistoryFetched(answer) => {
                 watcher.fetching_history = false;
                 let next = match answer {
                     HistoryPage::Events(page) => watcher.take(page),
@@ -248,15 +237,14 @@ impl WatchStream {
             Some(RequestUnion::CreateRequest(create)) => self.create(&create).await,
             Some(RequestUnion::CancelRequest(cancel)) => {
                 let id = cancel.watch_id;
-                if self.watchers.remove(&id).is_none() {
+                if !self.groups.remove_watch(id) {
                     return Ok(());
                 }
-                let canceled = WatchResponse { canceled: true, ..self.now(id) };
-                self.send(canceled).await?;
+                self.send(WatchResponse { canceled: true, ..self.now() }, &[id]).await?;
                 // The pending progress response may have waited for this watch.
                 if self.progress { self.progress().await } else { Ok(()) }
             }
-            Some(RequestUnion::ProgressRequest(_)) if self.watchers.is_empty() => Ok(()),
+            Some(RequestUnion::ProgressRequest(_)) if self.groups.watch_count() == 0 => Ok(()),
             Some(RequestUnion::ProgressRequest(_)) => self.progress().await,
             None => Ok(()),
         }
@@ -272,68 +260,52 @@ impl WatchStream {
         let range = range_of(request);
         let allowed = state.authorize(&self.ctx.requester.caller, RequiredPermission::Read(&range));
         self.ctx.audit(|entry| audit_watch(entry, &range, allowed.is_ok()));
-        self.serial += 1;
-        let serial = self.serial;
         let watcher = allowed.map_err(WatchRejected::Denied);
-        let watcher = watcher.and_then(|()| Watcher::new(serial, request, &state));
+        let watcher = watcher.and_then(|()| Watcher::new(request, &state));
         let watcher = watcher.and_then(|mut watcher| {
             let permit = self.quota.acquire(&range)?;
             if self.ctx.is_from_edge && request.filters.contains(&RESUMED) {
                 watcher.client_revision = watcher.client_revision.saturating_sub(1);
             }
             // A rejected watch uses no id.
-            watcher.id = match request.watch_id {
-                0 => self.unused_id(),
-                id if self.watchers.contains_key(&id) => return Err(WatchRejected::DuplicateId),
+            let id = match request.watch_id {
+                0 => self.groups.unused_watch_id(),
+                id if self.groups.has_watch(id) => return Err(WatchRejected::DuplicateId),
                 id => id,
             };
-            Ok((watcher, permit))
+            Ok((id, watcher, permit))
         });
-        let (watcher, permit) = match watcher {
+        let (id, watcher, permit) = match watcher {
             Ok(accepted) => accepted,
             Err(refused) => {
                 let cancel_reason = refused.reason();
-                let now = self.now(NO_WATCH);
+                let now = self.now();
                 let refused = WatchResponse { created: true, canceled: true, cancel_reason, ..now };
-                return self.send(refused).await;
+                return self.send(refused, &[NO_WATCH]).await;
             }
         };
         self.ctx.frontend.far_starts.observe(request.start_revision, state.revision());
-        let id = watcher.id;
         let header = Some(header(&self.ctx.frontend, &state));
-        let created = WatchResponse { header, created: true, ..self.now(id) };
         let watch = self.ctx.frontend.cluster.watch([watcher.topic()]);
-        self.watchers.insert(id, OpenWatch { watcher, watch, _permit: permit });
-        self.send(created).await?;
+        let group = self.groups.add(id, watcher, watch, permit);
+        self.send(WatchResponse { header, created: true, ..Default::default() }, &[id]).await?;
+        self.send_and_wait(group).await
+    }
+
+    /// Sends a group's events, and wakes it when its range has changed again, or when it is gone.
+    async fn send_and_wait(&mut self, id: GroupId) -> Result<(), End> {
         self.send_pending(id).await?;
-        self.wait(id);
+        self.groups.merge(id);
+        if let Some(Group { watch, .. }) = self.groups.get_mut(id) {
+            self.wakes.push(watch.touched().map(move |()| (id, Wake::Touched)).boxed());
+        }
         Ok(())
     }
 
-    /// Wakes the watch when its range has changed, or when it is gone.
-    fn wait(&mut self, id: i64) {
-        let Some(OpenWatch { watcher, watch, .. }) = self.watchers.get(&id) else { return };
-        let (serial, touched) = (watcher.serial, watch.touched());
-        self.wakes.push(Box::pin(async move {
-            touched.await;
-            (id, Wake::Touched { serial })
-        }));
-    }
-
-    fn unused_id(&mut self) -> i64 {
-        while self.watchers.contains_key(&self.free) {
-            self.free += 1;
-        }
-        self.free += 1;
-        self.free - 1
-    }
-
-    /// Sends a watch all events that it hasn't received yet, or has a server asked for them.
-    async fn send_pending(&mut self, id: i64) -> Result<(), End> {
+    /// Sends a group all events that it hasn't received yet, or has a server asked for them.
+    async fn send_pending(&mut self, id: GroupId) -> Result<(), End> {
         loop {
-            let Some(OpenWatch { watcher, watch, .. }) = self.watchers.get_mut(&id) else {
-                return Ok(());
-            };
+            let Some(Group { watcher, watch, .. }) = self.groups.get_mut(id) else { return Ok(()) };
             if watcher.fetching_history {
                 return Ok(());
             }
@@ -343,55 +315,39 @@ impl WatchStream {
                 Next::Nothing => return Ok(()),
                 Next::NeedsServer => {
                     watcher.fetching_history = true;
-                    let query = watcher.query();
                     let cluster = self.ctx.frontend.cluster.clone();
-                    self.wakes.push(Box::pin(fetch_history(cluster, id, watcher.serial, query)));
+                    self.wakes.push(Box::pin(fetch_history(cluster, id, watcher.query())));
                     return Ok(());
                 }
-                next => self.handle_next(id, next).await?,
+                next => {
+                    // A slow client must not keep the state in memory.
+                    drop(state);
+                    self.handle_next(id, next).await?;
+                }
             }
         }
     }
 
-    async fn handle_next(&mut self, id: i64, next: Next) -> Result<(), End> {
+    async fn handle_next(&mut self, id: GroupId, next: Next) -> Result<(), End> {
         match next {
             Next::Nothing | Next::NeedsServer => Ok(()),
             Next::More => {
                 tokio::task::yield_now().await;
                 Ok(())
             }
-            Next::Events(events, revision) => {
-                let state = self.ctx.frontend.cluster.snapshot();
-                let Some(OpenWatch { watcher, .. }) = self.watchers.get(&id) else { return Ok(()) };
-                let fragment = watcher.fragment;
-                // Permissions may be revoked while the watch is open.
-                if let Err(refused) = watcher.check_permission(&self.ctx.requester.caller, &state) {
-                    self.ctx.audit(|entry| audit_watch(entry, &watcher.query().range, false));
-                    self.watchers.remove(&id);
-                    let cancel_reason = refused.reason();
-                    let now = self.now(id);
-                    let canceled = WatchResponse { canceled: true, cancel_reason, ..now };
-                    return self.send(canceled).await;
-                }
-                let header = Some(header_at(&self.ctx.frontend, &state, revision));
-                let known = &self.ctx.frontend.events;
-                let events = events.iter().map(|past| known.of(past)).collect();
-                let response = WatchResponse { header, watch_id: id, ..WatchResponse::default() };
-                self.send_events(response, events, fragment).await
-            }
+            Next::Events(events, revision) => self.send_events(id, &events, revision).await,
             Next::Compacted(compact_revision) => {
-                self.watchers.remove(&id);
+                let watch_ids = self.groups.remove(id);
                 // The header has no revision, as in etcd.
                 let frontend = &self.ctx.frontend;
-                let header = header_at(frontend, &frontend.cluster.snapshot(), 0);
+                let header = Some(header_at(frontend, &frontend.cluster.snapshot(), 0));
                 let canceled = WatchResponse {
-                    header: Some(header),
-                    watch_id: id,
+                    header,
                     canceled: true,
                     compact_revision,
-                    ..WatchResponse::default()
+                    ..Default::default()
                 };
-                self.send(canceled).await
+                self.send(canceled, &watch_ids).await
             }
         }
     }
@@ -399,21 +355,37 @@ impl WatchStream {
     /// Sends the events in one response, or in fragments if the client can join them.
     async fn send_events(
         &mut self,
-        response: WatchResponse,
-        events: Vec<Event>,
-        fragment: bool,
+        id: GroupId,
+        events: &[HistoryEvent],
+        revision: Revision,
     ) -> Result<(), End> {
-        let most = self.ctx.frontend.config.message_limit();
-        let mut pieces = vec![events];
-        if fragment {
-            pieces = fragments(pieces.pop().unwrap_or_default(), most);
+        let (frontend, state) = (&self.ctx.frontend, self.ctx.frontend.cluster.snapshot());
+        let Some(Group { watcher, watch_ids, .. }) = self.groups.get_mut(id) else { return Ok(()) };
+        // Permissions may be revoked while the watch is open.
+        let allowed = watcher.check_permission(&self.ctx.requester.caller, &state);
+        let header = Some(header_at(frontend, &state, revision));
+        drop(state);
+        if let Err(refused) = allowed {
+            self.ctx.audit(|entry| audit_watch(entry, &watcher.query().range, false));
+            let (watch_ids, cancel_reason) = (self.groups.remove(id), refused.reason());
+            let canceled = WatchResponse { canceled: true, cancel_reason, ..self.now() };
+            return self.send(canceled, &watch_ids).await;
         }
+        let events = events.iter().map(|past| frontend.events.of(past)).collect();
+        let pieces = match watcher.fragment {
+            true => fragments(events, frontend.config.message_limit()),
+            false => vec![events],
+        };
         let last = pieces.len() - 1;
-        for (nth, events) in pieces.into_iter().enumerate() {
-            let fragment = nth < last;
-            self.send(WatchResponse { events, fragment, ..response.clone() }).await?;
-        }
-        Ok(())
+        let response = |(nth, events)| WatchResponse {
+            header,
+            events,
+            fragment: nth < last,
+            ..Default::default()
+        };
+        let responses: Vec<_> = pieces.into_iter().enumerate().map(response).collect();
+        let watch_ids: Vec<i64> = watch_ids.iter().copied().collect();
+        self.send_fragments(&responses, &watch_ids).await
     }
 
     /// Sends the store's revision once every watch of this stream has received all events up to it,
@@ -428,11 +400,12 @@ impl WatchStream {
             for id in behind {
                 self.send_pending(id).await?;
             }
-            if self.watchers.values().any(|open| open.watcher.fetching_history) {
+            if self.groups.watchers().any(|(_, watcher)| watcher.fetching_history) {
                 return Ok(());
             }
         };
-        let client_revision = self.watchers.values().map(|open| open.watcher.client_revision).max();
+        let client_revision =
+            self.groups.watchers().map(|(_, watcher)| watcher.client_revision).max();
         self.awaited_revision =
             client_revision.filter(|client_revision| *client_revision > state.revision());
         if self.awaited_revision.is_some() {
@@ -440,58 +413,66 @@ impl WatchStream {
         }
         self.progress = false;
         let header = Some(header(&self.ctx.frontend, &state));
-        self.send(WatchResponse { header, ..self.now(NO_WATCH) }).await
+        self.send(WatchResponse { header, ..Default::default() }, &[NO_WATCH]).await
     }
 
-    /// Returns the state, and the watches that haven't received all of its events.
-    fn behind(&mut self) -> (Arc<State>, Vec<i64>) {
-        // Done for all watches before the state is read. Otherwise a change in between would be
+    /// Returns the state, and the groups that haven't received all of its events.
+    fn behind(&mut self) -> (Arc<State>, Vec<GroupId>) {
+        // Done for all groups before the state is read. Otherwise a change in between would be
         // skipped.
-        for OpenWatch { watcher, watch, .. } in self.watchers.values_mut() {
+        for (_, Group { watcher, watch, .. }) in self.groups.iter_mut() {
             watcher.skip(watch.untouched());
         }
         let state = self.ctx.frontend.cluster.snapshot();
-        let behind =
-            |(id, open): (&i64, &mut OpenWatch)| open.watcher.is_behind(&state).then_some(*id);
-        let behind = self.watchers.iter_mut().filter_map(behind).collect();
+        let behind = |(id, group): (_, &mut Group)| group.watcher.is_behind(&state).then_some(id);
+        let behind = self.groups.iter_mut().filter_map(behind).collect();
         (state, behind)
     }
 
     async fn notify(&mut self) -> Result<(), End> {
-        let watchers = self.watchers.values().map(|open| &open.watcher);
-        let notified = watchers.filter(|watcher| watcher.progress_notify);
-        let ids: Vec<i64> = notified.map(|watcher| watcher.id).collect();
+        let notified = self.groups.watchers().filter(|(_, watcher)| watcher.progress_notify);
+        let ids: Vec<GroupId> = notified.map(|(id, _)| id).collect();
         for id in ids {
             let state = self.ctx.frontend.cluster.snapshot();
             self.send_pending(id).await?;
-            let Some(OpenWatch { watcher, .. }) = self.watchers.get_mut(&id) else { continue };
+            let Some(Group { watcher, watch_ids, .. }) = self.groups.get_mut(id) else { continue };
             if !std::mem::take(&mut watcher.has_sent_events) && watcher.may_send_progress(&state) {
                 let header = Some(header(&self.ctx.frontend, &state));
-                self.send(WatchResponse { header, ..self.now(id) }).await?;
+                let watch_ids: Vec<i64> = watch_ids.iter().copied().collect();
+                self.send(WatchResponse { header, ..Default::default() }, &watch_ids).await?;
             }
         }
         Ok(())
     }
 
     /// Returns a response without events, with the current revision.
-    fn now(&self, watch_id: i64) -> WatchResponse {
-        let state: Arc<State> = self.ctx.frontend.cluster.snapshot();
-        let header = Some(header(&self.ctx.frontend, &state));
-        WatchResponse { header, watch_id, ..WatchResponse::default() }
+    fn now(&self) -> WatchResponse {
+        WatchResponse { header: Some(header_now(&self.ctx.frontend)), ..Default::default() }
     }
 
-    async fn send(&mut self, answer: WatchResponse) -> Result<(), End> {
-        let place = match self.out.try_reserve() {
-            Ok(place) => place,
-            Err(TrySendError::Closed(())) => return Err(End::Gone),
-            Err(TrySendError::Full(())) => {
-                // None of the watches gets events until the client reads the responses before.
-                self.counted.set(self.watchers.len());
-                let _slow = GaugeGuard::new(&self.ctx.frontend.counts.slow, self.watchers.len());
-                self.out.reserve().await.map_err(|_| End::Gone)?
-            }
-        };
-        place.send(Ok(answer));
+    async fn send(&mut self, response: WatchResponse, watch_ids: &[i64]) -> Result<(), End> {
+        self.send_fragments(&[response], watch_ids).await
+    }
+
+    async fn send_fragments(
+        &mut self,
+        fragments: &[WatchResponse],
+        watch_ids: &[i64],
+    ) -> Result<(), End> {
+        for broadcast in Broadcast::of(fragments, watch_ids) {
+            let place = match self.out.try_reserve() {
+                Ok(place) => place,
+                Err(TrySendError::Closed(())) => return Err(End::Gone),
+                Err(TrySendError::Full(())) => {
+                    // None of the watches gets events until the client reads the responses before.
+                    let count = self.groups.watch_count();
+                    self.counted.set(count);
+                    let _slow = GaugeGuard::new(&self.ctx.frontend.counts.slow, count);
+                    self.out.reserve().await.map_err(|_| End::Gone)?
+                }
+            };
+            place.send(Ok(broadcast));
+        }
         Ok(())
     }
 }

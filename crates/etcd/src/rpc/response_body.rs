@@ -22,20 +22,32 @@ const COALESCED: usize = 32 * 1024;
 
 /// Returns a message with its prefix.
 pub(crate) fn encode(message: &impl Message) -> Result<Bytes, EtcdError> {
-    let mut bytes = with_prefix(message.encoded_len())?;
-    message.encode_raw(&mut bytes);
+    let mut bytes = Vec::new();
+    encode_into(&mut bytes, message, &[])?;
     Ok(bytes.into())
 }
 
-fn with_prefix(len: usize) -> Result<Vec<u8>, EtcdError> {
+/// Appends a message with its prefix, and with further fields that are encoded already.
+pub(crate) fn encode_into(
+    bytes: &mut Vec<u8>,
+    message: &impl Message,
+    fields: &[u8],
+) -> Result<(), EtcdError> {
+    append_prefix(bytes, message.encoded_len() + fields.len())?;
+    message.encode_raw(bytes);
+    bytes.extend_from_slice(fields);
+    Ok(())
+}
+
+fn append_prefix(bytes: &mut Vec<u8>, len: usize) -> Result<(), EtcdError> {
     let Ok(announced) = u32::try_from(len) else {
         let why = format!("grpc: message too large ({len} bytes)");
         return Err(EtcdError::new(Code::ResourceExhausted, why));
     };
-    let mut bytes = Vec::with_capacity(PREFIX + len);
+    bytes.reserve_exact(PREFIX + len);
     bytes.put_u8(0);
     bytes.put_u32(announced);
-    Ok(bytes)
+    Ok(())
 }
 
 /// Returns the response with one encoded message.

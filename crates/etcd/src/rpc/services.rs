@@ -58,7 +58,9 @@ pub(super) fn handler(call: Call) -> Handler {
         Call::LeaseTimeToLive => unary!(lease::time_to_live),
         Call::LeaseLeases => unary!(lease::leases),
         Call::LeaseKeepAlive => bidirectional!(lease::answers),
-        Call::Watch => bidirectional!(watch::answers),
+        Call::Watch => Handler::Bidirectional(|ctx, requests| {
+            watch::broadcasts(ctx, requests.decoded()).map(|it| it?.encode()).boxed()
+        }),
         Call::MemberList => unary!(members::list),
         Call::MemberAdd => unary!(members::add),
         Call::MemberRemove => unary!(members::remove),

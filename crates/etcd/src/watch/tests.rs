@@ -1,5 +1,7 @@
 //! Watches against a cluster of one: which events each gets, and when.
 
+mod groups;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -89,6 +91,15 @@ impl Client {
     fn quiet(&mut self) {
         assert!(self.answers.next().now_or_never().is_none());
     }
+}
+
+fn context_of(cluster: &Cluster) -> CallContext {
+    let requests = HttpMetrics::new(&Metrics::default());
+    let (config, counts, context) =
+        (Config::default(), EtcdMetrics::default(), TaskContext::default());
+    let forwarder = remora_forward::Forwarder::new(cluster, &context);
+    let frontend = EtcdContext::new(config, cluster.clone(), forwarder, requests, counts, context);
+    CallContext::anonymous(frontend)
 }
 
 fn put(key: &'static str, value: &'static str) -> Put {
@@ -182,7 +193,7 @@ async fn an_answer_names_no_revision_that_it_has_not_reached() {
     let client = Client::connect();
     client.put("a", "1").await;
     let request = WatchCreateRequest { key: "a".into(), ..from(2) };
-    let mut watcher = Watcher::new(1, &request, &client.cluster.snapshot()).unwrap();
+    let mut watcher = Watcher::new(&request, &client.cluster.snapshot()).unwrap();
     for key in ["b", "a", "b"] {
         client.put(key, "2").await;
     }
@@ -378,7 +389,8 @@ async fn no_periodic_progress_is_sent_below_the_start_revision() {
 async fn progress_is_never_behind_the_sent_events() {
     let mut client = Client::connect();
     for id in 0..10 {
-        client.create("a", from(0));
+        // Equal watches would take one place in the buffer.
+        client.create("a", WatchCreateRequest { range_end: format!("b{id}").into(), ..from(0) });
         client.created(id).await;
     }
     client.put("a", "2").await;
@@ -401,28 +413,24 @@ async fn progress_is_never_behind_the_sent_events() {
 #[tokio::test]
 async fn a_watch_that_is_cancelled_holds_no_progress_up() {
     let Client { cluster, .. } = Client::connect();
-    let requests = HttpMetrics::new(&Metrics::default());
-    let (config, counts, context) =
-        (Config::default(), EtcdMetrics::default(), TaskContext::default());
-    let forwarder = remora_forward::Forwarder::new(&cluster, &context);
-    let frontend = EtcdContext::new(config, cluster.clone(), forwarder, requests, counts, context);
     let (out, mut answers) = mpsc::channel(8);
-    let mut watch_stream = WatchStream::new(CallContext::anonymous(frontend), out);
+    let mut watch_stream = WatchStream::new(context_of(&cluster), out);
+    let mut next = || Some(answers.try_recv().ok()?.unwrap().into_responses().next().unwrap());
     let request = |union| WatchRequest { request_union: Some(union) };
     let create = WatchCreateRequest { key: "a".into(), ..from(0) };
     assert!(
         watch_stream.handle_request(request(RequestUnion::CreateRequest(create))).await.is_ok()
     );
-    assert!(answers.try_recv().unwrap().unwrap().created);
-    watch_stream.watchers.get_mut(&0).unwrap().watcher.fetching_history = true;
+    assert!(next().unwrap().created);
+    watch_stream.groups.iter_mut().next().unwrap().1.watcher.fetching_history = true;
     cluster.propose(Command::Put(put("a", "1"))).await.unwrap();
     let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
     assert!(watch_stream.handle_request(request(progress)).await.is_ok());
-    assert!(answers.try_recv().is_err(), "the watch has not received it yet");
+    assert!(next().is_none(), "the watch has not received it yet");
     let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 });
     assert!(watch_stream.handle_request(request(cancel)).await.is_ok());
-    assert!(answers.try_recv().unwrap().unwrap().canceled);
-    let delivered = answers.try_recv().unwrap().unwrap();
+    assert!(next().unwrap().canceled);
+    let delivered = next().unwrap();
     assert_eq!((delivered.watch_id, delivered.header.unwrap().revision), (-1, 2));
 }
 

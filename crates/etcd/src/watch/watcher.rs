@@ -14,12 +14,17 @@ use remora_state::{EventsPage, EventsQuery, HistoryEvent, RangeError, State, Top
 /// revisions, while other watches get a response for each.
 const SLOW_LAG: Revision = 64;
 
-/// One watch: its range, its options, and its position in the history.
+/// What two watches must share, beside their position, to get the same responses.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WatchKind {
+    range: KeyRange,
+    lineage: u64,
+    options: [bool; 5],
+}
+
+/// One watch, or several equal ones: the range, the options, and the position in the history.
 #[derive(Debug)]
 pub(super) struct Watcher {
-    pub id: i64,
-    /// Distinguishes it from a later watch with the same id.
-    pub serial: u64,
     /// The query for the next events, from the first revision that wasn't sent.
     query: EventsQuery,
     no_put: bool,
@@ -101,12 +106,7 @@ pub(crate) fn range_of(request: &WatchCreateRequest) -> KeyRange {
 }
 
 impl Watcher {
-    /// Creates a watch with the requested id; 0 means none.
-    pub fn new(
-        serial: u64,
-        request: &WatchCreateRequest,
-        state: &State,
-    ) -> Result<Watcher, WatchRejected> {
+    pub fn new(request: &WatchCreateRequest, state: &State) -> Result<Watcher, WatchRejected> {
         let range = range_of(request);
         if range.is_empty() {
             return Err(WatchRejected::EmptyRange);
@@ -120,8 +120,6 @@ impl Watcher {
         let filters =
             |filter: watch_create_request::FilterType| request.filters.contains(&i32::from(filter));
         Ok(Watcher {
-            id: request.watch_id,
-            serial,
             // Past events are sent in one go.
             query: EventsQuery {
                 range,
@@ -139,6 +137,28 @@ impl Watcher {
             has_sent_events: false,
             client_revision: request.start_revision,
         })
+    }
+
+    pub fn kind(&self) -> WatchKind {
+        let EventsQuery { range, prev, lineage, from: _, past: _ } = self.query.clone();
+        let options = [prev, self.no_put, self.no_delete, self.fragment, self.progress_notify];
+        WatchKind { range, lineage, options }
+    }
+
+    /// Returns whether this and another watch of its kind are up to date at the same position.
+    pub fn is_level_with(&self, other: &Watcher) -> bool {
+        let position = |watcher: &Watcher| {
+            let awaits_start = watcher.client_revision >= watcher.query.from;
+            (watcher.synced && !watcher.fetching_history)
+                .then_some((watcher.query.from, awaits_start))
+        };
+        position(self).is_some() && position(self) == position(other)
+    }
+
+    /// Takes over a watch that is level with this one.
+    pub fn absorb(&mut self, other: &Watcher) {
+        self.has_sent_events &= other.has_sent_events;
+        self.client_revision = self.client_revision.max(other.client_revision);
     }
 
     /// Returns an error if the caller may not read its keys.
