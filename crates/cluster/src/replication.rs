@@ -7,6 +7,7 @@ pub mod downstream;
 pub mod fuzzing;
 mod heartbeat_interval;
 pub mod messages;
+mod pace;
 pub mod propagation;
 mod sender;
 mod snapshot_cache;

@@ -1,14 +1,14 @@
 //! A bounded ring of recent changes, and how far each receiver has been sent them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use remora_model::{Applied, limits};
+use remora_model::{Applied, NodeId, limits};
 use remora_state::Changes;
 
 /// Changes of one log entry, encoded at most once for all receivers.
@@ -64,14 +64,42 @@ struct Ring {
     weight: usize,
 }
 
+/// An agent, if it has a certificate, and a sequence number. The agent's old stream may still be
+/// open when it reconnects.
+type ReceiverId = (Option<NodeId>, u64);
+
+/// Log indexes of one receiver.
+#[derive(Debug)]
+struct Progress {
+    sent: AtomicU64,
+    awaited: watch::Sender<u64>,
+}
+
 /// The position up to which one receiver has been sent the changes. Dropping it removes the
 /// receiver.
 #[derive(Debug)]
-pub struct SentPosition(Arc<AtomicU64>);
+pub struct SentPosition<'a> {
+    feed: &'a Feed,
+    id: ReceiverId,
+    progress: Arc<Progress>,
+}
 
-impl SentPosition {
+impl SentPosition<'_> {
     pub fn set(&self, position: Applied) {
-        self.0.store(position.index, Ordering::Release);
+        self.progress.sent.store(position.index, Ordering::Release);
+    }
+
+    /// Returns once the receiver waits for an entry that it has not been sent.
+    pub async fn is_awaited(&self) {
+        let sent = self.progress.sent.load(Ordering::Acquire);
+        // The sender lives as long as `self`.
+        _ = self.progress.awaited.subscribe().wait_for(|awaited| *awaited > sent).await;
+    }
+}
+
+impl Drop for SentPosition<'_> {
+    fn drop(&mut self) {
+        self.feed.receivers.lock().remove(&self.id);
     }
 }
 
@@ -80,7 +108,8 @@ impl SentPosition {
 pub struct Feed {
     ring: Mutex<Ring>,
     tick: watch::Sender<Applied>,
-    receivers: Mutex<Vec<Weak<AtomicU64>>>,
+    receivers: Mutex<BTreeMap<ReceiverId, Arc<Progress>>>,
+    next_receiver: AtomicU64,
 }
 
 impl Feed {
@@ -118,19 +147,24 @@ impl Feed {
     }
 
     /// Adds a receiver that has the changes up to `position`.
-    pub fn add_receiver(&self, position: Applied) -> SentPosition {
-        let sent = Arc::new(AtomicU64::new(position.index));
-        let mut receivers = self.receivers.lock();
-        receivers.retain(|receiver| receiver.strong_count() > 0);
-        receivers.push(Arc::downgrade(&sent));
-        SentPosition(sent)
+    pub fn add_receiver(&self, agent: Option<NodeId>, position: Applied) -> SentPosition<'_> {
+        let id = (agent, self.next_receiver.fetch_add(1, Ordering::Relaxed));
+        let (sent, awaited) = (AtomicU64::new(position.index), watch::Sender::new(0));
+        let progress = Arc::new(Progress { sent, awaited });
+        self.receivers.lock().insert(id, progress.clone());
+        SentPosition { feed: self, id, progress }
+    }
+
+    /// Records that an agent waits for the entry at `index`.
+    pub fn set_awaited(&self, agent: Option<NodeId>, index: u64) {
+        for (_, progress) in self.receivers.lock().range((agent, 0)..=(agent, u64::MAX)) {
+            progress.awaited.send_modify(|awaited| *awaited = index.max(*awaited));
+        }
     }
 
     /// Returns whether every receiver has been sent the entry at `index`.
     pub fn is_sent(&self, index: u64) -> bool {
-        let receivers = self.receivers.lock();
-        let mut positions = receivers.iter().filter_map(Weak::upgrade);
-        positions.all(|sent| sent.load(Ordering::Acquire) >= index)
+        self.receivers.lock().values().all(|it| it.sent.load(Ordering::Acquire) >= index)
     }
 
     /// Returns a channel that changes with every publish.

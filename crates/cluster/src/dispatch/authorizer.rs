@@ -108,7 +108,7 @@ impl RequestAuthorizer {
                 sent.map(|sent| Ok(messages::encode(&PeerResponse::Replicated(sent)))).boxed()
             }
             PeerRequest::CompareToken(token) => self.compare_token(caller, token),
-            request => self.peer_service.answer(request),
+            request => self.peer_service.answer(caller.peer.map(|peer| peer.id), request),
         }
     }
 
@@ -173,7 +173,7 @@ impl RequestAuthorizer {
             other.cluster = 0;
             other.id = NodeId(0);
         }
-        let answer = self.peer_service.answer(PeerRequest::Hello(other));
+        let answer = self.peer_service.answer(None, PeerRequest::Hello(other));
         if caller.peer.is_some() || self.peer_service.shares_server_addresses() {
             return answer;
         }

@@ -24,7 +24,7 @@ use crate::membership::credentials::AgentCredentials;
 use crate::peer::export::ScanLimiter;
 use crate::peer::in_flight::WritesInFlight;
 use crate::peer::messages::join::BootstrapCandidate;
-use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse};
+use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse, ReadIndex};
 use crate::replication::downstream::{UpstreamState, replication_service};
 use crate::server::{Server, leader_probe};
 
@@ -48,6 +48,13 @@ pub enum MemberRole {
 }
 
 impl MemberRole {
+    fn replica(&self) -> &Replica {
+        match self {
+            MemberRole::Server(server) => &server.replica,
+            MemberRole::Relay(relay) => &relay.edge.replica,
+        }
+    }
+
     async fn answer(&self, request: PeerRequest) -> PeerResponse {
         match self {
             MemberRole::Server(server) => server.answer(request).await,
@@ -143,7 +150,7 @@ impl PeerService {
     }
 
     /// Answers a request that has been authorized.
-    pub fn answer(&self, request: PeerRequest) -> Answer {
+    pub fn answer(&self, caller: Option<NodeId>, request: PeerRequest) -> Answer {
         let is_write = matches!(request, PeerRequest::Propose { .. } | PeerRequest::JwtLogin(_));
         let write = is_write.then(|| self.writes.begin()).flatten();
         match (self.member_role(), request) {
@@ -153,6 +160,11 @@ impl PeerService {
             (Some(member_role), request) => async move {
                 let response = member_role.answer(request).await;
                 drop(write);
+                if let PeerResponse::Proposed { index, .. }
+                | PeerResponse::ReadIndex(ReadIndex { index, .. }) = response
+                {
+                    member_role.replica().feed().set_awaited(caller, index);
+                }
                 Ok(messages::encode(&response))
             }
             .boxed(),

@@ -87,11 +87,15 @@ impl<'a> Downstream<'a> {
         Downstream { source, stream, heartbeat_timer }
     }
 
+    /// Returns the number of all streams of this agent.
+    pub fn receivers(&self) -> u32 {
+        u32::try_from(self.source.followers.get()).unwrap_or_default()
+    }
+
     /// Adapts the interval of heartbeats to the number of receivers. Returns the frame that
     /// announces the interval if it has changed.
     pub fn adapt_interval(&mut self) -> Option<ReplicationFrame> {
-        let receivers = u32::try_from(self.source.followers.get()).unwrap_or_default();
-        let interval = heartbeat_interval::for_receivers(receivers);
+        let interval = heartbeat_interval::for_receivers(self.receivers());
         if interval == self.heartbeat_timer.period() {
             return None;
         }
@@ -131,9 +135,7 @@ impl<'a> Downstream<'a> {
         drop(state);
         match with_view {
             Some(receiver) => ViewSender::new(self, receiver).run().await,
-            None => {
-                ReplicationSender::new(self, receiver, lineage).run(applied, request.anew).await
-            }
+            None => ReplicationSender::new(self, receiver, lineage).run(applied, request).await,
         }
     }
 

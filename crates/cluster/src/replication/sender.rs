@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use remora_model::{Applied, NodeId};
 use remora_replica::{Fetch, Published};
 
 use super::downstream::{Downstream, Source, policies_changed};
-use super::messages::{ReplicationFrame, before_changes};
+use super::messages::{ReplicationFrame, ReplicationRequest, before_changes};
+use super::pace::Pace;
 use super::snapshot_cache::SharedSnapshot;
 
 /// Maximum number of entries taken from the feed at once.
@@ -38,16 +39,22 @@ impl<'a> ReplicationSender<'a> {
         ReplicationSender { downstream, receiver, lineage, held_snapshot: None }
     }
 
-    /// Sends what follows the receiver's position. With `anew`, begins with a snapshot.
-    pub async fn run(mut self, mut position: Applied, anew: bool) -> io::Result<()> {
+    /// Sends what follows the receiver's position.
+    pub async fn run(
+        mut self,
+        mut position: Applied,
+        request: ReplicationRequest,
+    ) -> io::Result<()> {
         let replica = &self.downstream.source.replica;
         // Subscribe before anything is read, so that no change is missed.
         let (mut tick, mut agreed) = (replica.feed().tick(), replica.agreed());
-        if anew || position == Applied::default() {
+        if request.anew || position == Applied::default() {
             position = self.push_snapshot(position).await?;
         }
-        let sent = replica.feed().add_receiver(position);
+        let sent = replica.feed().add_receiver(self.receiver, position);
+        let mut pace = Pace::new(Instant::now());
         loop {
+            let mut pause = Duration::ZERO;
             sent.set(position);
             let end = *tick.borrow_and_update();
             if replica.snapshot().identity().lineage != self.lineage {
@@ -60,14 +67,28 @@ impl<'a> ReplicationSender<'a> {
                 position = match replica.feed().after(position, MAX_ENTRIES) {
                     Fetch::Snapshot => self.push_snapshot(position).await?,
                     Fetch::Tail(tail) if tail.is_empty() => position,
-                    Fetch::Tail(tail) => self.push_tail(&tail).await?,
+                    Fetch::Tail(tail) => {
+                        // The edges behind a relay are paced there. A full frame gains nothing by
+                        // waiting, and large entries soon leave the feed.
+                        if !request.relay && is_small(&tail) {
+                            pause = pace.after_frame(Instant::now(), self.downstream.receivers());
+                        }
+                        self.push_tail(&tail).await?
+                    }
                 };
+                sent.set(position);
                 if position < end {
                     continue;
                 }
             }
+            let next_change = async {
+                if !pause.is_zero() {
+                    _ = timeout(pause, sent.is_awaited()).await;
+                }
+                tick.changed().await
+            };
             tokio::select! {
-                changed = tick.changed() => if changed.is_err() {
+                changed = next_change => if changed.is_err() {
                     return Ok(());
                 },
                 // An error means that the agent is stopping. Its last checksum is not needed.
@@ -150,6 +171,10 @@ impl<'a> ReplicationSender<'a> {
     }
 }
 
+fn is_small(tail: &[Arc<Published>]) -> bool {
+    tail.iter().map(|entry| entry.encoded().len()).sum::<usize>() < MAX_COPIED_BYTES
+}
+
 /// Returns how many of the next entries go into one frame: those that are small enough to be copied
 /// together, or one.
 fn fitting(tail: &[Arc<Published>]) -> usize {
@@ -174,7 +199,7 @@ mod tests {
     use super::*;
     use crate::Cluster;
     use crate::replication::downstream::{UpstreamState, replication_service};
-    use crate::replication::messages::{ReplicationRequest, UpstreamStatus};
+    use crate::replication::messages::UpstreamStatus;
     use crate::replication::tests::read_frame;
 
     fn put(value: Vec<u8>) -> Command {
@@ -192,22 +217,56 @@ mod tests {
         }
     }
 
+    /// Opens a stream, as the last of `receivers`.
+    fn connect(cluster: &Cluster, receivers: i64, relay: bool) -> DuplexStream {
+        let upstream_state =
+            || Some(UpstreamState { status: UpstreamStatus::default(), closed: None });
+        let others = Gauge::default();
+        others.set(receivers - 1);
+        let serve = replication_service(cluster.replica.clone(), others, upstream_state);
+        let (stream, theirs) = duplex(1 << 10);
+        let applied = Applied::default();
+        let request = ReplicationRequest { cluster: 0, lineage: 0, applied, anew: false, relay };
+        let ask = postcard::to_stdvec(&request).unwrap().into();
+        let caller = PeerCaller { peer: None, addr: ([127, 0, 0, 1], 1).into(), binding: [0; 32] };
+        tokio::spawn(serve(caller, ask, StreamSender::over(Box::new(theirs))));
+        stream
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frames_are_paced_under_load_unless_the_receiver_waits_or_is_a_relay() {
+        for (relay, is_awaited, length, is_paced) in [
+            (false, false, 1, true),
+            (false, true, 1, false),
+            (true, false, 1, false),
+            (false, false, MAX_COPIED_BYTES, false),
+        ] {
+            let cluster = Cluster::solo(NodeName::new("n1").unwrap());
+            let mut stream = connect(&cluster, 200, relay);
+            while !matches!(next(&mut stream).await, ReplicationFrame::Chunk(_)) {}
+            let mut delays = Vec::new();
+            for byte in 0..10 {
+                let start = Instant::now();
+                cluster.overtake(put(vec![byte; length]));
+                if is_awaited {
+                    let index = cluster.replica.snapshot().applied().index;
+                    cluster.replica.feed().set_awaited(None, index);
+                }
+                assert!(matches!(next(&mut stream).await, ReplicationFrame::Changes(_)));
+                delays.push(start.elapsed().as_millis());
+            }
+            assert_eq!(delays[..4], [0; 4]);
+            assert_eq!(delays.iter().max(), Some(if is_paced { &50 } else { &0 }), "{delays:?}");
+        }
+    }
+
     #[tokio::test]
     async fn one_snapshot_is_enough_however_much_is_written_while_it_is_sent() {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         // More than the connection buffers before the receiver reads.
         cluster.overtake(put(vec![1; 1 << 20]));
         let mut at = cluster.replica.snapshot().applied().index;
-        let upstream_state =
-            || Some(UpstreamState { status: UpstreamStatus::default(), closed: None });
-        let serve = replication_service(cluster.replica.clone(), Gauge::default(), upstream_state);
-        let (mut stream, theirs) = duplex(1 << 10);
-        let applied = Applied::default();
-        let request =
-            ReplicationRequest { cluster: 0, lineage: 0, applied, anew: false, relay: false };
-        let ask = postcard::to_stdvec(&request).unwrap().into();
-        let caller = PeerCaller { peer: None, addr: ([127, 0, 0, 1], 1).into(), binding: [0; 32] };
-        tokio::spawn(serve(caller, ask, StreamSender::over(Box::new(theirs))));
+        let mut stream = connect(&cluster, 1, false);
         assert!(matches!(next(&mut stream).await, ReplicationFrame::Snapshot(_)));
         for number in 0..limits::RING_ENTRIES + 1000 {
             cluster.overtake(put(vec![2]));

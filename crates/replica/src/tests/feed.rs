@@ -127,7 +127,7 @@ fn an_entry_is_sent_once_every_receiver_has_it() {
     let (_, replica) = bootstrapped();
     let feed = replica.feed();
     assert!(feed.is_sent(9), "there is no receiver");
-    let (near, far) = (feed.add_receiver(at(9)), feed.add_receiver(at(3)));
+    let (near, far) = (feed.add_receiver(None, at(9)), feed.add_receiver(None, at(3)));
     assert!(feed.is_sent(3) && !feed.is_sent(9));
     far.set(at(9));
     assert!(feed.is_sent(9) && !feed.is_sent(10));
