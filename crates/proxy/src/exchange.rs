@@ -315,8 +315,8 @@ impl<'x, C: Client> Exchange<'x, C> {
             let is_grpc = this.request.client.is_grpc;
             let next_frame = |cx: &mut Context<'_>| {
                 let frame = ready!(attempt.instance.poll_frame(cx));
-                if is_grpc && let Ok(Frame::Trailers(lines)) = &frame {
-                    grpc_status = grpc::status(lines);
+                if is_grpc && let Ok(Frame::Trailers(fields)) = &frame {
+                    grpc_status = grpc::status(fields);
                 }
                 Poll::Ready(frame)
             };

@@ -41,7 +41,7 @@ pub fn forward_request(input: &[u8]) -> Option<ForwardedHead> {
     // A listener for every service runs this parser first.
     _ = head::destination(input, &hop(None));
     let (consumed, request) = parse_request(input)?;
-    Some(ForwardedHead { consumed, body: body_end(&request.body), head: request.head })
+    Some(ForwardedHead { consumed, body: body_end(&request.body), head: request.head.into_text() })
 }
 
 /// Parses the head of the response to a request; none if either is incomplete or rejected.
@@ -55,7 +55,7 @@ pub fn forward_response(request: &[u8], input: &[u8]) -> Option<ForwardedHead> {
         Framing::Chunked => BodyEnd::LastChunk,
         Framing::UntilClose => BodyEnd::Close,
     };
-    Some(ForwardedHead { consumed, body, head: response.head })
+    Some(ForwardedHead { consumed, body, head: response.head.into_text() })
 }
 
 /// Parses a chunked body that arrives in these pieces; none if it is rejected.

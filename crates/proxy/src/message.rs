@@ -1,5 +1,5 @@
 //! The parts of an HTTP message in any version, and the interface of the two ends that exchange
-//! them. Heads and trailers are kept in the syntax of HTTP/1.1.
+//! them.
 
 pub(crate) mod body;
 pub(crate) mod failure;
@@ -14,7 +14,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use h2::Reason;
 
-use head::Response;
+use head::{Head, Response};
 
 /// A piece of a body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,8 +22,8 @@ pub(crate) enum Frame {
     Data(Bytes),
     /// The data that ends the message. It may be empty.
     Last(Bytes),
-    /// The lines of the trailer fields, which end the message.
-    Trailers(Bytes),
+    /// The trailer fields, which end the message.
+    Trailers(Head),
 }
 
 impl Frame {
@@ -32,8 +32,10 @@ impl Frame {
     }
 
     pub(crate) fn size(&self) -> usize {
-        let (Frame::Data(bytes) | Frame::Last(bytes) | Frame::Trailers(bytes)) = self;
-        bytes.len()
+        match self {
+            Frame::Data(bytes) | Frame::Last(bytes) => bytes.len(),
+            Frame::Trailers(fields) => fields.size(),
+        }
     }
 }
 

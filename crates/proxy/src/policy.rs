@@ -195,12 +195,12 @@ impl RetryOn {
         if matches!(request.body, Body::Length(length) if length > self.max_body as u64) {
             return false;
         }
-        let word = |nth| request.head.split(|byte| *byte == b' ').nth(nth).unwrap_or_default();
+        let (method, target) = request.head.method_and_target();
         if !request.client.is_grpc {
-            return self.methods.iter().any(|method| method.as_bytes() == word(0));
+            return self.methods.iter().any(|listed| listed.as_bytes() == method);
         }
         self.grpc_paths.iter().any(|path| {
-            word(1)
+            target
                 .strip_prefix(path.as_bytes())
                 .is_some_and(|rest| rest.is_empty() || path.ends_with('/'))
         })

@@ -20,7 +20,7 @@ use crate::exchange::transfer::Transfer;
 use crate::exchange::tunnel::Tunnel;
 use crate::exchange::{Attempt, Exchange, Stop};
 use crate::message::failure::Failure;
-use crate::message::head::{self, Hop, Recipient, Request, Response, Version};
+use crate::message::head::{Head, Hop, Recipient, Request, Response, Version};
 use crate::message::repeatable::Repeatable;
 use crate::message::{Break, Client, Frame, grpc};
 use crate::policy::Outcome;
@@ -245,9 +245,9 @@ async fn abort<C: Client>(
     // A lost connection is UNAVAILABLE, on which clients reconnect. A reset would be INTERNAL.
     report.grpc_status(grpc::name(grpc::UNAVAILABLE));
     let text = format!("remora: service {service}: the call to {instance} has ended: {reason}");
-    let mut lines = Vec::new();
+    let mut trailers = Head::Text(Vec::new());
     for (name, value) in grpc::status_fields(grpc::UNAVAILABLE, &text) {
-        head::write(&mut lines, name, value.as_bytes());
+        trailers.push(name, value.as_bytes());
     }
-    send_last(exchange.upstream, Some(Frame::Trailers(lines.into())), exchange.client).await
+    send_last(exchange.upstream, Some(Frame::Trailers(trailers)), exchange.client).await
 }

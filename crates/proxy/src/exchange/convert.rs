@@ -1,7 +1,7 @@
-//! Translates heads and trailers between HTTP/2 and the syntax of HTTP/1.1 (RFC 9113, section 8).
+//! Applies the header rules to the messages of HTTP/2, and builds those to send (RFC 9113, section 8).
 
 use bytes::Bytes;
-use http::header::{CONNECTION, CONTENT_TYPE, COOKIE, HOST, TRANSFER_ENCODING, UPGRADE};
+use http::header::{CONTENT_TYPE, COOKIE, HOST};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, request, response};
 use httparse::Header;
@@ -10,10 +10,14 @@ use remora_http::is_placeholder_authority;
 
 use crate::message::failure::Failure;
 use crate::message::head::{
-    self, Hop, Recipient, Request, RequestLine, Response, ResponseContext, StatusLine, Version,
+    self, Head, Hop, Received, Recipient, Request, RequestLine, Response, ResponseContext,
+    StatusLine, Version,
 };
 use crate::message::{Break, grpc};
 use crate::upstream::Upstream;
+
+/// Room for the fields that the proxy adds to a request.
+const ADDED_FIELDS: usize = 6;
 
 pub(crate) fn host(head: &request::Parts) -> Option<&[u8]> {
     // `Host` has no user information (RFC 9110, section 7.2).
@@ -43,18 +47,23 @@ pub(crate) fn from_request(
     let cookies: Vec<&[u8]> =
         head.headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
     let cookie = cookies.join(&b"; "[..]);
-    let mut fields = Vec::with_capacity(head.headers.len() + 1);
-    fields.extend(host(head).map(|value| Header { name: "host", value }));
-    fields.extend(borrow(&head.headers).filter(|one| !matches!(one.name, "host" | "cookie")));
-    if !cookies.is_empty() {
-        fields.push(Header { name: "cookie", value: &cookie });
-    }
+    let host = host(head).map(|value| (Header { name: "host", value }, None));
+    let cookie = (!cookies.is_empty()).then_some((Header { name: "cookie", value: &cookie }, None));
+    let others = head.headers.iter().filter(|(name, _)| !matches!(**name, HOST | COOKIE));
+    let capacity = head.headers.len() + ADDED_FIELDS;
+    let mut both = (Vec::with_capacity(capacity), Vec::with_capacity(capacity));
+    both.extend(host.into_iter().chain(others.map(borrow)).chain(cookie));
+    let target = head.uri.path_and_query();
     let line = RequestLine {
         method: head.method.as_str().as_bytes(),
-        target: head.uri.path_and_query().map_or("/", PathAndQuery::as_str).as_bytes(),
+        target: target.map_or("/", PathAndQuery::as_str).as_bytes(),
         version: Version::Http2,
     };
-    line.forward(&fields, has_frames, hop)
+    // The rules rewrite any other target.
+    let start = target.filter(|_| line.target.starts_with(b"/")).map(|target| {
+        Head::http2(Some((head.method.clone(), target.clone())), HeaderMap::with_capacity(capacity))
+    });
+    line.forward(Received { fields: &both.0, originals: &both.1, has_frames }, start, hop)
 }
 
 pub(crate) fn from_response(
@@ -62,29 +71,27 @@ pub(crate) fn from_response(
     has_frames: bool,
     context: ResponseContext<'_>,
 ) -> Result<Response, Break> {
-    let reason = head.status.canonical_reason().unwrap_or_default();
-    let text = [head.status.as_str(), reason].join(" ");
-    let line =
-        StatusLine { status: head.status.as_u16(), text: text.as_bytes(), version: Version::Http2 };
-    line.forward(&borrow(&head.headers).collect::<Vec<_>>(), has_frames, context)
+    let (fields, originals): (Vec<_>, Vec<_>) = head.headers.iter().map(borrow).unzip();
+    let line = StatusLine { status: head.status.as_u16(), text: None, version: Version::Http2 };
+    line.forward(Received { fields: &fields, originals: &originals, has_frames }, context)
 }
 
-pub(crate) fn from_trailers(trailers: &HeaderMap) -> Result<Bytes, Break> {
-    let mut block = Vec::with_capacity(64);
-    borrow(trailers).for_each(|one| head::write(&mut block, one.name, one.value));
-    block.extend_from_slice(b"\r\n");
-    let lines = head::end_to_end_trailers(&block);
-    lines.map(Bytes::from).ok_or(Break::Malformed("its trailers are malformed"))
+pub(crate) fn from_trailers(mut trailers: HeaderMap) -> Head {
+    let dropped = trailers.keys().filter(|name| !head::is_end_to_end_trailer(name.as_str()));
+    for name in dropped.cloned().collect::<Vec<_>>() {
+        trailers.remove(name);
+    }
+    Head::http2(None, trailers)
 }
 
-fn borrow(headers: &HeaderMap) -> impl Iterator<Item = Header<'_>> {
-    headers.iter().map(|(name, value)| Header { name: name.as_str(), value: value.as_bytes() })
+fn borrow<'h>(field: (&'h HeaderName, &'h HeaderValue)) -> (Header<'h>, head::Original<'h>) {
+    (Header { name: field.0.as_str(), value: field.1.as_bytes() }, Some(field))
 }
 
 /// Returns the request for an instance. Its target includes scheme and host, and some servers
 /// reject a scheme that does not match the connection.
 pub(crate) fn to_request(
-    head: &[u8],
+    head: &Head,
     request: &Request,
     upstream: &Upstream,
 ) -> Result<http::Request<()>, Failure> {
@@ -94,12 +101,14 @@ pub(crate) fn to_request(
         ));
     }
     let convert = || {
-        let head = Bytes::copy_from_slice(head);
-        let (line, begin) = head::first_line(&head)?;
-        let mut words = line.split(|byte| *byte == b' ');
-        let method = Method::from_bytes(words.next()?).ok()?;
-        let path = path_and_query(head.slice_ref(words.next()?))?;
-        let mut headers = to_headers(&head.slice(begin..))?;
+        let (method, path) = match head {
+            Head::Http2(head) => head.line.clone()?,
+            Head::Text(_) => {
+                let (method, target) = head.method_and_target();
+                (Method::from_bytes(method).ok()?, path_and_query(Bytes::copy_from_slice(target))?)
+            }
+        };
+        let mut headers = head.clone().into_map(true)?;
         let host = headers.remove(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
         let host = host.or_else(|| upstream.config.service.parse().ok())?;
         let scheme = if upstream.connector.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
@@ -127,23 +136,37 @@ fn path_and_query(target: Bytes) -> Option<PathAndQuery> {
 }
 
 pub(crate) fn to_response(response: Response) -> Option<http::Response<()>> {
-    let head = Bytes::from(response.head);
-    let (_, begin) = head::first_line(&head)?;
     let mut converted = http::Response::new(());
     *converted.status_mut() = StatusCode::from_u16(response.status).ok()?;
-    *converted.headers_mut() = to_headers(&head.slice(begin..))?;
+    *converted.headers_mut() = response.head.into_map(true)?;
     Some(converted)
 }
 
-/// Converts field lines, except for those about an HTTP/1 connection. The values share the block.
-pub(crate) fn to_headers(block: &Bytes) -> Option<HeaderMap> {
-    let mut headers = HeaderMap::with_capacity(12);
-    for (name, value) in head::lines(block) {
-        let name = HeaderName::from_bytes(name).ok()?;
-        if !matches!(name, CONNECTION | TRANSFER_ENCODING | UPGRADE) {
-            let value = HeaderValue::from_maybe_shared(block.slice_ref(value)).ok()?;
-            headers.try_append(name, value).ok()?;
-        }
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn between_two_peers_of_http2_values_are_shared_instead_of_written_and_parsed() {
+        let (client, client_text) = (Ipv4Addr::LOCALHOST.into(), "127.0.0.1".into());
+        let hop =
+            Hop { client, client_text, service: "web", via: "v", is_secure: false, hash_on: None };
+        let mut value = HeaderValue::from_static("secret");
+        value.set_sensitive(true);
+        let is_shared = |head: Head, has_line| {
+            let sent = &head.into_map(has_line).unwrap()["x-token"];
+            sent.is_sensitive() && sent.as_bytes().as_ptr() == value.as_bytes().as_ptr()
+        };
+        let received = http::Request::post("http://web/a").header("x-token", &value).body(());
+        let request = from_request(&received.unwrap().into_parts().0, true, &hop).unwrap();
+        assert!(is_shared(request.head.edited(|head| head.push("a", b"b"), |_| true), true));
+        let (head, ()) =
+            http::Response::builder().header("x-token", &value).body(()).unwrap().into_parts();
+        let context =
+            ResponseContext { request: &request, via: "v", is_read: true, awaits_continue: false };
+        assert!(is_shared(from_response(&head, true, context).unwrap().head, true));
+        assert!(is_shared(from_trailers(head.headers), false));
     }
-    Some(headers)
 }

@@ -5,7 +5,7 @@ use std::task::{Context, Poll, ready};
 use super::http1::Http1Peer;
 use super::http2::Http2Peer;
 use crate::message::body::{Body, Framing};
-use crate::message::head::{self, Request, Response, ResponseContext};
+use crate::message::head::{self, Head, Request, Response, ResponseContext};
 use crate::message::{Break, Frame, Peer};
 use crate::transport::socket::{HeadError, Socket};
 use crate::transport::stream::Stream;
@@ -18,9 +18,9 @@ pub(crate) enum EndpointPeer {
 
 impl EndpointPeer {
     /// Queues the head of the request on an HTTP/1 connection.
-    pub(crate) fn http1(stream: Stream, head: &[u8], request: &Request) -> EndpointPeer {
+    pub(crate) fn http1(stream: Stream, head: &Head, request: &Request) -> EndpointPeer {
         let mut peer = Http1Peer::new(Socket::new(stream));
-        peer.socket.queue(head);
+        peer.socket.queue(&head.text());
         peer.outgoing = match request.body {
             Body::Length(length) => Framing::Length(length),
             Body::Chunked(_) | Body::UntilClose => Framing::Chunked,

@@ -40,9 +40,10 @@ impl Http1Peer {
             Frame::Data(data) if data.is_empty() => return,
             Frame::Data(data) => (data, b"\r\n"),
             Frame::Last(data) if !data.is_empty() => (data, b"\r\n0\r\n\r\n"),
-            Frame::Last(lines) | Frame::Trailers(lines) => {
+            Frame::Last(_) => return self.socket.queue(b"0\r\n\r\n"),
+            Frame::Trailers(fields) => {
                 self.socket.queue(b"0\r\n");
-                return self.socket.queue_data(lines, b"\r\n");
+                return self.socket.queue_data(fields.into_text().into(), b"\r\n");
             }
         };
         self.socket.queue(format!("{:x}\r\n", data.len()).as_bytes());
@@ -130,7 +131,7 @@ impl Client for Http1Peer {
             self.outgoing = response.framing;
             self.keep_alive = response.keep_alive;
         }
-        self.socket.queue_owned(response.head);
+        self.socket.queue_owned(response.head.into_text());
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use remora_model::limits;
 
 use super::Frame;
-use super::head::end_to_end_trailers;
+use super::head::{Head, end_to_end_trailers};
 
 /// Chunks below this size are copied, in bytes.
 const SMALL_CHUNK: usize = 4096;
@@ -101,8 +101,10 @@ impl Chunk {
                     let Some(end) = find_trailers_end(input, scanned)? else { break };
                     *self = Chunk::Complete;
                     let lines = end_to_end_trailers(&input.split_to(end)).ok_or(BadChunk)?;
-                    let frame = if lines.is_empty() { Frame::Last } else { Frame::Trailers };
-                    return Ok(Some(frame(lines.into())));
+                    return Ok(Some(match lines.is_empty() {
+                        true => Frame::Last(lines.into()),
+                        false => Frame::Trailers(Head::Text(lines)),
+                    }));
                 }
                 _ => {
                     *self = self.after(byte)?;
@@ -167,7 +169,9 @@ mod tests {
             while !body.is_complete() {
                 match body.decode(&mut buffer)? {
                     Some(Frame::Data(data) | Frame::Last(data)) => content.extend(data),
-                    Some(Frame::Trailers(lines)) => content.extend([b"[", &*lines, b"]"].concat()),
+                    Some(Frame::Trailers(lines)) => {
+                        content.extend([b"[", &*lines.text(), b"]"].concat())
+                    }
                     None => break,
                 }
             }

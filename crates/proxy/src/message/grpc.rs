@@ -7,7 +7,7 @@ use h2::Reason;
 use remora_http::{GRPC_CODES, GRPC_STATUS};
 
 use super::failure::Failure;
-use super::head;
+use super::head::Head;
 
 const CANCELLED: usize = 1;
 const DEADLINE_EXCEEDED: usize = 4;
@@ -27,10 +27,8 @@ pub(crate) fn name(code: usize) -> &'static str {
 }
 
 /// Returns the name of the status in a head or in trailers, if they have one.
-pub(crate) fn status(lines: &[u8]) -> Option<&'static str> {
-    let is_status = |name: &[u8]| name.eq_ignore_ascii_case(GRPC_STATUS.as_bytes());
-    let (_, code) = head::lines(lines).find(|(name, _)| is_status(name))?;
-    Some(name(str::from_utf8(code).ok()?.parse().ok()?))
+pub(crate) fn status(head: &Head) -> Option<&'static str> {
+    Some(name(str::from_utf8(head.get(GRPC_STATUS)?).ok()?.parse().ok()?))
 }
 
 pub(crate) fn code_of_failure(failure: &Failure) -> usize {

@@ -2,21 +2,23 @@
 //! fields are removed, and forwarding fields are added. Everything else is forwarded unchanged: the
 //! target, and the case and order of the fields.
 //!
-//! The result is always a head of HTTP/1.1. `http2::convert` translates it where that is needed.
-//!
-//! A rule that each protocol implements separately goes missing in one of them. With one syntax for
-//! heads, and bodies as frames between two peers, one path serves all pairs of versions. HTTP/2
-//! pays for a conversion.
+//! A rule that each protocol implements separately goes missing in one of them. So the rules read
+//! borrowed fields and write to a [`Head`], and one path serves all pairs of versions. A head is
+//! converted only if it changes its version.
 
 mod fields;
 mod request;
 mod response;
 mod rewrite;
+mod storage;
 
-pub(crate) use fields::{end_to_end_trailers, lines, write};
+use httparse::Header;
+
+pub(crate) use fields::{end_to_end_trailers, is_end_to_end_trailer};
 pub(crate) use request::{Destination, Hop, Request, RequestLine, destination, request};
 pub(crate) use response::{Response, ResponseContext, StatusLine, response};
 pub use rewrite::is_reserved_header;
+pub(crate) use storage::{Head, Original};
 
 /// The version of HTTP that a client or an instance uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,14 +40,29 @@ impl Version {
     }
 
     /// Adds the `Via` field for a message that arrived in this version.
-    fn write_via(self, head: &mut Vec<u8>, via: &str) {
-        head.extend_from_slice(match self {
-            Version::Http10 => b"Via: 1.0 ",
-            Version::Http11 => b"Via: 1.1 ",
-            Version::Http2 => b"Via: 2.0 ",
-        });
-        head.extend_from_slice(via.as_bytes());
-        head.extend_from_slice(b"\r\n");
+    fn write_via(self, head: &mut Head, via: &str) {
+        let version = match self {
+            Version::Http10 => b"1.0 ",
+            Version::Http11 => b"1.1 ",
+            Version::Http2 => b"2.0 ",
+        };
+        head.push_joined("Via", [version, via.as_bytes()]);
+    }
+}
+
+/// The fields of a message that was received.
+#[derive(Clone, Copy)]
+pub(crate) struct Received<'r> {
+    pub fields: &'r [Header<'r>],
+    /// Over HTTP/2, the original of each field.
+    pub originals: &'r [Original<'r>],
+    /// The HTTP/2 stream has not ended with its head.
+    pub has_frames: bool,
+}
+
+impl<'r> Received<'r> {
+    fn http1(fields: &'r [Header<'r>]) -> Received<'r> {
+        Received { fields, originals: &[], has_frames: false }
     }
 }
 

@@ -6,24 +6,18 @@ use opentelemetry::trace::SpanKind;
 use remora_http::known_method;
 use remora_telemetry::{Span, TRACEPARENT, Tracer};
 
+use crate::message::head::Head;
+
 /// Begins the span of a request, and puts it into the request's head.
-pub(crate) fn begin(tracer: &Tracer, service: &str, head: &mut Vec<u8>) -> Option<Span> {
+pub(crate) fn begin(tracer: &Tracer, service: &str, head: &mut Head) -> Option<Span> {
     if !tracer.is_on() {
         return None;
     }
-    let method = str::from_utf8(head.split(|byte| *byte == b' ').next()?).ok()?;
-    let line = traceparent(head);
-    let parent = line.and_then(|(begin, end)| str::from_utf8(head.get(begin..end)?).ok());
+    let method = str::from_utf8(head.method_and_target().0).ok()?;
+    let parent = head.get(TRACEPARENT).and_then(|value| str::from_utf8(value).ok());
     let span = begin_span(tracer, service, method, parent)?;
-    let own = span.traceparent();
-    match line {
-        Some((begin, end)) => drop(head.splice(begin..end, own.into_bytes())),
-        None => {
-            // The head ends with an empty line.
-            head.truncate(head.len().saturating_sub(2));
-            head.extend_from_slice(format!("{TRACEPARENT}: {own}\r\n\r\n").as_bytes());
-        }
-    }
+    let add = |head: &mut Head| head.push(TRACEPARENT, span.traceparent().as_bytes());
+    *head = head.edited(add, |name| !name.eq_ignore_ascii_case(TRACEPARENT.as_bytes()));
     Some(span)
 }
 
@@ -33,22 +27,6 @@ fn begin_span(tracer: &Tracer, service: &str, method: &str, parent: Option<&str>
     span.set("http.request.method", method.unwrap_or("_OTHER"));
     span.set("peer.service", service.to_owned());
     Some(span)
-}
-
-/// Returns the position of the `traceparent` value in a head, without the space before it.
-fn traceparent(head: &[u8]) -> Option<(usize, usize)> {
-    let mut at = 0;
-    for line in head.split_inclusive(|byte| *byte == b'\n') {
-        if let Some((name, value)) = line.split_at_checked(TRACEPARENT.len())
-            && name.eq_ignore_ascii_case(TRACEPARENT.as_bytes())
-            && value.starts_with(b": ")
-        {
-            let end = line.strip_suffix(b"\r\n").unwrap_or(line).len();
-            return Some((at + name.len() + 2, at + end));
-        }
-        at += line.len();
-    }
-    None
 }
 
 /// Records the response, and the address of the instance that it came from; none if the proxy
@@ -90,8 +68,11 @@ mod tests {
             ("GET / HTTP/1.1\r\nTraceParent: 00-a\r\nHost: b\r\n\r\n", Some("00-a")),
             ("GET / HTTP/1.1\r\nHost: b\r\ntraceparent: \r\n\r\n", Some("")),
         ] {
-            let found = traceparent(head.as_bytes()).map(|(begin, end)| &head[begin..end]);
-            assert_eq!(found, expected, "{head}");
+            assert_eq!(
+                Head::Text(head.into()).get(TRACEPARENT),
+                expected.map(str::as_bytes),
+                "{head}"
+            );
         }
     }
 }

@@ -37,7 +37,7 @@ fn read_response(request_head: &str, head: &str) -> Result<Response, Break> {
 /// Returns the first line of the forwarded request, and its Host.
 fn target(head: &str) -> (String, String) {
     let request = read(head).unwrap();
-    let text = String::from_utf8(request.head).unwrap();
+    let text = String::from_utf8(request.head.into_text()).unwrap();
     let host = text.lines().find_map(|line| line.strip_prefix("Host: ")).unwrap_or_default();
     (text.lines().next().unwrap().to_owned(), host.to_owned())
 }
@@ -93,7 +93,7 @@ fn only_one_length_header_is_forwarded() {
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\ntransfer-encoding: Chunked\r\n\r\n",
     );
     let request = request.unwrap();
-    let text = String::from_utf8_lossy(&request.head).into_owned();
+    let text = String::from_utf8_lossy(&request.head.text()).into_owned();
     assert!(
         !text.contains("Content-Length") && text.contains("transfer-encoding: Chunked"),
         "{text}"
@@ -101,11 +101,11 @@ fn only_one_length_header_is_forwarded() {
     assert!(request.body == Body::CHUNKED && !request.client.keep_alive);
     let twice = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\nContent-Length: 5\r\n\r\n";
     let request = read(twice).unwrap();
-    let text = String::from_utf8_lossy(&request.head).into_owned();
+    let text = String::from_utf8_lossy(&request.head.text()).into_owned();
     assert_eq!((text.matches("Content-Length").count(), request.body), (1, Body::Length(5)));
     // `Connection` cannot remove these fields.
     let named = "POST / HTTP/1.1\r\nHost: a\r\nConnection: Content-Length, Host\r\nContent-Length: 5\r\n\r\n";
-    let text = String::from_utf8_lossy(&read(named).unwrap().head).into_owned();
+    let text = String::from_utf8_lossy(&read(named).unwrap().head.into_text()).into_owned();
     assert!(text.contains("Host: a") && text.contains("Content-Length: 5"), "{text}");
 }
 
@@ -115,14 +115,14 @@ fn max_forwards_and_loops_stop_a_request() {
         format!("{method} / HTTP/1.1\r\nHost: a\r\nCookie: secret\r\nMax-Forwards: {left}\r\n\r\n")
     };
     for method in ["OPTIONS", "TRACE"] {
-        let forwarded = read(&head(method, 3)).unwrap().head;
+        let forwarded = read(&head(method, 3)).unwrap().head.into_text();
         assert!(String::from_utf8(forwarded).unwrap().contains("Max-Forwards: 2\r\n"));
     }
     assert_eq!(read(&head("OPTIONS", 0)).unwrap_err(), Failure::LastHop(Vec::new()));
     let Err(Failure::LastHop(shown)) = read(&head("TRACE", 0)) else { panic!("it goes on") };
     let shown = String::from_utf8(shown).unwrap();
     assert_eq!(shown, "TRACE / HTTP/1.1\r\nHost: a\r\nMax-Forwards: 0\r\n");
-    let forwarded = read(&head("GET", 0)).unwrap().head;
+    let forwarded = read(&head("GET", 0)).unwrap().head.into_text();
     assert!(String::from_utf8(forwarded).unwrap().contains("Max-Forwards: 0\r\n"));
     for (via, passes, expected) in [
         ("Via: 1.0 b, 1.1 HERE:1 (x)\r\n", limits::PROXY_PASSES, Some(Failure::Loop)),
@@ -160,7 +160,7 @@ fn a_response_ends_where_its_request_and_its_fields_say() {
     let persistent = "GET / HTTP/1.0\r\nConnection: keep-alive";
     let output = read_response(persistent, "HTTP/1.0 200 OK\r\nContent-Length: 9").unwrap();
     assert!(output.keep_alive && !output.reusable);
-    assert!(String::from_utf8(output.head).unwrap().contains("Connection: keep-alive"));
+    assert!(String::from_utf8(output.head.into_text()).unwrap().contains("Connection: keep-alive"));
     for wrong in [
         "ICY 200 OK",
         "HTTP/1.1 20",
@@ -198,7 +198,7 @@ fn the_fields_of_a_response_are_completed_and_repaired() {
         ("HTTP/1.1 200 OK\r\nX-Folded: a\r\n\tb", "\r\nX-Folded: a b\r\n"),
     ] {
         let output = read_response("GET / HTTP/1.1", head).unwrap();
-        let text = String::from_utf8(output.head).unwrap();
+        let text = String::from_utf8(output.head.into_text()).unwrap();
         assert!(text.contains(expected), "{head} became {text}");
     }
 }
@@ -207,7 +207,11 @@ fn the_fields_of_a_response_are_completed_and_repaired() {
 fn a_transfer_coding_needs_http11_at_both_ends() {
     const ENCODED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked";
     let output = read_response("GET / HTTP/1.1", ENCODED).unwrap();
-    assert!(String::from_utf8(output.head).unwrap().contains("Transfer-Encoding: gzip, chunked"));
+    assert!(
+        String::from_utf8(output.head.into_text())
+            .unwrap()
+            .contains("Transfer-Encoding: gzip, chunked")
+    );
     let to_old = read_response("GET / HTTP/1.0", ENCODED);
     assert!(matches!(to_old, Err(Break::Untranslatable(_))), "{to_old:?}");
     let from_old = read_response("GET / HTTP/1.1", "HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked");

@@ -220,7 +220,7 @@ pub(super) fn is_token(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
-pub(crate) fn write(head: &mut Vec<u8>, name: &str, value: &[u8]) {
+pub(super) fn write(head: &mut Vec<u8>, name: &str, value: &[u8]) {
     for part in [name.as_bytes(), b": ", value, b"\r\n"] {
         head.extend_from_slice(part);
     }
@@ -248,22 +248,24 @@ pub(super) fn fields<T>(
 }
 
 /// Returns the names and values in lines that [`write`] has written.
-pub(crate) fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+pub(super) fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     block.split(|byte| *byte == b'\n').filter_map(|line| {
         let (name, value) = line.split_at(line.iter().position(|byte| *byte == b':')?);
         Some((name, value.get(1..)?.trim_ascii()))
     })
 }
 
+pub(crate) fn is_end_to_end_trailer(name: &str) -> bool {
+    let kind = field(name);
+    !kind.is_hop_by_hop() && !matches!(kind, Field::Length | Field::Host)
+}
+
 /// Returns the lines of a trailer section that may be forwarded; none if it is malformed.
 pub(crate) fn end_to_end_trailers(block: &[u8]) -> Option<Vec<u8>> {
     let forward = |_, fields: &[Header<'_>]| {
         let mut lines = Vec::new();
-        for one in fields {
-            let kind = field(one.name);
-            if !kind.is_hop_by_hop() && !matches!(kind, Field::Length | Field::Host) {
-                write(&mut lines, one.name, one.value);
-            }
+        for one in fields.iter().filter(|one| is_end_to_end_trailer(one.name)) {
+            write(&mut lines, one.name, one.value);
         }
         lines
     };

@@ -9,7 +9,7 @@ use remora_model::limits;
 use remora_telemetry::Span;
 
 use super::fields::{Field, Summary, count_word, field, fields, is_token, write};
-use super::{Recipient, Version, first_line};
+use super::{Head, Received, Recipient, Version, first_line};
 use crate::config::HashOn;
 use crate::message::body::Body;
 use crate::message::failure::Failure;
@@ -34,7 +34,7 @@ pub(crate) struct Hop<'h> {
 /// A request as it is forwarded.
 #[derive(Debug)]
 pub(crate) struct Request {
-    pub head: Vec<u8>,
+    pub head: Head,
     /// The framing that `head` announces.
     pub body: Body,
     /// Frames follow the head. Over HTTP/2 they may be empty.
@@ -57,8 +57,8 @@ pub(crate) struct Request {
 impl Request {
     /// Returns method and target, for the log.
     pub(crate) fn line(&self) -> String {
-        let line = first_line(&self.head).map_or(&[][..], |(line, _)| line);
-        String::from_utf8_lossy(line.strip_suffix(b" HTTP/1.1").unwrap_or(line)).into_owned()
+        let (method, target) = self.head.method_and_target();
+        String::from_utf8_lossy(&[method, target].join(&b' ')).into_owned()
     }
 }
 
@@ -72,7 +72,9 @@ pub(crate) fn request(input: &[u8], hop: &Hop<'_>) -> Result<Option<(usize, Requ
         ));
     }
     let block = input.get(begin..).unwrap_or_default();
-    let read = fields(block, |len, fields| Ok((begin + len, line.forward(fields, false, hop)?)));
+    let read = fields(block, |len, fields| {
+        Ok((begin + len, line.forward(Received::http1(fields), None, hop)?))
+    });
     read.map_err(Failure::Malformed)?.transpose()
 }
 
@@ -134,27 +136,26 @@ pub(crate) struct RequestLine<'i> {
 type OriginForm<'i> = ([&'i [u8]; 2], Option<&'i [u8]>);
 
 impl<'i> RequestLine<'i> {
-    /// Returns the request that is sent to the instance. `has_frames`: the HTTP/2 stream of the
-    /// request has not ended with its head.
+    /// Returns the request that is sent to the instance. `start`: its head without any field, if
+    /// the caller has one.
     pub(crate) fn forward(
         &self,
-        fields: &[Header<'_>],
-        has_frames: bool,
+        received: Received<'_>,
+        start: Option<Head>,
         hop: &Hop<'_>,
     ) -> Result<Request, Failure> {
+        let Received { fields, has_frames, .. } = received;
         let summary = Summary::of(fields).map_err(Failure::Malformed)?;
         let (target, url_host) = self.origin_form()?;
         let host = self.host(url_host, &summary)?.unwrap_or(hop.service.as_bytes());
         let body = self.body(&summary, has_frames)?;
         let upgrade = summary.wanted_protocol().filter(|_| self.version == Version::Http11);
 
-        let mut head = Vec::with_capacity(512);
-        for part in [self.method, b" ", target[0], target[1], b" HTTP/1.1\r\n"] {
-            head.extend_from_slice(part);
-        }
-        self.copy_fields(&mut head, fields, &summary, (host, &body), hop)?;
+        let line = [self.method, b" ", target[0], target[1], b" HTTP/1.1"];
+        let mut head = start.unwrap_or_else(|| Head::with_line(&line));
+        self.copy_fields(&mut head, received, &summary, (host, &body), hop)?;
         if summary.hosts == 0 {
-            write(&mut head, "Host", host);
+            head.push("Host", host);
         }
         if self.version == Version::Http2 {
             self.write_framing(&mut head, &body, &summary);
@@ -242,18 +243,18 @@ impl<'i> RequestLine<'i> {
     /// Copies the client's header fields, except for those that are hop-by-hop or written again.
     fn copy_fields(
         &self,
-        head: &mut Vec<u8>,
-        fields: &[Header<'_>],
+        head: &mut Head,
+        Received { fields, originals, .. }: Received<'_>,
         summary: &Summary<'_>,
         (host, body): (&[u8], &Body),
         hop: &Hop<'_>,
     ) -> Result<(), Failure> {
         let mut needs_length = *body != Body::CHUNKED;
         let mut passes = 0;
-        for one in fields {
+        for (at, one) in fields.iter().enumerate() {
             match field(one.name) {
                 Field::Host => {
-                    write(head, one.name, host);
+                    head.push(one.name, host);
                     continue;
                 }
                 Field::Length if !needs_length => continue,
@@ -265,7 +266,7 @@ impl<'i> RequestLine<'i> {
                     if let Some(left) = left {
                         let left =
                             u64::checked_sub(left, 1).ok_or_else(|| self.last_hop(fields))?;
-                        write(head, one.name, left.to_string().as_bytes());
+                        head.push(one.name, left.to_string().as_bytes());
                         continue;
                     }
                 }
@@ -274,43 +275,33 @@ impl<'i> RequestLine<'i> {
                 kind if kind.is_hop_by_hop() || summary.is_named(fields, one.name) => continue,
                 _ => {}
             }
-            write(head, one.name, one.value);
+            head.copy(one, originals.get(at));
         }
         // An app that passes on the headers of its caller may use the same listener again.
         if passes >= limits::PROXY_PASSES { Err(Failure::Loop) } else { Ok(()) }
     }
 
     /// Announces the end of the body, which an HTTP/2 client marks in its frames.
-    fn write_framing(&self, head: &mut Vec<u8>, body: &Body, summary: &Summary<'_>) {
+    fn write_framing(&self, head: &mut Head, body: &Body, summary: &Summary<'_>) {
         if *body == Body::CHUNKED {
-            write(head, "Transfer-Encoding", b"chunked");
+            head.push("Transfer-Encoding", b"chunked");
         } else if summary.length.is_none() && matches!(self.method, b"POST" | b"PUT" | b"PATCH") {
             // Some servers respond with 411 otherwise.
-            write(head, "Content-Length", b"0");
+            head.push("Content-Length", b"0");
         }
     }
 
     /// Adds the client's address, its protocol, and this proxy, and ends the head.
-    fn write_forwarding_fields(&self, head: &mut Vec<u8>, fields: &[Header<'_>], hop: &Hop<'_>) {
-        let mut has_protocol = false;
-        head.extend_from_slice(b"X-Forwarded-For: ");
-        for one in fields {
-            match field(one.name) {
-                Field::ForwardedFor if !one.value.is_empty() => {
-                    head.extend_from_slice(one.value);
-                    head.extend_from_slice(b", ");
-                }
-                Field::ForwardedProto => has_protocol = true,
-                _ => {}
-            }
-        }
-        head.extend_from_slice(hop.client_text.as_bytes());
-        head.extend_from_slice(b"\r\n");
-        if !has_protocol {
-            write(head, "X-Forwarded-Proto", if hop.is_secure { b"https" } else { b"http" });
+    fn write_forwarding_fields(&self, head: &mut Head, fields: &[Header<'_>], hop: &Hop<'_>) {
+        let of_kind = |kind| fields.iter().filter(move |one| field(one.name) == kind);
+        let earlier = of_kind(Field::ForwardedFor).filter(|one| !one.value.is_empty());
+        let earlier = earlier.flat_map(|one| [one.value, b", "]);
+        head.push_joined("X-Forwarded-For", earlier.chain([hop.client_text.as_bytes()]));
+        if of_kind(Field::ForwardedProto).next().is_none() {
+            head.push("X-Forwarded-Proto", if hop.is_secure { b"https" } else { b"http" });
         }
         self.version.write_via(head, hop.via);
-        head.extend_from_slice(b"\r\n");
+        head.end();
     }
 
     /// Returns the response to a request that must not be forwarded. It contains a TRACE request as
@@ -343,13 +334,13 @@ pub(super) fn is_valid_host(value: &[u8]) -> bool {
 }
 
 /// Adds the hop-by-hop fields for the connection to the instance.
-fn write_connection_fields(head: &mut Vec<u8>, upgrade: Option<&[u8]>, accepts_trailers: bool) {
+fn write_connection_fields(head: &mut Head, upgrade: Option<&[u8]>, accepts_trailers: bool) {
     if let Some(protocol) = upgrade {
-        write(head, "Connection", b"upgrade");
-        write(head, "Upgrade", protocol);
+        head.push("Connection", b"upgrade");
+        head.push("Upgrade", protocol);
     } else if accepts_trailers {
-        write(head, "Connection", b"TE");
-        write(head, "TE", b"trailers");
+        head.push("Connection", b"TE");
+        head.push("TE", b"trailers");
     }
 }
 

@@ -3,19 +3,22 @@
 use std::cell::RefCell;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use httparse::Header;
 
-use super::fields::{Field, Summary, field, fields, repair, write};
-use super::{Recipient, Request, Version, first_line};
+use super::fields::{Field, Summary, field, fields, repair};
+use super::{Head, Received, Recipient, Request, Version, first_line};
 use crate::message::Break;
 use crate::message::body::{Body, Framing};
+
+/// A `HeaderMap` panics when it is full. Heads with more fields take the conversion, which checks that.
+const MAX_MAPPED_FIELDS: usize = 4096;
 
 /// A response as the client gets it.
 #[derive(Debug)]
 pub(crate) struct Response {
     pub status: u16,
-    pub head: Vec<u8>,
+    pub head: Head,
     /// The framing that an HTTP/1 instance uses.
     pub body: Body,
     /// Frames follow the head. Over HTTP/2 they may be empty.
@@ -45,8 +48,8 @@ pub(crate) struct ResponseContext<'c> {
 
 pub(crate) struct StatusLine<'i> {
     pub status: u16,
-    /// The status and the reason phrase.
-    pub text: &'i [u8],
+    /// The status and the reason phrase, if the instance has sent one.
+    pub text: Option<&'i [u8]>,
     pub version: Version,
 }
 
@@ -68,8 +71,9 @@ pub(crate) fn response(
     let line = StatusLine::parse(line)
         .ok_or(Break::Malformed("the first line of its response is malformed"))?;
     let block = input.get(begin..).unwrap_or_default();
-    let forward =
-        |len, fields: &[Header<'_>]| Ok((begin + len, line.forward(fields, false, context)?));
+    let forward = |len, fields: &[Header<'_>]| {
+        Ok((begin + len, line.forward(Received::http1(fields), context)?))
+    };
     if let Ok(result) = fields(block, forward) {
         return result.transpose();
     }
@@ -86,17 +90,20 @@ impl<'i> StatusLine<'i> {
         let (version, text) = line.split_at_checked(8)?;
         let text = text.strip_prefix(b" ")?;
         let status = StatusCode::from_bytes(text.split(|byte| *byte == b' ').next()?).ok()?;
-        Some(StatusLine { status: status.as_u16(), text, version: Version::parse(version)? })
+        Some(StatusLine {
+            status: status.as_u16(),
+            text: Some(text),
+            version: Version::parse(version)?,
+        })
     }
 
-    /// Returns the response that the client gets. `has_frames`: the HTTP/2 stream of the response
-    /// has not ended with its head.
+    /// Returns the response that the client gets.
     pub(crate) fn forward(
         &self,
-        fields: &[Header<'_>],
-        has_frames: bool,
+        received: Received<'_>,
         context: ResponseContext<'_>,
     ) -> Result<Response, Break> {
+        let Received { fields, has_frames, .. } = received;
         let summary = Summary::of(fields).map_err(Break::Malformed)?;
         let request = context.request;
         if self.status == 101 && !request.upgrades {
@@ -112,7 +119,7 @@ impl<'i> StatusLine<'i> {
         let is_ambiguous = summary.codings.any && summary.length.is_some();
         let mut response = Response {
             status: self.status,
-            head: Vec::with_capacity(512),
+            head: self.start(request.client.version, fields.len()),
             has_body: has_frames || !body.is_complete(),
             reusable: persists && !is_ambiguous && body != Body::UntilClose,
             body,
@@ -125,13 +132,12 @@ impl<'i> StatusLine<'i> {
                 && (context.is_read || (persists && !context.awaits_continue)),
             is_grpc: summary.is_grpc,
         };
-        response.write_status(self.text);
-        response.copy_fields(fields, &summary, is_empty, request.client.version);
+        response.copy_fields(received, &summary, is_empty, request.client.version);
         if self.status >= 200 {
             if let Some(cookie) = &request.key.set_cookie
                 && !sets_cookie(fields, cookie)
             {
-                write(&mut response.head, "Set-Cookie", cookie.as_bytes());
+                response.head.push("Set-Cookie", cookie.as_bytes());
             }
             if !summary.has_date {
                 write_date(&mut response.head);
@@ -142,6 +148,22 @@ impl<'i> StatusLine<'i> {
         let upgrade = summary.protocol.filter(|_| matches!(self.status, 101 | 426));
         response.finish(request.client.version, upgrade);
         Ok(response)
+    }
+
+    /// Returns the head without any field.
+    fn start(&self, client: Version, fields: usize) -> Head {
+        match self.text {
+            Some(text) => Head::with_line(&[b"HTTP/1.1 ", text]),
+            None if client == Version::Http2 && fields <= MAX_MAPPED_FIELDS => {
+                Head::http2(None, HeaderMap::with_capacity(fields + 2))
+            }
+            None => {
+                let status = StatusCode::from_u16(self.status).ok();
+                let reason =
+                    status.and_then(|status| status.canonical_reason()).unwrap_or_default();
+                Head::with_line(&[format!("HTTP/1.1 {} {reason}", self.status).as_bytes()])
+            }
+        }
     }
 
     /// Returns where the body ends (RFC 9112, sections 6.1 and 6.3).
@@ -191,7 +213,7 @@ impl Response {
         let has_body = length > 0 && !client.is_head;
         let mut response = Response {
             status: status.as_u16(),
-            head: Vec::new(),
+            head: Head::with_line(&[b"HTTP/1.1 ", status.to_string().as_bytes()]),
             body: Body::EMPTY,
             has_body,
             framing: Framing::Length(if has_body { length as u64 } else { 0 }),
@@ -200,12 +222,11 @@ impl Response {
             keep_alive: client.keep_alive,
             is_grpc: client.is_grpc,
         };
-        response.write_status(status.to_string().as_bytes());
         for (name, value) in fields {
-            write(&mut response.head, name, value.as_bytes());
+            response.head.push(name, value.as_bytes());
         }
         if !client.is_grpc {
-            write(&mut response.head, "Content-Length", length.to_string().as_bytes());
+            response.head.push("Content-Length", length.to_string().as_bytes());
         }
         write_date(&mut response.head);
         response.finish(client.version, None);
@@ -217,17 +238,11 @@ impl Response {
         self.status >= 200 || self.status == 101
     }
 
-    fn write_status(&mut self, text: &[u8]) {
-        for part in [b"HTTP/1.1 ", text, b"\r\n"] {
-            self.head.extend_from_slice(part);
-        }
-    }
-
     /// Copies the instance's header fields, except for the hop-by-hop ones, and announces the
     /// framing. `is_empty`: the status or the method rules out a body.
     fn copy_fields(
         &mut self,
-        fields: &[Header<'_>],
+        Received { fields, originals, .. }: Received<'_>,
         summary: &Summary<'_>,
         is_empty: bool,
         client: Version,
@@ -239,7 +254,7 @@ impl Response {
         let is_false = matches!(self.status, 100..=199 | 204) && summary.length != Some(0);
         let mut keeps_length =
             (has_length || client == Version::Http2) && !summary.codings.any && !is_false;
-        for one in fields {
+        for (at, one) in fields.iter().enumerate() {
             match field(one.name) {
                 Field::Length if keeps_length => keeps_length = false,
                 Field::Codings if keeps_codings => {}
@@ -247,12 +262,12 @@ impl Response {
                 kind if kind.is_hop_by_hop() || summary.is_named(fields, one.name) => continue,
                 _ => {}
             }
-            write(&mut self.head, one.name, one.value);
+            self.head.copy(one, originals.get(at));
         }
-        if self.framing == Framing::Chunked && !keeps_codings {
-            write(&mut self.head, "Transfer-Encoding", b"chunked");
+        if self.framing == Framing::Chunked && !keeps_codings && client != Version::Http2 {
+            self.head.push("Transfer-Encoding", b"chunked");
         } else if has_length && summary.length.is_none() && !is_empty && client != Version::Http2 {
-            write(&mut self.head, "Content-Length", b"0");
+            self.head.push("Content-Length", b"0");
         }
     }
 
@@ -260,20 +275,20 @@ impl Response {
     fn finish(&mut self, client: Version, upgrade: Option<&[u8]>) {
         let head = &mut self.head;
         if let Some(protocol) = upgrade {
-            write(head, "Connection", b"upgrade");
-            write(head, "Upgrade", protocol);
+            head.push("Connection", b"upgrade");
+            head.push("Upgrade", protocol);
         }
         if self.status >= 200 && !self.keep_alive {
-            write(head, "Connection", b"close");
+            head.push("Connection", b"close");
         } else if self.status >= 200 && client == Version::Http10 {
-            write(head, "Connection", b"keep-alive");
+            head.push("Connection", b"keep-alive");
         }
-        head.extend_from_slice(b"\r\n");
+        head.end();
     }
 }
 
 /// Adds the current time (RFC 9110, section 6.6.1), which is formatted once per second.
-fn write_date(head: &mut Vec<u8>) {
+fn write_date(head: &mut Head) {
     thread_local! {
         static DATE: RefCell<(Option<u64>, String)> = RefCell::default();
     }
@@ -283,6 +298,6 @@ fn write_date(head: &mut Vec<u8>) {
         if date.0 != second {
             *date = (second, httpdate::fmt_http_date(now));
         }
-        write(head, "Date", date.1.as_bytes());
+        head.push("Date", date.1.as_bytes());
     });
 }

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use remora_model::Endpoint;
 
-use super::fields::{Field, field, write};
+use super::Head;
+use super::fields::{Field, field};
 use super::request::is_valid_host;
 use crate::config::{HeaderRules, INSTANCE_HOST};
 
@@ -21,31 +22,25 @@ impl HeaderRules {
     /// headers, and a client's `Connection` cannot remove theirs.
     pub(crate) fn apply<'h>(
         &self,
-        head: &'h [u8],
+        head: &'h Head,
         instance: &Endpoint,
         is_secure: bool,
-    ) -> Cow<'h, [u8]> {
+    ) -> Cow<'h, Head> {
         if self.host.is_none() && self.set.is_empty() && self.remove.is_empty() {
-            return head.into();
+            return Cow::Borrowed(head);
         }
-        let mut lines = head.split_inclusive(|byte| *byte == b'\n');
-        let mut rewritten = lines.next().unwrap_or_default().to_vec();
-        match self.host.as_deref() {
-            Some(INSTANCE_HOST) => {
-                write(&mut rewritten, "Host", authority(instance, is_secure).as_bytes())
+        let add = |head: &mut Head| {
+            match self.host.as_deref() {
+                Some(INSTANCE_HOST) => head.push("Host", authority(instance, is_secure).as_bytes()),
+                Some(host) => head.push("Host", host.as_bytes()),
+                None => {}
             }
-            Some(host) => write(&mut rewritten, "Host", host.as_bytes()),
-            None => {}
-        }
-        for (name, value) in &self.set {
-            write(&mut rewritten, name, value.as_bytes());
-        }
-        rewritten.extend(lines.filter(|line| !self.drops(line)).flatten());
-        rewritten.into()
+            self.set.iter().for_each(|(name, value)| head.push(name, value.as_bytes()));
+        };
+        Cow::Owned(head.edited(add, |name| !self.drops(name)))
     }
 
-    fn drops(&self, line: &[u8]) -> bool {
-        let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
+    fn drops(&self, name: &[u8]) -> bool {
         let listed = self.set.iter().map(|(name, _)| name).chain(&self.remove);
         let mut listed = listed.map(String::as_str).chain(self.host.as_ref().map(|_| "host"));
         listed.any(|listed| listed.as_bytes().iter().map(fold).eq(name.iter().map(fold)))
