@@ -10,7 +10,7 @@ use remora_etcd_proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use remora_http::{await_response_memory, max_response_size, spare_response_size};
+use remora_http::{max_response_size, spare_response_size};
 use remora_model::{KeyRange, LeaseId, Revision, limits};
 use remora_state::{
     Command, CommandRejected, DeleteRange, Key, KeyRow, Outcome, Put, RangeError, RangeQuery,
@@ -166,17 +166,28 @@ pub(super) async fn range(
     request: RangeRequest,
 ) -> Result<RangeResponse, EtcdError> {
     let (result, header) = read_range(&ctx, &request).await?;
-    let mut response = range_response(&result, request.keys_only, header);
+    page(&request, &result, header)
+}
+
+/// Returns the size in bytes up to which a page leaves enough memory for others.
+pub(super) fn max_page_size() -> usize {
+    MIN_PAGE.max(spare_response_size() / PAGE_DIVISOR)
+}
+
+/// Returns the response to a range request, with as many keys as the memory allows.
+pub(super) fn page(
+    request: &RangeRequest,
+    result: &RangeResult,
+    header: ResponseHeader,
+) -> Result<RangeResponse, EtcdError> {
+    let mut response = range_response(result, request.keys_only, header);
     let (size, max) = (response.encoded_len(), max_response_size());
     // Other clients may ignore `more`, so they get a whole page whenever it can fit.
     let whole =
         if request.key.starts_with(KUBERNETES_PREFIX) { limits::RESPONSE_SMALL } else { max };
     // Only a client that pages by key can continue after the last one.
-    if size > whole && request.limit > 0 && query(&request)?.sort_by == SortBy::Key {
-        // No page is shorter than its first key. Until it is encoded, it shares the state's memory.
-        let shortest = response.kvs.first().map_or(0, KeyValue::encoded_len);
-        await_response_memory(shortest + MIN_PAGE, PAGE_DIVISOR).await;
-        shorten(&mut response, MIN_PAGE.max(spare_response_size() / PAGE_DIVISOR));
+    if size > whole && request.limit > 0 && query(request)?.sort_by == SortBy::Key {
+        shorten(&mut response, max_page_size());
     } else if size > max {
         let message = format!(
             "etcdserver: response is too large: this agent's memory allows at most {max} bytes; \

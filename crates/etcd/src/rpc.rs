@@ -1,6 +1,7 @@
 //! etcd's services over gRPC.
 
 mod health;
+mod range;
 mod request_body;
 mod response_body;
 mod router;
@@ -54,7 +55,7 @@ async fn serve(
                 frontend.requests.time("grpc", begun);
             }
             frontend.counts.handled.ended(call, response.as_ref().err().map(|error| error.code));
-            return counted(frontend, response.map(response_body::single));
+            return counted(frontend, response);
         }
         Handler::ServerStream(handler) => {
             let request = requests.single().await?;

@@ -44,14 +44,6 @@ pub fn spare_response_size() -> usize {
     MEDIUM.spare().min(LARGE.spare())
 }
 
-/// Waits a bounded time until a response of `len` bytes fits `times` over into its budget. The
-/// margin is for the responses that other threads are encoding.
-pub async fn await_response_memory(len: usize, times: usize) {
-    if len > limits::RESPONSE_SMALL {
-        budget_of(len).await_spare(len.saturating_mul(times)).await;
-    }
-}
-
 /// The body of a response. Small frames pass through, and others wait in a budget.
 pub(crate) struct BudgetedBody<B> {
     state: State<B>,
@@ -118,13 +110,11 @@ where
 }
 
 fn hold<B: Send + 'static>(data: Bytes, body: B, when_full: WhenFull) -> State<B> {
-    budget_of(data.len())
-        .reserve(data, Box::new(body), when_full)
-        .map_or(State::Refused, State::Held)
+    budget_of(&data).reserve(data, Box::new(body), when_full).map_or(State::Refused, State::Held)
 }
 
-fn budget_of(len: usize) -> &'static ResponseBudget {
-    if len > limits::RESPONSE_MEDIUM { &LARGE } else { &MEDIUM }
+fn budget_of(data: &Bytes) -> &'static ResponseBudget {
+    if data.len() > limits::RESPONSE_MEDIUM { &LARGE } else { &MEDIUM }
 }
 
 fn resource_exhausted() -> HeaderMap {
@@ -160,7 +150,7 @@ where
                         Err(trailers) => break trailers,
                     };
                     if let Some(connection) = chunked {
-                        break Frame::data(budget_of(data.len()).lend(data, connection.clone()));
+                        break Frame::data(budget_of(&data).lend(data, connection.clone()));
                     }
                     let when_full = if *is_grpc_read { WhenFull::Refuse } else { WhenFull::Evict };
                     if let State::Open(body) = mem::replace(state, State::Broken) {

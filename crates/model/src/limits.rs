@@ -108,11 +108,6 @@ pub const RESPONSE_CHUNK: usize = 16 * 1024;
 pub const RESPONSE_RATE: usize = 4 * 1024 * 1024;
 /// Time by which a client may fall behind [`RESPONSE_RATE`].
 pub const RESPONSE_LAG: Duration = Duration::from_millis(250);
-/// Time by which a response may fall behind its share of [`RESPONSE_RATE`] before a page, which can
-/// wait, displaces it.
-pub const PAGE_PATIENCE: Duration = Duration::from_secs(3);
-/// Maximum time for which a page waits for memory.
-pub const PAGE_WAIT: Duration = Duration::from_secs(30);
 /// Maximum objects in a JSON body. Each takes hundreds of bytes once it is decoded.
 pub const JSON_OBJECTS: usize = 64 * 1024;
 /// Maximum values of any type in a JSON body.

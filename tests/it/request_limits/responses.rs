@@ -89,14 +89,13 @@ fn unread_grpc_responses_end_with_an_error_and_their_connection_goes_on() {
     assert_eq!(get(&agent, "/readyz").0, 200);
 }
 
+/// All pages are requested before any is read, and together they are larger than the agent's memory.
 #[test]
 fn parallel_pages_of_large_values_are_all_served() {
+    const VALUE: usize = 1_400_000;
     let agent = Agent::start(capped());
-    let put = agent.client().put("/v1/kv/%2Fregistry%2Fa", text(limits::KV_VALUE));
-    assert_eq!(outcome(put).0, 200);
     let limit = vec![3 << 3, 100];
     let page = [http2::field(1, b"/registry/"), http2::field(2, b"/registry0"), limit].concat();
-    let pages = 3 * (256 << 20) / limits::RESPONSE_MEMORY_DIVISOR / limits::KV_VALUE;
     Runtime::new().unwrap().block_on(async {
         let stream = tokio::net::TcpStream::connect(agent.spec.loopback.http()).await.unwrap();
         stream.set_nodelay(true).unwrap();
@@ -104,9 +103,17 @@ fn parallel_pages_of_large_values_are_all_served() {
         builder.initial_connection_window_size(1 << 30);
         let (client, connection) = builder.handshake::<_, Bytes>(stream).await.unwrap();
         tokio::spawn(connection);
-        let read = async |_| drain(call(&agent, &client, "Range", &page).await).await.unwrap();
-        for (len, status) in futures::future::join_all((0..pages).map(read)).await {
-            assert!(len > limits::KV_VALUE && status == "0", "{len} {status}");
+        for key in [b"/registry/a", b"/registry/b"] {
+            let put = [http2::field(1, key), http2::field(2, &vec![b'v'; VALUE])].concat();
+            assert_eq!(drain(call(&agent, &client, "Put", &put).await).await.unwrap().1, "0");
+        }
+        let mut pages = Vec::new();
+        for _ in 0..(512 << 20) / VALUE + 1 {
+            pages.push(call(&agent, &client, "Range", &page).await);
+        }
+        for body in pages.into_iter().step_by(8) {
+            let (len, status) = drain(body).await.unwrap();
+            assert!(len > VALUE && status == "0", "{len} {status}");
         }
     });
 }

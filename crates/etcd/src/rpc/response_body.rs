@@ -33,18 +33,19 @@ pub(crate) fn encode_into(
     message: &impl Message,
     fields: &[u8],
 ) -> Result<(), EtcdError> {
-    append_prefix(bytes, message.encoded_len() + fields.len())?;
+    let len = message.encoded_len() + fields.len();
+    bytes.reserve_exact(PREFIX + len);
+    append_prefix(bytes, len)?;
     message.encode_raw(bytes);
     bytes.extend_from_slice(fields);
     Ok(())
 }
 
-fn append_prefix(bytes: &mut Vec<u8>, len: usize) -> Result<(), EtcdError> {
+pub(super) fn append_prefix(bytes: &mut Vec<u8>, len: usize) -> Result<(), EtcdError> {
     let Ok(announced) = u32::try_from(len) else {
         let why = format!("grpc: message too large ({len} bytes)");
         return Err(EtcdError::new(Code::ResourceExhausted, why));
     };
-    bytes.reserve_exact(PREFIX + len);
     bytes.put_u8(0);
     bytes.put_u32(announced);
     Ok(())

@@ -1,20 +1,23 @@
 //! The handler of each gRPC method, behind one interface of encoded messages.
 
+use axum::body::Body;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{BoxStream, StreamExt as _};
+use http::Response;
 use prost::Message;
 
 use remora_access::Call;
 
+use super::range;
 use super::request_body::{RequestMessages, decode};
-use super::response_body::encode;
+use super::response_body::{encode, single};
 use crate::auth_interceptor::CallContext;
 use crate::error::EtcdError;
 use crate::{auth, election, kv, lease, lock, maintenance, members, pages, watch};
 
 pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
-type Reply = BoxFuture<'static, Result<Bytes, EtcdError>>;
+type Reply = BoxFuture<'static, Result<Response<Body>, EtcdError>>;
 
 /// A handler, by the number of its requests and responses. Only decoding and encoding are compiled
 /// for each method; everything around them exists once.
@@ -32,7 +35,9 @@ pub(super) fn handler(call: Call) -> Handler {
     macro_rules! unary {
         ($handler:path) => {
             Handler::Unary(|ctx, request| {
-                Ok($handler(ctx, decode(request)?).map(|response| encode(&response?)).boxed())
+                Ok($handler(ctx, decode(request)?)
+                    .map(|response| encode(&response?).map(single))
+                    .boxed())
             })
         };
     }
@@ -47,7 +52,9 @@ pub(super) fn handler(call: Call) -> Handler {
         };
     }
     match call {
-        Call::Range => unary!(kv::range),
+        Call::Range => {
+            Handler::Unary(|ctx, request| Ok(range::respond(ctx, decode(request)?).boxed()))
+        }
         Call::Put => unary!(kv::put),
         Call::DeleteRange => unary!(kv::delete_range),
         Call::Txn => unary!(kv::txn),

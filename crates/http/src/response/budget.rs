@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use remora_model::limits;
 
@@ -30,8 +29,6 @@ pub(super) enum WhenFull {
 pub(super) struct ResponseBudget {
     max: usize,
     table: Mutex<Table>,
-    /// Wakes one waiter per change, so that each sees the frame of the one before it.
-    changed: Notify,
 }
 
 #[derive(Default)]
@@ -48,8 +45,6 @@ struct HeldFrame {
     sent: usize,
     /// From this time on, the client counts as slow.
     due: Instant,
-    /// From this time on, it is slow even for its share of the rate, among all frames.
-    share_due: Instant,
     source: Source,
 }
 
@@ -80,14 +75,14 @@ fn allocation(data: &Bytes) -> (usize, usize) {
 
 /// Returns when a client that has taken another chunk counts as slow. Taking a chunk now and then
 /// is not enough, and a fast start earns no credit.
-fn next_due(due: Instant, sharing: usize, latest: Instant) -> Instant {
-    let earned = (limits::RESPONSE_CHUNK * sharing) as f64 / limits::RESPONSE_RATE as f64;
-    (due + Duration::from_secs_f64(earned)).min(latest)
+fn next_due(due: Instant, now: Instant) -> Instant {
+    let earned = limits::RESPONSE_CHUNK as f64 / limits::RESPONSE_RATE as f64;
+    (due + Duration::from_secs_f64(earned)).min(now + limits::RESPONSE_LAG)
 }
 
 impl ResponseBudget {
     pub(super) fn new(max: usize) -> ResponseBudget {
-        ResponseBudget { max, table: Mutex::default(), changed: Notify::new() }
+        ResponseBudget { max, table: Mutex::default() }
     }
 
     /// Takes a frame, and evicts those of the slowest clients until it fits. Returns `None` if it
@@ -99,38 +94,20 @@ impl ResponseBudget {
         when_full: WhenFull,
     ) -> Option<Reservation<'_>> {
         let now = Instant::now();
+        let mut evicted = Vec::new();
         let mut table = self.table.lock();
-        let is_slow = |frame: &HeldFrame| frame.due <= now || when_full == WhenFull::Evict;
-        let evicted = table.evict(is_slow, |table| table.fits(&data, self.max));
-        let (due, share_due) = (now + limits::RESPONSE_LAG, now + limits::PAGE_PATIENCE);
-        let frame = HeldFrame { data, sent: 0, due, share_due, source };
-        let id = table.fits(&frame.data, self.max).then(|| table.insert(frame));
-        drop(table);
-        self.close(evicted);
-        self.changed.notify_one();
-        id.map(|id| Reservation { budget: self, id })
-    }
-
-    /// Waits until `len` bytes are spare, for at most [`limits::PAGE_WAIT`]. The responses of a
-    /// burst share the bandwidth of their client, so each has to keep up only its share of the rate.
-    pub(super) async fn await_spare(&self, len: usize) {
-        let deadline = Instant::now() + limits::PAGE_WAIT;
-        let has_room = |table: &Table| table.bytes <= self.max.saturating_sub(len);
-        loop {
-            let now = Instant::now();
-            let is_slow = |frame: &HeldFrame| frame.share_due <= now;
-            let evicted = self.table.lock().evict(is_slow, has_room);
-            self.close(evicted);
-            if has_room(&self.table.lock()) || now >= deadline {
-                return;
+        if !table.fits(&data, self.max) {
+            for (due, id) in table.slowest_first() {
+                if table.fits(&data, self.max) || (due > now && when_full == WhenFull::Refuse) {
+                    break;
+                }
+                evicted.extend(table.remove(id));
             }
-            // A client that falls behind causes no change.
-            _ = timeout(limits::RESPONSE_LAG, self.changed.notified()).await;
         }
-    }
-
-    /// Bodies run code when they are dropped, so the caller must not hold the lock.
-    fn close(&self, evicted: Vec<HeldFrame>) {
+        let frame = HeldFrame { data, sent: 0, due: now + limits::RESPONSE_LAG, source };
+        let id = table.fits(&frame.data, self.max).then(|| table.insert(frame));
+        // Bodies run code when they are dropped, which must not happen under the lock.
+        drop(table);
         for Borrower(connection) in evicted.iter().filter_map(|frame| frame.source.downcast_ref()) {
             connection.evict();
         }
@@ -138,6 +115,7 @@ impl ResponseBudget {
             let (closed, max) = (evicted.len(), self.max);
             tracing::warn!(closed, max, "unsent responses exceed their memory: closed the slowest");
         }
+        id.map(|id| Reservation { budget: self, id })
     }
 
     /// Returns how many bytes fit without a refusal or an eviction.
@@ -162,21 +140,10 @@ impl Table {
             || self.allocations.contains_key(&allocation(data))
     }
 
-    /// Removes the frames of slow clients, the slowest first, until there is room.
-    fn evict(
-        &mut self,
-        is_slow: impl Fn(&HeldFrame) -> bool,
-        has_room: impl Fn(&Table) -> bool,
-    ) -> Vec<HeldFrame> {
-        if has_room(self) {
-            return Vec::new();
-        }
-        let slow = self.frames.iter().filter(|(_, frame)| is_slow(frame));
-        let mut slow: Vec<_> = slow.map(|(id, frame)| (frame.due, *id)).collect();
-        slow.sort_unstable();
-        slow.into_iter()
-            .map_while(|(_, id)| if has_room(self) { None } else { self.remove(id) })
-            .collect()
+    fn slowest_first(&self) -> Vec<(Instant, u64)> {
+        let mut order: Vec<_> = self.frames.iter().map(|(id, frame)| (frame.due, *id)).collect();
+        order.sort_unstable();
+        order
     }
 
     fn insert(&mut self, frame: HeldFrame) -> u64 {
@@ -209,13 +176,11 @@ impl Reservation<'_> {
     pub(super) fn next_chunk(&self) -> Option<(Bytes, Option<Source>)> {
         let now = Instant::now();
         let mut table = self.budget.table.lock();
-        let sharing = table.frames.len();
         let frame = table.frames.get_mut(&self.id)?;
         let end = frame.data.len().min(frame.sent + limits::RESPONSE_CHUNK);
         let chunk = frame.data.slice(frame.sent..end);
         frame.sent = end;
-        frame.due = next_due(frame.due, 1, now + limits::RESPONSE_LAG);
-        frame.share_due = next_due(frame.share_due, sharing, now + limits::PAGE_PATIENCE);
+        frame.due = next_due(frame.due, now);
         let finished = if end == frame.data.len() { table.remove(self.id) } else { None };
         drop(table);
         Some((Bytes::copy_from_slice(&chunk), finished.map(|frame| frame.source)))
@@ -226,7 +191,6 @@ impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         let frame = self.budget.table.lock().remove(self.id);
         drop(frame);
-        self.budget.changed.notify_one();
     }
 }
 
@@ -267,28 +231,6 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_page_waits_for_clients_that_read_and_evicts_those_that_stall() {
-        let budget = ResponseBudget::new(32 * MIB);
-        let burst: Vec<_> = (0..32).map(|_| read(&budget, MIB).unwrap()).collect();
-        let read_all = async move {
-            for _ in 0..MIB / limits::RESPONSE_CHUNK {
-                tokio::time::sleep(Duration::from_millis(110)).await;
-                assert!(burst.iter().all(|response| response.next_chunk().is_some()));
-            }
-        };
-        let wait = async {
-            budget.await_spare(MIB).await;
-            assert_eq!(budget.spare(), 32 * MIB);
-        };
-        tokio::join!(wait, read_all);
-
-        let (stalled, start) = (read(&budget, 32 * MIB).unwrap(), Instant::now());
-        budget.await_spare(8 * MIB).await;
-        assert!((limits::PAGE_PATIENCE..limits::PAGE_WAIT).contains(&start.elapsed()));
-        assert!(stalled.next_chunk().is_none());
-    }
-
-    #[tokio::test(start_paused = true)]
     async fn a_borrowed_frame_counts_until_it_is_sent_or_its_connection_is_closed() {
         static BUDGET: LazyLock<ResponseBudget> = LazyLock::new(|| ResponseBudget::new(MIB));
         let timer = ConnectionTimer::new(Instant::now());
@@ -303,7 +245,7 @@ mod tests {
         tokio::time::sleep(limits::RESPONSE_LAG).await;
         assert!(!connection.is_finished());
         assert!(read(&BUDGET, MIB).is_some());
-        let closed = timeout(limits::RESPONSE_LAG, connection).await;
+        let closed = tokio::time::timeout(limits::RESPONSE_LAG, connection).await;
         assert!(closed.unwrap().unwrap().is_err());
     }
 
