@@ -108,7 +108,8 @@ impl TransportFailure {
             ),
             Self::Closed => format!(
                 "the connection to {agent} was lost before the response was complete: the agent \
-                 has stopped, or this is not its HTTP port; check its log, and --http-addr"
+                 has stopped, or this is not its HTTP port; check its log, and --http-addr; a write may \
+                 have taken effect"
             ),
         }
     }

@@ -6,11 +6,13 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::{
-    ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, VARY,
-    X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, CONTENT_TYPE,
+    TRANSFER_ENCODING, VARY, X_CONTENT_TYPE_OPTIONS,
 };
+use http::response::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Limited};
+use serde::de::IgnoredAny;
 use tokio::sync::OwnedSemaphorePermit;
 
 use remora_model::limits;
@@ -102,7 +104,7 @@ impl Forwarded<'_> {
         if parts.status >= StatusCode::BAD_GATEWAY {
             return Err(SendError::Lost(format!("its address answers with {}", parts.status)));
         }
-        let body = if self.method == Method::GET { body } else { read_ahead(body).await? };
+        let body = if self.method == Method::GET { body } else { read_ahead(&parts, body).await? };
         Ok(Response::from_parts(parts, body))
     }
 
@@ -114,7 +116,7 @@ impl Forwarded<'_> {
         for name in [ACCEPT_ENCODING, CONTENT_TYPE] {
             headers.extend(self.headers.get(&name).map(|value| (name, value.clone())));
         }
-        if translates {
+        if translates || self.method != Method::GET {
             headers.remove(ACCEPT_ENCODING);
         }
         let token = remora_http::token(self.headers).and_then(|it| HeaderValue::from_str(it).ok());
@@ -126,14 +128,25 @@ impl Forwarded<'_> {
 
 /// Buffers the response to a write, because its body has the result, such as `false` for a failed
 /// comparison. Only a transaction that reads many keys exceeds the buffer.
-async fn read_ahead(body: Body) -> Result<Body, SendError> {
-    let lost = |error| SendError::Lost(format!("the response was cut off: {error}"));
+async fn read_ahead(parts: &Parts, body: Body) -> Result<Body, SendError> {
+    let cut = || SendError::Lost("the response was cut off".to_owned());
     let (mut rest, mut buffer) = (body.into_data_stream(), Vec::new());
     while buffer.len() <= limits::LINK_BUFFERED {
-        let Some(chunk) = rest.try_next().await.map_err(lost)? else { return Ok(buffer.into()) };
+        let Some(chunk) = rest.try_next().await.map_err(|_| cut())? else {
+            return if is_whole(parts, &buffer) { Ok(buffer.into()) } else { Err(cut()) };
+        };
         buffer.extend_from_slice(&chunk);
     }
     Ok(Body::from_stream(stream::iter([Ok(Bytes::from(buffer))]).chain(rest)))
+}
+
+/// A body that ends with its connection shows only by its JSON that nothing is missing.
+fn is_whole(parts: &Parts, body: &[u8]) -> bool {
+    let is_framed =
+        [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|it| parts.headers.contains_key(it));
+    is_framed
+        || parts.status != StatusCode::OK
+        || serde_json::from_slice::<IgnoredAny>(body).is_ok()
 }
 
 /// Keeps the headers of Consul's API. The response has the origin of the local web UI, so it must

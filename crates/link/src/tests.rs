@@ -271,7 +271,7 @@ async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
     let drops: Script = || Err(SendError::Lost("closed".into()));
     let redirects: Script = || {
         let response = Response::builder().header("location", "/").header("x-consul-index", 7);
-        Ok(response.body(Body::empty()).unwrap())
+        Ok(response.body(Body::from("true")).unwrap())
     };
     let proxy_fails: Script = || Ok(Response::builder().status(502).body(Body::empty()).unwrap());
     let proxy_expires: Script = || Ok(Response::builder().status(504).body(Body::empty()).unwrap());
@@ -279,7 +279,9 @@ async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
         let chunks = [Ok("tr"), Err(SendError::Lost("closed".into()))];
         Ok(Response::new(Body::from_stream(futures::stream::iter(chunks))))
     };
+    let closes: Script = || Ok(Response::new(Body::from("tr")));
     for (method, first, is_repeated) in [
+        (Method::PUT, closes, false),
         (Method::PUT, refuses, true),
         (Method::PUT, drops, false),
         (Method::PUT, proxy_fails, false),

@@ -69,7 +69,7 @@ pub(super) async fn run(args: &Args) -> Result {
         };
         backoff.reset();
         index = listing.index;
-        // Once per outage, although the query returns whenever the age is updated.
+        // Once per outage, when the query next returns.
         let is_new_outage = !std::mem::replace(&mut was_stale, listing.age.is_some());
         let listing = if is_new_outage { visibility::note_age(&api, listing) } else { listing };
         let is_filtered = listing.visibility == Visibility::Filtered;

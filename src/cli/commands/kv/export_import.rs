@@ -190,7 +190,7 @@ fn parse_entry(mut entry: Map<String, Value>) -> std::result::Result<Entry, Stri
 async fn put(api: &Client, pair: Pair) -> Result {
     let Pair { key, flags, value } = pair;
     let key_text = String::from_utf8_lossy(&key).into_owned();
-    let context = || format!("{key_text:?} was not written");
+    let context = || format!("the write of {key_text:?} failed");
     if let Some(name) = str::from_utf8(&key).ok().filter(|key| fits_in_url(key)) {
         match api.put_key(name, value.clone(), Some(flags), None).await {
             Err(error) if error.has_status(StatusCode::PAYLOAD_TOO_LARGE) && flags == 0 => {}
