@@ -86,12 +86,13 @@ pub use links::{
 pub use mirror::{IMPORT_MARK, MIRRORED};
 pub use mvcc::folder::FolderEntry;
 pub use mvcc::hash::KeyHash;
-pub use mvcc::history::{History, KeyEvent, KeyVersions, RevisionLog};
+pub use mvcc::history::{History, KeyEvent};
 pub use mvcc::history_query::{EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery};
 pub use mvcc::key_table::KeyVersion;
 pub use mvcc::past::Past;
 pub use mvcc::quota_usage::VERSION as KEY_OVERHEAD;
 pub use mvcc::range::{RangeError, RangeQuery, RangeResult, SortBy};
+pub use mvcc::revision_log::{KeyVersions, RevisionLog};
 pub use prepared_query::{
     Failover, QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, is_near_agent, near,
 };

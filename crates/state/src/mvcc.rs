@@ -9,4 +9,5 @@ pub mod past;
 pub mod quota_usage;
 pub mod range;
 pub mod recent_revisions;
+pub mod revision_log;
 pub mod scan_budget;

@@ -5,7 +5,6 @@
 //! deletions, which have no current version to start from, and enough others to keep walks short.
 
 use std::cmp::Ordering;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -14,50 +13,18 @@ use remora_model::{ClusterTime, Revision};
 
 use super::key_table::{KeyVersion, Keys};
 use super::quota_usage;
+use super::revision_log::{KeyVersions, KeyWrite, Log, RevisionLog};
 use crate::rows::{Key, KeyRow};
-use crate::tree::{Item, Tree};
+use crate::tree::Tree;
 
 /// The maximum number of a key's versions from one anchor to the next.
-pub(crate) const ANCHOR_INTERVAL: i64 = if cfg!(test) { 3 } else { 16 };
+pub(crate) const ANCHOR_INTERVAL: i64 = if cfg!(test) { 3 } else { 8 };
 
 /// A key put (`Some`) or deleted (`None`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyEvent {
     pub key: Key,
     pub row: Option<Arc<KeyRow>>,
-}
-
-/// A version, and the one that its key had before, unless the key was absent.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct KeyWrite {
-    pub version: Arc<KeyVersion>,
-    pub replaced: Option<Arc<KeyVersion>>,
-}
-
-/// The events of one revision.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RevisionLog {
-    revision: Revision,
-    pub at: ClusterTime,
-    pub events: KeyVersions,
-}
-
-/// At least one version, in the order of the sub-revisions.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeyVersions(Writes);
-
-/// Most revisions write a single key, which needs no list.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Writes {
-    One(KeyWrite),
-    Many(Arc<Batch>),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Batch {
-    events: Box<[Arc<KeyVersion>]>,
-    /// The net change of each key, which may have several events. Sorted by key.
-    writes: Box<[KeyWrite]>,
 }
 
 /// The history of the keys, for reads at past revisions and for watches that start there. Revisions
@@ -67,8 +34,8 @@ pub struct History {
     pub compacted: Revision,
     /// The compaction before `compacted`.
     pub compacted_before: Revision,
-    /// Sorted by revision. The entry of `compacted` has no replaced versions.
-    log: Tree<RevisionLog>,
+    /// The entry of `compacted` has no replaced versions.
+    log: Log,
     /// Sorted by key, then revision. All are newer than `compacted`.
     pub(crate) anchors: Tree<Arc<KeyVersion>>,
     /// Derived: the number and the bytes of all versions that a read can see.
@@ -85,63 +52,6 @@ impl KeyWrite {
             new.version <= old.version
                 || new.version / ANCHOR_INTERVAL != old.version / ANCHOR_INTERVAL
         })
-    }
-}
-
-impl KeyVersions {
-    fn new(mut writes: Vec<KeyWrite>) -> Option<KeyVersions> {
-        if writes.len() <= 1 {
-            return writes.pop().map(|write| KeyVersions(Writes::One(write)));
-        }
-        let events = writes.iter().map(|write| write.version.clone()).collect();
-        writes.sort_by(|left, right| left.version.key.cmp(&right.version.key));
-        writes.dedup_by(|later, first| {
-            let is_same_key = later.version.key == first.version.key;
-            if is_same_key {
-                first.version = later.version.clone();
-            }
-            is_same_key
-        });
-        Some(KeyVersions(Writes::Many(Arc::new(Batch { events, writes: writes.into() }))))
-    }
-
-    pub(crate) fn writes(&self) -> &[KeyWrite] {
-        match &self.0 {
-            Writes::One(write) => std::slice::from_ref(write),
-            Writes::Many(batch) => &batch.writes,
-        }
-    }
-
-    /// Returns the key's version before this revision, unless it was absent or is compacted.
-    pub(super) fn replaced(&self, key: &[u8]) -> Option<&Arc<KeyVersion>> {
-        let writes = self.writes();
-        let at = writes.binary_search_by(|write| write.version.key[..].cmp(key)).ok()?;
-        writes[at].replaced.as_ref()
-    }
-
-    fn forget_replaced(&mut self) {
-        let writes = match &mut self.0 {
-            Writes::One(write) => std::slice::from_mut(write),
-            Writes::Many(batch) => &mut Arc::make_mut(batch).writes,
-        };
-        writes.iter_mut().for_each(|write| write.replaced = None);
-    }
-}
-
-impl Deref for KeyVersions {
-    type Target = [Arc<KeyVersion>];
-
-    fn deref(&self) -> &[Arc<KeyVersion>] {
-        match &self.0 {
-            Writes::One(write) => std::slice::from_ref(&write.version),
-            Writes::Many(batch) => &batch.events,
-        }
-    }
-}
-
-impl Item for RevisionLog {
-    fn revision(&self) -> Revision {
-        self.revision
     }
 }
 
@@ -168,19 +78,17 @@ impl History {
 
     /// Returns the events since `revision`, inclusive, in order.
     pub fn from(&self, revision: Revision) -> impl Iterator<Item = (Revision, &RevisionLog)> {
-        let first = self.log.rank(None, |log| log.revision < revision);
-        self.log.range(first..self.log.len()).map(|log| (log.revision, log))
+        self.log.since(revision).map(|log| (log.revision, log))
     }
 
     /// Returns the version that this one replaced, unless its key was absent or that is compacted.
     pub(super) fn previous(&self, version: &KeyVersion) -> Option<&Arc<KeyVersion>> {
-        let log = self.log.get(None, |log| log.revision.cmp(&version.revision))?;
-        log.events.replaced(&version.key)
+        self.log.get(version.revision)?.events.replaced(&version.key)
     }
 
     /// Returns the newest revision that is older than `age`, if there is one.
     pub fn last_before(&self, age: ClusterTime) -> Option<Revision> {
-        self.log.iter().take_while(|log| log.at < age).last().map(Item::revision)
+        self.from(Revision::MIN).take_while(|(_, log)| log.at < age).last().map(|last| last.0)
     }
 
     /// Returns a history that starts with the current keys.
@@ -219,11 +127,7 @@ impl History {
                 self.anchors.insert(write.version.clone(), |known, new| order(known, new));
             }
         }
-        self.append(RevisionLog { revision, at, events });
-    }
-
-    fn append(&mut self, log: RevisionLog) {
-        self.log.insert(log, |known, new| known.revision.cmp(&new.revision));
+        self.log.push(RevisionLog { revision, at, events });
     }
 
     /// Removes all versions that no read at `revision` or later can see. Incremental: it visits
@@ -233,19 +137,11 @@ impl History {
             return;
         }
         let before = self.log.clone();
-        for log in before.iter().take_while(|log| log.revision <= revision) {
-            if log.revision > self.compacted {
-                log.events.writes().iter().for_each(|write| self.compact_write(write));
-            }
-            if log.revision < revision {
-                self.log.remove(None, |known| known.revision.cmp(&log.revision));
-            } else {
-                // A watch that starts at this revision must still get its events.
-                let mut log = log.clone();
-                log.events.forget_replaced();
-                self.append(log);
-            }
+        for log in before.since(self.compacted + 1).take_while(|log| log.revision <= revision) {
+            log.events.writes().iter().for_each(|write| self.compact_write(write));
         }
+        // A watch that starts at this revision must still get its events, including deletions.
+        self.log.truncate(revision);
         (self.compacted_before, self.compacted) = (self.compacted, revision);
     }
 

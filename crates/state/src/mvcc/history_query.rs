@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{KeyRange, Revision, limits};
 
-use super::history::{KeyEvent, RevisionLog};
+use super::history::KeyEvent;
 use super::key_table::KeyVersion;
 use super::quota_usage;
 use super::range::RangeError;
+use super::revision_log::RevisionLog;
 use crate::State;
 use crate::command::CommandRejected;
 use crate::rows::{Key, KeyRow};

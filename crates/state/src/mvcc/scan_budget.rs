@@ -3,6 +3,8 @@
 //! The limit on operations doesn't bound the work, because each operation may cover all keys.
 //! Deletions aren't counted: a key that one of them has removed is gone for the next.
 
+use std::collections::BTreeMap;
+
 use remora_model::{KeyRange, limits};
 
 use super::key_table::KeyVersion;
@@ -27,6 +29,8 @@ pub struct ScanBudget<'a> {
     /// while even their upper bound, `max_uncounted`, fits.
     uncounted: Vec<KeyRange>,
     max_uncounted: u64,
+    /// So that no range is visited twice.
+    counts: BTreeMap<KeyRange, u64>,
 }
 
 impl<'a> ScanBudget<'a> {
@@ -34,7 +38,14 @@ impl<'a> ScanBudget<'a> {
     pub fn new(state: &'a State) -> ScanBudget<'a> {
         let enforced = state.identity.level >= SCAN_LIMIT_LEVEL;
         let max = if enforced { allowed(state.keys.len(), state.keys_size) } else { u64::MAX };
-        ScanBudget { used: 0, max, past: state.past(), uncounted: Vec::new(), max_uncounted: 0 }
+        ScanBudget {
+            used: 0,
+            max,
+            past: state.past(),
+            uncounted: Vec::new(),
+            max_uncounted: 0,
+            counts: BTreeMap::new(),
+        }
     }
 
     /// Counts one key, of whose value `compared` bytes are compared.
@@ -45,9 +56,12 @@ impl<'a> ScanBudget<'a> {
     fn take_keys(&mut self, count: u64) -> Result<(), CommandRejected> {
         self.used += count;
         if let Some(past) = self.past.filter(|_| self.used + self.max_uncounted > self.max) {
-            let versions = self.uncounted.drain(..).flat_map(|range| past.versions_in(&range));
-            let enough = self.max.saturating_sub(self.used) + 1;
-            self.used += versions.take(enough as usize).count() as u64;
+            while self.used <= self.max
+                && let Some(range) = self.uncounted.pop()
+            {
+                let count = |range: &KeyRange| past.versions_in(range).count() as u64;
+                self.used += *self.counts.entry(range).or_insert_with_key(count);
+            }
             self.max_uncounted = 0;
         }
         if self.used > self.max { Err(CommandRejected::ScanTooLarge(self.max)) } else { Ok(()) }

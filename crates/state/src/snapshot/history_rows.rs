@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use remora_model::{ClusterTime, Revision};
 
 use super::sections::RowError;
-use crate::mvcc::history::{History, KeyWrite};
+use crate::mvcc::history::History;
 use crate::mvcc::key_table::{KeyVersion, Keys};
+use crate::mvcc::revision_log::KeyWrite;
 use crate::rows::{Key, KeyRow};
 
 /// A version of a key in the history. A row that is still current is stored in the shared part

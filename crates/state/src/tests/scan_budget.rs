@@ -110,6 +110,22 @@ fn a_read_of_the_past_counts_versions() {
     assert!(store.state.read_txn(&txn(vec![TxnOp::Range(past); passes])).is_ok());
 }
 
+/// The number of versions is estimated at first, but the limit is exact: servers must agree on it.
+#[test]
+fn reads_of_the_past_are_accepted_up_to_the_last_version() {
+    let mut store = filled(TestStore::founded(), KEYS, "v");
+    let revision = store.state.revision();
+    for _ in 0..7 {
+        write(&mut store, puts(1, "v"));
+    }
+    let key = store.state.keys.keys().next().unwrap().clone();
+    let one = RangeQuery { revision, ..RangeQuery::new(KeyRange::one(key)) };
+    let mut budget = ScanBudget::new(&store.state);
+    (0..100).for_each(|_| budget.take_range(&store.state, &one).unwrap());
+    let rest = (0..).take_while(|_| budget.take(b"k", 0).is_ok()).count() as u64;
+    assert_eq!(budget.take(b"k", 0), Err(CommandRejected::ScanTooLarge(100 * 8 + rest)));
+}
+
 #[test]
 fn the_limit_grows_with_the_keys() {
     let store = filled(TestStore::founded(), KEYS, "v");
