@@ -169,4 +169,13 @@ mod tests {
         assert!(is_shared(from_response(&head, true, context).unwrap().head, true));
         assert!(is_shared(from_trailers(head.headers), false));
     }
+
+    #[test]
+    fn added_fields_suit_the_version_of_the_instance() {
+        let mut head =
+            Head::http2(Some((Method::GET, PathAndQuery::from_static("/"))), HeaderMap::new());
+        head.push("Via", b" a ");
+        assert_eq!(head.get("via"), Some(&b"a"[..]));
+        assert_eq!(&*head.text(), b"GET / HTTP/1.1\r\nVia: a\r\n\r\n");
+    }
 }

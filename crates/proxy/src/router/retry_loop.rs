@@ -150,7 +150,11 @@ impl<C: Client> Search<'_, '_, C> {
             route.target.pool.renew(max_age);
         }
         let is_secure = upstream.config.tls.is_some();
-        let head = upstream.config.headers.apply(&request.head, &route.target.endpoint, is_secure);
+        let (rules, endpoint) = (&upstream.config.headers, &route.target.endpoint);
+        let http1 = |stream| {
+            let head = request.head.to_http1();
+            EndpointPeer::http1(stream, &rules.apply(&head, endpoint, is_secure), request)
+        };
         // The second round follows if TLS has shown that the instance supports only HTTP/2.
         for _ in 0..2 {
             let versions = *route.target.versions.lock();
@@ -158,6 +162,7 @@ impl<C: Client> Search<'_, '_, C> {
                 let lease = Box::pin(route.lease_http2(pool, request.client.is_grpc));
                 match unless_gone(self.exchange.client, lease).await? {
                     Ok(Some((lease, is_reused))) => {
+                        let head = rules.apply(&request.head, endpoint, is_secure);
                         let peer = Http2Peer::of_instance(lease, &head, request, upstream)?;
                         return Ok(Ok((EndpointPeer::Http2(peer), is_reused)));
                     }
@@ -169,13 +174,13 @@ impl<C: Client> Search<'_, '_, C> {
             let max_idle_time = policy::max_idle_time(request.repeatable, upstream.config.retries)
                 .filter(|_| !self.is_private);
             if let Some(stream) = pool.take(max_idle_time) {
-                return Ok(Ok((EndpointPeer::http1(stream, &head, request), true)));
+                return Ok(Ok((http1(stream), true)));
             }
             poll_fn(|cx| Poll::Ready(check_client(self.exchange.client, cx))).await?;
             // Not cancelled with the request: impatient clients would hide an unreachable host.
             match Box::pin(route.connect_http1()).await {
                 Ok(Some(stream)) => {
-                    return Ok(Ok((EndpointPeer::http1(stream, &head, request), false)));
+                    return Ok(Ok((http1(stream), false)));
                 }
                 Ok(None) => {}
                 Err(error) => return Ok(Err(error)),

@@ -16,8 +16,7 @@ pub(crate) fn begin(tracer: &Tracer, service: &str, head: &mut Head) -> Option<S
     let method = str::from_utf8(head.method_and_target().0).ok()?;
     let parent = head.get(TRACEPARENT).and_then(|value| str::from_utf8(value).ok());
     let span = begin_span(tracer, service, method, parent)?;
-    let add = |head: &mut Head| head.push(TRACEPARENT, span.traceparent().as_bytes());
-    *head = head.edited(add, |name| !name.eq_ignore_ascii_case(TRACEPARENT.as_bytes()));
+    head.set(TRACEPARENT, span.traceparent().as_bytes());
     Some(span)
 }
 
@@ -61,18 +60,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_header_is_found_wherever_it_stands() {
-        for (head, expected) in [
-            ("GET / HTTP/1.1\r\nHost: a\r\n\r\n", None),
-            ("GET /traceparent: HTTP/1.1\r\nX-Traceparent: a\r\n\r\n", None),
-            ("GET / HTTP/1.1\r\nTraceParent: 00-a\r\nHost: b\r\n\r\n", Some("00-a")),
-            ("GET / HTTP/1.1\r\nHost: b\r\ntraceparent: \r\n\r\n", Some("")),
+    fn the_header_is_replaced_wherever_it_stands() {
+        for (before, after) in [
+            (
+                "GET /traceparent: HTTP/1.1|X-Traceparent: a||",
+                "GET /traceparent: HTTP/1.1|X-Traceparent: a|traceparent: new||",
+            ),
+            (
+                "GET / HTTP/1.1|TraceParent: 00-a|Host: b||",
+                "GET / HTTP/1.1|TraceParent: new|Host: b||",
+            ),
+            ("GET / HTTP/1.1|Host: b|traceparent: ||", "GET / HTTP/1.1|Host: b|traceparent: new||"),
         ] {
-            assert_eq!(
-                Head::Text(head.into()).get(TRACEPARENT),
-                expected.map(str::as_bytes),
-                "{head}"
-            );
+            let text = |head: &str| Head::Text(head.replace('|', "\r\n").into());
+            let mut head = text(before);
+            head.set(TRACEPARENT, b"new");
+            assert_eq!(head, text(after), "{before}");
         }
     }
 }

@@ -10,6 +10,17 @@ use httparse::Header;
 
 use super::fields::{lines, write};
 
+/// The fields that the proxy adds. Not every app of HTTP/1 recognizes them in lower case.
+const OWN_NAMES: [&str; 7] = [
+    "Connection",
+    "Content-Length",
+    "TE",
+    "Transfer-Encoding",
+    "Via",
+    "X-Forwarded-For",
+    "X-Forwarded-Proto",
+];
+
 /// The field of HTTP/2 that a [`Header`] borrows from, if there is one.
 pub(crate) type Original<'h> = Option<(&'h HeaderName, &'h HeaderValue)>;
 
@@ -63,7 +74,8 @@ impl Head {
             Head::Http2(head) => {
                 let mut value = Vec::new();
                 join(&mut value);
-                match (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+                // Spaces around a value make it malformed (RFC 9113, section 8.2.1).
+                match (HeaderName::try_from(name), HeaderValue::try_from(value.trim_ascii())) {
                     (Ok(name), Ok(value)) => _ = head.fields.append(name, value),
                     // Values consist of received fields, addresses and validated settings.
                     _ => tracing::error!(name, "HTTP/2 cannot carry a header field of the proxy"),
@@ -96,6 +108,34 @@ impl Head {
                 .find(|field| field.0.eq_ignore_ascii_case(name.as_bytes()))
                 .map(|it| it.1),
             Head::Http2(head) => head.fields.get(name).map(HeaderValue::as_bytes),
+        }
+    }
+
+    /// Replaces the first value of a field in a complete head, or adds the field.
+    pub(crate) fn set(&mut self, name: &str, value: &[u8]) {
+        let has_field = self.get(name).is_some();
+        match self {
+            Head::Text(text) if has_field => {
+                let is_other = |line: &&[u8]| {
+                    lines(line).all(|it| !it.0.eq_ignore_ascii_case(name.as_bytes()))
+                };
+                let lengths = text
+                    .split_inclusive(|byte| *byte == b'\n')
+                    .take_while(is_other)
+                    .map(<[u8]>::len);
+                let begin = lengths.sum::<usize>() + name.len() + b": ".len();
+                let len = text[begin..].iter().take_while(|byte| **byte != b'\r').count();
+                text.splice(begin..begin + len, value.iter().copied());
+            }
+            Head::Text(text) => {
+                text.truncate(text.len().saturating_sub(b"\r\n".len()));
+                self.push(name, value);
+                self.end();
+            }
+            Head::Http2(head) => {
+                head.fields.remove(name);
+                self.push(name, value);
+            }
         }
     }
 
@@ -162,9 +202,20 @@ impl Head {
         let line = line.as_ref().map(|(method, target)| format!("{method} {target} HTTP/1.1\r\n"));
         let end: &[u8] = if line.is_some() { b"\r\n" } else { b"" };
         let mut text = line.unwrap_or_default().into_bytes();
-        fields.iter().for_each(|(name, value)| write(&mut text, name.as_str(), value.as_bytes()));
+        for (name, value) in fields {
+            let own = OWN_NAMES.into_iter().find(|own| name == own);
+            write(&mut text, own.unwrap_or(name.as_str()), value.as_bytes());
+        }
         text.extend_from_slice(end);
         text.into()
+    }
+
+    /// Returns a request's head in the form of HTTP/1.1, in which names have a case.
+    pub(crate) fn to_http1(&self) -> Cow<'_, Head> {
+        match self {
+            Head::Text(_) => Cow::Borrowed(self),
+            Head::Http2(_) => Cow::Owned(Head::Text(self.text().into_owned())),
+        }
     }
 
     pub(crate) fn into_text(self) -> Vec<u8> {
