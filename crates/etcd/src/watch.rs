@@ -366,7 +366,9 @@ impl WatchStream {
         let header = Some(header_at(frontend, &state, revision));
         drop(state);
         if let Err(refused) = allowed {
-            self.ctx.audit(|entry| audit_watch(entry, &watcher.query().range, false));
+            let range = watcher.query().range;
+            self.ctx
+                .audit(|entry| watch_ids.iter().for_each(|_| audit_watch(entry, &range, false)));
             let (watch_ids, cancel_reason) = (self.groups.remove(id), refused.reason());
             let canceled = WatchResponse { canceled: true, cancel_reason, ..self.now() };
             return self.send(canceled, &watch_ids).await;

@@ -23,6 +23,7 @@ use crate::edge::relay::Relay;
 use crate::membership::credentials::AgentCredentials;
 use crate::peer::export::ScanLimiter;
 use crate::peer::in_flight::WritesInFlight;
+use crate::peer::messages::auth::LoggedIn;
 use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse, ReadIndex};
 use crate::replication::downstream::{UpstreamState, replication_service};
@@ -161,7 +162,8 @@ impl PeerService {
                 let response = member_role.answer(request).await;
                 drop(write);
                 if let PeerResponse::Proposed { index, .. }
-                | PeerResponse::ReadIndex(ReadIndex { index, .. }) = response
+                | PeerResponse::ReadIndex(ReadIndex { index, .. })
+                | PeerResponse::JwtLogin(Ok(LoggedIn { index, .. })) = response
                 {
                     member_role.replica().feed().set_awaited(caller, index);
                 }
