@@ -19,8 +19,9 @@ const MAGIC: &[u8; 8] = b"rmrafts\0";
 const VERSION: u32 = 1;
 /// Length of magic, version and checksum.
 const HEAD: usize = 16;
-/// zstd's default level: half the size for a few milliseconds per megabyte.
-const LEVEL: i32 = 3;
+/// zstd's default level 3 makes a snapshot no smaller. On random values it is three times as slow,
+/// and takes a fifth of a busy server's CPU time.
+const LEVEL: i32 = 1;
 /// Bytes that are written to and read from the disk at once.
 const CHUNK_SIZE: usize = 1024 * 1024;
 
