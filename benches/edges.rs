@@ -32,6 +32,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const EDGES_PER_RELAY: usize = 1000;
 /// Number of edges that join at the same time.
 const JOINS: usize = 32;
+/// A line reports each time that this many more edges have joined.
+const BATCH: usize = 1000;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Connects to listeners of this process through memory, and to all others over TCP.
@@ -104,7 +106,13 @@ async fn main() -> anyhow::Result<()> {
             Config { role: ConfiguredRole::Edge, ..base.clone() },
         )
     });
-    let edges: Vec<_> = starts.buffer_unordered(JOINS).try_collect().await?;
+    let mut batches = starts.buffer_unordered(JOINS).try_chunks(BATCH);
+    let mut edges = Vec::new();
+    println!("joined 0");
+    while let Some(batch) = batches.try_next().await.map_err(|failed| failed.1)? {
+        edges.extend(batch);
+        println!("joined {}", edges.len());
+    }
     report_changes(&edges, service).await
 }
 

@@ -5,10 +5,10 @@
 //!
 //! `scripts/bench` runs it as `kv_load ADDRESS CONNECTIONS KEYS EXPECTED FILE [GRPC_PATH]`. `FILE`
 //! holds an HTTP/1.1 request, or the protobuf message for `GRPC_PATH`. Each `########` in it is
-//! replaced by a number below `KEYS`. A response is an error unless its body contains `EXPECTED`.
+//! replaced by a number below `KEYS`, and each `~~~~~~~~` by random bytes. A response is an error unless its body contains `EXPECTED`.
 //!
 //! Each line of standard input starts a run: `seconds N` or `requests N`. The reply is one line:
-//! successful requests, errors, seconds, and the median and 99th percentile of latency in seconds.
+//! successful requests, errors, seconds, and the percentiles 50, 99 and 99.9 of latency in seconds.
 
 use std::error::Error;
 use std::io::{self, ErrorKind, Read, Write};
@@ -22,6 +22,7 @@ use rustix::event::{Timespec, epoll};
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const PLACEHOLDER: &[u8] = b"########";
+const RANDOM: &[u8] = b"~~~~~~~~";
 const MAX_KEYS: u64 = 100_000_000;
 /// A prime above `MAX_KEYS`, so that its multiples visit every key once, in scattered order.
 const STRIDE: u64 = 2_654_435_761;
@@ -88,17 +89,18 @@ impl Tally {
     fn print(mut self) {
         self.latencies.sort_unstable();
         let count = self.latencies.len();
-        let [p50, p99] = [50, 99].map(|percent| {
-            self.latencies.get(count * percent / 100).map_or(0.0, Duration::as_secs_f64)
+        let [p50, p99, p999] = [500, 990, 999].map(|permille| {
+            self.latencies.get(count * permille / 1000).map_or(0.0, Duration::as_secs_f64)
         });
-        println!("{count} {} {} {p50} {p99}", self.errors, self.elapsed.as_secs_f64());
+        println!("{count} {} {} {p50} {p99} {p999}", self.errors, self.elapsed.as_secs_f64());
     }
 }
 
-/// A request, and the places of the key's number in it.
+/// A request, and the places of the key's number and of random bytes in it.
 struct Template {
     bytes: Vec<u8>,
     places: Vec<usize>,
+    random_places: Vec<usize>,
     keys: u64,
     key: u64,
 }
@@ -109,7 +111,10 @@ impl Template {
             return Err(format!("KEYS must be from 1 to {MAX_KEYS}").into());
         }
         let places = (0..bytes.len()).filter(|&at| bytes[at..].starts_with(PLACEHOLDER)).collect();
-        Ok(Self { bytes, places, keys, key: 0 })
+        let mut random_places: Vec<usize> =
+            (0..bytes.len()).filter(|&at| bytes[at..].starts_with(RANDOM)).collect();
+        random_places.dedup_by(|at, kept| *at < *kept + RANDOM.len());
+        Ok(Self { bytes, places, random_places, keys, key: 0 })
     }
 
     fn next_request(&mut self) -> &[u8] {
@@ -120,6 +125,9 @@ impl Template {
                 *digit = b'0' + (rest % 10) as u8;
                 rest /= 10;
             }
+        }
+        for &place in &self.random_places {
+            rand::fill(&mut self.bytes[place..][..RANDOM.len()]);
         }
         &self.bytes
     }

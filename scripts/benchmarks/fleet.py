@@ -128,8 +128,7 @@ class Server:
 
     def cpu(self) -> float:
         """Returns the CPU time so far in seconds, including that of workers and of finished threads."""
-        # The id that clock_getcpuclockid(3) returns. This clock counts nanoseconds, not ticks.
-        return sum(time.clock_gettime(~pid << 3 | 2) for pid in process_tree(self.pid))
+        return sum(map(process_cpu, process_tree(self.pid)))
 
     def memory(self) -> Memory:
         texts = [Path(f"/proc/{pid}/status").read_text() for pid in process_tree(self.pid)]
@@ -144,6 +143,11 @@ def process_tree(pid: int) -> list[int]:
     except (FileNotFoundError, ProcessLookupError):
         return []
     return [pid, *(each for child in children for each in process_tree(int(child)))]
+
+
+def process_cpu(pid: int) -> float:
+    # The id that clock_getcpuclockid(3) returns. This clock counts nanoseconds, not ticks.
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def cpu(servers: Iterable[Server]) -> float:
@@ -168,10 +172,12 @@ class Fleet:
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if isinstance(error, Exception | Failure):
             self.print_logs()
-        for server in self.running:
+        # The instrumented program of scripts/train writes its profile when it exits.
+        how = signal.SIGTERM if "LLVM_PROFILE_FILE" in os.environ else signal.SIGKILL
+        for server in reversed(self.running):
             if server.process.poll() is None:
                 workers = process_tree(server.pid)[1:]
-                server.end(signal.SIGKILL)
+                server.end(how)
                 for pid in workers:
                     with contextlib.suppress(ProcessLookupError):
                         os.kill(pid, signal.SIGKILL)

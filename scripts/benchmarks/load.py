@@ -17,6 +17,8 @@ from benchmarks.fleet import Server
 T = TypeVar("T")
 # benches/kv_load.rs replaces this with the eight digits of a key's number.
 NUMBER = "########"
+# And this with eight random bytes.
+RANDOM = "~~~~~~~~"
 WARM_UP_SECONDS = 1
 
 
@@ -88,6 +90,7 @@ class Tally(NamedTuple):
     seconds: float
     p50: float
     p99: float
+    p999: float
 
 
 class Load:

@@ -7,6 +7,8 @@ grpc-get, json-get             linearizable reads, beside etcd
 json-serializable              serializable reads, beside etcd
 json-watched                   puts while 10 clients watch all keys, beside etcd
 consul-get, consul-stale       consistent and stale reads of /v1/kv, beside Consul
+sustained                      SIZE minutes of gRPC puts of random values at 256 connections, beside etcd. From the second
+                               minute on, each begins with a compaction. The short run is the first --seconds
 """
 
 import contextlib
@@ -16,15 +18,16 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from benchmarks import fleet, load
-from benchmarks.client import encode, require
-from benchmarks.figures import Figures
+from benchmarks.client import Client, encode, require
+from benchmarks.figures import RATE, Figures, Metric
 from benchmarks.fleet import Server
-from benchmarks.load import NUMBER, Request, grpc_request, http_request
+from benchmarks.load import NUMBER, RANDOM, Request, grpc_request, http_request
 from benchmarks.workloads import Run, Suite, Workload
 
 WRITTEN_KEYS = 100_000
 READ_KEYS = 1_000
 WATCHERS = 10
+SUSTAINED_CONNECTIONS = 256
 KEY = f"keys/{NUMBER}"
 # Digits are letters of base64, so this is a valid encoding with any number.
 ENCODED_KEY = f"keysAAAA{NUMBER}"
@@ -92,6 +95,31 @@ def measure(request: Builder, run: Run, fill: Builder | None = None, watchers: i
     return figures
 
 
+def compact(server: Server) -> None:
+    with contextlib.closing(Client(server)) as client:
+        revision = client.etcd("kv/range", {"key": encode("none")})["header"]["revision"]
+        client.etcd("kv/compaction", {"revision": revision})
+
+
+def measure_sustained(run: Run) -> Figures:
+    servers = run.start(run.options.servers)
+    leader = run.leader(servers)
+    request = grpc_put(RANDOM * (run.options.value_bytes // len(RANDOM)))
+    minutes: dict[Metric, float] = {}
+    rates = []
+    with load.connect(leader, request, SUSTAINED_CONNECTIONS, WRITTEN_KEYS) as connections:
+        short = connections.measure(servers, run.options.seconds)[RATE]
+        for minute in range(1, run.size + 1):
+            with load.background(lambda _: compact(leader)) if minute > 1 else contextlib.nullcontext():
+                tally = connections.run("seconds", 60)
+            rates.append(tally.requests / tally.seconds)
+            minutes[Metric(f"minute {minute}: requests/s", higher_is_better=True)] = rates[-1]
+            minutes[Metric(f"minute {minute}: p99.9, ms")] = tally.p999 * 1000
+            minutes[Metric(f"minute {minute}: leader, resident, MB")] = leader.memory().resident
+    rate = sum(rates) / len(rates)
+    return {RATE: rate, Metric("of the short run's rate, %", higher_is_better=True): 100 * rate / short, **minutes}
+
+
 def workload(function: Callable[[Run], Figures], *sizes: int, peer: str = "etcd", default: bool = True) -> Workload:
     return Workload(function, (peer,), sizes, default, benches=("kv_load",))
 
@@ -100,6 +128,7 @@ SUITE: Suite = {
     "grpc-put": workload(partial(measure, grpc_put), 1, 256),
     "json-put": workload(partial(measure, json_put), 256),
     "grpc-get": workload(partial(measure, grpc_get, fill=grpc_put), 64),
+    "sustained": workload(measure_sustained, 3, default=False),
     "json-get": workload(partial(measure, json_get, fill=json_put), 64, default=False),
     "json-serializable": workload(
         partial(measure, partial(json_get, serializable=True), fill=json_put), 64, default=False

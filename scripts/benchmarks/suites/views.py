@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from benchmarks import fleet, load
 from benchmarks.client import Client, batches, in_parallel, require
@@ -40,6 +40,7 @@ RULES = "\n".join(
     [*(f'service "{name}" {{ policy = "read" }}' for name in FOLLOWED), 'key_prefix "app/" { policy = "read" }']
 )
 CHANGES_PER_SECOND = 200
+QUIET_SECONDS = 10
 
 
 class Cluster:
@@ -208,14 +209,34 @@ def measure_spread(run: Run) -> Figures:
     return {P50: percentile(times, 0.5), P99: percentile(times, 0.99)}
 
 
+class JoinSample(NamedTuple):
+    edges: float
+    time: float
+    servers_cpu: float
+
+
+def join_cost(start: JoinSample, end: JoinSample, cpu_per_edge: float) -> float:
+    """Returns the servers' CPU time per join in ms, without what the edges that have joined cost meanwhile."""
+    upkeep = cpu_per_edge * (start.edges + end.edges) / 2 * (end.time - start.time)
+    return (end.servers_cpu - start.servers_cpu - upkeep) / (end.edges - start.edges) * 1000
+
+
 def measure_many(run: Run) -> Figures:
     cluster = Cluster(run, 3)
     cluster.register(FOLLOWED[0], 1)
     token = cluster.command("join-token", "--role", "relay", "--policy", "app", "--uses", str(2 * run.size + 20))
     start = time.monotonic()
     with load.generator("edges", f"{cluster.servers[0].ip}:8300", run.size, FOLLOWED[0], join_token=token) as program:
+        samples: list[JoinSample] = []
+        while not samples or samples[-1].edges < run.size:
+            [edges] = program.read("joined")
+            samples.append(JoinSample(edges, time.monotonic(), fleet.cpu(cluster.servers)))
+        generator_cpu = fleet.process_cpu(program.process.pid)
         program.read("current")
         joined = time.monotonic()
+        time.sleep(QUIET_SECONDS)
+        cpu_per_edge = (fleet.cpu(cluster.servers) - samples[-1].servers_cpu) / QUIET_SECONDS / run.size
+        quiet = time.monotonic()
         before = {server: server.cpu() for server in cluster.servers}
         times = []
         for port in range(2, 12):
@@ -224,11 +245,16 @@ def measure_many(run: Run) -> Figures:
             cluster.register(FOLLOWED[0], port)
             program.read("current")
             times.append((time.monotonic() - changed) * 1000)
-        busiest = max(server.cpu() - cpu for server, cpu in before.items()) / (time.monotonic() - joined)
+        busiest = max(server.cpu() - cpu for server, cpu in before.items()) / (time.monotonic() - quiet)
         resident = max(server.memory().resident for server in cluster.servers)
         checks = cluster.call("GET", "/v1/health/state/passing")
     return {
         Metric("time until all have joined, s"): joined - start,
+        Metric("CPU time until then, servers, s", 1): samples[-1].servers_cpu - samples[0].servers_cpu,
+        Metric("CPU time until then, edges and relays, s", 1): generator_cpu,
+        Metric("servers' CPU time per join, first thousand, ms", 2): join_cost(samples[0], samples[1], cpu_per_edge),
+        Metric("servers' CPU time per join, last thousand, ms", 2): join_cost(samples[-2], samples[-1], cpu_per_edge),
+        Metric("servers' CPU time per edge at rest, us/s", 1): cpu_per_edge * 1e6,
         Metric("edges alive", higher_is_better=True): sum(check["Node"].startswith("edge-") for check in checks),
         Metric("from a registration to all edges, ms"): statistics.median(times),
         Metric("the busiest server, % of a core"): 100 * busiest,
