@@ -9,9 +9,6 @@ ARG RUST=rust:1.95-bookworm
 FROM ${RUST} AS build
 WORKDIR /src
 COPY . .
-# On x86-64 the script installs valgrind and two clients, to record which functions an agent calls.
-# `--build-arg REMORA_ORDER=no` skips that, at the cost of resident memory.
-ARG REMORA_ORDER=yes
 # The commit that `remora version` shows.
 ARG REMORA_COMMIT=
 RUN program=$(scripts/build) \

@@ -60,7 +60,7 @@ esac
 "#;
 
 const PACK_STUB: &str = r#"
-[ -z "$REMORA" ] && [ "$REMORA_CROSS" = no ] || exit 1
+[ -z "$REMORA" ] && [ "$REMORA_CROSS" = no ] && [ "$REMORA_RUSTFLAGS" = profile-yes ] || exit 1
 mkdir -p "$1"
 tar -czf "$1/remora-7.7.7-linux.tar.gz" remora-7.7.7-linux
 "#;
@@ -95,6 +95,17 @@ fn the_archive_has_the_program_of_the_build_script() {
     checkout.run(&["REMORA=", "SOURCE_DATE_EPOCH=1", "scripts/package", "out"]).unwrap();
     let compare = "tar -xOf out/remora-7.7.7-*.tar.gz --wildcards '*/remora' | cmp - built";
     checkout.run(&["sh", "-c", compare]).unwrap();
+}
+
+#[test]
+fn the_build_is_one_call_of_cargo_that_installs_and_runs_nothing() {
+    let checkout = Checkout::new(&["scripts/build"]);
+    checkout.stub("bin/cargo", "echo \"$* [${CFLAGS:-}] $RUSTFLAGS\" >> calls");
+    checkout.run(&["CFLAGS=", "REMORA_RUSTFLAGS=-Cmore", "scripts/build", "any"]).unwrap();
+    let calls = fs::read_to_string(checkout.path("calls")).unwrap();
+    let expected = "build --locked --profile dist --target any --bin remora [] ";
+    assert!(calls.starts_with(expected) && calls.ends_with(" -Cmore\n"), "{calls}");
+    assert_eq!(calls.lines().count(), 1);
 }
 
 /// `scripts/test-containers` runs these instructions.
@@ -139,6 +150,7 @@ fn a_release_appears_only_if_its_packed_program_passes_every_check() {
         let checkout = Checkout::new(&["scripts/release", "scripts/need"]);
         checkout.stub("scripts/install-test-tools", "");
         checkout.stub("bin/git", "");
+        checkout.stub("scripts/train", "echo profile-$REMORA_SYMBOLS");
         checkout.stub("scripts/package", PACK_STUB);
         checkout.stub("remora-7.7.7-linux/remora", "echo remora 7.7.7");
         for check in checks {
