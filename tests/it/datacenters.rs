@@ -67,6 +67,9 @@ fn an_edge_answers_from_memory_through_an_outage_until_max_stale() {
         "templates: {}",
         json!([{ "source": "go.ctmpl", "destination": "go" }, { "contents": jinja, "destination": "j2" }])
     ));
+    let listen = format!("{}:9001", edge.loopback.0);
+    let edge =
+        edge.with(&format!("upstreams: [{{ service: web, datacenter: dc2, listen: '{listen}' }}]"));
     let edge = AgentSpec { before: r#"cd "$(dirname "$4")""#.to_owned(), ..edge };
     let edge = Agent::launch_on(edge, |dir| fs::write(dir.join("go.ctmpl"), go).unwrap());
     await_file(&edge, "go", "[dc1 dc2] 10.0.0.2");
@@ -114,6 +117,7 @@ fn an_edge_answers_from_memory_through_an_outage_until_max_stale() {
         "remora lookup web --datacenter dc2",
         "remora services --datacenter dc2",
         "remora checks --datacenter dc2",
+        "remora upstreams",
         // The handler ends the watch.
         "(remora watch service web --datacenter dc2 -- sh -c 'kill $PPID' || true)",
         &render,

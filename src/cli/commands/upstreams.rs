@@ -1,6 +1,7 @@
 //! `remora upstreams`: the instances behind the agent's upstreams, as the balancer sees them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use remora_admin_api::{EjectRequest, InstanceDetails, InstanceName, UpstreamInstance};
 use remora_text::printable;
@@ -44,6 +45,12 @@ pub(super) async fn run(args: &Args) -> Result {
         .filter(|(_, row)| args.service.as_ref().is_none_or(|service| *service == row.service));
     let (json, rows): (Vec<_>, Vec<_>) =
         selected.map(|(at, row)| (&json["upstreams"][at], row.clone())).unzip();
+    for link in status.links.iter().filter(|link| link.state == "stale") {
+        let age = Duration::from_millis(link.age_ms);
+        if rows.iter().any(|row| is_in(row, &link.datacenter)) {
+            note!("remora: {}", visibility::staleness(&link.datacenter, age));
+        }
+    }
     if args.common.output.json {
         return output::print_json(&json);
     }
@@ -70,6 +77,12 @@ pub(super) async fn run(args: &Args) -> Result {
         "REASON",
     ];
     output::print(&format!("{}{notes}", output::table(titles, rows)))
+}
+
+/// Returns whether the row's service or instance is in a linked datacenter.
+fn is_in(row: &UpstreamInstance, datacenter: &str) -> bool {
+    let mut names = [&row.service].into_iter().chain(row.instance.as_ref().map(|it| &it.node));
+    names.any(|name| name.rsplit_once('@').is_some_and(|(_, suffix)| suffix == datacenter))
 }
 
 /// Returns a line for each upstream whose calls recently got no instance. No instance's row counts
