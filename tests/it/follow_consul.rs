@@ -106,7 +106,9 @@ fn a_host_keeps_its_maintenance_mode_and_can_be_backed_out() {
     let checks = |side: &Client| side.get("/v1/health/node/vm").unwrap().text();
     wait_until("the host has joined", || checks(consul).contains("serfHealth"));
     let web = json!({ "Name": "web" });
-    put(&old, "/v1/agent/service/register", &web);
+    // Consul's agent denies every token until it has found a server itself.
+    let register = || old.put("/v1/agent/service/register", web.to_string());
+    wait_until("the host accepts the token", || register().is_ok_and(|it| it.status == 200));
     put(&old, "/v1/agent/service/register", json!({ "Name": "unmoved" }));
     let modes = ["/v1/agent/maintenance", "/v1/agent/service/maintenance/web"];
     let switch = |agent: &Client, mode, enable| put(agent, &format!("{mode}?enable={enable}"), "");
