@@ -132,10 +132,10 @@ impl Head {
                 self.push(name, value);
                 self.end();
             }
-            Head::Http2(head) => {
-                head.fields.remove(name);
-                self.push(name, value);
-            }
+            Head::Http2(head) => match (head.fields.get_mut(name), HeaderValue::try_from(value)) {
+                (Some(first), Ok(value)) => *first = value,
+                _ => self.push(name, value),
+            },
         }
     }
 
