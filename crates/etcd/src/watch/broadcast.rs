@@ -6,7 +6,7 @@ use prost::Message as _;
 use remora_etcd_proto::WatchResponse;
 
 use crate::error::EtcdError;
-use crate::rpc::encode_into;
+use crate::rpc::{encode, encode_into};
 
 /// The size of all messages of a broadcast together, unless it has only one. No memory budget
 /// counts a response of this size.
@@ -43,14 +43,13 @@ impl Broadcast {
 
     /// Returns the gRPC messages of all watches.
     pub(crate) fn encode(mut self) -> Result<Bytes, EtcdError> {
-        let mut messages = Vec::new();
         if let [only] = self.watch_ids[..] {
             self.response.watch_id = only;
-            return encode_into(&mut messages, &self.response, &[]).map(|()| messages.into());
+            return encode(&self.response);
         }
         // Protobuf merges messages that are concatenated.
         let shared = self.response.encode_to_vec();
-        messages.reserve_exact(self.watch_ids.len() * (shared.len() + OVERHEAD));
+        let mut messages = Vec::with_capacity(self.watch_ids.len() * (shared.len() + OVERHEAD));
         for watch_id in self.watch_ids {
             let own = WatchResponse { watch_id, ..WatchResponse::default() };
             encode_into(&mut messages, &own, &shared)?;
