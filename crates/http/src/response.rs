@@ -1,12 +1,13 @@
 //! Sends the responses of all listeners and tunnels within one memory budget.
 
+mod backlog;
 mod budget;
 pub(crate) mod encoder;
 mod memory_limit;
 
 use std::pin::Pin;
 use std::sync::LazyLock;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, Waker};
 use std::{io, mem};
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use remora_model::limits;
 
 use crate::conn::timeouts::ConnectionTimer;
 use crate::{GRPC_STATUS, Refusal};
+pub(crate) use backlog::Backlog;
 use budget::{Reservation, ResponseBudget, WhenFull};
 
 pub use memory_limit::memory_limit;
@@ -44,6 +46,12 @@ pub fn spare_response_size() -> usize {
     MEDIUM.spare().min(LARGE.spare())
 }
 
+/// The connection of a response.
+pub(crate) enum Transport {
+    Http1(ConnectionTimer),
+    Http2(Backlog),
+}
+
 /// The body of a response. Small frames pass through, and others wait in a budget.
 pub(crate) struct BudgetedBody<B> {
     state: State<B>,
@@ -51,6 +59,29 @@ pub(crate) struct BudgetedBody<B> {
     /// Set if each frame becomes one chunk of HTTP/1. Some clients of etcd's gateway parse each chunk
     /// as a message, so a frame is never split.
     chunked: Option<ConnectionTimer>,
+    backlog: Option<Backlog>,
+    progress: Progress,
+}
+
+/// Decides whether a full [`Backlog`] keeps out the next frame of a response.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// A tiny first frame passes, such as the result of a write.
+    New,
+    /// The response was admitted, and has had no pause. Its frames replace those that are sent.
+    Sending,
+    Paused,
+}
+
+impl Progress {
+    fn is_exempt(self, len: usize) -> bool {
+        self == Progress::Sending || (self == Progress::New && len <= limits::RESPONSE_TINY)
+    }
+
+    fn after_frame(self, len: usize) -> Progress {
+        let is_admitted = self == Progress::Sending || len > limits::RESPONSE_TINY;
+        if is_admitted { Progress::Sending } else { Progress::Paused }
+    }
 }
 
 enum State<B> {
@@ -63,21 +94,27 @@ enum State<B> {
     Ended,
 }
 
-/// Puts a response under the budget. A read for which there is no memory gets 429. `http1` is the
-/// response's connection, if it has that version.
+/// Puts a response under the budget. A read for which there is no memory gets 429.
 pub(crate) fn budgeted<B>(
     response: Response<B>,
     refusal: Refusal,
-    http1: Option<ConnectionTimer>,
+    transport: Transport,
 ) -> Response<BudgetedBody<B>>
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
     let (mut head, body) = response.into_parts();
     let len = body.size_hint().exact();
-    let chunked = http1.filter(|_| len.is_none());
-    let state = match len {
-        Some(len) if refusal == Refusal::Status && len > limits::RESPONSE_SMALL as u64 => {
+    let (chunked, backlog) = match transport {
+        Transport::Http1(connection) => (len.is_none().then_some(connection), None),
+        Transport::Http2(backlog) => (None, Some(backlog)),
+    };
+    let refusable =
+        len.filter(|len| refusal == Refusal::Status && *len > limits::RESPONSE_TINY as u64);
+    let progress = if refusable.is_some() { Progress::Sending } else { Progress::New };
+    let state = match refusable {
+        Some(_) if backlog.as_ref().is_some_and(Backlog::is_full) => State::Refused,
+        Some(len) if len > limits::RESPONSE_SMALL as u64 => {
             head.headers.insert(CONTENT_LENGTH, HeaderValue::from(len));
             hold_first_frame(body)
         }
@@ -91,7 +128,7 @@ where
         head.headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
     }
     let is_grpc_read = refusal == Refusal::GrpcTrailers;
-    Response::from_parts(head, BudgetedBody { state, is_grpc_read, chunked })
+    Response::from_parts(head, BudgetedBody { state, is_grpc_read, chunked, backlog, progress })
 }
 
 /// Asks for room before the head is sent. Only a body that a server is still sending is pending.
@@ -137,20 +174,36 @@ where
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let BudgetedBody { state, is_grpc_read, chunked } = self.get_mut();
-        let frame = loop {
+        let BudgetedBody { state, is_grpc_read, chunked, backlog, progress } = self.get_mut();
+        let data = loop {
             match state {
                 State::Open(body) => {
-                    let Some(frame) = ready!(Pin::new(body).poll_frame(cx)) else {
-                        return Poll::Ready(None);
+                    let frame = match Pin::new(body).poll_frame(cx) {
+                        Poll::Ready(Some(frame)) => frame.map_err(io::Error::other)?,
+                        Poll::Ready(None) => return Poll::Ready(None),
+                        Poll::Pending => {
+                            if *progress == Progress::Sending {
+                                *progress = Progress::Paused;
+                            }
+                            return Poll::Pending;
+                        }
                     };
-                    let data = match frame.map_err(io::Error::other)?.into_data() {
-                        Ok(data) if data.len() > limits::RESPONSE_SMALL => data,
-                        Ok(data) => break Frame::data(data),
-                        Err(trailers) => break trailers,
+                    let data = match frame.into_data() {
+                        Ok(data) => data,
+                        Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                     };
+                    if !progress.is_exempt(data.len())
+                        && backlog.as_ref().is_some_and(Backlog::is_full)
+                    {
+                        *state = if *is_grpc_read { State::Refused } else { State::Broken };
+                        continue;
+                    }
+                    *progress = progress.after_frame(data.len());
+                    if data.len() <= limits::RESPONSE_SMALL {
+                        break data;
+                    }
                     if let Some(connection) = chunked {
-                        break Frame::data(budget_of(&data).lend(data, connection.clone()));
+                        break budget_of(&data).lend(data, connection.clone());
                     }
                     let when_full = if *is_grpc_read { WhenFull::Refuse } else { WhenFull::Evict };
                     if let State::Open(body) = mem::replace(state, State::Broken) {
@@ -165,14 +218,14 @@ where
                     if let Some(source) = source {
                         *state = source.downcast::<B>().map_or(State::Broken, |b| State::Open(*b));
                     }
-                    break Frame::data(chunk);
+                    break chunk;
                 }
                 State::Refused => {
                     *state = State::Ended;
                     if *is_grpc_read {
-                        break Frame::trailers(resource_exhausted());
+                        return Poll::Ready(Some(Ok(Frame::trailers(resource_exhausted()))));
                     }
-                    break Frame::data(Bytes::from_static(REFUSAL.as_bytes()));
+                    break Bytes::from_static(REFUSAL.as_bytes());
                 }
                 State::Broken => {
                     return Poll::Ready(Some(Err(io::Error::other("the response was cut off"))));
@@ -180,7 +233,11 @@ where
                 State::Ended => return Poll::Ready(None),
             }
         };
-        Poll::Ready(Some(Ok(frame)))
+        let data = match backlog {
+            Some(backlog) => backlog.count(data),
+            None => data,
+        };
+        Poll::Ready(Some(Ok(Frame::data(data))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -38,7 +38,7 @@ use crate::conn::work::Work;
 use crate::handler::Handler;
 use crate::listener::{HttpListener, IncomingConnection};
 use crate::origin_check::{HostRules, OriginCheck, OriginVerdict as Origin, TrustedLocalClient};
-use crate::response::budgeted;
+use crate::response::{Backlog, Transport, budgeted};
 
 /// How long to wait after a failed `accept`: most likely, the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -165,6 +165,7 @@ async fn handle_connection(
     let work = Work::default();
     let answer = {
         let (timer, work, server) = (timer.clone(), work.clone(), server.clone());
+        let backlog = matches!(version, DetectedVersion::Http2).then(Backlog::default);
         service_fn(move |mut request: Request<Incoming>| {
             let guard = timer.request();
             if let Some(name) = &name {
@@ -174,10 +175,11 @@ async fn handle_connection(
                 request.extensions_mut().insert(TrustedLocalClient);
             }
             let refusal = audit.routes.refusal(&request);
-            let http1 = (request.version() != Version::HTTP_2).then(|| timer.clone());
+            let transport =
+                backlog.clone().map_or_else(|| Transport::Http1(timer.clone()), Transport::Http2);
             let guarded = |body| GuardedBody { body, _guard: guard };
             let answering = audit.serve(request, |request| answer(&server, &work, request));
-            answering.map_ok(move |answered| budgeted(answered.map(guarded), refusal, http1))
+            answering.map_ok(move |answered| budgeted(answered.map(guarded), refusal, transport))
         })
     };
     let stream = TokioIo::new(stream);
@@ -286,6 +288,8 @@ fn http2(limits: &Limits, executor: InlineExecutor) -> http2::Builder<InlineExec
         .timer(TokioTimer::new())
         .max_header_list_size(u32::try_from(limits.header_bytes).unwrap_or(u32::MAX))
         .max_frame_size(limits::HTTP2_FRAME as u32)
+        // Otherwise each stream of a client with large windows takes 400 KB into the backlog.
+        .max_send_buf_size(limits::RESPONSE_CHUNK)
         // No pings: a client that is suspended for a while is not gone, and TCP detects dead hosts.
         .max_concurrent_streams(limits::HTTP2_STREAMS);
     builder

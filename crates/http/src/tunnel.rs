@@ -29,7 +29,7 @@ use crate::body::in_progress::in_progress;
 use crate::conn::work::Work;
 use crate::handler::Handler;
 use crate::read_ahead::ReadAhead;
-use crate::response::budgeted;
+use crate::response::{Backlog, Transport, budgeted};
 
 /// An agent that does not answer a ping for `SILENCE` is gone.
 const PING: Duration = Duration::from_secs(1);
@@ -169,23 +169,26 @@ pub async fn serve_tunnel(
     shutdown: Shutdown,
 ) {
     let mut http2 = server::conn::http2::Builder::new(TokioExecutor::new());
-    configure!(http2).max_concurrent_streams(limits::HTTP2_STREAMS);
+    configure!(http2)
+        .max_concurrent_streams(limits::HTTP2_STREAMS)
+        .max_send_buf_size(limits::RESPONSE_CHUNK);
     let audit = AuditedClient { log: audit, from, is_edge: true, routes: handler.routes() };
     let work = Work::default();
     let counted = work.clone();
+    let backlog = Backlog::default();
     let answer = service_fn(move |request: Request<Incoming>| {
         let refusal = audit.routes.refusal(&request);
         let share = request.headers().contains_key(BUFFERED).then(|| counted.begin());
         let answering =
             audit.serve(request, |request| in_progress(counted.call(&handler, request)));
-        let counted = counted.clone();
+        let (counted, transport) = (counted.clone(), Transport::Http2(backlog.clone()));
         answering.map_ok(move |response| {
             let work = share.map(|_| counted);
             let note_progress = move |frame: Frame<Bytes>| {
                 work.iter().for_each(Work::note_progress);
                 frame
             };
-            budgeted(response, refusal, None).map(|body| body.map_frame(note_progress))
+            budgeted(response, refusal, transport).map(|body| body.map_frame(note_progress))
         })
     });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));

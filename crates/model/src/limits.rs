@@ -94,7 +94,13 @@ pub const REQUEST_SMALL: usize = 16 * 1024;
 /// The budget for large requests in progress is the memory that the process may use, divided by
 /// this. Each request needs several times its size on its way into the log.
 pub const REQUEST_MEMORY_DIVISOR: usize = 32;
-/// Maximum size of a response, or a message of a stream, that no memory budget counts.
+/// Maximum size of a response that is sent although its connection's backlog is full.
+pub const RESPONSE_TINY: usize = 1024;
+/// The backlogs of all HTTP/2 connections may take the memory that the process may use, divided by
+/// this.
+pub const RESPONSE_BACKLOG_DIVISOR: usize = 4;
+/// Maximum size of a response, or a message of a stream, that a connection takes in one piece,
+/// without a memory budget.
 pub const RESPONSE_SMALL: usize = 64 * 1024;
 /// Maximum size of a medium response. Medium and larger responses have separate budgets.
 pub const RESPONSE_MEDIUM: usize = 2 * 1024 * 1024;

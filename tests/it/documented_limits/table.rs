@@ -77,6 +77,8 @@ pub fn documented() -> Vec<Limit> {
         RESPONSE_MEMORY_DIVISOR "Share of memory for each of two budgets for unsent responses"
         RESPONSE_SMALL "Response size exempt from both budgets"
         RESPONSE_MEDIUM "Response size in the first budget"
+        RESPONSE_BACKLOG_DIVISOR "Share of memory for the backlogs of HTTP/2 connections"
+        RESPONSE_TINY "Response size exempt from a full backlog"
         RESPONSE_RATE "Minimum that a client reads per second"
         CLI_RESPONSE "Response to a `remora` command"
         PEM_FILE "Certificate or key file"

@@ -6,14 +6,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::RecvStream;
-use h2::client::SendRequest;
+use h2::client::{ResponseFuture, SendRequest};
+use http::Request;
 use tokio::runtime::Runtime;
 
 use remora_model::limits;
-use remora_testkit::Agent;
+use remora_testkit::{Agent, AgentSpec, eventually};
 
 use super::{capped, get, http2, outcome, text};
 
+const MEMORY: usize = 512 << 20;
+/// The default window of a stream.
+const WINDOW: u32 = 65_535;
 const KEYS: usize = 32;
 /// Their responses together are larger than the agent's memory.
 const CLIENTS: usize = 40;
@@ -39,6 +43,20 @@ async fn drain(mut body: RecvStream) -> Result<(usize, String), h2::Error> {
     Ok((len, trailers["grpc-status"].to_str().unwrap().to_owned()))
 }
 
+async fn send(
+    agent: &Agent,
+    client: &SendRequest<Bytes>,
+    method: &str,
+    message: &[u8],
+) -> ResponseFuture {
+    let mut client = client.clone().ready().await.unwrap();
+    let (response, mut body) =
+        client.send_request(http2::grpc_request(agent, method), false).unwrap();
+    let framed = [&http2::prefix(message.len())[..], message].concat();
+    body.send_data(framed.into(), true).unwrap();
+    response
+}
+
 /// Calls a method of the KV service, and reads only the head of the response.
 async fn call(
     agent: &Agent,
@@ -46,12 +64,7 @@ async fn call(
     name: &str,
     message: &[u8],
 ) -> RecvStream {
-    let mut client = client.clone().ready().await.unwrap();
-    let request = http2::grpc_request(agent, &format!("KV/{name}"));
-    let (response, mut body) = client.send_request(request, false).unwrap();
-    let framed = [&http2::prefix(message.len())[..], message].concat();
-    body.send_data(framed.into(), true).unwrap();
-    response.await.unwrap().into_body()
+    send(agent, client, &format!("KV/{name}"), message).await.await.unwrap().into_body()
 }
 
 #[test]
@@ -60,12 +73,7 @@ fn unread_grpc_responses_end_with_an_error_and_their_connection_goes_on() {
     let range = [http2::field(1, b"big/"), http2::field(2, b"big0")].concat();
     let txn = http2::field(2, &http2::field(1, &range));
     Runtime::new().unwrap().block_on(async {
-        let stream = tokio::net::TcpStream::connect(agent.spec.loopback.http()).await.unwrap();
-        // The stalled streams must not use up the window of the connection.
-        let mut builder = h2::client::Builder::new();
-        builder.initial_connection_window_size(1 << 30).initial_window_size(1 << 20);
-        let (client, connection) = builder.handshake::<_, Bytes>(stream).await.unwrap();
-        tokio::spawn(connection);
+        let client = connect_and_read(&agent, 1 << 20).await;
         let mut stalled = Vec::new();
         for _ in 0..CLIENTS {
             stalled.push(call(&agent, &client, "Range", &range).await);
@@ -89,32 +97,129 @@ fn unread_grpc_responses_end_with_an_error_and_their_connection_goes_on() {
     assert_eq!(get(&agent, "/readyz").0, 200);
 }
 
+/// Returns a client whose streams have this window. It reads nothing until the future is spawned.
+async fn connect(
+    agent: &Agent,
+    window: u32,
+) -> (SendRequest<Bytes>, impl Future<Output = ()> + use<>) {
+    let stream = tokio::net::TcpStream::connect(agent.spec.loopback.http()).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    let (mut incoming, outgoing) = stream.into_split();
+    let (received, mut pipe) = tokio::io::simplex(1 << 16);
+    let mut builder = h2::client::Builder::new();
+    builder.initial_connection_window_size(1 << 30).initial_window_size(window);
+    let (client, connection) =
+        builder.handshake(tokio::io::join(received, outgoing)).await.unwrap();
+    tokio::spawn(connection);
+    (client, async move { _ = tokio::io::copy(&mut incoming, &mut pipe).await })
+}
+
+async fn connect_and_read(agent: &Agent, window: u32) -> SendRequest<Bytes> {
+    let (client, reader) = connect(agent, window).await;
+    tokio::spawn(reader);
+    client
+}
+
+fn put_request(key: &[u8], len: usize) -> Vec<u8> {
+    [http2::field(1, key), http2::field(2, &vec![b'v'; len])].concat()
+}
+
+/// Stores two keys as Kubernetes does, and returns the request for a page of them.
+async fn fill_registry(agent: &Agent, len: usize) -> Vec<u8> {
+    let client = connect_and_read(agent, WINDOW).await;
+    for key in [b"/registry/a", b"/registry/b"] {
+        let put = call(agent, &client, "Put", &put_request(key, len)).await;
+        assert_eq!(drain(put).await.unwrap().1, "0");
+    }
+    let limit = vec![3 << 3, 100];
+    [http2::field(1, b"/registry/"), http2::field(2, b"/registry0"), limit].concat()
+}
+
 /// All pages are requested before any is read, and together they are larger than the agent's memory.
 #[test]
 fn parallel_pages_of_large_values_are_all_served() {
     const VALUE: usize = 1_400_000;
-    let agent = Agent::start(capped());
-    let limit = vec![3 << 3, 100];
-    let page = [http2::field(1, b"/registry/"), http2::field(2, b"/registry0"), limit].concat();
+    let server = Agent::start(capped());
+    let edge = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
+    let edge = Agent::start(AgentSpec { before: capped().before, ..edge });
     Runtime::new().unwrap().block_on(async {
-        let stream = tokio::net::TcpStream::connect(agent.spec.loopback.http()).await.unwrap();
-        stream.set_nodelay(true).unwrap();
-        let mut builder = h2::client::Builder::new();
-        builder.initial_connection_window_size(1 << 30);
-        let (client, connection) = builder.handshake::<_, Bytes>(stream).await.unwrap();
-        tokio::spawn(connection);
-        for key in [b"/registry/a", b"/registry/b"] {
-            let put = [http2::field(1, key), http2::field(2, &vec![b'v'; VALUE])].concat();
-            assert_eq!(drain(call(&agent, &client, "Put", &put).await).await.unwrap().1, "0");
+        let page = fill_registry(&server, VALUE).await;
+        for agent in [&server, &edge] {
+            let client = connect_and_read(agent, WINDOW).await;
+            let mut pages = Vec::new();
+            for _ in 0..MEMORY / VALUE + 1 {
+                pages.push(call(agent, &client, "Range", &page).await);
+            }
+            for body in pages.into_iter().step_by(8) {
+                let (len, status) = drain(body).await.unwrap();
+                assert!(len > VALUE && status == "0", "{len} {status}");
+            }
         }
+    });
+}
+
+#[test]
+fn a_frozen_client_with_large_windows_gets_all_pages_afterwards() {
+    const VALUE: usize = 500_000;
+    let agent = Agent::start(capped());
+    let runtime = Runtime::new().unwrap();
+    let (pages, reader) = runtime.block_on(async {
+        let page = fill_registry(&agent, VALUE).await;
+        let (client, reader) = connect(&agent, 1 << 24).await;
         let mut pages = Vec::new();
-        for _ in 0..(512 << 20) / VALUE + 1 {
-            pages.push(call(&agent, &client, "Range", &page).await);
+        for _ in 0..400 {
+            pages.push(send(&agent, &client, "KV/Range", &page).await);
         }
-        for body in pages.into_iter().step_by(8) {
-            let (len, status) = drain(body).await.unwrap();
-            assert!(len > VALUE && status == "0", "{len} {status}");
+        pages.push(send(&agent, &client, "KV/Put", &put_request(b"last", VALUE / 1000)).await);
+        (pages, reader)
+    });
+    eventually("the last call has arrived", Duration::from_secs(60), || {
+        match get(&agent, "/v1/kv/last") {
+            (200, _) => Ok(()),
+            (_, text) => Err(text),
         }
+    });
+    runtime.spawn(reader);
+    for page in pages {
+        let (_, status) = runtime.block_on(async { drain(page.await?.into_body()).await }).unwrap();
+        assert_eq!(status, "0");
+    }
+}
+
+/// No response is large enough for a budget, but together they are larger than the agent's memory.
+#[test]
+fn a_full_backlog_refuses_reads_and_spares_writes_and_other_connections() {
+    const VALUE: usize = 60_000;
+    let agent = Agent::start(capped());
+    Runtime::new().unwrap().block_on(async {
+        let other = connect_and_read(&agent, WINDOW).await;
+        let put = put_request(b"k", VALUE);
+        drain(call(&agent, &other, "Put", &put).await).await.unwrap();
+        let range = http2::field(1, b"k");
+        let client = connect_and_read(&agent, 1000).await;
+        let mut stalled = Vec::new();
+        for _ in 0..MEMORY / VALUE {
+            stalled.push(send(&agent, &client, "KV/Range", &range).await);
+        }
+        let stalled = futures::future::try_join_all(stalled).await.unwrap();
+
+        let status = async |client, name, message: &[u8]| {
+            let response = send(&agent, client, name, message).await.await?;
+            drain(response.into_body()).await.map(|(_, status)| status)
+        };
+        assert_eq!(status(&client, "KV/Range", &range).await.unwrap(), "8");
+        let read = Request::get(format!("http://{}/v1/kv/k", agent.spec.loopback.http()));
+        let (read, _) = client.clone().send_request(read.body(()).unwrap(), true).unwrap();
+        assert_eq!(read.await.unwrap().status(), 429);
+        let watch_from_start = http2::field(1, &[&range[..], &[3 << 3, 1]].concat());
+        assert!(status(&client, "Watch/Watch", &watch_from_start).await.unwrap_err().is_reset());
+        assert_eq!(status(&client, "KV/Put", &put_request(b"small", 1)).await.unwrap(), "0");
+        assert_eq!(status(&other, "KV/Range", &range).await.unwrap(), "0");
+
+        for response in stalled.into_iter().take(200) {
+            drain(response.into_body()).await.unwrap();
+        }
+        assert_eq!(status(&client, "KV/Range", &range).await.unwrap(), "0");
     });
 }
 

@@ -11,6 +11,7 @@ use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
 use remora_etcd_proto::{KeyValue, RangeRequest, RangeResponse};
+use remora_http::spare_response_size;
 use remora_model::limits;
 use remora_state::KeyRow;
 
@@ -29,11 +30,14 @@ pub(super) async fn respond(
 ) -> Result<Response<Body>, EtcdError> {
     let (result, header) = kv::read_range(&ctx, &request).await?;
     let mut page = kv::page(&request, &result, header)?;
-    // Only a server keeps a row for long after it is replaced.
+    // Without history, a row is gone as soon as it is replaced. So an edge streams as a last resort.
+    let max_buffered = || match ctx.frontend.cluster.snapshot().history() {
+        Some(_) => kv::max_page_size(),
+        None => spare_response_size() / 2,
+    };
     if let ([only], [(_, row), ..]) = (&page.kvs[..], &result.rows[..])
         && only.value.len() > limits::RESPONSE_CHUNK
-        && only.encoded_len() > kv::max_page_size()
-        && ctx.frontend.cluster.snapshot().history().is_some()
+        && only.encoded_len() > max_buffered()
     {
         let only = page.kvs.remove(0);
         let head = before_value(&page, only)?;
@@ -60,7 +64,7 @@ fn before_value(page: &RangeResponse, mut kv: KeyValue) -> Result<Bytes, EtcdErr
 /// Copies the value piece by piece, so that a stalled client keeps no compacted value in memory.
 fn chunks(row: Weak<KeyRow>, len: usize) -> impl Iterator<Item = Result<Bytes, EtcdError>> {
     (0..len).step_by(limits::RESPONSE_CHUNK).map(move |start| {
-        let why = "etcdserver: the value was compacted while it was being sent";
+        let why = "etcdserver: the version was removed while it was being sent";
         let row = row.upgrade().ok_or_else(|| EtcdError::new(Code::Unavailable, why))?;
         Ok(Bytes::copy_from_slice(&row.value[start..len.min(start + limits::RESPONSE_CHUNK)]))
     })
