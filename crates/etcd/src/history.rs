@@ -10,17 +10,27 @@ use super::EtcdContext;
 use super::error::{Code, EtcdError};
 
 /// Reads a range at a past revision, in as many pages as necessary. The result is filtered, sorted
-/// and limited here.
+/// and limited here. A range with a limit ends early once its values exceed `enough` bytes.
 pub(super) async fn range(
     frontend: &EtcdContext,
     query: &RangeQuery,
+    enough: usize,
 ) -> Result<RangeResult, EtcdError> {
-    let (mut rows, mut after) = (Vec::new(), None);
-    while !query.count_only && query.first().is_none_or(|first| rows.len() < first) {
+    let _permit = tokio::select! {
+        biased;
+        permit = frontend.past_ranges.acquire() => permit,
+        // Otherwise the requests would wait for a server one after the other.
+        () = frontend.cluster.until_no_server() => return Err(EtcdError::no_leader()),
+    };
+    let (mut rows, mut after, mut bytes) = (Vec::new(), None, 0);
+    while !query.count_only
+        && query.first().is_none_or(|first| rows.len() < first && bytes <= enough)
+    {
         let (range, revision) = (query.range.clone(), query.revision);
         match frontend.cluster.read_history(&HistoryQuery::Rows { range, revision, after }).await? {
             HistoryPage::Rows(page, more) => {
                 after = page.last().map(|(key, _)| key.clone());
+                bytes += page.iter().map(|(_, row)| row.value.len()).sum::<usize>();
                 rows.extend(page);
                 if !more || after.is_none() {
                     return Ok(query.select(rows.into_iter()));

@@ -165,13 +165,23 @@ pub(super) async fn range(
     ctx: CallContext,
     request: RangeRequest,
 ) -> Result<RangeResponse, EtcdError> {
-    let (result, header) = read_range(&ctx, &request).await?;
+    let (result, header) = read_range(&ctx, &request, max_whole_page(&request)).await?;
     page(&request, &result, header)
 }
 
 /// Returns the size in bytes up to which a page leaves enough memory for others.
 pub(super) fn max_page_size() -> usize {
     MIN_PAGE.max(spare_response_size() / PAGE_DIVISOR)
+}
+
+/// Returns the size in bytes beyond which a page may have fewer keys than its limit. Clients other
+/// than Kubernetes may ignore `more`, so they get a whole page whenever it can fit.
+pub(super) fn max_whole_page(request: &RangeRequest) -> usize {
+    if request.key.starts_with(KUBERNETES_PREFIX) {
+        limits::RESPONSE_SMALL
+    } else {
+        max_response_size()
+    }
 }
 
 /// Returns the response to a range request, with as many keys as the memory allows.
@@ -182,11 +192,9 @@ pub(super) fn page(
 ) -> Result<RangeResponse, EtcdError> {
     let mut response = range_response(result, request.keys_only, header);
     let (size, max) = (response.encoded_len(), max_response_size());
-    // Other clients may ignore `more`, so they get a whole page whenever it can fit.
-    let whole =
-        if request.key.starts_with(KUBERNETES_PREFIX) { limits::RESPONSE_SMALL } else { max };
     // Only a client that pages by key can continue after the last one.
-    if size > whole && request.limit > 0 && query(request)?.sort_by == SortBy::Key {
+    if size > max_whole_page(request) && request.limit > 0 && query(request)?.sort_by == SortBy::Key
+    {
         shorten(&mut response, max_page_size());
     } else if size > max {
         let message = format!(
@@ -210,10 +218,12 @@ fn shorten(page: &mut RangeResponse, max: usize) {
     page.kvs.truncate(kept);
 }
 
-/// Reads a range. Returns it with the header of the response.
+/// Reads a range. Returns it with the header of the response. A page of more than `enough` bytes
+/// may end before its limit.
 pub(super) async fn read_range(
     ctx: &CallContext,
     request: &RangeRequest,
+    enough: usize,
 ) -> Result<(RangeResult, ResponseHeader), EtcdError> {
     let query = query(request)?;
     ctx.audit(|entry| entry.add_range(&query.range));
@@ -224,7 +234,10 @@ pub(super) async fn read_range(
         return Ok((result, header_at(&ctx.frontend, &state, state.keys_revision())));
     }
     let result = match state.range(&query) {
-        Err(RangeError::NoHistory) => history::range(&ctx.frontend, &query).await?,
+        Err(RangeError::NoHistory) => {
+            let enough = if request.keys_only { usize::MAX } else { enough };
+            history::range(&ctx.frontend, &query, enough).await?
+        }
         result => result?,
     };
     ctx.frontend.counts.ranges.inc();

@@ -42,6 +42,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::any;
+use tokio::sync::Semaphore;
 
 use remora_cluster::Cluster;
 use remora_forward::Forwarder;
@@ -106,6 +107,7 @@ struct EtcdContext {
     events: Events,
     far_starts: watch::FarStartLog,
     grants: lock_queue::RecentGrants,
+    past_ranges: Semaphore,
     counts: EtcdMetrics,
 }
 
@@ -127,6 +129,7 @@ impl EtcdContext {
             events: Events::default(),
             far_starts: watch::FarStartLog::default(),
             grants: lock_queue::RecentGrants::default(),
+            past_ranges: Semaphore::new(limits::PAST_RANGES),
             counts,
         })
     }

@@ -27,7 +27,8 @@ pub(super) fn range_stream(ctx: CallContext, request: RangeRequest) -> Answers {
 
 async fn begin(ctx: CallContext, request: RangeRequest) -> Result<Answers, EtcdError> {
     supported(&request)?;
-    let (RangeResult { rows, more, count: total }, header) = read_range(&ctx, &request).await?;
+    let (RangeResult { rows, more, count: total }, header) =
+        read_range(&ctx, &request, usize::MAX).await?;
     let last = RangeResponse { header: Some(header), more, count: count(total), kvs: vec![] };
     Ok(pieces(rows, request.keys_only, last).map(Ok).boxed())
 }

@@ -22,6 +22,8 @@ pub const ROUTE_RULES: RouteRules = RouteRules {
 };
 
 const GRPC_RANGE: &str = "/etcdserverpb.KV/Range";
+const GRPC_WATCH: &str = "/etcdserverpb.Watch/Watch";
+const GRPC_OBSERVE: &str = "/v3electionpb.Election/Observe";
 const GATEWAY_RANGE: &str = "kv/range";
 
 /// etcd's calls that change no state, as gRPC methods and as paths of the JSON gateway.
@@ -66,9 +68,9 @@ const STREAMS: [&str; 6] = [
     "/etcdserverpb.KV/RangeStream",
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/etcdserverpb.Maintenance/Snapshot",
-    "/etcdserverpb.Watch/Watch",
+    GRPC_WATCH,
     "/grpc.health.v1.Health/Watch",
-    "/v3electionpb.Election/Observe",
+    GRPC_OBSERVE,
 ];
 const LOCKS: [&str; 4] =
     ["/v3electionpb.Election/Campaign", "/v3lockpb.Lock/Lock", "election/campaign", "lock/lock"];
@@ -81,12 +83,19 @@ fn kind(path: &str) -> Option<RequestKind> {
 }
 
 fn refusal(path: &str) -> Option<Refusal> {
-    if path == GRPC_RANGE {
-        return Some(Refusal::GrpcTrailers);
-    }
+    let Some(call) = gateway_call(path) else {
+        return match path {
+            GRPC_RANGE => Some(Refusal::GrpcTrailers),
+            GRPC_WATCH | GRPC_OBSERVE => Some(Refusal::Wait),
+            _ => None,
+        };
+    };
     // The JSON gateway is routed by its literal prefix, and decodes the rest of the path.
-    let call = url::decode(gateway_call(path)?, false).ok()?;
-    (*call == *GATEWAY_RANGE.as_bytes()).then_some(Refusal::Status)
+    match str::from_utf8(&url::decode(call, false).ok()?).ok()? {
+        GATEWAY_RANGE => Some(Refusal::Status),
+        "watch" | "election/observe" => Some(Refusal::Wait),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -113,12 +122,15 @@ mod tests {
     }
 
     #[test]
-    fn a_range_can_be_refused_at_each_of_its_paths() {
+    fn a_range_is_refused_and_a_watch_waits_at_each_of_its_paths() {
         for (path, expected) in [
             ("/v3/kv/range", Refusal::Status),
             ("/v3beta/kv/range", Refusal::Status),
             ("/v3/kv/%72ange", Refusal::Status),
             ("/etcdserverpb.KV/Range", Refusal::GrpcTrailers),
+            ("/v3/watch", Refusal::Wait),
+            ("/etcdserverpb.Watch/Watch", Refusal::Wait),
+            ("/etcdserverpb.Lease/LeaseKeepAlive", Refusal::Never),
             ("/v3beta/kv/put", Refusal::Never),
             // No route has these paths.
             ("/%763/kv/range", Refusal::Never),

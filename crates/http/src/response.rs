@@ -7,7 +7,7 @@ mod memory_limit;
 
 use std::pin::Pin;
 use std::sync::LazyLock;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::{io, mem};
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use remora_model::limits;
 
 use crate::conn::timeouts::ConnectionTimer;
 use crate::{GRPC_STATUS, Refusal};
+use backlog::Admission;
 pub(crate) use backlog::Backlog;
 use budget::{Reservation, ResponseBudget, WhenFull};
 
@@ -59,29 +60,8 @@ pub(crate) struct BudgetedBody<B> {
     /// Set if each frame becomes one chunk of HTTP/1. Some clients of etcd's gateway parse each chunk
     /// as a message, so a frame is never split.
     chunked: Option<ConnectionTimer>,
-    backlog: Option<Backlog>,
-    progress: Progress,
-}
-
-/// Decides whether a full [`Backlog`] keeps out the next frame of a response.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    /// A tiny first frame passes, such as the result of a write.
-    New,
-    /// The response was admitted, and has had no pause. Its frames replace those that are sent.
-    Sending,
-    Paused,
-}
-
-impl Progress {
-    fn is_exempt(self, len: usize) -> bool {
-        self == Progress::Sending || (self == Progress::New && len <= limits::RESPONSE_TINY)
-    }
-
-    fn after_frame(self, len: usize) -> Progress {
-        let is_admitted = self == Progress::Sending || len > limits::RESPONSE_TINY;
-        if is_admitted { Progress::Sending } else { Progress::Paused }
-    }
+    /// Set for HTTP/2.
+    admission: Option<Admission>,
 }
 
 enum State<B> {
@@ -111,7 +91,6 @@ where
     };
     let refusable =
         len.filter(|len| refusal == Refusal::Status && *len > limits::RESPONSE_TINY as u64);
-    let progress = if refusable.is_some() { Progress::Sending } else { Progress::New };
     let state = match refusable {
         Some(_) if backlog.as_ref().is_some_and(Backlog::is_full) => State::Refused,
         Some(len) if len > limits::RESPONSE_SMALL as u64 => {
@@ -128,7 +107,10 @@ where
         head.headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
     }
     let is_grpc_read = refusal == Refusal::GrpcTrailers;
-    Response::from_parts(head, BudgetedBody { state, is_grpc_read, chunked, backlog, progress })
+    // Without a length, a read is a stream of events, or arrives piece by piece.
+    let refusal = if refusal == Refusal::Status && len.is_none() { Refusal::Wait } else { refusal };
+    let admission = backlog.map(|backlog| Admission::new(backlog, refusal));
+    Response::from_parts(head, BudgetedBody { state, is_grpc_read, chunked, admission })
 }
 
 /// Asks for room before the head is sent. Only a body that a server is still sending is pending.
@@ -174,31 +156,27 @@ where
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let BudgetedBody { state, is_grpc_read, chunked, backlog, progress } = self.get_mut();
+        let BudgetedBody { state, is_grpc_read, chunked, admission } = self.get_mut();
         let data = loop {
             match state {
                 State::Open(body) => {
-                    let frame = match Pin::new(body).poll_frame(cx) {
-                        Poll::Ready(Some(frame)) => frame.map_err(io::Error::other)?,
-                        Poll::Ready(None) => return Poll::Ready(None),
-                        Poll::Pending => {
-                            if *progress == Progress::Sending {
-                                *progress = Progress::Paused;
-                            }
-                            return Poll::Pending;
-                        }
+                    if let Some(admission) = admission
+                        && !ready!(admission.poll_ready(cx))
+                    {
+                        *state = State::Broken;
+                        continue;
+                    }
+                    let Some(frame) = ready!(Pin::new(body).poll_frame(cx)) else {
+                        return Poll::Ready(None);
                     };
-                    let data = match frame.into_data() {
+                    let data = match frame.map_err(io::Error::other)?.into_data() {
                         Ok(data) => data,
                         Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                     };
-                    if !progress.is_exempt(data.len())
-                        && backlog.as_ref().is_some_and(Backlog::is_full)
-                    {
+                    if admission.as_mut().is_some_and(|admission| !admission.admits(data.len())) {
                         *state = if *is_grpc_read { State::Refused } else { State::Broken };
                         continue;
                     }
-                    *progress = progress.after_frame(data.len());
                     if data.len() <= limits::RESPONSE_SMALL {
                         break data;
                     }
@@ -233,8 +211,8 @@ where
                 State::Ended => return Poll::Ready(None),
             }
         };
-        let data = match backlog {
-            Some(backlog) => backlog.count(data),
+        let data = match admission {
+            Some(admission) => admission.count(data),
             None => data,
         };
         Poll::Ready(Some(Ok(Frame::data(data))))

@@ -61,8 +61,10 @@ impl RequestKind {
 /// How a response is refused if there is no memory for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// It is not: a write has been applied, and a stream has sent its head.
+    /// It is not: a write has been applied, and a lease must be renewed.
     Never,
+    /// It is a stream of events, which waits while its HTTP/2 connection has too much to send.
+    Wait,
     Status,
     GrpcTrailers,
 }

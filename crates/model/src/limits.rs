@@ -30,6 +30,9 @@ pub const TXN_SCAN_PASSES: u64 = 8;
 /// Maximum size of the keys and values in a transaction's response, counted as for the quota. The
 /// response has to fit into a [`PEER_FRAME`].
 pub const TXN_RESPONSE: u64 = (PEER_FRAME - 1024 * 1024) as u64;
+/// Maximum ranges at past revisions that an edge fetches at the same time. Each takes megabytes
+/// there and on the server, outside the budgets for responses.
+pub const PAST_RANGES: usize = 16;
 /// Default quota for the logical size of the current keys, values, leases and sessions (etcd's
 /// default).
 pub const QUOTA: u64 = 2 * 1024 * 1024 * 1024;
@@ -96,6 +99,8 @@ pub const REQUEST_SMALL: usize = 16 * 1024;
 pub const REQUEST_MEMORY_DIVISOR: usize = 32;
 /// Maximum size of a response that is sent although its connection's backlog is full.
 pub const RESPONSE_TINY: usize = 1024;
+/// Time that a stream of events waits while its connection's backlog is full.
+pub const RESPONSE_WAIT: Duration = Duration::from_secs(60);
 /// The backlogs of all HTTP/2 connections may take the memory that the process may use, divided by
 /// this.
 pub const RESPONSE_BACKLOG_DIVISOR: usize = 4;

@@ -135,13 +135,64 @@ async fn fill_registry(agent: &Agent, len: usize) -> Vec<u8> {
     [http2::field(1, b"/registry/"), http2::field(2, b"/registry0"), limit].concat()
 }
 
+fn start_with_edge() -> (Agent, Agent) {
+    let server = Agent::start(capped());
+    let edge = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
+    let edge = Agent::start(AgentSpec { before: capped().before, ..edge });
+    (server, edge)
+}
+
+/// The API server asks for each page after the first at a fixed revision.
+#[test]
+fn an_edge_serves_parallel_pages_of_the_past() {
+    const VALUE: usize = 1_100_000;
+    let (server, edge) = start_with_edge();
+    let runtime = Runtime::new().unwrap();
+    let page = runtime.block_on(fill_registry(&server, VALUE));
+    let (_, range) = outcome(server.client().post("/v3/kv/range", r#"{"key":"AA=="}"#));
+    let range: serde_json::Value = serde_json::from_str(&range).unwrap();
+    let revision = range["header"]["revision"].as_str().unwrap().parse::<i8>().unwrap() as u8;
+    runtime.block_on(async {
+        let client = connect_and_read(&edge, 1 << 24).await;
+        let put = call(&edge, &client, "Put", &put_request(b"later", 1)).await;
+        assert_eq!(drain(put).await.unwrap().1, "0");
+        let page = [page, vec![4 << 3, revision]].concat();
+        let read = async |_| drain(call(&edge, &client, "Range", &page).await).await.unwrap();
+        for (len, status) in futures::future::join_all((0..300).map(read)).await {
+            assert!((VALUE..2 * VALUE).contains(&len) && status == "0", "{len} {status}");
+        }
+    });
+}
+
+/// One event for each of the streams is more than the agent's memory.
+#[test]
+fn events_wait_for_a_full_backlog() {
+    const VALUE: usize = 60_000;
+    let agent = Agent::start(capped());
+    Runtime::new().unwrap().block_on(async {
+        let client = connect_and_read(&agent, 1000).await;
+        let watch = http2::field(1, &http2::field(1, b"k"));
+        let mut streams = Vec::new();
+        for _ in 0..MEMORY / VALUE {
+            streams.push(send(&agent, &client, "Watch/Watch", &watch).await);
+        }
+        let mut events = Vec::new();
+        for response in streams {
+            let mut body = response.await.unwrap().into_body();
+            body.data().await.expect("the watch is created").unwrap();
+            events.push(body);
+        }
+        drain(call(&agent, &client, "Put", &put_request(b"k", VALUE)).await).await.unwrap();
+        let receive = async |mut body: RecvStream| body.data().await.unwrap().unwrap();
+        futures::future::join_all(events.into_iter().map(receive)).await;
+    });
+}
+
 /// All pages are requested before any is read, and together they are larger than the agent's memory.
 #[test]
 fn parallel_pages_of_large_values_are_all_served() {
     const VALUE: usize = 1_400_000;
-    let server = Agent::start(capped());
-    let edge = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
-    let edge = Agent::start(AgentSpec { before: capped().before, ..edge });
+    let (server, edge) = start_with_edge();
     Runtime::new().unwrap().block_on(async {
         let page = fill_registry(&server, VALUE).await;
         for agent in [&server, &edge] {
@@ -211,9 +262,8 @@ fn a_full_backlog_refuses_reads_and_spares_writes_and_other_connections() {
         let read = Request::get(format!("http://{}/v1/kv/k", agent.spec.loopback.http()));
         let (read, _) = client.clone().send_request(read.body(()).unwrap(), true).unwrap();
         assert_eq!(read.await.unwrap().status(), 429);
-        let watch_from_start = http2::field(1, &[&range[..], &[3 << 3, 1]].concat());
-        assert!(status(&client, "Watch/Watch", &watch_from_start).await.unwrap_err().is_reset());
-        assert_eq!(status(&client, "KV/Put", &put_request(b"small", 1)).await.unwrap(), "0");
+        let with_previous = [put.clone(), vec![4 << 3, 1]].concat();
+        assert_eq!(status(&client, "KV/Put", &with_previous).await.unwrap(), "0");
         assert_eq!(status(&other, "KV/Range", &range).await.unwrap(), "0");
 
         for response in stalled.into_iter().take(200) {

@@ -11,7 +11,6 @@ use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
 use remora_etcd_proto::{KeyValue, RangeRequest, RangeResponse};
-use remora_http::spare_response_size;
 use remora_model::limits;
 use remora_state::KeyRow;
 
@@ -28,16 +27,13 @@ pub(super) async fn respond(
     ctx: CallContext,
     request: RangeRequest,
 ) -> Result<Response<Body>, EtcdError> {
-    let (result, header) = kv::read_range(&ctx, &request).await?;
+    let (result, header) = kv::read_range(&ctx, &request, kv::max_whole_page(&request)).await?;
     let mut page = kv::page(&request, &result, header)?;
-    // Without history, a row is gone as soon as it is replaced. So an edge streams as a last resort.
-    let max_buffered = || match ctx.frontend.cluster.snapshot().history() {
-        Some(_) => kv::max_page_size(),
-        None => spare_response_size() / 2,
-    };
     if let ([only], [(_, row), ..]) = (&page.kvs[..], &result.rows[..])
         && only.value.len() > limits::RESPONSE_CHUNK
-        && only.encoded_len() > max_buffered()
+        && only.encoded_len() > kv::max_page_size()
+        // The store does not hold a row that an edge has fetched from a server.
+        && Arc::strong_count(row) > 1
     {
         let only = page.kvs.remove(0);
         let head = before_value(&page, only)?;

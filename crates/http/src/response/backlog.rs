@@ -1,18 +1,24 @@
 //! Counts the frames that HTTP/2 connections have taken and not yet sent.
 //!
-//! Each stream holds only a few small frames, but a connection may have thousands of streams. The
-//! frames cannot be taken back, and waiting for them would let stalled streams block the others. So a
-//! connection with a full backlog starts no further response.
+//! Each stream holds only a few small frames, but a connection may have thousands of streams, and
+//! frames cannot be taken back. So a full backlog admits no further response: see [`Admission`].
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use remora_model::limits;
 
 use super::memory_limit;
+use crate::Refusal;
 
 /// Memory for the bookkeeping of one queued frame.
 const FRAME_OVERHEAD: usize = 384;
@@ -27,7 +33,7 @@ pub(crate) struct Backlog(Arc<Counters>);
 #[derive(Default)]
 struct Counters {
     bytes: AtomicUsize,
-    has_warned: AtomicBool,
+    has_room: Notify,
 }
 
 /// A frame that counts until the connection drops it.
@@ -36,24 +42,86 @@ struct Unsent {
     backlog: Backlog,
 }
 
+/// Admits the frames of one response to a backlog.
+///
+/// A finite response exists already, so waiting would not save its memory. It is admitted with its
+/// first frame, and the others replace those that are sent. Events are made on demand, and wait.
+pub(super) struct Admission {
+    backlog: Backlog,
+    refusal: Refusal,
+    has_begun: bool,
+    waiting: Option<BoxFuture<'static, bool>>,
+}
+
 impl Backlog {
     pub(super) fn is_full(&self) -> bool {
-        let bytes = self.0.bytes.load(Relaxed);
-        let max = memory_limit() / limits::RESPONSE_BACKLOG_DIVISOR;
-        let is_full = exceeds_share(bytes, TOTAL.load(Relaxed), max);
-        if is_full && !self.0.has_warned.swap(true, Relaxed) {
-            tracing::warn!(bytes, "an HTTP/2 client does not read its responses: refusing more");
+        self.exceeds_share_of(max_total())
+    }
+
+    fn exceeds_share_of(&self, max: usize) -> bool {
+        exceeds_share(self.0.bytes.load(Relaxed), TOTAL.load(Relaxed), max)
+    }
+
+    /// Returns false if there is no room in time.
+    async fn wait_for_room(self) -> bool {
+        let room = async {
+            loop {
+                let mut notified = pin!(self.0.has_room.notified());
+                notified.as_mut().enable();
+                if !self.is_full() {
+                    // This stream may have nothing to send, which would leave the others waiting.
+                    return self.0.has_room.notify_one();
+                }
+                notified.await;
+            }
+        };
+        // Room that other connections make wakes nobody.
+        timeout(limits::RESPONSE_WAIT, room).await.is_ok() || !self.is_full()
+    }
+}
+
+impl Admission {
+    pub(super) fn new(backlog: Backlog, refusal: Refusal) -> Admission {
+        Admission { backlog, refusal, has_begun: false, waiting: None }
+    }
+
+    /// Returns whether the next frame may be made.
+    pub(super) fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        if self.refusal != Refusal::Wait || (self.waiting.is_none() && !self.backlog.is_full()) {
+            return Poll::Ready(true);
         }
-        is_full
+        let waiting =
+            self.waiting.get_or_insert_with(|| self.backlog.clone().wait_for_room().boxed());
+        let has_room = ready!(waiting.poll_unpin(cx));
+        self.waiting = None;
+        Poll::Ready(has_room)
+    }
+
+    /// Returns whether a frame that has been made may be sent.
+    pub(super) fn admits(&mut self, len: usize) -> bool {
+        if std::mem::replace(&mut self.has_begun, true) || len <= limits::RESPONSE_TINY {
+            return true;
+        }
+        match self.refusal {
+            Refusal::GrpcTrailers => !self.backlog.is_full(),
+            // A write has been applied, so its response is cut off only as a last resort.
+            Refusal::Never => !self.backlog.exceeds_share_of(2 * max_total()),
+            // These are admitted before the head, and before the frame is made.
+            Refusal::Status | Refusal::Wait => true,
+        }
     }
 
     /// Counts a frame for as long as the connection holds the result.
     pub(super) fn count(&self, data: Bytes) -> Bytes {
-        for counter in [&self.0.bytes, &TOTAL] {
+        for counter in [&self.backlog.0.bytes, &TOTAL] {
             counter.fetch_add(data.len() + FRAME_OVERHEAD, Relaxed);
         }
-        Bytes::from_owner(Unsent { data, backlog: self.clone() })
+        Bytes::from_owner(Unsent { data, backlog: self.backlog.clone() })
     }
+}
+
+fn max_total() -> usize {
+    memory_limit() / limits::RESPONSE_BACKLOG_DIVISOR
 }
 
 /// A connection may hold as much as remains free, so stalled ones always leave room for others.
@@ -71,6 +139,9 @@ impl Drop for Unsent {
     fn drop(&mut self) {
         for counter in [&self.backlog.0.bytes, &TOTAL] {
             counter.fetch_sub(self.data.len() + FRAME_OVERHEAD, Relaxed);
+        }
+        if !self.backlog.is_full() {
+            self.backlog.0.has_room.notify_one();
         }
     }
 }
@@ -90,12 +161,53 @@ mod tests {
         assert!(!exceeds_share(limits::RESPONSE_SMALL, 2 * max, max));
     }
 
+    fn fill(backlog: &Backlog, bytes: usize) {
+        backlog.0.bytes.fetch_add(bytes, Relaxed);
+    }
+
     #[test]
     fn a_frame_counts_until_its_last_part_is_dropped() {
         let backlog = Backlog::default();
-        let rest = backlog.count(vec![0; 100].into()).split_off(60);
+        let frame = Admission::new(backlog.clone(), Refusal::Never).count(vec![0; 100].into());
+        let rest = { frame }.split_off(60);
         assert_eq!(backlog.0.bytes.load(Relaxed), 100 + FRAME_OVERHEAD);
         drop(rest);
         assert_eq!(backlog.0.bytes.load(Relaxed), 0);
+    }
+
+    #[test]
+    fn only_a_first_frame_is_refused_and_that_of_a_write_last() {
+        let backlog = Backlog::default();
+        let new = |refusal| Admission::new(backlog.clone(), refusal);
+        let len = limits::RESPONSE_TINY + 1;
+        let mut begun = new(Refusal::GrpcTrailers);
+        assert!(begun.admits(len));
+        fill(&backlog, max_total() + 1);
+        assert!(!new(Refusal::GrpcTrailers).admits(len) && new(Refusal::Never).admits(len));
+        fill(&backlog, max_total());
+        assert!(!new(Refusal::Never).admits(len));
+        assert!(begun.admits(len) && new(Refusal::Never).admits(len - 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn events_wait_for_room_until_their_timeout() {
+        let backlog = Backlog::default();
+        let wait = || {
+            let mut events = Admission::new(backlog.clone(), Refusal::Wait);
+            tokio::spawn(std::future::poll_fn(move |cx| events.poll_ready(cx)))
+        };
+        let frame = Admission::new(backlog.clone(), Refusal::Wait).count(Bytes::new());
+        fill(&backlog, max_total() + 1);
+        assert!(!wait().await.unwrap());
+
+        let waiting = [wait(), wait(), wait()];
+        tokio::time::sleep(limits::RESPONSE_WAIT / 2).await;
+        let start = tokio::time::Instant::now();
+        backlog.0.bytes.fetch_sub(max_total() + 1, Relaxed);
+        drop(frame);
+        for stream in waiting {
+            assert!(stream.await.unwrap());
+        }
+        assert!(start.elapsed().is_zero());
     }
 }
