@@ -165,7 +165,7 @@ pub(super) async fn range(
     ctx: CallContext,
     request: RangeRequest,
 ) -> Result<RangeResponse, EtcdError> {
-    let (result, header) = read_range(&ctx, &request, max_whole_page(&request)).await?;
+    let (result, header) = read_range(&ctx, &request).await?;
     page(&request, &result, header)
 }
 
@@ -176,7 +176,7 @@ pub(super) fn max_page_size() -> usize {
 
 /// Returns the size in bytes beyond which a page may have fewer keys than its limit. Clients other
 /// than Kubernetes may ignore `more`, so they get a whole page whenever it can fit.
-pub(super) fn max_whole_page(request: &RangeRequest) -> usize {
+fn max_whole_page(request: &RangeRequest) -> usize {
     if request.key.starts_with(KUBERNETES_PREFIX) {
         limits::RESPONSE_SMALL
     } else {
@@ -218,30 +218,45 @@ fn shorten(page: &mut RangeResponse, max: usize) {
     page.kvs.truncate(kept);
 }
 
-/// Reads a range. Returns it with the header of the response. A page of more than `enough` bytes
-/// may end before its limit.
+/// Reads a range. Returns it with the header of the response.
 pub(super) async fn read_range(
     ctx: &CallContext,
     request: &RangeRequest,
-    enough: usize,
 ) -> Result<(RangeResult, ResponseHeader), EtcdError> {
+    match find_range(ctx, request).await? {
+        (Found::Here(result), header) => Ok((result, header)),
+        (Found::OnServers(query), header) => {
+            let enough = if request.keys_only { usize::MAX } else { max_whole_page(request) };
+            Ok((history::range(&ctx.frontend, &query, enough).await?, header))
+        }
+    }
+}
+
+pub(super) enum Found {
+    Here(RangeResult),
+    /// The revision is a past one, and this agent has no history.
+    OnServers(RangeQuery),
+}
+
+/// Authorizes a range, and reads it if this agent can.
+pub(super) async fn find_range(
+    ctx: &CallContext,
+    request: &RangeRequest,
+) -> Result<(Found, ResponseHeader), EtcdError> {
     let query = query(request)?;
     ctx.audit(|entry| entry.add_range(&query.range));
     let state = read(ctx, request.serializable, query.revision).await?;
     ctx.may(&state, RequiredPermission::Read(&query.range))?;
     if !state.holds_all_keys() {
-        let result = held_range(&state, request.serializable, &query)?;
-        return Ok((result, header_at(&ctx.frontend, &state, state.keys_revision())));
+        let found = Found::Here(held_range(&state, request.serializable, &query)?);
+        return Ok((found, header_at(&ctx.frontend, &state, state.keys_revision())));
     }
-    let result = match state.range(&query) {
-        Err(RangeError::NoHistory) => {
-            let enough = if request.keys_only { usize::MAX } else { enough };
-            history::range(&ctx.frontend, &query, enough).await?
-        }
-        result => result?,
+    let found = match state.range(&query) {
+        Err(RangeError::NoHistory) => Found::OnServers(query),
+        result => Found::Here(result?),
     };
     ctx.frontend.counts.ranges.inc();
-    Ok((result, header(&ctx.frontend, &state)))
+    Ok((found, header(&ctx.frontend, &state)))
 }
 
 /// Reads a range on an agent whose policies restrict its keys. The agent answers itself only while

@@ -42,7 +42,6 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::any;
-use tokio::sync::Semaphore;
 
 use remora_cluster::Cluster;
 use remora_forward::Forwarder;
@@ -107,7 +106,7 @@ struct EtcdContext {
     events: Events,
     far_starts: watch::FarStartLog,
     grants: lock_queue::RecentGrants,
-    past_ranges: Semaphore,
+    fetches: history::FetchLimits,
     counts: EtcdMetrics,
 }
 
@@ -129,7 +128,7 @@ impl EtcdContext {
             events: Events::default(),
             far_starts: watch::FarStartLog::default(),
             grants: lock_queue::RecentGrants::default(),
-            past_ranges: Semaphore::new(limits::PAST_RANGES),
+            fetches: history::FetchLimits::new(),
             counts,
         })
     }

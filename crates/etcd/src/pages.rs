@@ -6,13 +6,14 @@ use std::vec::IntoIter;
 
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 
-use remora_state::{Key, KeyRow, RangeResult};
+use remora_state::{Key, KeyRow, RangeQuery, SortBy};
 
 use remora_etcd_proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 
 use super::auth_interceptor::CallContext;
 use super::error::{Code, EtcdError};
-use super::kv::{count, key_value, read_range};
+use super::history::{self, Rows};
+use super::kv::{Found, count, find_range, key_value};
 
 /// A piece ends once it has this many bytes of keys and values.
 const PIECE: usize = 256 * 1024;
@@ -27,10 +28,47 @@ pub(super) fn range_stream(ctx: CallContext, request: RangeRequest) -> Answers {
 
 async fn begin(ctx: CallContext, request: RangeRequest) -> Result<Answers, EtcdError> {
     supported(&request)?;
-    let (RangeResult { rows, more, count: total }, header) =
-        read_range(&ctx, &request, usize::MAX).await?;
-    let last = RangeResponse { header: Some(header), more, count: count(total), kvs: vec![] };
-    Ok(pieces(rows, request.keys_only, last).map(Ok).boxed())
+    let (found, header) = find_range(&ctx, &request).await?;
+    let last = |more, total| RangeResponse {
+        header: Some(header),
+        more,
+        count: count(total),
+        kvs: vec![],
+    };
+    let result = match found {
+        Found::Here(result) => result,
+        Found::OnServers(query) if query.sort_by == SortBy::Key && !query.count_only => {
+            let total = history::count(&ctx.frontend, &query).await?;
+            let last = last(query.first().is_some_and(|limit| total > limit as u64), total);
+            return Ok(fetched_pieces(ctx, query, request.keys_only, last));
+        }
+        Found::OnServers(query) => history::range(&ctx.frontend, &query, usize::MAX).await?,
+    };
+    let last = last(result.more, result.count);
+    Ok(pieces(result.rows, request.keys_only, last).map(Ok).boxed())
+}
+
+/// Fetches each page only when the client has read the one before.
+fn fetched_pieces(
+    ctx: CallContext,
+    query: RangeQuery,
+    keys_only: bool,
+    last: RangeResponse,
+) -> Answers {
+    let start = (None, query.first().unwrap_or(usize::MAX));
+    let pages = stream::try_unfold(Some(start), move |position| {
+        let (frontend, query, last) = (ctx.frontend.clone(), query.clone(), last.clone());
+        async move {
+            let Some((after, left)) = position else { return Ok::<_, EtcdError>(None) };
+            let (mut rows, more) = history::page(&frontend, &query, after).await?;
+            rows.truncate(left);
+            let next = (rows.last().map(|(key, _)| key.clone()), left - rows.len());
+            let next = (more && next.1 > 0).then_some(next);
+            let end = if next.is_some() { RangeResponse::default() } else { last };
+            Ok(Some((pieces(rows, keys_only, end).map(Ok), next)))
+        }
+    });
+    pages.try_flatten().boxed()
 }
 
 /// Returns an error for a range that is sorted or filtered. etcd doesn't stream such a range
@@ -50,8 +88,6 @@ fn supported(request: &RangeRequest) -> Result<(), EtcdError> {
     }
     Ok(())
 }
-
-type Rows = Vec<(Key, Arc<KeyRow>)>;
 
 fn pieces(
     rows: Rows,
@@ -108,6 +144,28 @@ mod tests {
 
     fn all() -> RangeRequest {
         RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() }
+    }
+
+    #[tokio::test]
+    async fn fetched_pieces_have_each_key_once_and_end_with_the_header() {
+        let ctx = ctx();
+        let mut revision = 0;
+        for n in 0..7 {
+            let (key, value) = (format!("k{n}").into(), vec![b'x'; 600_000].into());
+            let put = kv::put(ctx.clone(), PutRequest { key, value, ..Default::default() });
+            revision = put.await.unwrap().header.unwrap().revision;
+        }
+        for limit in [0, 1, 2, 3, 7, 8] {
+            let request = RangeRequest { limit, revision, ..all() };
+            let whole = kv::range(ctx.clone(), request.clone()).await.unwrap();
+            let last = RangeResponse { kvs: vec![], ..whole.clone() };
+            let pieces = fetched_pieces(ctx.clone(), kv::query(&request).unwrap(), false, last);
+            let pieces = pieces.map(|piece| piece.unwrap().range_response.unwrap());
+            let mut pieces: Vec<RangeResponse> = pieces.collect().await;
+            let kvs = pieces.iter().flat_map(|piece| piece.kvs.clone()).collect();
+            assert!(RangeResponse { kvs, ..pieces.pop().unwrap() } == whole, "{limit}");
+            assert!(pieces.iter().all(|piece| piece.header.is_none()), "{limit}");
+        }
     }
 
     #[tokio::test]

@@ -20,7 +20,7 @@ use remora_model::limits;
 use crate::conn::timeouts::ConnectionTimer;
 use crate::{GRPC_STATUS, Refusal};
 use backlog::Admission;
-pub(crate) use backlog::Backlog;
+pub(crate) use backlog::{Backlog, Backlogs};
 use budget::{Reservation, ResponseBudget, WhenFull};
 
 pub use memory_limit::memory_limit;

@@ -39,6 +39,8 @@ use crate::handler::Handler;
 use crate::listener::{HttpListener, IncomingConnection};
 use crate::origin_check::{HostRules, OriginCheck, OriginVerdict as Origin, TrustedLocalClient};
 use crate::response::{Backlog, Transport, budgeted};
+use crate::routes::Refusal;
+use crate::tunnel::ClientId;
 
 /// How long to wait after a failed `accept`: most likely, the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -166,6 +168,7 @@ async fn handle_connection(
     let answer = {
         let (timer, work, server) = (timer.clone(), work.clone(), server.clone());
         let backlog = matches!(version, DetectedVersion::Http2).then(Backlog::default);
+        let client = ClientId::next();
         service_fn(move |mut request: Request<Incoming>| {
             let guard = timer.request();
             if let Some(name) = &name {
@@ -175,6 +178,10 @@ async fn handle_connection(
                 request.extensions_mut().insert(TrustedLocalClient);
             }
             let refusal = audit.routes.refusal(&request);
+            // Only these can be streams of events. The others are spared the allocation.
+            if matches!(refusal, Refusal::Wait | Refusal::Status) {
+                request.extensions_mut().insert(client);
+            }
             let transport =
                 backlog.clone().map_or_else(|| Transport::Http1(timer.clone()), Transport::Http2);
             let guarded = |body| GuardedBody { body, _guard: guard };

@@ -4,6 +4,7 @@ use std::convert::identity;
 use std::error::Error as _;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,7 +30,7 @@ use crate::body::in_progress::in_progress;
 use crate::conn::work::Work;
 use crate::handler::Handler;
 use crate::read_ahead::ReadAhead;
-use crate::response::{Backlog, Transport, budgeted};
+use crate::response::{Backlogs, Transport, budgeted};
 
 /// An agent that does not answer a ping for `SILENCE` is gone.
 const PING: Duration = Duration::from_secs(1);
@@ -39,6 +40,20 @@ const SILENCE: Duration = Duration::from_secs(3);
 /// waits for that. It waits for the response only while that moves: an edge whose buffer is full
 /// reads at its client's pace.
 const BUFFERED: HeaderName = HeaderName::from_static("x-remora-buffered");
+
+/// The [`ClientId`] of a request.
+const CLIENT: HeaderName = HeaderName::from_static("x-remora-client");
+
+/// The extension that tells which of an edge's connections a request has come from.
+#[derive(Clone, Copy)]
+pub(crate) struct ClientId(u64);
+
+impl ClientId {
+    pub(crate) fn next() -> ClientId {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        ClientId(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
 
 /// Applies the settings of both ends, whose builders share no trait. Many clients use one tunnel,
 /// so nothing that one of them does may stall or close it.
@@ -111,6 +126,10 @@ where
     ) -> Result<Response<axum::body::Body>, TunnelError> {
         request_report(request.headers_mut());
         request.headers_mut().remove(BUFFERED);
+        match request.extensions().get::<ClientId>().copied() {
+            Some(ClientId(id)) => request.headers_mut().insert(CLIENT, id.into()),
+            None => request.headers_mut().remove(CLIENT),
+        };
         let is_buffered = request.extensions().get::<Streamed>().is_none();
         if is_buffered {
             request.headers_mut().insert(BUFFERED, HeaderValue::from_static("true"));
@@ -175,13 +194,14 @@ pub async fn serve_tunnel(
     let audit = AuditedClient { log: audit, from, is_edge: true, routes: handler.routes() };
     let work = Work::default();
     let counted = work.clone();
-    let backlog = Backlog::default();
+    let backlogs = Backlogs::default();
     let answer = service_fn(move |request: Request<Incoming>| {
         let refusal = audit.routes.refusal(&request);
+        let client = request.headers().get(CLIENT).and_then(|id| id.to_str().ok()?.parse().ok());
         let share = request.headers().contains_key(BUFFERED).then(|| counted.begin());
         let answering =
             audit.serve(request, |request| in_progress(counted.call(&handler, request)));
-        let (counted, transport) = (counted.clone(), Transport::Http2(backlog.clone()));
+        let (counted, transport) = (counted.clone(), Transport::Http2(backlogs.of(client)));
         answering.map_ok(move |response| {
             let work = share.map(|_| counted);
             let note_progress = move |frame: Frame<Bytes>| {

@@ -5,15 +5,18 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use h2::RecvStream;
 use h2::client::{ResponseFuture, SendRequest};
 use http::Request;
 use tokio::runtime::Runtime;
+use tokio::time::timeout;
 
 use remora_model::limits;
-use remora_testkit::{Agent, AgentSpec, eventually};
+use remora_testkit::{Agent, AgentSpec, Cluster, eventually};
 
 use super::{capped, get, http2, outcome, text};
+use crate::planned_work::start_restricted_edge;
 
 const MEMORY: usize = 512 << 20;
 /// The default window of a stream.
@@ -142,26 +145,106 @@ fn start_with_edge() -> (Agent, Agent) {
     (server, edge)
 }
 
+/// Returns the field of a range request for the current revision, which an edge then has to fetch.
+async fn past_revision(edge: &Agent, client: &SendRequest<Bytes>) -> Vec<u8> {
+    let put = call(edge, client, "Put", &put_request(b"later", 1)).await;
+    assert_eq!(drain(put).await.unwrap().1, "0");
+    let range = || outcome(edge.client().post("/v3/kv/range", r#"{"key":"AA=="}"#)).1;
+    let range = std::thread::scope(|scope| scope.spawn(range).join().unwrap());
+    let range: serde_json::Value = serde_json::from_str(&range).unwrap();
+    let revision: i8 = range["header"]["revision"].as_str().unwrap().parse().unwrap();
+    vec![4 << 3, (revision - 1).cast_unsigned()]
+}
+
 /// The API server asks for each page after the first at a fixed revision.
 #[test]
 fn an_edge_serves_parallel_pages_of_the_past() {
     const VALUE: usize = 1_100_000;
     let (server, edge) = start_with_edge();
-    let runtime = Runtime::new().unwrap();
-    let page = runtime.block_on(fill_registry(&server, VALUE));
-    let (_, range) = outcome(server.client().post("/v3/kv/range", r#"{"key":"AA=="}"#));
-    let range: serde_json::Value = serde_json::from_str(&range).unwrap();
-    let revision = range["header"]["revision"].as_str().unwrap().parse::<i8>().unwrap() as u8;
-    runtime.block_on(async {
+    Runtime::new().unwrap().block_on(async {
+        let page = fill_registry(&server, VALUE).await;
         let client = connect_and_read(&edge, 1 << 24).await;
-        let put = call(&edge, &client, "Put", &put_request(b"later", 1)).await;
-        assert_eq!(drain(put).await.unwrap().1, "0");
-        let page = [page, vec![4 << 3, revision]].concat();
+        let page = [page, past_revision(&edge, &client).await].concat();
         let read = async |_| drain(call(&edge, &client, "Range", &page).await).await.unwrap();
-        for (len, status) in futures::future::join_all((0..300).map(read)).await {
+        // More at once could exceed the budget for responses.
+        let mut pages = futures::stream::iter(0..100).map(read).buffer_unordered(40);
+        while let Some((len, status)) = pages.next().await {
             assert!((VALUE..2 * VALUE).contains(&len) && status == "0", "{len} {status}");
         }
     });
+}
+
+#[test]
+fn an_edge_streams_or_refuses_large_ranges_of_the_past() {
+    const LEN: usize = 40 << 20;
+    let (_server, edge) = start_with_edge();
+    Runtime::new().unwrap().block_on(async {
+        let client = connect_and_read(&edge, 1 << 20).await;
+        for n in 0..40 {
+            let put = call(&edge, &client, "Put", &put_request(&[b'k', n], LEN / 40)).await;
+            assert_eq!(drain(put).await.unwrap().1, "0");
+        }
+        let past = past_revision(&edge, &client).await;
+        let range = [http2::field(1, b"k"), http2::field(2, b"l"), past].concat();
+        for name in ["Range", "RangeStream"] {
+            let read = async |_| {
+                let response = send(&edge, &client, &format!("KV/{name}"), &range).await.await?;
+                match response.headers().get("grpc-status") {
+                    Some(status) => Ok((0, status.to_str().unwrap().to_owned())),
+                    None => drain(response.into_body()).await,
+                }
+            };
+            let results = futures::future::join_all((0..16).map(read)).await;
+            let is_whole = |it: &&_| matches!(it, Ok((len, status)) if *len > LEN && status == "0");
+            let whole = results.iter().filter(is_whole).count();
+            assert!(whole >= if name == "Range" { 1 } else { 16 }, "{name}: {results:?}");
+        }
+    });
+}
+
+#[test]
+fn a_stalled_client_of_an_edge_delays_no_watch_of_another() {
+    let acls = "acl: { enabled: true, default_policy: allow }";
+    let cluster =
+        Cluster::with(1, |_, spec| AgentSpec { before: capped().before, ..spec.with(acls) });
+    let (server, (edge, _)) = (&cluster.servers[0], start_restricted_edge(&cluster));
+    Runtime::new().unwrap().block_on(async {
+        let direct = connect_and_read(server, WINDOW).await;
+        let put = async |key: &[u8], len| {
+            drain(call(server, &direct, "Put", &put_request(key, len)).await).await.unwrap()
+        };
+        let stalled = connect_and_read(&edge, 1000).await;
+        let _unread = watches(&edge, &stalled, b"k", 1000).await;
+        let healthy = connect_and_read(&edge, WINDOW).await;
+        let mut events = watches(&edge, &healthy, b"healthy", 1).await.remove(0);
+        for _ in 0..20 {
+            put(b"k", 60_000).await;
+            put(b"healthy", 1).await;
+            // A stream that has waited for too long is reset and resumed, so lateness is the only sign.
+            timeout(limits::RESPONSE_WAIT / 2, events.data()).await.unwrap().unwrap().unwrap();
+        }
+    });
+}
+
+/// Opens streams with one watch each, and returns them once the watches are created.
+async fn watches(
+    agent: &Agent,
+    client: &SendRequest<Bytes>,
+    key: &[u8],
+    count: usize,
+) -> Vec<RecvStream> {
+    let watch = http2::field(1, &http2::field(1, key));
+    let mut responses = Vec::new();
+    for _ in 0..count {
+        responses.push(send(agent, client, "Watch/Watch", &watch).await);
+    }
+    let mut streams = Vec::new();
+    for response in responses {
+        let mut body = response.await.unwrap().into_body();
+        body.data().await.expect("the watch is created").unwrap();
+        streams.push(body);
+    }
+    streams
 }
 
 /// One event for each of the streams is more than the agent's memory.
@@ -171,17 +254,7 @@ fn events_wait_for_a_full_backlog() {
     let agent = Agent::start(capped());
     Runtime::new().unwrap().block_on(async {
         let client = connect_and_read(&agent, 1000).await;
-        let watch = http2::field(1, &http2::field(1, b"k"));
-        let mut streams = Vec::new();
-        for _ in 0..MEMORY / VALUE {
-            streams.push(send(&agent, &client, "Watch/Watch", &watch).await);
-        }
-        let mut events = Vec::new();
-        for response in streams {
-            let mut body = response.await.unwrap().into_body();
-            body.data().await.expect("the watch is created").unwrap();
-            events.push(body);
-        }
+        let events = watches(&agent, &client, b"k", MEMORY / VALUE).await;
         drain(call(&agent, &client, "Put", &put_request(b"k", VALUE)).await).await.unwrap();
         let receive = async |mut body: RecvStream| body.data().await.unwrap().unwrap();
         futures::future::join_all(events.into_iter().map(receive)).await;

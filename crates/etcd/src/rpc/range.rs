@@ -27,7 +27,7 @@ pub(super) async fn respond(
     ctx: CallContext,
     request: RangeRequest,
 ) -> Result<Response<Body>, EtcdError> {
-    let (result, header) = kv::read_range(&ctx, &request, kv::max_whole_page(&request)).await?;
+    let (result, header) = kv::read_range(&ctx, &request).await?;
     let mut page = kv::page(&request, &result, header)?;
     if let ([only], [(_, row), ..]) = (&page.kvs[..], &result.rows[..])
         && only.value.len() > limits::RESPONSE_CHUNK

@@ -3,6 +3,7 @@
 //! Each stream holds only a few small frames, but a connection may have thousands of streams, and
 //! frames cannot be taken back. So a full backlog admits no further response: see [`Admission`].
 
+use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -12,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -34,6 +36,21 @@ pub(crate) struct Backlog(Arc<Counters>);
 struct Counters {
     bytes: AtomicUsize,
     has_room: Notify,
+}
+
+/// The backlogs of a tunnel: one for each of the edge's clients, so that none delays the others.
+#[derive(Default)]
+pub(crate) struct Backlogs(Mutex<HashMap<Option<u64>, Backlog>>);
+
+impl Backlogs {
+    pub(crate) fn of(&self, client: Option<u64>) -> Backlog {
+        let mut backlogs = self.0.lock();
+        // Unused ones are removed before the table grows.
+        if backlogs.len() == backlogs.capacity() {
+            backlogs.retain(|_, backlog| Arc::strong_count(&backlog.0) > 1);
+        }
+        backlogs.entry(client).or_default().clone()
+    }
 }
 
 /// A frame that counts until the connection drops it.
@@ -173,6 +190,15 @@ mod tests {
         assert_eq!(backlog.0.bytes.load(Relaxed), 100 + FRAME_OVERHEAD);
         drop(rest);
         assert_eq!(backlog.0.bytes.load(Relaxed), 0);
+    }
+
+    #[test]
+    fn a_tunnel_keeps_only_the_backlogs_that_are_in_use() {
+        let backlogs = Backlogs::default();
+        let used = backlogs.of(Some(0));
+        (1..1000).for_each(|client| drop(backlogs.of(Some(client))));
+        assert!(backlogs.0.lock().len() < 8);
+        assert!(Arc::ptr_eq(&used.0, &backlogs.of(Some(0)).0));
     }
 
     #[test]
