@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::FutureExt as _;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -10,8 +11,8 @@ use remora_cluster::{Cluster, ReadError};
 use remora_http::max_response_size;
 use remora_model::limits;
 use remora_state::{
-    EventsPage, EventsQuery, HistoryPage, HistoryQuery, Key, KeyRow, RangeQuery, RangeResult, Txn,
-    TxnAnswer, TxnDone, TxnOp,
+    EventsPage, EventsQuery, HistoryPage, HistoryQuery, Key, KeyRow, RangeQuery, RangeResult,
+    SortBy, Txn, TxnAnswer, TxnDone, TxnOp,
 };
 
 use super::EtcdContext;
@@ -28,14 +29,12 @@ pub(super) struct FetchLimits {
     turns: Semaphore,
     /// One permit for each byte of the earlier pages.
     memory: Semaphore,
-    max_memory: usize,
 }
 
 impl FetchLimits {
     pub fn new() -> FetchLimits {
-        let max_memory = max_response_size().min(u32::MAX as usize);
         let turns = Semaphore::new(limits::PAST_RANGES);
-        FetchLimits { turns, memory: Semaphore::new(max_memory), max_memory }
+        FetchLimits { turns, memory: Semaphore::new(max_response_size()) }
     }
 
     async fn turn(&self, cluster: &Cluster) -> Result<Option<SemaphorePermit<'_>>, EtcdError> {
@@ -49,18 +48,13 @@ impl FetchLimits {
         Ok(turn)
     }
 
-    /// Raises the share of a range to `bytes`. One that has all of the memory may grow further.
-    fn grow<'a>(
-        &'a self,
-        share: &mut Vec<SemaphorePermit<'a>>,
-        bytes: usize,
-    ) -> Result<(), EtcdError> {
-        let held: usize = share.iter().map(SemaphorePermit::num_permits).sum();
-        let missing = u32::try_from(bytes.min(self.max_memory) - held).unwrap_or(u32::MAX);
-        let why = "etcdserver: this agent is fetching too many large ranges of the past: try again";
-        let permit = self.memory.try_acquire_many(missing);
-        share.push(permit.map_err(|_| EtcdError::new(Code::ResourceExhausted, why))?);
-        Ok(())
+    /// Takes memory for rows that a range keeps while it fetches further ones.
+    fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, EtcdError> {
+        self.memory.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(|_| {
+            let why = "etcdserver: this agent has no memory left for ranges of the past: \
+                       set a limit, try again, or ask a server";
+            EtcdError::new(Code::ResourceExhausted, why)
+        })
     }
 }
 
@@ -69,23 +63,35 @@ impl FetchLimits {
 pub(super) async fn range(
     frontend: &EtcdContext,
     query: &RangeQuery,
+    keys_only: bool,
     enough: usize,
 ) -> Result<RangeResult, EtcdError> {
     let _turn = frontend.fetches.turn(&frontend.cluster).await?;
-    let (mut rows, mut bytes, mut share) = (Rows::new(), 0, Vec::new());
+    let (mut kept, mut after, mut bytes) = (RangeResult::default(), None, 0);
+    let (mut reserved, mut unreserved) = (Vec::new(), 0);
     while !query.count_only
-        && query.first().is_none_or(|first| rows.len() < first && bytes <= enough)
+        && query.first().is_none_or(|first| kept.rows.len() < first && bytes <= enough)
     {
-        frontend.fetches.grow(&mut share, bytes + rows.len() * ROW_OVERHEAD)?;
-        let after = rows.last().map(|(key, _)| key.clone());
-        let (page, more) = fetch(&frontend.cluster, query, after).await?;
-        bytes += page.iter().map(|(key, row)| key.len() + row.value.len()).sum::<usize>();
-        rows.extend(page);
-        if !more {
-            return Ok(query.select(rows.into_iter()));
+        reserved.push(frontend.fetches.reserve(unreserved)?);
+        let (mut rows, has_next) = fetch(&frontend.cluster, query, after).await?;
+        after = rows.last().map(|(key, _)| key.clone());
+        if keys_only && query.sort_by != SortBy::Value {
+            rows.iter_mut().for_each(|(_, row)| Arc::make_mut(row).value = Bytes::new());
+        }
+        let page = query.select(rows.into_iter());
+        let page_bytes: usize =
+            page.rows.iter().map(|(key, row)| key.len() + row.value.len()).sum();
+        bytes += page_bytes;
+        unreserved = page_bytes + page.rows.len() * ROW_OVERHEAD;
+        kept.count += page.count;
+        kept.more |= page.more;
+        kept.rows.extend(page.rows);
+        if !has_next {
+            let all = query.select(kept.rows.into_iter());
+            return Ok(RangeResult { count: kept.count, more: kept.more || all.more, ..all });
         }
     }
-    let (count, result) = (count(frontend, query).await?, query.select(rows.into_iter()));
+    let (count, result) = (count(frontend, query).await?, query.select(kept.rows.into_iter()));
     let more = !query.count_only && count > result.rows.len() as u64;
     Ok(RangeResult { count, more, ..result })
 }

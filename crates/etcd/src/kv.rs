@@ -169,9 +169,10 @@ pub(super) async fn range(
     page(&request, &result, header)
 }
 
-/// Returns the size in bytes up to which a page leaves enough memory for others.
+/// Returns the size in bytes up to which a page leaves enough memory for others. Half of the
+/// budget is left for the pages that other threads have sized and not yet reserved.
 pub(super) fn max_page_size() -> usize {
-    MIN_PAGE.max(spare_response_size() / PAGE_DIVISOR)
+    MIN_PAGE.max(spare_response_size().saturating_sub(max_response_size() / 2) / PAGE_DIVISOR)
 }
 
 /// Returns the size in bytes beyond which a page may have fewer keys than its limit. Clients other
@@ -226,8 +227,8 @@ pub(super) async fn read_range(
     match find_range(ctx, request).await? {
         (Found::Here(result), header) => Ok((result, header)),
         (Found::OnServers(query), header) => {
-            let enough = if request.keys_only { usize::MAX } else { max_whole_page(request) };
-            Ok((history::range(&ctx.frontend, &query, enough).await?, header))
+            let (keys_only, enough) = (request.keys_only, max_whole_page(request));
+            Ok((history::range(&ctx.frontend, &query, keys_only, enough).await?, header))
         }
     }
 }

@@ -6,6 +6,7 @@ use std::vec::IntoIter;
 
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 
+use remora_model::limits;
 use remora_state::{Key, KeyRow, RangeQuery, SortBy};
 
 use remora_etcd_proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
@@ -15,8 +16,9 @@ use super::error::{Code, EtcdError};
 use super::history::{self, Rows};
 use super::kv::{Found, count, find_range, key_value};
 
-/// A piece ends once it has this many bytes of keys and values.
-const PIECE: usize = 256 * 1024;
+/// A piece ends once it has this many bytes of keys and values. Unless a value is large, it then needs
+/// no memory of the budgets for responses.
+const PIECE: usize = limits::RESPONSE_SMALL / 2;
 
 type Answers = BoxStream<'static, Result<RangeStreamResponse, EtcdError>>;
 
@@ -42,13 +44,16 @@ async fn begin(ctx: CallContext, request: RangeRequest) -> Result<Answers, EtcdE
             let last = last(query.first().is_some_and(|limit| total > limit as u64), total);
             return Ok(fetched_pieces(ctx, query, request.keys_only, last));
         }
-        Found::OnServers(query) => history::range(&ctx.frontend, &query, usize::MAX).await?,
+        Found::OnServers(query) => {
+            history::range(&ctx.frontend, &query, request.keys_only, usize::MAX).await?
+        }
     };
     let last = last(result.more, result.count);
     Ok(pieces(result.rows, request.keys_only, last).map(Ok).boxed())
 }
 
-/// Fetches each page only when the client has read the one before.
+/// Fetches each page only when the client has read the one before. A page is one piece, so that the
+/// budgets for responses count all of it.
 fn fetched_pieces(
     ctx: CallContext,
     query: RangeQuery,
@@ -65,10 +70,12 @@ fn fetched_pieces(
             let next = (rows.last().map(|(key, _)| key.clone()), left - rows.len());
             let next = (more && next.1 > 0).then_some(next);
             let end = if next.is_some() { RangeResponse::default() } else { last };
-            Ok(Some((pieces(rows, keys_only, end).map(Ok), next)))
+            let kvs = rows.iter().map(|(key, row)| key_value(key, row, keys_only)).collect();
+            let piece = RangeStreamResponse { range_response: Some(RangeResponse { kvs, ..end }) };
+            Ok(Some((piece, next)))
         }
     });
-    pages.try_flatten().boxed()
+    pages.boxed()
 }
 
 /// Returns an error for a range that is sorted or filtered. etcd doesn't stream such a range
@@ -146,15 +153,46 @@ mod tests {
         RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() }
     }
 
-    #[tokio::test]
-    async fn fetched_pieces_have_each_key_once_and_end_with_the_header() {
-        let ctx = ctx();
+    /// Stores keys for several pages of the history, and returns the revision.
+    async fn fill(ctx: &CallContext) -> i64 {
         let mut revision = 0;
-        for n in 0..7 {
-            let (key, value) = (format!("k{n}").into(), vec![b'x'; 600_000].into());
+        for n in [3, 0, 6, 1, 5, 2, 4] {
+            let (key, value) = (format!("k{n}").into(), vec![n % 3; 600_000].into());
             let put = kv::put(ctx.clone(), PutRequest { key, value, ..Default::default() });
             revision = put.await.unwrap().header.unwrap().revision;
         }
+        revision
+    }
+
+    #[tokio::test]
+    async fn a_fetched_range_equals_a_local_one_and_keeps_no_unwanted_values() {
+        let ctx = ctx();
+        let revision = fill(&ctx).await;
+        let state = ctx.frontend.cluster.snapshot();
+        for (sort_target, sort_order) in [(0, 0), (0, 2), (1, 2), (3, 1), (4, 1), (4, 2)] {
+            for (limit, min_mod_revision) in [(0, 0), (1, 0), (3, 0), (7, 0), (2, revision - 2)] {
+                let request = RangeRequest {
+                    sort_target,
+                    sort_order,
+                    limit,
+                    min_mod_revision,
+                    revision,
+                    ..all()
+                };
+                let query = kv::query(&request).unwrap();
+                let fetch =
+                    |keys_only| history::range(&ctx.frontend, &query, keys_only, usize::MAX);
+                assert!(fetch(false).await.unwrap() == state.range(&query).unwrap(), "{request:?}");
+                let keys = fetch(true).await.unwrap().rows;
+                assert!(keys.iter().all(|(_, row)| row.value.is_empty() == (sort_target != 4)));
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn fetched_pieces_have_each_key_once_and_end_with_the_header() {
+        let ctx = ctx();
+        let revision = fill(&ctx).await;
         for limit in [0, 1, 2, 3, 7, 8] {
             let request = RangeRequest { limit, revision, ..all() };
             let whole = kv::range(ctx.clone(), request.clone()).await.unwrap();

@@ -22,6 +22,7 @@ pub const ROUTE_RULES: RouteRules = RouteRules {
 };
 
 const GRPC_RANGE: &str = "/etcdserverpb.KV/Range";
+const GRPC_RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 const GRPC_WATCH: &str = "/etcdserverpb.Watch/Watch";
 const GRPC_OBSERVE: &str = "/v3electionpb.Election/Observe";
 const GATEWAY_RANGE: &str = "kv/range";
@@ -65,7 +66,7 @@ const READS: [&str; 35] = [
     "watch",
 ];
 const STREAMS: [&str; 6] = [
-    "/etcdserverpb.KV/RangeStream",
+    GRPC_RANGE_STREAM,
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/etcdserverpb.Maintenance/Snapshot",
     GRPC_WATCH,
@@ -85,7 +86,7 @@ fn kind(path: &str) -> Option<RequestKind> {
 fn refusal(path: &str) -> Option<Refusal> {
     let Some(call) = gateway_call(path) else {
         return match path {
-            GRPC_RANGE => Some(Refusal::GrpcTrailers),
+            GRPC_RANGE | GRPC_RANGE_STREAM => Some(Refusal::GrpcTrailers),
             GRPC_WATCH | GRPC_OBSERVE => Some(Refusal::Wait),
             _ => None,
         };
@@ -128,6 +129,7 @@ mod tests {
             ("/v3beta/kv/range", Refusal::Status),
             ("/v3/kv/%72ange", Refusal::Status),
             ("/etcdserverpb.KV/Range", Refusal::GrpcTrailers),
+            ("/etcdserverpb.KV/RangeStream", Refusal::GrpcTrailers),
             ("/v3/watch", Refusal::Wait),
             ("/etcdserverpb.Watch/Watch", Refusal::Wait),
             ("/etcdserverpb.Lease/LeaseKeepAlive", Refusal::Never),
