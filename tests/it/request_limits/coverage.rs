@@ -15,7 +15,7 @@ const WITHOUT_CASE: [(&str, &str); 7] = [
     (
         "has a test of its own here",
         "CHECK_OUTPUT INCOMPLETE_BODIES RESPONSE_MEDIUM RESPONSE_MEMORY_DIVISOR REQUEST_SMALL \
-         REQUEST_MEMORY_DIVISOR",
+         REQUEST_MEMORY_DIVISOR RESPONSE_BACKLOG_DIVISOR",
     ),
     ("limits the config or the log", "QUOTA_RANGE CLI_RESPONSE LINKS LINK_SERVICES"),
     (
@@ -25,7 +25,7 @@ const WITHOUT_CASE: [(&str, &str); 7] = [
     (
         "refuses nothing: the size of a cache, a queue or a buffer",
         "PROBES_IN_FLIGHT MONITOR_LINES EVENTS DNS_ALIASES RESPONSE_SMALL RESPONSE_RATE \
-         FORWARDED_UNANSWERED",
+         RESPONSE_TINY PAST_RANGES FORWARDED_UNANSWERED",
     ),
     (
         "limits what many requests have stored",
