@@ -24,6 +24,10 @@ impl Slices {
             return self.watch.take().unwrap_or((200, String::new()));
         };
         let page: usize = page.parse().unwrap_or(0);
+        // A test may replace the list between two pages, which expires the client's token.
+        if page >= self.list.len() {
+            return (410, String::new());
+        }
         if self.list[page]["kind"] == "Status" {
             return (200, self.list[page].to_string());
         }
