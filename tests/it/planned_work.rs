@@ -43,6 +43,11 @@ fn restart_under_load(agent: &mut Agent, others: &[String]) {
 /// Starts an edge with policies, which forwards all requests about keys to a server. Returns it
 /// with the management token.
 pub fn start_restricted_edge(cluster: &Cluster) -> (Agent, String) {
+    let (spec, manager) = restricted_edge(cluster);
+    (Agent::start(spec), manager)
+}
+
+pub fn restricted_edge(cluster: &Cluster) -> (AgentSpec, String) {
     let server = &cluster.servers[0];
     let manager = run_ok(server, "remora acl bootstrap | sed -n 's/^SecretID: *//p'");
     let client = server.client().with_token(manager.trim());
@@ -51,7 +56,7 @@ pub fn start_restricted_edge(cluster: &Cluster) -> (Agent, String) {
     let token = run_ok(server, &format!("remora join-token --policy web --token {manager}"));
     let token = JoinToken::parse(token.trim()).unwrap();
     let spec = AgentSpec { token, ..AgentSpec::edge("restricted", cluster.peers()) };
-    (Agent::start(spec), manager.trim().to_owned())
+    (spec, manager.trim().to_owned())
 }
 
 #[test]

@@ -226,6 +226,12 @@ impl From<ReadError> for EtcdError {
     }
 }
 
+impl From<remora_http::OverBudget> for EtcdError {
+    fn from(error: remora_http::OverBudget) -> EtcdError {
+        EtcdError::new(Code::ResourceExhausted, format!("etcdserver: {error}"))
+    }
+}
+
 impl From<ExportError> for EtcdError {
     fn from(error: ExportError) -> EtcdError {
         match error {

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use remora_cluster::{Cluster, ReadError};
-use remora_http::max_response_size;
+use remora_http::{Charge, max_response_size, prefetch};
 use remora_model::limits;
 use remora_state::{
-    EventsPage, EventsQuery, HistoryPage, HistoryQuery, Key, KeyRow, RangeQuery, RangeResult,
-    SortBy, Txn, TxnAnswer, TxnDone, TxnOp,
+    EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery, Key, KeyRow, RangeQuery,
+    RangeResult, SortBy, Txn, TxnAnswer, TxnDone, TxnOp,
 };
 
 use super::EtcdContext;
@@ -25,7 +25,7 @@ pub(super) type Rows = Vec<(Key, Arc<KeyRow>)>;
 
 /// Limits the memory of the rows that are being fetched, here and on the server.
 pub(super) struct FetchLimits {
-    /// One permit for each range, which covers the page in transit.
+    /// One permit for each read, which covers the page in transit.
     turns: Semaphore,
     /// One permit for each byte of the earlier pages.
     memory: Semaphore,
@@ -59,7 +59,7 @@ impl FetchLimits {
 }
 
 /// Reads a range at a past revision, in as many pages as necessary. The result is filtered, sorted
-/// and limited here. A range with a limit ends early once its keys and values exceed `enough` bytes.
+/// and limited here. A range with a limit ends early once its rows exceed `enough` bytes.
 pub(super) async fn range(
     frontend: &EtcdContext,
     query: &RangeQuery,
@@ -68,32 +68,47 @@ pub(super) async fn range(
 ) -> Result<RangeResult, EtcdError> {
     let _turn = frontend.fetches.turn(&frontend.cluster).await?;
     let (mut kept, mut after, mut bytes) = (RangeResult::default(), None, 0);
-    let (mut reserved, mut unreserved) = (Vec::new(), 0);
     while !query.count_only
         && query.first().is_none_or(|first| kept.rows.len() < first && bytes <= enough)
     {
-        reserved.push(frontend.fetches.reserve(unreserved)?);
+        let _memory = frontend.fetches.reserve(bytes)?;
         let (mut rows, has_next) = fetch(&frontend.cluster, query, after).await?;
         after = rows.last().map(|(key, _)| key.clone());
         if keys_only && query.sort_by != SortBy::Value {
             rows.iter_mut().for_each(|(_, row)| Arc::make_mut(row).value = Bytes::new());
         }
         let page = query.select(rows.into_iter());
-        let page_bytes: usize =
-            page.rows.iter().map(|(key, row)| key.len() + row.value.len()).sum();
-        bytes += page_bytes;
-        unreserved = page_bytes + page.rows.len() * ROW_OVERHEAD;
+        bytes += size(&page.rows);
         kept.count += page.count;
         kept.more |= page.more;
         kept.rows.extend(page.rows);
         if !has_next {
-            let all = query.select(kept.rows.into_iter());
-            return Ok(RangeResult { count: kept.count, more: kept.more || all.more, ..all });
+            return Ok(limited(query, kept));
+        }
+        if usize::try_from(query.limit).is_ok_and(|limit| limit > 0 && kept.rows.len() / 2 >= limit)
+        {
+            kept = limited(query, kept);
+            bytes = size(&kept.rows);
         }
     }
-    let (count, result) = (count(frontend, query).await?, query.select(kept.rows.into_iter()));
+    let (count, result) = (fetch_count(&frontend.cluster, query).await?, limited(query, kept));
     let more = !query.count_only && count > result.rows.len() as u64;
     Ok(RangeResult { count, more, ..result })
+}
+
+/// Sorts and limits the rows of several pages.
+fn limited(query: &RangeQuery, pages: RangeResult) -> RangeResult {
+    let RangeResult { rows, more, .. } = query.select(pages.rows.into_iter());
+    RangeResult { rows, more: more || pages.more, count: pages.count }
+}
+
+fn size(rows: &Rows) -> usize {
+    rows.iter().map(|(key, row)| ROW_OVERHEAD + key.len() + row.value.len()).sum()
+}
+
+fn event_size(HistoryEvent { event, prev, .. }: &HistoryEvent) -> usize {
+    let values: usize = event.row.iter().chain(prev).map(|row| row.value.len()).sum();
+    2 * ROW_OVERHEAD + event.key.len() + values
 }
 
 /// Reads one page of a range at a past revision, in key order. Also returns whether another follows.
@@ -121,9 +136,25 @@ async fn fetch(
     }
 }
 
-/// Reads the events of a range. A revision with more events than fit into one response arrives in
-/// parts, which are joined: a watch gets a revision as a whole.
+/// Reads the events of a range. The caller is not polled while its client is stalled, so it must
+/// hold neither the turn nor the page.
 pub(super) async fn events(
+    frontend: Arc<EtcdContext>,
+    query: EventsQuery,
+) -> Result<HistoryPage, EtcdError> {
+    let fetch = async move {
+        let _turn = frontend.fetches.turn(&frontend.cluster).await?;
+        let page = fetch_events(&frontend.cluster, &query).await?;
+        let events = if let HistoryPage::Events(page) = &page { &page.events[..] } else { &[] };
+        let charge = Charge::new(events.iter().map(event_size).sum())?;
+        Ok((page, charge))
+    };
+    prefetch(stream::once(fetch)).next().await.unwrap_or_else(|| Err(EtcdError::stopped()))
+}
+
+/// A revision with more events than fit into one response arrives in parts, which are joined: a
+/// watch gets a revision as a whole.
+pub(super) async fn fetch_events(
     cluster: &Cluster,
     events: &EventsQuery,
 ) -> Result<HistoryPage, ReadError> {
@@ -146,9 +177,14 @@ pub(super) async fn events(
 
 /// Returns the number of keys at the revision, without their rows.
 pub(super) async fn count(frontend: &EtcdContext, query: &RangeQuery) -> Result<u64, EtcdError> {
+    let _turn = frontend.fetches.turn(&frontend.cluster).await?;
+    fetch_count(&frontend.cluster, query).await
+}
+
+async fn fetch_count(cluster: &Cluster, query: &RangeQuery) -> Result<u64, EtcdError> {
     let query = RangeQuery { count_only: true, ..query.clone() };
     let alone = Txn { success: vec![TxnOp::Range(query)], ..Txn::default() };
-    match txn(frontend, alone).await?.answers.pop() {
+    match fetch_txn(cluster, alone).await?.answers.pop() {
         Some(TxnAnswer::Range { result, .. }) => Ok(result.count),
         _ => Err(unexpected_type()),
     }
@@ -156,7 +192,12 @@ pub(super) async fn count(frontend: &EtcdContext, query: &RangeQuery) -> Result<
 
 /// Has a server execute a read-only transaction.
 pub(super) async fn txn(frontend: &EtcdContext, txn: Txn) -> Result<TxnDone, EtcdError> {
-    match frontend.cluster.read_history(&HistoryQuery::Txn(txn)).await? {
+    let _turn = frontend.fetches.turn(&frontend.cluster).await?;
+    fetch_txn(&frontend.cluster, txn).await
+}
+
+async fn fetch_txn(cluster: &Cluster, txn: Txn) -> Result<TxnDone, EtcdError> {
+    match cluster.read_history(&HistoryQuery::Txn(txn)).await? {
         HistoryPage::Txn(done) => Ok(done),
         other => Err(unexpected(other)),
     }

@@ -165,8 +165,8 @@ pub(super) async fn range(
     ctx: CallContext,
     request: RangeRequest,
 ) -> Result<RangeResponse, EtcdError> {
-    let (result, header) = read_range(&ctx, &request).await?;
-    page(&request, &result, header)
+    let (found, header) = find_range(&ctx, &request).await?;
+    page(&request, &found.read(&ctx, &request).await?, header)
 }
 
 /// Returns the size in bytes up to which a page leaves enough memory for others. Half of the
@@ -219,24 +219,27 @@ fn shorten(page: &mut RangeResponse, max: usize) {
     page.kvs.truncate(kept);
 }
 
-/// Reads a range. Returns it with the header of the response.
-pub(super) async fn read_range(
-    ctx: &CallContext,
-    request: &RangeRequest,
-) -> Result<(RangeResult, ResponseHeader), EtcdError> {
-    match find_range(ctx, request).await? {
-        (Found::Here(result), header) => Ok((result, header)),
-        (Found::OnServers(query), header) => {
-            let (keys_only, enough) = (request.keys_only, max_whole_page(request));
-            Ok((history::range(&ctx.frontend, &query, keys_only, enough).await?, header))
-        }
-    }
-}
-
 pub(super) enum Found {
     Here(RangeResult),
     /// The revision is a past one, and this agent has no history.
     OnServers(RangeQuery),
+}
+
+impl Found {
+    /// Returns the range, or at least as much of it as one page may have.
+    pub async fn read(
+        self,
+        ctx: &CallContext,
+        request: &RangeRequest,
+    ) -> Result<RangeResult, EtcdError> {
+        match self {
+            Found::Here(result) => Ok(result),
+            Found::OnServers(query) => {
+                let enough = max_whole_page(request);
+                history::range(&ctx.frontend, &query, request.keys_only, enough).await
+            }
+        }
+    }
 }
 
 /// Authorizes a range, and reads it if this agent can.

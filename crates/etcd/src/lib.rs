@@ -14,7 +14,6 @@ mod frame_reader;
 mod gateway;
 mod gateway_body;
 mod gateway_routes;
-mod grpc_framing;
 mod grpc_metrics;
 mod grpc_timeout;
 mod history;

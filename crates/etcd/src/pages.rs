@@ -14,7 +14,7 @@ use remora_etcd_proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamRespon
 use super::auth_interceptor::CallContext;
 use super::error::{Code, EtcdError};
 use super::history::{self, Rows};
-use super::kv::{Found, count, find_range, key_value};
+use super::kv::{Found, count, find_range, key_value, key_values};
 
 /// A piece ends once it has this many bytes of keys and values. Unless a value is large, it then needs
 /// no memory of the budgets for responses.
@@ -70,7 +70,7 @@ fn fetched_pieces(
             let next = (rows.last().map(|(key, _)| key.clone()), left - rows.len());
             let next = (more && next.1 > 0).then_some(next);
             let end = if next.is_some() { RangeResponse::default() } else { last };
-            let kvs = rows.iter().map(|(key, row)| key_value(key, row, keys_only)).collect();
+            let kvs = key_values(&rows, keys_only);
             let piece = RangeStreamResponse { range_response: Some(RangeResponse { kvs, ..end }) };
             Ok(Some((piece, next)))
         }

@@ -35,6 +35,7 @@ use remora_lifecycle::rng::Rng;
 use remora_model::{KeyRange, Revision};
 use remora_state::{CommandRejected, EventsQuery, HistoryEvent, HistoryPage, State, Topic};
 
+use super::EtcdContext;
 use super::auth_interceptor::CallContext;
 use super::error::EtcdError;
 use super::history;
@@ -153,12 +154,16 @@ async fn reached(cluster: &Cluster, revision: Option<Revision>) {
 }
 
 /// Requests past events until a server responds: a watch survives a time without servers.
-async fn fetch_history(cluster: Cluster, id: GroupId, query: EventsQuery) -> (GroupId, Wake) {
+async fn fetch_history(
+    frontend: Arc<EtcdContext>,
+    id: GroupId,
+    query: EventsQuery,
+) -> (GroupId, Wake) {
     let mut backoff = Backoff::new(HISTORY_BACKOFF.0, HISTORY_BACKOFF.1);
     loop {
-        match history::events(&cluster, &query).await {
+        match history::events(frontend.clone(), query.clone()).await {
             Ok(answer) => return (id, Wake::HistoryFetched(answer)),
-            Err(error) => tracing::debug!(%error, "cannot read past events for a watch"),
+            Err(error) => tracing::debug!(?error, "cannot read past events for a watch"),
         }
         sleep(backoff.next_delay()).await;
     }
@@ -315,8 +320,8 @@ impl WatchStream {
                 Next::Nothing => return Ok(()),
                 Next::NeedsServer => {
                     watcher.fetching_history = true;
-                    let cluster = self.ctx.frontend.cluster.clone();
-                    self.wakes.push(Box::pin(fetch_history(cluster, id, watcher.query())));
+                    let frontend = self.ctx.frontend.clone();
+                    self.wakes.push(Box::pin(fetch_history(frontend, id, watcher.query())));
                     return Ok(());
                 }
                 next => {

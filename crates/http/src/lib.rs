@@ -7,6 +7,7 @@ pub mod client;
 mod conn;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+pub mod grpc_framing;
 mod grpc_status;
 mod handler;
 mod listener;
@@ -38,6 +39,7 @@ pub use metrics::{HttpMetrics, RequestTotals};
 pub use origin_check::{HostRules, OriginVerdict, TrustedLocalClient};
 pub use read_ahead::{Buffered, ReadAhead};
 pub use response::encoder::{BodyWriter, encode_body, encode_body_within};
+pub use response::prefetch::{Charge, OverBudget, prefetch};
 pub use response::{max_response_size, memory_limit, spare_response_size};
 pub use routes::{Refusal, RequestKind, RouteRules, Routes};
 pub use server::{Limits, serve};

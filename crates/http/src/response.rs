@@ -4,6 +4,7 @@ mod backlog;
 mod budget;
 pub(crate) mod encoder;
 mod memory_limit;
+pub(crate) mod prefetch;
 
 use std::pin::Pin;
 use std::sync::LazyLock;
@@ -14,7 +15,9 @@ use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
 
+use remora_lifecycle::Repeats;
 use remora_model::limits;
 
 use crate::conn::timeouts::ConnectionTimer;
@@ -45,6 +48,14 @@ pub fn max_response_size() -> usize {
 /// Returns the size in bytes up to which a response fits now, without evicting another.
 pub fn spare_response_size() -> usize {
     MEDIUM.spare().min(LARGE.spare())
+}
+
+/// Logs a shortage once, although it affects thousands of streams.
+fn warn_once(text: &str) {
+    static LOGGED: LazyLock<Mutex<Repeats>> = LazyLock::new(Mutex::default);
+    if LOGGED.lock().is_new(text) {
+        tracing::warn!("{text}");
+    }
 }
 
 /// The connection of a response.

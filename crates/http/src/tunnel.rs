@@ -1,5 +1,7 @@
 //! HTTP/2 on a connection between two agents, for requests that one passes on to the other.
 
+mod events;
+
 use std::convert::identity;
 use std::error::Error as _;
 use std::pin::pin;
@@ -15,11 +17,13 @@ use http::{HeaderName, HeaderValue, Request, Response};
 use http_body::{Body, Frame};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use hyper::body::Incoming;
+use hyper::client::conn::TrySendError;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper::{client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 use remora_lifecycle::Shutdown;
 use remora_model::limits;
@@ -76,7 +80,8 @@ macro_rules! configure {
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The extension of a request whose body or response lasts as long as a client wants. The edge has
-/// the whole body of any other request, and reads its whole response before it passes that on.
+/// the whole body of any other request, and reads its whole response before it passes that on. A
+/// streamed response may end with an error for lack of memory: see [`crate::prefetch`].
 #[derive(Debug, Clone, Copy)]
 pub struct Streamed;
 
@@ -134,21 +139,20 @@ where
         if is_buffered {
             request.headers_mut().insert(BUFFERED, HeaderValue::from_static("true"));
         }
-        let mut response = self.0.try_send_request(request).await.map_err(|mut error| {
-            tracing::debug!(error = %error.error(), "the server has not responded to a request");
-            let cause = error.error().source().and_then(|it| it.downcast_ref::<h2::Error>());
-            // The request has crossed the GOAWAY of a stopping server. Those that the server has
-            // accepted outlive its GOAWAY (RFC 9113, section 6.8).
-            let is_refused = cause.is_some_and(|it| it.is_remote() && it.is_go_away());
-            if is_refused || error.take_message().is_some() {
-                TunnelError::NotHandled
-            } else {
-                TunnelError::Lost
-            }
-        })?;
+        let response = self.0.try_send_request(request).map_err(why_no_response);
+        let response = response.map_ok(|response| response.map(axum::body::Body::new));
+        let has_length = |it: &Response<axum::body::Body>| it.body().size_hint().exact().is_some();
+        let mut response = if is_buffered {
+            response.await?
+        } else {
+            // The caller may be a stalled client's stream, which is not polled when events arrive.
+            let response = response
+                .map_ok(move |it| if has_length(&it) { it } else { events::prefetched(it) });
+            AbortOnDropHandle::new(tokio::spawn(response)).await.or(Err(TunnelError::Lost))??
+        };
         take_report(response.headers_mut());
-        if !is_buffered || response.body().is_end_stream() {
-            return Ok(response.map(axum::body::Body::new));
+        if response.body().is_end_stream() || !(is_buffered || has_length(&response)) {
+            return Ok(response);
         }
         let (head, body) = response.into_parts();
         let body = read_ahead(body).await.map_err(|_| TunnelError::Lost)?;
@@ -156,7 +160,20 @@ where
     }
 }
 
-async fn read_ahead(body: Incoming) -> Result<axum::body::Body, BoxError> {
+fn why_no_response<B>(mut error: TrySendError<Request<B>>) -> TunnelError {
+    tracing::debug!(error = %error.error(), "the server has not responded to a request");
+    let cause = error.error().source().and_then(|it| it.downcast_ref::<h2::Error>());
+    // The request has crossed the GOAWAY of a stopping server. Those that the server has accepted
+    // outlive its GOAWAY (RFC 9113, section 6.8).
+    let is_refused = cause.is_some_and(|it| it.is_remote() && it.is_go_away());
+    if is_refused || error.take_message().is_some() {
+        TunnelError::NotHandled
+    } else {
+        TunnelError::Lost
+    }
+}
+
+async fn read_ahead(body: axum::body::Body) -> Result<axum::body::Body, BoxError> {
     let (mut sender, trailers) = mpsc::channel(1);
     let chunks = BodyStream::new(body).err_into::<BoxError>().try_filter_map(move |frame| {
         future::ok(frame.into_data().map_err(|trailers| sender.try_send(trailers)).ok())

@@ -80,7 +80,7 @@ pub fn documented() -> Vec<Limit> {
         RESPONSE_BACKLOG_DIVISOR "Share of memory for the backlogs of HTTP/2 connections"
         RESPONSE_TINY "Response size exempt from a full backlog"
         RESPONSE_WAIT "Time that events wait for a full backlog"
-        PAST_RANGES "Ranges at past revisions that an edge fetches at once"
+        PAST_RANGES "Reads of past revisions that an edge sends at once"
         RESPONSE_RATE "Minimum that a client reads per second"
         CLI_RESPONSE "Response to a `remora` command"
         PEM_FILE "Certificate or key file"

@@ -9,14 +9,17 @@ use futures::StreamExt as _;
 use h2::RecvStream;
 use h2::client::{ResponseFuture, SendRequest};
 use http::Request;
+use prost::Message as _;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
+use remora_etcd_proto::WatchResponse;
+use remora_http::grpc_framing::{PREFIX, message_len};
 use remora_model::limits;
 use remora_testkit::{Agent, AgentSpec, Cluster, eventually};
 
 use super::{capped, get, http2, outcome, text};
-use crate::planned_work::start_restricted_edge;
+use crate::planned_work::{restricted_edge, start_restricted_edge};
 
 const MEMORY: usize = 512 << 20;
 /// The default window of a stream.
@@ -203,10 +206,111 @@ fn an_edge_streams_or_refuses_large_ranges_of_the_past() {
 }
 
 #[test]
-fn a_stalled_client_of_an_edge_delays_no_watch_of_another() {
+fn an_edge_keeps_only_the_result_of_a_sorted_range_of_the_past() {
+    const VALUE: usize = 1 << 20;
+    let (_server, edge) = start_with_edge();
+    Runtime::new().unwrap().block_on(async {
+        let client = connect_and_read(&edge, 1 << 20).await;
+        for n in 0..80 {
+            let put = call(&edge, &client, "Put", &put_request(&[b'k', n], VALUE)).await;
+            assert_eq!(drain(put).await.unwrap().1, "0");
+        }
+        let past = past_revision(&edge, &client).await;
+        let last_only = vec![3 << 3, 1, 5 << 3, 2];
+        let range = [http2::field(1, b"k"), http2::field(2, b"l"), past, last_only].concat();
+        let (len, status) = drain(call(&edge, &client, "Range", &range).await).await.unwrap();
+        assert!((VALUE..2 * VALUE).contains(&len) && status == "0", "{len} {status}");
+    });
+}
+
+fn start_with_acls() -> Cluster {
     let acls = "acl: { enabled: true, default_policy: allow }";
-    let cluster =
-        Cluster::with(1, |_, spec| AgentSpec { before: capped().before, ..spec.with(acls) });
+    Cluster::with(1, |_, spec| AgentSpec { before: capped().before, ..spec.with(acls) })
+}
+
+/// Reads a stream of one watch, and returns the versions in its first `count` events.
+async fn versions(mut body: RecvStream, mut received: Vec<u8>, count: usize) -> Vec<i64> {
+    let mut versions = Vec::new();
+    while versions.len() < count {
+        match message_len(&received).map(|len| PREFIX + len).filter(|len| *len <= received.len()) {
+            Some(len) => {
+                let response = WatchResponse::decode(&received[PREFIX..len]).unwrap();
+                versions.extend(response.events.iter().map(|event| event.kv().unwrap().version));
+                received.drain(..len);
+            }
+            None => {
+                let flow = body.flow_control();
+                flow.release_capacity(flow.used_capacity()).unwrap();
+                received.extend(body.data().await.unwrap().unwrap());
+            }
+        }
+    }
+    versions
+}
+
+/// The flow-control windows of the forwarded streams together are larger than the edge's memory.
+#[test]
+fn an_edge_gives_up_the_events_of_stalled_watches_and_resumes_them() {
+    const EVENTS: usize = 8;
+    let cluster = start_with_acls();
+    let server = &cluster.servers[0];
+    let (spec, _) = restricted_edge(&cluster);
+    let edge = Agent::start(AgentSpec { before: capped().before, ..spec });
+    Runtime::new().unwrap().block_on(async {
+        let client = connect_and_read(&edge, 1000).await;
+        let streams = MEMORY / limits::TUNNEL_STREAM_WINDOW as usize;
+        let mut stalled = watches(&edge, &client, b"k", streams).await;
+        let healthy = connect_and_read(&edge, 1 << 20).await;
+        let healthy = watches(&edge, &healthy, b"k", 1).await.remove(0);
+        let healthy = tokio::spawn(versions(healthy, Vec::new(), EVENTS));
+        let direct = connect_and_read(server, WINDOW).await;
+        for _ in 0..EVENTS {
+            drain(call(server, &direct, "Put", &put_request(b"k", 30_000)).await).await.unwrap();
+        }
+        let expected = Vec::from_iter(1..=EVENTS as i64);
+        assert_eq!(healthy.await.unwrap(), expected);
+        edge.wait_for_log("events from servers exceed their memory");
+        let some: Vec<_> = stalled.drain(..).step_by(streams / 4).collect();
+        for stream in some {
+            assert_eq!(versions(stream, Vec::new(), EVENTS).await, expected);
+        }
+    });
+}
+
+/// One page of events for each of the streams is more than the memory of either agent.
+#[test]
+fn an_edge_gives_up_past_events_that_it_has_fetched_for_stalled_watches() {
+    const VALUE: usize = 1 << 20;
+    let runtime = Runtime::new().unwrap();
+    let server = Agent::start(capped());
+    runtime.block_on(async {
+        let client = connect_and_read(&server, WINDOW).await;
+        drain(call(&server, &client, "Put", &put_request(b"k", VALUE)).await).await.unwrap();
+    });
+    let edge = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
+    let edge = Agent::start(AgentSpec { before: capped().before, ..edge });
+    runtime.block_on(async {
+        let from_the_start = http2::field(1, &[http2::field(1, b"k"), vec![3 << 3, 1]].concat());
+        let open = async |client| {
+            let response = send(&edge, client, "Watch/Watch", &from_the_start).await;
+            let mut body = response.await.unwrap().into_body();
+            let begun = body.data().await.unwrap().unwrap();
+            (body, begun.to_vec())
+        };
+        let (stalled, healthy) =
+            (connect_and_read(&edge, 1).await, connect_and_read(&edge, WINDOW).await);
+        let mut streams = Vec::new();
+        for _ in 0..MEMORY / VALUE {
+            streams.push(open(&stalled).await);
+        }
+        let (body, begun) = open(&healthy).await;
+        assert_eq!(versions(body, begun, 1).await, [1]);
+    });
+}
+
+#[test]
+fn a_stalled_client_of_an_edge_delays_no_watch_of_another() {
+    let cluster = start_with_acls();
     let (server, (edge, _)) = (&cluster.servers[0], start_restricted_edge(&cluster));
     Runtime::new().unwrap().block_on(async {
         let direct = connect_and_read(server, WINDOW).await;

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
-use bytes::BytesMut;
+use bytes::Buf as _;
 use futures::future::pending;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
@@ -26,12 +26,12 @@ use remora_etcd_proto::{
 };
 use remora_forward::Lifetime;
 use remora_http::Streamed;
+use remora_http::grpc_framing::PREFIX;
 use remora_model::{KeyRange, LeaseId, limits};
 
 use super::resume::{KeepAlives, Observer, Resumable, Verdict, Watches};
 use super::{ForwardedCall, REPEAT_PAUSE, connection_lost, etcd_error};
 use crate::error::{Code, EtcdError};
-use crate::grpc_framing::take_message;
 use crate::lock_queue::queue_prefix;
 use crate::rpc::encode;
 use crate::{EtcdContext, watch};
@@ -146,7 +146,7 @@ struct ForwardedStream<S: Resumable> {
 /// The stream to one server.
 struct Upstream<Q> {
     requests: Option<mpsc::Sender<Q>>,
-    responses: Responses,
+    responses: Body,
 }
 
 impl<S: Resumable> ForwardedStream<S> {
@@ -170,13 +170,13 @@ impl<S: Resumable> ForwardedStream<S> {
             let message = format!("the server has refused the stream with HTTP {}", head.status);
             return Err(EtcdError::new(Code::Unavailable, message));
         }
-        let responses = Responses { body, buffer: BytesMut::new() };
-        self.upstream = Some(Upstream { requests: sender, responses });
+        self.upstream = Some(Upstream { requests: sender, responses: body });
         Ok(())
     }
 
-    /// Opens the stream again if `cause` means that its server is gone. Otherwise, and if that
-    /// fails, returns `cause`: the client then resumes the stream itself, with a new token.
+    /// Opens the stream again if `cause` means that its server is gone, or that this agent has
+    /// given up unread events. Otherwise, and if that fails, returns `cause`: the client then resumes
+    /// the stream itself, with a new token.
     async fn resume(&mut self, cause: EtcdError) -> Result<(), EtcdError> {
         self.upstream = None;
         let mut error = cause.clone();
@@ -211,7 +211,7 @@ impl<S: Resumable> ForwardedStream<S> {
                 has_more = pass_on, if has_room => if !has_more? {
                     (self.requests, upstream.requests) = (None, None);
                 },
-                response = upstream.responses.next() => match response {
+                response = next_message(&mut upstream.responses) => match response {
                     Ok(None) => break,
                     Ok(Some(response)) => match self.state.on_response(response) {
                         Verdict::Deliver(response) => return Ok(Some(response)),
@@ -226,26 +226,15 @@ impl<S: Resumable> ForwardedStream<S> {
     }
 }
 
-/// The messages of a gRPC response.
-struct Responses {
-    body: Body,
-    buffer: BytesMut,
-}
-
-impl Responses {
-    async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, EtcdError> {
-        loop {
-            if let Some(message) = take_message(&mut self.buffer) {
-                let invalid = |error| EtcdError::new(Code::Internal, format!("{error}"));
-                return M::decode(message).map(Some).map_err(invalid);
-            }
-            let Some(Ok(frame)) = self.body.frame().await else { return Err(connection_lost()) };
-            if let Some(trailers) = frame.trailers_ref() {
-                return check_status(trailers).map(|()| None);
-            }
-            self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
-        }
+/// Returns the next message of a response from a tunnel, which delivers each as one frame.
+async fn next_message<M: Message + Default>(body: &mut Body) -> Result<Option<M>, EtcdError> {
+    let Some(Ok(frame)) = body.frame().await else { return Err(connection_lost()) };
+    if let Some(trailers) = frame.trailers_ref() {
+        return check_status(trailers).map(|()| None);
     }
+    let mut message = frame.into_data().unwrap_or_default();
+    message.advance(PREFIX.min(message.len()));
+    M::decode(message).map(Some).map_err(|error| EtcdError::new(Code::Internal, format!("{error}")))
 }
 
 fn check_status(headers: &HeaderMap) -> Result<(), EtcdError> {

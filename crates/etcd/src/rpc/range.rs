@@ -17,7 +17,7 @@ use remora_state::KeyRow;
 use super::response_body::{self, append_prefix, encode};
 use crate::auth_interceptor::CallContext;
 use crate::error::{Code, EtcdError};
-use crate::kv;
+use crate::kv::{self, Found};
 
 /// The numbers of the fields `RangeResponse.kvs` and `KeyValue.value`.
 const KVS: u32 = 2;
@@ -27,13 +27,14 @@ pub(super) async fn respond(
     ctx: CallContext,
     request: RangeRequest,
 ) -> Result<Response<Body>, EtcdError> {
-    let (result, header) = kv::read_range(&ctx, &request).await?;
+    let (found, header) = kv::find_range(&ctx, &request).await?;
+    let is_stored = matches!(found, Found::Here(_));
+    let result = found.read(&ctx, &request).await?;
     let mut page = kv::page(&request, &result, header)?;
     if let ([only], [(_, row), ..]) = (&page.kvs[..], &result.rows[..])
         && only.value.len() > limits::RESPONSE_CHUNK
         && only.encoded_len() > kv::max_page_size()
-        // The store does not hold a row that an edge has fetched from a server.
-        && Arc::strong_count(row) > 1
+        && is_stored
     {
         let only = page.kvs.remove(0);
         let head = before_value(&page, only)?;
@@ -68,10 +69,10 @@ fn chunks(row: Weak<KeyRow>, len: usize) -> impl Iterator<Item = Result<Bytes, E
 
 #[cfg(test)]
 mod tests {
+    use remora_http::grpc_framing::PREFIX;
     use remora_model::LeaseId;
 
     use super::*;
-    use crate::grpc_framing::PREFIX;
 
     #[test]
     fn the_pieces_are_the_page_and_do_not_keep_its_value() {

@@ -11,12 +11,12 @@ use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use remora_http::collect;
+use remora_http::grpc_framing::{PREFIX, message_len};
 use remora_model::limits;
 
 use super::services::Messages;
 use crate::error::{Code, EtcdError, Transport};
 use crate::frame_reader::FrameReader;
-use crate::grpc_framing::{PREFIX, message_len};
 use crate::txn;
 
 /// The field numbers of `TxnRequest`.

@@ -13,11 +13,12 @@ use http_body::Frame;
 use prost::Message;
 use tonic::Status;
 
+use remora_http::grpc_framing::PREFIX;
+
 use super::services::Messages;
 use crate::error::{Code, EtcdError};
-use crate::grpc_framing::PREFIX;
 
-/// Messages of a stream that are ready together are sent in one frame, up to this size.
+/// Messages of a stream that are ready together are sent in one frame, until it has this size.
 const COALESCED: usize = 32 * 1024;
 
 /// Returns a message with its prefix.
@@ -96,16 +97,13 @@ impl ResponseBody {
         None
     }
 
-    /// Returns `first` with the messages that are ready after it. A large message isn't copied.
+    /// Returns `first` with the messages that are ready after it. None is kept for a later frame,
+    /// because no budget would count it.
     fn coalesce(&mut self, first: Bytes, cx: &mut Context<'_>) -> Bytes {
         let mut frame = BytesMut::new();
         while first.len().max(frame.len()) < COALESCED
             && let Some(next) = self.next_ready(cx)
         {
-            if next.len() >= COALESCED {
-                self.ready = Some(next);
-                break;
-            }
             if frame.is_empty() {
                 frame.extend_from_slice(&first);
             }
@@ -165,7 +163,7 @@ mod tests {
         let messages = [message(5), message(6), message(COALESCED), message(7), error, message(8)];
         let mut body = streamed(stream::iter(messages).boxed()).into_body();
         let mut next = async || body.frame().await.map(Result::unwrap);
-        for len in [11, COALESCED, 7] {
+        for len in [11 + COALESCED, 7] {
             assert_eq!(next().await.unwrap().into_data().unwrap().len(), len);
         }
         let status =

@@ -62,7 +62,7 @@ async fn a_revision_larger_than_a_frame_is_reassembled() {
     let query = EventsQuery { range, from, past: from, prev: true, lineage };
     let first = cluster.read_history(&HistoryQuery::Events(query.clone())).await.unwrap();
     assert!(matches!(first, HistoryPage::Part(_)), "the revision is not split");
-    let whole = history::events(&cluster, &query).await.unwrap();
+    let whole = history::fetch_events(&cluster, &query).await.unwrap();
     assert_eq!(whole, HistoryPage::Events(state.events(&query).unwrap()));
 }
 

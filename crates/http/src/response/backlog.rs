@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use remora_model::limits;
 
-use super::memory_limit;
+use super::{memory_limit, warn_once};
 use crate::Refusal;
 
 /// Memory for the bookkeeping of one queued frame.
@@ -72,7 +72,11 @@ pub(super) struct Admission {
 
 impl Backlog {
     pub(super) fn is_full(&self) -> bool {
-        self.exceeds_share_of(max_total())
+        let is_full = self.exceeds_share_of(max_total());
+        if is_full {
+            warn_once("an HTTP/2 client has too many unread responses: its reads are refused");
+        }
+        is_full
     }
 
     fn exceeds_share_of(&self, max: usize) -> bool {
@@ -157,7 +161,7 @@ impl Drop for Unsent {
         for counter in [&self.backlog.0.bytes, &TOTAL] {
             counter.fetch_sub(self.data.len() + FRAME_OVERHEAD, Relaxed);
         }
-        if !self.backlog.is_full() {
+        if !self.backlog.exceeds_share_of(max_total()) {
             self.backlog.0.has_room.notify_one();
         }
     }
