@@ -34,7 +34,7 @@ use remora_forward::Forwarder;
 use remora_http::HttpMetrics;
 use remora_kubernetes::ApiServer;
 use remora_lifecycle::{
-    AgentControl, Gate, PendingRequest, Signal, TaskContext, process, run_blocking,
+    AgentControl, Gate, PendingRequest, Shutdown, Signal, TaskContext, process, run_blocking,
 };
 use remora_link::Links;
 use remora_model::Source;
@@ -77,6 +77,8 @@ pub struct Agent {
     core: TaskContext,
     /// The context of everything that serves clients. It ends first.
     frontends: TaskContext,
+    /// Makes `/readyz` fail before anything ends.
+    delayed_shutdown: Shutdown,
     cluster: Cluster,
     registration: Registration,
     listing: Listing,
@@ -102,7 +104,7 @@ pub async fn run(resolved: Resolved, source: &ConfigSource) -> Result<u8> {
     let has_command = app.as_ref().is_some_and(|app| app.once || !app.command.is_empty());
     // A signal for the app must not end the agent, even before the app runs.
     let forwarded = app.as_ref().map(|_| ForwardedSignals::listen()).transpose()?;
-    let config = resolved.cluster.clone();
+    let (config, shutdown_delay) = (resolved.cluster.clone(), resolved.shutdown_delay);
     let may_restart = resolved.sidecar && config.data_dir.is_none() && source.is_repeatable();
     let Some(mut agent) = Agent::start(resolved, &mut signals).await? else {
         return Ok(if has_command { process::exit_code_of(Signal::TERM) } else { 0 });
@@ -117,6 +119,9 @@ pub async fn run(resolved: Resolved, source: &ConfigSource) -> Result<u8> {
             return agent.restart(&mut signals).await;
         }
     };
+    if result.is_ok() && !shutdown_delay.is_zero() {
+        signals.or(agent.serve_unready(shutdown_delay)).await;
+    }
     agent.stop().await;
     // A failed agent exits with an error, so that its supervisor restarts it.
     result.map(|()| 0)
@@ -217,7 +222,9 @@ impl Agent {
             registration: registration.clone(),
             gates: core.readiness_gates.clone(),
         };
+        let delayed_shutdown = Shutdown::default();
         let pages = remora_admin::AdminParts {
+            delayed_shutdown: delayed_shutdown.clone(),
             forwarder: forwarder.clone(),
             datacenter: resolved.consul.datacenter.clone(),
             cluster: cluster.clone(),
@@ -257,6 +264,7 @@ impl Agent {
             unit_state: UnitState::start(has_app, &listing, &frontends),
             core,
             frontends,
+            delayed_shutdown,
             cluster,
             registration,
             listing,
@@ -282,6 +290,14 @@ impl Agent {
         for gate in Gate::ALL {
             self.core.readiness_gates.wait(gate).await;
         }
+    }
+
+    /// A load balancer moves established UDP flows only once their backend fails its probe.
+    async fn serve_unready(&self, delay: Duration) {
+        tracing::info!("stopping in {delay:?}: /readyz fails, and requests are still served");
+        self.unit_state.stopping();
+        self.delayed_shutdown.begin();
+        sleep(delay).await;
     }
 
     /// Stops the agent. It withdraws its registrations at once, so that no new clients come. It

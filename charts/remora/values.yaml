@@ -168,7 +168,7 @@ pdb:
   create: true
   maxUnavailable: 1
 
-# A stopping server serves this long, until the Service no longer sends it requests.
+# A stopping server serves this long after its readiness probe has failed, until the Service has moved its clients.
 preStopSeconds: 5
 terminationGracePeriodSeconds: 30
 # A server that waits for the others is restarted each hour, which is harmless.

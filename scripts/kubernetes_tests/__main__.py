@@ -39,6 +39,7 @@ SCENARIOS: dict[str, Scenario] = {
     "rolling-app": sidecars.rolling_app,
     "rolling-servers": servers.rolling_servers,
     "no-quorum": servers.no_quorum,
+    "stopping-server": servers.stopping_server,
     "backup": backups.backup,
     "recover": recipes.recover,
     "tls": security.tls,

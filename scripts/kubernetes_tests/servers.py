@@ -21,6 +21,17 @@ def rolling_servers(namespace: Namespace) -> None:
     release.wait_until_healthy()
 
 
+def stopping_server(namespace: Namespace) -> None:
+    """A deleted server still answers DNS once it is not ready, which is when kube-proxy moves UDP flows."""
+    release = Release(namespace)
+    release.install(replicas=1, preStopSeconds=20, terminationGracePeriodSeconds=60)
+    client, pod = Client.start(namespace), f"{release.fullname}-0"
+    address = namespace.get("pod", pod)["status"]["podIP"]
+    namespace.kubectl("delete", "pod", pod, "--wait=false")
+    namespace.kubectl("wait", "--for=condition=Ready=false", f"pod/{pod}", f"--timeout={TIMEOUT}s")
+    client.shell(f"nslookup -type=a -retry=1 -port=8600 consul.service.remora. {address} | grep ^Name:")
+
+
 def scaling(namespace: Namespace) -> None:
     """The voters follow `replicas` through 1, 3, 5, 3, 1 and a rollback, and no request fails."""
     release = Release(namespace)

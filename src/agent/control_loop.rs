@@ -233,7 +233,7 @@ fn keys_changed(old: &File, new: &File) -> Vec<&'static str> {
     }
     let keys = compare!(
         node, node_id, data_dir, datacenter, meta, locality, role, cluster, limits, sessions, acl,
-        etcd, http, dns, traces, exec_checks, kubernetes_sync, run;
+        etcd, http, dns, traces, exec_checks, shutdown_delay, kubernetes_sync, run;
         reloaded: services, checks, check_tls, service_dir, upstreams, templates, files, reloads,
         datacenters, translate_wan_addrs, warnings
     );

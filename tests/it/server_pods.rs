@@ -7,7 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use remora_testkit::{
-    Agent, Client, Cluster, Loopback, Process, eventually, fails, paths, run, sandbox, tokens,
+    Agent, AgentSpec, Client, Cluster, Loopback, Process, dig, eventually, fails, paths, run,
+    sandbox, tokens,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -18,6 +19,24 @@ fn wait_for_probe(client: &Client, path: &str) {
         let answer = client.get(path)?;
         if answer.status == 200 { Ok(()) } else { Err(answer.text()) }
     });
+}
+
+#[test]
+fn a_server_fails_its_readiness_probe_and_serves_on_during_its_shutdown_delay() {
+    let mut server = Agent::start(AgentSpec::server("delayed").with("shutdown_delay: 1h"));
+    let client = server.client();
+    server.signal("-TERM");
+    server.wait_for_log("stopping in");
+    eventually("the probe fails", TIMEOUT, || {
+        let text = client.get("/readyz?exclude=linearizable_read")?.text();
+        if text.contains("the agent is stopping") { Ok(()) } else { Err(text) }
+    });
+    assert_eq!(client.get("/readyz").unwrap().status, 503);
+    assert_eq!(client.get("/livez").unwrap().status, 200);
+    assert_eq!(client.put("/v1/kv/late", "yes").unwrap().status, 200);
+    assert_eq!(dig(server.spec.loopback.0, "consul.service.remora", "A").len(), 1);
+    // A second signal ends the delay.
+    assert!(server.stop().success());
 }
 
 #[test]

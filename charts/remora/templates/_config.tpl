@@ -23,6 +23,17 @@
   "dns" (dict "listen" (list "*:8600") "insecure" true)
   "limits" (deepCopy $v.limits) -}}
 
+{{- /*
+kube-proxy moves UDP flows only from a pod that fails its readiness probe, so a preStop hook is not enough.
+The stop itself keeps 10 s of the grace period.
+*/ -}}
+{{- with int $v.preStopSeconds -}}
+  {{- $probe := $v.readinessProbe -}}
+  {{- $noticed := $probe.enabled | ternary (mul ($probe.periodSeconds | default 10) ($probe.failureThreshold | default 3)) 0 -}}
+  {{- $seconds := min (add . $noticed) (sub (int $v.terminationGracePeriodSeconds) 10) | max . -}}
+  {{- $_ := set $config "shutdown_delay" (printf "%ds" $seconds) -}}
+{{- end -}}
+
 {{- /* Where a Job sets the voters, a server that is not restarted would report its old number. */ -}}
 {{- if not (and $v.resize.enabled (or (not $v.insecure) $v.acl.existingSecret)) -}}
   {{- $_ := set $config.cluster "voters" (int $v.replicas) -}}

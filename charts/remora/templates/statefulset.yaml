@@ -91,11 +91,6 @@ spec:
             {{- omit $settings "enabled" | toYaml | nindent 12 }}
           {{- end }}
           {{- end }}
-          {{- /* The image has no `sleep`, and Kubernetes has its own from 1.30 on. */}}
-          {{- if and $v.preStopSeconds (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
-          lifecycle:
-            preStop: { sleep: { seconds: {{ int $v.preStopSeconds }} } }
-          {{- end }}
           {{- with $v.resources }}
           resources: {{- toYaml . | nindent 12 }}
           {{- end }}

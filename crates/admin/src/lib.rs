@@ -42,7 +42,7 @@ use remora_cluster::{Cluster, Credential};
 use remora_forward::{Forwarder, FromEdge, NOT_FORWARDED};
 use remora_http::{HttpMetrics, RouteRules};
 use remora_identity::ApiIssuer;
-use remora_lifecycle::TaskContext;
+use remora_lifecycle::{Shutdown, TaskContext};
 use remora_telemetry::{Format, Metrics, prometheus};
 
 pub use agent::Frontends;
@@ -66,6 +66,8 @@ pub struct AdminParts {
     pub cluster: Cluster,
     pub forwarder: Forwarder,
     pub context: TaskContext,
+    /// Begins while the agent still serves, so that load balancers stop sending it requests.
+    pub delayed_shutdown: Shutdown,
     pub metrics: Metrics,
     pub requests: HttpMetrics,
     /// The listeners that are open at the moment.

@@ -109,6 +109,9 @@ pub async fn ready(
     let gate = |gate: Gate| {
         let is_open = parts.context.readiness_gates.is_open(gate);
         match gate {
+            Gate::Listening if parts.delayed_shutdown.has_begun() => {
+                Some("the agent is stopping".to_owned())
+            }
             // Its data may be arbitrarily old.
             Gate::Synced if is_open => {
                 problem(&parts.context, REMOVED).or_else(|| problem(&parts.context, OTHER_CLUSTER))

@@ -47,6 +47,7 @@ pub(super) fn pages_with(cluster: Cluster, frontends: Recorder) -> (Router, Task
         listeners: watch::channel(vec![listener]).1,
         frontends: Box::new(frontends),
         has_ui: true,
+        delayed_shutdown: Default::default(),
     };
     (super::router(parts), context)
 }

@@ -114,8 +114,13 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
         cluster,
         http,
         sidecar: flags.sidecar,
+        shutdown_delay: file.shutdown_delay.map_or(Duration::ZERO, |period| period.0),
         kubernetes_sync: file.kubernetes_sync.as_ref().map(SyncSection::resolve).transpose()?,
     };
+    if resolved.app.is_some() && !resolved.shutdown_delay.is_zero() {
+        let why = "cannot be combined with an app, whose drain delays the shutdown";
+        return Err(ConfigError::setting("shutdown_delay", why));
+    }
     check_conflicts(&resolved)?;
     Ok(resolved)
 }

@@ -28,6 +28,8 @@ pub struct Resolved {
     pub app: Option<AppSpec>,
     /// True if the agent belongs to one pod, and ends with it.
     pub sidecar: bool,
+    /// How long the agent serves on after a stop signal, while it reports that it is not ready.
+    pub shutdown_delay: std::time::Duration,
     /// The namespaces whose labelled Services the agent registers.
     pub kubernetes_sync: Option<BTreeSet<String>>,
 }

@@ -45,6 +45,7 @@ pub(super) fn harness() -> Harness {
         listeners: tokio::sync::watch::channel(Vec::new()).1,
         frontends: Box::new(crate::agent::tests::Recorder::default()),
         has_ui: true,
+        delayed_shutdown: Default::default(),
     };
     Harness { pages: crate::router(parts), cluster, offline }
 }
