@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
+
 use remora_access::Caller;
 use remora_lifecycle::Gate;
 use remora_model::{Health, NodeName, Role, SessionId, Source};
@@ -60,6 +62,25 @@ async fn an_edge_replicates_forwards_writes_and_survives_its_upstream() {
     for server in servers {
         server.stop().await;
     }
+}
+
+#[tokio::test]
+async fn a_write_ends_the_pause_of_its_own_edges_stream_only() {
+    let world = World::new();
+    let server = Agent::start(world.server("s1", &[])).await;
+    let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
+    edge.synced().await;
+    let replica = server.cluster.replica.clone();
+    let [own, other] = [&edge, &server].map(|agent| {
+        let id = agent.cluster.cluster_status().id;
+        replica.feed().add_receiver(Some(id), replica.snapshot().applied())
+    });
+    edge.put("mine", "v").await;
+    assert!(own.is_awaited().now_or_never().is_some());
+    assert!(other.is_awaited().now_or_never().is_none());
+    drop((own, other));
+    edge.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test]
