@@ -43,7 +43,7 @@ use remora_registration::{Registration, is_drained};
 use remora_telemetry::{Logs, Metrics, flush_outputs, register_output_metrics};
 
 use app::{ForwardedSignals, Listing};
-use control_loop::{app_port_warning, report_app_port};
+use control_loop::{Stop, app_port_warning, report_app_port};
 use frontends::Frontends;
 use insecure_listeners::InsecureListeners;
 use kubernetes_sync::KubernetesSync;
@@ -119,9 +119,12 @@ pub async fn run(resolved: Resolved, source: &ConfigSource) -> Result<u8> {
             return agent.restart(&mut signals).await;
         }
     };
-    if result.is_ok() && !shutdown_delay.is_zero() {
-        signals.or(agent.serve_unready(shutdown_delay)).await;
-    }
+    let result = match result {
+        Ok(Stop::Signal) if !shutdown_delay.is_zero() => {
+            agent.run_unready(shutdown_delay, source, &mut signals).await
+        }
+        result => result.map(drop),
+    };
     agent.stop().await;
     // A failed agent exits with an error, so that its supervisor restarts it.
     result.map(|()| 0)
@@ -290,14 +293,6 @@ impl Agent {
         for gate in Gate::ALL {
             self.core.readiness_gates.wait(gate).await;
         }
-    }
-
-    /// A load balancer moves established UDP flows only once their backend fails its probe.
-    async fn serve_unready(&self, delay: Duration) {
-        tracing::info!("stopping in {delay:?}: /readyz fails, and requests are still served");
-        self.unit_state.stopping();
-        self.delayed_shutdown.begin();
-        sleep(delay).await;
     }
 
     /// Stops the agent. It withdraws its registrations at once, so that no new clients come. It

@@ -1,8 +1,10 @@
 //! The loop of a running agent: stop, leave, and reload of the config.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Result;
+use tokio::time::timeout;
 
 use remora_cluster::OwnToken;
 use remora_config::{Advertise, ConfigError, File, Flags, Origin, Resolved};
@@ -77,9 +79,15 @@ impl ConfigSource {
     }
 }
 
+/// Why an agent that works has to stop.
+pub enum Stop {
+    Signal,
+    Left,
+}
+
 impl Agent {
     /// Runs until the agent has to stop. Returns an error if it cannot go on.
-    pub async fn run(&mut self, source: &ConfigSource, signals: &mut Signals) -> Result<()> {
+    pub async fn run(&mut self, source: &ConfigSource, signals: &mut Signals) -> Result<Stop> {
         let core = self.core.clone();
         let mut watch = source.watch.clone();
         loop {
@@ -87,35 +95,49 @@ impl Agent {
                 signal = signals.next() => {
                     if signal != Signal::HUP {
                         tracing::info!("stopping");
-                        return Ok(());
+                        return Ok(Stop::Signal);
                     }
                     // `reload` has logged the error.
                     if signals.or(self.reload(source)).await.is_none() {
-                        return Ok(());
+                        return Ok(Stop::Signal);
                     }
                 }
                 () = files_changed(watch.as_mut()) => {
                     if signals.or(self.reload(source)).await.is_none() {
-                        return Ok(());
+                        return Ok(Stop::Signal);
                     }
                 }
                 why = failed(&core) => return Err(anyhow::Error::msg(why)),
                 Some(pending) = self.control_requests.recv() => match pending.request {
                     ControlRequest::Reload => match signals.or(self.reload(source)).await {
                         Some(done) => pending.respond(done),
-                        None => return Ok(()),
+                        None => return Ok(Stop::Signal),
                     },
                     ControlRequest::Leave => {
                         let left = self.leave().await;
                         let leaves = left.is_ok();
                         pending.respond(left);
                         if leaves {
-                            return Ok(());
+                            return Ok(Stop::Left);
                         }
                     }
                 },
             }
         }
+    }
+
+    /// Runs on for `delay`, or until another signal, while `/readyz` fails. A load balancer moves
+    /// established UDP flows only from a backend that fails its probe.
+    pub(super) async fn run_unready(
+        &mut self,
+        delay: Duration,
+        source: &ConfigSource,
+        signals: &mut Signals,
+    ) -> Result<()> {
+        tracing::info!("stopping in {delay:?}: /readyz fails, and requests are still served");
+        self.unit_state.stopping();
+        self.delayed_shutdown.begin();
+        timeout(delay, self.run(source, signals)).await.map_or(Ok(()), |result| result.map(drop))
     }
 
     /// Leaves the cluster. A server resigns if other servers have the log; the last one only stops.

@@ -35,8 +35,13 @@ fn a_server_fails_its_readiness_probe_and_serves_on_during_its_shutdown_delay() 
     assert_eq!(client.get("/livez").unwrap().status, 200);
     assert_eq!(client.put("/v1/kv/late", "yes").unwrap().status, 200);
     assert_eq!(dig(server.spec.loopback.0, "consul.service.remora", "A").len(), 1);
+    assert_eq!(client.put("/v1/agent/reload", "").unwrap().status, 200);
     // A second signal ends the delay.
     assert!(server.stop().success());
+
+    server.start_again();
+    assert_eq!(server.client().put("/v1/agent/leave", "").unwrap().status, 200);
+    assert!(server.ended().success(), "an agent that has left has nothing to serve");
 }
 
 #[test]

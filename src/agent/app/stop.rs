@@ -28,7 +28,7 @@ impl Agent {
         let termination = tokio::select! {
             termination = supervisor.run() => termination,
             // The agent was told to stop, or cannot go on.
-            result = self.run(source, signals) => result.map(|()| Termination::StopRequested),
+            result = self.run(source, signals) => result.map(|_| Termination::StopRequested),
             () = watch_services(spec, &gates) => Ok(Termination::StopRequested),
         };
         self.unit_state.stopping();

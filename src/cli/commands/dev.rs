@@ -49,7 +49,7 @@ pub(super) fn run(args: Args) -> Result {
         let result = match signals.or(agent.ready()).await {
             Some(()) => {
                 stdout.push((greeting(&agent, &ports, &flags).join("\n") + "\n").into_bytes());
-                agent.run(&source, &mut signals).await
+                agent.run(&source, &mut signals).await.map(drop)
             }
             None => Ok(()),
         };
