@@ -136,20 +136,34 @@ async fn fetch(
     }
 }
 
+/// Limits the pages that one watch stream has asked for and not yet taken. A stream with many
+/// watches thus leaves turns for others, and fetches only a little ahead of its client.
+#[derive(Clone)]
+pub(super) struct StreamShare(Arc<Semaphore>);
+
+impl StreamShare {
+    pub fn new() -> StreamShare {
+        StreamShare(Arc::new(Semaphore::new(limits::PAST_RANGES / 2)))
+    }
+}
+
 /// Reads the events of a range. The caller is not polled while its client is stalled, so it must
 /// hold neither the turn nor the page.
 pub(super) async fn events(
     frontend: Arc<EtcdContext>,
+    share: StreamShare,
     query: EventsQuery,
 ) -> Result<HistoryPage, EtcdError> {
     let fetch = async move {
+        let share = share.0.acquire_owned().await;
         let _turn = frontend.fetches.turn(&frontend.cluster).await?;
         let page = fetch_events(&frontend.cluster, &query).await?;
         let events = if let HistoryPage::Events(page) = &page { &page.events[..] } else { &[] };
-        let charge = Charge::new(events.iter().map(event_size).sum())?;
-        Ok((page, charge))
+        let charge = Charge::new(events.iter().map(event_size).sum()).await?;
+        Ok(((page, share), charge))
     };
-    prefetch(stream::once(fetch)).next().await.unwrap_or_else(|| Err(EtcdError::stopped()))
+    let fetched = prefetch(stream::once(fetch)).next().await;
+    fetched.unwrap_or_else(|| Err(EtcdError::stopped())).map(|(page, _share)| page)
 }
 
 /// A revision with more events than fit into one response arrives in parts, which are joined: a

@@ -38,7 +38,7 @@ use remora_state::{CommandRejected, EventsQuery, HistoryEvent, HistoryPage, Stat
 use super::EtcdContext;
 use super::auth_interceptor::CallContext;
 use super::error::EtcdError;
-use super::history;
+use super::history::{self, StreamShare};
 use super::kv::{header, header_at, header_now};
 use super::metrics::GaugeGuard;
 use broadcast::Broadcast;
@@ -134,6 +134,7 @@ struct WatchStream {
     /// The number of watches in the metrics.
     counted: GaugeGuard,
     quota: WatchQuota,
+    fetches: StreamShare,
 }
 
 /// Why a group is checked again.
@@ -156,12 +157,13 @@ async fn reached(cluster: &Cluster, revision: Option<Revision>) {
 /// Requests past events until a server responds: a watch survives a time without servers.
 async fn fetch_history(
     frontend: Arc<EtcdContext>,
+    share: StreamShare,
     id: GroupId,
     query: EventsQuery,
 ) -> (GroupId, Wake) {
     let mut backoff = Backoff::new(HISTORY_BACKOFF.0, HISTORY_BACKOFF.1);
     loop {
-        match history::events(frontend.clone(), query.clone()).await {
+        match history::events(frontend.clone(), share.clone(), query.clone()).await {
             Ok(answer) => return (id, Wake::HistoryFetched(answer)),
             Err(error) => tracing::debug!(?error, "cannot read past events for a watch"),
         }
@@ -181,6 +183,7 @@ impl WatchStream {
             wakes: FuturesUnordered::new(),
             counted,
             quota: WatchQuota::default(),
+            fetches: StreamShare::new(),
         }
     }
 
@@ -320,8 +323,8 @@ impl WatchStream {
                 Next::Nothing => return Ok(()),
                 Next::NeedsServer => {
                     watcher.fetching_history = true;
-                    let frontend = self.ctx.frontend.clone();
-                    self.wakes.push(Box::pin(fetch_history(frontend, id, watcher.query())));
+                    let (frontend, share) = (self.ctx.frontend.clone(), self.fetches.clone());
+                    self.wakes.push(Box::pin(fetch_history(frontend, share, id, watcher.query())));
                     return Ok(());
                 }
                 next => {

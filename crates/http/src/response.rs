@@ -3,6 +3,7 @@
 mod backlog;
 mod budget;
 pub(crate) mod encoder;
+mod large_events;
 mod memory_limit;
 pub(crate) mod prefetch;
 
@@ -25,6 +26,7 @@ use crate::{GRPC_STATUS, Refusal};
 use backlog::Admission;
 pub(crate) use backlog::{Backlog, Backlogs};
 use budget::{Reservation, ResponseBudget, WhenFull};
+use large_events::LargeEvent;
 
 pub use memory_limit::memory_limit;
 
@@ -134,13 +136,16 @@ where
         return State::Open(body);
     };
     match frame.and_then(|frame| frame.ok()?.into_data().ok()) {
-        Some(data) => hold(data, body, WhenFull::Refuse),
+        Some(data) => hold(data, (body, None), WhenFull::Refuse),
         None => State::Broken,
     }
 }
 
-fn hold<B: Send + 'static>(data: Bytes, body: B, when_full: WhenFull) -> State<B> {
-    budget_of(&data).reserve(data, Box::new(body), when_full).map_or(State::Refused, State::Held)
+/// What a budget keeps with a frame, and drops if it evicts that.
+type Source<B> = (B, Option<LargeEvent>);
+
+fn hold<B: Send + 'static>(data: Bytes, source: Source<B>, when_full: WhenFull) -> State<B> {
+    budget_of(&data).reserve(data, Box::new(source), when_full).map_or(State::Refused, State::Held)
 }
 
 fn budget_of(data: &Bytes) -> &'static ResponseBudget {
@@ -196,7 +201,8 @@ where
                     }
                     let when_full = if *is_grpc_read { WhenFull::Refuse } else { WhenFull::Evict };
                     if let State::Open(body) = mem::replace(state, State::Broken) {
-                        *state = hold(data, body, when_full);
+                        let event = admission.as_mut().and_then(|it| it.count_large(data.len()));
+                        *state = hold(data, (body, event), when_full);
                     }
                 }
                 State::Held(reservation) => {
@@ -205,8 +211,10 @@ where
                         continue;
                     };
                     if let Some(source) = source {
-                        *state = source.downcast::<B>().map_or(State::Broken, |b| State::Open(*b));
+                        let source = source.downcast::<Source<B>>();
+                        *state = source.map_or(State::Broken, |source| State::Open(source.0));
                     }
+                    admission.iter().for_each(Admission::note_progress);
                     break chunk;
                 }
                 State::Refused => {

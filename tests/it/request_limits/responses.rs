@@ -19,7 +19,7 @@ use remora_model::limits;
 use remora_testkit::{Agent, AgentSpec, Cluster, eventually};
 
 use super::{capped, get, http2, outcome, text};
-use crate::planned_work::{restricted_edge, start_restricted_edge};
+use crate::planned_work::restricted_edge;
 
 const MEMORY: usize = 512 << 20;
 /// The default window of a stream.
@@ -223,14 +223,17 @@ fn an_edge_keeps_only_the_result_of_a_sorted_range_of_the_past() {
     });
 }
 
-fn start_with_acls() -> Cluster {
+fn start_with_restricted_edge() -> (Cluster, Agent) {
+    let capped = |spec| AgentSpec { before: capped().before, ..spec };
     let acls = "acl: { enabled: true, default_policy: allow }";
-    Cluster::with(1, |_, spec| AgentSpec { before: capped().before, ..spec.with(acls) })
+    let cluster = Cluster::with(1, |_, spec| capped(spec.with(acls)));
+    let edge = Agent::start(capped(restricted_edge(&cluster).0));
+    (cluster, edge)
 }
 
 /// Reads a stream of one watch, and returns the versions in its first `count` events.
-async fn versions(mut body: RecvStream, mut received: Vec<u8>, count: usize) -> Vec<i64> {
-    let mut versions = Vec::new();
+async fn versions(mut body: RecvStream, count: usize) -> Vec<i64> {
+    let (mut received, mut versions) = (Vec::new(), Vec::new());
     while versions.len() < count {
         match message_len(&received).map(|len| PREFIX + len).filter(|len| *len <= received.len()) {
             Some(len) => {
@@ -252,17 +255,15 @@ async fn versions(mut body: RecvStream, mut received: Vec<u8>, count: usize) -> 
 #[test]
 fn an_edge_gives_up_the_events_of_stalled_watches_and_resumes_them() {
     const EVENTS: usize = 8;
-    let cluster = start_with_acls();
+    let (cluster, edge) = start_with_restricted_edge();
     let server = &cluster.servers[0];
-    let (spec, _) = restricted_edge(&cluster);
-    let edge = Agent::start(AgentSpec { before: capped().before, ..spec });
     Runtime::new().unwrap().block_on(async {
         let client = connect_and_read(&edge, 1000).await;
         let streams = MEMORY / limits::TUNNEL_STREAM_WINDOW as usize;
         let mut stalled = watches(&edge, &client, b"k", streams).await;
         let healthy = connect_and_read(&edge, 1 << 20).await;
         let healthy = watches(&edge, &healthy, b"k", 1).await.remove(0);
-        let healthy = tokio::spawn(versions(healthy, Vec::new(), EVENTS));
+        let healthy = tokio::spawn(versions(healthy, EVENTS));
         let direct = connect_and_read(server, WINDOW).await;
         for _ in 0..EVENTS {
             drain(call(server, &direct, "Put", &put_request(b"k", 30_000)).await).await.unwrap();
@@ -272,14 +273,35 @@ fn an_edge_gives_up_the_events_of_stalled_watches_and_resumes_them() {
         edge.wait_for_log("events from servers exceed their memory");
         let some: Vec<_> = stalled.drain(..).step_by(streams / 4).collect();
         for stream in some {
-            assert_eq!(versions(stream, Vec::new(), EVENTS).await, expected);
+            assert_eq!(versions(stream, EVENTS).await, expected);
+        }
+    });
+}
+
+/// One event for each of the streams is more than a budget, on the server and on the edge.
+#[test]
+fn watches_that_are_read_do_not_evict_each_others_large_events() {
+    const VALUE: usize = 1 << 20;
+    let (cluster, edge) = start_with_restricted_edge();
+    let server = &cluster.servers[0];
+    Runtime::new().unwrap().block_on(async {
+        let direct = connect_and_read(server, WINDOW).await;
+        for (agent, key) in [(server, b"s"), (&edge, b"e")] {
+            let client = connect_and_read(agent, 1 << 20).await;
+            let streams = watches(agent, &client, key, 100).await;
+            let read = |stream| tokio::spawn(versions(stream, 1));
+            let reading: Vec<_> = streams.into_iter().map(read).collect();
+            drain(call(server, &direct, "Put", &put_request(key, VALUE)).await).await.unwrap();
+            for stream in reading {
+                assert_eq!(stream.await.unwrap(), [1]);
+            }
         }
     });
 }
 
 /// One page of events for each of the streams is more than the memory of either agent.
 #[test]
-fn an_edge_gives_up_past_events_that_it_has_fetched_for_stalled_watches() {
+fn stalled_watches_of_the_past_exhaust_neither_an_edge_nor_its_server() {
     const VALUE: usize = 1 << 20;
     let runtime = Runtime::new().unwrap();
     let server = Agent::start(capped());
@@ -291,27 +313,22 @@ fn an_edge_gives_up_past_events_that_it_has_fetched_for_stalled_watches() {
     let edge = Agent::start(AgentSpec { before: capped().before, ..edge });
     runtime.block_on(async {
         let from_the_start = http2::field(1, &[http2::field(1, b"k"), vec![3 << 3, 1]].concat());
-        let open = async |client| {
-            let response = send(&edge, client, "Watch/Watch", &from_the_start).await;
-            let mut body = response.await.unwrap().into_body();
-            let begun = body.data().await.unwrap().unwrap();
-            (body, begun.to_vec())
-        };
-        let (stalled, healthy) =
-            (connect_and_read(&edge, 1).await, connect_and_read(&edge, WINDOW).await);
-        let mut streams = Vec::new();
+        let stalled = connect_and_read(&edge, 1).await;
+        let mut responses = Vec::new();
         for _ in 0..MEMORY / VALUE {
-            streams.push(open(&stalled).await);
+            responses.push(send(&edge, &stalled, "Watch/Watch", &from_the_start).await);
         }
-        let (body, begun) = open(&healthy).await;
-        assert_eq!(versions(body, begun, 1).await, [1]);
+        let _unread = futures::future::try_join_all(responses).await.unwrap();
+        let healthy = connect_and_read(&edge, WINDOW).await;
+        let response = send(&edge, &healthy, "Watch/Watch", &from_the_start).await;
+        assert_eq!(versions(response.await.unwrap().into_body(), 1).await, [1]);
     });
 }
 
 #[test]
 fn a_stalled_client_of_an_edge_delays_no_watch_of_another() {
-    let cluster = start_with_acls();
-    let (server, (edge, _)) = (&cluster.servers[0], start_restricted_edge(&cluster));
+    let (cluster, edge) = start_with_restricted_edge();
+    let server = &cluster.servers[0];
     Runtime::new().unwrap().block_on(async {
         let direct = connect_and_read(server, WINDOW).await;
         let put = async |key: &[u8], len| {

@@ -4,6 +4,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Buf as _;
@@ -15,7 +16,7 @@ use http::{HeaderMap, HeaderValue, Request, Uri};
 use http_body_util::BodyExt as _;
 use prost::Message;
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use remora_access::{Call, Denied, RequiredPermission};
@@ -27,6 +28,7 @@ use remora_etcd_proto::{
 use remora_forward::Lifetime;
 use remora_http::Streamed;
 use remora_http::grpc_framing::PREFIX;
+use remora_lifecycle::Backoff;
 use remora_model::{KeyRange, LeaseId, limits};
 
 use super::resume::{KeepAlives, Observer, Resumable, Verdict, Watches};
@@ -35,6 +37,10 @@ use crate::error::{Code, EtcdError};
 use crate::lock_queue::queue_prefix;
 use crate::rpc::encode;
 use crate::{EtcdContext, watch};
+
+/// Longest pause before a stream is resumed. Streams that are interrupted for lack of memory would
+/// otherwise displace each other for good.
+const MAX_RESUME_PAUSE: Duration = Duration::from_secs(10);
 
 type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
 
@@ -97,9 +103,17 @@ impl ForwardedCall<'_> {
             gateway_to_grpc(&mut head, S::PATH);
         }
         head.extensions.insert(Streamed);
-        let frontend = frontend.clone();
-        let mut forwarded =
-            ForwardedStream { frontend, call, lifetime, head, state, requests, upstream: None };
+        let (frontend, backoff) = (frontend.clone(), Backoff::new(REPEAT_PAUSE, MAX_RESUME_PAUSE));
+        let mut forwarded = ForwardedStream {
+            frontend,
+            call,
+            lifetime,
+            head,
+            state,
+            requests,
+            upstream: None,
+            backoff,
+        };
         if let Err(error) = forwarded.open().await {
             forwarded.resume(error).await?;
         }
@@ -141,12 +155,14 @@ struct ForwardedStream<S: Resumable> {
     /// `None` once the client has sent all of them.
     requests: Option<Messages<S::Request>>,
     upstream: Option<Upstream<S::Request>>,
+    backoff: Backoff,
 }
 
 /// The stream to one server.
 struct Upstream<Q> {
     requests: Option<mpsc::Sender<Q>>,
     responses: Body,
+    opened: Instant,
 }
 
 impl<S: Resumable> ForwardedStream<S> {
@@ -170,7 +186,8 @@ impl<S: Resumable> ForwardedStream<S> {
             let message = format!("the server has refused the stream with HTTP {}", head.status);
             return Err(EtcdError::new(Code::Unavailable, message));
         }
-        self.upstream = Some(Upstream { requests: sender, responses: body });
+        self.upstream =
+            Some(Upstream { requests: sender, responses: body, opened: Instant::now() });
         Ok(())
     }
 
@@ -178,13 +195,15 @@ impl<S: Resumable> ForwardedStream<S> {
     /// given up unread events. Otherwise, and if that fails, returns `cause`: the client then resumes
     /// the stream itself, with a new token.
     async fn resume(&mut self, cause: EtcdError) -> Result<(), EtcdError> {
-        self.upstream = None;
+        if self.upstream.take().is_some_and(|it| it.opened.elapsed() > MAX_RESUME_PAUSE) {
+            self.backoff.reset();
+        }
         let mut error = cause.clone();
         while (error == EtcdError::stopped() || error == connection_lost())
             && self.state.can_resume()
             && !self.frontend.context.shutdown.has_begun()
         {
-            sleep(REPEAT_PAUSE).await;
+            sleep(self.backoff.next_delay().max(REPEAT_PAUSE)).await;
             match self.open().await {
                 Ok(()) => return Ok(()),
                 Err(next) => error = next,
@@ -214,7 +233,10 @@ impl<S: Resumable> ForwardedStream<S> {
                 response = next_message(&mut upstream.responses) => match response {
                     Ok(None) => break,
                     Ok(Some(response)) => match self.state.on_response(response) {
-                        Verdict::Deliver(response) => return Ok(Some(response)),
+                        Verdict::Deliver(response) => {
+                            self.backoff.reset();
+                            return Ok(Some(response));
+                        }
                         Verdict::Skip => {}
                         Verdict::Abort => return Err(connection_lost()),
                     },

@@ -15,10 +15,11 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use remora_model::limits;
 
+use super::large_events::{LargeEvent, LargeEvents};
 use super::{memory_limit, warn_once};
 use crate::Refusal;
 
@@ -36,6 +37,7 @@ pub(crate) struct Backlog(Arc<Counters>);
 struct Counters {
     bytes: AtomicUsize,
     has_room: Notify,
+    large_events: Arc<LargeEvents>,
 }
 
 /// The backlogs of a tunnel: one for each of the edge's clients, so that none delays the others.
@@ -67,6 +69,8 @@ pub(super) struct Admission {
     backlog: Backlog,
     refusal: Refusal,
     has_begun: bool,
+    /// When the last large event went into a budget.
+    held_since: Option<Instant>,
     waiting: Option<BoxFuture<'static, bool>>,
 }
 
@@ -85,6 +89,7 @@ impl Backlog {
 
     /// Returns false if there is no room in time.
     async fn wait_for_room(self) -> bool {
+        self.0.large_events.wait_for_room().await;
         let room = async {
             loop {
                 let mut notified = pin!(self.0.has_room.notified());
@@ -103,12 +108,14 @@ impl Backlog {
 
 impl Admission {
     pub(super) fn new(backlog: Backlog, refusal: Refusal) -> Admission {
-        Admission { backlog, refusal, has_begun: false, waiting: None }
+        Admission { backlog, refusal, has_begun: false, held_since: None, waiting: None }
     }
 
     /// Returns whether the next frame may be made.
     pub(super) fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
-        if self.refusal != Refusal::Wait || (self.waiting.is_none() && !self.backlog.is_full()) {
+        let has_room =
+            || !self.backlog.is_full() && self.backlog.0.large_events.wait_until().is_none();
+        if self.refusal != Refusal::Wait || (self.waiting.is_none() && has_room()) {
             return Poll::Ready(true);
         }
         let waiting =
@@ -132,6 +139,20 @@ impl Admission {
         }
     }
 
+    /// Counts a frame that goes into a budget, if it is an event.
+    pub(super) fn count_large(&mut self, len: usize) -> Option<LargeEvent> {
+        self.held_since = (self.refusal == Refusal::Wait).then(Instant::now);
+        self.held_since.map(|_| self.backlog.0.large_events.count(len))
+    }
+
+    /// Records that the connection has taken a chunk of such a frame. It takes the first ones even
+    /// for a stalled stream.
+    pub(super) fn note_progress(&self) {
+        if self.held_since.is_some_and(|since| since.elapsed() >= limits::RESPONSE_LAG) {
+            self.backlog.0.large_events.note_progress();
+        }
+    }
+
     /// Counts a frame for as long as the connection holds the result.
     pub(super) fn count(&self, data: Bytes) -> Bytes {
         for counter in [&self.backlog.0.bytes, &TOTAL] {
@@ -146,7 +167,7 @@ fn max_total() -> usize {
 }
 
 /// A connection may hold as much as remains free, so stalled ones always leave room for others.
-fn exceeds_share(own: usize, total: usize, max: usize) -> bool {
+pub(super) fn exceeds_share(own: usize, total: usize, max: usize) -> bool {
     own > max.saturating_sub(total).max(limits::RESPONSE_SMALL)
 }
 

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use remora_model::limits;
 
+use super::warn_once;
 use crate::conn::timeouts::ConnectionTimer;
 
 /// The body that produced a frame. It may refer to the frame's memory, so both are evicted.
@@ -112,8 +113,7 @@ impl ResponseBudget {
             connection.evict();
         }
         if !evicted.is_empty() {
-            let (closed, max) = (evicted.len(), self.max);
-            tracing::warn!(closed, max, "unsent responses exceed their memory: closed the slowest");
+            warn_once("unsent responses exceed their memory: closed the slowest");
         }
         id.map(|id| Reservation { budget: self, id })
     }

@@ -13,8 +13,8 @@ use std::task::{Context, Poll, Waker};
 
 use futures::{Stream, TryStreamExt as _, stream};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use remora_model::limits;
@@ -33,6 +33,9 @@ static BUDGET: LazyLock<Budget> = LazyLock::new(|| Budget::new(max_response_size
 struct Budget {
     max: usize,
     used: AtomicUsize,
+    /// One permit for each stream that may wait for memory, while its flow-control window fills.
+    waiters: Semaphore,
+    released: Notify,
 }
 
 /// A stream has lost events. It can continue after the last one that it has delivered.
@@ -47,29 +50,49 @@ pub struct Charge {
 }
 
 impl Charge {
-    /// Takes memory for a message of `len` bytes.
-    pub fn new(len: usize) -> Result<Charge, OverBudget> {
-        BUDGET.charge(len)
+    /// Takes memory for a message of `len` bytes. It waits for that, unless too many do.
+    pub async fn new(len: usize) -> Result<Charge, OverBudget> {
+        BUDGET.charge(len).await
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
         self.budget.used.fetch_sub(self.bytes, Relaxed);
+        self.budget.released.notify_waiters();
     }
 }
 
 impl Budget {
     fn new(max: usize) -> Budget {
-        Budget { max, used: AtomicUsize::new(0) }
+        let waiters = Semaphore::new(max / QUEUE);
+        Budget { max, used: AtomicUsize::new(0), waiters, released: Notify::new() }
     }
 
     /// A message counts as at most half of the budget, so one of any size fits beside others.
-    fn charge(&'static self, len: usize) -> Result<Charge, OverBudget> {
-        let bytes = (len + MESSAGE_OVERHEAD).min(self.max / 2);
-        let add = |used| Some(used + bytes).filter(|used| *used < self.max / 2 * 2);
-        self.used.fetch_update(Relaxed, Relaxed, add).map_err(|_| over_budget())?;
-        Ok(Charge { budget: self, bytes })
+    fn try_charge(&'static self, len: usize) -> Option<Charge> {
+        let half = self.max / 2;
+        let bytes = (len + MESSAGE_OVERHEAD).min(half);
+        let add = |used| Some(used + bytes).filter(|used| *used < 2 * half);
+        self.used.fetch_update(Relaxed, Relaxed, add).ok().map(|_| Charge { budget: self, bytes })
+    }
+
+    /// Waiters form no queue, so that a small message does not wait behind large ones.
+    async fn charge(&'static self, len: usize) -> Result<Charge, OverBudget> {
+        if let Some(charge) = self.try_charge(len) {
+            return Ok(charge);
+        }
+        let _waiter = self.waiters.try_acquire().map_err(|_| over_budget())?;
+        let charge = async {
+            loop {
+                let released = self.released.notified();
+                match self.try_charge(len) {
+                    Some(charge) => return charge,
+                    None => released.await,
+                }
+            }
+        };
+        timeout(limits::RESPONSE_WAIT, charge).await.map_err(|_| over_budget())
     }
 
     /// Slow clients may use only half, which leaves room for any message of the others.
@@ -192,7 +215,7 @@ impl<T, E: From<OverBudget>> Shared<T, E> {
 
 #[cfg(test)]
 mod tests {
-    use futures::StreamExt as _;
+    use futures::{StreamExt as _, TryFutureExt as _};
 
     use super::*;
 
@@ -203,7 +226,7 @@ mod tests {
     }
 
     fn numbers(budget: &'static Budget) -> impl Stream<Item = Result<usize, OverBudget>> + Unpin {
-        prefetch(stream::iter(0..100).map(|n| Ok((n, budget.charge(LEN)?))))
+        prefetch(stream::iter(0..100).then(move |n| budget.charge(LEN).map_ok(move |it| (n, it))))
     }
 
     #[tokio::test(start_paused = true)]
@@ -222,9 +245,9 @@ mod tests {
         let stalled: Vec<_> = (0..20).map(|_| numbers(budget)).collect();
         sleep(limits::RESPONSE_LAG / 2).await;
         assert!((7 * QUEUE..8 * QUEUE).contains(&budget.used.load(Relaxed)));
-        sleep(limits::RESPONSE_LAG).await;
-        let huge = budget.charge(100 * QUEUE).unwrap();
-        assert!(budget.charge(100 * QUEUE).is_err());
+        sleep(limits::RESPONSE_WAIT / 2).await;
+        let huge = budget.try_charge(100 * QUEUE).unwrap();
+        assert!(budget.charge(100 * QUEUE).await.is_err());
 
         drop(huge);
         assert_eq!(numbers(budget).try_collect::<Vec<_>>().await.unwrap().len(), 100);
@@ -237,16 +260,29 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_limited_number_of_messages_wait_for_memory_and_small_ones_pass_them() {
+        let budget = budget(8);
+        let huge = budget.charge(100 * QUEUE).await.unwrap();
+        let waiting: Vec<_> =
+            (0..9).map(|_| tokio::spawn(budget.charge(100 * QUEUE).map_ok(drop))).collect();
+        sleep(limits::RESPONSE_WAIT / 2).await;
+        assert!(budget.charge(LEN).await.is_ok());
+        drop(huge);
+        let results = futures::future::try_join_all(waiting).await.unwrap();
+        assert_eq!(results.iter().filter(|result| result.is_ok()).count(), 8);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn an_ended_source_is_given_up_too_and_a_dropped_stream_frees_its_memory() {
         let budget = budget(8);
-        let once = || prefetch(stream::iter([budget.charge(LEN).map(|charge| ((), charge))]));
+        let once = || prefetch(stream::once(budget.charge(LEN).map_ok(|charge| ((), charge))));
         let unread = once();
         sleep(limits::RESPONSE_WAIT).await;
         drop(unread);
         tokio::task::yield_now().await;
         assert_eq!(budget.used.load(Relaxed), 0);
 
-        let (unread, _huge) = (once(), budget.charge(100 * QUEUE).unwrap());
+        let (unread, _huge) = (once(), budget.charge(100 * QUEUE).await.unwrap());
         sleep(limits::RESPONSE_WAIT).await;
         assert_eq!(unread.collect::<Vec<_>>().await, [Err(OverBudget)]);
     }

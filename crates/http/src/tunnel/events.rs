@@ -42,7 +42,7 @@ impl Reader {
             let Some(frame) = self.body.frame().await else { return Ok(None) };
             match frame?.into_data() {
                 Ok(data) => self.chunk = data,
-                Err(trailers) => return Ok(Some((trailers, Charge::new(0)?))),
+                Err(trailers) => return Ok(Some((trailers, Charge::new(0).await?))),
             }
         }
         let (mut message, mut len) = (Vec::new(), self.chunk.len());
@@ -50,7 +50,7 @@ impl Reader {
             self.fill(&mut message, PREFIX).await?;
             len = PREFIX + message_len(&message).unwrap_or(0);
         }
-        let charge = Charge::new(len)?;
+        let charge = Charge::new(len).await?;
         self.fill(&mut message, len).await?;
         Ok(Some((Frame::data(message.into()), charge)))
     }

@@ -1,0 +1,122 @@
+//! Paces the large events of one HTTP/2 connection.
+//!
+//! A budget makes room for an event by evicting other frames. If many streams catch up at once, each
+//! would evict a half-sent frame of another, whose stream then begins again, and none would finish.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+use super::backlog::exceeds_share;
+use super::max_response_size;
+
+/// Events that have not moved for this long are not waited for. Their streams are stalled, and
+/// others of the same connection may not be.
+const STALL: Duration = Duration::from_secs(1);
+
+/// The bytes of all connections.
+static TOTAL: AtomicUsize = AtomicUsize::new(0);
+
+/// The events of one connection that are in a budget.
+#[derive(Default)]
+pub(super) struct LargeEvents {
+    bytes: AtomicUsize,
+    last_progress: Mutex<Option<Instant>>,
+    has_room: Notify,
+}
+
+/// An event that counts until it is sent or evicted.
+pub(super) struct LargeEvent {
+    events: Arc<LargeEvents>,
+    len: usize,
+}
+
+impl LargeEvents {
+    pub(super) fn count(self: &Arc<Self>, len: usize) -> LargeEvent {
+        if !self.is_full() {
+            self.note_progress();
+        }
+        for counter in [&self.bytes, &TOTAL] {
+            counter.fetch_add(len, Relaxed);
+        }
+        LargeEvent { events: self.clone(), len }
+    }
+
+    pub(super) fn note_progress(&self) {
+        *self.last_progress.lock() = Some(Instant::now());
+    }
+
+    fn is_full(&self) -> bool {
+        exceeds_share(self.bytes.load(Relaxed), TOTAL.load(Relaxed), max_response_size())
+    }
+
+    /// Returns until when a further event waits, unless the others move meanwhile.
+    pub(super) fn wait_until(&self) -> Option<Instant> {
+        if !self.is_full() {
+            return None;
+        }
+        Some((*self.last_progress.lock())? + STALL).filter(|end| *end > Instant::now())
+    }
+
+    pub(super) async fn wait_for_room(&self) {
+        let mut notified = pin!(self.has_room.notified());
+        notified.as_mut().enable();
+        while let Some(end) = self.wait_until() {
+            if timeout_at(end, notified.as_mut()).await.is_ok() {
+                notified.set(self.has_room.notified());
+                notified.as_mut().enable();
+            }
+        }
+        // This stream may have nothing to send, which would leave the others waiting.
+        self.has_room.notify_one();
+    }
+}
+
+impl Drop for LargeEvent {
+    fn drop(&mut self) {
+        for counter in [&self.events.bytes, &TOTAL] {
+            counter.fetch_sub(self.len, Relaxed);
+        }
+        self.events.has_room.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn events_wait_for_others_of_their_connection_as_long_as_those_move() {
+        let events = Arc::new(LargeEvents::default());
+        let wait = || {
+            let events = events.clone();
+            tokio::spawn(async move { events.wait_for_room().await })
+        };
+        let held = events.count(max_response_size() / 2 + 1);
+        let waiting = [wait(), wait(), wait()];
+        for _ in 0..200 {
+            sleep(STALL / 2).await;
+            events.note_progress();
+        }
+        assert!(waiting.iter().all(|stream| !stream.is_finished()));
+        assert_eq!(LargeEvents::default().wait_until(), None);
+        let start = Instant::now();
+        drop(held);
+        futures::future::try_join_all(waiting).await.unwrap();
+        assert!(start.elapsed().is_zero());
+
+        let _stalled = events.count(max_response_size() / 2 + 1);
+        wait().await.unwrap();
+        let _further = events.count(1);
+        wait().await.unwrap();
+        assert_eq!(start.elapsed(), STALL);
+    }
+}
