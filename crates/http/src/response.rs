@@ -201,7 +201,7 @@ where
                     }
                     let when_full = if *is_grpc_read { WhenFull::Refuse } else { WhenFull::Evict };
                     if let State::Open(body) = mem::replace(state, State::Broken) {
-                        let event = admission.as_mut().and_then(|it| it.count_large(data.len()));
+                        let event = admission.as_ref().and_then(|it| it.count_large(data.len()));
                         *state = hold(data, (body, event), when_full);
                     }
                 }

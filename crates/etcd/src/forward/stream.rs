@@ -198,12 +198,12 @@ impl<S: Resumable> ForwardedStream<S> {
         if self.upstream.take().is_some_and(|it| it.opened.elapsed() > MAX_RESUME_PAUSE) {
             self.backoff.reset();
         }
-        let mut error = cause.clone();
+        let (mut error, mut pause) = (cause.clone(), self.backoff.next_delay().max(REPEAT_PAUSE));
         while (error == EtcdError::stopped() || error == connection_lost())
             && self.state.can_resume()
             && !self.frontend.context.shutdown.has_begun()
         {
-            sleep(self.backoff.next_delay().max(REPEAT_PAUSE)).await;
+            sleep(std::mem::replace(&mut pause, REPEAT_PAUSE)).await;
             match self.open().await {
                 Ok(()) => return Ok(()),
                 Err(next) => error = next,

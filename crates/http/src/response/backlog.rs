@@ -15,7 +15,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use remora_model::limits;
 
@@ -69,8 +69,6 @@ pub(super) struct Admission {
     backlog: Backlog,
     refusal: Refusal,
     has_begun: bool,
-    /// When the last large event went into a budget.
-    held_since: Option<Instant>,
     waiting: Option<BoxFuture<'static, bool>>,
 }
 
@@ -108,7 +106,7 @@ impl Backlog {
 
 impl Admission {
     pub(super) fn new(backlog: Backlog, refusal: Refusal) -> Admission {
-        Admission { backlog, refusal, has_begun: false, held_since: None, waiting: None }
+        Admission { backlog, refusal, has_begun: false, waiting: None }
     }
 
     /// Returns whether the next frame may be made.
@@ -140,15 +138,13 @@ impl Admission {
     }
 
     /// Counts a frame that goes into a budget, if it is an event.
-    pub(super) fn count_large(&mut self, len: usize) -> Option<LargeEvent> {
-        self.held_since = (self.refusal == Refusal::Wait).then(Instant::now);
-        self.held_since.map(|_| self.backlog.0.large_events.count(len))
+    pub(super) fn count_large(&self, len: usize) -> Option<LargeEvent> {
+        (self.refusal == Refusal::Wait).then(|| self.backlog.0.large_events.count(len))
     }
 
-    /// Records that the connection has taken a chunk of such a frame. It takes the first ones even
-    /// for a stalled stream.
+    /// Records that the connection has taken a chunk of such a frame.
     pub(super) fn note_progress(&self) {
-        if self.held_since.is_some_and(|since| since.elapsed() >= limits::RESPONSE_LAG) {
+        if self.refusal == Refusal::Wait {
             self.backlog.0.large_events.note_progress();
         }
     }

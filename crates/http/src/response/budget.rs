@@ -75,10 +75,10 @@ fn allocation(data: &Bytes) -> (usize, usize) {
 }
 
 /// Returns when a client that has taken another chunk counts as slow. Taking a chunk now and then
-/// is not enough, and a fast start earns no credit.
-fn next_due(due: Instant, now: Instant) -> Instant {
+/// is not enough, and a fast start earns no credit beyond `latest`.
+pub(super) fn next_due(due: Instant, latest: Instant) -> Instant {
     let earned = limits::RESPONSE_CHUNK as f64 / limits::RESPONSE_RATE as f64;
-    (due + Duration::from_secs_f64(earned)).min(now + limits::RESPONSE_LAG)
+    (due + Duration::from_secs_f64(earned)).min(latest)
 }
 
 impl ResponseBudget {
@@ -180,7 +180,7 @@ impl Reservation<'_> {
         let end = frame.data.len().min(frame.sent + limits::RESPONSE_CHUNK);
         let chunk = frame.data.slice(frame.sent..end);
         frame.sent = end;
-        frame.due = next_due(frame.due, now);
+        frame.due = next_due(frame.due, now + limits::RESPONSE_LAG);
         let finished = if end == frame.data.len() { table.remove(self.id) } else { None };
         drop(table);
         Some((Bytes::copy_from_slice(&chunk), finished.map(|frame| frame.source)))

@@ -14,11 +14,12 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::backlog::exceeds_share;
+use super::budget::next_due;
 use super::max_response_size;
 
-/// Events that have not moved for this long are not waited for. Their streams are stalled, and
-/// others of the same connection may not be.
-const STALL: Duration = Duration::from_secs(1);
+/// Time by which a connection may fall behind `limits::RESPONSE_RATE` before its events are no
+/// longer waited for. Their streams are slow, and others of the same connection may not be.
+const LAG: Duration = Duration::from_secs(1);
 
 /// The bytes of all connections.
 static TOTAL: AtomicUsize = AtomicUsize::new(0);
@@ -27,7 +28,8 @@ static TOTAL: AtomicUsize = AtomicUsize::new(0);
 #[derive(Default)]
 pub(super) struct LargeEvents {
     bytes: AtomicUsize,
-    last_progress: Mutex<Option<Instant>>,
+    /// From this time on, the events count as slow.
+    due: Mutex<Option<Instant>>,
     has_room: Notify,
 }
 
@@ -40,7 +42,7 @@ pub(super) struct LargeEvent {
 impl LargeEvents {
     pub(super) fn count(self: &Arc<Self>, len: usize) -> LargeEvent {
         if !self.is_full() {
-            self.note_progress();
+            *self.due.lock() = Some(Instant::now() + LAG);
         }
         for counter in [&self.bytes, &TOTAL] {
             counter.fetch_add(len, Relaxed);
@@ -48,8 +50,11 @@ impl LargeEvents {
         LargeEvent { events: self.clone(), len }
     }
 
+    /// Records that the connection has taken a chunk of an event.
     pub(super) fn note_progress(&self) {
-        *self.last_progress.lock() = Some(Instant::now());
+        if let Some(due) = &mut *self.due.lock() {
+            *due = next_due(*due, Instant::now() + LAG);
+        }
     }
 
     fn is_full(&self) -> bool {
@@ -61,7 +66,7 @@ impl LargeEvents {
         if !self.is_full() {
             return None;
         }
-        Some((*self.last_progress.lock())? + STALL).filter(|end| *end > Instant::now())
+        self.due.lock().filter(|end| *end > Instant::now())
     }
 
     pub(super) async fn wait_for_room(&self) {
@@ -91,10 +96,12 @@ impl Drop for LargeEvent {
 mod tests {
     use tokio::time::sleep;
 
+    use remora_model::limits;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn events_wait_for_others_of_their_connection_as_long_as_those_move() {
+    async fn events_wait_for_others_of_their_connection_as_long_as_those_move_fast() {
         let events = Arc::new(LargeEvents::default());
         let wait = || {
             let events = events.clone();
@@ -103,8 +110,9 @@ mod tests {
         let held = events.count(max_response_size() / 2 + 1);
         let waiting = [wait(), wait(), wait()];
         for _ in 0..200 {
-            sleep(STALL / 2).await;
-            events.note_progress();
+            sleep(LAG / 2).await;
+            (0..limits::RESPONSE_RATE / limits::RESPONSE_CHUNK)
+                .for_each(|_| events.note_progress());
         }
         assert!(waiting.iter().all(|stream| !stream.is_finished()));
         assert_eq!(LargeEvents::default().wait_until(), None);
@@ -113,10 +121,14 @@ mod tests {
         futures::future::try_join_all(waiting).await.unwrap();
         assert!(start.elapsed().is_zero());
 
-        let _stalled = events.count(max_response_size() / 2 + 1);
-        wait().await.unwrap();
+        let _slow = events.count(max_response_size() / 2 + 1);
+        let waiting = wait();
+        for _ in 0..20 {
+            sleep(LAG / 10).await;
+            events.note_progress();
+        }
+        assert!(waiting.is_finished());
         let _further = events.count(1);
-        wait().await.unwrap();
-        assert_eq!(start.elapsed(), STALL);
+        assert_eq!(events.wait_until(), None);
     }
 }

@@ -69,11 +69,13 @@ impl Budget {
         Budget { max, used: AtomicUsize::new(0), waiters, released: Notify::new() }
     }
 
-    /// A message counts as at most half of the budget, so one of any size fits beside others.
+    /// A message counts as at most half of the budget, so one of any size fits beside others. Tiny
+    /// ones, such as the renewals of leases, have a reserve.
     fn try_charge(&'static self, len: usize) -> Option<Charge> {
         let half = self.max / 2;
         let bytes = (len + MESSAGE_OVERHEAD).min(half);
-        let add = |used| Some(used + bytes).filter(|used| *used < 2 * half);
+        let max = if len <= limits::RESPONSE_TINY { 3 * half } else { 2 * half };
+        let add = |used| Some(used + bytes).filter(|used| *used < max);
         self.used.fetch_update(Relaxed, Relaxed, add).ok().map(|_| Charge { budget: self, bytes })
     }
 
@@ -266,8 +268,11 @@ mod tests {
         let waiting: Vec<_> =
             (0..9).map(|_| tokio::spawn(budget.charge(100 * QUEUE).map_ok(drop))).collect();
         sleep(limits::RESPONSE_WAIT / 2).await;
-        assert!(budget.charge(LEN).await.is_ok());
-        drop(huge);
+        let small: Vec<_> =
+            std::iter::from_fn(|| budget.try_charge(limits::RESPONSE_TINY + 1)).collect();
+        let tiny = [(); 2].map(|()| budget.try_charge(limits::RESPONSE_TINY).unwrap());
+        assert!(!small.is_empty());
+        drop((huge, small, tiny));
         let results = futures::future::try_join_all(waiting).await.unwrap();
         assert_eq!(results.iter().filter(|result| result.is_ok()).count(), 8);
     }
