@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -92,11 +93,15 @@ async fn main() -> anyhow::Result<()> {
     base.token = Some(JoinToken::parse(token.trim())?);
     base.environment.network = Arc::new(MemoryNetwork { tcp, listeners: Mutex::default() });
 
+    // On threads of their own, so that the script can tell their CPU time from that of the edges.
+    let runtime = Builder::new_multi_thread().thread_name("relay").enable_all().build()?;
+    let relay_runtime: &Runtime = Box::leak(Box::new(runtime));
     let mut relays = Vec::new();
     for number in 0..edges.div_ceil(EDGES_PER_RELAY) {
         let bind = SocketAddr::from((Ipv4Addr::new(127, 86, 200, u8::try_from(number)?), 8300));
         let config = Config { role: ConfiguredRole::Relay, bind, advertise: bind, ..base.clone() };
-        relays.push((bind, start(format!("relay-{number}"), join.clone(), config).await?));
+        let relay = relay_runtime.spawn(start(format!("relay-{number}"), join.clone(), config));
+        relays.push((bind, relay.await??));
     }
     let starts = stream::iter(0..edges).map(|number| {
         let relay = relays[number % relays.len()].0.to_string();

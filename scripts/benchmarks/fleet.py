@@ -131,9 +131,13 @@ class Server:
         return sum(map(process_cpu, process_tree(self.pid)))
 
     def memory(self) -> Memory:
-        texts = [Path(f"/proc/{pid}/status").read_text() for pid in process_tree(self.pid)]
-        fields = ("VmRSS:", "RssAnon:", "VmHWM:")
-        return Memory(*(sum(int(text.split(field)[1].split()[0]) for text in texts) / 1024 for field in fields))
+        return process_memory(self.pid)
+
+
+def process_memory(pid: int) -> Memory:
+    texts = [Path(f"/proc/{each}/status").read_text() for each in process_tree(pid)]
+    fields = ("VmRSS:", "RssAnon:", "VmHWM:")
+    return Memory(*(sum(int(text.split(field)[1].split()[0]) for text in texts) / 1024 for field in fields))
 
 
 def process_tree(pid: int) -> list[int]:
@@ -148,6 +152,19 @@ def process_tree(pid: int) -> list[int]:
 def process_cpu(pid: int) -> float:
     # The id that clock_getcpuclockid(3) returns. This clock counts nanoseconds, not ticks.
     return time.clock_gettime(~pid << 3 | 2)
+
+
+def thread_cpu(pid: int, name: str) -> dict[str, float]:
+    """Returns the CPU time of each thread with this name, by its id."""
+    times = {}
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        # A thread may end meanwhile.
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            _, has_name, rest = (task / "stat").read_text().partition(f" ({name}) ")
+            if has_name:
+                user, system = rest.split()[11:13]
+                times[task.name] = (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+    return times
 
 
 def cpu(servers: Iterable[Server]) -> float:

@@ -234,7 +234,11 @@ def measure_many(run: Run) -> Figures:
         generator_cpu = fleet.process_cpu(program.process.pid)
         program.read("current")
         joined = time.monotonic()
+        relays_before = fleet.thread_cpu(program.process.pid, "relay")
         time.sleep(QUIET_SECONDS)
+        relays = fleet.thread_cpu(program.process.pid, "relay")
+        relays_cpu = sum(cpu - relays_before.get(thread, 0) for thread, cpu in relays.items())
+        edges_cpu = fleet.process_cpu(program.process.pid) - generator_cpu - relays_cpu
         cpu_per_edge = (fleet.cpu(cluster.servers) - samples[-1].servers_cpu) / QUIET_SECONDS / run.size
         quiet = time.monotonic()
         before = {server: server.cpu() for server in cluster.servers}
@@ -248,6 +252,7 @@ def measure_many(run: Run) -> Figures:
         busiest = max(server.cpu() - cpu for server, cpu in before.items()) / (time.monotonic() - quiet)
         resident = max(server.memory().resident for server in cluster.servers)
         checks = cluster.call("GET", "/v1/health/state/passing")
+        generator_memory = fleet.process_memory(program.process.pid).resident
     return {
         Metric("time until all have joined, s"): joined - start,
         Metric("CPU time until then, servers, s", 1): samples[-1].servers_cpu - samples[0].servers_cpu,
@@ -255,10 +260,13 @@ def measure_many(run: Run) -> Figures:
         Metric("servers' CPU time per join, first thousand, ms", 2): join_cost(samples[0], samples[1], cpu_per_edge),
         Metric("servers' CPU time per join, last thousand, ms", 2): join_cost(samples[-2], samples[-1], cpu_per_edge),
         Metric("servers' CPU time per edge at rest, us/s", 1): cpu_per_edge * 1e6,
+        Metric("relays' CPU time per edge at rest, us/s", 1): relays_cpu / QUIET_SECONDS / run.size * 1e6,
+        Metric("an edge's CPU time at rest, us/s", 1): edges_cpu / QUIET_SECONDS / run.size * 1e6,
         Metric("edges alive", higher_is_better=True): sum(check["Node"].startswith("edge-") for check in checks),
         Metric("from a registration to all edges, ms"): statistics.median(times),
         Metric("the busiest server, % of a core"): 100 * busiest,
         Metric("the largest server, resident, MB"): resident,
+        Metric("edges and relays, resident, MB"): generator_memory,
     }
 
 
