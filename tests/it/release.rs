@@ -17,6 +17,7 @@ mkdir /mnt/changes /mnt/work /mnt/root
 mount -t overlay overlay -o lowerdir=/,upperdir=/mnt/changes,workdir=/mnt/work /mnt/root
 mount --rbind /dev /mnt/root/dev
 mount -t proc proc /mnt/root/proc
+mount -t tmpfs tmpfs /mnt/root/tmp
 ip link set lo up
 # The overlay lacks other mounts, and the checkout may be on one.
 cp "$2" /mnt/root/package.deb
