@@ -244,14 +244,17 @@ async fn versions(mut body: RecvStream, count: usize) -> Vec<i64> {
             None => {
                 let flow = body.flow_control();
                 flow.release_capacity(flow.used_capacity()).unwrap();
-                received.extend(body.data().await.unwrap().unwrap());
+                match body.data().await {
+                    Some(data) => received.extend(data.unwrap()),
+                    None => panic!("the stream has ended: {:?}", body.trailers().await),
+                }
             }
         }
     }
     versions
 }
 
-/// The flow-control windows of the forwarded streams together are larger than the edge's memory.
+/// The unread events are twice as large as the edge's buffer.
 #[test]
 fn an_edge_gives_up_the_events_of_stalled_watches_and_resumes_them() {
     const EVENTS: usize = 8;
@@ -259,7 +262,7 @@ fn an_edge_gives_up_the_events_of_stalled_watches_and_resumes_them() {
     let server = &cluster.servers[0];
     Runtime::new().unwrap().block_on(async {
         let client = connect_and_read(&edge, 1000).await;
-        let streams = MEMORY / limits::TUNNEL_STREAM_WINDOW as usize;
+        let streams = MEMORY / 8 / limits::TUNNEL_STREAM_WINDOW as usize;
         let mut stalled = watches(&edge, &client, b"k", streams).await;
         let healthy = connect_and_read(&edge, 1 << 20).await;
         let healthy = watches(&edge, &healthy, b"k", 1).await.remove(0);
