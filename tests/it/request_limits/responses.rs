@@ -281,27 +281,6 @@ fn an_edge_gives_up_the_events_of_stalled_watches_and_resumes_them() {
     });
 }
 
-/// One event for each of the streams is more than a budget, on the server and on the edge.
-#[test]
-fn watches_that_are_read_do_not_evict_each_others_large_events() {
-    const VALUE: usize = 1 << 20;
-    let (cluster, edge) = start_with_restricted_edge();
-    let server = &cluster.servers[0];
-    Runtime::new().unwrap().block_on(async {
-        let direct = connect_and_read(server, WINDOW).await;
-        for (agent, key) in [(server, b"s"), (&edge, b"e")] {
-            let client = connect_and_read(agent, 1 << 20).await;
-            let streams = watches(agent, &client, key, 100).await;
-            let read = |stream| tokio::spawn(versions(stream, 1));
-            let reading: Vec<_> = streams.into_iter().map(read).collect();
-            drain(call(server, &direct, "Put", &put_request(key, VALUE)).await).await.unwrap();
-            for stream in reading {
-                assert_eq!(stream.await.unwrap(), [1]);
-            }
-        }
-    });
-}
-
 /// One page of events for each of the streams is more than the memory of either agent.
 #[test]
 fn stalled_watches_of_the_past_exhaust_neither_an_edge_nor_its_server() {

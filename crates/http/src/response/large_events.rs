@@ -94,11 +94,45 @@ impl Drop for LargeEvent {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use futures::{FutureExt as _, stream};
+    use http::Response;
+    use http_body::Frame;
+    use http_body_util::{BodyExt as _, StreamBody};
     use tokio::time::sleep;
 
     use remora_model::limits;
 
     use super::*;
+    use crate::Refusal;
+    use crate::response::{Backlog, BoxError, Transport, budgeted};
+
+    /// One event for each of the streams is twice a budget. Its pages are never touched.
+    #[tokio::test(start_paused = true)]
+    async fn streams_that_are_read_do_not_evict_each_others_large_events() {
+        let backlog = Backlog::default();
+        let open = |_| {
+            let event =
+                || Ok::<_, BoxError>(Frame::data(Bytes::from(vec![0; max_response_size() / 5])));
+            let body = StreamBody::new(stream::iter(std::iter::once_with(event)));
+            budgeted(Response::new(body), Refusal::Wait, Transport::Http2(backlog.clone()))
+        };
+        let mut streams: Vec<_> = (0..10).map(open).collect();
+        while !streams.is_empty() {
+            let mut is_sending = vec![false; streams.len()];
+            for _ in 0..3 {
+                for (stream, is_sending) in streams.iter_mut().zip(&mut is_sending) {
+                    if let Some(chunk) = stream.frame().now_or_never() {
+                        chunk.unwrap().expect("the event is not evicted");
+                        *is_sending = true;
+                    }
+                }
+            }
+            assert!(is_sending.contains(&true));
+            let mut is_sending = is_sending.into_iter();
+            streams.retain(|_| !is_sending.next().unwrap());
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn events_wait_for_others_of_their_connection_as_long_as_those_move_fast() {
