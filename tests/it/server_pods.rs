@@ -24,6 +24,9 @@ fn wait_for_probe(client: &Client, path: &str) {
 #[test]
 fn a_server_fails_its_readiness_probe_and_serves_on_during_its_shutdown_delay() {
     let mut server = Agent::start(AgentSpec::server("delayed").with("shutdown_delay: 1h"));
+    let beside_an_app =
+        "REMORA_CONFIG_YAML='shutdown_delay: 1s' remora run --join 127.0.0.1:1 -- true";
+    assert!(fails(&server, beside_an_app).1.contains("cannot be combined with an app"));
     let client = server.client();
     server.signal("-TERM");
     server.wait_for_log("stopping in");
