@@ -30,7 +30,7 @@ pub const TXN_SCAN_PASSES: u64 = 8;
 /// Maximum size of the keys and values in a transaction's response, counted as for the quota. The
 /// response has to fit into a [`PEER_FRAME`].
 pub const TXN_RESPONSE: u64 = (PEER_FRAME - 1024 * 1024) as u64;
-/// Maximum ranges at past revisions that an edge fetches at the same time. Each takes megabytes
+/// Maximum reads of past revisions that an edge sends at the same time. Each takes megabytes
 /// there and on the server, outside the budgets for responses.
 pub const PAST_RANGES: usize = 16;
 /// Default quota for the logical size of the current keys, values, leases and sessions (etcd's
