@@ -14,7 +14,7 @@ use remora_http::{max_response_size, spare_response_size};
 use remora_model::{KeyRange, LeaseId, Revision, limits};
 use remora_state::{
     Command, CommandRejected, DeleteRange, Key, KeyRow, Outcome, Put, RangeError, RangeQuery,
-    RangeResult, SortBy, State, Txn, TxnAnswer, TxnOp,
+    RangeResult, SortBy, State, Txn, TxnAnswer, TxnDone, TxnOp,
 };
 
 use super::auth_interceptor::CallContext;
@@ -365,7 +365,7 @@ pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResp
         let state = read(&ctx, serializable, latest).await?;
         state.permits_reading(&ctx.requester.caller, &asked)?;
         let done = match state.read_txn(&asked) {
-            Err(CommandRejected::NoHistory) => history::txn(&ctx.frontend, asked).await?,
+            Err(CommandRejected::NoHistory) => read_on_server(&ctx, &asked).await?,
             done => done.map_err(EtcdError::from)?,
         };
         // The server that has read the history may be ahead of this agent.
@@ -380,6 +380,15 @@ pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResp
     let answer = txn::answered(&request, done, header);
     ctx.frontend.counts.txn(&answer);
     Ok(answer)
+}
+
+/// Has a server execute a read-only transaction. Its result may be newer than the caller's
+/// permissions here, so they are checked again in a state that is at least as new.
+pub(super) async fn read_on_server(ctx: &CallContext, txn: &Txn) -> Result<TxnDone, EtcdError> {
+    let done = history::txn(&ctx.frontend, txn.clone()).await?;
+    let state = read(ctx, true, done.revision().unwrap_or(Revision::MAX)).await?;
+    state.permits_reading(&ctx.requester.caller, txn)?;
+    Ok(done)
 }
 
 /// Compacts the history below a revision before it responds, whether the client sets `physical` or

@@ -129,11 +129,13 @@ fn piece(rows: &mut Peekable<IntoIter<(Key, Arc<KeyRow>)>>, keys_only: bool) -> 
 mod tests {
     use prost::Message as _;
 
+    use remora_access::{AclCommand, DefaultPolicy};
     use remora_cluster::Cluster;
     use remora_etcd_proto::PutRequest;
     use remora_http::HttpMetrics;
     use remora_lifecycle::TaskContext;
     use remora_model::NodeName;
+    use remora_state::{Command, Txn, TxnOp};
     use remora_telemetry::Metrics;
 
     use super::super::{Config, EtcdContext, EtcdMetrics, kv};
@@ -187,6 +189,17 @@ mod tests {
                 assert!(keys.iter().all(|(_, row)| row.value.is_empty() == (sort_target != 4)));
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_fetched_transaction_is_authorized_after_it_has_arrived() {
+        let ctx = ctx();
+        let range = kv::query(&RangeRequest { revision: fill(&ctx).await, ..all() }).unwrap();
+        let txn = Txn { success: vec![TxnOp::Range(range)], ..Txn::default() };
+        assert!(kv::read_on_server(&ctx, &txn).await.is_ok());
+        let deny = AclCommand::Enable { default: DefaultPolicy::Deny, created: 0 };
+        ctx.frontend.cluster.propose(Command::Acl(deny)).await.unwrap();
+        assert!(kv::read_on_server(&ctx, &txn).await.is_err());
     }
 
     #[tokio::test]

@@ -226,7 +226,9 @@ impl WatchStream {
             Wake::HistoryFetched(answer) => {
                 watcher.fetching_history = false;
                 let next = match answer {
-                    HistoryPage::Events(page) => watcher.take(page),
+                    HistoryPage::Events(page) => {
+                        watcher.take(page, &self.ctx.frontend.cluster.snapshot())
+                    }
                     HistoryPage::Refused(CommandRejected::Compacted { compacted, .. }) => {
                         Next::Compacted(compacted)
                     }

@@ -80,6 +80,11 @@ impl KeyDiff {
         self.base.is_some() && self.grants.is_none() && self.rows.is_empty()
     }
 
+    /// Returns whether a key is written or deleted.
+    pub fn has_rows(&self) -> bool {
+        !self.rows.is_empty()
+    }
+
     /// Returns the ranges that are held afterwards, or `None` if they stay the same.
     pub fn held_ranges(&self) -> Option<BTreeSet<KeyRange>> {
         self.grants.as_deref().map(|grants| held_ranges(grants).cloned().collect())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use remora_lifecycle::Backoff;
 use remora_replica::Replica;
@@ -18,6 +18,7 @@ use super::Edge;
 use super::exposed_ranges::ExposedRanges;
 use crate::peer::calls;
 use crate::peer::messages::FollowedKeys;
+use crate::peer::retry::LeaderClient as _;
 
 /// Timeout of a request: longer than a server takes to catch up and to wait for a change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(14);
@@ -74,12 +75,13 @@ impl KeyFollower {
                 continue;
             }
             let request = async {
-                if knows_diffs {
+                let (index, diff) = if knows_diffs {
                     let call = calls::follow_key_diff(known, seen);
-                    self.edge.ask_server_on(&pool, &call, REQUEST_TIMEOUT).await
+                    self.edge.ask_server_on(&pool, &call, REQUEST_TIMEOUT).await?
                 } else {
-                    self.request_all_keys(&pool, &known, seen).await
-                }
+                    self.request_all_keys(&pool, &known, seen).await?
+                };
+                (!diff.has_rows() || self.reaches(index).await).then_some((index, diff))
             };
             // A reader that subscribes to the same keys again does not cancel the request.
             let wants_others = async {
@@ -113,6 +115,18 @@ impl KeyFollower {
             let _ = is_published.await;
             backoff.reset();
         }
+    }
+
+    /// Waits until the view has this log index, and returns false if that takes too long. Keys must
+    /// not be newer than the view, whose tokens and policies authorize their readers.
+    async fn reaches(&self, index: u64) -> bool {
+        let server = self.edge.server_addr();
+        let reached = timeout(REQUEST_TIMEOUT, self.edge.catch_up(&self.replica, index)).await;
+        // Without a quorum, a relay may stay behind one server, but not behind its own.
+        if let (Err(_), Some(server)) = (&reached, server) {
+            self.edge.avoid_server(server);
+        }
+        reached.is_ok()
     }
 
     /// Polls a server that may not know differences, and sends all keys after any change.

@@ -114,6 +114,26 @@ async fn an_edge_follows_the_keys_that_it_reads_for_as_long_as_it_may() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_are_never_newer_than_the_view_that_authorizes_their_readers() {
+    let world = World::new();
+    let server = Agent::start(server(&world)).await;
+    set_rules(&server, r#"key_prefix "web/" { policy = "read" }"#).await;
+    let (relay, edge) = relay_and_edge(&world, &server).await;
+    let mut read = edge.cluster.watch([Topic::Prefix(Bytes::from_static(b"web/"))]);
+    for key in (0..10).map(|n| format!("web/{n}")) {
+        let before = server.cluster.snapshot().applied();
+        server.put(&key, "x").await;
+        while !edge.has(&key) {
+            tokio::time::timeout(SOON, read.changed()).await.unwrap();
+        }
+        assert!(edge.cluster.snapshot().applied() > before, "{key}");
+    }
+    for agent in [edge, relay, server] {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edge_follows_keys_below_the_feature_level_of_differences() {
     let world = World::new();
     let server = Agent::start(Config { level: KEY_DIFF_LEVEL - 1, ..server(&world) }).await;

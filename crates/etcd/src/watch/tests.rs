@@ -132,6 +132,23 @@ fn of(key: &str, revision: i64, value: &str) -> (String, i64, Option<String>) {
 }
 
 #[tokio::test]
+async fn a_servers_page_yields_no_event_beyond_the_state_that_authorizes_it() {
+    let client = Client::connect();
+    client.put("a", "old").await;
+    let lagging = client.cluster.snapshot();
+    client.put("a", "new").await;
+    let server = client.cluster.snapshot();
+    let request = WatchCreateRequest { key: "a".into(), ..from(1) };
+    let mut watcher = Watcher::new(&request, &lagging).unwrap();
+    let page = server.events(&watcher.query()).unwrap();
+    assert_eq!(page.events.len(), 2);
+    let (old, new) = (page.events[..1].to_vec(), page.events[1..].to_vec());
+    assert_eq!(watcher.take(page, &lagging), Next::Events(old, lagging.revision()));
+    assert_eq!(watcher.next(&lagging), Next::Nothing);
+    assert_eq!(watcher.next(&server), Next::Events(new, server.revision()));
+}
+
+#[tokio::test]
 async fn events_are_sent_once_in_order_and_complete() {
     let mut client = Client::connect();
     client.create("a", WatchCreateRequest { range_end: "b".into(), ..from(0) });

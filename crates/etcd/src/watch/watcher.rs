@@ -218,7 +218,7 @@ impl Watcher {
             self.query.past = state.revision();
         }
         match state.events(&self.query) {
-            Ok(page) => self.take(page),
+            Ok(page) => self.take(page, state),
             Err(RangeError::Compacted { compacted, .. }) => Next::Compacted(compacted),
             Err(RangeError::NoHistory) => Next::NeedsServer,
             // Only reads at a single revision can be in the future.
@@ -226,8 +226,12 @@ impl Watcher {
         }
     }
 
-    /// Takes a page of events in response to its query.
-    pub fn take(&mut self, page: EventsPage) -> Next {
+    /// Takes a page of events in response to its query. A server's page may reach beyond `state`,
+    /// whose permissions say nothing about later revisions. Those are read again in their turn.
+    pub fn take(&mut self, mut page: EventsPage, state: &State) -> Next {
+        page.current = page.current.min(state.revision());
+        page.next = page.next.min(page.current + 1).max(self.query.from);
+        page.events.retain(|past| past.revision < page.next);
         // Not the store's revision if there are more events: clients continue after the revision in
         // the header.
         let reached = page.next - 1;
