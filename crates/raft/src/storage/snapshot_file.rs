@@ -19,9 +19,9 @@ const MAGIC: &[u8; 8] = b"rmrafts\0";
 const VERSION: u32 = 1;
 /// Length of magic, version and checksum.
 const HEAD: usize = 16;
-/// zstd's default level 3 makes a snapshot no smaller. On random values it is three times as slow,
-/// and takes a fifth of a busy server's CPU time.
-const LEVEL: i32 = 1;
+/// On values that do not compress, level 1 is several times as slow, and takes half the time of a
+/// snapshot. It would shrink JSON values to a fifth instead of a third.
+const LEVEL: i32 = -3;
 /// Bytes that are written to and read from the disk at once.
 const CHUNK_SIZE: usize = 1024 * 1024;
 
