@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
 use remora_lifecycle::run_blocking;
 use remora_model::NodeId;
@@ -49,9 +49,10 @@ impl Maintenance {
             let mut taken_at = 0;
             let mut resume_at = Instant::now();
             loop {
-                tokio::select! {
-                    () = sleep(CHECK_INTERVAL) => {}
-                    changed = server.changed() => if changed.is_err() { return },
+                // A follower's metrics change with each request of the leader.
+                let stopped = async { while server.changed().await.is_ok() {} };
+                if timeout(CHECK_INTERVAL, stopped).await.is_ok() {
+                    return;
                 }
                 self.disk_full.set(i64::from(self.pressure.is_short()));
                 if Instant::now() < resume_at {
