@@ -31,7 +31,8 @@ pub fn kept_rows<'a>(
     let is_kept = |version: &&Arc<KeyVersion>| version.revision <= history.compacted;
     let writes = history.from(Revision::MIN).flat_map(|(_, log)| log.events.writes());
     let mut replaced: Vec<_> = writes.flat_map(|write| &write.replaced).filter(is_kept).collect();
-    replaced.sort_unstable_by_key(|version| &version.key);
+    // The versions are scattered in memory, so each is visited once.
+    replaced.sort_by_cached_key(|version| &version.key[..]);
     let mut replaced = replaced.into_iter().peekable();
     let mut currents = keys.entries().filter(is_kept).peekable();
     from_fn(move || {

@@ -1,6 +1,7 @@
 //! The nodes of a tree, and the writes that keep them balanced.
 
 use std::cmp::Ordering;
+use std::hint::black_box;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -103,6 +104,17 @@ impl<T: Item> Node<T> {
         newest.unwrap_or(Revision::MIN)
     }
 
+    /// Loads what a copy of this node counts references to. Each atomic increment would wait for
+    /// its cache miss alone, while the misses of plain loads overlap.
+    fn prefetch(&self) {
+        match &self.entries {
+            Entries::Leaf(items) => items.iter().for_each(|item| _ = black_box(item.revision())),
+            Entries::Branch { children, .. } => {
+                children.iter().for_each(|child| _ = black_box(Arc::strong_count(&child.node)));
+            }
+        }
+    }
+
     /// Follows a change that has replaced `removed` entries by those in `added`.
     fn reindex(&mut self, removed: usize, added: Range<usize>) {
         match &mut self.entries {
@@ -197,6 +209,14 @@ impl<T: Item> Subtree<T> {
         Subtree { len, newest: node.newest(), bytes, node: Arc::new(node) }
     }
 
+    /// Returns the node for a write, after copying it if it is shared.
+    fn node_mut(&mut self) -> &mut Node<T> {
+        if Arc::strong_count(&self.node) > 1 {
+            self.node.prefetch();
+        }
+        Arc::make_mut(&mut self.node)
+    }
+
     /// Like [`Node::insert`]. May leave this node one entry too wide, for its parent to split.
     pub(super) fn insert(
         &mut self,
@@ -205,7 +225,7 @@ impl<T: Item> Subtree<T> {
     ) -> (Option<T>, bool) {
         let revision = item.revision();
         self.bytes += item.bytes();
-        let (replaced, is_first) = Arc::make_mut(&mut self.node).insert(item, order);
+        let (replaced, is_first) = self.node_mut().insert(item, order);
         self.len += usize::from(replaced.is_none());
         self.bytes -= replaced.as_ref().map_or(0, Item::bytes);
         if revision >= self.newest {
@@ -238,7 +258,7 @@ impl<T: Item> Subtree<T> {
     /// Like [`Node::remove`], for an item that exists and isn't the only one. May leave this node one
     /// entry too narrow, for its parent to merge.
     pub(super) fn remove(&mut self, item: &T, order: &impl Fn(&T) -> Ordering) -> bool {
-        let was_first = Arc::make_mut(&mut self.node).remove(item, order);
+        let was_first = self.node_mut().remove(item, order);
         self.len -= 1;
         self.bytes -= item.bytes();
         if item.revision() == self.newest {
