@@ -15,7 +15,7 @@ use std::time::Duration;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use remora_access::table_diff::put_row;
+use remora_access::table_diff::{changed, put_row};
 use remora_model::{
     AclId, ClusterTime, Folded, Health, Index, Member, NodeId, Source, TokenId, limits,
 };
@@ -137,6 +137,10 @@ pub enum NameChange {
     TokenTracked(TokenId, bool),
 }
 
+/// The version of the claims that a task has last seen. The default has none.
+#[derive(Default)]
+pub struct SeenClaims(OrdMap<NodeId, Arc<NameClaim>>);
+
 /// The tables of claims, of service limits, and of the tokens that members joined with.
 #[derive(Clone, Default)]
 pub(super) struct Names {
@@ -187,9 +191,11 @@ impl State {
         self.names.claims.get(&id)
     }
 
-    /// Returns all claims, ordered by member id. They change when `Topic::Claims` wakes.
-    pub fn claims(&self) -> impl Iterator<Item = (NodeId, &Arc<NameClaim>)> {
-        self.names.claims.iter().map(|(id, claim)| (*id, claim))
+    /// Returns the members whose claims differ from `seen`, and advances it to this state. The time
+    /// depends on the changes, not on the number of claims. They change when `Topic::Claims` wakes.
+    pub fn take_changed_claims(&self, seen: &mut SeenClaims) -> Vec<NodeId> {
+        let old = std::mem::replace(&mut seen.0, self.names.claims.clone());
+        changed(&old, &seen.0).map(|(id, _)| *id).collect()
     }
 
     /// Returns the only services that an agent may register, or `None` if it may register any.

@@ -1,6 +1,6 @@
 //! Reports that two agents have one name: at the agent that is refused, and at every server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard, TaskContext};
 use remora_model::{ClusterTime, NodeId};
 use remora_replica::Replica;
+use remora_state::names::SeenClaims;
 use remora_state::{State, Topic};
 
 use crate::peer::messages::denial::OWN_NAME;
@@ -71,10 +72,10 @@ type Attempts = BTreeMap<NodeId, (ClusterTime, Instant)>;
 
 async fn report_conflicts(replica: Replica, status_board: StatusBoard) {
     let mut watch = replica.watch([Topic::Claims]);
-    let mut attempts = Attempts::new();
+    let (mut seen, mut attempts) = (SeenClaims::default(), Attempts::new());
     let mut repeats = Repeats::default();
     loop {
-        let mut found = conflicts(&replica.snapshot(), &mut attempts, Instant::now());
+        let mut found = conflicts(&replica.snapshot(), &mut seen, &mut attempts, Instant::now());
         let more = found.len().saturating_sub(MAX_LISTED);
         found.truncate(MAX_LISTED);
         for conflict in found.iter().filter(|conflict| repeats.is_new(conflict)) {
@@ -94,16 +95,24 @@ async fn report_conflicts(replica: Replica, status_board: StatusBoard) {
     }
 }
 
-/// Describes the names for which a refused agent still asks.
-fn conflicts(state: &State, attempts: &mut Attempts, now: Instant) -> Vec<String> {
+/// Describes the names for which a refused agent still asks. Every join changes the claims, so this
+/// visits only those that have changed or had a refused rival.
+fn conflicts(
+    state: &State,
+    seen: &mut SeenClaims,
+    attempts: &mut Attempts,
+    now: Instant,
+) -> Vec<String> {
     let before = std::mem::take(attempts);
+    let ids: BTreeSet<_> = before.keys().copied().chain(state.take_changed_claims(seen)).collect();
     let mut found = Vec::new();
-    for (id, claim) in state.claims().filter(|(_, claim)| !claim.released) {
+    for id in ids {
+        let Some(claim) = state.claim(id).filter(|claim| !claim.released) else { continue };
         let Some(rival) = claim.rivals.iter().rfind(|rival| rival.refused) else { continue };
-        let Some(holder) = state.member(id) else { continue };
-        let known = before.get(&id).filter(|(seen, _)| *seen == rival.seen);
+        let known = before.get(&id).filter(|(at, _)| *at == rival.seen);
         let since = known.map_or(now, |(_, since)| *since);
         attempts.insert(id, (rival.seen, since));
+        let Some(holder) = state.member(id) else { continue };
         if now.duration_since(since).max(state.stamp().since(rival.seen)) < REPORTED_FOR {
             found.push(format!(
                 "the name {} is in use at {}, and another agent with the same name, at {}, is \

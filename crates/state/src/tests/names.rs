@@ -9,7 +9,7 @@ use remora_model::{
 };
 
 use super::{TestStore, founder};
-use crate::names::{NAMES_LEVEL, NameCommand};
+use crate::names::{NAMES_LEVEL, NameCommand, SeenClaims};
 use crate::{
     Admission, CatalogOp, Command, CommandRejected, ConsulTxnOp, InstanceKey, NodeDef, Outcome,
     PRESENT, Proposal, RowOp, SnapshotScope, State, TokenDef, TokenPut, presence_check,
@@ -319,4 +319,17 @@ fn a_limited_edge_passes_on_no_change_of_another_service() {
     for op in [node("ext", None, "a"), node("new", None, "b"), instance("ext", "web", "web")] {
         assert!(is_allowed(op.clone()), "{op:?}");
     }
+}
+
+#[test]
+fn only_changed_claims_are_reported() {
+    let (mut store, mut seen) = (with_edge(ANY), SeenClaims::default());
+    assert_eq!(store.state.take_changed_claims(&mut seen), [EDGE]);
+    assert!(is_admitted(&store.apply(at(1), join("other", 8, ANY))));
+    let (id, addr) = (NodeId(3), [127, 0, 0, 2].into());
+    store.apply(at(1), Command::Name(NameCommand::Claim { id, run: SECOND, addr }));
+    assert_eq!(store.state.take_changed_claims(&mut seen), [id]);
+    assert_eq!(store.state.take_changed_claims(&mut seen), []);
+    assert_eq!(store.apply(at(2), join("vm", 9, ANY)), Outcome::Challenged(EDGE));
+    assert_eq!(store.state.take_changed_claims(&mut seen), [EDGE]);
 }
