@@ -1,8 +1,10 @@
 //! Benchmark of many edges with policies. They run in this process, behind relays that replicate
 //! from servers in other processes. Edges reach the relays through memory, with TLS as always.
 //!
-//! `scripts/bench views` starts the servers, runs this and changes a service:
-//! `cargo bench -p remora-benches --bench edges -- JOIN EDGES SERVICE`.
+//! `scripts/bench views` starts the servers, and runs
+//! `cargo bench -p remora-benches --bench edges -- JOIN RELAYS SERVICE`. That prints "joined" once the
+//! relays have. Then it reads lines: a number starts that many more edges, and prints "joined" again.
+//! "follow" prints "current" at once, and whenever all edges have a change of the service.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,11 +32,8 @@ use remora_telemetry::Metrics;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const EDGES_PER_RELAY: usize = 1000;
 /// Number of edges that join at the same time.
 const JOINS: usize = 32;
-/// A line reports each time that this many more edges have joined.
-const BATCH: usize = 1000;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Connects to listeners of this process through memory, and to all others over TCP.
@@ -82,11 +81,10 @@ impl PeerListener for MemoryListener {
 async fn main() -> anyhow::Result<()> {
     // Cargo adds flags of its own.
     let arguments: Vec<String> = std::env::args().skip(1).filter(|a| !a.starts_with('-')).collect();
-    let [join, edges, service] = arguments.as_slice() else {
-        println!("usage: edges JOIN EDGES SERVICE (scripts/bench views does it)");
+    let [join, relay_count, service] = arguments.as_slice() else {
+        println!("usage: edges JOIN RELAYS SERVICE (scripts/bench views does it)");
         return Ok(());
     };
-    let edges: usize = edges.parse()?;
     let token = std::env::var("REMORA_JOIN_TOKEN").context("REMORA_JOIN_TOKEN is not set")?;
     let tcp = Environment::default().network;
     let mut base = Config::new(NodeName::new("agent")?, None);
@@ -97,28 +95,32 @@ async fn main() -> anyhow::Result<()> {
     let runtime = Builder::new_multi_thread().thread_name("relay").enable_all().build()?;
     let relay_runtime: &Runtime = Box::leak(Box::new(runtime));
     let mut relays = Vec::new();
-    for number in 0..edges.div_ceil(EDGES_PER_RELAY) {
-        let bind = SocketAddr::from((Ipv4Addr::new(127, 86, 200, u8::try_from(number)?), 8300));
+    for number in 0..relay_count.parse::<u8>()? {
+        let bind = SocketAddr::from((Ipv4Addr::new(127, 86, 200, number), 8300));
         let config = Config { role: ConfiguredRole::Relay, bind, advertise: bind, ..base.clone() };
         let relay = relay_runtime.spawn(start(format!("relay-{number}"), join.clone(), config));
         relays.push((bind, relay.await??));
     }
-    let starts = stream::iter(0..edges).map(|number| {
+    let start_edge = |number: usize| {
         let relay = relays[number % relays.len()].0.to_string();
         start(
             format!("edge-{number}"),
             relay,
             Config { role: ConfiguredRole::Edge, ..base.clone() },
         )
-    });
-    let mut batches = starts.buffer_unordered(JOINS).try_chunks(BATCH);
+    };
     let mut edges = Vec::new();
-    println!("joined 0");
-    while let Some(batch) = batches.try_next().await.map_err(|failed| failed.1)? {
-        edges.extend(batch);
-        println!("joined {}", edges.len());
+    println!("joined");
+    for line in io::stdin().lines() {
+        let count: usize = match line?.as_str() {
+            "follow" => return report_changes(&edges, service).await,
+            count => count.parse()?,
+        };
+        let starts = stream::iter(edges.len()..edges.len() + count).map(start_edge);
+        edges.extend(starts.buffer_unordered(JOINS).try_collect::<Vec<_>>().await?);
+        println!("joined");
     }
-    report_changes(&edges, service).await
+    Ok(())
 }
 
 /// Starts an agent, which registers its node and sends heartbeats.

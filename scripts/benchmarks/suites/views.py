@@ -4,10 +4,14 @@ memory   an edge with three upstreams and a template, beside SIZE nodes with 20 
 cost     a server's CPU time for each change that concerns none of its SIZE edges
 wipe     from a change of the policy until a value has left the memory of an edge, SIZE times
 spread   from a registration until a blocking query has it, at each of SIZE edge processes
-many     SIZE edges and 10 relays in one process, on three servers
+many     SIZE edges in one process, with a relay for each thousand, on three servers
+joins    the servers' CPU time per join at SIZE such edges, beside a cluster with a tenth of them and as many relays
 """
 
+import contextlib
+import dataclasses
 import json
+import math
 import os
 import re
 import resource
@@ -15,10 +19,10 @@ import selectors
 import statistics
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from benchmarks import fleet, load
 from benchmarks.client import Client, batches, in_parallel, require
@@ -41,6 +45,9 @@ RULES = "\n".join(
 )
 CHANGES_PER_SECOND = 200
 QUIET_SECONDS = 10
+EDGES_PER_RELAY = 1000
+JOIN_TURNS = 5
+JOINS_PER_TURN = 128
 
 
 class Cluster:
@@ -209,29 +216,76 @@ def measure_spread(run: Run) -> Figures:
     return {P50: percentile(times, 0.5), P99: percentile(times, 0.99)}
 
 
-class JoinSample(NamedTuple):
-    edges: float
-    time: float
-    servers_cpu: float
+class Edges:
+    """A cluster with the edges and relays of benches/edges.rs."""
+
+    def __init__(self, cluster: Cluster, program: load.Generator) -> None:
+        self.cluster = cluster
+        self.program = program
+        program.read("joined")
+
+    def join(self, count: int) -> None:
+        self.program.write(str(count))
+        self.program.read("joined")
+
+    def cpu(self) -> float:
+        return fleet.cpu(self.cluster.servers)
 
 
-def join_cost(start: JoinSample, end: JoinSample, cpu_per_edge: float) -> float:
-    """Returns the servers' CPU time per join in ms, without what the edges that have joined cost meanwhile."""
-    upkeep = cpu_per_edge * (start.edges + end.edges) / 2 * (end.time - start.time)
-    return (end.servers_cpu - start.servers_cpu - upkeep) / (end.edges - start.edges) * 1000
+@contextlib.contextmanager
+def start_relays(run: Run) -> Iterator[Edges]:
+    cluster = Cluster(run, 3)
+    cluster.register(FOLLOWED[0], 1)
+    token = cluster.command("join-token", "--role", "relay", "--policy", "app", "--uses", "1000000")
+    relays = math.ceil(run.size / EDGES_PER_RELAY)
+    with load.generator("edges", f"{cluster.servers[0].ip}:8300", relays, FOLLOWED[0], join_token=token) as program:
+        yield Edges(cluster, program)
+
+
+def measure_joins(run: Run) -> Figures:
+    """The clusters take turns, so both meet the same load on the machine, and each rests while the other is joined.
+
+    Resting edges cost the servers about as much as the joins, by an amount that depends on that load.
+    """
+    with (
+        fleet.Fleet((run.fleet.network + 1) % 256, run.fleet.remora) as other,
+        start_relays(dataclasses.replace(run, fleet=other)) as small,
+        start_relays(run) as large,
+    ):
+        joins = JOIN_TURNS * JOINS_PER_TURN
+        large.join(max(run.size - joins // 2, 0))
+        small.join(max(run.size // 10 - joins // 2, 0))
+        pair = (small, large)
+        seconds = dict.fromkeys(pair, 0.0)
+        cpu = {(edges, joined): 0.0 for edges in pair for joined in pair}
+        for joined in pair * JOIN_TURNS:
+            start, before = time.monotonic(), {edges: edges.cpu() for edges in pair}
+            joined.join(JOINS_PER_TURN)
+            seconds[joined] += time.monotonic() - start
+            for edges in pair:
+                cpu[edges, joined] += edges.cpu() - before[edges]
+        other.check_alive()
+
+    def cost(edges: Edges, peer: Edges) -> float:
+        at_rest = cpu[edges, peer] / seconds[peer]
+        return (cpu[edges, edges] - at_rest * seconds[edges]) / joins * 1000
+
+    few, many = cost(small, large), cost(large, small)
+    return {
+        Metric("servers' CPU time per join at a tenth of the edges, ms", 2): few,
+        Metric("servers' CPU time per join at all edges, ms", 2): many,
+        Metric("ratio", 2): many / few,
+    }
 
 
 def measure_many(run: Run) -> Figures:
-    cluster = Cluster(run, 3)
-    cluster.register(FOLLOWED[0], 1)
-    token = cluster.command("join-token", "--role", "relay", "--policy", "app", "--uses", str(2 * run.size + 20))
-    start = time.monotonic()
-    with load.generator("edges", f"{cluster.servers[0].ip}:8300", run.size, FOLLOWED[0], join_token=token) as program:
-        samples: list[JoinSample] = []
-        while not samples or samples[-1].edges < run.size:
-            [edges] = program.read("joined")
-            samples.append(JoinSample(edges, time.monotonic(), fleet.cpu(cluster.servers)))
+    with start_relays(run) as edges:
+        cluster, program = edges.cluster, edges.program
+        start, cpu_before = time.monotonic(), edges.cpu()
+        edges.join(run.size)
+        cpu_joined = edges.cpu()
         generator_cpu = fleet.process_cpu(program.process.pid)
+        program.write("follow")
         program.read("current")
         joined = time.monotonic()
         relays_before = fleet.thread_cpu(program.process.pid, "relay")
@@ -239,7 +293,7 @@ def measure_many(run: Run) -> Figures:
         relays = fleet.thread_cpu(program.process.pid, "relay")
         relays_cpu = sum(cpu - relays_before.get(thread, 0) for thread, cpu in relays.items())
         edges_cpu = fleet.process_cpu(program.process.pid) - generator_cpu - relays_cpu
-        cpu_per_edge = (fleet.cpu(cluster.servers) - samples[-1].servers_cpu) / QUIET_SECONDS / run.size
+        cpu_per_edge = (edges.cpu() - cpu_joined) / QUIET_SECONDS / run.size
         quiet = time.monotonic()
         before = {server: server.cpu() for server in cluster.servers}
         times = []
@@ -255,10 +309,8 @@ def measure_many(run: Run) -> Figures:
         generator_memory = fleet.process_memory(program.process.pid).resident
     return {
         Metric("time until all have joined, s"): joined - start,
-        Metric("CPU time until then, servers, s", 1): samples[-1].servers_cpu - samples[0].servers_cpu,
+        Metric("CPU time until then, servers, s", 1): cpu_joined - cpu_before,
         Metric("CPU time until then, edges and relays, s", 1): generator_cpu,
-        Metric("servers' CPU time per join, first thousand, ms", 2): join_cost(samples[0], samples[1], cpu_per_edge),
-        Metric("servers' CPU time per join, last thousand, ms", 2): join_cost(samples[-2], samples[-1], cpu_per_edge),
         Metric("servers' CPU time per edge at rest, us/s", 1): cpu_per_edge * 1e6,
         Metric("relays' CPU time per edge at rest, us/s", 1): relays_cpu / QUIET_SECONDS / run.size * 1e6,
         Metric("an edge's CPU time at rest, us/s", 1): edges_cpu / QUIET_SECONDS / run.size * 1e6,
@@ -276,4 +328,5 @@ SUITE: Suite = {
     "wipe": Workload(measure_wipe, sizes=(10,)),
     "spread": Workload(measure_spread, sizes=(1000,)),
     "many": Workload(measure_many, sizes=(10_000,), benches=("edges",)),
+    "joins": Workload(measure_joins, sizes=(10_000,), default=False, benches=("edges",)),
 }
