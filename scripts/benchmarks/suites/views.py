@@ -47,7 +47,8 @@ CHANGES_PER_SECOND = 200
 QUIET_SECONDS = 10
 EDGES_PER_RELAY = 1000
 JOIN_TURNS = 5
-JOINS_PER_TURN = 128
+# Servers finish some of the work of a join later.
+SETTLE_SECONDS = 1
 
 
 class Cluster:
@@ -222,11 +223,16 @@ class Edges:
     def __init__(self, cluster: Cluster, program: load.Generator) -> None:
         self.cluster = cluster
         self.program = program
+        self.count = 0
         program.read("joined")
 
     def join(self, count: int) -> None:
         self.program.write(str(count))
         self.program.read("joined")
+        self.count += count
+
+    def alive(self) -> int:
+        return sum(check["Node"].startswith("edge-") for check in self.cluster.call("GET", "/v1/health/state/passing"))
 
     def cpu(self) -> float:
         return fleet.cpu(self.cluster.servers)
@@ -252,19 +258,23 @@ def measure_joins(run: Run) -> Figures:
         start_relays(dataclasses.replace(run, fleet=other)) as small,
         start_relays(run) as large,
     ):
-        joins = JOIN_TURNS * JOINS_PER_TURN
+        per_turn = math.ceil(run.size / 80)
+        joins = JOIN_TURNS * per_turn
         large.join(max(run.size - joins // 2, 0))
         small.join(max(run.size // 10 - joins // 2, 0))
+        time.sleep(SETTLE_SECONDS)
         pair = (small, large)
         seconds = dict.fromkeys(pair, 0.0)
         cpu = {(edges, joined): 0.0 for edges in pair for joined in pair}
         for joined in pair * JOIN_TURNS:
             start, before = time.monotonic(), {edges: edges.cpu() for edges in pair}
-            joined.join(JOINS_PER_TURN)
+            joined.join(per_turn)
+            time.sleep(SETTLE_SECONDS)
             seconds[joined] += time.monotonic() - start
             for edges in pair:
                 cpu[edges, joined] += edges.cpu() - before[edges]
         other.check_alive()
+        failed = sum(edges.count - edges.alive() for edges in pair)
 
     def cost(edges: Edges, peer: Edges) -> float:
         at_rest = cpu[edges, peer] / seconds[peer]
@@ -275,6 +285,7 @@ def measure_joins(run: Run) -> Figures:
         Metric("servers' CPU time per join at a tenth of the edges, ms", 2): few,
         Metric("servers' CPU time per join at all edges, ms", 2): many,
         Metric("ratio", 2): many / few,
+        Metric("edges that have failed"): failed,
     }
 
 
@@ -305,7 +316,7 @@ def measure_many(run: Run) -> Figures:
             times.append((time.monotonic() - changed) * 1000)
         busiest = max(server.cpu() - cpu for server, cpu in before.items()) / (time.monotonic() - quiet)
         resident = max(server.memory().resident for server in cluster.servers)
-        checks = cluster.call("GET", "/v1/health/state/passing")
+        alive = edges.alive()
         generator_memory = fleet.process_memory(program.process.pid).resident
     return {
         Metric("time until all have joined, s"): joined - start,
@@ -314,7 +325,7 @@ def measure_many(run: Run) -> Figures:
         Metric("servers' CPU time per edge at rest, us/s", 1): cpu_per_edge * 1e6,
         Metric("relays' CPU time per edge at rest, us/s", 1): relays_cpu / QUIET_SECONDS / run.size * 1e6,
         Metric("an edge's CPU time at rest, us/s", 1): edges_cpu / QUIET_SECONDS / run.size * 1e6,
-        Metric("edges alive", higher_is_better=True): sum(check["Node"].startswith("edge-") for check in checks),
+        Metric("edges alive", higher_is_better=True): alive,
         Metric("from a registration to all edges, ms"): statistics.median(times),
         Metric("the busiest server, % of a core"): 100 * busiest,
         Metric("the largest server, resident, MB"): resident,
