@@ -15,7 +15,7 @@ use openraft::errors::{
 };
 use openraft::{ChangeMembers, EmptyNode, ReadPolicy};
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::{Mutex, MutexGuard, Semaphore, watch};
+use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use remora_lifecycle::disk::{Disk, RealDisk};
@@ -39,6 +39,7 @@ use super::network::server::RaftService;
 use super::propose::Proposer;
 use super::status::Status;
 use super::status_signals::{StatusSignal, StatusSignals};
+use super::status_watch::StatusWatch;
 use super::storage::log_store::LogStore;
 use super::storage::open::{Storage, open};
 use super::storage::state_machine::StateMachine;
@@ -161,7 +162,7 @@ struct Inner {
     lease: LeaderLease,
     acknowledged: Arc<AckTracker>,
     log: LogStore,
-    status: watch::Receiver<Status>,
+    status: StatusWatch,
     feature_level_guard: Arc<FeatureLevelGuard>,
     signals: Arc<StatusSignals>,
     /// Held during a membership change. A change of voters is two entries, and no other change may
@@ -238,7 +239,7 @@ impl RaftHandle {
                 return Err(MembershipError::Stopped(fatal.to_string()));
             }
         }
-        let mut status = self.status();
+        let mut status = self.watch_status();
         let led = status.wait_for(|status| status.leader.is_some());
         match timeout(self.inner.config.proposal_timeout, led).await {
             Ok(Ok(_)) => Ok(()),
@@ -269,7 +270,7 @@ impl RaftHandle {
                 Err(ReadIndexError::NotLeader { leader: forward.leader_id.map(NodeId) })
             }
             Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) | Err(_) => {
-                let status = self.inner.status.borrow();
+                let status = self.status();
                 match status.leader {
                     Some(leader) if leader == self.id() => Err(ReadIndexError::NoQuorum),
                     leader => Err(ReadIndexError::NotLeader { leader }),
@@ -281,7 +282,7 @@ impl RaftHandle {
 
     /// Returns true if this server leads, but no quorum has answered it for longer than `limit`.
     fn has_lost_quorum(&self, limit: Duration) -> bool {
-        let status = self.inner.status.borrow();
+        let status = self.status();
         status.leads() && status.quorum_silence(Instant::now()) > limit
     }
 
@@ -301,7 +302,7 @@ impl RaftHandle {
     /// Removes a voter or a learner from the members.
     pub async fn remove(&self, id: NodeId) -> Result<(), MembershipError> {
         let ids = BTreeSet::from([id.0]);
-        let votes = self.status().borrow().voters.contains(&id);
+        let votes = self.status().voters.contains(&id);
         if votes {
             self.change(ChangeMembers::RemoveVoters(ids), false).await
         } else {
@@ -315,7 +316,7 @@ impl RaftHandle {
     pub fn is_halfway(&self) -> bool {
         let metrics = self.inner.core.server_metrics();
         let members = metrics.borrow_watched().membership_config.clone();
-        let committed = self.inner.status.borrow().committed;
+        let committed = self.status().committed;
         let is_committed = members.log_id().as_ref().map(applied) <= committed;
         is_committed && members.membership().get_joint_config().len() > 1
     }
@@ -342,7 +343,7 @@ impl RaftHandle {
             let committed = status.committed.unwrap_or_default();
             committed.index >= index && (!is_joint || committed.term == status.term)
         };
-        let mut status = self.status();
+        let mut status = self.watch_status();
         let _ = status.wait_for(|status| !status.leads() || is_committed(status)).await;
         if is_joint {
             self.change_locked(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await?;
@@ -425,7 +426,7 @@ impl RaftHandle {
     /// Returns how long ago this server last heard the leader or, if it leads itself, a quorum.
     pub fn silence(&self) -> Duration {
         let now = Instant::now();
-        let status = self.inner.status.borrow();
+        let status = self.status();
         if status.leads() {
             return status.quorum_silence(now);
         }
@@ -433,8 +434,13 @@ impl RaftHandle {
         heard.map_or(Duration::MAX, |heard| now.saturating_duration_since(heard.0))
     }
 
+    /// Returns this server's status.
+    pub fn status(&self) -> Arc<Status> {
+        self.inner.status.get()
+    }
+
     /// Subscribes to this server's status.
-    pub fn status(&self) -> watch::Receiver<Status> {
+    pub fn watch_status(&self) -> StatusWatch {
         self.inner.status.clone()
     }
 

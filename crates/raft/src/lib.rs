@@ -24,6 +24,7 @@ mod runtime;
 mod sim_disk;
 mod status;
 mod status_signals;
+mod status_watch;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -39,6 +40,7 @@ pub use network::client::Transport;
 pub use sim_disk::{DiskFault, SimDisk};
 pub use status::{Role, Status};
 pub use status_signals::StatusSignal;
+pub use status_watch::StatusWatch;
 pub use storage::archive::set_aside;
 pub use storage::log_marker::Marker;
 pub use storage::wal;

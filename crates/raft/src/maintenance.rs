@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use remora_lifecycle::run_blocking;
@@ -17,7 +16,7 @@ use super::error::TakeSnapshotError;
 use super::handle::Core;
 use super::network::client::Transport;
 use super::network::messages::{self, Request, Response};
-use super::status::Status;
+use super::status_watch::StatusWatch;
 use super::storage::log_store::LogStore;
 use super::storage::retention::snapshot_due;
 use super::storage::snapshot_store::SnapshotStore;
@@ -35,7 +34,7 @@ pub(super) struct Maintenance {
     pub(super) store: SnapshotStore,
     pub(super) log: LogStore,
     pub(super) pressure: Arc<FillLevel>,
-    pub(super) status: watch::Receiver<Status>,
+    pub(super) status: StatusWatch,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) sizes: LogSizes,
     /// 1 while the disk has no room for the next segment.
@@ -95,7 +94,7 @@ impl Maintenance {
     /// Transfers leadership to a voter that has room on its disk. A leader with a full disk would
     /// reject every write. Returns true if another voter was asked to lead.
     async fn transfer_leadership(&self) -> bool {
-        let candidates = self.status.borrow().transfer_candidates();
+        let candidates = self.status.get().transfer_candidates();
         for transferee in candidates {
             if self.has_room(transferee).await {
                 tracing::warn!(%transferee, "disk full: transferring leadership");

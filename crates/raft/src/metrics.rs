@@ -1,5 +1,6 @@
 //! Raft's status and metrics.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -13,6 +14,7 @@ use remora_telemetry::Metrics;
 
 use super::handle::Core;
 use super::status::{Role, Status};
+use super::status_watch::StatusWatch;
 
 /// Minimum time between two updates of the status. Under load, openraft's metrics change with every
 /// batch.
@@ -57,11 +59,7 @@ impl RaftMetrics {
 }
 
 /// Publishes the status for as long as Raft runs.
-pub(super) fn publish_status(
-    core: &Core,
-    replica: &Replica,
-    gauges: RaftMetrics,
-) -> watch::Receiver<Status> {
+pub(super) fn publish_status(core: &Core, replica: &Replica, gauges: RaftMetrics) -> StatusWatch {
     let (server, data) = (core.server_metrics(), core.data_metrics());
     let replica = replica.clone();
     // openraft has already replayed everything that was known to be committed.
@@ -81,7 +79,7 @@ pub(super) fn publish_status(
         }
         status
     };
-    let (sender, receiver) = watch::channel(read_status());
+    let (sender, receiver) = watch::channel(Arc::new(read_status()));
     let (mut server, mut data) = (core.server_metrics(), core.data_metrics());
     tokio::spawn(async move {
         loop {
@@ -95,16 +93,14 @@ pub(super) fn publish_status(
                 status.role = Role::Stopped;
                 status.leader = None;
             }
-            sender.send_if_modified(|published| {
-                let differs = *published != status;
-                *published = status;
-                differs
-            });
+            if **sender.borrow() != status {
+                sender.send_replace(Arc::new(status));
+            }
             if ended {
                 return;
             }
             sleep(UPDATE_INTERVAL).await;
         }
     });
-    receiver
+    StatusWatch(receiver)
 }

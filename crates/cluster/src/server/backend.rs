@@ -135,7 +135,7 @@ impl Server {
 
     /// Returns this server's report on itself, for the other servers.
     pub fn report(&self) -> ServerReport {
-        let status = self.raft.status().borrow().clone();
+        let status = self.raft.status();
         let is_hung = self.raft.disk_hung_for().map(|_| ServerFault::DiskHung);
         let last_contact = self.since_leader_contact(&status).filter(|_| status.leader.is_some());
         let unreachable = self.probes.lock().unreachable(Instant::now());
@@ -175,7 +175,7 @@ impl Server {
     pub fn record_peer(&self, other: &PeerInfo) {
         if other.cluster == self.me.cluster && other.id != self.me.node {
             self.peer_addresses.record(other.id, other.addr, true);
-            if self.raft.status().borrow().leader == Some(other.id) {
+            if self.raft.status().leader == Some(other.id) {
                 *self.needs_servers.lock() = Some(other.wants_servers);
             }
         }
@@ -242,7 +242,7 @@ impl Server {
                 self.confirm_here(heartbeats).await.into()
             }
             PeerRequest::Admin(request) => PeerResponse::Admin(self.admin_request(request).await),
-            PeerRequest::ReportChecksum(report) if self.raft.status().borrow().leads() => {
+            PeerRequest::ReportChecksum(report) if self.raft.status().leads() => {
                 PeerResponse::ChecksumVerdict(consistency_check::take(self, report))
             }
             PeerRequest::ReportChecksum(_) => PeerResponse::NotLeader,
@@ -314,7 +314,7 @@ impl Server {
 
     /// Returns once requests go to another leader, or Raft has ended.
     async fn until_replaced(&self, leader: NodeId) {
-        let mut status = self.raft.status();
+        let mut status = self.raft.watch_status();
         let _ = status.wait_for(|now| self.leader(now).is_some_and(|now| now != leader)).await;
     }
 
@@ -363,7 +363,7 @@ impl Server {
         self: Arc<Self>,
         heartbeats: Vec<Heartbeat>,
     ) -> Result<ReadIndex, ReadIndexUnavailable> {
-        let leader = self.leader(&self.raft.status().borrow());
+        let leader = self.leader(&self.raft.status());
         let leader = leader.ok_or(ReadIndexUnavailable::NotYet)?;
         if leader == self.me.node {
             return self.confirm_here(heartbeats).await;
@@ -388,7 +388,7 @@ impl Server {
         urgency: Urgency,
     ) -> Result<ReadIndex, ReadIndexUnavailable> {
         // Raft on the leader batches reads by itself.
-        if heartbeats.is_empty() && self.raft.status().borrow().leads() {
+        if heartbeats.is_empty() && self.raft.status().leads() {
             return self.confirm_here(heartbeats).await;
         }
         self.read_index_batcher.ask(heartbeats, urgency).await
@@ -411,12 +411,12 @@ impl Server {
     }
 
     pub fn is_synced(&self) -> bool {
-        self.raft.status().borrow().synced && self.replica.snapshot().is_bootstrapped()
+        self.raft.status().synced && self.replica.snapshot().is_bootstrapped()
     }
 
     /// Waits until the server has caught up with a leader. Returns false if Raft ended before.
     pub async fn until_synced(&self) -> bool {
-        let mut status = self.raft.status();
+        let mut status = self.raft.watch_status();
         let mut applied = self.replica.applied();
         while !self.is_synced() {
             let changed = tokio::select! {
@@ -431,11 +431,11 @@ impl Server {
     }
 
     pub fn header_info(&self) -> HeaderInfo {
-        HeaderInfo { id: self.me.node, term: self.raft.status().borrow().term }
+        HeaderInfo { id: self.me.node, term: self.raft.status().term }
     }
 
     pub fn cluster_status(&self) -> ClusterStatus {
-        let status = self.raft.status().borrow().clone();
+        let status = self.raft.status();
         let heard = self.since_leader_contact(&status);
         let leader = status.leader.filter(|_| heard.is_some_and(|ago| ago < LEADERLESS));
         let role = match status.role {
@@ -483,7 +483,7 @@ impl Server {
 
 impl LeaderClient for Server {
     async fn propose(&self, command: &Command) -> ProposeAttempt {
-        let leader = self.leader(&self.raft.status().borrow());
+        let leader = self.leader(&self.raft.status());
         match leader {
             Some(leader) if leader == self.me.node => self.propose_here(command).await,
             // Boxed, so that proposals on the leader don't carry the memory of this future.
@@ -498,8 +498,8 @@ impl LeaderClient for Server {
     }
 
     fn leader_changed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut status = self.raft.status();
-        let before = status.borrow().leader;
+        let mut status = self.raft.watch_status();
+        let before = status.get().leader;
         async move {
             let other = |now: &remora_raft::Status| now.leader.is_some() && now.leader != before;
             if status.wait_for(other).await.is_err() {

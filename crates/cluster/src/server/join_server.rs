@@ -301,7 +301,7 @@ async fn replace_dead_server(server: &Server, admission: &Admission) -> Result<(
 
 /// Returns whether the leader reaches a server, or None if no leader answers.
 async fn ask_leader(server: &Server, id: NodeId) -> Option<bool> {
-    let leader = server.raft.status().borrow().leader?;
+    let leader = server.raft.status().leader?;
     if leader == server.id() {
         return Some(is_reachable(server, id).await);
     }

@@ -139,7 +139,7 @@ pub fn silent_among<'a>(
 /// Returns whether a quorum of voters answers, as soon as the remaining calls cannot change the
 /// result.
 pub async fn reaches_quorum(server: &Server) -> bool {
-    let voters = server.raft.status().borrow().voters.clone();
+    let voters = server.raft.status().voters.clone();
     let mut answer = usize::from(voters.contains(&server.id()));
     let others = voters.iter().copied().filter(|id| *id != server.id());
     let mut calls: FuturesUnordered<_> = others.map(|id| call(server, id)).collect();
@@ -154,7 +154,7 @@ pub async fn reaches_quorum(server: &Server) -> bool {
 
 /// Returns the voters that answer right now, this server included.
 pub async fn answering_voters(server: &Server, within: Duration) -> BTreeSet<NodeId> {
-    let voters = server.raft.status().borrow().voters.clone();
+    let voters = server.raft.status().voters.clone();
     let others = voters.into_iter().filter(|id| *id != server.id());
     let calls = others.map(|id| timeout(within, call(server, id)));
     let answers = join_all(calls).await.into_iter().flatten();
@@ -170,7 +170,6 @@ pub async fn call(server: &Server, id: NodeId) -> (NodeId, Option<String>) {
     };
     let start = {
         let status = server.raft.status();
-        let status = status.borrow();
         let committed = status.committed.map_or(0, |committed| committed.index);
         CallStart { at: Instant::now(), committed, leader: status.leader }
     };

@@ -31,7 +31,7 @@ pub async fn until_removed(
     // other addresses and ids by now, so every server's report counts.
     while server.cluster_status().leader.is_none() {
         let reporters = count_servers(&reports.borrow_and_update());
-        if is_enough(&server.raft.status().borrow().voters, server.id(), reporters) {
+        if is_enough(&server.raft.status().voters, server.id(), reporters) {
             return;
         }
         if reporters > 0 {
@@ -42,7 +42,7 @@ pub async fn until_removed(
     status_board.clear(SUBJECT);
     loop {
         let by = reports.borrow_and_update().clone();
-        let voters = server.raft.status().borrow().voters.clone();
+        let voters = server.raft.status().voters.clone();
         let has_reported =
             |id| server.peer_addresses.addr(id).is_some_and(|addr| by.contains(&addr));
         if is_removed(&voters, server.id(), has_reported) {

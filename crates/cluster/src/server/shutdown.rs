@@ -19,7 +19,7 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Finishes the writes in flight, transfers the leadership, and stops Raft.
 pub async fn stop(server: &Server, writes: &WritesInFlight) {
-    let leads = || server.raft.status().borrow().leads();
+    let leads = || server.raft.status().leads();
     let _frozen = if leads() { complete_voter_change(server).await } else { None };
     // Chosen first, because writes wait from the drain until there is a new leader.
     let successor = if leads() { find_successor(server).await } else { None };
@@ -35,7 +35,7 @@ pub async fn stop(server: &Server, writes: &WritesInFlight) {
 /// Calls the voters, because one that has just stopped must not become the next leader.
 async fn find_successor(server: &Server) -> Option<NodeId> {
     let answering = answering_voters(server, CALL_TIMEOUT).await;
-    let status = server.raft.status().borrow().clone();
+    let status = server.raft.status();
     let successors = handover::successors(&status, &server.probes.lock(), Instant::now());
     successors.into_iter().find(|id| answering.contains(id))
 }

@@ -176,7 +176,7 @@ fn report_failure(status_board: &StatusBoard, text: &str) {
 /// disk, and only a restart reads it again.
 async fn ended(server: &Server) {
     // An error means that the sender is gone: Raft has ended too.
-    let _ = server.raft.status().wait_for(|status| status.role == Role::Stopped).await;
+    let _ = server.raft.watch_status().wait_for(|status| status.role == Role::Stopped).await;
 }
 
 /// Saves the other servers' addresses, for a start at which the log is lost.

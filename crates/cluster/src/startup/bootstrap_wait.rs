@@ -27,11 +27,11 @@ pub struct BootstrapWait {
 
 impl BootstrapWait {
     pub async fn run(self) {
-        let mut status = self.server.raft.status();
+        let mut status = self.server.raft.watch_status();
         let warn_at = Instant::now() + WARN_AFTER;
         let mut warned = false;
         loop {
-            let now = status.borrow_and_update().clone();
+            let now = status.get();
             let needed = self.needed();
             if self.server.is_synced() && now.settled_voters.len() >= needed {
                 break;

@@ -147,7 +147,7 @@ impl Startup {
             }
             Ok(_) => {
                 // Waits, so that the agent is ready when its start returns.
-                let _ = server.raft.status().wait_for(|status| status.synced).await;
+                let _ = server.raft.watch_status().wait_for(|status| status.synced).await;
                 Ok(())
             }
             Err(error) => Err(failed(error.to_string())),

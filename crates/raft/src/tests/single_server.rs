@@ -23,7 +23,21 @@ async fn open(dir: &TempDir) -> Result<(RaftHandle, Replica), OpenError> {
 }
 
 async fn leads(raft: &RaftHandle) {
-    raft.status().wait_for(|status| status.leads()).await.unwrap();
+    raft.watch_status().wait_for(|status| status.leads()).await.unwrap();
+}
+
+/// A reader that delays the publisher deadlocks with one that holds a lock which it needs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_of_the_status_never_blocks_its_publisher() {
+    let dir = dir();
+    let (raft, _) = open(&dir).await.unwrap();
+    let held = raft.status();
+    let (sender, receiver) = tokio::sync::watch::channel(held.clone());
+    let publishes = |_: &crate::Status| sender.send(held.clone()).is_ok();
+    crate::StatusWatch(receiver).wait_for(publishes).await.unwrap();
+    raft.bootstrap().await.unwrap();
+    assert!(raft.status().leads() && !held.leads());
+    raft.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,7 +50,7 @@ async fn a_restart_recovers_everything() {
     for number in 0..20 {
         raft.propose(put(&format!("k{number}"), "v")).await.unwrap();
     }
-    raft.status().wait_for(|status| status.synced).await.unwrap();
+    raft.watch_status().wait_for(|status| status.synced).await.unwrap();
     let before = replica.snapshot();
     raft.shutdown().await;
     drop(raft);
@@ -48,7 +62,7 @@ async fn a_restart_recovers_everything() {
     let after = replica.snapshot();
     assert_eq!(after.revision(), before.revision());
     assert!(after.key(b"k19").is_some());
-    let status = raft.status().borrow().clone();
+    let status = raft.status();
     assert_eq!((status.role, status.voters.clone()), (Role::Leader, vec![NodeId(1)]));
     let (_, at) = raft.propose(put("more", "v")).await.unwrap();
     assert!(at.index > index && at.term > 1);
@@ -74,7 +88,7 @@ async fn a_server_that_was_never_bootstrapped_does_not_lead() {
     let (raft, _) = open(&dir).await.unwrap();
     let refused = raft.propose(put("k", "v")).await;
     assert_eq!(refused, Err(ProposeError::NoLeader));
-    assert!(!raft.status().borrow().synced);
+    assert!(!raft.status().synced);
     raft.shutdown().await;
 }
 

@@ -278,7 +278,7 @@ impl Cluster {
     }
 
     pub fn status(&self, id: u64) -> Status {
-        self.servers[&id].raft.status().borrow().clone()
+        Status::clone(&self.servers[&id].raft.status())
     }
 
     pub fn wait(&self, what: &str, done: impl Fn() -> bool) {

@@ -72,7 +72,7 @@ pub const NO_OTHER_VOTER: &str = "there is no other voter to transfer leadership
 pub async fn send_to_leader(server: &Server, operation: AdminRequest) -> Result<(), AdminError> {
     let deadline = Instant::now() + limits::LEADER_TIMEOUT;
     loop {
-        let leader = server.raft.status().borrow().leader;
+        let leader = server.raft.status().leader;
         let operated = match leader {
             Some(id) if id == server.id() => server.admin_request(operation).await,
             Some(id) => ask(server, id, operation).await,
@@ -123,7 +123,7 @@ impl Server {
         if servers.voters.contains(&id) {
             return AdminResponse::Done;
         }
-        let status = self.raft.status().borrow().clone();
+        let status = self.raft.status();
         if !status.learners.contains(&id) || !is_caught_up(&status, id) {
             return AdminResponse::Refused(format!("server {id} does not have the log yet"));
         }
@@ -143,7 +143,7 @@ impl Server {
     }
 
     async fn transfer(&self, to: Option<NodeId>) -> AdminResponse {
-        let status = self.raft.status().borrow().clone();
+        let status = self.raft.status();
         if to.is_some() && status.leader == to {
             return AdminResponse::Done;
         }
@@ -168,7 +168,7 @@ impl Server {
 
     /// Returns the requested server or else the best one, if it can take over.
     fn choose_transferee(&self, requested: Option<NodeId>) -> Result<NodeId, AdminResponse> {
-        let status = self.raft.status().borrow().clone();
+        let status = self.raft.status();
         if !status.leads() {
             return Err(AdminResponse::Elsewhere);
         }
@@ -228,7 +228,7 @@ impl Server {
     }
 
     async fn servers(&self) -> Servers {
-        let status = self.raft.status().borrow().clone();
+        let status = self.raft.status();
         let state = self.replica.snapshot();
         let mut answering = answering_voters(self, HELLO_TIMEOUT).await;
         answering.retain(|id| self.probes.lock().storage_fault(*id).is_none());
@@ -236,8 +236,8 @@ impl Server {
         Servers {
             leader: if leads { self.id() } else { NodeId(0) },
             members: state.servers().map(|m| m.id).collect(),
-            voters: status.voters.into_iter().collect(),
-            learners: status.learners.into_iter().collect(),
+            voters: status.voters.iter().copied().collect(),
+            learners: status.learners.iter().copied().collect(),
             answering,
         }
     }

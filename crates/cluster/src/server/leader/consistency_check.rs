@@ -93,7 +93,7 @@ pub async fn propose(server: Arc<Server>, timings: RaftTimings) {
         let grown = now.applied.saturating_sub(last.applied);
         let enough = timings.compare_entries > 0 && grown >= timings.compare_entries;
         let due = enough || last.time.elapsed() >= timings.compare_after;
-        if !due || now.changed == last.changed || !server.raft.status().borrow().leads() {
+        if !due || now.changed == last.changed || !server.raft.status().leads() {
             continue;
         }
         last = now;
@@ -187,7 +187,7 @@ async fn compare_with_leader(server: &Server, report: ChecksumReport) -> Checksu
 }
 
 async fn ask_leader(server: &Server, report: ChecksumReport) -> Option<ChecksumVerdict> {
-    let leader = server.raft.status().borrow().leader?;
+    let leader = server.raft.status().leader?;
     if leader == server.id() {
         return Some(take(server, report));
     }

@@ -124,7 +124,6 @@ impl LeaderTasks {
     /// no quorum answers the leader, because no heartbeat can be acknowledged then.
     fn leading(&self) -> Option<u64> {
         let status = self.raft.status();
-        let status = status.borrow();
         let reached = self.replica.snapshot().applied().term == status.term;
         let answered = status.quorum_silence(Instant::now()) < LEADERLESS;
         (status.leads() && reached && answered).then_some(status.term)
@@ -134,7 +133,7 @@ impl LeaderTasks {
     /// while it does not.
     pub async fn run(&self) {
         let mut lineage = self.lineage();
-        while self.raft.status().borrow().role != Role::Stopped {
+        while self.raft.status().role != Role::Stopped {
             if std::mem::replace(&mut lineage, self.lineage()) != lineage {
                 // Nothing in a restored state has been kept alive yet, so every TTL starts anew.
                 self.deadlines().restart(&self.replica.snapshot(), self.now());
@@ -274,7 +273,6 @@ impl LeaderTasks {
 
     fn leads(&self, term: u64) -> bool {
         let status = self.raft.status();
-        let status = status.borrow();
         status.leads() && status.term == term
     }
 

@@ -77,7 +77,7 @@ fn replacement(
 /// Transfers the leadership if this leader cannot store entries, or others cannot reach it. Raft
 /// would keep such a leader, because its followers still get its heartbeats.
 pub async fn give_way_if_unfit(server: &Server) {
-    let status = server.raft.status().borrow().clone();
+    let status = server.raft.status();
     // A leader without a quorum is replaced by an election, or has been already.
     if server.cluster_status().leader != Some(status.id) {
         return;
@@ -93,8 +93,8 @@ pub async fn give_way_if_unfit(server: &Server) {
 
 /// Transfers the leadership to a voter that has passed [`check`], and waits for the new leader.
 pub async fn transfer(server: &Server, to: NodeId) -> Result<NodeId, MembershipError> {
-    let mut status = server.raft.status();
-    let term = status.borrow().term;
+    let mut status = server.raft.watch_status();
+    let term = status.get().term;
     let elected = async {
         server.raft.transfer_leader(to).await.ok()?;
         status.wait_for(|now| now.term > term && now.leader.is_some()).await.ok()?.leader

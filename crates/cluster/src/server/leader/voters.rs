@@ -42,7 +42,7 @@ pub async fn run(
         // A change of the members wakes the loop at once.
         let _ = timeout(if bootstrapping { BOOTSTRAP_INTERVAL } else { INTERVAL }, watch.changed())
             .await;
-        let status = server.raft.status().borrow().clone();
+        let status = server.raft.status();
         if !status.leads() || !server.replica.snapshot().is_bootstrapped() {
             answered.clear();
             if called.is_none_or(|called| called.elapsed() >= PROBE_INTERVAL) {
