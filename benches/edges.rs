@@ -4,6 +4,7 @@
 //! `scripts/bench views` starts the servers, and runs
 //! `cargo bench -p remora-benches --bench edges -- JOIN RELAYS SERVICE`. That prints "joined" once the
 //! relays have. Then it reads lines: a number starts that many more edges, and prints "joined" again.
+//! "suspended" before the number stops each of them once it has joined, and its node stays alive.
 //! "follow" prints "current" at once, and whenever all edges have a change of the service.
 
 use std::collections::BTreeMap;
@@ -34,7 +35,15 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Number of edges that join at the same time.
 const JOINS: usize = 32;
+/// Number of edges that are suspended together.
+const SUSPENDED_BATCH: usize = 250;
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// The default of `cluster.presence_ttl`.
+const PRESENCE_TTL: Duration = Duration::from_secs(5);
+/// Long enough that the node of a suspended edge needs no heartbeat.
+const SUSPENDED_TTL: Duration = Duration::from_secs(3600);
+
+type Agent = (Cluster, Registration);
 
 /// Connects to listeners of this process through memory, and to all others over TCP.
 struct MemoryNetwork {
@@ -98,29 +107,46 @@ async fn main() -> anyhow::Result<()> {
     for number in 0..relay_count.parse::<u8>()? {
         let bind = SocketAddr::from((Ipv4Addr::new(127, 86, 200, number), 8300));
         let config = Config { role: ConfiguredRole::Relay, bind, advertise: bind, ..base.clone() };
-        let relay = relay_runtime.spawn(start(format!("relay-{number}"), join.clone(), config));
-        relays.push((bind, relay.await??));
+        let relay = start(format!("relay-{number}"), join.clone(), config, PRESENCE_TTL);
+        relays.push((bind, relay_runtime.spawn(relay).await??));
     }
-    let start_edge = |number: usize| {
+    let mut number = 0;
+    let mut start_edge = |ttl: Duration| {
+        number += 1;
         let relay = relays[number % relays.len()].0.to_string();
-        start(
-            format!("edge-{number}"),
-            relay,
-            Config { role: ConfiguredRole::Edge, ..base.clone() },
-        )
+        let config = Config { role: ConfiguredRole::Edge, ..base.clone() };
+        start(format!("edge-{number}"), relay, config, ttl)
     };
     let mut edges = Vec::new();
     println!("joined");
     for line in io::stdin().lines() {
-        let count: usize = match line?.as_str() {
-            "follow" => return report_changes(&edges, service).await,
-            count => count.parse()?,
-        };
-        let starts = stream::iter(edges.len()..edges.len() + count).map(start_edge);
-        edges.extend(starts.buffer_unordered(JOINS).try_collect::<Vec<_>>().await?);
+        let line = line?;
+        if line == "follow" {
+            return report_changes(&edges, service).await;
+        } else if let Some(count) = line.strip_prefix("suspended ") {
+            let count: usize = count.parse()?;
+            for first in (0..count).step_by(SUSPENDED_BATCH) {
+                let batch = first..count.min(first + SUSPENDED_BATCH);
+                join_and_suspend(batch.map(|_| start_edge(SUSPENDED_TTL))).await?;
+            }
+        } else {
+            let starts = stream::iter(0..line.parse::<usize>()?).map(|_| start_edge(PRESENCE_TTL));
+            edges.extend(starts.buffer_unordered(JOINS).try_collect::<Vec<_>>().await?);
+        }
         println!("joined");
     }
     Ok(())
+}
+
+/// Starts agents on a runtime of their own, and ends it. After a clean stop their nodes would fail.
+async fn join_and_suspend(
+    starts: impl Iterator<Item = impl Future<Output = anyhow::Result<Agent>> + Send + 'static>,
+) -> anyhow::Result<()> {
+    let runtime = Runtime::new()?;
+    let starts = stream::iter(starts).map(|start| runtime.spawn(start).map(|started| started?));
+    let agents = starts.buffer_unordered(JOINS).try_collect::<Vec<_>>().await;
+    runtime.shutdown_background();
+    agents.map(drop)
 }
 
 /// Starts an agent, which registers its node and sends heartbeats.
@@ -128,7 +154,8 @@ async fn start(
     name: String,
     join: String,
     config: Config,
-) -> anyhow::Result<(Cluster, Registration)> {
+    presence_ttl: Duration,
+) -> anyhow::Result<Agent> {
     let (node, context, metrics) =
         (NodeName::new(&name)?, TaskContext::default(), Metrics::default());
     let config = Config { name: node.clone(), join: vec![join], ..config };
@@ -138,7 +165,7 @@ async fn start(
         node_id: None,
         address: Ipv4Addr::LOCALHOST.to_string(),
         meta: Default::default(),
-        presence_ttl: Duration::from_secs(5),
+        presence_ttl,
         services: Vec::new(),
         checks: Vec::new(),
         check_tls: Vec::new(),
@@ -154,7 +181,7 @@ async fn start(
 }
 
 /// Prints a line now, and one whenever all edges have a change of the service.
-async fn report_changes(edges: &[(Cluster, Registration)], service: &str) -> anyhow::Result<()> {
+async fn report_changes(edges: &[Agent], service: &str) -> anyhow::Result<()> {
     let index = |edge: &Cluster| edge.snapshot().service_health_index(service);
     let topic = Topic::Service(Folded::new(service));
     let mut watches: Vec<_> =

@@ -226,8 +226,8 @@ class Edges:
         self.count = 0
         program.read("joined")
 
-    def join(self, count: int) -> None:
-        self.program.write(str(count))
+    def join(self, count: int, suspended: bool = False) -> None:
+        self.program.write(f"suspended {count}" if suspended else str(count))
         self.program.read("joined")
         self.count += count
 
@@ -251,7 +251,8 @@ def start_relays(run: Run) -> Iterator[Edges]:
 def measure_joins(run: Run) -> Figures:
     """The clusters take turns, so both meet the same load on the machine, and each rests while the other is joined.
 
-    Resting edges cost the servers about as much as the joins, by an amount that depends on that load.
+    The edges that join before the turns are suspended: the servers keep their members, nodes and deadlines, but
+    they need no CPU time. Otherwise their heartbeats alone would take most of two cores.
     """
     with (
         fleet.Fleet((run.fleet.network + 1) % 256, run.fleet.remora) as other,
@@ -260,8 +261,8 @@ def measure_joins(run: Run) -> Figures:
     ):
         per_turn = math.ceil(run.size / 80)
         joins = JOIN_TURNS * per_turn
-        large.join(max(run.size - joins // 2, 0))
-        small.join(max(run.size // 10 - joins // 2, 0))
+        large.join(max(run.size - joins // 2, 0), suspended=True)
+        small.join(max(run.size // 10 - joins // 2, 0), suspended=True)
         time.sleep(SETTLE_SECONDS)
         pair = (small, large)
         seconds = dict.fromkeys(pair, 0.0)
@@ -285,7 +286,7 @@ def measure_joins(run: Run) -> Figures:
         Metric("servers' CPU time per join at a tenth of the edges, ms", 2): few,
         Metric("servers' CPU time per join at all edges, ms", 2): many,
         Metric("ratio", 2): many / few,
-        Metric("edges that have failed"): failed,
+        Metric("nodes that are not alive at the end"): failed,
     }
 
 
