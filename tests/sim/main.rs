@@ -13,6 +13,7 @@ mod failover;
 mod faults;
 mod full_disks;
 mod host;
+mod lagging_server;
 mod leases;
 mod links;
 mod lockers;

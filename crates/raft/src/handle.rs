@@ -500,6 +500,11 @@ impl RaftHandle {
         self.inner.service.pressure().hung_for()
     }
 
+    /// Returns how long this server's log has lacked an entry that a leader reported as committed.
+    pub fn commit_lag(&self) -> Duration {
+        self.inner.service.commit_lag()
+    }
+
     /// Returns the index of the last entry that is on this server's disk.
     pub fn last_durable(&self) -> u64 {
         self.inner.log.next_durable().saturating_sub(1)

@@ -95,6 +95,11 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
         return Some(Outage::new(headline, "no quorum, so writes fail", advice));
     }
     status.leader.is_none().then(|| {
+        if let Some(fault) = status.member(status.id).and_then(|own| own.fault) {
+            let summary = format!("{fault}, so it serves only stale reads");
+            let advice = "Repair its disk, and use the other servers meanwhile.".to_owned();
+            return Outage::new("This server cannot follow a leader".to_owned(), &summary, advice);
+        }
         let advice = "If no election succeeds soon, the servers' logs have the reason.".to_owned();
         Outage::new("No leader".to_owned(), "no leader, so writes fail", advice)
     })

@@ -149,6 +149,15 @@ fn an_outage_is_the_headline() {
 }
 
 #[test]
+fn a_server_without_a_leader_blames_its_own_disk() {
+    let mut status = status(&[], json!({ "leader": null }));
+    status.members[0].fault = Some(remora_model::ServerFault::DiskFull);
+    let report = run(&status, &catalog(&[], vec![]));
+    assert_eq!(report.headline, "This server cannot follow a leader");
+    assert_eq!(report.problems[0].summary, "its disk is full, so it serves only stale reads");
+}
+
+#[test]
 fn ejections_files_certificates_and_the_quota_are_reported() {
     let row = |listen, id, state| {
         json!({ "service": "web", "listen": listen, "node": "n2", "id": id, "state": state,

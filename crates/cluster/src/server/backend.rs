@@ -22,7 +22,7 @@ use remora_state::{Command, CommandRejected};
 use remora_telemetry::Metrics;
 
 use super::authenticator::Authenticator;
-use super::health::ServerProbes;
+use super::health::{MAX_DELAY, ServerProbes};
 use super::history;
 use super::join_server::is_reachable;
 use super::leader::consistency_check;
@@ -397,7 +397,8 @@ impl Server {
     /// Returns the time since the leader was last heard from, or any server if there is no leader.
     /// On the leader itself, a quorum counts. Returns `None` if there was no message since the
     /// start: the leader that Raft remembers from before may be gone. A leader that this server
-    /// hears but cannot call is of no use to its clients, so that time counts too.
+    /// hears is of no use to its clients while it cannot call that leader, or cannot store what is
+    /// committed, so those times count too.
     fn since_leader_contact(&self, status: &remora_raft::Status) -> Option<Duration> {
         if status.leader == Some(self.me.node) {
             return Some(reported_silence(status.quorum_silence(Instant::now())));
@@ -407,7 +408,8 @@ impl Server {
         };
         let heard = self.heard.lock().get(&leader)?.elapsed();
         let unanswered = self.probes.lock().leader_silence(leader, Instant::now());
-        Some(heard.max(reported_silence(unanswered)))
+        let behind = Some(self.raft.commit_lag()).filter(|lag| *lag >= MAX_DELAY);
+        Some(heard.max(reported_silence(unanswered)).max(behind.unwrap_or_default()))
     }
 
     pub fn is_synced(&self) -> bool {

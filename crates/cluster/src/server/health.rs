@@ -17,7 +17,7 @@ use crate::peer::messages::health::ServerReport;
 use crate::peer::status::LEADERLESS;
 
 /// A server that lacks an entry for this long after its commit is behind.
-const MAX_DELAY: Duration = Duration::from_secs(3);
+pub const MAX_DELAY: Duration = Duration::from_secs(3);
 /// What a server reports of others counts once it has answered for this long. Before that, it may
 /// date from a partition that has just ended.
 const REPORT_SETTLED: Duration = Duration::from_secs(3);

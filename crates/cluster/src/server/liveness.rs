@@ -168,11 +168,9 @@ pub async fn call(server: &Server, id: NodeId) -> (NodeId, Option<String>) {
     let Some(addr) = server.peer_addresses.addr(id) else {
         return (id, Some("its address is not known".to_owned()));
     };
-    let start = {
-        let status = server.raft.status();
-        let committed = status.committed.map_or(0, |committed| committed.index);
-        CallStart { at: Instant::now(), committed, leader: status.leader }
-    };
+    let status = server.raft.status();
+    let committed = status.committed.map_or(0, |committed| committed.index);
+    let start = CallStart { at: Instant::now(), committed, leader: status.leader };
     let why = match calls::hello(server.peer_info()).send(&server.pool, addr, HELLO_TIMEOUT).await {
         Ok((other, report)) if other.id == id => {
             server.probes.lock().record_answer(id, start, report, Instant::now());

@@ -156,6 +156,18 @@ impl From<&AppendEntriesRequest<Types>> for Append {
     }
 }
 
+impl Request {
+    /// Returns the index of an entry that this request shows to be committed.
+    pub fn committed(&self) -> Option<u64> {
+        let id = match self {
+            Request::Append(append) => append.commit,
+            Request::Chunk(chunk) => chunk.snapshot_id.last,
+            _ => None,
+        };
+        id.map(|id| LogId::from(id).index)
+    }
+}
+
 impl Append {
     pub fn has_entries(&self) -> bool {
         !self.entries.is_empty()

@@ -4,14 +4,17 @@ use std::fmt::Display;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
 
 use remora_lifecycle::run_blocking;
 
 use super::codec::{CodecError, PlainVote};
+use super::commit_lag::CommitLag;
 use super::lost_log::LogExtent;
 use super::messages::{self, Append, Chunk, ChunkReply, Request, Response};
 use crate::leader_lease::LeaderLease;
@@ -54,14 +57,15 @@ pub struct RaftService {
     lost: Arc<watch::Sender<bool>>,
     /// Held while a snapshot chunk is handled: one at a time, whichever server sends it.
     receive_lock: Arc<Mutex<()>>,
+    lag: Arc<parking_lot::Mutex<CommitLag>>,
 }
 
 impl RaftService {
     pub(crate) fn new(core: Core, opened: Storage, lease: LeaderLease) -> RaftService {
         let Storage { incarnation, log, pressure, snapshots: store } = opened;
         let lost = Arc::new(watch::Sender::new(false));
-        let receive_lock = Arc::default();
-        RaftService { core, lease, store, pressure, log, incarnation, lost, receive_lock }
+        let (receive_lock, lag) = Default::default();
+        RaftService { core, lease, store, pressure, log, incarnation, lost, receive_lock, lag }
     }
 
     pub fn store(&self) -> &SnapshotStore {
@@ -70,6 +74,10 @@ impl RaftService {
 
     pub fn pressure(&self) -> &FillLevel {
         &self.pressure
+    }
+
+    pub fn commit_lag(&self) -> Duration {
+        self.lag.lock().get(self.log.next(), Instant::now())
     }
 
     /// Returns the extent of this server's log, for a response.
@@ -98,6 +106,9 @@ impl RaftService {
     }
 
     async fn answer(&self, request: Request) -> Result<Response, RequestError> {
+        if let Some(committed) = request.committed() {
+            self.lag.lock().record(committed, self.log.next(), Instant::now());
+        }
         match request {
             Request::Append(append) => self.append(append).await,
             Request::Vote(ballot) => {
