@@ -68,11 +68,21 @@ pub enum BootstrapDecision {
 pub fn decide(me: Option<&BootstrapCandidate>, met: Vec<Discovered>) -> BootstrapDecision {
     let mut reasons = Vec::new();
     let mut newcomers = Vec::new();
-    for one in met {
+    let mut met = met.into_iter();
+    while let Some(one) = met.next() {
         match one {
             Discovered::Myself => {}
             // An existing cluster takes precedence over bootstrapping a new one.
-            Discovered::Member(addr, peer_info) => {
+            Discovered::Member(addr, mut peer_info) => {
+                // The first member may be unable to admit anyone, and a server names no others.
+                for other in met.by_ref() {
+                    if let Discovered::Member(addr, other) = other
+                        && other.cluster == peer_info.cluster
+                        && peer_info.others.iter().all(|(_, known)| *known != addr)
+                    {
+                        peer_info.others.push((other.id, addr));
+                    }
+                }
                 return BootstrapDecision::Join(addr, peer_info);
             }
             Discovered::NonMember(addr, candidate) => newcomers.push((addr, candidate)),
