@@ -38,6 +38,8 @@ pub struct Host {
     pub configured_role: ConfiguredRole,
     /// The number of voters in its configuration.
     pub voters: u8,
+    /// The host that comes first in the agent's `join`.
+    pub joins_first: usize,
     pub disk: SimDisk,
     pub wall: Wall,
     pub port: Port,
@@ -77,6 +79,7 @@ impl Host {
             role,
             configured_role,
             voters: 3,
+            joins_first: 0,
             disk,
             wall: Wall::default(),
             port: Port::default(),
@@ -111,7 +114,8 @@ impl Host {
         config.bind = self.net.address(self.index);
         config.advertise = config.bind;
         if self.index > 0 || self.wiped {
-            let others = (0..hosts).filter(|host| *host != self.index);
+            let all = (self.joins_first..hosts).chain(0..self.joins_first);
+            let others = all.filter(|host| *host != self.index);
             config.join = others.map(dns_name).collect();
         }
         config.token = Some(self.token.clone());

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use remora_model::Role;
+
 use super::faults::{self, Fault};
 use super::run::World;
 
@@ -29,6 +31,12 @@ fn scenario() -> Result<(), String> {
     assert!(status(&world, lagging).last_contact > SWITCH, "its stale answers look fresh");
     assert!(applied(&world, edge) >= committed, "the edge stays behind with its upstream");
     assert!(status(&world, edge).leader.is_some());
+
+    let newcomer = world.add_host(Role::Edge);
+    world.hosts[newcomer].joins_first = lagging;
+    world.boot(newcomer);
+    world.pass(SWITCH)?;
+    assert!(applied(&world, newcomer) >= committed, "the newcomer waits for the lagging server");
 
     faults::heal(&mut world);
     world.until("it has caught up", |world| {

@@ -66,9 +66,8 @@ impl RequestAuthorizer {
     }
 
     fn dispatch(&self, caller: PeerCaller, request: PeerRequest) -> Answer {
-        if self.peer_service.defers(&request) {
-            let why = "the cluster is being bootstrapped".to_owned();
-            return ready(Err(NotHandled(why))).boxed();
+        if let Some(why) = self.peer_service.deferral(&request) {
+            return ready(Err(NotHandled(why.to_owned()))).boxed();
         }
         self.record_contact(caller, &request);
         if let (Some(peer), PeerRequest::Propose { command, .. }) = (caller.peer, &request)

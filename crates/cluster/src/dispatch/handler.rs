@@ -29,6 +29,8 @@ use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse, ReadIndex
 use crate::replication::downstream::{UpstreamState, replication_service};
 use crate::server::{Server, leader_probe};
 
+const BEHIND: &str = "this server has fallen behind the others";
+
 /// Dispatches authorized peer requests to this agent's server or relay.
 pub struct PeerService {
     pub backend_slot: Arc<BackendSlot>,
@@ -92,7 +94,7 @@ impl PeerService {
     }
 
     fn serves_clients(&self) -> bool {
-        self.server().is_ok()
+        self.server().is_ok_and(|server| !server.is_behind())
             && self.client_service.get().is_some_and(|(_, until)| !until.has_begun())
     }
 
@@ -122,9 +124,31 @@ impl PeerService {
         matches!(self.member_role(), Some(MemberRole::Relay(_)))
     }
 
+    /// Returns why the sender of a request should try again later, or at another server.
+    pub fn deferral(&self, request: &PeerRequest) -> Option<&'static str> {
+        if self.awaits_voters(request) {
+            return Some("the cluster is being bootstrapped");
+        }
+        let needs_state = matches!(
+            request,
+            PeerRequest::Join(_)
+                | PeerRequest::LoginJoin(_)
+                | PeerRequest::CheckJoin(_)
+                | PeerRequest::CompareToken(_)
+                | PeerRequest::FollowKeys { .. }
+                | PeerRequest::FollowKeyDiff { .. }
+                | PeerRequest::ReadHistory { .. }
+                | PeerRequest::ResolveToken(_)
+                | PeerRequest::ReadTokenSecret { .. }
+                | PeerRequest::Login { .. }
+                | PeerRequest::JwtLogin(_)
+        );
+        (needs_state && self.server().is_ok_and(|server| server.is_behind())).then_some(BEHIND)
+    }
+
     /// Returns true for proposals and reads while a new cluster waits for its voters. Changes of
     /// the members and their names do not wait, because they are needed to get more voters.
-    pub fn defers(&self, request: &PeerRequest) -> bool {
+    fn awaits_voters(&self, request: &PeerRequest) -> bool {
         let needs_voters = match request {
             PeerRequest::Propose { command, .. } => !matches!(
                 command,
@@ -143,7 +167,8 @@ impl PeerService {
     fn upstream_state(&self) -> Option<UpstreamState> {
         match self.backend_slot.backend()? {
             Backend::Server(server) => {
-                Some(UpstreamState { status: server.upstream_status(), closed: None })
+                let closed = server.is_behind().then_some(BEHIND);
+                Some(UpstreamState { status: server.upstream_status(), closed })
             }
             Backend::Relay(relay) => relay.edge.upstream_state(),
             _ => None,

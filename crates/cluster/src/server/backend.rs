@@ -412,6 +412,14 @@ impl Server {
         Some(heard.max(reported_silence(unanswered)).max(behind.unwrap_or_default()))
     }
 
+    /// Returns whether this server hears a leader, but has long lacked a committed entry. Other
+    /// servers then have a newer state, so this one sends edges, relays and newcomers to them.
+    pub fn is_behind(&self) -> bool {
+        let heard = |leader| self.heard.lock().get(&leader).map(Instant::elapsed);
+        self.raft.commit_lag() >= MAX_DELAY
+            && self.raft.status().leader.and_then(heard).is_some_and(|ago| ago < LEADERLESS)
+    }
+
     pub fn is_synced(&self) -> bool {
         self.raft.status().synced && self.replica.snapshot().is_bootstrapped()
     }

@@ -130,7 +130,9 @@ pub fn silent_among<'a>(
     members: impl Iterator<Item = &'a Arc<Member>>,
 ) -> BTreeSet<NodeId> {
     let cluster_status = server.cluster_status();
-    let undecided = cluster_status.leader.is_none().then_some(cluster_status.last_contact);
+    // The edges of a server that is behind have left it, so its own contacts show nothing.
+    let is_undecided = cluster_status.leader.is_none() && !server.is_behind();
+    let undecided = is_undecided.then_some(cluster_status.last_contact);
     let check = LivenessCheck { me: server.id(), state, undecided, now: Instant::now() };
     let answers = |member: &Member| check.answers(member, server.contacts.of(member.id).as_ref());
     members.filter(|member| !answers(member)).map(|member| member.id).collect()
