@@ -38,6 +38,11 @@ fn scenario() -> Result<(), String> {
     world.pass(SWITCH)?;
     assert!(applied(&world, newcomer) >= committed, "the newcomer waits for the lagging server");
 
+    let healthy = faults::servers(&world).into_iter().filter(|host| *host != lagging);
+    healthy.for_each(|host| faults::inject(&mut world, Fault::Kill(host), FAULT));
+    world.pass(SWITCH)?;
+    assert!(status(&world, edge).last_contact < 2 * SWITCH, "the edge has taken the server's age");
+
     faults::heal(&mut world);
     world.until("it has caught up", |world| {
         status(world, lagging).leader.is_some() && applied(world, lagging) >= committed

@@ -29,8 +29,6 @@ use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse, ReadIndex
 use crate::replication::downstream::{UpstreamState, replication_service};
 use crate::server::{Server, leader_probe};
 
-const BEHIND: &str = "this server has fallen behind the others";
-
 /// Dispatches authorized peer requests to this agent's server or relay.
 pub struct PeerService {
     pub backend_slot: Arc<BackendSlot>,
@@ -143,7 +141,8 @@ impl PeerService {
                 | PeerRequest::Login { .. }
                 | PeerRequest::JwtLogin(_)
         );
-        (needs_state && self.server().is_ok_and(|server| server.is_behind())).then_some(BEHIND)
+        let is_behind = needs_state && self.server().is_ok_and(|server| server.is_behind());
+        is_behind.then_some("this server has fallen behind the others")
     }
 
     /// Returns true for proposals and reads while a new cluster waits for its voters. Changes of
@@ -167,8 +166,7 @@ impl PeerService {
     fn upstream_state(&self) -> Option<UpstreamState> {
         match self.backend_slot.backend()? {
             Backend::Server(server) => {
-                let closed = server.is_behind().then_some(BEHIND);
-                Some(UpstreamState { status: server.upstream_status(), closed })
+                Some(UpstreamState { status: server.upstream_status(), closed: None })
             }
             Backend::Relay(relay) => relay.edge.upstream_state(),
             _ => None,

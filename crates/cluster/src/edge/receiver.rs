@@ -351,7 +351,13 @@ impl ReplicationReceiver {
             self.leaving = true;
             return Err(SessionError::Leader);
         }
-        let lost = status.last_contact > LEADERLESS && self.member_candidates().len() > 1;
+        let is_stale = status.last_contact > LEADERLESS;
+        // The age of an older state says nothing about this agent's. The next frame ends the
+        // stream, or begins the snapshot of another lineage.
+        if is_stale && status.applied < self.applier.state().applied() {
+            return Ok(false);
+        }
+        let lost = is_stale && self.member_candidates().len() > 1;
         let heard = Instant::now();
         if !lost {
             self.next_switch = heard;

@@ -31,8 +31,7 @@ pub const SERVERS_REPLACED: &str = "this relay's servers were replaced by a diff
 /// Current status of this agent, as reported to its receivers.
 pub struct UpstreamState {
     pub status: UpstreamStatus,
-    /// Why this agent accepts no new receivers: it is a relay without an upstream, or a server that
-    /// has fallen behind.
+    /// Why this agent accepts no new receivers: it is a relay without an upstream.
     pub closed: Option<&'static str>,
 }
 

@@ -413,7 +413,7 @@ impl Server {
     }
 
     /// Returns whether this server hears a leader, but has long lacked a committed entry. Other
-    /// servers then have a newer state, so this one sends edges, relays and newcomers to them.
+    /// servers then have a newer state, so this one declines the requests that depend on its own.
     pub fn is_behind(&self) -> bool {
         let heard = |leader| self.heard.lock().get(&leader).map(Instant::elapsed);
         self.raft.commit_lag() >= MAX_DELAY
