@@ -33,7 +33,7 @@ use crate::membership::damaged_log::wait_for_quorum;
 use crate::membership::discovery::discover;
 use crate::membership::identity_store::IdentityStore;
 use crate::membership::join_client::{JoinRejection, join_any};
-use crate::membership::join_log::{JoinFailures, joined, resumed};
+use crate::membership::join_log::{JoinFailures, resumed};
 use crate::membership::password_hasher::PasswordHasher;
 use crate::membership::server_copy::CopyCheck;
 use crate::membership::token_cache::TokenCache;
@@ -343,12 +343,11 @@ impl Startup {
             (BootstrapDecision::Bootstrap | BootstrapDecision::Promise(_), None) => {
                 JoinRejection::NotYet("cluster.join lists no other agent".to_owned())
             }
-            (BootstrapDecision::Join(addr, member), Some(identity_store))
-                if !*rejected_as_server && self.serves(identity_store, &member) =>
+            (BootstrapDecision::Join { addrs, wants_servers }, Some(identity_store))
+                if !*rejected_as_server && self.serves(identity_store, wants_servers) =>
             {
-                match self.join(identity_store, addr, &member).await? {
+                match self.join(identity_store, &addrs).await? {
                     Ok(me) => {
-                        joined(&self.config.name, me.node, Role::Server, addr);
                         let ready = self.open_log(identity_store, me).await?;
                         return Ok(JoinAttempt::Server(
                             me,
@@ -363,14 +362,10 @@ impl Startup {
                     }
                 }
             }
-            (BootstrapDecision::Join(addr, member), identity_store) => {
+            (BootstrapDecision::Join { addrs, .. }, identity_store) => {
                 let admission = self.follower_admission(identity_store)?;
-                match join_any(&self.agent_credentials, &self.pool, addr, &member, &admission).await
-                {
-                    Ok(admitted) => {
-                        joined(&self.config.name, admitted.node, admission.role, addr);
-                        return Ok(JoinAttempt::Follower(admitted.node, admission));
-                    }
+                match join_any(&self.agent_credentials, &self.pool, &addrs, &admission).await {
+                    Ok(admitted) => return Ok(JoinAttempt::Follower(admitted.node, admission)),
                     Err(why) => {
                         *rejected_as_server = false;
                         why
@@ -403,9 +398,9 @@ impl Startup {
         Ok((me, met))
     }
 
-    /// Returns true if this agent should be a server of the cluster that `member` belongs to.
-    fn serves(&self, identity_store: &IdentityStore, member: &PeerInfo) -> bool {
-        let wanted = identity_store.asked_as_server() || member.wants_servers;
+    /// Returns true if this agent should be a server of the cluster that it joins.
+    fn serves(&self, identity_store: &IdentityStore, wants_servers: bool) -> bool {
+        let wanted = identity_store.asked_as_server() || wants_servers;
         self.config.role == ConfiguredRole::Server
             || self.agent_credentials.allows_server_role() && wanted
     }
@@ -427,11 +422,10 @@ impl Startup {
     async fn join(
         &self,
         identity_store: &IdentityStore,
-        addr: SocketAddr,
-        member: &PeerInfo,
+        addrs: &[SocketAddr],
     ) -> Result<Result<LocalMember, JoinRejection>, ClusterError> {
         let admission = self.config.admission(Role::Server, identity_store.nonce()?);
-        let asked = join_any(&self.agent_credentials, &self.pool, addr, member, &admission).await;
+        let asked = join_any(&self.agent_credentials, &self.pool, addrs, &admission).await;
         if let Ok(admitted) = asked {
             identity_store.admit(admitted)?;
         }

@@ -7,7 +7,8 @@
 //! that the holder has made another promise since. So as long as there are fewer than 2N
 //! candidates, two of them can never have N pledges each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 use std::net::SocketAddr;
 
 use remora_identity::{BootstrapPledge, BootstrapPromise};
@@ -58,8 +59,11 @@ pub enum BootstrapDecision {
     Bootstrap,
     /// Make this promise durable, and only then tell the other candidates.
     Promise(BootstrapPromise),
-    /// Ask this member to admit the agent.
-    Join(SocketAddr, PeerInfo),
+    /// Ask the members at these addresses, in turn, to admit the agent.
+    Join {
+        addrs: Vec<SocketAddr>,
+        wants_servers: bool,
+    },
     /// Nothing can be done now, for this reason.
     Wait(String),
 }
@@ -68,26 +72,18 @@ pub enum BootstrapDecision {
 pub fn decide(me: Option<&BootstrapCandidate>, met: Vec<Discovered>) -> BootstrapDecision {
     let mut reasons = Vec::new();
     let mut newcomers = Vec::new();
-    let mut met = met.into_iter();
-    while let Some(one) = met.next() {
+    let mut members = Vec::new();
+    for one in met {
         match one {
             Discovered::Myself => {}
-            // An existing cluster takes precedence over bootstrapping a new one.
-            Discovered::Member(addr, mut peer_info) => {
-                // The first member may be unable to admit anyone, and a server names no others.
-                for other in met.by_ref() {
-                    if let Discovered::Member(addr, other) = other
-                        && other.cluster == peer_info.cluster
-                        && peer_info.others.iter().all(|(_, known)| *known != addr)
-                    {
-                        peer_info.others.push((other.id, addr));
-                    }
-                }
-                return BootstrapDecision::Join(addr, peer_info);
-            }
+            Discovered::Member(addr, peer_info) => members.push((addr, peer_info)),
             Discovered::NonMember(addr, candidate) => newcomers.push((addr, candidate)),
             Discovered::Unreachable(why) | Discovered::Unusable(why) => reasons.push(why),
         }
+    }
+    // An existing cluster takes precedence over bootstrapping a new one.
+    if let Some(decision) = join(&members) {
+        return decision;
     }
     match me {
         Some(me) => choose(me, newcomers, reasons),
@@ -98,6 +94,20 @@ pub fn decide(me: Option<&BootstrapCandidate>, met: Vec<Discovered>) -> Bootstra
             BootstrapDecision::Wait(reasons.join("; "))
         }
     }
+}
+
+/// Decides to join the cluster of the first member. That one may be unable to admit anyone, so the
+/// others follow it, each with the servers that it names.
+fn join(members: &[(SocketAddr, PeerInfo)]) -> Option<BootstrapDecision> {
+    let (_, first) = members.first()?;
+    let mut seen = BTreeSet::new();
+    let addrs = members
+        .iter()
+        .filter(|(_, member)| member.cluster == first.cluster)
+        .flat_map(|(addr, member)| once(*addr).chain(member.others.iter().map(|(_, addr)| *addr)))
+        .filter(|addr| seen.insert(*addr))
+        .collect();
+    Some(BootstrapDecision::Join { addrs, wants_servers: first.wants_servers })
 }
 
 /// Returns advice for the operator if agents are missing. A candidate gets none, because its
@@ -170,7 +180,7 @@ fn choose(
 }
 
 fn wait(why: String, reasons: &[String]) -> BootstrapDecision {
-    let all: Vec<&str> = std::iter::once(&why).chain(reasons).map(String::as_str).collect();
+    let all: Vec<&str> = once(&why).chain(reasons).map(String::as_str).collect();
     BootstrapDecision::Wait(all.join("; "))
 }
 

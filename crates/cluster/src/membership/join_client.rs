@@ -15,10 +15,10 @@ use remora_text::errors::os_error_text;
 
 use super::credentials::{AgentCredentials, Membership};
 use super::discovery::connect_error_text;
+use super::join_log::joined;
 use crate::peer::authorization::PeerKind;
 use crate::peer::calls::{self, RequestError};
 use crate::peer::config::JoinLogin;
-use crate::peer::messages::PeerInfo;
 use crate::peer::messages::auth::JwtLogin;
 use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::{
@@ -133,22 +133,24 @@ async fn prepare(
     Ok((connection, AnyJoinRequest::Login(Box::new(join))))
 }
 
-/// Asks `member` at `addr`, then the servers that it knows, until one admits or rejects the agent.
+/// Asks the members at `addrs` until one admits or rejects the agent, and logs which one admits it.
 pub async fn join_any(
     credentials: &AgentCredentials,
     pool: &ConnectionPool,
-    addr: SocketAddr,
-    member: &PeerInfo,
+    addrs: &[SocketAddr],
     admission: &Admission,
 ) -> Result<LocalMember, JoinRejection> {
-    let mut asked = request_join(credentials, pool, addr, admission).await;
-    for (_, addr) in &member.others {
-        if !matches!(asked, Err(JoinRejection::NotYet(_))) {
-            break;
+    let mut last = JoinRejection::NotYet("no server is known".to_owned());
+    for addr in addrs {
+        match request_join(credentials, pool, *addr, admission).await {
+            Err(rejection @ JoinRejection::NotYet(_)) => last = rejection,
+            decided => {
+                return decided
+                    .inspect(|me| joined(&admission.name, me.node, admission.role, *addr));
+            }
         }
-        asked = request_join(credentials, pool, *addr, admission).await;
     }
-    asked
+    Err(last)
 }
 
 /// Asks the servers of the member table, which is empty after a start, and then those behind the

@@ -52,7 +52,17 @@ fn an_agent_bootstraps_only_if_it_discovers_no_other() {
         BootstrapDecision::Wait(_)
     ));
     let joins = decide(None, vec![nobody(), Discovered::NonMember(addr(1), None), member(2)]);
-    assert!(matches!(joins, BootstrapDecision::Join(at, _) if at == addr(2)));
+    assert_eq!(joins, BootstrapDecision::Join { addrs: vec![addr(2)], wants_servers: true });
+}
+
+#[test]
+fn an_agent_asks_each_member_of_the_first_cluster_once() {
+    let others = vec![(NodeId(2), addr(1)), (NodeId(3), addr(5))];
+    let relay = Discovered::Member(addr(3), PeerInfo { others, ..peer_info(3) });
+    let foreign = Discovered::Member(addr(2), PeerInfo { cluster: 10, ..peer_info(2) });
+    let addrs = [1, 3, 5, 4].map(addr).into();
+    let decision = decide(None, vec![member(1), foreign, relay, member(4)]);
+    assert_eq!(decision, BootstrapDecision::Join { addrs, wants_servers: true });
 }
 
 /// Returns addresses on which nothing listens right now.

@@ -162,7 +162,7 @@ impl World {
                 me.bootstrapped = true;
                 self.bootstraps += 1;
             }
-            Some(BootstrapDecision::Join(..)) => me.joined = true,
+            Some(BootstrapDecision::Join { .. }) => me.joined = true,
             Some(BootstrapDecision::Wait(_)) | None => return,
         }
         let response = self.response(agent);
