@@ -500,9 +500,9 @@ impl RaftHandle {
         self.inner.service.pressure().hung_for()
     }
 
-    /// Returns how long this server's log has lacked an entry that a leader reported as committed.
-    pub fn commit_lag(&self) -> Duration {
-        self.inner.service.commit_lag()
+    /// If this server's log has long lacked a committed entry, returns since when.
+    pub fn behind_since(&self) -> Option<Instant> {
+        self.inner.service.behind_since()
     }
 
     /// Returns the index of the last entry that is on this server's disk.

@@ -36,6 +36,7 @@ pub use error::{MembershipError, OpenError, ProposeError, ReadIndexError, TakeSn
 pub use force_recovery::RecoveredLog;
 pub use handle::{PreparedRaft, RaftHandle};
 pub use network::client::Transport;
+pub use network::commit_lag::CommitLag;
 #[cfg(any(test, feature = "test-util"))]
 pub use sim_disk::{DiskFault, SimDisk};
 pub use status::{Role, Status};

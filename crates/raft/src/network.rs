@@ -2,7 +2,7 @@
 
 pub mod client;
 pub mod codec;
-mod commit_lag;
+pub mod commit_lag;
 pub mod lost_log;
 pub mod messages;
 mod piggyback;

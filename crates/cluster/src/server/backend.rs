@@ -22,7 +22,7 @@ use remora_state::{Command, CommandRejected};
 use remora_telemetry::Metrics;
 
 use super::authenticator::Authenticator;
-use super::health::{MAX_DELAY, ServerProbes};
+use super::health::ServerProbes;
 use super::history;
 use super::join_server::is_reachable;
 use super::leader::consistency_check;
@@ -403,21 +403,19 @@ impl Server {
         if status.leader == Some(self.me.node) {
             return Some(reported_silence(status.quorum_silence(Instant::now())));
         }
+        let lag = self.raft.behind_since().map_or(Duration::ZERO, |since| since.elapsed());
         let Some(leader) = status.leader else {
-            return self.heard.lock().values().max().map(Instant::elapsed);
+            return self.heard.lock().values().max().map(|heard| heard.elapsed().max(lag));
         };
         let heard = self.heard.lock().get(&leader)?.elapsed();
         let unanswered = self.probes.lock().leader_silence(leader, Instant::now());
-        let behind = Some(self.raft.commit_lag()).filter(|lag| *lag >= MAX_DELAY);
-        Some(heard.max(reported_silence(unanswered)).max(behind.unwrap_or_default()))
+        Some(heard.max(reported_silence(unanswered)).max(lag))
     }
 
-    /// Returns whether this server hears a leader, but has long lacked a committed entry. Other
-    /// servers then have a newer state, so this one declines the requests that depend on its own.
+    /// Returns whether this server has long lacked a committed entry. Other agents then have a
+    /// newer state, so it declines their requests that depend on its own, also without a quorum.
     pub fn is_behind(&self) -> bool {
-        let heard = |leader| self.heard.lock().get(&leader).map(Instant::elapsed);
-        self.raft.commit_lag() >= MAX_DELAY
-            && self.raft.status().leader.and_then(heard).is_some_and(|ago| ago < LEADERLESS)
+        self.raft.behind_since().is_some()
     }
 
     pub fn is_synced(&self) -> bool {

@@ -12,12 +12,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use remora_model::{NodeId, ServerFault};
+use remora_raft::CommitLag;
 
 use crate::peer::messages::health::ServerReport;
 use crate::peer::status::LEADERLESS;
 
-/// A server that lacks an entry for this long after its commit is behind.
-pub const MAX_DELAY: Duration = Duration::from_secs(3);
 /// What a server reports of others counts once it has answered for this long. Before that, it may
 /// date from a partition that has just ended.
 const REPORT_SETTLED: Duration = Duration::from_secs(3);
@@ -41,9 +40,8 @@ struct Probe {
     leads_since: Option<Instant>,
     /// `None` if the last call failed, or the server is of an older release.
     report: Option<ServerReport>,
-    /// The oldest call whose commit index it has not stored yet.
-    lacking: Option<CallStart>,
-    is_behind: bool,
+    /// Of its durable entries.
+    lag: CommitLag,
     /// When it last called this server.
     last_request: Option<Instant>,
     /// The last call failed, although the server had just called this one.
@@ -65,8 +63,7 @@ impl ServerProbes {
             last_answer: call.at,
             leads_since: None,
             report: None,
-            lacking: None,
-            is_behind: false,
+            lag: CommitLag::default(),
             last_request: None,
             is_one_way: false,
         });
@@ -79,8 +76,7 @@ impl ServerProbes {
         let probe = self.probe(id, call);
         probe.answers_since = None;
         probe.report = None;
-        probe.lacking = None;
-        probe.is_behind = false;
+        probe.lag = CommitLag::default();
         probe.is_one_way = call.at >= probe.last_answer + LEADERLESS
             && probe.last_request.is_some_and(|at| call.at < at + LEADERLESS);
     }
@@ -97,9 +93,8 @@ impl ServerProbes {
         probe.answers_since.get_or_insert(now);
         probe.last_answer = now;
         probe.is_one_way = false;
-        let durable = report.as_ref().map_or(u64::MAX, |report| report.durable);
-        probe.lacking = probe.lacking.into_iter().chain([call]).find(|it| it.committed > durable);
-        probe.is_behind = probe.lacking.is_some_and(|oldest| call.at - oldest.at >= MAX_DELAY);
+        let next = report.as_ref().map_or(u64::MAX, |report| report.durable.saturating_add(1));
+        probe.lag.record(call.committed, next, call.at);
         probe.report = report;
     }
 
@@ -164,7 +159,9 @@ impl ServerProbes {
     /// Returns why a server that answers does not store entries.
     pub fn storage_fault(&self, id: NodeId) -> Option<ServerFault> {
         let probe = self.probes.get(&id)?;
-        probe.report.as_ref()?.disk_fault.or(probe.is_behind.then_some(ServerFault::Behind))
+        let report = probe.report.as_ref()?;
+        let behind_since = probe.lag.behind_since(report.durable.saturating_add(1));
+        report.disk_fault.or(behind_since.map(|_| ServerFault::Behind))
     }
 
     /// Returns the fault of a server that runs. `has_leader`: this server has one.

@@ -4,7 +4,6 @@ use std::fmt::Display;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendError};
@@ -76,8 +75,9 @@ impl RaftService {
         &self.pressure
     }
 
-    pub fn commit_lag(&self) -> Duration {
-        self.lag.lock().get(self.log.next(), Instant::now())
+    /// Entries count before they are durable, because a follower applies them.
+    pub fn behind_since(&self) -> Option<Instant> {
+        self.lag.lock().behind_since(self.log.next())
     }
 
     /// Returns the extent of this server's log, for a response.
