@@ -16,6 +16,7 @@ mod feature_levels;
 mod heartbeat_batching;
 mod history;
 mod join;
+mod lagging_server;
 mod liveness;
 mod lost_log;
 mod network;

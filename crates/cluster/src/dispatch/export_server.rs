@@ -26,13 +26,13 @@ pub fn export_service(peer_service: Arc<PeerService>) -> Streamer {
         stream.set_stall_timeout(limits::DOWNLOAD_STALL_TIMEOUT);
         async move {
             let heard = match peer_service.member_role() {
-                Some(MemberRole::Server(server)) => {
+                Some(MemberRole::Server(server)) if !server.is_behind() => {
                     serve(&server, &peer_service.scans, &request_bytes, &mut stream).await
                 }
                 Some(MemberRole::Relay(relay)) => {
                     forward(&relay.edge, request_bytes, &mut stream).await
                 }
-                None => send(&mut stream, &Frame::NotYet).await,
+                Some(MemberRole::Server(_)) | None => send(&mut stream, &Frame::NotYet).await,
             };
             if let Err(error) = heard {
                 tracing::debug!(%error, "client disconnected during an export");

@@ -165,11 +165,13 @@ impl Edge {
         let mut pauses = retry::pauses();
         loop {
             let addr = if self.has_policies() { self.server_addr() } else { self.upstream_addr() };
-            match self.pool.open_stream(addr?, channel, request.clone()).await {
+            let addr = addr?;
+            match self.pool.open_stream(addr, channel, request.clone()).await {
                 Err(error)
                     if error.kind() != io::ErrorKind::PermissionDenied
                         && Instant::now() < deadline =>
                 {
+                    self.avoid_server(addr);
                     sleep(pauses.next_delay()).await;
                 }
                 opened => return Some(opened),

@@ -22,25 +22,29 @@ const ATTEMPTS: usize = 3;
 const REPEAT_PAUSE: Duration = Duration::from_millis(500);
 
 pub async fn key_hash(edge: &Edge, request: &Request) -> Result<KeyHash, ExportError> {
-    match repeated(|| begin(edge, request)).await? {
-        (Frame::KeyHash(hash), _) => Ok(hash),
-        (frame, _) => Err(unexpected(frame)),
-    }
+    repeated(edge, || fetch_hash(edge, request)).await
 }
 
 pub async fn back_up(edge: &Edge, request: &Request) -> Result<Backup, ExportError> {
-    repeated(|| download(edge, request)).await
+    repeated(edge, || download(edge, request)).await
 }
 
-/// Repeats an export whose server or relay has gone away. It changes nothing, so that is safe.
-async fn repeated<T, F>(export: impl Fn() -> F) -> Result<T, ExportError>
+/// Repeats an export that its server or relay cannot complete. It changes nothing, so that is safe.
+async fn repeated<T, F>(edge: &Edge, export: impl Fn() -> F) -> Result<T, ExportError>
 where
     F: Future<Output = Result<T, ExportError>>,
 {
     let mut deadline = Instant::now() + limits::LEADER_TIMEOUT;
     let mut attempts = 1;
     loop {
-        match export().await {
+        let server = edge.server_addr();
+        let result = export().await;
+        if let (Err(ExportError::Broken(_) | ExportError::Read(_)), Some(server)) =
+            (&result, server)
+        {
+            edge.avoid_server(server);
+        }
+        match result {
             Err(ExportError::Broken(_)) if attempts < ATTEMPTS => {
                 attempts += 1;
                 deadline = Instant::now() + limits::LEADER_TIMEOUT;
@@ -50,6 +54,13 @@ where
             result => return result,
         }
         sleep(REPEAT_PAUSE).await;
+    }
+}
+
+async fn fetch_hash(edge: &Edge, request: &Request) -> Result<KeyHash, ExportError> {
+    match begin(edge, request).await? {
+        (Frame::KeyHash(hash), _) => Ok(hash),
+        (frame, _) => Err(unexpected(frame)),
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{Config, ConfiguredRole, Consistency};
 const POLICY: AclId = AclId(9);
 
 /// Returns the config of a server that bootstraps a cluster with ACLs.
-fn server(world: &World) -> Config {
+pub(super) fn server(world: &World) -> Config {
     let acl = AclCommand::Enable { default: DefaultPolicy::Deny, created: 0 };
     let mut config = Config { acl: Some(acl), ..world.server("s1", &[]) };
     config.timings.compare_entries = 20;
@@ -30,7 +30,7 @@ fn server(world: &World) -> Config {
 }
 
 /// Sets the rules of the only policy.
-async fn set_rules(server: &Agent, rules: &str) {
+pub(super) async fn set_rules(server: &Agent, rules: &str) {
     let new = server.cluster.snapshot().acl().policy(POLICY).is_none();
     let put = PolicyPut { new, ..PolicyPut::made(POLICY, "web", rules) };
     let outcome = server.cluster.propose(Command::Acl(AclCommand::PolicyPut(put))).await.unwrap();
@@ -58,7 +58,7 @@ fn one(key: &str) -> KeyRange {
 }
 
 /// Starts a relay, and an edge behind it. Both have the policy.
-async fn relay_and_edge(world: &World, server: &Agent) -> (Agent, Agent) {
+pub(super) async fn relay_and_edge(world: &World, server: &Agent) -> (Agent, Agent) {
     let config = edge_with(server, &[POLICY], world.relay("r1", &[server.addr()])).await;
     let relay = Agent::start(config).await;
     relay.synced().await;

@@ -1,0 +1,76 @@
+//! An edge behind a relay chooses its server itself, and must leave one that cannot answer.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use remora_raft::{DiskFault, SimDisk};
+use remora_rpc::RpcChannel;
+
+use super::edge_policies::{relay_and_edge, server, set_rules};
+use super::world::{Agent, World, until};
+use crate::membership::login::AuthenticatedCaller;
+use crate::peer::export::ExportError;
+
+const SEGMENT: usize = 64 * 1024;
+
+/// Starts an export of each kind at the server with this address. The caller has no right to them,
+/// which only a server with a current state may tell it.
+async fn assert_exports_reach_another_server(edge: &Agent, first: SocketAddr) {
+    let (backend, nobody) =
+        (edge.cluster.backend_slot.edge().unwrap(), AuthenticatedCaller::nobody());
+    let choose = || {
+        let turn = edge.cluster.snapshot().servers().position(|server| server.peer_addr == first);
+        backend.server_index.store(turn.unwrap(), Ordering::Relaxed);
+        assert_eq!(backend.server_addr(), Some(first));
+    };
+    choose();
+    let hash = edge.cluster.key_hash(&nobody, 0).await.err();
+    assert!(matches!(hash, Some(ExportError::Refused(_))), "{hash:?}");
+    choose();
+    let backup = edge.cluster.back_up(&nobody).await.err();
+    assert!(matches!(backup, Some(ExportError::Refused(_))), "{backup:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edge_does_not_use_a_server_that_is_behind_or_unreachable() {
+    let (world, network) = World::with_test_network();
+    let world = world.with_slow_elections();
+    let s1 = Agent::start(server(&world)).await;
+    set_rules(&s1, r#"key "web" { policy = "read" }"#).await;
+    let s2 = Agent::start(world.server("s2", &[s1.addr()])).await;
+    let (disk, mut config) = (SimDisk::new(1), world.server("s3", &[s1.addr()]));
+    config.environment.disk = Arc::new(disk.clone());
+    config.sizes.segment_bytes = SEGMENT as _;
+    let s3 = Agent::start(config).await;
+    until("all vote", || s3.cluster.cluster_status().voters.len() == 3).await;
+    // The relay must keep its source.
+    network.block("r1", "s3");
+    let (relay, edge) = relay_and_edge(&world, &s1).await;
+    until("it follows the relay", || edge.cluster.cluster_status().upstream == Some(relay.addr()))
+        .await;
+    s3.cluster.serve_edges(s3.context.shutdown.clone(), Arc::new(|_, _| Box::pin(async {})));
+    let (addr, pool) = (s3.addr(), edge.cluster.backend_slot.edge().unwrap().pool.clone());
+    let takes_requests = async || pool.open_bare(addr, RpcChannel::Client).await.is_ok();
+
+    network.block("e1", "s3");
+    assert_exports_reach_another_server(&edge, addr).await;
+    network.open("e1", "s3");
+    assert!(takes_requests().await);
+
+    disk.inject(DiskFault::Full);
+    for _ in 0..8 {
+        s1.put("filler", &"x".repeat(SEGMENT / 2)).await;
+    }
+    until("it is behind", || s3.cluster.backend_slot.server().unwrap().is_behind()).await;
+    assert!(!takes_requests().await);
+    assert_exports_reach_another_server(&edge, addr).await;
+
+    s2.stop().await;
+    s1.stop().await;
+    until("the quorum is lost", || edge.cluster.cluster_status().leader.is_none()).await;
+    assert!(!takes_requests().await, "it would serve older keys than the edge has");
+    for agent in [edge, relay, s3] {
+        agent.stop().await;
+    }
+}
