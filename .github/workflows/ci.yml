@@ -25,6 +25,8 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: scripts/test
+      # This container has neither a Docker engine nor what Kubernetes needs.
+      - run: scripts/test-system processes
 
   release:
     if: github.ref_type == 'tag'
@@ -41,6 +43,7 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add clippy
       - run: scripts/release
         env:
           REMORA_TAG: ${{ github.ref_name }}

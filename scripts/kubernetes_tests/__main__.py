@@ -87,7 +87,7 @@ def parse_arguments() -> argparse.Namespace:
     if arguments.kubeconfig and not arguments.kubeconfig.is_file():
         parser.error(f"--kubeconfig: there is no file {arguments.kubeconfig}")
     if not arguments.kubeconfig and not arguments.binary.is_file():
-        parser.error(f"there is no binary {arguments.binary}: run `cargo build`, or specify --binary")
+        parser.error(f"there is no binary {arguments.binary}: run `scripts/cargo build`, or specify --binary")
     return arguments
 
 

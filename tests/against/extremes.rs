@@ -6,11 +6,11 @@ use futures::StreamExt as _;
 use futures::channel::mpsc;
 use serde_json::{Value, json};
 
-use remora_model::limits;
 use remora_testkit::wire::{self, Answer, Call, Protocol, Server};
 use remora_testkit::{Agent, AgentSpec};
 
 use crate::etcd::Etcd;
+use crate::limits;
 use crate::normalize::{Normalizer, number};
 use crate::proto::request_op::Request;
 use crate::proto::watch_request::RequestUnion;

@@ -10,6 +10,10 @@ mod ctl;
 mod etcd;
 mod extremes;
 mod generate;
+// Included as a file: a dependency on its crate would recompile this suite for any change there.
+#[path = "../../crates/model/src/limits.rs"]
+#[allow(dead_code, reason = "this suite uses only some of the limits")]
+mod limits;
 mod normalize;
 mod play;
 mod rules;

@@ -78,12 +78,12 @@ impl AgentGroup {
             "n1" => format!("{profile}.yaml"),
             name => format!("{profile}-{name}.yaml"),
         };
-        let profiles = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/profiles");
+        let profiles = paths::workspace().join("tests/profiles");
         let text = fs::read_to_string(profiles.join(&file)).unwrap();
         let edge = text.contains("role: edge");
-        let token = if edge { tokens().edge.reveal() } else { tokens().server.reveal() };
-        fs::write(self.path("token"), tokens().server.reveal().as_str()).unwrap();
-        fs::write(self.path("edge-token"), token.as_str()).unwrap();
+        let token = if edge { tokens().edge.as_str() } else { tokens().server.as_str() };
+        fs::write(self.path("token"), tokens().server.as_str()).unwrap();
+        fs::write(self.path("edge-token"), token).unwrap();
         // File names in a profile are relative to its own directory.
         let inside = |line: &str| match line.split_once("_file: ").or(line.split_once("_dir: ")) {
             Some((before, name)) => {

@@ -2,11 +2,11 @@
 //! answers.
 
 use std::fs;
-use std::path::Path;
 
 use regex::Regex;
 use serde_json::Value;
 
+use remora_testkit::paths;
 use remora_testkit::record::{self, Document, code};
 
 use super::sections;
@@ -15,7 +15,6 @@ use super::transcript::{Answer, Block};
 pub const DOCUMENT: Document = Document {
     path: "tests/consul/differences.md",
     begin: "<!-- The table is made of tests/consul/rules/. -->\n",
-    test: "consul",
 };
 
 /// All rules for Consul's transcripts.
@@ -222,7 +221,7 @@ pub struct Expected {
 }
 
 pub fn load() -> Rules {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/consul/rules");
+    let dir = paths::workspace().join("tests/consul/rules");
     let mut files: Vec<_> = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();
     // Rules for every file of the record come first.
     files.sort_by_key(|file| (!file.ends_with("every.txt"), file.clone()));

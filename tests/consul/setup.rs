@@ -16,9 +16,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
 
 use regex::{Captures, Regex};
+
+use remora_testkit::paths;
 
 /// One line of a set-up file.
 #[derive(Debug, Clone, PartialEq)]
@@ -79,7 +80,7 @@ impl Setup {
 }
 
 fn file(name: &str) -> Option<String> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/consul/setup");
+    let folder = paths::workspace().join("tests/consul/setup");
     fs::read_to_string(folder.join(format!("{name}.txt"))).ok()
 }
 

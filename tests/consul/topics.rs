@@ -3,13 +3,15 @@
 use std::fs;
 use std::path::PathBuf;
 
+use remora_testkit::paths;
+
 use super::live;
 use super::player::Player;
 use super::rules;
 use super::transcript::{self, Block};
 
 fn fixtures() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/consul")
+    paths::workspace().join("tests/fixtures/consul")
 }
 
 fn fixture(topic: &str) -> String {

@@ -67,7 +67,7 @@ struct Tokens {
 
 /// Enables ACLs with `examples/acl/enable.sh`. Returns the tokens that the script creates.
 fn enable_acl(agent: &Agent) -> Tokens {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/acl/enable.sh");
+    let script = paths::workspace().join("examples/acl/enable.sh");
     let bin = Path::new(paths::program()).parent().unwrap().display();
     let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
     let mut command = Command::new(script);

@@ -292,8 +292,8 @@ fn a_login_names_its_new_token() {
 #[test]
 fn no_route_logs_a_secret() {
     let fixture = Fixture::start();
-    let join_token = tokens().edge.reveal();
-    let secrets = [&*fixture.agents.manager, join_token.as_str()];
+    let join_token = tokens().edge.as_str();
+    let secrets = [&*fixture.agents.manager, join_token];
     let mut paths: Vec<String> = all_samples().into_iter().map(|sample| sample.target).collect();
     paths.retain(|path| !path.contains('?'));
     paths.dedup();

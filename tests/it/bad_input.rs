@@ -6,9 +6,9 @@ use std::net::{TcpStream, UdpSocket};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora_identity::JoinToken;
-use remora_model::Role;
-use remora_testkit::{Agent, AgentSpec, Loopback, dig, paths, tokens};
+use remora_testkit::{
+    Agent, AgentSpec, JoinToken, Loopback, OfflineTokens, dig, paths, run_ok, tokens,
+};
 
 /// Runs the agent with a config that must not start. Returns its exit code and its standard error.
 fn run_agent(yaml: &str) -> (i32, String) {
@@ -50,8 +50,8 @@ fn check_config_needs_no_default_route() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let config = dir.path().join("remora.yaml");
     let token = dir.path().join("token");
-    let offline = remora_identity::OfflineTokens::generate().unwrap();
-    fs::write(&token, offline.edge.reveal().as_bytes()).unwrap();
+    let offline = OfflineTokens::generate();
+    fs::write(&token, offline.edge.as_str()).unwrap();
     let yaml = format!("cluster: {{ join: ['s1.example:8300'], token_file: {token:?} }}\n");
     fs::write(&config, yaml).unwrap();
     let output = Command::new("unshare")
@@ -133,7 +133,7 @@ fn a_missing_file_is_not_a_config_error() {
 fn a_missing_or_wrong_kind_of_join_token_is_a_config_error() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let token = dir.path().join("token");
-    fs::write(&token, tokens().edge.reveal().as_str()).unwrap();
+    fs::write(&token, tokens().edge.as_str()).unwrap();
     let data = dir.path().join("data");
     let config = |token: &str| {
         let join = format!("join: [\"{}:8301\"]", Loopback::new().0);
@@ -163,9 +163,10 @@ fn servers_that_bootstrap_together_need_the_offline_server_token() {
     let (code, stderr) = run_agent(&config(""));
     assert_eq!(code, 2, "{stderr}");
     assert!(stderr.contains("cluster.token_file") && stderr.contains("join token"), "{stderr}");
-    let printed = JoinToken::generate(Role::Server, tokens().server.digest()).unwrap();
+    let running = Agent::start(AgentSpec::server("running"));
+    let printed = JoinToken::parse(&run_ok(&running, "remora join-token --role server"));
     for wrong in [&tokens().edge, &printed] {
-        fs::write(&token, wrong.reveal().as_str()).unwrap();
+        fs::write(&token, wrong.as_str()).unwrap();
         let (code, stderr) = run_agent(&config(&format!("  token_file: {}\n", token.display())));
         assert_eq!(code, 2, "{stderr}");
         assert!(stderr.contains("cluster.expect"), "{stderr}");

@@ -96,7 +96,7 @@ fn no_call_is_lost_while_instances_and_the_agent_are_replaced() {
     );
     let dir = tempfile::tempdir().unwrap();
     let pidfile = dir.path().join("pid");
-    let manager = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/clients/service_manager.py");
+    let manager = concat!(env!("CARGO_MANIFEST_DIR"), "/it/clients/service_manager.py");
     let before = format!("exec python3 {manager} {} \"$@\"", pidfile.display());
     let mut agent = Agent::start(AgentSpec { before, ..spec.with(&yaml) });
     let pid = || fs::read_to_string(&pidfile).unwrap();
@@ -262,7 +262,7 @@ fn clients_of_http2_and_websockets_are_served_by_common_servers() {
     assert_eq!(unknown.status, 404, "{}", unknown.text());
     assert!(unknown.header("proxy-status").unwrap().contains("error=destination_not_found"));
 
-    let echo = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/clients/websocket.py");
+    let echo = concat!(env!("CARGO_MANIFEST_DIR"), "/it/clients/websocket.py");
     let _server = start_server("python3", &[echo, "server", &ip.to_string(), "8082"]);
     register(&agent, "chat", "chat", 8082);
     eventually("the websocket client hears its echo", TIMEOUT, || {
@@ -326,7 +326,7 @@ fn clients_reach_a_node_server_as_if_they_called_it_directly() {
     let ip = spec.loopback.0;
     let yaml = format!("upstreams: [{{ service: web, listen: \"{ip}:9001\", protocol: http }}]");
     let agent = Agent::start(spec.with(&yaml));
-    let clients = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/clients");
+    let clients = concat!(env!("CARGO_MANIFEST_DIR"), "/it/clients");
     let (script, host) = (format!("{clients}/server.js"), ip.to_string());
     let _server = start_server("node", &[&script, &host, "8080"]);
     let direct = format!("http://{ip}:8080/connection");

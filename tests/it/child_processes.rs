@@ -32,7 +32,7 @@ fn a_program_inherits_the_agents_environment_without_its_secrets() {
     spec.before = format!(
         "ulimit -Sn 512; export PLAIN=here REMORA_TOKEN=s1 CONSUL_HTTP_TOKEN=s2 \
          REMORA_JOIN_TOKEN={}",
-        *tokens().server.reveal()
+        tokens().server.as_str()
     );
     let _agent = Agent::start(spec);
     let output = eventually("the check has run", TIMEOUT, || {

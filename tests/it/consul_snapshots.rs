@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use remora_testkit::{Agent, AgentSpec, fails, run_ok};
+use remora_testkit::{Agent, AgentSpec, fails, paths, run_ok};
 
 fn repository_path(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+    paths::workspace().join(path)
 }
 
 /// Returns the command line of `consul snapshot VERB` for an agent.
@@ -41,7 +41,7 @@ fn every_way_to_restore_takes_every_form_of_a_backup() {
             assert!(run_ok(&server, &script).ends_with("blue"), "{way} {file}");
         }
     }
-    for release in ["released-1", "released-22fc51b", "released-6c4e996"] {
+    for release in ["released-1", "released-22fc51b", "released-6c4e996", "released-cb3e433"] {
         let backup = repository_path(&format!("tests/fixtures/{release}/backup.snap"));
         let agent = Agent::start(AgentSpec::server("new"));
         assert_eq!(upload(&agent, "/v1/snapshot", &backup), (200, String::new()), "{release}");

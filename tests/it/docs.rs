@@ -9,7 +9,7 @@ use std::time::Duration;
 use remora_testkit::{Agent, AgentSpec, Nginx, Process, eventually, paths, run, sandbox};
 
 fn readme() -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md")).unwrap()
+    fs::read_to_string(paths::workspace().join("README.md")).unwrap()
 }
 
 /// Returns the contents of the first block fenced as `language` that contains `text`.

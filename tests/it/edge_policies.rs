@@ -8,8 +8,9 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, Client, Process, eventually, fails, paths, run, run_ok};
+use remora_testkit::{
+    Agent, AgentSpec, Client, JoinToken, Process, eventually, fails, paths, run, run_ok,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -62,7 +63,7 @@ impl RestrictedCluster {
         }
         let address = server.spec.loopback.http();
         let args = ["join-token", "--policy", "web", "--http-addr", &address, "--token", &manager];
-        let token = JoinToken::parse(run(paths::program(), &args).unwrap().trim()).unwrap();
+        let token = JoinToken::parse(&run(paths::program(), &args).unwrap());
         let spec = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
         let edge = Agent::launch(configure(AgentSpec { token, ..spec }));
         RestrictedCluster { server, edge, manager, app }

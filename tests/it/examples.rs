@@ -1,11 +1,10 @@
 //! Runs the scripts of `examples/coordination`.
 
 use std::io::{BufRead as _, BufReader, Lines};
-use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Cluster, Process, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Cluster, Process, eventually, paths, run};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -17,7 +16,7 @@ struct Script {
 
 impl Script {
     fn start(agent: &Agent, args: &[&str]) -> Script {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/coordination");
+        let dir = paths::workspace().join("examples/coordination");
         let mut command = Command::new("python3");
         command.arg("-B").args(args).current_dir(dir).stdout(Stdio::piped());
         command.env("REMORA_HTTP_ADDR", agent.spec.loopback.http());
@@ -143,7 +142,7 @@ fn a_monitor_reports_arrivals_and_departures() {
 
 #[test]
 fn a_script_prints_its_usage_on_wrong_arguments() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/coordination");
+    let dir = paths::workspace().join("examples/coordination");
     for call in ["configuration.py", "work_queue.py work mail"] {
         let line = format!("cd '{}' && exec python3 -B {call}", dir.display());
         let output = run("sh", &["-c", &line]).unwrap_err();

@@ -8,11 +8,11 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use remora_model::limits;
 use remora_testkit::{Agent, Cluster, eventually};
 
 use crate::audit::lines;
 use crate::edge_policies::RestrictedCluster;
+use crate::limits;
 use crate::planned_work::{start_restricted_edge, wait_for_startup_probe};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,14 +1,13 @@
 //! Generated files that are committed are up to date.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 
-/// If this variable is set, the test writes outdated files instead of failing.
-const WRITE: &str = "REMORA_GENERATE";
+use remora_testkit::generated::assert_current;
+use remora_testkit::paths;
 
 #[test]
 fn the_generated_etcd_code_matches_the_proto_files() {
-    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/etcd-proto");
+    let package = paths::workspace().join("crates/etcd-proto");
     let proto = package.join("proto");
     let packages = ["etcdserverpb", "mvccpb", "authpb", "v3lockpb", "v3electionpb"];
     let out = tempfile::TempDir::new().unwrap();
@@ -49,13 +48,7 @@ fn the_generated_etcd_code_matches_the_proto_files() {
     // The JSON gateway doesn't serve gRPC's health service, so there is no serde code for it.
     let health = ["grpc.health.v1.rs".to_owned()];
     for name in names.as_flattened().iter().chain(&health) {
-        let committed: PathBuf = package.join("src/generated").join(name);
         let fresh = fs::read_to_string(out.path().join(name)).unwrap();
-        if std::env::var_os(WRITE).is_some() {
-            fs::create_dir_all(committed.parent().unwrap()).unwrap();
-            fs::write(&committed, &fresh).unwrap();
-        }
-        let known = fs::read_to_string(&committed).unwrap_or_default();
-        assert!(known == fresh, "{name} is not up to date: {WRITE}=1 cargo test generated");
+        assert_current(&package.join("src/generated").join(name), &fresh);
     }
 }

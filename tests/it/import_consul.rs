@@ -205,7 +205,7 @@ fn tokens_keep_their_secrets_and_expiry_and_gain_no_right() {
     assert!(!rights(remora, &unenforceable).contains(&true));
     let identity = |client: &Client| {
         let token = get(&client.with_token(&brief), "/v1/acl/token/self");
-        let ends = remora_consul::parse_rfc3339(token["ExpirationTime"].as_str().unwrap());
+        let ends = token["ExpirationTime"].as_str().unwrap().parse::<jiff::Timestamp>();
         (token["AccessorID"].clone(), ends.unwrap())
     };
     assert_eq!(identity(remora), identity(consul));

@@ -20,8 +20,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, Answer, paths, run, tokens};
+use remora_testkit::{Agent, AgentSpec, Answer, JoinToken, paths, run, tokens};
 
 const SECRETS: &str = "/api/v1/namespaces/prod/secrets";
 const KEYS: &str = "/openid/v1/jwks";
@@ -163,7 +162,7 @@ fn serve(stream: TcpStream, tls: Arc<ServerConfig>, objects: &Mutex<Objects>) ->
 }
 
 fn token_secret(name: &str, token: &JoinToken) -> BTreeMap<String, Value> {
-    let value = BASE64.encode(format!("{}\n", *token.reveal()));
+    let value = BASE64.encode(format!("{}\n", token.as_str()));
     [(name.to_owned(), json!({ "data": { "token": value } }))].into()
 }
 
@@ -173,8 +172,12 @@ fn missing_secrets_are_created_and_existing_ones_never_change() {
     let args = "--server s --edge e --management m --root-password r --label app=a=b";
     let output = mock.create_secrets(args).unwrap();
     assert_eq!(output, "secret/s created\nsecret/e created\nsecret/m created\nsecret/r created\n");
-    let server = JoinToken::parse(&mock.value("s", "token")).unwrap();
-    assert_eq!(mock.value("e", "token"), *server.offline_tokens().unwrap().unwrap().edge.reveal());
+    // A new cluster admits an edge only with the token that is derived from its server's.
+    let token = JoinToken::parse(&mock.value("s", "token"));
+    let server = Agent::start(AgentSpec { token, ..AgentSpec::server("server") });
+    let token = JoinToken::parse(&mock.value("e", "token"));
+    assert!(token.as_str().starts_with("rmr1-edge-"), "{token:?}");
+    Agent::start(AgentSpec { token, ..AgentSpec::edge("edge", vec![server.spec.loopback.peer()]) });
     assert!(uuid::Uuid::try_parse(&mock.value("m", "token")).is_ok());
     assert_eq!(mock.value("r", "password").len(), 32);
     let created = mock.objects.lock().secrets.clone();
@@ -190,7 +193,7 @@ fn the_secrets_job_outlasts_an_overloaded_api_server_and_publishes_the_root() {
     let mock = Mock::start();
     mock.objects.lock().failures = vec![500, 404, 404, 503, 429];
     mock.create_secrets("--server s --edge e --root shop/root").unwrap();
-    let server = JoinToken::parse(&mock.value("s", "token")).unwrap();
+    let server = JoinToken::parse(&mock.value("s", "token"));
     assert_eq!(mock.objects.lock().applied["data"], json!({ "root": server.digest().to_string() }));
     let error = mock.create_secrets("--server s --edge e --root gone/root").unwrap_err();
     assert!(error.contains("in the namespace gone"), "{error}");
@@ -201,7 +204,7 @@ fn the_edge_token_follows_a_server_secret_that_another_client_created_first() {
     let mock = Mock::start();
     mock.objects.lock().racing = token_secret("s", &tokens().server);
     mock.create_secrets("--server s --edge e").unwrap();
-    assert_eq!(mock.value("e", "token"), *tokens().edge.reveal());
+    assert_eq!(mock.value("e", "token"), tokens().edge.as_str());
 }
 
 #[test]

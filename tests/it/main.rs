@@ -45,6 +45,10 @@ mod keys;
 mod kill_while_writing;
 mod kubernetes_api;
 mod like_tini;
+// Included as a file: a dependency on its crate would recompile this suite for any change there.
+#[path = "../../crates/model/src/limits.rs"]
+#[allow(dead_code, reason = "this suite uses only some of the limits")]
+mod limits;
 mod locks;
 mod logging;
 mod logins;
@@ -68,6 +72,7 @@ mod run_process;
 mod server_faults;
 mod server_pods;
 mod setup;
+mod shared_build;
 mod sidecar;
 mod stalled_consumers;
 mod status;

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, Cluster, eventually, paths, run, tokens};
+use remora_testkit::{Agent, AgentSpec, Cluster, JoinToken, eventually, paths, run, tokens};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -192,7 +191,7 @@ fn a_join_token_limits_the_services_of_its_edges() {
         .unwrap();
     let listed = run(paths::program(), &["join-token", "list", "--http-addr", &address]).unwrap();
     assert!(listed.contains("web") && listed.contains("(any)"), "{listed}");
-    let token = JoinToken::parse(token.trim()).unwrap();
+    let token = JoinToken::parse(&token);
     let spec = AgentSpec { token, ..AgentSpec::edge("vm", peers(&server)) };
     let edge =
         Agent::launch(spec.with("services: [{ name: db, port: 1 }, { name: web, port: 2 }]"));
@@ -232,7 +231,7 @@ fn a_member_gets_the_restrictions_of_its_configured_join_token() {
     assert_eq!(manager.put("/v1/acl/policy", policy.to_string()).unwrap().status, 200);
     let create = |request: Value| {
         let token = manager.post("/admin/join-token", request.to_string()).unwrap().json();
-        JoinToken::parse(token["token"].as_str().unwrap()).unwrap()
+        JoinToken::parse(token["token"].as_str().unwrap())
     };
     let token = create(json!({ "services": ["a", "b"] }));
     let first = AgentSpec { token, ..spec(Kind::EdgeWithDisk, "vm", peers(&server), "a") };
@@ -299,7 +298,7 @@ fn an_edge_with_policies_keeps_its_name_and_reports_a_deleted_policy() {
     let policy = manager.put("/v1/acl/policy", policy.to_string()).unwrap().json();
     let request = json!({ "policies": ["web"], "services": ["a"] }).to_string();
     let token = manager.post("/admin/join-token", request).unwrap().json();
-    let token = JoinToken::parse(token["token"].as_str().unwrap()).unwrap();
+    let token = JoinToken::parse(token["token"].as_str().unwrap());
     let limited = || AgentSpec {
         token: token.clone(),
         ..spec(Kind::EdgeWithDisk, "vm", peers(&server), "a")

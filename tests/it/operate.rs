@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, Client, Cluster, eventually, paths, run};
+use remora_testkit::{Agent, AgentSpec, Client, Cluster, JoinToken, eventually, paths, run};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -41,14 +40,14 @@ fn run_remora(agent: &Agent, args: &[&str]) -> Output {
 
 /// Creates a join token with `remora join-token`.
 fn token(agent: &Agent, args: &[&str]) -> JoinToken {
-    JoinToken::parse(run_ok(agent, &[&["join-token"], args].concat()).trim()).unwrap()
+    JoinToken::parse(&run_ok(agent, &[&["join-token"], args].concat()))
 }
 
 /// Returns the token's entry in `join-token list --json`.
 fn listed(agent: &Agent, token: &JoinToken) -> Value {
     let all: Value =
         serde_json::from_str(&run_ok(agent, &["join-token", "list", "--json"])).unwrap();
-    let id = token.id().to_string();
+    let id = token.id();
     let found = all.as_array().unwrap().iter().find(|row| row["id"] == id);
     found.unwrap_or_else(|| panic!("{id} is not in {all}")).clone()
 }
@@ -134,13 +133,13 @@ fn retired_and_expired_join_tokens_are_rejected_with_a_hint() {
     let (good, bad) = (token(&server, &[]), token(&server, &[]));
     let brief = token(&server, &["--ttl", "1s"]);
     // A token can be named by its id or by its whole text.
-    run_ok(&server, &["join-token", "retire", &bad.id().to_string()]);
+    run_ok(&server, &["join-token", "retire", bad.id()]);
     let list = run_ok(&server, &["join-token", "list"]);
-    assert!(list.contains(&good.id().to_string()), "{list}");
-    assert!(!list.contains(&bad.id().to_string()), "{list}");
-    let again = refused(&server, &["join-token", "retire", &bad.reveal()]);
+    assert!(list.contains(good.id()), "{list}");
+    assert!(!list.contains(bad.id()), "{list}");
+    let again = refused(&server, &["join-token", "retire", bad.as_str()]);
     assert!(again.contains("there is no join token"), "{again}");
-    assert!(!again.contains(bad.reveal().rsplit('-').next().unwrap()), "{again}");
+    assert!(!again.contains(bad.secret()), "{again}");
     eventually("the brief one expires", TIMEOUT, || match listed(&server, &brief) {
         row if row["expires_in_s"] == 0 => Ok(()),
         row => Err(row.to_string()),
@@ -277,7 +276,7 @@ fn servers_demoted_by_a_lower_voter_count_stay_ready() {
 /// Returns the arguments of a command in `docs/guides/backup.md`, with `data_dir` instead of the
 /// directory in the example.
 fn documented(command: &str, example: &str, data_dir: &Path) -> Vec<String> {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guides/backup.md");
+    let docs = paths::workspace().join("docs/guides/backup.md");
     let docs = fs::read_to_string(docs).unwrap();
     let quoted = docs.split('`').find(|part| part.starts_with(command) && part.contains(example));
     let quoted = quoted.unwrap_or_else(|| panic!("the docs name no `{command} ... {example}`"));
@@ -348,7 +347,7 @@ fn a_revoked_agent_is_cut_off_whether_it_is_an_edge_or_a_server() {
     let join = vec![leader.spec.loopback.peer()];
     let guests = token(leader, &[]);
     let edge = Agent::start(with_token(&guests, AgentSpec::edge("guest", join)));
-    run_ok(leader, &["join-token", "retire", &guests.id().to_string()]);
+    run_ok(leader, &["join-token", "retire", guests.id()]);
     run_ok(leader, &["revoke", "guest"]);
     eventually("the edge has no upstream", TIMEOUT, || match status(&edge.client())? {
         status if status["upstream"].is_null() => Ok(()),

@@ -5,8 +5,9 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use remora_identity::{JoinToken, OfflineTokens};
-use remora_testkit::{Agent, AgentSpec, Cluster, eventually, paths, run, tokens};
+use remora_testkit::{
+    Agent, AgentSpec, Cluster, JoinToken, OfflineTokens, eventually, paths, run, tokens,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -48,7 +49,7 @@ fn unauthenticated_connections_to_the_peer_port_are_rejected_and_reported() {
 fn a_wrong_join_token_is_rejected_and_no_token_is_revealed() {
     let server = Agent::start(AgentSpec::server("host"));
     let mut spec = AgentSpec::edge("intruder", vec![server.spec.loopback.peer()]);
-    spec.token = OfflineTokens::generate().unwrap().edge;
+    spec.token = OfflineTokens::generate().edge;
     let intruder = Agent::launch(spec);
     let client = intruder.client();
     let waits = eventually("it says why it waits", TIMEOUT, || {
@@ -64,8 +65,7 @@ fn a_wrong_join_token_is_rejected_and_no_token_is_revealed() {
             agent.client().get("/metrics").unwrap().text(),
         ];
         for token in [&tokens().server, &tokens().edge, &intruder.spec.token] {
-            let text = token.reveal();
-            let secret = text.rsplit('-').next().unwrap();
+            let secret = token.secret();
             assert!(printed.iter().all(|page| !page.contains(secret)), "{}", agent.spec.name);
         }
     }
@@ -79,7 +79,7 @@ fn members_keep_role_and_id_when_restarted_without_their_token_files() {
     let dir = tempfile::tempdir().unwrap();
     let with_token_file = |spec: AgentSpec| {
         let file = dir.path().join(&spec.name);
-        std::fs::write(&file, spec.token.reveal().as_str()).unwrap();
+        std::fs::write(&file, spec.token.as_str()).unwrap();
         spec.with_args(&["--token-file", file.to_str().unwrap()])
     };
     let server = Agent::start(with_token_file(AgentSpec::server("server")));
@@ -113,7 +113,7 @@ fn a_revoked_edge_is_disconnected_and_cannot_rejoin_without_a_valid_token() {
         let args = [args, &["--http-addr", http.as_str()]].concat();
         run(paths::program(), &args).unwrap()
     };
-    remora(&["join-token", "retire", &tokens().server.id().to_string()]);
+    remora(&["join-token", "retire", tokens().server.id()]);
     remora(&["revoke", "guest"]);
     eventually("it is cut off", TIMEOUT, || {
         let status = edge.client().get("/status")?.json();

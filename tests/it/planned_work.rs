@@ -5,8 +5,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, Cluster, Load, eventually, run_ok};
+use remora_testkit::{Agent, AgentSpec, Cluster, JoinToken, Load, eventually, run_ok};
 
 use crate::edge_policies::RestrictedCluster;
 use crate::server_faults::start_relay;
@@ -54,7 +53,7 @@ pub fn restricted_edge(cluster: &Cluster) -> (AgentSpec, String) {
     let policy = json!({ "Name": "web", "Rules": r#"key "web" { policy = "read" }"# });
     assert_eq!(client.put("/v1/acl/policy", policy.to_string()).unwrap().status, 200);
     let token = run_ok(server, &format!("remora join-token --policy web --token {manager}"));
-    let token = JoinToken::parse(token.trim()).unwrap();
+    let token = JoinToken::parse(&token);
     let spec = AgentSpec { token, ..AgentSpec::edge("restricted", cluster.peers()) };
     (spec, manager.trim().to_owned())
 }

@@ -1,28 +1,24 @@
 //! Compares the pages in docs/reference with the program.
-//! `REMORA_GENERATE=1 cargo test --test it reference` rewrites their generated parts.
+//! `REMORA_GENERATE=1 scripts/cargo test --test it reference` rewrites their generated parts.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use regex::Regex;
 
+use remora_testkit::generated::assert_current;
 use remora_testkit::{Agent, AgentSpec, dig, eventually, paths, run};
 
-/// If this variable is set, the test writes outdated files instead of failing.
-const WRITE: &str = "REMORA_GENERATE";
 /// The line that separates the handwritten part of a page from the generated one.
-const GENERATED: &str = "<!-- generated: REMORA_GENERATE=1 cargo test --test it reference -->\n";
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
-}
+const GENERATED: &str =
+    "<!-- generated: REMORA_GENERATE=1 scripts/cargo test --test it reference -->\n";
 
 fn page(name: &str) -> String {
-    let path = root().join("docs/reference").join(name);
+    let path = paths::workspace().join("docs/reference").join(name);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
@@ -30,11 +26,7 @@ fn is_up_to_date(name: &str, fresh: &str) {
     let known = page(name);
     let (by_hand, _) = known.split_once(GENERATED).expect("a page with a generated part");
     let fresh = format!("{by_hand}{GENERATED}\n{}\n", fresh.trim());
-    if std::env::var_os(WRITE).is_some() {
-        fs::write(root().join("docs/reference").join(name), fresh).unwrap();
-    } else {
-        assert!(known == fresh, "{name} is out of date: {WRITE}=1 cargo test --test it reference");
-    }
+    assert_current(&paths::workspace().join("docs/reference").join(name), &fresh);
 }
 
 /// Returns the rows of all tables whose first column title begins with `title`, as trimmed cells.
@@ -454,7 +446,7 @@ fn possible_paths() -> BTreeSet<String> {
     let own = "/(?:v1/|admin/|livez|readyz|metrics|status|version|health)[a-z0-9/{}-]*";
     let text = Regex::new(&format!("\"({own}|[a-z]+(?:/[a-z-]+)+|watch)\"")).unwrap();
     let sources = ["src", "crates/consul/src", "crates/etcd/src"];
-    let mut dirs = Vec::from(sources.map(|dir| root().join(dir)));
+    let mut dirs = Vec::from(sources.map(|dir| paths::workspace().join(dir)));
     let mut found = BTreeSet::new();
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir).unwrap() {

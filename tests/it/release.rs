@@ -146,7 +146,7 @@ fn the_debian_package_is_installed_runs_and_is_purged() {
 
 #[test]
 fn a_release_appears_only_if_its_packed_program_passes_every_check() {
-    let checks = ["scripts/check-dependencies", "bin/cargo", "scripts/test-upgrade"];
+    let checks = ["scripts/check-dependencies", "scripts/cargo", "scripts/test-upgrade"];
     for failing in checks.map(Some).into_iter().chain([None]) {
         let checkout = Checkout::new(&["scripts/release", "scripts/need"]);
         checkout.stub("scripts/install-test-tools", "");
@@ -178,9 +178,10 @@ fn the_image_is_built_of_what_cargo_needs() {
     let sent: Vec<&str> = listed.lines().filter_map(|line| line.strip_prefix('!')).collect();
     let context = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     for name in sent {
-        let at = workspace().join(name);
-        assert!(at.exists(), "{name}: .dockerignore lets in what is not there");
-        let copied = Command::new("cp").arg("-r").args([&at, context.path()]).status();
+        assert!(workspace().join(name).exists(), "{name}: .dockerignore lets in what is not there");
+        let mut copy = Command::new("cp");
+        copy.current_dir(workspace()).args(["-r", "--parents", name]).arg(context.path());
+        let copied = copy.status();
         assert!(copied.unwrap().success(), "{name}");
     }
     let dockerfile = fs::read_to_string(workspace().join("Dockerfile")).unwrap();

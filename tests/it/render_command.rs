@@ -8,8 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, Client, eventually, paths, run, run_with};
+use remora_testkit::{Agent, AgentSpec, Client, JoinToken, eventually, paths, run, run_with};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const GO: &str = "consul-template";
@@ -207,7 +206,7 @@ fn every_agent_gives_the_bytes_of_its_own_files() {
     let token = fixture.create_token("narrow", &format!("{EDGE_RULES} {CATALOG_RULES}"));
     let address = server.spec.loopback.http();
     let args = ["join-token", "--policy", "edge", "--http-addr", &address, "--token", secret];
-    let join_token = JoinToken::parse(run(paths::program(), &args).unwrap().trim()).unwrap();
+    let join_token = JoinToken::parse(&run(paths::program(), &args).unwrap());
     let edge = |name| with_templates(AgentSpec::edge(name, vec![server.spec.loopback.peer()]), dir);
     let plain = Agent::launch(edge("plain"));
     let restricted = Agent::launch(AgentSpec { token: join_token, ..edge("restricted") });

@@ -32,7 +32,7 @@ struct Case {
 /// Returns the case for a constant of `limits`, whose refusal names the field and the limit.
 macro_rules! case {
     ($limit:ident, $field:expr, $send:expr) => {{
-        let max = usize::try_from(remora_model::limits::$limit).unwrap();
+        let max = usize::try_from($crate::limits::$limit).unwrap();
         $crate::request_limits::Case::new(stringify!($limit), max, $field, $send)
     }};
 }

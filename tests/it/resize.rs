@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use remora_identity::OfflineTokens;
-use remora_testkit::{Agent, AgentSpec, Loopback, eventually, paths};
+use remora_testkit::{Agent, AgentSpec, Loopback, OfflineTokens, eventually, paths};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -168,7 +167,7 @@ fn a_server_reports_a_config_and_a_token_that_do_not_fit_its_data() {
 
     server.stop();
     server.spec.cluster = "voters: 3".to_owned();
-    server.spec.token = OfflineTokens::generate().unwrap().server;
+    server.spec.token = OfflineTokens::generate().server;
     server.start_again();
     let foreign = "the join token is of another cluster";
     server.wait_for_log(foreign);

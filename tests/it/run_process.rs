@@ -24,7 +24,7 @@ impl RunDir {
         let loopback = Loopback::new();
         let dir = tempfile::tempdir().unwrap();
         let token = dir.path().join("token").display().to_string();
-        fs::write(&token, tokens().edge.reveal().as_str()).unwrap();
+        fs::write(&token, tokens().edge.as_str()).unwrap();
         run("chmod", &["600", &token]).unwrap();
         let ip = loopback.0;
         let name = format!("app-{}", ip.octets()[3]);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use remora_testkit::{
-    Agent, AgentSpec, Cluster, Load, Loopback, Process, eventually, fails, tokens,
+    Agent, AgentSpec, Cluster, Load, Loopback, OfflineTokens, Process, eventually, fails, tokens,
 };
 
 use crate::edge_policies::RestrictedCluster;
@@ -88,7 +88,7 @@ fn an_agent_that_has_not_found_the_moved_servers_keeps_its_instance() {
 
 #[test]
 fn an_edge_whose_servers_were_installed_again_is_not_ready_and_says_why() {
-    let other_tokens = remora_identity::OfflineTokens::generate().unwrap();
+    let other_tokens = OfflineTokens::generate();
     for token in [&tokens().server, &other_tokens.server] {
         let mut cluster = Cluster::of(1);
         let relay = start_relay(&cluster);

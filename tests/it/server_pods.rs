@@ -75,7 +75,7 @@ fn agents_find_each_other_with_ipv6_only() {
         let mut command = Command::new(paths::program());
         command.arg("agent").args(arguments.split(' ')).current_dir(dir.path());
         command.env("REMORA_CONFIG_YAML", config);
-        Process::spawn(command.env("REMORA_JOIN_TOKEN", tokens().server.reveal().as_str()))
+        Process::spawn(command.env("REMORA_JOIN_TOKEN", tokens().server.as_str()))
     };
     let _server = start(
         "--node server --data-dir data --http *:8500 --dns *:8600",

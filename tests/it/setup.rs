@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
-use remora_identity::JoinToken;
-use remora_testkit::{Agent, AgentSpec, dig, eventually, fails, run_ok};
+use remora_testkit::{Agent, AgentSpec, JoinToken, dig, eventually, fails, run_ok};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -135,7 +134,7 @@ fn the_host_of_an_app_has_its_current_rights_and_no_more() {
     let socket = server.path("control.sock");
     let spec = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
     let spec = AgentSpec {
-        token: JoinToken::parse(&token).unwrap(),
+        token: JoinToken::parse(&token),
         http: format!("listen: [{:?}], control_socket: {socket:?}", spec.loopback.http()),
         ..spec
     };

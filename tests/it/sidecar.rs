@@ -51,7 +51,7 @@ fn variables_configure_an_agent_and_its_app_does_not_inherit_its_identity() {
          REMORA_PORT=tcp://10.0.0.1:8500 REMORA_SERVICE_HOST=10.0.0.1 REMORA_SERVICE=watched
          remora run --http {ip}:8500 --dns {ip}:8600 --drain 0s -- sh -c '{app}'",
         join = server.spec.loopback.peer(),
-        token = spec.token.reveal().as_str(),
+        token = spec.token.as_str(),
     );
     let output = run_ok(&server, &script);
     assert_eq!(output, format!("{node}\n1 1 3 {node}.node.dc2.remora.\n{ip}\n"));

@@ -30,17 +30,37 @@ fn overrides(profile: &Value) -> impl Iterator<Item = &Value> {
     profile.get("overrides").and_then(Value::as_array).into_iter().flatten()
 }
 
-/// Runs `scripts/test scripts/extra` with a stub for every program that it calls. Returns its
-/// result and the calls.
-fn run_test_script(failing: &str) -> (Result<String, String>, String) {
-    let checkout = Checkout::new(&["scripts/test", "scripts/need"]);
+/// The steps of `.ci/run`, as `RECORDER` sees them.
+const STEPS: [&str; 12] = [
+    "cargo fmt",
+    "lint",
+    "test-python",
+    "sim-planted --check",
+    "cargo lint",
+    "check-docs",
+    "cargo nextest run --profile quick\n",
+    "slowest-tests",
+    "cargo build",
+    "test-containers",
+    "cargo nextest run --profile quick --ignore-default-filter --filterset not default()",
+    "test-kubernetes --quick",
+];
+
+/// Runs `.ci/run` and both of its scripts, with a stub for every program that those call. Returns
+/// its result, and how often each step ran.
+fn run_ci(failing: &str) -> (Result<String, String>, [usize; STEPS.len()]) {
+    let scripts =
+        [".ci/run", "scripts/test", "scripts/test-system", "scripts/need", "scripts/phases"];
+    let checkout = Checkout::new(&scripts);
     checkout.stub("bin/cargo", RECORDER);
-    for script in ["install-test-tools", "lint", "test-bench", "sim-planted", "check-docs", "extra"]
-    {
-        checkout.stub(&format!("scripts/{script}"), RECORDER);
+    for step in STEPS.iter().chain(&["install-test-tools"]) {
+        checkout.stub(&format!("scripts/{}", step.split(' ').next().unwrap()), RECORDER);
     }
-    let result = checkout.run(&[&format!("FAILING={failing}"), "scripts/test", "scripts/extra"]);
-    (result, fs::read_to_string(checkout.path("calls")).unwrap())
+    let result = checkout.run(&[&format!("FAILING={}", failing.trim()), ".ci/run"]);
+    let calls = fs::read_to_string(checkout.path("calls")).unwrap();
+    assert!(!calls.contains("--retries"), "{calls}");
+    let count = |step| calls.split_inclusive('\n').filter(|call| call.starts_with(step)).count();
+    (result, STEPS.map(count))
 }
 
 #[test]
@@ -71,20 +91,47 @@ fn every_test_has_a_time_limit_that_fails_it() {
 
 #[test]
 fn the_test_script_passes_if_every_step_does() {
-    let (result, calls) = run_test_script("nothing");
-    result.unwrap();
-    for step in ["lint", "cargo nextest run", "check-docs", "extra"] {
-        assert_eq!(calls.matches(step).count(), 1, "{step}:\n{calls}");
+    let (result, counts) = run_ci("nothing");
+    let output = result.unwrap();
+    assert_eq!(counts, [1; STEPS.len()], "{STEPS:?}");
+    for phase in ["format", "build and Clippy", "tests", "documentation", "kubernetes", "in all"] {
+        let time = Regex::new(&format!(r"(?m)^ *\d+ s  {phase}$")).unwrap();
+        assert!(time.is_match(&output), "{phase} has no time:\n{output}");
     }
-    assert!(!calls.contains("--retries"), "{calls}");
 }
 
 #[test]
 fn a_failed_step_fails_the_test_script_without_a_second_try() {
-    for step in ["lint", "cargo nextest run", "check-docs", "extra"] {
-        let (result, calls) = run_test_script(step);
-        assert!(result.is_err(), "{step} failed, but the script passed: {result:?}");
-        assert_eq!(calls.matches(step).count(), 1, "{step}:\n{calls}");
+    for (position, step) in STEPS.into_iter().enumerate() {
+        let (result, counts) = run_ci(step);
+        let output = result.expect_err(step);
+        assert!(output.lines().last().unwrap().starts_with("FAILED: "), "{step}:\n{output}");
+        assert_eq!(counts[position], 1, "{step}");
+    }
+}
+
+#[test]
+fn the_check_of_a_change_fails_with_any_of_its_steps_and_lists_what_it_left_out() {
+    let steps = ["cargo fmt", "cargo lint", "cargo nextest", "check-docs", "sim-planted"];
+    for failing in steps.into_iter().chain(["nothing"]) {
+        let checkout = Checkout::new(&["scripts/phases", ".config/check.toml"]);
+        let sources = ["check", "change_check"].map(|name| workspace().join("scripts").join(name));
+        let [script, package] = sources.each_ref().map(|path| path.to_str().unwrap());
+        checkout.run(&["cp", "-r", script, package, "scripts"]).unwrap();
+        for stub in ["bin/cargo", "scripts/cargo", "scripts/install-test-tools"] {
+            checkout.stub(stub, RECORDER);
+        }
+        checkout.stub("scripts/check-docs", RECORDER);
+        checkout.stub("scripts/sim-planted", RECORDER);
+        checkout.stub("bin/git", r"[ $1 != diff ] || printf 'crates/raft/src/lib.rs\0A.md\0'");
+        for file in ["crates/raft/Cargo.toml", "crates/dns/Cargo.toml", "A.md", "B.md"] {
+            checkout.write(file, "");
+        }
+        let result = checkout.run(&[&format!("FAILING={failing}"), "scripts/check", "base"]);
+        assert_eq!(result.is_ok(), failing == "nothing", "{failing}: {result:?}");
+        let (Ok(output) | Err(output)) = result;
+        assert!(output.contains("unit tests: remora remora-dns remora-fuzz\n"), "{output}");
+        assert!(output.contains("pages: B.md\n"), "{output}");
     }
 }
 

@@ -14,7 +14,7 @@ use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use prost::Message as _;
 
-use remora_testkit::{Agent, AgentSpec, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Loopback, eventually, run};
 
 use crate::edge_policies::RestrictedCluster;
 
@@ -313,7 +313,7 @@ fn an_instance_continues_the_trace_of_a_balanced_call() {
 #[test]
 fn an_unreachable_collector_only_loses_spans() {
     let gone = Recorder::start("127.0.0.1:0");
-    let addr = remora_net::reserve_port().unwrap();
+    let addr = SocketAddr::from((Loopback::new().0, 4318));
     let away = Recorder { addr, ..gone };
     let agent = Agent::start(away.traces(AgentSpec::server("one")));
     let dropped = || {

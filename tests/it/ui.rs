@@ -5,23 +5,18 @@ mod catalog;
 mod keys;
 mod traffic;
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use remora_testkit::{Agent, AgentSpec, eventually, kill_at_exit, paths, sandbox};
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
-}
 
 /// Runs a test of `ui/SCRIPT.py` with the addresses of agents.
 fn play(script: &str, test: &str, agents: &[&Agent]) {
     // Chromium aborts its requests whenever a network interface changes, as at a container's start.
     assert!(sandbox::is_inside(), "a browser needs its own network namespace");
-    let axe = root().join("target/python/axe_playwright_python/axe.min.js");
+    let axe = paths::workspace().join("target/python/axe_playwright_python/axe.min.js");
     assert!(axe.is_file(), "{}: scripts/test installs it", axe.display());
     let output = kill_at_exit(&mut Command::new("python3"))
-        .arg(root().join(format!("tests/it/ui/{script}.py")))
+        .arg(paths::workspace().join(format!("tests/it/ui/{script}.py")))
         .arg(test)
         .args(agents.iter().map(|agent| agent.spec.loopback.http()))
         .env("AXE", axe)

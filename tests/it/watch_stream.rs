@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
@@ -11,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use remora_testkit::{Agent, AgentSpec, Cluster, Process, eventually, run};
+use remora_testkit::{Agent, AgentSpec, Cluster, Process, eventually, paths, run};
 
 /// The time in which a change must arrive.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -158,7 +157,7 @@ fn masked(text: &str) -> String {
 
 #[test]
 fn the_documented_example_prints_the_documented_output() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/http.md");
+    let path = paths::workspace().join("docs/reference/http.md");
     let text = fs::read_to_string(path).unwrap();
     let section = text.split("### A stream of changes").nth(1).expect("the section");
     let block = |kind: &str| {

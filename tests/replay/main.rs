@@ -17,13 +17,13 @@ mod transcript;
 use std::fs;
 use std::path::PathBuf;
 
-use remora_testkit::record;
+use remora_testkit::{paths, record};
 
 use player::Player;
 use transcript::Block;
 
 fn fixtures() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/etcd")
+    paths::workspace().join("tests/fixtures/etcd")
 }
 
 fn fixture(topic: &str) -> String {

@@ -10,7 +10,6 @@ const TEXT: &str = include_str!("rules.txt");
 pub const DOCUMENT: Document = Document {
     path: "tests/replay/differences.md",
     begin: "<!-- The table is made of tests/replay/rules.txt. -->\n",
-    test: "replay",
 };
 
 /// All rules for etcd's transcripts.

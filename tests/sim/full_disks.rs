@@ -22,7 +22,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(100);
 /// followers still answer heartbeats. The exact time depends on the traffic.
 const FILLING: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(18));
 /// Start value of the search, which is the result of an earlier one. Each attempt takes seconds.
-const FIRST_GUESS: Duration = Duration::from_millis(7500);
+const FIRST_GUESS: Duration = Duration::from_millis(7150);
 /// Precision of the search for the right moment.
 const PRECISION: Duration = Duration::from_millis(50);
 /// Timeout of a proposal. The entry is still committed once the disks have room.

@@ -3,14 +3,12 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use tempfile::TempDir;
 
-use remora_identity::{JoinToken, OfflineTokens};
-
 use super::client::Client;
+use super::join_token::{JoinToken, tokens};
 use super::loopback::Loopback;
 use super::paths;
 use super::process::Process;
@@ -20,12 +18,6 @@ use super::wait::eventually;
 const START: Duration = Duration::from_secs(60);
 /// Below the timeout of a stalled download, for which a stopping agent must not wait.
 const STOP: Duration = Duration::from_secs(45);
-
-/// Returns the join tokens of all clusters that this process bootstraps.
-pub fn tokens() -> &'static OfflineTokens {
-    static TOKENS: LazyLock<OfflineTokens> = LazyLock::new(|| OfflineTokens::generate().unwrap());
-    &TOKENS
-}
 
 /// The config and the command line of an agent.
 #[derive(Debug, Clone)]
@@ -188,7 +180,7 @@ impl Agent {
     fn spawn(&mut self) {
         let config = self.path("remora.yaml");
         let token = self.path("token");
-        fs::write(&token, self.spec.token.reveal().as_str()).unwrap();
+        fs::write(&token, self.spec.token.as_str()).unwrap();
         fs::write(&config, self.spec.yaml(&self.path("data"), &token)).unwrap();
         let log = File::options().create(true).append(true).open(self.path("log")).unwrap();
         let mut command = Command::new("/bin/sh");

@@ -1,7 +1,7 @@
 //! Locations of the built program, the temporary directory and the workspace.
 //!
-//! Cargo passes these only to the integration tests of the root package, so this crate derives them
-//! from the path of the running test: `target/PROFILE/deps/TEST`.
+//! Cargo tells a test only about its own package, so this crate derives them from the path of the
+//! running test: `target/PROFILE/deps/TEST`.
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -23,7 +23,7 @@ pub fn program() -> &'static str {
     static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
         let program =
             env::var_os("REMORA_TESTED").map_or(PROFILE_DIR.join("remora"), PathBuf::from);
-        assert!(program.is_file(), "{} has not been built", program.display());
+        assert!(program.is_file(), "{} is missing: run `scripts/cargo build`", program.display());
         assert!(program.is_absolute() && program.ends_with("remora"), "{}", program.display());
         program
     });

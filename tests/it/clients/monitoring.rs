@@ -9,7 +9,7 @@ use std::time::Duration;
 use regex::Regex;
 use serde_json::Value;
 
-use remora_testkit::{Agent, AgentSpec, dig, eventually, run, sandbox};
+use remora_testkit::{Agent, AgentSpec, dig, eventually, paths, run, sandbox};
 
 use super::prometheus::Prometheus;
 
@@ -67,7 +67,7 @@ const CONDITIONS: [(&str, &[Series]); 20] = [
 ];
 
 fn example(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/monitoring").join(name)
+    paths::workspace().join("examples/monitoring").join(name)
 }
 
 fn read(path: &Path) -> String {
@@ -75,7 +75,7 @@ fn read(path: &Path) -> String {
 }
 
 fn promtool(args: &[&str]) -> Result<String, String> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/peers/root/usr/bin/promtool");
+    let dir = paths::workspace().join("target/peers/root/usr/bin/promtool");
     assert!(dir.exists(), "{}: scripts/test fetches it", dir.display());
     run(dir.to_str().unwrap(), args)
 }
@@ -99,7 +99,7 @@ fn queries() -> Vec<(String, String)> {
 
 #[test]
 fn alerts_and_dashboard_name_documented_metrics_and_pages() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = paths::workspace();
     let reference = read(&root.join("docs/reference/metrics.md"));
     let rules = read(&example("alerts.yaml"));
     let mut text = rules.lines().filter(|line| !line.contains("runbook:")).collect::<String>();

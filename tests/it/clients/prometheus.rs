@@ -4,18 +4,18 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, eventually, sandbox};
+use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, eventually, paths, sandbox};
 
 /// Both kinds of discovery refresh every second, but the machine may be loaded.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the path to which `scripts/test` installs Prometheus.
 fn program() -> PathBuf {
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/peers/prometheus");
+    let program = paths::workspace().join("target/peers/prometheus");
     assert!(program.exists(), "{}: scripts/test fetches it", program.display());
     program
 }

@@ -1,13 +1,13 @@
 //! Exercises the API of python-consul, unmodified from PyPI.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-use remora_testkit::{Agent, AgentSpec};
+use remora_testkit::{Agent, AgentSpec, paths};
 
 /// Returns the directory to which `scripts/test` installs python-consul.
 fn packages() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("target/python")
+    paths::workspace().join("target/python")
 }
 
 #[test]
@@ -15,7 +15,7 @@ fn python_consul_works_as_with_consul() {
     let packages = packages();
     assert!(packages.join("consul").is_dir(), "{}: scripts/test installs it", packages.display());
     let agent = Agent::start(AgentSpec::server("n1"));
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/clients/python_consul.py");
+    let script = paths::workspace().join("tests/it/clients/python_consul.py");
     let output = Command::new("python3")
         .arg(script)
         .arg(agent.spec.loopback.0.to_string())

@@ -1,8 +1,7 @@
 //! Which constant each row of docs/reference/limits.md describes.
 
-use remora_model::limits;
-
 use super::{Limit, Notations};
+use crate::limits;
 
 macro_rules! limits {
     ($($constant:ident $title:literal)*) => {

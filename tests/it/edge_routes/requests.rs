@@ -9,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use serde_json::json;
 
-use remora_testkit::Client;
+use remora_testkit::{Client, paths};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// An id that nothing has.
@@ -61,9 +61,16 @@ fn suffixes(path: &str, session: &str) -> Vec<String> {
     suffixes.iter().map(|suffix| format!("{path}{suffix}")).collect()
 }
 
+/// Reads one of the product's route tables, which `tests/routes.rs` keeps current.
+fn exported_routes(name: &str) -> &'static str {
+    let path = paths::workspace().join("tests/fixtures/routes").join(name);
+    fs::read_to_string(path).unwrap().leak()
+}
+
 pub fn consul(session: &str) -> Vec<Sample> {
     let mut samples = Vec::new();
-    for (path, methods) in remora_consul::route_table() {
+    for route in exported_routes("consul.txt").lines() {
+        let (path, methods) = route.split_once(' ').unwrap();
         for method in methods.split(',').filter(|method| *method != "OPTIONS") {
             let body = match (method, path) {
                 ("GET" | "DELETE", _) => "",
@@ -81,7 +88,7 @@ pub fn consul(session: &str) -> Vec<Sample> {
 
 pub fn gateway() -> Vec<Sample> {
     let mut samples = Vec::new();
-    for path in remora_etcd::gateway_paths() {
+    for path in exported_routes("gateway.txt").lines() {
         for (prefix, key) in [("v3", "web/color"), ("v3beta", "db/password")] {
             let key = BASE64_STANDARD.encode(key);
             let body = match path {
@@ -102,8 +109,7 @@ pub fn gateway() -> Vec<Sample> {
 /// Returns a call of each method that the `.proto` files declare.
 pub fn grpc() -> Vec<Sample> {
     let mut samples = Vec::new();
-    let files =
-        fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/crates/etcd-proto/proto")).unwrap();
+    let files = fs::read_dir(paths::workspace().join("crates/etcd-proto/proto")).unwrap();
     let files = files.map(|file| file.unwrap().path());
     for file in files.filter(|file| file.extension().is_some_and(|kind| kind == "proto")) {
         let mut package = "";

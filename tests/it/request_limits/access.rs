@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use remora_model::limits;
 use remora_testkit::Agent;
 
 use super::{Case, Outcome, capped, case, outcome, post, put, run_cases, text};
+use crate::limits;
 
 const MANAGEMENT: &str = "00000001-2222-3333-4444-555555555555";
 

@@ -5,11 +5,11 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
-use remora_model::limits;
 use remora_testkit::Agent;
 
 use super::http2::{self, field, grpc};
 use super::{Case, Outcome, capped, case, get, outcome, padded, post, put, run_cases, text};
+use crate::limits;
 
 #[test]
 fn limits_of_keys_and_transactions_hold() {

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use remora_model::limits;
 use remora_testkit::Agent;
 
 use super::access::start_with_acls;
 use super::queries::large_pattern;
 use super::{capped, encode, get, http2, put, text};
+use crate::limits;
 
 const MIB: usize = 1024 * 1024;
 

@@ -5,12 +5,12 @@ use std::net::TcpStream;
 
 use serde_json::json;
 
-use remora_model::limits;
 use remora_testkit::Agent;
 
 use super::{
     Case, Outcome, capped, case, encode, get, outcome, padded, post, put, run_cases, text,
 };
+use crate::limits;
 
 #[test]
 fn limits_of_filters_hold() {

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use remora_model::limits;
 use remora_testkit::Agent;
 
 use super::{Outcome, capped, encode, get, outcome, post, put, text};
+use crate::limits;
 
 const MAX: usize = (512 << 20) / limits::RESPONSE_MEMORY_DIVISOR;
 

@@ -14,11 +14,10 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use remora_etcd_proto::WatchResponse;
-use remora_http::grpc_framing::{PREFIX, message_len};
-use remora_model::limits;
 use remora_testkit::{Agent, AgentSpec, Cluster, eventually};
 
 use super::{capped, get, http2, outcome, text};
+use crate::limits;
 use crate::planned_work::restricted_edge;
 
 const MEMORY: usize = 512 << 20;
@@ -231,15 +230,24 @@ fn start_with_restricted_edge() -> (Cluster, Agent) {
     (cluster, edge)
 }
 
+/// The bytes before each gRPC message: a flag and the length.
+const GRPC_PREFIX: usize = 5;
+
+/// Returns the first message of a gRPC stream, if all of it has arrived.
+fn first_message(received: &[u8]) -> Option<&[u8]> {
+    let (&[_, length @ ..], rest) = received.split_first_chunk::<GRPC_PREFIX>()?;
+    rest.get(..u32::from_be_bytes(length) as usize)
+}
+
 /// Reads a stream of one watch, and returns the versions in its first `count` events.
 async fn versions(mut body: RecvStream, count: usize) -> Vec<i64> {
     let (mut received, mut versions) = (Vec::new(), Vec::new());
     while versions.len() < count {
-        match message_len(&received).map(|len| PREFIX + len).filter(|len| *len <= received.len()) {
-            Some(len) => {
-                let response = WatchResponse::decode(&received[PREFIX..len]).unwrap();
+        match first_message(&received) {
+            Some(message) => {
+                let response = WatchResponse::decode(message).unwrap();
                 versions.extend(response.events.iter().map(|event| event.kv().unwrap().version));
-                received.drain(..len);
+                received.drain(..GRPC_PREFIX + message.len());
             }
             None => {
                 let flow = body.flow_control();

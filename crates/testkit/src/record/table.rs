@@ -4,18 +4,14 @@ use std::fmt::Write as _;
 use std::fs;
 
 use super::rules::{Change, Rule, Rules};
+use crate::generated::assert_current;
 use crate::paths;
-
-/// If this variable is set, the test writes outdated files instead of failing.
-const WRITE: &str = "REMORA_GENERATE";
 
 /// A document whose last part is generated from the rules.
 pub struct Document {
     pub path: &'static str,
     /// The line that separates the handwritten part from the generated one.
     pub begin: &'static str,
-    /// The test binary that generates the table.
-    pub test: &'static str,
 }
 
 impl Document {
@@ -24,13 +20,7 @@ impl Document {
         let known = fs::read_to_string(&path).unwrap();
         let begin = self.begin;
         let (head, _) = known.split_once(begin).unwrap();
-        let fresh = format!("{head}{begin}{}", table(rules));
-        if std::env::var_os(WRITE).is_some() {
-            fs::write(&path, &fresh).unwrap();
-        } else {
-            let Document { path, test, .. } = self;
-            assert!(known == fresh, "{path}: {WRITE}=1 cargo test --test {test} document");
-        }
+        assert_current(&path, &format!("{head}{begin}{}", table(rules)));
     }
 }
 
