@@ -1,0 +1,1 @@
+"""Unit tests of the selection and of its table. scripts/test runs them."""
