@@ -14,7 +14,7 @@ from kubernetes_tests.commands import ROOT, run
 
 KUBE = ROOT / "scripts/kube"
 # The name in docs/guides/kubernetes.md. It is imported, never pulled.
-LOCAL_IMAGE = "registry.example/remora:0.2.0"
+LOCAL_IMAGE = "registry.example/remora:0.3.0"
 
 
 @dataclass(frozen=True)

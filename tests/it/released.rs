@@ -34,9 +34,14 @@ const THIRD: Release = Release {
     session: "03782ab1-9d22-4a10-9e8f-0a36f2d72f0d",
     management: Some("11111111-2222-4333-8444-555555555555"),
 };
+const FOURTH: Release = Release {
+    directory: "released-cb3e433",
+    session: "67f4858b-8564-4889-8f92-7461219c3d34",
+    management: Some("11111111-2222-4333-8444-555555555555"),
+};
 
 fn fixture(release: &Release, name: &str) -> String {
-    format!("{}/tests/fixtures/{}/{name}", env!("CARGO_MANIFEST_DIR"), release.directory)
+    format!("{}/fixtures/{}/{name}", env!("CARGO_MANIFEST_DIR"), release.directory)
 }
 
 /// Unpacks the released data directory to `data` in `dir`.
@@ -184,6 +189,11 @@ fn a_data_directory_of_the_third_release_opens_whole() {
 }
 
 #[test]
+fn a_data_directory_of_the_fourth_release_opens_whole() {
+    check_data_directory(&FOURTH);
+}
+
+#[test]
 fn a_backup_of_the_first_release_is_restored_whole() {
     check_backup(&FIRST);
 }
@@ -196,4 +206,9 @@ fn a_backup_of_the_second_release_is_restored_whole() {
 #[test]
 fn a_backup_of_the_third_release_is_restored_whole() {
     check_backup(&THIRD);
+}
+
+#[test]
+fn a_backup_of_the_fourth_release_is_restored_whole() {
+    check_backup(&FOURTH);
 }
