@@ -29,6 +29,10 @@ pub enum Fault {
     UnreachableLeader,
     /// Like `UnreachableLeader`, but connections are reset and refused.
     RefusingLeader,
+    /// A follower's connections to the other servers are refused. Theirs to it work.
+    FollowerWithoutEgress,
+    /// Drops the packets of the leader's connections to the other servers. Theirs to it work.
+    LeaderWithoutEgress,
     /// Cuts the link between the leader and one follower. Both still reach the third server.
     CutOneLink,
     /// Every server is shut down and restarted, one after the other. No request at another agent
@@ -63,7 +67,7 @@ impl Fault {
 
 use Fault::*;
 
-pub const ALL: [Fault; 22] = [
+pub const ALL: [Fault; 24] = [
     KillLeader,
     KillFollower,
     KillAll,
@@ -75,6 +79,8 @@ pub const ALL: [Fault; 22] = [
     MuteLeader,
     UnreachableLeader,
     RefusingLeader,
+    FollowerWithoutEgress,
+    LeaderWithoutEgress,
     CutOneLink,
     RollingRestart,
     FullDisk,
@@ -89,12 +95,14 @@ pub const ALL: [Fault; 22] = [
 ];
 
 /// The faults of a short round: those that differ most from each other.
-pub const SHORT: [Fault; 9] = [
+pub const SHORT: [Fault; 11] = [
     KillLeader,
     PauseLeader,
     IsolateLeader,
     MuteLeader,
     RefusingLeader,
+    FollowerWithoutEgress,
+    LeaderWithoutEgress,
     CutOneLink,
     FullDisk,
     LeaderSyncFails,

@@ -76,6 +76,10 @@ pub fn inject(fault: Fault, cluster: &mut Cluster, load: &Load, schedule: &mut F
         }
         Fault::UnreachableLeader => close_port(cluster, load, leader, "drop"),
         Fault::RefusingLeader => close_port(cluster, load, leader, "reject with tcp reset"),
+        Fault::FollowerWithoutEgress => {
+            block_egress(cluster, load, follower, "reject with tcp reset");
+        }
+        Fault::LeaderWithoutEgress => block_egress(cluster, load, leader, "drop"),
         Fault::CutOneLink => {
             cluster.network.cut(leader, follower);
             wait_for_writes(load, writes_without(cluster, leader));
@@ -155,6 +159,22 @@ fn cut(cluster: &mut Cluster, load: &Load, link: impl Fn(&Cluster, usize), i: us
 fn close_port(cluster: &Cluster, load: &Load, leader: usize, verdict: &str) {
     cluster.network.close_port(leader, PEERS, verdict);
     wait_for_takeover(cluster, load, leader);
+    cluster.network.heal();
+}
+
+/// Keeps a server from connecting to the others, which must then keep one leader.
+fn block_egress(cluster: &Cluster, load: &Load, faulty: usize, verdict: &str) {
+    let healthy: Vec<usize> = cluster.servers().filter(|i| *i != faulty).collect();
+    for other in &healthy {
+        cluster.network.close_port_for(faulty, *other, PEERS, verdict);
+    }
+    cluster.wait_for_successor(load, faulty);
+    let status = || eventually("a status", RESUME_TIMEOUT, || cluster.status(load, healthy[0]));
+    let first_term = status()["term"].as_u64().unwrap();
+    wait_for_takeover(cluster, load, faulty);
+    // A busy machine may cause an election. A fault that repeats causes one or two per second.
+    let terms = status()["term"].as_u64().unwrap() - first_term;
+    assert!(terms <= 2, "the term rose by {terms} although two voters are connected");
     cluster.network.heal();
 }
 

@@ -105,6 +105,14 @@ impl Network {
         self.hosts[host].run("nft", &[&rule]);
     }
 
+    /// Like `close_port`, only for the connections that one host opens.
+    pub fn close_port_for(&self, caller: usize, host: usize, port: u16, verdict: &str) {
+        let caller = self.hosts[caller].ip;
+        let rule =
+            format!("add rule inet chaos ports ip saddr {caller} tcp dport {port} {verdict}");
+        self.hosts[host].run("nft", &[&rule]);
+    }
+
     /// Heals all cuts, and opens all ports.
     pub fn heal(&self) {
         for host in &self.hosts {

@@ -7,9 +7,10 @@ use tokio::runtime::Handle;
 
 use remora_cluster::{Cluster, Config};
 use remora_forward::Forwarder;
-use remora_http::HttpMetrics;
+use remora_http::{Handler, HttpMetrics, Routes};
 use remora_lifecycle::{AgentControl, TaskContext};
 use remora_link::{LinkConfig, Links};
+use remora_model::limits;
 use remora_registration::Registration;
 use remora_telemetry::{Logs, Metrics};
 
@@ -103,6 +104,9 @@ impl Agent {
         let datacenter = site.datacenter.unwrap_or("dc1").to_owned();
         let config = remora_consul::Config { datacenter, session_ttl_min, ..Default::default() };
         let router = remora_consul::router(config, handles).merge(etcd);
+        let routes = Routes(&[remora_consul::ROUTE_RULES, remora_etcd::ROUTE_RULES]);
+        let for_edges = Handler::new(router.clone(), routes);
+        remora_forward::serve_edges(&self.cluster, for_edges, limits::KV_TXN, None, &context);
         Endpoint { runtime: Handle::current(), router, context }
     }
 

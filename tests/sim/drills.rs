@@ -17,6 +17,7 @@ use super::api::{Api, CALL_TIMEOUT, Call};
 use super::delays::Delays;
 use super::faults::{self, Fault, millis};
 use super::host::Host;
+use super::liveness;
 use super::restores::{self, Restore};
 use super::run::{TICK, World};
 use super::tasks::sleep;
@@ -34,6 +35,8 @@ const BURST_SPACING: Duration = Duration::from_millis(2);
 pub fn play(world: &mut World, seed: u64) -> Result<(), String> {
     world.set_delays(Delays::FAST);
     settle(world)?;
+    liveness::play(world)?;
+    settle(world)?;
     // Only odd seeds have had fast delays so far. In the others, Raft may still use the longer
     // timeouts that it has adapted to, so they get the drills without a bound on time.
     match seed % 12 {
@@ -43,7 +46,8 @@ pub fn play(world: &mut World, seed: u64) -> Result<(), String> {
         7 => move_servers(world)?,
         9 => cut_off_most_agents(world)?,
         11 => kill_one_edge(world)?,
-        2 | 8 => restores::play(world, Restore::Idle)?,
+        2 => restores::play(world, Restore::Idle)?,
+        8 => restores::play(world, Restore::Missed)?,
         4 | 10 => restores::play(world, Restore::Busy)?,
         _ => restores::play(world, Restore::NewCluster)?,
     }
@@ -74,7 +78,7 @@ fn is_alive_everywhere(world: &World, host: &Host) -> bool {
 }
 
 /// Adds a relay, then edges, which prefer it as their source. Returns the relay.
-fn add_relay_and_edges(world: &mut World, edges: usize) -> Result<usize, String> {
+pub fn add_relay_and_edges(world: &mut World, edges: usize) -> Result<usize, String> {
     let relay = world.add_host(Role::Relay);
     world.boot(relay);
     settle(world)?;
@@ -87,7 +91,7 @@ fn add_relay_and_edges(world: &mut World, edges: usize) -> Result<usize, String>
 }
 
 /// Returns the relays and edges.
-fn sidecars(world: &World) -> Vec<usize> {
+pub fn sidecars(world: &World) -> Vec<usize> {
     world.hosts.iter().filter(|host| !host.is_server()).map(|host| host.index).collect()
 }
 
@@ -169,7 +173,7 @@ fn restart_under_load(world: &mut World, target: usize) -> Result<(), String> {
 }
 
 /// Writes and reads through both APIs, without retries.
-async fn send_requests(api: &Api, host: usize) -> Result<(), String> {
+pub async fn send_requests(api: &Api, host: usize) -> Result<(), String> {
     let key = format!("probe/{host}");
     let calls = [
         ("etcd's put", Call::etcd_put(&key, "etcd")),

@@ -8,6 +8,7 @@ use remora_lifecycle::rng::Rng;
 use remora_raft::DiskFault;
 
 use super::clock::Now;
+use super::net::{Block, Link};
 use super::run::World;
 
 /// A fault of a host, or of the network between hosts.
@@ -38,6 +39,10 @@ pub enum Fault {
     DropOutbound(usize),
     /// Nobody can connect to the host. Its own connections work in both directions.
     Unreachable(usize),
+    /// The host can connect to nobody. Connections to it work in both directions.
+    NoEgress(usize, Block),
+    /// The callers cannot connect to their listeners.
+    Blocked(Vec<Link>, Block),
     /// Cuts one link in one direction.
     OneWay(usize, usize),
     /// Cuts one link in both directions. The other hosts still reach both ends.
@@ -93,6 +98,7 @@ impl Fault {
             | Fault::Stop(host)
             | Fault::Restart(host)
             | Fault::Unreachable(host)
+            | Fault::NoEgress(host, _)
             | Fault::HungDisk(host)
             | Fault::Pause(host)
             | Fault::Isolate(host)
@@ -108,7 +114,19 @@ impl Fault {
             Fault::Split(hosts) | Fault::SlowDisk(hosts, _) | Fault::FullDisk(hosts) => {
                 hosts.clone()
             }
+            Fault::Blocked(links, _) => links.iter().flat_map(|(from, to)| [*from, *to]).collect(),
             Fault::Blackout | Fault::BlackoutDuringWrites(_) => Vec::new(),
+        }
+    }
+
+    /// Returns the connections that a firewall blocks.
+    fn blocks(&self, hosts: usize) -> Vec<(Link, Block)> {
+        let others = |host: usize| (0..hosts).filter(move |other| *other != host);
+        match self {
+            Fault::Unreachable(to) => others(*to).map(|from| ((from, *to), Block::Drop)).collect(),
+            Fault::NoEgress(from, block) => others(*from).map(|to| ((*from, to), *block)).collect(),
+            Fault::Blocked(links, block) => links.iter().map(|link| (*link, *block)).collect(),
+            _ => Vec::new(),
         }
     }
 
@@ -144,7 +162,7 @@ fn target(world: &World) -> usize {
 fn draw(world: &World) -> Fault {
     let host = target(world);
     let other = (host + Rng.random_range(1..world.hosts.len())) % world.hosts.len();
-    match Rng.random_range(0..128) {
+    match Rng.random_range(0..133) {
         0..8 => Fault::PowerLoss(host),
         8..18 => Fault::PowerLossAfter(host, Rng.random_range(1..40)),
         18..22 => Fault::Blackout,
@@ -170,9 +188,14 @@ fn draw(world: &World) -> Fault {
         108..112 => Fault::Restart(host),
         112..117 => Fault::Unreachable(host),
         117..120 => Fault::HungDisk(host),
+        120..125 => Fault::NoEgress(host, draw_block()),
         _ if world.faults.wiped.is_none() && world.hosts[host].is_server() => Fault::Wipe(host),
         _ => Fault::PowerLoss(host),
     }
+}
+
+pub fn draw_block() -> Block {
+    Block::ALL[Rng.random_range(0..Block::ALL.len())]
 }
 
 /// Draws a duration from a range of milliseconds.
@@ -190,6 +213,7 @@ fn hold(fault: &Fault) -> Duration {
             | Fault::DropInbound(_)
             | Fault::DropOutbound(_)
             | Fault::Unreachable(_)
+            | Fault::NoEgress(..)
             | Fault::HungDisk(_)
             | Fault::Split(_)
     );
@@ -248,6 +272,9 @@ pub fn inject(world: &mut World, fault: Fault, hold: Duration) {
     for (from, to) in fault.cuts(world.hosts.len()) {
         world.net.cut(from, to);
     }
+    for (link, block) in fault.blocks(world.hosts.len()) {
+        world.net.block(link, block);
+    }
     match &fault {
         Fault::PowerLoss(host) => world.crash(*host, true),
         Fault::PowerLossAfter(host, changes) => {
@@ -265,7 +292,6 @@ pub fn inject(world: &mut World, fault: Fault, hold: Duration) {
         Fault::Kill(host) => world.crash(*host, false),
         Fault::Stop(host) => world.hosts[*host].begin_stop(),
         Fault::Restart(host) => world.hosts[*host].begin_clean_stop(),
-        Fault::Unreachable(host) => world.net.block_inbound(*host),
         Fault::HungDisk(host) => slow(world, &[*host], hold),
         Fault::Pause(host) => world.hosts[*host].paused = true,
         Fault::SlowNetwork(host, by) => {
@@ -302,6 +328,9 @@ fn undo(world: &mut World, fault: Fault) {
     for (from, to) in fault.cuts(world.hosts.len()) {
         world.net.repair(from, to);
     }
+    for (link, _) in fault.blocks(world.hosts.len()) {
+        world.net.unblock(link);
+    }
     match fault {
         Fault::PowerLoss(host) | Fault::Kill(host) | Fault::Wipe(host) => world.boot(host),
         Fault::PowerLossAfter(host, _) | Fault::FailingDisk(host) => {
@@ -309,7 +338,6 @@ fn undo(world: &mut World, fault: Fault) {
             world.hosts[host].disk.repair();
             world.boot(host);
         }
-        Fault::Unreachable(host) => world.net.allow_inbound(host),
         Fault::HungDisk(host) => world.hosts[host].disk.repair(),
         Fault::Stop(host) | Fault::Restart(host) => {
             world.crash(host, false);

@@ -45,7 +45,9 @@ pub struct Host {
     pub port: Port,
     pub site: Site,
     net: Net,
-    token: JoinToken,
+    pub token: JoinToken,
+    /// How often its agent was started.
+    pub boots: u64,
     running: Option<Running>,
     /// The host's tasks don't run.
     pub paused: bool,
@@ -86,6 +88,7 @@ impl Host {
             site: Site::default(),
             net,
             token,
+            boots: 0,
             running: None,
             paused: false,
             wiped: false,
@@ -135,6 +138,7 @@ impl Host {
         let seed = RngSeed::from_bytes(&rng::random::<u64>().to_le_bytes());
         let mut builder = Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).rng_seed(seed).build().unwrap();
+        self.boots += 1;
         self.net.host_started(self.index);
         let began = now();
         let (context, metrics, agent) =

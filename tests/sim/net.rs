@@ -35,19 +35,37 @@ fn address(host: usize, has_moved: bool) -> SocketAddr {
     SocketAddr::from(([127, 0, subnet, u8::try_from(host.wrapping_add(1)).unwrap()], 8300))
 }
 
+/// A caller and a listener.
+pub type Link = (usize, usize);
+
+/// How a firewall blocks the connections that one host opens to another. Those that are opened in
+/// the other direction work, and carry bytes both ways.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Block {
+    /// Drops all packets, also those of open connections.
+    Drop,
+    /// Resets open connections, and refuses new ones.
+    Refuse,
+    /// Drops new connections. Open ones survive, as behind a stateful firewall.
+    DropNew,
+    /// Like `DropNew`, but only the oldest connection survives, such as a replication stream.
+    KeepOldest,
+}
+
+impl Block {
+    pub const ALL: [Block; 4] = [Block::Drop, Block::Refuse, Block::DropNew, Block::KeepOldest];
+}
+
 struct LinkState {
     random: SmallRng,
     /// Pairs of sender and receiver between which no bytes are delivered.
     cut: BTreeSet<(usize, usize)>,
-    /// Pairs of caller and listener between which a firewall refuses connections.
-    rejected: BTreeSet<(usize, usize)>,
+    blocked: BTreeMap<Link, Block>,
     slow: BTreeMap<(usize, usize), Duration>,
     /// Delay between any two hosts, plus or minus a tenth.
     latency: Duration,
     /// Hosts without power, which don't respond. (The host of a dead process refuses connections.)
     powered_off: BTreeSet<usize>,
-    /// Hosts whose inbound connections carry no bytes. Those that they open themselves work.
-    unreachable: BTreeSet<usize>,
     /// Hosts that have a new address. Nothing responds at their old one.
     moved: BTreeSet<usize>,
     /// Hosts that still resolve names to the old addresses.
@@ -63,12 +81,8 @@ impl Links {
         !self.0.lock().unwrap().cut.contains(&(from, to))
     }
 
-    pub fn is_reachable(&self, host: usize) -> bool {
-        !self.0.lock().unwrap().unreachable.contains(&host)
-    }
-
-    fn is_rejected(&self, from: usize, to: usize) -> bool {
-        self.0.lock().unwrap().rejected.contains(&(from, to))
+    pub fn block_of(&self, link: Link) -> Option<Block> {
+        self.0.lock().unwrap().blocked.get(&link).copied()
     }
 
     fn is_powered_off(&self, host: usize) -> bool {
@@ -103,11 +117,10 @@ impl Net {
         let state = LinkState {
             random: SmallRng::seed_from_u64(seed),
             cut: BTreeSet::new(),
-            rejected: BTreeSet::new(),
+            blocked: BTreeMap::new(),
             slow: BTreeMap::new(),
             latency: Duration::ZERO,
             powered_off: BTreeSet::new(),
-            unreachable: BTreeSet::new(),
             moved: BTreeSet::new(),
             stale_resolvers: BTreeSet::new(),
         };
@@ -129,16 +142,20 @@ impl Net {
         self.links.0.lock().unwrap().cut.insert((from, to));
     }
 
-    /// Drops the traffic of all connections that others have opened, or will open, to this host.
-    pub fn block_inbound(&self, host: usize) {
-        self.links.0.lock().unwrap().unreachable.insert(host);
+    pub fn block(&self, link: Link, block: Block) {
+        self.links.0.lock().unwrap().blocked.insert(link, block);
+        let spared_pipes = match block {
+            Block::Drop | Block::DropNew => usize::MAX,
+            // A connection has a pipe for each direction.
+            Block::KeepOldest => 2,
+            Block::Refuse => 0,
+        };
+        self.pipes(|pipe| pipe.link == link).iter().skip(spared_pipes).for_each(Pipe::reset);
     }
 
-    pub fn allow_inbound(&self, host: usize) {
-        self.links.0.lock().unwrap().unreachable.remove(&host);
-        for pipe in self.pipes(|pipe| pipe.listener == host) {
-            pipe.wake_reader();
-        }
+    pub fn unblock(&self, link: Link) {
+        self.links.0.lock().unwrap().blocked.remove(&link);
+        self.pipes(|pipe| pipe.link == link).iter().for_each(Pipe::wake_reader);
     }
 
     /// Returns the current address of a host.
@@ -160,8 +177,8 @@ impl Net {
 
     /// Resets all connections between two hosts, and refuses new ones in both directions.
     pub fn reject(&self, one: usize, other: usize) {
-        self.links.0.lock().unwrap().rejected.extend([(one, other), (other, one)]);
-        self.reset_connections(one, other);
+        self.block((one, other), Block::Refuse);
+        self.block((other, one), Block::Refuse);
     }
 
     /// Sets the delay between hosts.
@@ -176,7 +193,7 @@ impl Net {
     pub fn repair(&self, from: usize, to: usize) {
         let mut state = self.links.0.lock().unwrap();
         state.cut.remove(&(from, to));
-        state.rejected.remove(&(from, to));
+        state.blocked.remove(&(from, to));
         state.slow.remove(&(from, to));
         drop(state);
         for pipe in self.pipes(|pipe| (pipe.from, pipe.to) == (from, to)) {
@@ -221,19 +238,20 @@ impl Net {
         })
         .wrapping_sub(1);
         sleep(self.links.delay(from, host) + self.links.delay(host, from)).await;
+        let block = self.links.block_of((from, host));
         let reachable = self.links.is_open(from, host)
             && self.links.is_open(host, from)
-            && self.links.is_reachable(host)
+            && matches!(block, None | Some(Block::Refuse))
             && to == self.address(host);
         if !reachable || self.links.is_powered_off(host) {
             sleep(CONNECT).await;
             return Err(io::ErrorKind::TimedOut.into());
         }
-        if self.links.is_rejected(from, host) {
+        if block == Some(Block::Refuse) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        let out = Pipe::new(&self.links, from, host, host);
-        let back = Pipe::new(&self.links, host, from, host);
+        let out = Pipe::new(&self.links, from, host, (from, host));
+        let back = Pipe::new(&self.links, host, from, (from, host));
         let mut ports = self.ports.lock().unwrap();
         let arrivals = ports.listening.get(&to).ok_or(io::ErrorKind::ConnectionRefused)?;
         let theirs: Connection = Box::new(End::new(out.clone(), back.clone()));

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 use super::clock::{Now, now};
-use super::net::Links;
+use super::net::{Block, Link, Links};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -39,15 +39,15 @@ pub struct Pipe {
     links: Links,
     pub from: usize,
     pub to: usize,
-    /// The host that has accepted the connection.
-    pub listener: usize,
+    /// The hosts that have opened and accepted the connection.
+    pub link: Link,
 }
 
 impl Pipe {
-    pub fn new(links: &Links, from: usize, to: usize, listener: usize) -> Pipe {
+    pub fn new(links: &Links, from: usize, to: usize, link: Link) -> Pipe {
         let inner =
             Inner { queue: VecDeque::new(), state: State::Open, reader: None, reader_gone: false };
-        Pipe { inner: Arc::new(Mutex::new(inner)), links: links.clone(), from, to, listener }
+        Pipe { inner: Arc::new(Mutex::new(inner)), links: links.clone(), from, to, link }
     }
 
     pub fn is_alive(&self) -> bool {
@@ -56,7 +56,8 @@ impl Pipe {
     }
 
     fn is_open(&self) -> bool {
-        self.links.is_open(self.from, self.to) && self.links.is_reachable(self.listener)
+        self.links.is_open(self.from, self.to)
+            && self.links.block_of(self.link) != Some(Block::Drop)
     }
 
     fn set(&self, state: State) {

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use super::api::{CALL_TIMEOUT, Call, Reply};
 use super::clock::micros;
-use super::drills::settle;
+use super::drills::{add_relay_and_edges, settle, sidecars};
 use super::faults::{self, Fault, millis};
+use super::net::Block;
 use super::run::World;
 use super::tasks::sleep;
 
@@ -21,11 +22,16 @@ pub enum Restore {
     Idle,
     /// Clients hold locks and wait for them, and one agent is isolated.
     Busy,
+    /// A server is cut off from the others. Afterwards, it is all that relays and edges reach.
+    Missed,
     /// All hosts are installed again, and know nothing of the numbers that clients have seen.
     NewCluster,
 }
 
 pub fn play(world: &mut World, restore: Restore) -> Result<(), String> {
+    if restore == Restore::Missed {
+        add_relay_and_edges(world, 1)?;
+    }
     let server = settle(world)?;
     world.start_lockers();
     send(world, server, "a put", Call::etcd_put("k-changed", "before the backup"))?;
@@ -51,6 +57,7 @@ pub fn play(world: &mut World, restore: Restore) -> Result<(), String> {
             let other = (server + 1) % world.hosts.len();
             faults::inject(world, Fault::Isolate(other), Duration::ZERO);
         }
+        Restore::Missed => cut_off_a_follower(world),
         Restore::NewCluster => reinstall(world)?,
     }
     world.lockers.restore_begins();
@@ -58,6 +65,9 @@ pub fn play(world: &mut World, restore: Restore) -> Result<(), String> {
     world.lockers.restore_has_ended();
     world.watchers.reconnect();
     world.pass(millis(50..500))?;
+    if restore == Restore::Missed {
+        send_sidecars_to_the_follower(world)?;
+    }
     faults::heal(world);
 
     let after = write_and_read_numbers(world, server, "k-restored")?;
@@ -88,6 +98,31 @@ fn back_up(world: &World) -> Result<Vec<u8>, String> {
 fn await_locks(world: &mut World) -> Result<(), String> {
     let since = micros();
     world.until("each lock is granted again", |world| world.lockers.have_progressed(since))
+}
+
+fn cut_off_a_follower(world: &mut World) {
+    let follower = faults::followers(world)[0];
+    let others = faults::servers(world).into_iter().filter(|host| *host != follower);
+    let links = others.flat_map(|other| [(follower, other), (other, follower)]);
+    faults::inject(world, Fault::Blocked(links.collect(), Block::Refuse), Duration::ZERO);
+}
+
+/// Leaves the relays and edges only the servers that have missed the restore. The watchdog checks
+/// that they keep the restored state.
+fn send_sidecars_to_the_follower(world: &mut World) -> Result<(), String> {
+    let lineage = world.leader_state().ok_or("there is no leader")?.identity().lineage;
+    let is_restored = |world: &World, host: usize| {
+        let cluster = world.hosts[host].cluster();
+        cluster.is_some_and(|cluster| cluster.snapshot().identity().lineage == lineage)
+    };
+    let sidecars = sidecars(world);
+    world.until("the restore reaches relays and edges", |world| {
+        sidecars.iter().all(|host| is_restored(world, *host))
+    })?;
+    let restored = (0..world.hosts.len()).filter(|host| is_restored(world, *host));
+    let links = restored.flat_map(|to| sidecars.iter().map(move |from| (*from, to))).collect();
+    faults::inject(world, Fault::Blocked(links, Block::Refuse), Duration::ZERO);
+    world.pass(Duration::from_secs(3))
 }
 
 fn reinstall(world: &mut World) -> Result<(), String> {
@@ -127,4 +162,18 @@ fn send(world: &mut World, host: usize, what: &str, call: Call) -> Result<Reply,
         api.send(host, &call, CALL_TIMEOUT).await
     })?;
     result.map_err(|failure| format!("{what} fails at h{host}: {failure:?}"))
+}
+
+#[test]
+fn no_agent_returns_to_the_history_before_a_restore() {
+    let scenario = || {
+        let mut world = World::with_voters(1, 3);
+        world.bootstrap()?;
+        world.clients.open = false;
+        world.watchers.start(&mut world.tasks, &world.api, &world.journal);
+        let played = play(&mut world, Restore::Missed);
+        assert_eq!(world.watchdog.violations, Vec::<String>::new());
+        played
+    };
+    std::thread::spawn(scenario).join().unwrap().unwrap();
 }

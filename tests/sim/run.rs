@@ -3,10 +3,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rand::RngExt;
+use tokio::sync::oneshot;
 
 use remora_cluster::{Cluster, RaftRole};
 use remora_identity::OfflineTokens;
@@ -107,7 +107,15 @@ impl World {
 
     /// Like `begin`, with this many servers, which all vote, and an edge.
     pub fn with_voters(seed: u64, voters: u8) -> World {
-        let mut world = World::new(World::reset(seed), voters, true);
+        let mut world = World::with_servers(seed, voters);
+        let edge = world.add_host(Role::Edge);
+        world.hosts[edge].voters = voters;
+        world
+    }
+
+    /// Like `begin`, with only this many servers, which all vote.
+    pub fn with_servers(seed: u64, voters: u8) -> World {
+        let mut world = World::new(World::reset(seed), voters, false);
         world.hosts.iter_mut().for_each(|host| host.voters = voters);
         world
     }
@@ -299,6 +307,19 @@ impl World {
         self.until("all servers are synced and enough vote", World::is_complete)
     }
 
+    /// Runs a task in a host's runtime until it is done, and returns its output.
+    pub fn perform_on<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &mut self,
+        host: usize,
+        what: &str,
+        task: impl FnOnce(Cluster) -> F,
+    ) -> Result<T, String> {
+        let task = task(self.hosts[host].cluster().cloned().ok_or("the agent does not run")?);
+        let (done, output) = oneshot::channel();
+        self.hosts[host].spawn(async move { drop(done.send(task.await)) });
+        self.perform(what, output)?.map_err(|_| format!("h{host} has stopped before: {what}"))
+    }
+
     /// Has the leader grant leases, one after the other, which are never kept alive. Returns the
     /// leader, and its handle of the cluster.
     pub fn grant(
@@ -307,17 +328,13 @@ impl World {
     ) -> Result<(usize, Cluster), String> {
         let leader = self.leader().ok_or("there is no leader")?;
         let cluster = self.hosts[leader].cluster().cloned().ok_or("the leader does not run")?;
-        let granted = Arc::new(AtomicBool::new(false));
-        let (granter, done) = (cluster.clone(), granted.clone());
         let leases: Vec<_> = leases.into_iter().collect();
-        self.hosts[leader].spawn(async move {
+        self.perform_on(leader, "all leases are granted", |granter| async move {
             for (id, ttl) in leases {
                 let grant = Command::LeaseGrant { id, ttl };
                 assert_eq!(granter.propose(grant).await, Ok(Outcome::Done));
             }
-            done.store(true, Ordering::SeqCst);
-        });
-        self.until("all leases are granted", |_| granted.load(Ordering::SeqCst))?;
+        })?;
         Ok((leader, cluster))
     }
 

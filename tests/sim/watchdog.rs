@@ -6,7 +6,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use remora_cluster::{ClusterStatus, RaftRole};
-use remora_model::{Folded, NodeId};
+use remora_model::{Folded, NodeId, Revision};
 use remora_state::{SnapshotScope, State};
 
 use super::clock::Now;
@@ -50,6 +50,8 @@ pub struct Watchdog {
     leaders: BTreeMap<u64, usize>,
     /// The last term that each host reported, by its member id.
     terms: BTreeMap<(usize, NodeId), u64>,
+    /// The last revision of each process, by its host and the number of its start.
+    revisions: BTreeMap<(usize, u64), Revision>,
     members: BTreeMap<u64, (String, u128)>,
     checksums: BTreeMap<u64, (u32, usize)>,
     voters: Vec<u64>,
@@ -113,6 +115,7 @@ impl Watchdog {
         let Some(cluster_status) = host.cluster_status() else { return };
         self.compare_term(host.index, &cluster_status);
         self.check_live_nodes(host.index, &cluster.snapshot());
+        self.compare_revision(host, cluster.snapshot().revision());
         if cluster_status.raft == Some(RaftRole::Leader) {
             let led = self.leaders.entry(cluster_status.term).or_insert_with(|| {
                 self.elections += 1;
@@ -141,6 +144,16 @@ impl Watchdog {
                 self.violations.push(format!("id {id} was {before}'s and is {name}'s"));
                 *known = (name, nonce);
             }
+        }
+    }
+
+    /// Checks that an agent never returns to an older state, of its own history or an earlier one.
+    fn compare_revision(&mut self, host: &Host, revision: Revision) {
+        let before = self.revisions.insert((host.index, host.boots), revision);
+        if let Some(before) = before.filter(|before| *before > revision) {
+            let host = host.index;
+            self.violations
+                .push(format!("the revision of h{host} falls: {before}, then {revision}"));
         }
     }
 
