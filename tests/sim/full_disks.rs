@@ -1,4 +1,4 @@
-//! Scenario: a lease's end is proposed while the followers' disks are full.
+//! Scenarios with full disks: who leads, and a lease's end that is proposed meanwhile.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use remora_testkit::history::{History, Lease};
 
 use super::clock::{Now, micros, now};
 use super::faults::{self, Fault};
+use super::net::Block;
 use super::run::World;
 
 const LEASE: LeaseId = LeaseId(1 << 40);
@@ -112,4 +113,34 @@ fn find_open_expiry() -> Lease {
 fn a_lease_is_not_renewed_while_its_expiry_may_be_in_the_log() {
     let history = History { leases: vec![find_open_expiry()], ..History::default() };
     assert_eq!(history.check(), Vec::<String>::new());
+}
+
+/// Fills the leader's disk, and gives each follower a fault. Returns which of the three leads
+/// afterwards, the leader being 0, and the number of elections.
+fn fill_leader(faults: [fn(usize) -> Option<Fault>; 2]) -> Result<(usize, u64), String> {
+    let mut world = World::with_servers(1, 3);
+    world.bootstrap()?;
+    let leader = world.leader().ok_or("there is no leader")?;
+    let (followers, before) = (faults::followers(&world), world.watchdog.elections);
+    for fault in followers.iter().zip(faults).filter_map(|(host, fault)| fault(*host)) {
+        faults::inject(&mut world, fault, Duration::ZERO);
+    }
+    faults::inject(&mut world, Fault::FullDisk(vec![leader]), Duration::ZERO);
+    world.pass(FILLING.1 + PROPOSAL)?;
+    let servers = [leader, followers[0], followers[1]];
+    let place = servers.into_iter().position(|host| Some(host) == world.leader());
+    Ok((place.ok_or("there is no leader")?, world.watchdog.elections - before))
+}
+
+#[test]
+fn a_leader_with_a_full_disk_gives_way_only_to_a_server_that_can_lead() {
+    let healthy: fn(usize) -> Option<Fault> = |_| None;
+    let full: fn(usize) -> Option<Fault> = |host| Some(Fault::FullDisk(vec![host]));
+    let no_egress: fn(usize) -> Option<Fault> = |host| Some(Fault::NoEgress(host, Block::Refuse));
+    for (faults, expected) in
+        [([no_egress, healthy], (2, 1)), ([healthy, no_egress], (1, 1)), ([full, full], (0, 0))]
+    {
+        let outcome = std::thread::spawn(move || fill_leader(faults)).join().unwrap();
+        assert_eq!(outcome, Ok(expected));
+    }
 }

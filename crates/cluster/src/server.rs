@@ -3,6 +3,7 @@
 pub mod authenticator;
 pub mod backend;
 pub mod closing;
+pub mod connection_check;
 pub mod followed_keys;
 pub mod force_recovery;
 pub mod health;

@@ -80,7 +80,7 @@ impl PreparedRaft {
         let signals = machine.signals();
         let acknowledged = Arc::new(AckTracker::default());
         let chunk_size = config.sizes.snapshot_chunk;
-        let network = Network::new(transport.clone(), acknowledged.clone(), chunk_size, metrics);
+        let network = Network::new(transport, acknowledged.clone(), chunk_size, metrics);
         let settings = settings(&config)?;
         let log = opened.log.clone();
         let core = Core::new(config.id.0, Arc::new(settings), network, log.clone(), machine)
@@ -98,8 +98,6 @@ impl PreparedRaft {
             store,
             log: log.clone(),
             pressure: opened.pressure.clone(),
-            status: status.clone(),
-            transport,
             sizes: config.sizes,
             disk_full: disk_full(metrics),
         }

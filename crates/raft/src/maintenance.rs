@@ -1,4 +1,4 @@
-//! Background maintenance: snapshots, and leadership transfer when the disk is full.
+//! Background maintenance: snapshots, and purges of the log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +8,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, timeout};
 
 use remora_lifecycle::run_blocking;
-use remora_model::NodeId;
-use remora_rpc::RpcChannel;
 
 use super::config::LogSizes;
 use super::error::TakeSnapshotError;
 use super::handle::Core;
-use super::network::client::Transport;
-use super::network::messages::{self, Request, Response};
-use super::status_watch::StatusWatch;
 use super::storage::log_store::LogStore;
 use super::storage::retention::snapshot_due;
 use super::storage::snapshot_store::SnapshotStore;
@@ -24,18 +19,15 @@ use super::storage::wal::FillLevel;
 
 /// Interval of the checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a failure or a leadership transfer.
+/// Pause after a failure.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// Takes snapshots when the log has grown enough, purges the log, and transfers leadership when the
-/// disk is full.
+/// Takes snapshots when the log has grown enough, and purges the log.
 pub(super) struct Maintenance {
     pub(super) core: Core,
     pub(super) store: SnapshotStore,
     pub(super) log: LogStore,
     pub(super) pressure: Arc<FillLevel>,
-    pub(super) status: StatusWatch,
-    pub(super) transport: Arc<dyn Transport>,
     pub(super) sizes: LogSizes,
     /// 1 while the disk has no room for the next segment.
     pub(super) disk_full: Gauge,
@@ -56,9 +48,6 @@ impl Maintenance {
                 self.disk_full.set(i64::from(self.pressure.is_short()));
                 if Instant::now() < resume_at {
                     continue;
-                }
-                if self.pressure.is_short() && self.transfer_leadership().await {
-                    resume_at = Instant::now() + PAUSE;
                 }
                 if let Err(error) = self.snapshot(&mut taken_at).await {
                     tracing::warn!(%error, "cannot take a snapshot");
@@ -89,27 +78,6 @@ impl Maintenance {
             // This fails only if openraft has stopped.
             let _ = self.core.trigger().purge_log(upto).await;
         }
-    }
-
-    /// Transfers leadership to a voter that has room on its disk. A leader with a full disk would
-    /// reject every write. Returns true if another voter was asked to lead.
-    async fn transfer_leadership(&self) -> bool {
-        let candidates = self.status.get().transfer_candidates();
-        for transferee in candidates {
-            if self.has_room(transferee).await {
-                tracing::warn!(%transferee, "disk full: transferring leadership");
-                // This fails only if openraft has stopped.
-                let _ = self.core.trigger().transfer_leader(transferee.0).await;
-                return true;
-            }
-        }
-        false
-    }
-
-    async fn has_room(&self, server: NodeId) -> bool {
-        let request = messages::encode(&Request::Room);
-        let response = self.transport.call(server, RpcChannel::Raft, request, CHECK_INTERVAL).await;
-        matches!(response.map(|response| messages::decode(&response)), Ok(Ok(Response::Room(true))))
     }
 }
 

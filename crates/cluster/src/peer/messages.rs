@@ -215,14 +215,14 @@ impl PeerResponse {
     }
 }
 
-/// Decodes the last field of a message. Returns `None` if the message ends before it, as those of
-/// older releases do.
-fn if_sent<'de, T, D>(message: D) -> Result<Option<T>, D::Error>
+/// Decodes a field at the end of a message. Returns its default if the message ends before it, as
+/// those of older releases do.
+fn if_sent<'de, T, D>(message: D) -> Result<T, D::Error>
 where
-    T: Deserialize<'de>,
+    T: Deserialize<'de> + Default,
     D: Deserializer<'de>,
 {
-    Ok(Option::deserialize(message).unwrap_or_default())
+    Ok(T::deserialize(message).unwrap_or_default())
 }
 
 /// The forwarding mode of a request. With `Leader` the receiver must be the leader. With `Cluster`,

@@ -136,18 +136,27 @@ impl Server {
     /// Returns this server's report on itself, for the other servers.
     pub fn report(&self) -> ServerReport {
         let status = self.raft.status();
-        let is_hung = self.raft.disk_hung_for().map(|_| ServerFault::DiskHung);
         let last_contact = self.since_leader_contact(&status).filter(|_| status.leader.is_some());
-        let unreachable = self.probes.lock().unreachable(Instant::now());
+        let (probes, now) = (self.probes.lock(), Instant::now());
+        let (unreachable, blocked, silent) =
+            (probes.unreachable(now), probes.blocked(), probes.silent(now));
+        drop(probes);
         ServerReport {
             durable: self.raft.last_durable(),
-            disk_fault: is_hung.or(self.raft.is_full().then_some(ServerFault::DiskFull)),
+            disk_fault: self.disk_fault(),
             leader: status.leader.map(|leader| (status.term, leader)),
             last_contact: last_contact.unwrap_or(self.raft.silence().min(self.since.elapsed())),
             unreachable,
             paused_expiries: self.leader_tasks.paused_expiries(),
             uptime: self.since.elapsed(),
+            blocked,
+            silent,
         }
+    }
+
+    pub fn disk_fault(&self) -> Option<ServerFault> {
+        let is_hung = self.raft.disk_hung_for().map(|_| ServerFault::DiskHung);
+        is_hung.or(self.raft.is_full().then_some(ServerFault::DiskFull))
     }
 
     /// Returns whether the cluster needs more servers. Only the leader knows which servers are up.
@@ -308,7 +317,7 @@ impl Server {
     /// Returns the leader that gets this server's requests. Raft does not learn of a new leader
     /// that cannot connect to this server, or while the disk hangs. The heartbeats of this server's
     /// node must reach that leader nevertheless.
-    fn leader(&self, status: &remora_raft::Status) -> Option<NodeId> {
+    pub fn leader(&self, status: &remora_raft::Status) -> Option<NodeId> {
         self.probes.lock().leader_after(status.term).or(status.leader)
     }
 

@@ -20,6 +20,11 @@ use crate::peer::status::LEADERLESS;
 /// What a server reports of others counts once it has answered for this long. Before that, it may
 /// date from a partition that has just ended.
 const REPORT_SETTLED: Duration = Duration::from_secs(3);
+/// The same for a report that is shown to operators. It may also date from before a restart of the
+/// server that it concerns.
+const LINK_SETTLED: Duration = Duration::from_secs(5);
+/// A server that has not called for this long cannot. One round of its calls takes up to 2.25 s.
+const CALLER_SILENCE: Duration = Duration::from_secs(4);
 
 /// This server's view of the log when it called another one.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +37,7 @@ pub struct CallStart {
 /// The calls to one server.
 #[derive(Debug)]
 struct Probe {
+    first_call: Instant,
     /// Since when it has answered every call. `None` if the last call failed.
     answers_since: Option<Instant>,
     /// When it last answered, or was first called.
@@ -46,6 +52,14 @@ struct Probe {
     last_request: Option<Instant>,
     /// The last call failed, although the server had just called this one.
     is_one_way: bool,
+    /// It answers on the open connection, but a new one cannot be opened.
+    is_blocked: bool,
+}
+
+impl Probe {
+    fn has_answered_for(&self, time: Duration, now: Instant) -> bool {
+        self.answers_since.is_some_and(|since| now >= since + time)
+    }
 }
 
 /// The results of this server's calls, with one row per other server. Pure.
@@ -59,6 +73,7 @@ pub struct ServerProbes {
 impl ServerProbes {
     fn probe(&mut self, id: NodeId, call: CallStart) -> &mut Probe {
         let probe = self.probes.entry(id).or_insert(Probe {
+            first_call: call.at,
             answers_since: None,
             last_answer: call.at,
             leads_since: None,
@@ -66,6 +81,7 @@ impl ServerProbes {
             lag: CommitLag::default(),
             last_request: None,
             is_one_way: false,
+            is_blocked: false,
         });
         let leads = call.leader == Some(id);
         probe.leads_since = leads.then(|| probe.leads_since.unwrap_or(call.at));
@@ -77,8 +93,11 @@ impl ServerProbes {
         probe.answers_since = None;
         probe.report = None;
         probe.lag = CommitLag::default();
-        probe.is_one_way = call.at >= probe.last_answer + LEADERLESS
-            && probe.last_request.is_some_and(|at| call.at < at + LEADERLESS);
+        probe.is_blocked = false;
+        // A server that has just died has also called recently, but not after its last answer.
+        let failing_since = probe.last_answer + LEADERLESS;
+        probe.is_one_way =
+            probe.last_request.is_some_and(|at| at >= failing_since && call.at < at + LEADERLESS);
     }
 
     pub fn record_answer(
@@ -113,6 +132,13 @@ impl ServerProbes {
         }
     }
 
+    /// Records whether a new connection can be opened to a server that answers.
+    pub fn record_connection(&mut self, id: NodeId, is_possible: bool) {
+        if let Some(probe) = self.probes.get_mut(&id) {
+            probe.is_blocked = !is_possible && probe.answers_since.is_some();
+        }
+    }
+
     pub fn retain(&mut self, servers: &[NodeId]) {
         self.probes.retain(|id, _| servers.contains(id));
     }
@@ -138,22 +164,45 @@ impl ServerProbes {
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
-    /// Returns the servers that have not answered for some time.
-    pub fn unreachable(&self, now: Instant) -> BTreeSet<NodeId> {
-        let failing = self.probes.iter().filter(|(_, probe)| {
-            probe.answers_since.is_none() && now >= probe.last_answer + LEADERLESS
-        });
-        failing.map(|(id, _)| *id).collect()
+    fn select(&self, condition: impl Fn(&Probe) -> bool) -> BTreeSet<NodeId> {
+        self.probes.iter().filter(|(_, probe)| condition(probe)).map(|(id, _)| *id).collect()
     }
 
-    /// Returns the number of servers which report that they cannot reach this one.
-    pub fn complaints(&self, about: NodeId, now: Instant) -> usize {
-        let settled = self
-            .probes
-            .values()
-            .filter(|probe| probe.answers_since.is_some_and(|since| now >= since + REPORT_SETTLED));
-        let reports = settled.filter_map(|probe| probe.report.as_ref());
-        reports.filter(|report| report.unreachable.contains(&about)).count()
+    /// Returns the servers that have not answered for some time.
+    pub fn unreachable(&self, now: Instant) -> BTreeSet<NodeId> {
+        self.select(|probe| probe.answers_since.is_none() && now >= probe.last_answer + LEADERLESS)
+    }
+
+    /// Returns the servers that answer, but take no new connection from this one.
+    pub fn blocked(&self) -> BTreeSet<NodeId> {
+        self.select(|probe| probe.is_blocked)
+    }
+
+    /// Returns the servers that have not called this one for some time.
+    pub fn silent(&self, now: Instant) -> BTreeSet<NodeId> {
+        self.select(|probe| now >= probe.last_request.unwrap_or(probe.first_call) + CALLER_SILENCE)
+    }
+
+    /// Returns the servers which report that they cannot reach the one with the id `me`.
+    pub fn complainants(&self, me: NodeId, now: Instant) -> BTreeSet<NodeId> {
+        self.select(|probe| {
+            probe.has_answered_for(REPORT_SETTLED, now)
+                && probe.report.as_ref().is_some_and(|report| report.unreachable.contains(&me))
+        })
+    }
+
+    /// Returns the known pairs of running servers, of which the first cannot connect to the second.
+    pub fn broken_links(&self, me: NodeId, now: Instant) -> BTreeSet<(NodeId, NodeId)> {
+        let mut running =
+            self.select(|probe| probe.is_one_way || probe.has_answered_for(LINK_SETTLED, now));
+        running.insert(me);
+        let own = self.select(|probe| probe.is_one_way || probe.is_blocked);
+        let mut links: BTreeSet<_> = own.into_iter().map(|to| (me, to)).collect();
+        for from in &running {
+            let reported = self.report(*from).into_iter().flat_map(ServerReport::cannot_connect_to);
+            links.extend(reported.filter(|to| running.contains(to)).map(|to| (*from, to)));
+        }
+        links
     }
 
     /// Returns why a server that answers does not store entries.
@@ -229,7 +278,37 @@ mod tests {
         for (second, expected) in [(10, 0), (12, 0), (13, 1)] {
             let call = call(start, second, 0, ME);
             probes.record_answer(OTHER, call, Some(report.clone()), call.at);
-            assert_eq!(probes.complaints(ME, call.at), expected, "second {second}");
+            assert_eq!(probes.complainants(ME, call.at).len(), expected, "second {second}");
+        }
+    }
+
+    #[test]
+    fn a_link_is_broken_only_between_servers_that_are_known_to_run() {
+        const THIRD: NodeId = NodeId(3);
+        let start = Instant::now();
+        // The seconds in which the third server answers, and in which it calls this one.
+        for (case, answers, calls, expected) in [
+            ("it runs", 0..20, 0..20, vec![(OTHER, THIRD)]),
+            ("it has died", 0..8, 0..10, vec![]),
+            ("it has just restarted", 8..20, 8..20, vec![]),
+            ("nobody reaches it", 0..5, 0..20, vec![(ME, THIRD), (OTHER, THIRD)]),
+        ] {
+            let mut probes = ServerProbes::default();
+            let report = ServerReport { unreachable: [THIRD].into(), ..ServerReport::default() };
+            for second in 0..=11 {
+                let call = call(start, second, 0, ME);
+                probes.record_answer(OTHER, call, Some(report.clone()), call.at);
+                if calls.contains(&second) {
+                    probes.record_request(THIRD, call.at);
+                }
+                if answers.contains(&second) {
+                    probes.record_answer(THIRD, call, None, call.at);
+                } else {
+                    probes.record_failure(THIRD, call);
+                }
+            }
+            let links = probes.broken_links(ME, start + Duration::from_secs(11));
+            assert_eq!(Vec::from_iter(links), expected, "{case}");
         }
     }
 

@@ -120,7 +120,8 @@ pub fn health(server: &Server) -> ClusterHealth {
     let others = voters.iter().filter_map(|id| Some((*id, probes.fault(*id, leader.is_some())?)));
     let faults = others.chain(own.disk_fault.map(|fault| (server.id(), fault))).collect();
     let of_leader = leader.and_then(|leader| probes.report(leader)).unwrap_or(&own);
-    ClusterHealth { faults, paused_expiries: of_leader.paused_expiries }
+    let broken_links = probes.broken_links(server.id(), Instant::now());
+    ClusterHealth { faults, paused_expiries: of_leader.paused_expiries, broken_links }
 }
 
 /// Returns those of the members that do not answer, as this server sees it.

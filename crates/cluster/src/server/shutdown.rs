@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::sync::MutexGuard;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use remora_model::NodeId;
 
@@ -36,7 +36,7 @@ pub async fn stop(server: &Server, writes: &WritesInFlight) {
 async fn find_successor(server: &Server) -> Option<NodeId> {
     let answering = answering_voters(server, CALL_TIMEOUT).await;
     let status = server.raft.status();
-    let successors = handover::successors(&status, &server.probes.lock(), Instant::now());
+    let successors = handover::successors(&status, &server.probes.lock());
     successors.into_iter().find(|id| answering.contains(id))
 }
 

@@ -19,7 +19,7 @@ use super::Server;
 use super::closing::{self, close};
 use super::leader::{consistency_check, voters};
 use super::removed::until_removed;
-use super::{rolling_update, shutdown};
+use super::{connection_check, rolling_update, shutdown};
 use crate::membership::bootstrap_expect::Discovered;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::{discover, hello};
@@ -68,6 +68,7 @@ impl ServerTasks {
         });
         let membership = voters::run(server.clone(), timings, self.is_bootstrapping);
         context.spawn_until_shutdown("membership", membership);
+        context.spawn_until_shutdown("connection check", connection_check::run(server.clone()));
         let moved = detect_move(server.clone(), server_addresses(&server), self.own.peer_addr);
         context.spawn_until_shutdown("moved servers", moved);
         let (announcer, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());

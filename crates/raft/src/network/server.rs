@@ -134,6 +134,7 @@ impl RaftService {
                 }
                 Ok(Response::Noted)
             }
+            // Only leaders of earlier releases ask.
             Request::Room => {
                 Ok(Response::Room(!self.pressure.is_short() && self.pressure.hung_for().is_none()))
             }

@@ -115,7 +115,7 @@ async fn the_tail_that_is_kept_is_bounded_in_bytes() {
 }
 
 #[test]
-fn leadership_is_not_transferred_if_every_disk_is_full() {
+fn the_leader_stays_and_serves_reads_if_every_disk_is_full() {
     let cluster = Cluster::with_fixed_leader(3);
     let leader = cluster.leader();
     let term = cluster.status(leader).term;
@@ -128,7 +128,7 @@ fn leadership_is_not_transferred_if_every_disk_is_full() {
         }
     };
     assert!(matches!(refused, ProposeError::NoSpace | ProposeError::Unknown(_)), "{refused}");
-    // Longer than two intervals of the maintenance task.
+    // Longer than a leader without a quorum lasts.
     for _ in 0..30 {
         std::thread::sleep(Duration::from_millis(100));
         assert!(cluster.block_on(raft.read_index()).is_ok(), "reads go on");

@@ -185,12 +185,15 @@ fn a_leader_whose_disk_is_full_transfers_leadership_and_catches_up() {
     let leader = cluster.leader();
     cluster.disk(leader).full.store(true, Ordering::SeqCst);
     let mut keys = Vec::new();
-    while cluster.leader() == leader {
+    while !cluster.raft(leader).is_full() {
         let key = format!("k{}", keys.len());
         cluster.write_large(&key);
         keys.push(key);
-        assert!(keys.len() < 200, "it never transfers the leadership");
+        assert!(keys.len() < 200, "its disk never fills");
     }
+    let transferee = NodeId(leader % 3 + 1);
+    cluster.block_on(cluster.raft(leader).transfer_leader(transferee)).unwrap();
+    cluster.wait("another server leads", || cluster.leader() != leader);
     cluster.write("meanwhile");
     keys.push("meanwhile".to_owned());
     assert_ne!(cluster.status(leader).role, Role::Stopped);

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{NodeId, ServerFault};
 
+use super::if_sent;
+
 /// A server's report on itself, sent with its answer to `Hello`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerReport {
@@ -22,6 +24,20 @@ pub struct ServerReport {
     /// On the leader, as in [`ClusterHealth`].
     pub paused_expiries: u64,
     pub uptime: Duration,
+    /// The servers that answer on open connections, but to which it cannot open a new one. Older
+    /// releases send neither this nor the next field.
+    #[serde(deserialize_with = "if_sent")]
+    pub blocked: BTreeSet<NodeId>,
+    /// The servers that do not call it.
+    #[serde(deserialize_with = "if_sent")]
+    pub silent: BTreeSet<NodeId>,
+}
+
+impl ServerReport {
+    /// Returns the servers to which the reporting one cannot open a connection.
+    pub fn cannot_connect_to(&self) -> impl Iterator<Item = NodeId> {
+        self.unreachable.union(&self.blocked).copied()
+    }
 }
 
 /// The problems of the cluster that the replicated state does not show.
@@ -31,6 +47,10 @@ pub struct ClusterHealth {
     /// Number of agents without a heartbeat whose nodes the leader does not fail yet, because it
     /// suspects the network or the servers.
     pub paused_expiries: u64,
+    /// Pairs of running servers, of which the first cannot open a connection to the second. Older
+    /// releases do not send them.
+    #[serde(deserialize_with = "if_sent")]
+    pub broken_links: BTreeSet<(NodeId, NodeId)>,
 }
 
 /// The members as one agent sees them.
@@ -39,4 +59,22 @@ pub struct Liveness {
     /// The members that do not respond.
     pub unreachable: BTreeSet<NodeId>,
     pub health: ClusterHealth,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::messages::{decode, encode};
+
+    #[test]
+    fn the_messages_of_older_releases_end_before_the_links() {
+        let report =
+            ServerReport { durable: 7, unreachable: [NodeId(2)].into(), ..Default::default() };
+        let bytes = encode(&report);
+        // An empty set takes one byte.
+        assert_eq!(decode(&bytes[..bytes.len() - 2]), Ok(report));
+        let health = ClusterHealth { paused_expiries: 3, ..Default::default() };
+        let bytes = encode(&health);
+        assert_eq!(decode(&bytes[..bytes.len() - 1]), Ok(health));
+    }
 }

@@ -173,7 +173,7 @@ impl Server {
             return Err(AdminResponse::Elsewhere);
         }
         let probes = self.probes.lock();
-        let best = handover::successors(&status, &probes, Instant::now()).first().copied();
+        let best = handover::successors(&status, &probes).first().copied();
         let others = status.voters.iter().copied().filter(|id| *id != status.id);
         // Without a successor, the error concerns a voter that may still become one.
         let nearest = others.max_by_key(|id| probes.answers(*id));

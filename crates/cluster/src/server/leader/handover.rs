@@ -1,8 +1,13 @@
 //! Transfers of the leadership: who may take over, and when a leader must give way.
 //!
 //! openraft cannot call a transfer off. The leader stays silent until somebody wins an election,
-//! so a transfer goes only to a voter that has just answered, and is not repeated.
+//! so each failed transfer is a short outage. A transfer therefore goes only to a voter that is
+//! connected with a majority, and the pause before the next one grows with each failure.
+//!
+//! Two servers are *partners* if each can call the other. Raft needs only the leader's calls, but a
+//! follower's clients need the follower's.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
@@ -16,6 +21,9 @@ use crate::server::health::ServerProbes;
 
 /// Timeout for the transferee to become the leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time before a server that has given way does so again. It doubles with each failure.
+const MIN_PAUSE: Duration = Duration::from_secs(5);
+const MAX_PAUSE: Duration = Duration::from_secs(120);
 
 /// Why a server cannot take over the leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -24,6 +32,8 @@ pub enum Ineligible {
     NoVoter,
     #[error("it is unreachable")]
     Unreachable,
+    #[error("it is not connected in both directions with a majority of the voters")]
+    NoMajority,
     #[error(transparent)]
     Fault(#[from] ServerFault),
     /// This passes by itself.
@@ -42,6 +52,9 @@ pub fn check(status: &Status, probes: &ServerProbes, id: NodeId) -> Result<(), I
     if let Some(fault) = probes.storage_fault(id) {
         return Err(fault.into());
     }
+    if partners(status, probes, id) < status.voters.len() / 2 {
+        return Err(Ineligible::NoMajority);
+    }
     let committed = status.committed.map_or(0, |committed| committed.index);
     match status.matched.get(&id) {
         Some(Some(matched)) if matched + MAX_LAG >= committed => Ok(()),
@@ -49,45 +62,111 @@ pub fn check(status: &Status, probes: &ServerProbes, id: NodeId) -> Result<(), I
     }
 }
 
-/// Returns the voters that can take over: first those that most servers reach, then those with
-/// most of the log.
-pub fn successors(status: &Status, probes: &ServerProbes, now: Instant) -> Vec<NodeId> {
+/// Returns the other voters to which a follower can connect. One of an older release sends no
+/// report, and is trusted to reach all.
+fn reached_by(status: &Status, probes: &ServerProbes, id: NodeId) -> Vec<NodeId> {
+    let mut voters = status.voters.clone();
+    voters.retain(|voter| *voter != id);
+    if let Some(report) = probes.report(id) {
+        voters.retain(|voter| report.cannot_connect_to().all(|failed| failed != *voter));
+    }
+    voters
+}
+
+/// Counts the voters that are partners of a follower which answers this leader.
+fn partners(status: &Status, probes: &ServerProbes, id: NodeId) -> usize {
+    let is_caller = |other: &NodeId| match probes.report(*other) {
+        Some(report) => !report.unreachable.contains(&id),
+        None if *other == status.id => true,
+        // It takes longer to notice that calls stay away, so this is only the second choice.
+        None => probes.report(id).is_none_or(|report| !report.silent.contains(other)),
+    };
+    reached_by(status, probes, id).into_iter().filter(is_caller).count()
+}
+
+/// Returns the voters that can take over: first the best-connected ones, then those with most of
+/// the log.
+pub fn successors(status: &Status, probes: &ServerProbes) -> Vec<NodeId> {
     let mut successors = status.transfer_candidates();
     successors.retain(|id| check(status, probes, *id).is_ok());
-    successors.sort_by_key(|id| probes.complaints(*id, now));
+    successors.sort_by_key(|id| {
+        Reverse((partners(status, probes, *id), reached_by(status, probes, *id).len()))
+    });
     successors
 }
 
-/// Returns the voter that should replace this leader, and why. A successor must be better, so that
-/// the leadership does not go around if all servers have the same problem.
-fn replacement(
+/// Returns the voters that should replace this leader, the best first. Each has more partners than
+/// the leader, or a working disk where the leader has none, so the leadership cannot go around.
+fn replacements(
     status: &Status,
     probes: &ServerProbes,
-    is_disk_hung: bool,
+    has_disk_fault: bool,
     now: Instant,
-) -> Option<(NodeId, &'static str)> {
-    let best = *successors(status, probes, now).first()?;
-    if is_disk_hung {
-        return Some((best, "this server's disk does not complete writes"));
+) -> Vec<NodeId> {
+    if has_disk_fault {
+        return successors(status, probes);
     }
-    (probes.complaints(best, now) < probes.complaints(status.id, now))
-        .then_some((best, "other servers cannot connect to this one"))
+    let complainants = probes.complainants(status.id, now);
+    // Otherwise the death of a follower would do, if the leader is the first to notice it.
+    if complainants.is_empty() {
+        return Vec::new();
+    }
+    let is_partner = |id: &&NodeId| probes.answers(**id) && !complainants.contains(id);
+    let own_partners = status.voters.iter().filter(is_partner).count();
+    let mut successors = successors(status, probes);
+    successors.retain(|id| partners(status, probes, *id) > own_partners);
+    successors
 }
 
-/// Transfers the leadership if this leader cannot store entries, or others cannot reach it. Raft
-/// would keep such a leader, because its followers still get its heartbeats.
-pub async fn give_way_if_unfit(server: &Server) {
-    let status = server.raft.status();
-    // A leader without a quorum is replaced by an election, or has been already.
-    if server.cluster_status().leader != Some(status.id) {
-        return;
-    }
-    let is_disk_hung = server.raft.disk_hung_for().is_some();
-    let replacement = replacement(&status, &server.probes.lock(), is_disk_hung, Instant::now());
-    if let Some((transferee, why)) = replacement {
+/// The transfers by which this server has given way.
+#[derive(Debug, Default)]
+pub struct Handovers {
+    /// The last transferee, until it is seen to lead.
+    unconfirmed: Option<NodeId>,
+    last: Option<Instant>,
+    pause: Duration,
+}
+
+impl Handovers {
+    /// Transfers the leadership if this leader cannot store entries, or others cannot reach it.
+    /// Raft would keep such a leader, because its followers still get its heartbeats.
+    pub async fn give_way_if_unfit(&mut self, server: &Server) {
+        let status = server.raft.status();
+        // A leader without a quorum is replaced by an election, or has been already.
+        if server.cluster_status().leader != Some(status.id) {
+            return;
+        }
+        let (disk_fault, now) = (server.disk_fault(), Instant::now());
+        let replacements = replacements(&status, &server.probes.lock(), disk_fault.is_some(), now);
+        let Some(transferee) = self.begin(&replacements, now) else { return };
+        let why = match disk_fault {
+            Some(ServerFault::DiskFull) => "disk full",
+            Some(_) => "this server's disk does not complete writes",
+            None => "other servers cannot connect to this one",
+        };
         tracing::warn!(%transferee, "{why}: transferring leadership");
         // If Raft does not learn of the new leader, the other servers' reports show it.
         let _ = server.raft.transfer_leader(transferee).await;
+    }
+
+    pub fn record_leader(&mut self, leader: Option<NodeId>) {
+        if leader.is_some() && leader == self.unconfirmed {
+            (self.unconfirmed, self.pause) = (None, MIN_PAUSE);
+        }
+    }
+
+    /// Returns the transferee and begins the next pause, unless the last one still lasts.
+    fn begin(&mut self, candidates: &[NodeId], now: Instant) -> Option<NodeId> {
+        if self.last.is_some_and(|last| now < last + self.pause) {
+            return None;
+        }
+        let other = candidates.iter().find(|id| Some(**id) != self.unconfirmed);
+        let transferee = *other.or(candidates.first())?;
+        let has_just_failed =
+            self.unconfirmed.is_some() && self.last.is_some_and(|last| now < last + 2 * MAX_PAUSE);
+        self.pause = if has_just_failed { MAX_PAUSE.min(2 * self.pause) } else { MIN_PAUSE };
+        (self.unconfirmed, self.last) = (Some(transferee), Some(now));
+        Some(transferee)
     }
 }
 
@@ -105,6 +184,10 @@ pub async fn transfer(server: &Server, to: NodeId) -> Result<NodeId, MembershipE
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
     use remora_model::Applied;
     use remora_raft::Role;
 
@@ -112,13 +195,18 @@ mod tests {
     use crate::peer::messages::health::ServerReport;
     use crate::server::health::CallStart;
 
-    /// Returns the choice of leader 1. Server 2 has more of the log than server 3.
-    fn decide(reports: [Option<ServerReport>; 2], is_disk_hung: bool) -> Option<u64> {
-        let voters = vec![NodeId(1), NodeId(2), NodeId(3)];
+    /// Returns the choice of a leader, given the answers of the other servers. Lower ids have more
+    /// of the log.
+    fn choose(
+        leader: u64,
+        answers: &[(u64, Option<ServerReport>)],
+        is_disk_hung: bool,
+    ) -> Option<u64> {
+        let voters: Vec<NodeId> = (1..=answers.len() as u64 + 1).map(NodeId).collect();
         let status = Status {
-            id: NodeId(1),
+            id: NodeId(leader),
             term: 1,
-            leader: Some(NodeId(1)),
+            leader: Some(NodeId(leader)),
             role: Role::Leader,
             settled_voters: voters.clone(),
             voters,
@@ -127,19 +215,109 @@ mod tests {
             committed: Some(Applied { term: 1, index: 9 }),
             applied: None,
             synced: true,
-            matched: [(NodeId(2), Some(9)), (NodeId(3), Some(8))].into(),
+            matched: answers.iter().map(|(id, _)| (NodeId(*id), Some(9 - id))).collect(),
             quorum_acked: None,
         };
         let call = CallStart { at: Instant::now(), committed: 0, leader: status.leader };
         let mut probes = ServerProbes::default();
-        for (id, report) in (2..).map(NodeId).zip(reports) {
+        for (id, report) in answers {
             match report {
-                Some(_) => probes.record_answer(id, call, report, call.at),
-                None => probes.record_failure(id, call),
+                Some(_) => probes.record_answer(NodeId(*id), call, report.clone(), call.at),
+                None => probes.record_failure(NodeId(*id), call),
             }
         }
         let later = call.at + Duration::from_secs(10);
-        replacement(&status, &probes, is_disk_hung, later).map(|(id, _)| id.0)
+        replacements(&status, &probes, is_disk_hung, later).first().map(|id| id.0)
+    }
+
+    fn decide([second, third]: [Option<ServerReport>; 2], is_disk_hung: bool) -> Option<u64> {
+        choose(1, &[(2, second), (3, third)], is_disk_hung)
+    }
+
+    /// A network of `size` servers, with one bit for each direction that is blocked.
+    struct Network {
+        size: u64,
+        blocked: u64,
+    }
+
+    impl Network {
+        fn reaches(&self, from: u64, to: u64) -> bool {
+            from == to || self.blocked & 1 << ((from - 1) * self.size + to - 1) == 0
+        }
+
+        fn select(&self, condition: impl Fn(u64) -> bool) -> BTreeSet<NodeId> {
+            (1..=self.size).filter(|id| condition(*id)).map(NodeId).collect()
+        }
+
+        fn has_majority(&self, id: u64) -> bool {
+            let partners = self.select(|other| self.reaches(id, other) && self.reaches(other, id));
+            partners.len() as u64 > self.size / 2
+        }
+
+        fn transferee(&self, leader: u64) -> Option<u64> {
+            let answer = |id: u64| {
+                let unreachable = self.select(|other| !self.reaches(id, other));
+                let silent = self.select(|other| !self.reaches(other, id));
+                let report = ServerReport { unreachable, silent, ..ServerReport::default() };
+                (id, self.reaches(leader, id).then_some(report))
+            };
+            let answers: Vec<_> = (1..=self.size).filter(|id| *id != leader).map(answer).collect();
+            choose(leader, &answers, false)
+        }
+
+        /// Returns whether some majority is connected in both directions.
+        fn has_quorum(&self) -> bool {
+            (0..1_u64 << self.size).any(|group| {
+                let members = self.select(|id| group & 1 << (id - 1) != 0);
+                members.len() as u64 > self.size / 2
+                    && members.iter().all(|a| members.iter().all(|b| self.reaches(a.0, b.0)))
+            })
+        }
+
+        fn assert_transfers_end_at_a_fit_leader(&self, first: u64) {
+            let mut leaders = vec![first];
+            while let Some(next) = self.transferee(*leaders.last().unwrap()) {
+                assert!(self.has_majority(next), "{:b}: {next} cannot lead", self.blocked);
+                assert!(!leaders.contains(&next), "{:b}: {leaders:?} repeats", self.blocked);
+                leaders.push(next);
+            }
+            // Raft itself deposes a leader that reaches no majority.
+            let is_elected = self.select(|id| self.reaches(first, id)).len() as u64 > self.size / 2;
+            let is_fit = self.has_majority(*leaders.last().unwrap());
+            assert!(is_fit || !is_elected || !self.has_quorum(), "{:b}: {leaders:?}", self.blocked);
+        }
+    }
+
+    #[test]
+    fn in_every_network_of_three_transfers_end_at_a_leader_with_a_majority() {
+        for blocked in 0..1 << 9 {
+            for leader in 1..=3 {
+                Network { size: 3, blocked }.assert_transfers_end_at_a_fit_leader(leader);
+            }
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(5000))]
+
+        #[test]
+        fn in_larger_networks_transfers_end_at_a_leader_with_a_majority(size in 4..=7_u64, bits: (u64, u64)) {
+            Network { size, blocked: bits.0 & bits.1 }.assert_transfers_end_at_a_fit_leader(1);
+        }
+    }
+
+    #[test]
+    fn the_pause_doubles_until_a_transfer_succeeds_and_a_failed_transferee_comes_last() {
+        let (start, mut handovers) = (Instant::now(), Handovers::default());
+        let mut transfers = Vec::new();
+        for second in 0..420 {
+            let now = start + Duration::from_secs(second);
+            let transferee = handovers.begin(&[NodeId(2), NodeId(3)], now);
+            transfers.extend(transferee.map(|id| (second, id.0)));
+            handovers.record_leader(Some(NodeId(if second == 410 { 3 } else { 1 })));
+        }
+        let failed = [(0, 2), (5, 3), (15, 2), (35, 3), (75, 2), (155, 3), (275, 2)];
+        assert_eq!(transfers, [&failed[..], &[(395, 3), (411, 2), (416, 3)]].concat());
     }
 
     #[test]
@@ -150,15 +328,21 @@ mod tests {
         };
         let hung = Some(ServerFault::DiskHung);
         let hung = Some(ServerReport { disk_fault: hung, ..ServerReport::default() });
+        let blocked = [NodeId(1), NodeId(3)].into();
+        let blocked = Some(ServerReport { blocked, ..ServerReport::default() });
         for (case, reports, is_disk_hung, expected) in [
             ("healthy", [misses(&[]), misses(&[])], false, None),
             ("a follower is down", [None, misses(&[2])], false, None),
             ("nobody reaches it", [misses(&[1]), misses(&[1])], false, Some(2)),
             ("one cannot reach it", [misses(&[]), misses(&[1])], false, Some(2)),
-            ("nor the other follower", [misses(&[1]), misses(&[1, 2])], false, Some(3)),
+            ("nor do the followers each other", [misses(&[1]), misses(&[1, 2])], false, None),
+            ("a follower reaches nobody", [misses(&[1, 3]), misses(&[])], false, None),
+            ("a dead follower is not noticed yet", [None, misses(&[])], false, None),
             ("nobody is reached by all", [misses(&[1, 3]), misses(&[2])], false, None),
             ("its disk hangs", [misses(&[]), misses(&[])], true, Some(2)),
             ("and the best follower is down", [None, misses(&[])], true, Some(3)),
+            ("and the best follower reaches nobody", [misses(&[1, 3]), misses(&[])], true, Some(3)),
+            ("or opens no new connection", [blocked, misses(&[])], true, Some(3)),
             ("all disks hang", [hung.clone(), hung.clone()], true, None),
         ] {
             assert_eq!(decide(reports, is_disk_hung), expected, "{case}");

@@ -11,8 +11,9 @@ use remora_model::NodeId;
 use remora_raft::{MembershipError, Status};
 use remora_state::{Command, Topic};
 
+use super::feature_level;
+use super::handover::Handovers;
 use super::voter_plan::{ServerView, VoterChange, next_step};
-use super::{feature_level, handover};
 use crate::peer::config::RaftTimings;
 use crate::server::Server;
 use crate::server::liveness::call;
@@ -35,6 +36,7 @@ pub async fn run(
     let mut watch = server.replica.watch([Topic::Members]);
     let (mut answered, stabilization_time) = (BTreeMap::new(), timings.stabilization_time);
     let mut called: Option<Instant> = None;
+    let mut handovers = Handovers::default();
     loop {
         let bootstrapping = is_bootstrapping();
         timings.stabilization_time =
@@ -43,6 +45,7 @@ pub async fn run(
         let _ = timeout(if bootstrapping { BOOTSTRAP_INTERVAL } else { INTERVAL }, watch.changed())
             .await;
         let status = server.raft.status();
+        handovers.record_leader(server.leader(&status));
         if !status.leads() || !server.replica.snapshot().is_bootstrapped() {
             answered.clear();
             if called.is_none_or(|called| called.elapsed() >= PROBE_INTERVAL) {
@@ -61,7 +64,7 @@ pub async fn run(
             }
         }
         probe_servers(&server, &mut answered).await;
-        handover::give_way_if_unfit(&server).await;
+        handovers.give_way_if_unfit(&server).await;
         let view = view(&server, &status, &answered, timings);
         server.record_live_servers(view.members.difference(&view.dead).count());
         let Some(step) = next_step(&view) else { continue };
