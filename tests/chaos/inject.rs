@@ -175,6 +175,13 @@ fn block_egress(cluster: &Cluster, load: &Load, faulty: usize, verdict: &str) {
     // A busy machine may cause an election. A fault that repeats causes one or two per second.
     let terms = status()["term"].as_u64().unwrap() - first_term;
     assert!(terms <= 2, "the term rose by {terms} although two voters are connected");
+    eventually("the status names the server and the direction", RESUME_TIMEOUT, || {
+        let status = status();
+        let mut members = status["members"].as_array().unwrap().iter();
+        let member = members.find(|member| member["name"] == cluster.nodes[faulty].name).unwrap();
+        let broken = member["cannot_connect_to"].as_array().unwrap().len();
+        if broken == healthy.len() { Ok(()) } else { Err(member.to_string()) }
+    });
     cluster.network.heal();
 }
 

@@ -1,5 +1,6 @@
 //! The network matrix: every set of connections that cannot be opened, blocked in every way, for
-//! good. One rule judges all cells: the leader stays, and every agent that has a path works.
+//! good. One rule judges all cells: the leader stays, every agent that has a path works, and
+//! the servers report what is broken.
 //!
 //! Each cell has a relay, and behind it an edge with policies and one without. A test run plays a
 //! seeded sample. `scripts/network-matrix` plays all cells, or those whose name contains a text.
@@ -12,7 +13,7 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use remora_access::{AclCommand, DefaultPolicy, READ_ONLY};
-use remora_cluster::AdminRequest;
+use remora_cluster::{AdminRequest, ClusterHealth};
 use remora_identity::JoinToken;
 use remora_model::Role;
 use remora_state::{Command, Outcome, TokenDef, TokenPut};
@@ -182,6 +183,29 @@ fn play(world: &mut World, cell: &Cell) -> Result<(), String> {
     observed.require_progress(&servers)?;
     if let Some((host, why)) = observed.failures.iter().find(|(host, _)| sidecars.contains(host)) {
         return Err(format!("h{host} has a path to the servers, but fails: {why}"));
+    }
+    for host in servers.into_iter().filter(|host| !observed.failures.contains_key(host)) {
+        check_status(world, cell, host)?;
+    }
+    Ok(())
+}
+
+/// A server that works must report each broken link that begins at it or at a server that it
+/// reaches, or else the link's end as unreachable. It must report no other link.
+fn check_status(world: &mut World, cell: &Cell, host: usize) -> Result<(), String> {
+    let liveness = world.perform_on(host, "a status", |it| async move { it.liveness().await })?;
+    let id = |host: usize| world.hosts[host].cluster_status().unwrap().id;
+    for (from, to) in links_among(cell.servers) {
+        let is_reported = liveness.health.broken_links.contains(&(id(from), id(to)));
+        let is_visible = cell.reaches(host, from) && !liveness.unreachable.contains(&id(to));
+        let is_broken = !cell.reaches(from, to);
+        if is_reported != is_broken && (is_reported || is_visible) {
+            return Err(format!("h{host} is wrong about {from}>{to}: {liveness:?}"));
+        }
+    }
+    let is_healthy = links_among(cell.servers).iter().all(|(from, to)| cell.reaches(*from, *to));
+    if is_healthy && liveness.health != ClusterHealth::default() {
+        return Err(format!("the servers are healthy, but h{host} reports {liveness:?}"));
     }
     Ok(())
 }

@@ -126,6 +126,8 @@ pub struct Member {
     pub left: bool,
     /// Why a server that responds does not count toward the failure tolerance.
     pub fault: Option<ServerFault>,
+    /// The ids of the running servers to which this server cannot open connections.
+    pub cannot_connect_to: Vec<u64>,
 }
 
 /// A listener, as `status` shows it.

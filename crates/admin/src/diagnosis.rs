@@ -30,6 +30,7 @@ pub fn diagnose(status: &AgentStatus, catalog: &Catalog, now: SystemTime) -> Rep
     let mut services = services::find(catalog, &mut nodes);
     let mut others = upstreams::find(status, &mut nodes, &mut services, now);
     others.extend(agent::find(status, outage.as_mut(), nodes.has_unreachable(), now));
+    others.extend(cluster::broken_links(status));
     others.extend(cluster::paused_expiry(status));
     others.extend(cluster::quota(status));
     others.extend(services.into_problems());

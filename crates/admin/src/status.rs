@@ -113,6 +113,7 @@ fn describe(
     liveness: &Liveness,
     member: &remora_model::Member,
 ) -> Member {
+    let broken_links = liveness.health.broken_links.iter().filter(|(from, _)| *from == member.id);
     Member {
         id: member.id.0,
         name: member.name.to_string(),
@@ -125,6 +126,7 @@ fn describe(
         alive: !liveness.unreachable.contains(&member.id),
         left: state.has_left(member),
         fault: liveness.health.faults.get(&member.id).copied(),
+        cannot_connect_to: broken_links.map(|(_, to)| to.0).collect(),
     }
 }
 

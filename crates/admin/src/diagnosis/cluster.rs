@@ -105,6 +105,21 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
     })
 }
 
+/// Returns a problem for each server that cannot open connections to others.
+pub(super) fn broken_links(status: &AgentStatus) -> impl Iterator<Item = Problem> {
+    status.members.iter().filter_map(|member| {
+        let others = member.cannot_connect_to.iter().filter_map(|id| status.member(*id));
+        let others: Vec<&str> = others.map(|other| other.name.as_str()).collect();
+        if others.is_empty() {
+            return None;
+        }
+        let summary = format!("server cannot open connections to {}", list_names(&others));
+        let advice = "Check the firewalls: each server must reach the cluster port of every other.";
+        let problem = Problem::new(Level::Warning, Kind::Node, &member.name, summary);
+        Some(Problem { advice: advice.to_owned(), ..problem })
+    })
+}
+
 pub(super) fn paused_expiry(status: &AgentStatus) -> Option<Problem> {
     let agents = usize::try_from(status.paused_expiries).ok().filter(|agents| *agents > 0)?;
     let summary = format!(

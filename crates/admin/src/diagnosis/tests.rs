@@ -158,6 +158,16 @@ fn a_server_without_a_leader_blames_its_own_disk() {
 }
 
 #[test]
+fn a_broken_link_names_the_server_and_the_direction() {
+    let mut status = status(&[], json!({}));
+    status.members[1].cannot_connect_to = vec![1, 3];
+    // ACLs hide this one.
+    status.members[2].cannot_connect_to = vec![9];
+    let report = run(&status, &catalog(&[], vec![]));
+    assert_eq!(outline(&report), ["warning n2: server cannot open connections to n1 and n3 []"]);
+}
+
+#[test]
 fn ejections_files_certificates_and_the_quota_are_reported() {
     let row = |listen, id, state| {
         json!({ "service": "web", "listen": listen, "node": "n2", "id": id, "state": state,
