@@ -24,6 +24,7 @@ mod openings;
 mod pipe;
 mod quorum_loss;
 mod restores;
+mod rolling_update;
 mod run;
 mod slow;
 mod tasks;

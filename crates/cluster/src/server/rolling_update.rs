@@ -4,12 +4,14 @@
 //! lookups, from one that it cannot reach, where the next stop would end the quorum. So a clean
 //! stop leaves a mark in the data directory, which stays until the update may go on.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use remora_lifecycle::run_blocking;
+use remora_model::NodeId;
 
 use super::Server;
 use super::leader::voters::MAX_LAG;
@@ -41,12 +43,22 @@ pub async fn obstacle(server: &Server) -> Option<String> {
         .filter(|id| **id != server.id())
         .all(|id| probes.report(*id).is_some_and(|report| report.uptime < own.uptime));
     let working = working.count();
-    (!may_continue(voters.len(), working, is_oldest)).then(|| {
+    let state = server.replica.snapshot();
+    let mut servers: BTreeSet<NodeId> = state.servers().map(|member| member.id).collect();
+    // Its own admission may not be applied yet.
+    servers.insert(server.id());
+    let expected = expected_voters(voters.len(), state.identity().settings.voters, servers.len());
+    (!may_continue(expected, working, is_oldest)).then(|| {
         format!(
-            "only {working} of {} voters store entries: another stop would end the quorum",
-            voters.len()
+            "only {working} of {expected} voters store entries: another stop would end the quorum"
         )
     })
+}
+
+/// Returns the number of voters once all promotions are done. A server that returns with an empty
+/// disk first leaves the voters, and two of two would otherwise look complete.
+fn expected_voters(current: usize, configured: u32, servers: usize) -> usize {
+    current.max(servers.min(configured as usize))
 }
 
 /// `is_oldest`: every other server has started after this one. No update waits for this server
@@ -86,5 +98,19 @@ mod tests {
             assert!(!may_continue(voters, needed - 1, false), "{} of {voters}", needed - 1);
         }
         assert!(may_continue(3, 2, true));
+    }
+
+    #[test]
+    fn an_update_waits_for_every_server_that_is_to_vote() {
+        for (case, current, configured, servers, expected) in [
+            ("complete", 3, 3, 3, 3),
+            ("with a standby", 3, 3, 4, 3),
+            ("one has returned with an empty disk", 2, 3, 3, 3),
+            ("two are new", 3, 5, 5, 5),
+            ("there are only two", 2, 3, 2, 2),
+            ("two are yet to leave", 5, 3, 5, 5),
+        ] {
+            assert_eq!(expected_voters(current, configured, servers), expected, "{case}");
+        }
     }
 }
