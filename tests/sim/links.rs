@@ -18,7 +18,8 @@ use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
 
 use remora_lifecycle::rng::Rng;
-use remora_link::{LinkConfig, RemoteServer, SendError};
+use remora_link::{LinkConfig, RemoteServer};
+use remora_model::CallError;
 use remora_state::{NoPath, State};
 
 use super::api::{CALL_TIMEOUT, Call, Port};
@@ -47,20 +48,20 @@ impl std::fmt::Debug for Remote {
 }
 
 impl Remote {
-    async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Body>, SendError> {
+    async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Body>, CallError> {
         sleep(ONE_WAY).await;
         let endpoint =
             self.port.lock().unwrap().clone().filter(|_| !self.is_cut.load(Ordering::SeqCst));
-        let endpoint = endpoint.ok_or_else(|| SendError::NotSent("refused".into()))?;
+        let endpoint = endpoint.ok_or_else(|| CallError::NotSent("refused".into()))?;
         let mut served = endpoint.runtime.spawn(endpoint.router.oneshot(request.map(Body::from)));
         while !self.is_cut.load(Ordering::SeqCst) {
             if let Ok(response) = timeout(DETECTION, &mut served).await {
                 sleep(ONE_WAY).await;
                 let response = response.ok().filter(|_| !self.is_cut.load(Ordering::SeqCst));
-                return Ok(response.ok_or_else(|| SendError::Lost("reset".into()))?.unwrap());
+                return Ok(response.ok_or_else(|| CallError::Lost("reset".into()))?.unwrap());
             }
         }
-        Err(SendError::Lost("timed out".into()))
+        Err(CallError::Lost("timed out".into()))
     }
 }
 
@@ -73,9 +74,9 @@ impl RemoteServer for Remote {
         &self,
         request: Request<Bytes>,
         limit: Duration,
-    ) -> BoxFuture<'_, Result<Response<Body>, SendError>> {
+    ) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
         let exchange = timeout(limit, self.exchange(request));
-        exchange.map(|result| result.unwrap_or(Err(SendError::Lost("timed out".into())))).boxed()
+        exchange.map(|result| result.unwrap_or(Err(CallError::Lost("timed out".into())))).boxed()
     }
 }
 

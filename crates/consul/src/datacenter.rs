@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use remora_forward::{REPEAT_PAUSE, ServerStopping};
 use remora_link::{ForwardError, Forwarded, VIA_LINK};
-use remora_model::Role;
+use remora_model::{CallError, Role};
 
 use crate::ConsulContext;
 use crate::http::error::ConsulError;
@@ -116,9 +116,10 @@ pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> 
 async fn forward_through_server(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let request = ForwardedRequest::new(call);
     if call.method != Method::GET {
-        let lost = ConsulError::from(remora_forward::ForwardError::Lost);
+        let lost =
+            ConsulError::from(remora_forward::ForwardError::Call(CallError::Lost(String::new())));
         let explain = |error: ConsulError| match error == lost {
-            true => ForwardError::Unknown(error.text.into()).into(),
+            true => ForwardError::Call(CallError::Lost(error.text.into())).into(),
             false => error,
         };
         return request.send(body).await.map_err(explain);

@@ -239,7 +239,7 @@ async fn forward(call: ConsulRequest<'_>, request: &ForwardedRequest, body: Body
     let result = tokio::select! {
         result = request.send(body) => result,
         () = blocking::until_cut_off(&call.frontend.cluster), if is_consistent_read => {
-            Err(ForwardError::Unreachable.into())
+            Err(ForwardError::unreachable().into())
         }
     };
     result.map_err(|failure| call.failed_read(failure))

@@ -25,6 +25,7 @@ use remora_forward::{
     ServerStopping, Subject,
 };
 use remora_http::AuditEntry;
+use remora_model::CallError;
 
 use super::auth_interceptor::default_token;
 use super::error::{Code, EtcdError};
@@ -150,9 +151,11 @@ impl<'a> ForwardedCall<'a> {
 fn etcd_error(call: Call, error: ForwardError) -> EtcdError {
     match error {
         // etcd's Go client gives up a watch that fails with "no leader".
-        ForwardError::Unreachable if call == Call::Watch => ReadError::NoLeader.into(),
-        ForwardError::Unreachable => EtcdError::no_leader(),
-        ForwardError::Lost => connection_lost(),
+        ForwardError::Call(CallError::NotSent(_)) if call == Call::Watch => {
+            ReadError::NoLeader.into()
+        }
+        ForwardError::Call(CallError::NotSent(_)) => EtcdError::no_leader(),
+        ForwardError::Call(CallError::Lost(_)) => connection_lost(),
         ForwardError::Busy => EtcdError::too_many_requests(),
     }
 }

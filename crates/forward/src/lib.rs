@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use remora_cluster::{Cluster, OwnToken, ReadError};
 use remora_http::BodyError;
 use remora_lifecycle::TaskContext;
-use remora_model::{KeyRange, limits};
+use remora_model::{CallError, KeyRange, limits};
 
 use tunnel::Tunnel;
 
@@ -40,16 +40,18 @@ const HOP_BY_HOP: [HeaderName; 5] =
     [CONNECTION, EXPECT, TRANSFER_ENCODING, UPGRADE, HeaderName::from_static("keep-alive")];
 
 /// Why a forwarded request has no response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
-    /// No server has received the request.
-    #[error("no server is reachable")]
-    Unreachable,
-    /// A server may have handled the request.
-    #[error("the connection to the server was lost")]
-    Lost,
+    #[error(transparent)]
+    Call(#[from] CallError),
     #[error("this agent already forwards {} requests", limits::HTTP2_STREAMS)]
     Busy,
+}
+
+impl ForwardError {
+    pub fn unreachable() -> ForwardError {
+        CallError::NotSent("no server is reachable".to_owned()).into()
+    }
 }
 
 /// How long a request stays open. Each kind has its own connection, so that any number of watches
@@ -148,7 +150,7 @@ impl Forwarder {
     ) -> Result<Response<Body>, ForwardError> {
         for _ in 1..READ_ATTEMPTS {
             match self.send_within(&mut request, lifetime, server_timeout).await {
-                Err(ForwardError::Lost) => {}
+                Err(ForwardError::Call(CallError::Lost(_))) => {}
                 result => return result,
             }
         }

@@ -11,9 +11,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use remora_cluster::{Cluster, ServerConnection};
-use remora_http::{TunnelError, TunnelSender};
+use remora_http::TunnelSender;
 use remora_lifecycle::{Backoff, TaskContext};
-use remora_model::limits;
+use remora_model::{CallError, limits};
 
 use super::{ForwardError, Lifetime};
 
@@ -73,8 +73,8 @@ impl Tunnel {
                         };
                         return Ok(response.map(|body| Body::new(body.map_err(holding))));
                     }
-                    Err(TunnelError::Lost) => return Err(ForwardError::Lost),
-                    Err(TunnelError::NotHandled) => {}
+                    Err(CallError::NotSent(_)) => {}
+                    Err(lost) => return Err(lost.into()),
                 }
             }
             if Instant::now() >= deadline {
@@ -82,7 +82,7 @@ impl Tunnel {
             }
             sleep(backoff.next_delay()).await;
         }
-        Err(ForwardError::Unreachable)
+        Err(ForwardError::unreachable())
     }
 
     /// Returns the sending side, or `None` if connecting fails. Callers share one attempt.

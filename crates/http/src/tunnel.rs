@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use remora_lifecycle::Shutdown;
-use remora_model::limits;
+use remora_model::{CallError, limits};
 use remora_net::Connection;
 
 use crate::audit_log::{AuditLog, AuditedClient, request_report, take_report};
@@ -85,15 +85,6 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Debug, Clone, Copy)]
 pub struct Streamed;
 
-/// Why a request through a tunnel has no response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TunnelError {
-    /// The server has not handled the request and never will: safe to retry.
-    NotHandled,
-    /// The server may have handled it.
-    Lost,
-}
-
 /// Sends requests through a tunnel. Clones share the connection.
 pub struct TunnelSender<B>(client::conn::http2::SendRequest<B>);
 
@@ -128,7 +119,7 @@ where
     pub async fn send(
         &mut self,
         mut request: Request<B>,
-    ) -> Result<Response<axum::body::Body>, TunnelError> {
+    ) -> Result<Response<axum::body::Body>, CallError> {
         request_report(request.headers_mut());
         request.headers_mut().remove(BUFFERED);
         match request.extensions().get::<ClientId>().copied() {
@@ -148,28 +139,32 @@ where
             // The caller may be a stalled client's stream, which is not polled when events arrive.
             let response = response
                 .map_ok(move |it| if has_length(&it) { it } else { events::prefetched(it) });
-            AbortOnDropHandle::new(tokio::spawn(response)).await.or(Err(TunnelError::Lost))??
+            AbortOnDropHandle::new(tokio::spawn(response)).await.map_err(lost)??
         };
         take_report(response.headers_mut());
         if response.body().is_end_stream() || !(is_buffered || has_length(&response)) {
             return Ok(response);
         }
         let (head, body) = response.into_parts();
-        let body = read_ahead(body).await.map_err(|_| TunnelError::Lost)?;
+        let body = read_ahead(body).await.map_err(lost)?;
         Ok(Response::from_parts(head, body))
     }
 }
 
-fn why_no_response<B>(mut error: TrySendError<Request<B>>) -> TunnelError {
+fn lost(error: impl std::fmt::Display) -> CallError {
+    CallError::Lost(error.to_string())
+}
+
+fn why_no_response<B>(mut error: TrySendError<Request<B>>) -> CallError {
     tracing::debug!(error = %error.error(), "the server has not responded to a request");
     let cause = error.error().source().and_then(|it| it.downcast_ref::<h2::Error>());
     // The request has crossed the GOAWAY of a stopping server. Those that the server has accepted
     // outlive its GOAWAY (RFC 9113, section 6.8).
     let is_refused = cause.is_some_and(|it| it.is_remote() && it.is_go_away());
     if is_refused || error.take_message().is_some() {
-        TunnelError::NotHandled
+        CallError::NotSent(error.error().to_string())
     } else {
-        TunnelError::Lost
+        lost(error.error())
     }
 }
 
@@ -347,19 +342,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_request_that_the_server_has_not_accepted_may_be_retried() {
-        for (last_stream, expected) in [
-            (Some(0), TunnelError::NotHandled),
-            (Some(1), TunnelError::Lost),
-            (Some(u32::MAX >> 1), TunnelError::Lost),
-            (None, TunnelError::Lost),
-        ] {
+        for (last_stream, may_retry) in
+            [(Some(0), true), (Some(1), false), (Some(u32::MAX >> 1), false), (None, false)]
+        {
             let (client, mut server) = duplex(4096);
             let (mut sender, driver) = TunnelSender::open(Box::new(client)).await.unwrap();
             let request = Request::delete("http://localhost/").body(Empty::new()).unwrap();
             let (sent, (), ()) =
                 tokio::join!(sender.send(request.clone()), leave(&mut server, last_stream), driver);
-            assert_eq!(sent.unwrap_err(), expected, "{last_stream:?}");
-            assert_eq!(sender.send(request).await.unwrap_err(), TunnelError::NotHandled);
+            assert_eq!(
+                matches!(sent.unwrap_err(), CallError::NotSent(_)),
+                may_retry,
+                "{last_stream:?}"
+            );
+            assert!(matches!(sender.send(request).await, Err(CallError::NotSent(_))));
         }
     }
 }

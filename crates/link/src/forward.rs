@@ -15,9 +15,9 @@ use http_body_util::{BodyExt as _, Limited};
 use serde::de::IgnoredAny;
 use tokio::sync::OwnedSemaphorePermit;
 
-use remora_model::limits;
+use remora_model::{CallError, limits};
 
-use crate::{Links, RemoteServer, SendError, TOKEN, VIA_LINK, translate};
+use crate::{Links, RemoteServer, TOKEN, VIA_LINK, translate};
 
 /// Longer than an agent waits for its leader.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -42,12 +42,19 @@ pub enum ForwardError {
     Disabled,
     #[error("this server already forwards {0} such requests to the datacenter")]
     Busy(usize),
-    #[error("No path to datacenter: {0}")]
-    Unreachable(String),
-    #[error("the outcome is unknown: the other datacenter may have applied the write: {0}")]
-    Unknown(String),
+    #[error("{}: {}", consequence(.0), .0)]
+    Call(CallError),
     #[error("the addresses in the datacenter's response cannot be translated: {0}")]
     Untranslatable(String),
+}
+
+fn consequence(error: &CallError) -> &'static str {
+    match error {
+        CallError::NotSent(_) => "No path to datacenter",
+        CallError::Lost(_) => {
+            "the outcome is unknown: the other datacenter may have applied the write"
+        }
+    }
 }
 
 impl Links {
@@ -83,11 +90,12 @@ impl Links {
             link.prefer_successor_of(position);
             // The caller is not authenticated here, so it does not learn the address.
             failure = error.to_string();
-            if matches!(error, SendError::Lost(_)) && request.method != Method::GET {
-                return Err(ForwardError::Unknown(failure));
+            if matches!(error, CallError::Lost(_)) && request.method != Method::GET {
+                return Err(ForwardError::Call(error));
             }
         }
-        Err(ForwardError::Unreachable(failure))
+        // A read has changed nothing, even if it has arrived.
+        Err(ForwardError::Call(CallError::NotSent(failure)))
     }
 }
 
@@ -98,11 +106,11 @@ impl Forwarded<'_> {
         server: &dyn RemoteServer,
         translates: bool,
         timeout: Duration,
-    ) -> Result<Response<Body>, SendError> {
+    ) -> Result<Response<Body>, CallError> {
         let (parts, body) = server.send(self.build(translates), timeout).await?.into_parts();
         // These statuses come from a proxy, which may have passed the request on.
         if parts.status >= StatusCode::BAD_GATEWAY {
-            return Err(SendError::Lost(format!("its address answers with {}", parts.status)));
+            return Err(CallError::Lost(format!("its address answers with {}", parts.status)));
         }
         let body = if self.method == Method::GET { body } else { read_ahead(&parts, body).await? };
         Ok(Response::from_parts(parts, body))
@@ -128,8 +136,8 @@ impl Forwarded<'_> {
 
 /// Buffers the response to a write, because its body has the result, such as `false` for a failed
 /// comparison. Only a transaction that reads many keys exceeds the buffer.
-async fn read_ahead(parts: &Parts, body: Body) -> Result<Body, SendError> {
-    let cut = || SendError::Lost("the response was cut off".to_owned());
+async fn read_ahead(parts: &Parts, body: Body) -> Result<Body, CallError> {
+    let cut = || CallError::Lost("the response was cut off".to_owned());
     let (mut rest, mut buffer) = (body.into_data_stream(), Vec::new());
     while buffer.len() <= limits::LINK_BUFFERED {
         let Some(chunk) = rest.try_next().await.map_err(|_| cut())? else {

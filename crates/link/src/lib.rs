@@ -33,7 +33,7 @@ use remora_state::LinkedServices;
 use remora_telemetry::Metrics;
 
 pub use forward::{ForwardError, Forwarded};
-pub use server::{HttpServer, InvalidServer, RemoteServer, SendError};
+pub use server::{HttpServer, InvalidServer, RemoteServer};
 
 /// Marks a request that has crossed a link. It never crosses a second one, so links cannot loop.
 pub const VIA_LINK: HeaderName = HeaderName::from_static("x-remora-via-link");

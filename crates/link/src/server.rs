@@ -14,6 +14,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use rustls::ClientConfig;
 
 use remora_http::url;
+use remora_model::CallError;
 use remora_text::errors::without_errno;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,17 +26,6 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(11);
 /// Shorter than a server's, because a write on a connection that is being closed has an unknown outcome.
 const POOL_IDLE: Duration = Duration::from_secs(20);
 
-/// Why a request has no response.
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum SendError {
-    /// The server has not received the request.
-    #[error("{0}")]
-    NotSent(String),
-    /// The server may have handled the request.
-    #[error("{0}")]
-    Lost(String),
-}
-
 /// An agent of another datacenter. The simulation replaces the network behind it.
 pub trait RemoteServer: fmt::Debug + Send + Sync {
     /// Returns the address for messages.
@@ -46,7 +36,7 @@ pub trait RemoteServer: fmt::Debug + Send + Sync {
         &self,
         request: Request<Bytes>,
         timeout: Duration,
-    ) -> BoxFuture<'_, Result<Response<Body>, SendError>>;
+    ) -> BoxFuture<'_, Result<Response<Body>, CallError>>;
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -120,14 +110,14 @@ impl HttpServer {
         &self,
         request: Request<Bytes>,
         timeout: Duration,
-    ) -> Result<Response<Body>, SendError> {
+    ) -> Result<Response<Body>, CallError> {
         let (parts, body) = request.into_parts();
         let mut target = self.base.clone();
         target.set_path(parts.uri.path());
         target.set_query(parts.uri.query());
         // A URL resolves `..`, which would turn a key into another key or route.
         if url::decode(target.path(), false).ok() != url::decode(parts.uri.path(), false).ok() {
-            return Err(SendError::NotSent("a path with . or .. cannot be forwarded".to_owned()));
+            return Err(CallError::NotSent("a path with . or .. cannot be forwarded".to_owned()));
         }
         let request = self.client.request(parts.method, target).headers(parts.headers);
         let remote = request.body(body).timeout(timeout).send().await.map_err(classify)?;
@@ -148,12 +138,12 @@ impl RemoteServer for HttpServer {
         &self,
         request: Request<Bytes>,
         timeout: Duration,
-    ) -> BoxFuture<'_, Result<Response<Body>, SendError>> {
+    ) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
         self.exchange(request, timeout).boxed()
     }
 }
 
-fn classify(error: reqwest::Error) -> SendError {
+fn classify(error: reqwest::Error) -> CallError {
     // The URL may have a token.
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn Error), |&cause| cause.source());
@@ -163,5 +153,5 @@ fn classify(error: reqwest::Error) -> SendError {
         None if error.is_timeout() => "timed out".to_owned(),
         None => without_errno(causes.last().map(ToString::to_string).unwrap_or_default()),
     };
-    if error.is_connect() { SendError::NotSent(text) } else { SendError::Lost(text) }
+    if error.is_connect() { CallError::NotSent(text) } else { CallError::Lost(text) }
 }

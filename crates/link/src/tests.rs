@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use remora_model::{Applied, ClusterTime, Folded, Health, NodeName, limits};
+use remora_model::{Applied, CallError, ClusterTime, Folded, Health, NodeName, limits};
 use remora_state::{
     CatalogOp, ClusterBootstrap, Command, Freshness, LinkErrorKind, LinkRow, LinkUpdate, Outcome,
     Proposal, State,
@@ -21,9 +21,9 @@ use remora_state::{
 use crate::decode::{Catalog, decode};
 use crate::diff::{Outputs, diff};
 use crate::fetch::{self, Observation};
-use crate::{ForwardError, Forwarded, Link, LinkConfig, Links, RemoteServer, SendError, TOKEN};
+use crate::{ForwardError, Forwarded, Link, LinkConfig, Links, RemoteServer, TOKEN};
 
-type Script = fn() -> Result<Response<Body>, SendError>;
+type Script = fn() -> Result<Response<Body>, CallError>;
 
 #[derive(Debug)]
 struct Scripted {
@@ -40,7 +40,7 @@ impl RemoteServer for Scripted {
         &self,
         request: Request<Bytes>,
         _: Duration,
-    ) -> BoxFuture<'_, Result<Response<Body>, SendError>> {
+    ) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
         self.requests.lock().unwrap().push(request);
         std::future::ready((self.script)()).boxed()
     }
@@ -79,11 +79,11 @@ fn catalog(nodes: &Value, config: &LinkConfig) -> Catalog {
     decode(nodes.to_string().as_bytes(), config).unwrap()
 }
 
-fn ok(body: impl Into<Body>) -> Result<Response<Body>, SendError> {
+fn ok(body: impl Into<Body>) -> Result<Response<Body>, CallError> {
     Ok(Response::builder().header("x-consul-index", 1).body(body.into()).unwrap())
 }
 
-fn gzip_bomb() -> Result<Response<Body>, SendError> {
+fn gzip_bomb() -> Result<Response<Body>, CallError> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(&vec![b' '; limits::LINK_RESPONSE]).and(encoder.write_all(b"[]")).unwrap();
     let mut response = ok(encoder.finish().unwrap())?;
@@ -95,7 +95,7 @@ fn gzip_bomb() -> Result<Response<Body>, SendError> {
 async fn no_broken_response_passes_for_a_catalog() {
     use LinkErrorKind::{Invalid, Rejected, Unreachable};
     let cases: [(Script, LinkErrorKind, &str); 11] = [
-        (|| Err(SendError::NotSent("refused".into())), Unreachable, "remote: refused"),
+        (|| Err(CallError::NotSent("refused".into())), Unreachable, "remote: refused"),
         (
             || Ok(Response::builder().status(403).body("no\n\x1b".into()).unwrap()),
             Rejected,
@@ -255,7 +255,7 @@ async fn forwarded_lookups_are_translated_like_replicated_ones() {
 #[tokio::test]
 async fn the_response_to_a_write_arrives_whole_beyond_the_buffer() {
     let large: Script = || {
-        let chunks = [1, 2, 3].map(|byte| Ok::<_, SendError>(vec![byte; limits::LINK_BUFFERED]));
+        let chunks = [1, 2, 3].map(|byte| Ok::<_, CallError>(vec![byte; limits::LINK_BUFFERED]));
         Ok(Response::new(Body::from_stream(futures::stream::iter(chunks))))
     };
     let (links, headers) = (Links::default(), HeaderMap::new());
@@ -267,8 +267,8 @@ async fn the_response_to_a_write_arrives_whole_beyond_the_buffer() {
 
 #[tokio::test]
 async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
-    let refuses: Script = || Err(SendError::NotSent("refused".into()));
-    let drops: Script = || Err(SendError::Lost("closed".into()));
+    let refuses: Script = || Err(CallError::NotSent("refused".into()));
+    let drops: Script = || Err(CallError::Lost("closed".into()));
     let redirects: Script = || {
         let response = Response::builder().header("location", "/").header("x-consul-index", 7);
         Ok(response.body(Body::from("true")).unwrap())
@@ -276,7 +276,7 @@ async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
     let proxy_fails: Script = || Ok(Response::builder().status(502).body(Body::empty()).unwrap());
     let proxy_expires: Script = || Ok(Response::builder().status(504).body(Body::empty()).unwrap());
     let cuts: Script = || {
-        let chunks = [Ok("tr"), Err(SendError::Lost("closed".into()))];
+        let chunks = [Ok("tr"), Err(CallError::Lost("closed".into()))];
         Ok(Response::new(Body::from_stream(futures::stream::iter(chunks))))
     };
     let closes: Script = || Ok(Response::new(Body::from("tr")));
@@ -297,7 +297,9 @@ async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
                 assert_eq!(response.headers()["x-consul-index"], "7");
                 assert!(is_repeated && !response.headers().contains_key("location"));
             }
-            Err(error) => assert!(!is_repeated && matches!(error, ForwardError::Unknown(_))),
+            Err(error) => {
+                assert!(!is_repeated && matches!(error, ForwardError::Call(CallError::Lost(_))))
+            }
         }
         let requests = second.requests.lock().unwrap();
         assert_eq!(requests.len(), usize::from(is_repeated));

@@ -1,6 +1,7 @@
 //! Shared types: names, ids, health, instances, checks, limits.
 
 mod attributes;
+mod call_error;
 pub mod catalog_limits;
 mod check;
 mod cluster_time;
@@ -21,6 +22,7 @@ mod sorted_map;
 mod text;
 
 pub use attributes::{Locality, Meta, NamedPort, given_meta};
+pub use call_error::CallError;
 pub use check::{CheckDef, CheckKind, Flaps, HttpTarget, Target, TlsTarget};
 pub use cluster_time::ClusterTime;
 pub use digest::{Digest, TokenId, unhex};

@@ -13,12 +13,13 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, interval, timeout};
 
 use remora_lifecycle::{Backoff, Shutdown};
+use remora_model::CallError;
 use remora_net::PeerNetwork;
 use remora_text::errors::reason;
 
+use crate::RpcChannel;
 use crate::auth::tls::PeerTls;
 use crate::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
-use crate::{CallError, RpcChannel};
 
 /// A connection without calls for this long is closed.
 const UNUSED: Duration = Duration::from_secs(60);

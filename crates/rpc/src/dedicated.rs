@@ -6,11 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 
+use remora_model::CallError;
 use remora_net::Connection;
 
+use crate::PeerCaller;
 use crate::auth::connections::ConnectionGuard;
 use crate::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
-use crate::{CallError, PeerCaller};
 
 /// A connection without frames, for a protocol of its own.
 pub struct BareConnection {

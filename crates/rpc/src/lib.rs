@@ -71,17 +71,6 @@ impl RpcChannel {
     }
 }
 
-/// A call without an answer. The variant decides whether the caller may retry it.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
-    /// The peer has not handled the call and never will: safe to retry.
-    #[error("{0}")]
-    NotSent(String),
-    /// The peer may have handled it.
-    #[error("{0}")]
-    Lost(String),
-}
-
 /// The peer did not handle a call at all. Contains the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotHandled(pub String);

@@ -13,13 +13,13 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use remora_lifecycle::{Shutdown, Tasks};
-use remora_model::limits;
+use remora_model::{CallError, limits};
 use remora_net::{PeerNetwork, ResolveError};
 
 use crate::auth::tls::PeerTls;
 use crate::connection::{self, Call, CallState};
 use crate::frame::{self, OpenConnection};
-use crate::{BareConnection, CallError, DedicatedConnection, RpcChannel, StreamReceiver};
+use crate::{BareConnection, DedicatedConnection, RpcChannel, StreamReceiver};
 
 /// The pool of connections to peers. Clones share the connections.
 #[derive(Clone)]

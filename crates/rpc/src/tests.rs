@@ -16,12 +16,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use remora_lifecycle::{Shutdown, Tasks};
-use remora_model::Role;
+use remora_model::{CallError, Role};
 use remora_net::{PeerNetwork, Tcp, reserve_port};
 
 use crate::{
-    CallError, ConnectionPool, Handler, NotHandled, PeerTls, RpcChannel, Service, StreamSender,
-    serve,
+    ConnectionPool, Handler, NotHandled, PeerTls, RpcChannel, Service, StreamSender, serve,
 };
 use identities::{Authority, TestCredentials};
 

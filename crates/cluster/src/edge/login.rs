@@ -8,8 +8,7 @@ use zeroize::Zeroizing;
 
 use remora_access::Caller;
 use remora_lifecycle::Backoff;
-use remora_model::{AclId, limits};
-use remora_rpc::CallError;
+use remora_model::{AclId, CallError, limits};
 
 use super::Edge;
 use crate::membership::login::{AuthenticatedCaller, Credential, caller_of_secret};

@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 
-use remora_model::{AclId, KeyRange, NodeId, TokenId};
-use remora_rpc::{CallError, ConnectionPool, DedicatedConnection, RpcChannel};
+use remora_model::{AclId, CallError, KeyRange, NodeId, TokenId};
+use remora_rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_state::{Command, Effect, HistoryPage, HistoryQuery, KeyDiff, KnownKeys};
 
 use super::messages::admin::{AdminRequest, AdminResponse};

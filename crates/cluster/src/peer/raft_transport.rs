@@ -7,9 +7,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 
-use remora_model::NodeId;
+use remora_model::{CallError, NodeId};
 use remora_raft::Transport;
-use remora_rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
+use remora_rpc::{ConnectionPool, NotHandled, RpcChannel};
 
 use super::addresses::PeerAddresses;
 

@@ -8,9 +8,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use remora_lifecycle::Backoff;
-use remora_model::{Revision, limits};
+use remora_model::{CallError, Revision, limits};
 use remora_replica::Replica;
-use remora_rpc::CallError;
 use remora_state::{Command, Effect, Outcome, State};
 
 use super::calls::RequestError;

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use opentelemetry::trace::SpanKind;
 
-use remora_rpc::{CallError, ConnectionPool, NotHandled, RpcChannel};
+use remora_model::CallError;
+use remora_rpc::{ConnectionPool, NotHandled, RpcChannel};
 use remora_telemetry::{Span, Tracer};
 
 use super::messages::{self, PeerResponse};

@@ -12,8 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use remora_lifecycle::TaskContext;
-use remora_model::{LeaseId, NodeId, limits};
-use remora_rpc::CallError;
+use remora_model::{CallError, LeaseId, NodeId, limits};
 use remora_state::{Command, Effect, Outcome, SnapshotScope};
 
 use crate::peer::calls;

@@ -9,6 +9,7 @@ use remora_access::{AclError, Denied};
 use remora_cluster::{ProposeError, ReadError};
 use remora_forward::ForwardError;
 use remora_http::{AuditEntry, BodyError};
+use remora_model::CallError;
 use remora_registration::RegistrationError;
 use remora_state::{CommandRejected, NoPath, NotHeld};
 
@@ -111,8 +112,10 @@ impl From<NoPath> for ConsulError {
 impl From<ForwardError> for ConsulError {
     fn from(error: ForwardError) -> ConsulError {
         match error {
-            ForwardError::Unreachable => ConsulError::internal(NO_LEADER),
-            ForwardError::Lost => ConsulError::internal("rpc error making call: EOF"),
+            ForwardError::Call(CallError::NotSent(_)) => ConsulError::internal(NO_LEADER),
+            ForwardError::Call(CallError::Lost(_)) => {
+                ConsulError::internal("rpc error making call: EOF")
+            }
             ForwardError::Busy => {
                 ConsulError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
             }

@@ -22,8 +22,8 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 
 use remora_lifecycle::run_blocking;
-use remora_model::NodeId;
-use remora_rpc::{CallError, RpcChannel};
+use remora_model::{CallError, NodeId};
+use remora_rpc::RpcChannel;
 use remora_telemetry::{Labels, Metrics, latencies};
 
 use super::codec::PlainVote;

@@ -16,9 +16,9 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 use remora_lifecycle::disk::{Disk as _, RealDisk};
-use remora_model::{LeaseId, LogMark, NodeId, NodeName, Role};
+use remora_model::{CallError, LeaseId, LogMark, NodeId, NodeName, Role};
 use remora_replica::Replica;
-use remora_rpc::{CallError, RpcChannel};
+use remora_rpc::RpcChannel;
 use remora_state::{Admission, ClusterBootstrap, Command, Put, Settings, SnapshotScope};
 use remora_telemetry::Metrics;
 

@@ -14,14 +14,13 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use remora_lifecycle::{Shutdown, Tasks};
-use remora_model::{NodeId, Role, limits};
+use remora_model::{CallError, NodeId, Role, limits};
 use remora_net::{PeerNetwork, Tcp};
 
 use super::identities::{Authority, TestCredentials, later};
 use super::{PATIENT, SOON, call, pool_of};
 use crate::{
-    CallError, ConnectionPool, Handler, Peer, PeerCaller, PeerTls, RpcChannel, Service,
-    StreamSender, serve,
+    ConnectionPool, Handler, Peer, PeerCaller, PeerTls, RpcChannel, Service, StreamSender, serve,
 };
 
 /// A server that answers on every channel, and records its last caller.
