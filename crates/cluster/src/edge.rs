@@ -14,6 +14,6 @@ pub mod passthrough;
 pub mod receiver;
 pub mod rejoin;
 pub mod relay;
-pub mod server_requests;
+pub mod selector;
 
 pub use backend::Edge;

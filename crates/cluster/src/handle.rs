@@ -159,7 +159,7 @@ impl Cluster {
     /// `limits::LEADER_TIMEOUT`. The server has applied at least as much of the log as this agent.
     pub async fn read_history(&self, query: &HistoryQuery) -> Result<HistoryPage, ReadError> {
         match self.backend_slot.edge() {
-            Some(edge) => history::read_via_upstream(&edge, query).boxed().await,
+            Some(edge) => history::read(&edge, query).boxed().await,
             None => Ok(self.snapshot().read_history(query)),
         }
     }

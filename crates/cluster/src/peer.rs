@@ -6,6 +6,7 @@ pub mod authorization;
 pub mod calls;
 pub mod config;
 pub mod configured_access;
+pub mod delivery;
 pub mod error;
 pub mod export;
 pub mod in_flight;

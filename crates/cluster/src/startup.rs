@@ -68,7 +68,7 @@ pub async fn start(
     let direct = ConnectionPool::new(&context.tasks, &closing, network, &tls);
     // Weak, because the backend owns the pool.
     let slot = Arc::downgrade(&backend_slot);
-    let pool = RelayedNetwork::over(direct, move || slot.upgrade()?.edge()?.relay_addr());
+    let pool = RelayedNetwork::over(direct, move || slot.upgrade()?.edge()?.selector.relay());
     let peer_service = Arc::new(PeerService::new(backend_slot.clone(), peer_info));
     let cluster = Cluster::new(
         &config,

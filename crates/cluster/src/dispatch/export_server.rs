@@ -9,11 +9,12 @@ use tokio::time::timeout;
 
 use remora_access::{Caller, RequiredPermission};
 use remora_model::limits;
-use remora_rpc::{RpcChannel, StreamSender, Streamer};
+use remora_rpc::{StreamSender, Streamer};
 use remora_state::{CommandRejected, State};
 
 use super::handler::{MemberRole, PeerService};
-use crate::edge::Edge;
+use crate::edge::{Edge, export_client};
+use crate::peer::delivery::Delivery;
 use crate::peer::error::ReadError;
 use crate::peer::export::{ExportError, ExportKind, Frame, Request, ScanLimiter};
 use crate::peer::{messages, retry};
@@ -113,10 +114,11 @@ fn check_permission(
 
 /// Forwards an export frame by frame, no faster than the receiver takes the frames.
 async fn forward(edge: &Edge, request_bytes: Bytes, stream: &mut StreamSender) -> io::Result<()> {
-    let Some(upstream) = edge.open_upstream(RpcChannel::Export, request_bytes).await else {
+    let open = |addr| export_client::open(edge, addr, request_bytes);
+    // The receiver retries, and may have a better source by then.
+    let Ok(mut upstream) = edge.selector.attempt(Delivery::EXPORT, open).await else {
         return send(stream, &Frame::NotYet).await;
     };
-    let mut upstream = upstream?;
     while let Some(frame) = upstream.next_within(limits::EXPORT_TIMEOUT).await? {
         stream.push(frame).await?;
     }

@@ -1,40 +1,38 @@
-//! The backend of an agent without a log: sends every request to its upstream.
+//! The backend of an agent without a log: sends every request to the agent that its selector
+//! chooses.
 
 use std::future::pending;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use bytes::Bytes;
 use rand::seq::SliceRandom;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use remora_access::Caller;
 use remora_lifecycle::{Backoff, Repeats, Shutdown, TaskContext, rng};
 use remora_model::{Member, NodeId, Role, limits};
 use remora_replica::Replica;
-use remora_rpc::{ConnectionPool, RpcChannel, StreamReceiver};
-use remora_state::{Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
+use remora_rpc::ConnectionPool;
+use remora_state::{Command, Outcome, State, Topic};
 
-use super::history;
 use super::local_node::LocalNode;
-use super::receiver::Upstream;
 use super::rejoin::Rejoin;
+use super::selector::Selector;
 use crate::membership::join_client::request_join;
 use crate::membership::member_row::contact;
 use crate::membership::token_cache::TokenCache;
 use crate::peer::authorization::is_own;
 use crate::peer::calls::{self, Call};
+use crate::peer::delivery::Recipient;
 use crate::peer::error::ProposeError;
 use crate::peer::messages::health::Liveness;
 use crate::peer::messages::join::nonce_hash;
 use crate::peer::messages::{Forwarding, Heartbeat, ReadIndex, ReadIndexUnavailable};
 use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency, route_through};
-use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
+use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, SUBJECT};
 use crate::replication::downstream::{SERVERS_REPLACED, SOURCE_LOST, UpstreamState};
 use crate::replication::messages::UpstreamStatus;
@@ -63,9 +61,7 @@ pub struct Edge {
     pub has_unsettled_write: AtomicBool,
     pub replica: Replica,
     pub pool: ConnectionPool,
-    pub upstream: watch::Receiver<Option<Upstream>>,
-    /// Round-robin index of the server that this agent asks while its upstream is a relay.
-    pub server_index: AtomicUsize,
+    pub selector: Arc<Selector>,
     pub token_cache: Arc<TokenCache>,
     pub read_batcher: ReadBatcher,
     read_index_batcher: ReadIndexBatcher,
@@ -77,7 +73,7 @@ impl Edge {
         me: Arc<LocalNode>,
         replica: Replica,
         pool: ConnectionPool,
-        upstream: watch::Receiver<Option<Upstream>>,
+        selector: Arc<Selector>,
         token_cache: Arc<TokenCache>,
         context: &TaskContext,
     ) -> Arc<Edge> {
@@ -88,13 +84,12 @@ impl Edge {
             ),
             read_batcher: ReadBatcher::start(context, edge.clone(), replica.clone()),
             me,
-            server_index: AtomicUsize::new(rng::random_range(0..limits::SERVERS)),
             run: rng::random(),
             released: context.shutdown.child(),
             has_unsettled_write: AtomicBool::new(false),
             replica,
             pool,
-            upstream,
+            selector,
             token_cache,
             since: Instant::now(),
         })
@@ -125,7 +120,7 @@ impl Edge {
         heartbeats: Vec<Heartbeat>,
     ) -> Result<ReadIndex, ReadIndexUnavailable> {
         let call = calls::read_index(heartbeats, Forwarding::Cluster);
-        let confirmed = self.call_upstream(&call, READ_INDEX_TIMEOUT).await;
+        let confirmed = self.call(&call, READ_INDEX_TIMEOUT).await;
         confirmed.unwrap_or(Err(ReadIndexUnavailable::NotYet))
     }
 
@@ -137,53 +132,21 @@ impl Edge {
         self.read_index_batcher.ask(heartbeats, urgency).await
     }
 
-    /// Reads past revisions through the upstream. Returns `None` if the caller may retry.
-    pub async fn read_history(&self, query: &HistoryQuery, seen: u64) -> Option<HistoryPage> {
-        self.call_upstream(&calls::read_history(query.clone(), seen), history::TIMEOUT).await
+    /// Sends a request once. Returns `None` if there is no usable response.
+    pub async fn call<T>(&self, call: &Call<T>, within: Duration) -> Option<T> {
+        self.selector.call(&self.pool, call, within).await.ok()
     }
 
-    /// Sends a request to the upstream. Returns `None` if there is no usable response.
-    pub async fn call_upstream<T>(&self, call: &Call<T>, within: Duration) -> Option<T> {
-        let addr = self.upstream_addr()?;
-        let response = call.send_traced(&self.pool, addr, within);
-        // A dead upstream must not delay requests that another one could answer.
-        tokio::select! {
-            response = response => response.ok(),
-            () = self.upstream_changed(addr) => None,
-        }
-    }
-
-    /// Opens a stream from the upstream, or from a server if this agent has policies. Like other
-    /// requests, waits up to `limits::LEADER_TIMEOUT` for a connection. Returns `None` if there is
-    /// no upstream.
-    pub async fn open_upstream(
-        &self,
-        channel: RpcChannel,
-        request: Bytes,
-    ) -> Option<io::Result<StreamReceiver>> {
-        let deadline = Instant::now() + limits::LEADER_TIMEOUT;
-        let mut pauses = retry::pauses();
-        loop {
-            let addr = if self.has_policies() { self.server_addr() } else { self.upstream_addr() };
-            let addr = addr?;
-            match self.pool.open_stream(addr, channel, request.clone()).await {
-                Err(error)
-                    if error.kind() != io::ErrorKind::PermissionDenied
-                        && Instant::now() < deadline =>
-                {
-                    self.avoid_server(addr);
-                    sleep(pauses.next_delay()).await;
-                }
-                opened => return Some(opened),
-            }
-        }
+    /// Like `call`, and retries for up to `limits::LEADER_TIMEOUT`, as far as the request allows.
+    pub async fn call_with_retry<T>(&self, call: &Call<T>, within: Duration) -> Option<T> {
+        self.selector.call_with_retry(&self.pool, call, within).await.ok()
     }
 
     /// Returns the members that do not answer, as the upstream sees it. If the upstream does not
     /// say, the replicated state decides. If this agent is cut off, servers and relays count as
     /// silent too.
     pub async fn liveness(&self) -> Liveness {
-        let reported = self.call_upstream(&calls::list_unreachable(), LIST_SILENT_TIMEOUT).await;
+        let reported = self.call(&calls::list_unreachable(), LIST_SILENT_TIMEOUT).await;
         let mut liveness = reported.unwrap_or_else(|| {
             let (state, cut_off) = (self.replica.snapshot(), self.is_cut_off());
             let is_silent = |member: &&Arc<Member>| {
@@ -199,12 +162,12 @@ impl Edge {
     /// Asks a server whether all servers and relays have sent the entry at `index`.
     pub async fn is_sent_everywhere(&self, index: u64) -> bool {
         let call = calls::wait_replicated(index, true);
-        self.call_upstream(&call, PROPAGATION_TIMEOUT).await.unwrap_or(false)
+        self.call(&call, PROPAGATION_TIMEOUT).await.unwrap_or(false)
     }
 
     /// Returns whether this agent has been without an upstream for `CUT_OFF`.
     pub fn is_cut_off(&self) -> bool {
-        let silence = match &*self.upstream.borrow() {
+        let silence = match &*self.selector.upstream.borrow() {
             Some(upstream) if !upstream.lost => return false,
             Some(upstream) => upstream.heard.elapsed(),
             None => self.since.elapsed(),
@@ -212,17 +175,10 @@ impl Edge {
         silence >= CUT_OFF
     }
 
-    /// Returns once the agent at `addr` is no longer the upstream.
-    pub async fn upstream_changed(&self, addr: SocketAddr) {
-        let elsewhere =
-            |now: &Option<Upstream>| now.as_ref().is_none_or(|u| u.lost || u.addr != addr);
-        let _ = self.upstream.clone().wait_for(elsewhere).await;
-    }
-
     /// Returns the status that this relay reports to its receivers.
     pub fn upstream_state(&self) -> Option<UpstreamState> {
         let (last, closed) = {
-            let upstream = self.upstream.borrow();
+            let upstream = self.selector.upstream.borrow();
             let upstream = upstream.as_ref()?;
             let why = if upstream.is_replaced { SERVERS_REPLACED } else { SOURCE_LOST };
             (upstream.status.clone(), upstream.lost.then_some(why))
@@ -241,17 +197,6 @@ impl Edge {
         Some(UpstreamState { status, closed })
     }
 
-    /// Returns the address of the current upstream.
-    pub fn upstream_addr(&self) -> Option<SocketAddr> {
-        self.upstream.borrow().as_ref().filter(|upstream| !upstream.lost).map(|u| u.addr)
-    }
-
-    /// Returns the address of the upstream if it is a relay.
-    pub fn relay_addr(&self) -> Option<SocketAddr> {
-        let upstream = self.upstream.borrow();
-        upstream.as_ref().filter(|now| !now.lost && now.is_relay()).map(|now| now.addr)
-    }
-
     /// Returns once this agent has received a state.
     pub async fn until_synced(&self) {
         let mut applied = self.replica.applied();
@@ -267,15 +212,19 @@ impl Edge {
     }
 
     pub fn header_info(&self) -> HeaderInfo {
-        let term = self.upstream.borrow().as_ref().map_or(0, |upstream| upstream.status.term);
+        let term =
+            self.selector.upstream.borrow().as_ref().map_or(0, |upstream| upstream.status.term);
         HeaderInfo { id: self.id(), term }
     }
 
     pub fn cluster_status(&self) -> ClusterStatus {
         let state = self.replica.snapshot();
-        let (status, last_contact) = match &*self.upstream.borrow() {
+        let (status, last_contact) = match &*self.selector.upstream.borrow() {
             Some(last) => {
                 let since = last.heard.elapsed().saturating_add(last.status.last_contact);
+                // A leader that this agent hears of is of no use while no request reaches it.
+                let unsendable = self.selector.unsendable_for(last.addr);
+                let since = if unsendable > LEADERLESS { since.max(unsendable) } else { since };
                 (last.status.clone(), since)
             }
             None => (UpstreamStatus::default(), self.since.elapsed()),
@@ -293,14 +242,14 @@ impl Edge {
             membership: 0,
             synced: self.is_synced(),
             last_contact,
-            upstream: self.upstream_addr(),
+            upstream: self.selector.choose(Recipient::Source),
         }
     }
 
     /// Returns a random server to join through, if there is an upstream. Relays cannot admit
     /// agents.
     fn join_address(&self, state: &State) -> Option<SocketAddr> {
-        self.upstream_addr()?;
+        self.selector.choose(Recipient::Source)?;
         let mut addrs: Vec<_> = state.servers().map(|member| member.peer_addr).collect();
         addrs.shuffle(&mut rng::Rng);
         addrs.pop()
@@ -370,33 +319,9 @@ impl LeaderClient for Edge {
             command if is_own(&command) => command,
             command => command.by(Caller::Nobody),
         };
-        let names_token = matches!(command, Command::OnBehalfOf(_)) && self.has_policies();
-        let addr = if names_token { self.server_addr() } else { self.upstream_addr() };
-        let Some(addr) = addr else { return ProposeAttempt::NotYet };
-        let answer = calls::propose(command, Forwarding::Cluster).send_traced(
-            &self.pool,
-            addr,
-            PROPOSE_TIMEOUT,
-        );
-        let losses = |upstream: &Option<Upstream>| upstream.as_ref().map(|u| u.losses);
-        let before = losses(&self.upstream.borrow());
-        let mut upstream = self.upstream.clone();
-        let lost = async {
-            if upstream.wait_for(|now| losses(now) != before).await.is_err() {
-                // This agent stops, and finishes the writes that it forwards.
-                pending::<()>().await;
-            }
-            sleep(DEPOSED_LEADER_GRACE).await;
-        };
-        tokio::select! {
-            answer = answer => answer.unwrap_or_else(|error| {
-                self.avoid_server(addr);
-                ProposeAttempt::from(error)
-            }),
-            () = lost => ProposeAttempt::Failed(ProposeError::Unknown(format!(
-                "the replication source was lost before {addr} responded"
-            ))),
-        }
+        let call = calls::propose(command, Forwarding::Cluster);
+        let answer = self.selector.call(&self.pool, &call, PROPOSE_TIMEOUT).await;
+        answer.unwrap_or_else(ProposeAttempt::from)
     }
 
     async fn confirm(&self, heartbeats: Vec<Heartbeat>) -> Result<ReadIndex, ReadIndexUnavailable> {
@@ -406,7 +331,7 @@ impl LeaderClient for Edge {
 
     async fn catch_up(&self, replica: &Replica, index: u64) {
         let ask = async {
-            self.call_upstream(&calls::advance_view(index), READ_INDEX_TIMEOUT).await;
+            self.call(&calls::advance_view(index), READ_INDEX_TIMEOUT).await;
             pending().await
         };
         tokio::select! {
@@ -417,17 +342,6 @@ impl LeaderClient for Edge {
     }
 
     fn leader_changed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let followed = |upstream: &Option<Upstream>| {
-            upstream.as_ref().filter(|upstream| !upstream.lost).map(|upstream| upstream.addr)
-        };
-        let mut upstream = self.upstream.clone();
-        let before = followed(&upstream.borrow());
-        async move {
-            let other = |now: &Option<Upstream>| followed(now).is_some() && followed(now) != before;
-            if upstream.wait_for(other).await.is_err() {
-                // The receiver has ended: there will be no other upstream.
-                pending().await
-            }
-        }
+        self.selector.source_changed()
     }
 }

@@ -101,7 +101,7 @@ async fn ask(edge: &Edge, token: TokenId) -> TokenComparison {
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
     let call = calls::compare_token(token);
     loop {
-        match edge.ask_server(&call, limits::JOIN_TIMEOUT).await {
+        match edge.call(&call, limits::JOIN_TIMEOUT).await {
             Some(comparison) => return comparison,
             None => sleep(backoff.next_delay()).await,
         }

@@ -1,73 +1,75 @@
 //! Asks a server for an export, through this agent's upstream.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
-use tokio::time::{Instant, sleep};
 
 use remora_http::ReadAhead;
-use remora_model::limits;
+use remora_model::{CallError, limits};
 use remora_rpc::{RpcChannel, StreamReceiver};
 use remora_state::KeyHash;
 
 use super::Edge;
+use crate::peer::calls::RequestError;
+use crate::peer::delivery::Delivery;
 use crate::peer::error::ReadError;
 use crate::peer::export::{Backup, ExportError, Frame, Request};
 use crate::peer::messages;
 
-/// Attempts of an export that breaks off, however long each has taken.
-const ATTEMPTS: usize = 3;
-/// Time for this agent and its relay to leave a stopping server.
-const REPEAT_PAUSE: Duration = Duration::from_millis(500);
-
 pub async fn key_hash(edge: &Edge, request: &Request) -> Result<KeyHash, ExportError> {
-    repeated(edge, || fetch_hash(edge, request)).await
+    export(edge, request, receive_hash).await
 }
 
 pub async fn back_up(edge: &Edge, request: &Request) -> Result<Backup, ExportError> {
-    repeated(edge, || download(edge, request)).await
+    export(edge, request, download).await
 }
 
-/// Repeats an export that its server or relay cannot complete. It changes nothing, so that is safe.
-async fn repeated<T, F>(edge: &Edge, export: impl Fn() -> F) -> Result<T, ExportError>
-where
-    F: Future<Output = Result<T, ExportError>>,
-{
-    let mut deadline = Instant::now() + limits::LEADER_TIMEOUT;
-    let mut attempts = 1;
-    loop {
-        let server = edge.server_addr();
-        let result = export().await;
-        if let (Err(ExportError::Broken(_) | ExportError::Read(_)), Some(server)) =
-            (&result, server)
-        {
-            edge.avoid_server(server);
+/// Sends an encoded request, and returns the stream of its frames.
+pub async fn open(
+    edge: &Edge,
+    addr: SocketAddr,
+    request: Bytes,
+) -> Result<StreamReceiver, RequestError> {
+    let opened = edge.pool.open_stream(addr, RpcChannel::Export, request).await;
+    // An export changes nothing, so it does not matter whether the request has arrived.
+    opened.map_err(|error| CallError::NotSent(error.to_string()).into())
+}
+
+/// Runs an export, and repeats it if its server or relay cannot complete it.
+async fn export<T, F: Future<Output = Result<T, ExportError>>>(
+    edge: &Edge,
+    request: &Request,
+    receive: impl Fn(StreamReceiver) -> F,
+) -> Result<T, ExportError> {
+    let receive = &receive;
+    let attempt = |addr| async move {
+        match receive(open(edge, addr, messages::encode(request)).await?).await {
+            Err(ExportError::Broken(why)) => Err(CallError::Lost(why).into()),
+            Err(ExportError::Read(_)) => Err(RequestError::Declined(addr)),
+            completed_or_refused => Ok(completed_or_refused),
         }
-        match result {
-            Err(ExportError::Broken(_)) if attempts < ATTEMPTS => {
-                attempts += 1;
-                deadline = Instant::now() + limits::LEADER_TIMEOUT;
-            }
-            // An agent that stops or starts refuses at once.
-            Err(ExportError::Read(_)) if Instant::now() < deadline => {}
-            result => return result,
-        }
-        sleep(REPEAT_PAUSE).await;
+    };
+    match edge.selector.retry(Delivery::EXPORT, attempt).await {
+        Ok(result) => result,
+        Err(RequestError::Call(CallError::Lost(why))) => Err(ExportError::Broken(why)),
+        Err(_) => Err(ReadError::NoLeader.into()),
     }
 }
 
-async fn fetch_hash(edge: &Edge, request: &Request) -> Result<KeyHash, ExportError> {
-    match begin(edge, request).await? {
-        (Frame::KeyHash(hash), _) => Ok(hash),
-        (frame, _) => Err(unexpected(frame)),
+async fn receive_hash(mut frames: StreamReceiver) -> Result<KeyHash, ExportError> {
+    match first(&mut frames).await? {
+        Frame::KeyHash(hash) => Ok(hash),
+        frame => Err(unexpected(frame)),
     }
 }
 
-async fn download(edge: &Edge, request: &Request) -> Result<Backup, ExportError> {
-    let (len, frames) = match begin(edge, request).await? {
-        (Frame::Backup(len), frames) => (len, frames),
-        (frame, _) => return Err(unexpected(frame)),
+async fn download(mut frames: StreamReceiver) -> Result<Backup, ExportError> {
+    let len = match first(&mut frames).await? {
+        Frame::Backup(len) => len,
+        frame => return Err(unexpected(frame)),
     };
     let pieces = stream::unfold(Some(frames), |rest| async {
         let mut frames = rest?;
@@ -85,14 +87,9 @@ async fn download(edge: &Edge, request: &Request) -> Result<Backup, ExportError>
     Ok(Backup { len, pieces: read.into_stream() })
 }
 
-/// Sends a request. Returns the first frame, and the stream of the following ones.
-async fn begin(edge: &Edge, request: &Request) -> Result<(Frame, StreamReceiver), ExportError> {
-    let opened = edge.open_upstream(RpcChannel::Export, messages::encode(request)).await;
-    let mut frames = opened.ok_or(ReadError::NoLeader)??;
-    let first = next(&mut frames, limits::EXPORT_TIMEOUT).await?;
+async fn first(frames: &mut StreamReceiver) -> Result<Frame, ExportError> {
     // An upstream that ends the stream at once is no longer part of the cluster.
-    let first = first.ok_or(ReadError::NoLeader)?;
-    Ok((first, frames))
+    next(frames, limits::EXPORT_TIMEOUT).await?.ok_or(ReadError::NoLeader.into())
 }
 
 async fn next(frames: &mut StreamReceiver, within: Duration) -> Result<Option<Frame>, ExportError> {

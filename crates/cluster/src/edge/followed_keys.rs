@@ -3,6 +3,7 @@
 //! The edge sends the ranges and the position of the keys that it holds. This is a long poll: a
 //! server answers with the difference once a key, the policies or the ranges have changed.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use remora_state::{HeldKeys, KEY_DIFF_LEVEL, KeyDiff, KnownKeys, Topic};
 
 use super::Edge;
 use super::exposed_ranges::ExposedRanges;
-use crate::peer::calls;
+use crate::peer::calls::{self, RequestError};
+use crate::peer::delivery::Delivery;
 use crate::peer::messages::FollowedKeys;
 use crate::peer::retry::LeaderClient as _;
 
@@ -75,13 +77,8 @@ impl KeyFollower {
                 continue;
             }
             let request = async {
-                let (index, diff) = if knows_diffs {
-                    let call = calls::follow_key_diff(known, seen);
-                    self.edge.ask_server_on(&pool, &call, REQUEST_TIMEOUT).await?
-                } else {
-                    self.request_all_keys(&pool, &known, seen).await?
-                };
-                (!diff.has_rows() || self.reaches(index).await).then_some((index, diff))
+                let poll = |server| self.poll(&pool, server, &known, seen, knows_diffs);
+                self.edge.selector.attempt(Delivery::FROM_SERVER, poll).await.ok()
             };
             // A reader that subscribes to the same keys again does not cancel the request.
             let wants_others = async {
@@ -117,33 +114,44 @@ impl KeyFollower {
         }
     }
 
-    /// Waits until the view has this log index, and returns false if that takes too long. Keys must
-    /// not be newer than the view, whose tokens and policies authorize their readers.
-    async fn reaches(&self, index: u64) -> bool {
-        let server = self.edge.server_addr();
-        let reached = timeout(REQUEST_TIMEOUT, self.edge.catch_up(&self.replica, index)).await;
-        // Without a quorum, a relay may stay behind one server, but not behind its own.
-        if let (Err(_), Some(server)) = (&reached, server) {
-            self.edge.avoid_server(server);
-        }
-        reached.is_ok()
-    }
-
-    /// Polls a server that may not know differences, and sends all keys after any change.
-    async fn request_all_keys(
+    /// Returns what has changed, with the log index at which the server has read it.
+    async fn poll(
         &self,
         pool: &ConnectionPool,
+        server: SocketAddr,
         known: &KnownKeys,
         seen: u64,
-    ) -> Option<(u64, KeyDiff)> {
-        let checksum = known.checksum.filter(|_| !known.needs_grants);
-        let asked = known.ranges().cloned().collect();
-        let call = calls::follow_keys(asked, checksum.unwrap_or(HeldKeys::NO_CHECKSUM), seen);
-        let (index, keys) = self.edge.ask_server_on(pool, &call, REQUEST_TIMEOUT).await?;
-        let diff = match keys {
-            FollowedKeys::Changed(keys) => keys.into(),
-            FollowedKeys::Unchanged(revision) => known.unchanged_at(revision),
+        knows_diffs: bool,
+    ) -> Result<(u64, KeyDiff), RequestError> {
+        let (index, diff) = if knows_diffs {
+            calls::follow_key_diff(known.clone(), seen).offer(pool, server, REQUEST_TIMEOUT).await?
+        } else {
+            request_all_keys(pool, server, known, seen).await?
         };
-        Some((index, diff))
+        if diff.has_rows() {
+            // Keys must not be newer than the view, whose tokens and policies authorize their
+            // readers. Without a quorum, a relay may stay behind one server, but not behind its own.
+            let reached = timeout(REQUEST_TIMEOUT, self.edge.catch_up(&self.replica, index)).await;
+            reached.map_err(|_| RequestError::Declined(server))?;
+        }
+        Ok((index, diff))
     }
+}
+
+/// Polls a server that may not know differences, and sends all keys after any change.
+async fn request_all_keys(
+    pool: &ConnectionPool,
+    server: SocketAddr,
+    known: &KnownKeys,
+    seen: u64,
+) -> Result<(u64, KeyDiff), RequestError> {
+    let checksum = known.checksum.filter(|_| !known.needs_grants);
+    let asked = known.ranges().cloned().collect();
+    let call = calls::follow_keys(asked, checksum.unwrap_or(HeldKeys::NO_CHECKSUM), seen);
+    let (index, keys) = call.offer(pool, server, REQUEST_TIMEOUT).await?;
+    let diff = match keys {
+        FollowedKeys::Changed(keys) => keys.into(),
+        FollowedKeys::Unchanged(revision) => known.unchanged_at(revision),
+    };
+    Ok((index, diff))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,19 +12,20 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Backoff, Gate, Level, TaskContext, rng};
-use remora_model::{Member, Role};
+use remora_model::Role;
 use remora_replica::Writer;
 use remora_rpc::{ConnectionPool, PeerRejected, RpcChannel, StreamReceiver};
 
 use super::Edge;
 use super::followed_keys::{KeyFollower, KeyUpdate};
 use super::local_node::LocalNode;
+use super::selector::Selector;
 use crate::peer::status::{LEADERLESS, OTHER_CLUSTER};
 use crate::replication::apply_stream::{StreamApplier, StreamError};
 use crate::replication::checksum::{ChecksumComparison, compute_checksums};
 use crate::replication::downstream::SERVERS_REPLACED;
 use crate::replication::messages::UpstreamStatus;
-use crate::replication::upstream_selection::{Rank, UpstreamCandidate, order, rank, unsuitable};
+use crate::replication::upstream_selection::unsuitable;
 
 /// Backoff between replacements of an upstream that has lost the leader. The first ones must come
 /// within the TTL of a heartbeat. If no server has a leader, more of them only cause load.
@@ -73,6 +75,8 @@ enum SessionError {
     Leader,
     #[error("it has had no contact with a leader for {0:.1?}")]
     Leaderless(Duration),
+    #[error("it takes no new connections")]
+    NoConnections,
 }
 
 /// The task that replicates the state from an upstream, and fails over to another one.
@@ -83,9 +87,10 @@ pub struct ReplicationReceiver {
     pool: ConnectionPool,
     applier: StreamApplier,
     upstream: watch::Sender<Option<Upstream>>,
-    /// Addresses that have failed since the last success.
-    failed: BTreeSet<SocketAddr>,
-    /// Those of them at which a member of another cluster answers.
+    pub selector: Arc<Selector>,
+    /// The next source, if the selector has already found that it works.
+    successor: Option<SocketAddr>,
+    /// Addresses at which a member of another cluster has answered since the last success.
     foreign: BTreeSet<SocketAddr>,
     /// Last log index that the current upstream had applied when the stream began.
     begun_at: Option<u64>,
@@ -110,14 +115,17 @@ impl ReplicationReceiver {
     ) -> ReplicationReceiver {
         let comparison = ChecksumComparison::new(differed);
         let applier = StreamApplier::new(writer, me.role == Role::Relay, me.level, comparison);
+        let (upstream, watched) = watch::channel(None);
+        let selector = Arc::new(Selector::new(me.clone(), applier.replica(), watched));
         ReplicationReceiver {
             context,
             join,
             me,
             pool,
             applier,
-            upstream: watch::Sender::new(None),
-            failed: BTreeSet::new(),
+            upstream,
+            selector,
+            successor: None,
             foreign: BTreeSet::new(),
             begun_at: None,
             next_switch: Instant::now(),
@@ -126,12 +134,6 @@ impl ReplicationReceiver {
             left_leader: false,
             leaving: false,
         }
-    }
-
-    /// Returns a channel with the upstream, or with the last one if it was lost. `None` until there
-    /// was one.
-    pub fn upstream(&self) -> watch::Receiver<Option<Upstream>> {
-        self.upstream.subscribe()
     }
 
     /// Replicates until the shutdown begins. `edge` asks for the keys that this agent may hold.
@@ -151,11 +153,10 @@ impl ReplicationReceiver {
     async fn replicate(&mut self, mut keys: mpsc::Receiver<KeyUpdate>, requests: &ConnectionPool) {
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
         loop {
-            let mut candidates = self.member_candidates();
-            if candidates.iter().all(|candidate| candidate.failed) {
-                candidates.extend(self.join_candidates().await);
-            }
-            let next = order(candidates, rng::random()).into_iter().next();
+            let next = match self.successor.take() {
+                Some(successor) => Some(successor),
+                None => self.selector.choose_source(&self.pool, &self.join).await,
+            };
             let why = match next {
                 Some(addr) => self.session(addr, &mut keys, &mut backoff).await,
                 None => format!("none of {} can be reached", self.join.join(", ")),
@@ -171,10 +172,9 @@ impl ReplicationReceiver {
             match next {
                 // After a first failure, the next candidate is tried at once. Repeated failures
                 // cause a delay.
-                Some(addr) if self.failed.insert(addr) => {}
+                Some(addr) if self.selector.record_stream_end(addr) => {}
                 _ => {
                     self.report_other_cluster().await;
-                    self.failed.clear();
                     sleep(backoff.next_delay()).await;
                 }
             }
@@ -188,7 +188,8 @@ impl ReplicationReceiver {
         if foreign.is_empty() {
             return;
         }
-        let mut configured = self.join_candidates().await.into_iter().map(|it| it.addr);
+        let configured = self.selector.join_sources(&self.pool, &self.join).await;
+        let mut configured = configured.into_iter().map(|it| it.addr);
         let Some(addr) = configured.find(|addr| foreign.contains(addr)) else { return };
         self.upstream.send_modify(|last| last.iter_mut().for_each(|it| it.is_replaced = true));
         let text = format!(
@@ -230,41 +231,12 @@ impl ReplicationReceiver {
         if self.left_leader || status.leader != Some(status.id) {
             return false;
         }
-        let mut others = self.member_candidates();
+        let mut others = self.selector.member_sources();
         if others.is_empty() {
-            others = self.join_candidates().await;
+            others = self.selector.join_sources(&self.pool, &self.join).await;
         }
         self.left_leader = others.iter().filter(|other| !other.failed).count() > 1;
         self.left_leader
-    }
-
-    fn member_candidates(&self) -> Vec<UpstreamCandidate> {
-        let (me, role, state) = (self.me.id(), self.me.role, self.applier.state());
-        let leader = self.upstream.borrow().as_ref().and_then(|upstream| upstream.status.leader);
-        let feeds = |member: &Member| match member.role {
-            Role::Server => true,
-            Role::Relay => state.can_serve(state.view_of(member.id).as_ref(), me),
-            Role::Edge => false,
-        };
-        let member_candidates = state.servers_and_relays().filter(|m| feeds(m) && m.id != me);
-        member_candidates
-            .map(|member| UpstreamCandidate {
-                addr: member.peer_addr,
-                rank: rank(role, member.role, leader == Some(member.id)),
-                failed: self.failed.contains(&member.peer_addr),
-            })
-            .collect()
-    }
-
-    async fn join_candidates(&self) -> Vec<UpstreamCandidate> {
-        let mut found = Vec::new();
-        for name in &self.join {
-            for addr in self.pool.resolve(name).await.unwrap_or_default() {
-                let failed = self.failed.contains(&addr);
-                found.push(UpstreamCandidate { addr, rank: Rank::Second, failed });
-            }
-        }
-        found
     }
 
     /// Replicates from one agent until the stream ends. Returns why it ended.
@@ -286,12 +258,22 @@ impl ReplicationReceiver {
                 return format!("cannot replicate from the agent at {addr}: {error}");
             }
         };
+        let (selector, pool) = (self.selector.clone(), self.pool.clone());
+        let mut better_source = pin!(selector.until_better_source(&pool, addr));
         loop {
-            match self.step(addr, &mut stream, keys).await {
+            let step = tokio::select! {
+                step = self.step(addr, &mut stream, keys) => step,
+                successor = &mut better_source => {
+                    tracing::warn!(source = %addr, %successor, "cannot connect to the source: switching");
+                    (self.successor, self.leaving) = (Some(successor), true);
+                    Err(SessionError::NoConnections)
+                }
+            };
+            match step {
                 Ok(false) => {}
                 Ok(true) => {
                     backoff.reset();
-                    self.failed.clear();
+                    self.selector.record_stream(addr);
                     self.foreign.clear();
                 }
                 Err(why) => {
@@ -357,7 +339,7 @@ impl ReplicationReceiver {
         if is_stale && status.applied < self.applier.state().applied() {
             return Ok(false);
         }
-        let lost = is_stale && self.member_candidates().len() > 1;
+        let lost = is_stale && self.selector.member_sources().len() > 1;
         let heard = Instant::now();
         if !lost {
             self.next_switch = heard;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use remora_model::{NodeId, limits};
 use remora_net::SourceLimit;
 
-use super::Edge;
+use super::{Edge, history};
 use crate::peer::calls;
 use crate::peer::messages::denial::Denial;
 use crate::peer::messages::{Forwarding, PeerInfo, PeerRequest, PeerResponse};
@@ -53,14 +53,14 @@ impl Relay {
                 self.edge.confirm_with(heartbeats, Urgency::Merged).await.into()
             }
             PeerRequest::ReadHistory { query, seen } => {
-                self.edge.read_history(&query, seen).await.into()
+                self.edge.call(&calls::read_history(query, seen), history::TIMEOUT).await.into()
             }
             request @ (PeerRequest::ResolveToken(_)
             | PeerRequest::Login { .. }
             | PeerRequest::ReadTokenSecret { .. }
             | PeerRequest::JwtLogin(_)) => self
                 .edge
-                .ask_upstream(&calls::forward(request))
+                .call_with_retry(&calls::forward(request), limits::LEADER_TIMEOUT)
                 .await
                 .unwrap_or(PeerResponse::NotLeader),
             PeerRequest::ListUnreachable => self.edge.liveness().await.into(),

@@ -1,15 +1,22 @@
 //! Connections on which an edge with policies passes its clients' requests on to a server.
 
 use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use remora_lifecycle::Shutdown;
+use remora_model::CallError;
 use remora_net::Connection;
-use remora_rpc::{BareService, RpcChannel};
+use remora_rpc::{BareConnection, BareService, RpcChannel};
 
 use super::Cluster;
+use crate::edge::Edge;
+use crate::edge::selector::Selector;
+use crate::peer::calls::RequestError;
+use crate::peer::delivery::{Delivery, Recipient};
 
 /// A connection to a server for clients' requests.
 pub struct ServerConnection {
@@ -25,7 +32,7 @@ impl Cluster {
     /// not know yet whether it has.
     pub fn may_forward(&self) -> bool {
         match self.backend_slot.backend() {
-            Some(backend) => backend.edge().is_some_and(|edge| edge.has_policies()),
+            Some(backend) => backend.edge().is_some_and(|edge| edge.selector.has_policies()),
             None => true,
         }
     }
@@ -33,10 +40,11 @@ impl Cluster {
     /// Makes one attempt to connect to a server.
     pub async fn connect_to_server(&self) -> io::Result<ServerConnection> {
         let edge = self.backend_slot.edge().ok_or(io::ErrorKind::Unsupported)?;
-        let (addr, connection) = edge.open_bare(RpcChannel::Client).await?;
+        let opened = edge.selector.attempt(Delivery::FROM_SERVER, |addr| open(&edge, addr)).await;
+        let (addr, connection) = opened.map_err(io::Error::other)?;
         let (stream, revoked) = connection.split();
         let permissions_changed = self.permissions_changed();
-        let server_changed = edge.clone().server_changed(addr);
+        let server_changed = until_server_changed(edge.selector.clone(), addr);
         let superseded = async move {
             tokio::select! {
                 () = server_changed => {}
@@ -47,7 +55,7 @@ impl Cluster {
         let failed = async move {
             tokio::select! {
                 _ = revoked => {}
-                () = edge.server_fell_behind(addr) => {}
+                () = edge.selector.until_server_fails(&edge.pool, addr) => {}
             }
         };
         Ok(ServerConnection { stream, superseded: superseded.boxed(), failed: failed.boxed() })
@@ -56,7 +64,7 @@ impl Cluster {
     /// Returns once this agent has no server to forward requests to.
     pub async fn until_no_server(&self) {
         if let Some(edge) = self.backend_slot.edge() {
-            edge.until_server(|addr| addr.is_none()).await;
+            edge.selector.until_choice(Recipient::Server, |addr| addr.is_none()).await;
         }
     }
 
@@ -64,5 +72,22 @@ impl Cluster {
     /// has begun, edges get no new connection, and send their requests elsewhere.
     pub fn serve_edges(&self, until: Shutdown, service: BareService) {
         self.peer_service.serve_clients(service, until);
+    }
+}
+
+async fn open(edge: &Edge, addr: SocketAddr) -> Result<(SocketAddr, BareConnection), RequestError> {
+    edge.selector.require_leader_at(&edge.pool, addr).await?;
+    let opened = edge.pool.open_bare(addr, RpcChannel::Client).await;
+    Ok((addr, opened.map_err(|error| CallError::NotSent(error.to_string()))?))
+}
+
+/// Returns once this agent asks another server than the one at `addr`, or has lost the relay
+/// through which its connections may lead.
+async fn until_server_changed(selector: Arc<Selector>, addr: SocketAddr) {
+    let relay = selector.relay();
+    let is_other_server = |now: Option<SocketAddr>| now.is_some_and(|now| now != addr);
+    tokio::select! {
+        () = selector.until_choice(Recipient::Server, is_other_server) => {}
+        () = selector.until_choice(Recipient::Source, |now| now != relay), if relay.is_some() => {}
     }
 }

@@ -12,6 +12,7 @@ use remora_model::{AclId, CallError, KeyRange, NodeId, TokenId};
 use remora_rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_state::{Command, Effect, HistoryPage, HistoryQuery, KeyDiff, KnownKeys};
 
+use super::delivery::{Delivery, is_declined};
 use super::messages::admin::{AdminRequest, AdminResponse};
 use super::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
 use super::messages::checksum::{ChecksumReport, ChecksumVerdict};
@@ -32,8 +33,10 @@ pub enum RequestError {
     Call(#[from] CallError),
     #[error("{0} gave a response that cannot be decoded")]
     Malformed(SocketAddr),
-    /// The response is not one that the call accepts. An agent that cannot answer yet, or is not
-    /// the leader, sends such a response too.
+    /// The agent cannot serve now, for example because it has no leader.
+    #[error("{0} cannot serve the request now")]
+    Declined(SocketAddr),
+    /// The response is not one that the call accepts.
     #[error("{0} gave an unexpected response type")]
     Unexpected(SocketAddr),
 }
@@ -47,6 +50,10 @@ pub struct Call<T> {
 impl<T> Call<T> {
     fn new(request: PeerRequest, accept: fn(PeerResponse) -> Option<T>) -> Call<T> {
         Call { request, accept }
+    }
+
+    pub fn delivery(&self) -> Delivery {
+        Delivery::of(&self.request)
     }
 
     /// Sends the request on the control channel. It is queued before this returns.
@@ -67,6 +74,22 @@ impl<T> Call<T> {
         within: Duration,
     ) -> impl Future<Output = Result<T, RequestError>> + Send + use<T> {
         traced::call(pool, to, encode(&self.request), within).map(self.decoder(to))
+    }
+
+    /// Like [`Call::send_traced`], for a caller that has a choice of agents: if this one cannot
+    /// serve now, the result is [`RequestError::Declined`].
+    pub async fn offer(
+        &self,
+        pool: &ConnectionPool,
+        to: SocketAddr,
+        within: Duration,
+    ) -> Result<T, RequestError> {
+        let answer = traced::call(pool, to, encode(&self.request), within).await?;
+        let response = decode(&answer).map_err(|_| RequestError::Malformed(to))?;
+        if is_declined(&response) {
+            return Err(RequestError::Declined(to));
+        }
+        (self.accept)(response).ok_or(RequestError::Unexpected(to))
     }
 
     /// Sends the request on a connection of its own.

@@ -37,7 +37,9 @@ impl From<RequestError> for ProposeAttempt {
     /// If the other agent may have handled the proposal, its outcome is unknown.
     fn from(error: RequestError) -> ProposeAttempt {
         match error {
-            RequestError::Call(CallError::NotSent(_)) => ProposeAttempt::NotYet,
+            RequestError::Call(CallError::NotSent(_)) | RequestError::Declined(_) => {
+                ProposeAttempt::NotYet
+            }
             error => ProposeAttempt::Failed(ProposeError::Unknown(error.to_string())),
         }
     }

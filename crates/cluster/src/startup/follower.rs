@@ -46,7 +46,7 @@ impl Startup {
             me,
             self.replica.clone(),
             self.pool.clone(),
-            receiver.upstream(),
+            receiver.selector.clone(),
             self.token_cache.clone(),
             &self.context,
         );

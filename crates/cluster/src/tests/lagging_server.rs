@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use remora_raft::{DiskFault, SimDisk};
 use remora_rpc::RpcChannel;
@@ -10,6 +9,7 @@ use remora_rpc::RpcChannel;
 use super::edge_policies::{relay_and_edge, server, set_rules};
 use super::world::{Agent, World, until};
 use crate::membership::login::AuthenticatedCaller;
+use crate::peer::delivery::Recipient;
 use crate::peer::export::ExportError;
 
 const SEGMENT: usize = 64 * 1024;
@@ -20,9 +20,8 @@ async fn assert_exports_reach_another_server(edge: &Agent, first: SocketAddr) {
     let (backend, nobody) =
         (edge.cluster.backend_slot.edge().unwrap(), AuthenticatedCaller::nobody());
     let choose = || {
-        let turn = edge.cluster.snapshot().servers().position(|server| server.peer_addr == first);
-        backend.server_index.store(turn.unwrap(), Ordering::Relaxed);
-        assert_eq!(backend.server_addr(), Some(first));
+        backend.selector.prefer_server(first);
+        assert_eq!(backend.selector.choose(Recipient::Server), Some(first));
     };
     choose();
     let hash = edge.cluster.key_hash(&nobody, 0).await.err();
