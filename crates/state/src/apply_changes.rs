@@ -195,6 +195,10 @@ impl State {
             // A snapshot has replaced the keys since the request. The edge asks again.
             return topics;
         }
+        if diff.position.revision < self.identity.restored {
+            // The server has read them before the restore that this agent has received since.
+            return topics;
+        }
         for key in self.withdrawn_keys(&old.grants, diff) {
             self.put_key(&key, None);
             topics.insert(Topic::Key(key));

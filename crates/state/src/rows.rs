@@ -268,6 +268,18 @@ pub struct Identity {
     pub restored: Revision,
 }
 
+impl Identity {
+    /// Returns whether the history of `later` has replaced this one, by a restore, a recovery or an
+    /// import.
+    pub fn is_superseded_by(&self, later: &Identity) -> bool {
+        // A survivor that has missed a restore, and whose clock is behind, recovers to a lower
+        // revision. But unlike a server that merely lags, it has skipped member ids.
+        self.cluster == later.cluster
+            && self.restored < later.restored
+            && self.next_node <= later.next_node
+    }
+}
+
 /// A join token as servers store it. It contains no secret that would admit an agent, but still
 /// never leaves the servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -184,13 +184,15 @@ impl StreamApplier {
         if has_changed { Err(StreamError::RightsChanged) } else { Ok(()) }
     }
 
-    /// Replaces the state with a snapshot. Within one lineage the state never goes back.
+    /// Replaces the state with a snapshot. The state never goes back: neither within its
+    /// lineage, nor to the one before a restore.
     fn install(&mut self, mut state: State) -> Result<(), StreamError> {
         self.check_level(state.identity().level)?;
         let (old, new) = (self.writer.state(), &state);
         let same = (old.identity().cluster, old.identity().lineage)
             == (new.identity().cluster, new.identity().lineage);
-        if same && new.applied() < old.applied() {
+        if same && new.applied() < old.applied() || new.identity().is_superseded_by(old.identity())
+        {
             return Err(StreamError::Behind(new.applied().index));
         }
         let held =

@@ -128,6 +128,36 @@ fn an_unsupported_feature_level_is_not_applied() {
     assert_eq!(edge.state().identity().level, LEVEL, "snapshots carry it");
 }
 
+#[test]
+fn a_snapshot_of_a_superseded_history_is_rejected() {
+    let history = |lineage, restored, next_node, entries| {
+        let mut source = Source::new(9, lineage);
+        let identity = Identity { restored, next_node, ..source.writer.state().identity().clone() };
+        source.changed(Change::Identity(identity));
+        (0..entries).for_each(|_| drop(source.put("key")));
+        source.snapshot()
+    };
+    for (case, offered, is_accepted) in [
+        ("the same, later", history(2, 500, 10, 6), true),
+        ("the same, earlier", history(2, 500, 10, 4), false),
+        ("the first one", history(1, 0, 10, 1), false),
+        ("the first one, with a longer log", history(1, 0, 10, 9), false),
+        ("an earlier restore", history(3, 400, 9, 1), false),
+        ("a later restore", history(3, 600, 10, 6), true),
+        ("a recovery of a server that lagged", history(3, 600, 9, 1), true),
+        ("a recovery with a clock that is behind", history(3, 400, 1033, 1), true),
+    ] {
+        let mut edge = edge();
+        for frame in history(2, 500, 10, 5) {
+            edge.take(frame).unwrap();
+        }
+        let before = edge.position();
+        let taken = offered.into_iter().try_for_each(|frame| edge.take(frame).map(drop));
+        assert_eq!(!matches!(taken, Err(StreamError::Behind(_))), is_accepted, "{case}: {taken:?}");
+        assert_eq!(edge.position() != before, is_accepted, "{case}");
+    }
+}
+
 /// The sending side: its state, and the frames that it sends.
 struct Source {
     writer: Writer,
