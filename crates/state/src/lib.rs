@@ -115,7 +115,7 @@ pub use view::{StateDiff, View, ViewChanges};
 
 /// The highest feature level that this build supports. All servers must evaluate a command alike,
 /// so a change to the decisions of `State::apply` takes effect only from a new level on.
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = 7;
 
 /// The whole state at one position of the log. Rows are private: only `apply_changes` mutates them.
 #[derive(Clone)]

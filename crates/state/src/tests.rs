@@ -24,6 +24,7 @@ mod recent_changes;
 mod replacement;
 mod replication;
 mod restore;
+mod restored_locks;
 mod scan_budget;
 mod sessions;
 mod snapshots;

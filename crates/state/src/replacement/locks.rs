@@ -13,6 +13,15 @@ use crate::State;
 use crate::change::Change;
 use crate::rows::{Key, KeyRow, Lock};
 
+/// From this feature level on, a restore keeps semaphores, and brings back no lock and no lock delay
+/// from any earlier history of its own cluster.
+pub(crate) const SEMAPHORE_LEVEL: u32 = 7;
+
+/// The last segment of the key in which a Consul semaphore lists its holders. No session holds it.
+const HOLDER_LIST: &[u8] = b".lock";
+/// The flags with which Consul's client library marks the keys of a semaphore (`SemaphoreFlagValue`).
+pub(crate) const SEMAPHORE_FLAGS: u64 = 0xe0f6_9a2b_aa41_4de0;
+
 /// The key of a holder or a waiter of one of etcd's locks or elections.
 pub(crate) type QueueEntry<'a> = (&'a Key, &'a Arc<KeyRow>);
 
@@ -53,33 +62,39 @@ pub(crate) fn copy_key(from: &State, key: &Key) -> Vec<Change> {
 
 /// Edits the locks of a backup whose revision is already above all that were issued.
 pub(super) fn merge(base: &State, backup: &mut State) {
-    // Within one lineage, the cluster knows that an entry which it lacks has left its queue. So it
-    // does if it has the lease, whose client would keep a returning entry alive without knowing.
-    let is_same_lineage = (base.identity.cluster, base.identity.lineage)
-        == (backup.identity.cluster, backup.identity.lineage);
-    let (ended, unknown): (Vec<_>, Vec<_>) = queue_entries(backup)
-        .partition(|(_, row)| is_same_lineage || base.lease(row.lease).is_some());
+    let keeps_semaphores = base.identity.level >= SEMAPHORE_LEVEL;
+    // Every restore keeps the current holders. So a cluster knows that an entry of its own backup
+    // has left its queue if it lacks that entry. It also does if it has the lease, whose client
+    // would keep a returning entry alive without knowing.
+    let is_own = base.identity.cluster == backup.identity.cluster
+        && (keeps_semaphores || base.identity.lineage == backup.identity.lineage);
+    let (ended, unknown): (Vec<_>, Vec<_>) =
+        queue_entries(backup).partition(|(_, row)| is_own || base.lease(row.lease).is_some());
     let mut changes = requeue(unknown, backup.revision);
     let revision = backup.revision + changes.len() as Revision;
     changes.extend(ended.into_iter().map(|(key, _)| Change::Key(key.clone(), None)));
     for (key, row) in backup.keys.iter() {
-        if let Some(lock) = session_lock(base, key, row, is_same_lineage) {
+        if let Some(lock) = session_lock(base, key, row, is_own) {
             let lock = Some(Arc::new(lock));
             let row = KeyRow { modified: revision, lock, ..KeyRow::clone(row) };
             changes.push(Change::Key(key.clone(), Some(Arc::new(row))));
         }
     }
     changes.extend(current_locks(base));
+    if keeps_semaphores {
+        changes.extend(current_semaphores(base, backup, is_own));
+        changes.extend(outdated_delays(base, backup, is_own));
+    }
     backup.revision = revision;
     edit(backup, &changes);
 }
 
 /// Returns the session lock of a key from a backup, or `None` if the key can stay as it is.
-fn session_lock(base: &State, key: &Key, saved: &KeyRow, is_same_lineage: bool) -> Option<Lock> {
+fn session_lock(base: &State, key: &Key, saved: &KeyRow, is_own: bool) -> Option<Lock> {
     let index = base.key(key).map_or(0, |row| row.lock_index()).max(saved.lock_index());
-    // A session that is alive holds exactly the locks that it holds now. Within one lineage, all
-    // others have ended.
-    let holder = saved.holder().filter(|id| !is_same_lineage && base.session(*id).is_none());
+    // A session that is alive holds exactly the locks that it holds now. In the cluster's own backup,
+    // all others have ended.
+    let holder = saved.holder().filter(|id| !is_own && base.session(*id).is_none());
     (saved.holder().is_some() || index > saved.lock_index()).then_some(Lock { holder, index })
 }
 
@@ -90,4 +105,44 @@ fn current_locks(base: &State) -> Vec<Change> {
     let leased = leases.iter().flat_map(|id| base.lease_keys(*id));
     let held = base.sessions().flat_map(|session| base.session_keys(session.def.id));
     leased.chain(held).flat_map(|key| copy_key(base, key)).collect()
+}
+
+/// Returns the changes that give semaphores their current lists of holders. Waiters would take the
+/// slots that an old list shows as free, and an old limit would reject the clients of the new one.
+fn current_semaphores(base: &State, backup: &State, is_own: bool) -> Vec<Change> {
+    let mut lists = BTreeSet::new();
+    for session in base.sessions() {
+        // Each contender holds the key `PREFIX/SESSION`.
+        let suffix = format!("/{}", session.def.id);
+        for key in base.session_keys(session.def.id).filter(|key| key.ends_with(suffix.as_bytes()))
+        {
+            let folder = &key[..=key.len() - suffix.len()];
+            lists.insert(Key::from([folder, HOLDER_LIST].concat()));
+        }
+    }
+    lists.retain(|list| is_own || base.key(list).is_some());
+    if is_own {
+        let rows = base.keys.iter().chain(backup.keys.iter());
+        let idle =
+            rows.filter(|(key, row)| row.flags == SEMAPHORE_FLAGS && key.ends_with(HOLDER_LIST));
+        lists.extend(idle.map(|(key, _)| key.clone()));
+    }
+    let mut changes = Vec::new();
+    for list in lists {
+        match base.key(&list) {
+            Some(_) => changes.extend(copy_key(base, &list)),
+            None => changes.push(Change::Key(list, None)),
+        }
+    }
+    changes
+}
+
+/// Returns the changes that remove the backup's lock delays where the cluster knows better. They
+/// would block a free lock, or shorten a current delay.
+fn outdated_delays(base: &State, backup: &State, is_own: bool) -> Vec<Change> {
+    let is_in_use = |key: &Key| {
+        base.lock_delay(key).is_some() || base.key(key).is_some_and(|row| row.holder().is_some())
+    };
+    let outdated = backup.sessions.delays.keys().filter(|key| is_own || is_in_use(key));
+    outdated.map(|key| Change::LockDelay(key.clone(), None)).collect()
 }

@@ -20,8 +20,8 @@ use crate::{
     Settings, State,
 };
 
-const FLOOR: u64 = 5_000_000_000_000;
-const BACKUP: ReplacementSource = ReplacementSource::Backup(7);
+pub(super) const FLOOR: u64 = 5_000_000_000_000;
+pub(super) const BACKUP: ReplacementSource = ReplacementSource::Backup(7);
 const ETCD: ReplacementSource = ReplacementSource::Etcd { id: 7, force: true };
 
 fn cluster() -> TestStore {
@@ -38,16 +38,16 @@ fn new_cluster() -> TestStore {
 }
 
 #[track_caller]
-fn run(store: &mut TestStore, command: Command) {
+pub(super) fn run(store: &mut TestStore, command: Command) {
     let outcome = store.apply(ClusterTime(0), command);
     assert!(!matches!(outcome, Outcome::Refused(_) | Outcome::Kv(false)), "{outcome:?}");
 }
 
-fn at(floor: u64) -> Safeguards {
+pub(super) fn at(floor: u64) -> Safeguards {
     Safeguards { floor, ..Safeguards::default() }
 }
 
-fn replace(
+pub(super) fn replace(
     store: &mut TestStore,
     source: ReplacementSource,
     data: &[u8],
