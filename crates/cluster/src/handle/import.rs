@@ -13,7 +13,7 @@ use remora_state::{
 
 use super::Cluster;
 use super::Consistency;
-use super::restore::APPLY_TIMEOUT;
+use super::restore::{APPLY_TIMEOUT, staging_failure};
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::{ProposeError, ReadError};
 
@@ -30,7 +30,7 @@ pub enum ImportError {
     Refused(CommandRejected),
     #[error("nothing was imported: {0}")]
     Read(#[from] ReadError),
-    #[error("nothing was imported: {0}")]
+    #[error("nothing was imported: {}", staging_failure(.0))]
     Staging(ProposeError),
     #[error("the result of the import is unknown, and it is safe to run it again: {0}")]
     Unknown(String),

@@ -33,12 +33,20 @@ pub enum RestoreError {
     #[error(transparent)]
     Refused(#[from] CommandRejected),
     /// An error while pieces were staged. Nothing was changed.
-    #[error("nothing was restored: {0}")]
+    #[error("nothing was restored: {}", staging_failure(.0))]
     Staging(ProposeError),
     #[error(transparent)]
     Cluster(#[from] ProposeError),
     #[error("an unexpected response type")]
     UnexpectedResponse,
+}
+
+/// Describes why a piece was not staged. Its own outcome may be unknown, but pieces change no data.
+pub(super) fn staging_failure(error: &ProposeError) -> String {
+    match error {
+        ProposeError::Unknown(why) => format!("the upload was interrupted: {why}"),
+        other => other.to_string(),
+    }
 }
 
 /// What the operator allows a restore to do.
@@ -290,5 +298,15 @@ mod tests {
         cluster.propose(Command::Restore { id: 1, lineage: 77 }).await.unwrap();
         let revision = cluster.snapshot().revision();
         assert_eq!(cluster.await_restore(77).await, Some(Restored { revision, keys: 0 }));
+    }
+
+    #[test]
+    fn an_interrupted_upload_has_a_known_outcome() {
+        let unknown = || ProposeError::Unknown("the leader changed".to_owned());
+        let cause = "the upload was interrupted: the leader changed";
+        let restore = RestoreError::Staging(unknown());
+        assert_eq!(restore.to_string(), format!("nothing was restored: {cause}"));
+        let import = crate::ImportError::Staging(unknown());
+        assert_eq!(import.to_string(), format!("nothing was imported: {cause}"));
     }
 }
