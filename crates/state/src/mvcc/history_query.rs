@@ -97,7 +97,9 @@ struct PageBuilder<'a> {
 
 impl PageBuilder<'_> {
     fn add(&mut self, revision: Revision, event: KeyEvent, prev: Option<&Arc<KeyRow>>) {
-        let past = HistoryEvent { revision, event, prev: prev.cloned() };
+        // As in etcd, also if the same transaction has deleted the key before.
+        let is_creation = event.row.as_ref().is_some_and(|row| row.create == revision);
+        let past = HistoryEvent { revision, event, prev: prev.filter(|_| !is_creation).cloned() };
         self.weight += past.weight();
         self.events.push(past);
     }

@@ -34,6 +34,26 @@ fn events_from(state: &State, from: Revision) -> EventsQuery {
     EventsQuery { range: KeyRange::prefix(&Key::new()), from, past: 1 << 40, prev: true, lineage }
 }
 
+#[test]
+fn the_creation_of_a_key_has_no_previous_row_even_after_a_deletion_in_its_transaction() {
+    let mut store = TestStore::founded();
+    store.apply(ClusterTime(1), Command::Put(put("z", "old")));
+    let mut edge = State::decode(&store.state.encode(Scope::Server), Scope::Shared).unwrap();
+    // As in etcd, only a range without an end may overlap a put.
+    let range = KeyRange { key: "z".into(), end: Key::from_static(b"\0") };
+    let delete = crate::TxnOp::Delete(DeleteRange { range, prev_kv: false });
+    let success = vec![delete, crate::TxnOp::Put(put("z", "new"))];
+    let txn = crate::Txn { compare: Vec::new(), success, failure: Vec::new() };
+    store.apply(ClusterTime(1), Command::EtcdTxn(txn));
+    edge.apply_changes(store.entries.last().unwrap());
+    for state in [&store.state, &edge] {
+        let events = state.events(&events_from(state, state.revision())).unwrap().events;
+        let rows: Vec<_> =
+            events.iter().map(|it| (it.event.row.is_some(), it.prev.is_some())).collect();
+        assert_eq!(rows, [(false, true), (true, false)]);
+    }
+}
+
 /// An agent without a history answers queries for recent revisions itself, and must ask a server
 /// for older ones.
 #[test]

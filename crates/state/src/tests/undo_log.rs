@@ -81,7 +81,8 @@ fn compare(state: &State, table: &VersionTable, range: &KeyRange) {
         let (from, lineage) = (revision + 1, state.identity().lineage);
         let query = EventsQuery { range: range.clone(), from, past: 0, prev: true, lineage };
         for event in state.events(&query).unwrap().events.iter().filter(|it| it.revision == from) {
-            assert_eq!(event.prev.as_ref(), rows.get(&event.event.key));
+            let is_creation = event.event.row.as_ref().is_some_and(|row| row.create == from);
+            assert_eq!(event.prev.as_ref(), rows.get(&event.event.key).filter(|_| !is_creation));
         }
     }
     let mut versions: Vec<_> =
