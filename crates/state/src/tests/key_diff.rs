@@ -162,6 +162,18 @@ fn a_difference_is_ignored_after_a_snapshot_has_dropped_its_base() {
     assert_eq!(pair.sync(), 2);
 }
 
+#[test]
+fn keys_from_before_a_restore_are_ignored_after_it() {
+    let mut pair = Pair::new(&["a"]);
+    pair.set("a/1");
+    let late = pair.diff();
+    pair.set("a/2");
+    pair.server.identity.restored = pair.server.revision();
+    pair.edge = first_state(&pair.server, EDGE);
+    assert!(pair.edge.hold_keys(&late).is_empty());
+    assert_eq!(pair.sync(), 2);
+}
+
 #[derive(Debug, Clone)]
 enum Step {
     Set(String),
