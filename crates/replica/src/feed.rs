@@ -116,6 +116,14 @@ impl Feed {
     pub(super) fn push(&self, published: &[Arc<Published>]) {
         let mut ring = self.ring.lock();
         for entry in published {
+            // `after` searches by position, and receivers take a gap for a damaged stream.
+            debug_assert!(
+                ring.entries.back().is_none_or(|last| {
+                    last.changes.applied.index + 1 == entry.changes.applied.index
+                }),
+                "the feed has a gap before {:?}",
+                entry.changes.applied
+            );
             ring.weight += entry.weight();
             ring.entries.push_back(entry.clone());
         }

@@ -271,6 +271,10 @@ impl Writer {
     /// Replaces the whole state with a snapshot that was installed or restored. Wakes all
     /// subscribers. Receivers at an earlier position are told to take a snapshot.
     pub fn install(&mut self, state: State) {
+        debug_assert!(
+            !state.identity().is_superseded_by(self.state.identity()),
+            "a superseded history is installed"
+        );
         self.pending.clear();
         self.touched.clear();
         self.state = state.with_wall_clock(WallClock(None));

@@ -26,6 +26,9 @@ impl State {
     /// Applies the changes of one log entry and returns the topics that they touched. Servers and
     /// edges share this code. Entries must come in log order.
     pub fn apply_changes(&mut self, changes: &Changes) -> BTreeSet<Topic> {
+        if cfg!(debug_assertions) {
+            self.assert_precedes(changes);
+        }
         let before = self.index;
         self.applied = changes.applied;
         self.stamp = changes.stamp;
@@ -56,6 +59,9 @@ impl State {
             touch.topics.insert(Topic::All);
         }
         self.recent_changes.push(before, changes.index, &touch.topics);
+        if cfg!(debug_assertions) {
+            self.assert_consistent_after(changes);
+        }
         touch.topics
     }
 

@@ -16,6 +16,7 @@ mod commands;
 mod held_keys;
 mod import;
 pub mod interpolation;
+mod invariants;
 mod key_diff;
 mod links;
 mod mirror;

@@ -11,6 +11,7 @@ mod held_keys;
 mod housekeeping;
 mod import;
 mod indexes;
+mod invariants;
 mod key_diff;
 mod links;
 mod members;

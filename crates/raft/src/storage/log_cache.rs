@@ -78,6 +78,14 @@ impl LogCache {
     }
 
     pub fn push(&mut self, entry: Entry) {
+        debug_assert!(
+            self.entries.back().is_none_or(|last| {
+                last.log_id < entry.log_id && last.log_id.index + 1 == entry.log_id.index
+            }),
+            "entry {} does not follow {:?}",
+            entry.log_id,
+            self.last()
+        );
         self.bytes += memory(&entry);
         self.entries.push_back(entry);
     }

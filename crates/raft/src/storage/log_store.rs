@@ -260,6 +260,10 @@ impl RaftLogStorage<Types> for LogStore {
         let record = Record::Vote(codec::encode(&PlainVote::from(vote)).into());
         // Readers must stop following a leader as soon as the vote is given, durable or not.
         let voted = self.write().vote.replace(*vote);
+        debug_assert!(
+            voted.is_none_or(|voted| voted.leader_id().term <= vote.leader_id().term),
+            "the vote {vote} is older than {voted:?}"
+        );
         if voted.is_some_and(|voted| voted.leader_id() == vote.leader_id()) {
             // The vote for this candidate is already durable. Only the fact that a quorum has
             // elected it is new. That is no promise of this server, so a slow disk need not delay
@@ -316,6 +320,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let next = last.as_ref().map_or(0, |last| last.index + 1);
+        debug_assert!(self.committed().is_none_or(|id| id.index < next), "a commit is truncated");
         self.write().entries.truncate(next);
         self.shared.wal.commit(vec![Record::Truncate(last.as_ref().map(position))]).await?;
         self.shared.durable.fetch_min(next, Ordering::AcqRel);

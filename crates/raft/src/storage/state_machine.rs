@@ -97,6 +97,11 @@ impl StateMachine {
 
     fn apply_entry(&mut self, entry: &Entry) -> io::Result<Reply> {
         let at = applied(&entry.log_id);
+        debug_assert!(
+            self.last.is_none_or(|last| last.index + 1 == at.index),
+            "entry {at:?} is applied after {:?}",
+            self.last
+        );
         if self.last.is_none_or(|last| applied(&last).term < at.term) {
             self.signals.note(StatusSignal::Term(at.term));
         }
