@@ -272,7 +272,11 @@ impl Writer {
     /// subscribers. Receivers at an earlier position are told to take a snapshot.
     pub fn install(&mut self, state: State) {
         debug_assert!(
-            !state.identity().is_superseded_by(self.state.identity()),
+            state.identity().cluster != self.state.identity().cluster
+                || !state
+                    .identity()
+                    .history_mark()
+                    .is_superseded_by(self.state.identity().history_mark()),
             "a superseded history is installed"
         );
         self.pending.clear();

@@ -99,9 +99,9 @@ pub use prepared_query::{
 };
 pub use replacement::{REPLACE_LEVEL, Replacement, ReplacementSource, Safeguards};
 pub use rows::{
-    Behavior, CheckKey, CheckRow, Identity, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, Lock,
-    LockDelay, NodeDef, NodeRow, ServiceCheck, SessionDef, SessionRow, Settings, TokenRow,
-    Tombstone,
+    Behavior, CheckKey, CheckRow, HistoryMark, Identity, InstanceKey, InstanceRow, Key, KeyRow,
+    LeaseRow, Lock, LockDelay, NodeDef, NodeRow, ServiceCheck, SessionDef, SessionRow, Settings,
+    TokenRow, Tombstone,
 };
 pub use size_limits::SizeLimits;
 pub use snapshot::backup::{BackupError, BackupHead, BackupReader, backup_end};

@@ -269,14 +269,25 @@ pub struct Identity {
 }
 
 impl Identity {
+    pub fn history_mark(&self) -> HistoryMark {
+        HistoryMark { restored: self.restored, next_node: self.next_node }
+    }
+}
+
+/// What puts the histories of one cluster in order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryMark {
+    restored: Revision,
+    next_node: u64,
+}
+
+impl HistoryMark {
     /// Returns whether the history of `later` has replaced this one, by a restore, a recovery or an
     /// import.
-    pub fn is_superseded_by(&self, later: &Identity) -> bool {
+    pub fn is_superseded_by(self, later: HistoryMark) -> bool {
         // A survivor that has missed a restore, and whose clock is behind, recovers to a lower
         // revision. But unlike a server that merely lags, it has skipped member ids.
-        self.cluster == later.cluster
-            && self.restored < later.restored
-            && self.next_node <= later.next_node
+        self.restored < later.restored && self.next_node <= later.next_node
     }
 }
 

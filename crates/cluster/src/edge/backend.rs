@@ -223,8 +223,8 @@ impl Edge {
             Some(last) => {
                 let since = last.heard.elapsed().saturating_add(last.status.last_contact);
                 // A leader that this agent hears of is of no use while no request reaches it.
-                let unsendable = self.selector.unsendable_for(last.addr);
-                let since = if unsendable > LEADERLESS { since.max(unsendable) } else { since };
+                let unreachable = self.selector.unreachable_for(last.addr);
+                let since = if unreachable > LEADERLESS { since.max(unreachable) } else { since };
                 (last.status.clone(), since)
             }
             None => (UpstreamStatus::default(), self.since.elapsed()),

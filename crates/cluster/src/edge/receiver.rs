@@ -273,7 +273,6 @@ impl ReplicationReceiver {
                 Ok(false) => {}
                 Ok(true) => {
                     backoff.reset();
-                    self.selector.record_stream(addr);
                     self.foreign.clear();
                 }
                 Err(why) => {
@@ -360,6 +359,9 @@ impl ReplicationReceiver {
         }
         let state = self.applier.state();
         let synced = state.is_bootstrapped() && state.applied().index >= begun_at;
+        if synced && !is_stale {
+            self.selector.record_healthy_source();
+        }
         if synced {
             self.context.readiness_gates.open(Gate::Synced);
             self.context.status_board.clear(SUBJECT);

@@ -36,9 +36,18 @@ pub struct Selector {
     /// The source, or the last one if it was lost. `None` until there was one.
     pub upstream: watch::Receiver<Option<Upstream>>,
     failures: Mutex<Failures>,
-    /// Since when no request could be sent to the source, although its stream may work.
-    unsendable: watch::Sender<Option<(SocketAddr, Instant)>>,
+    suspicion: watch::Sender<Option<Suspicion>>,
     server_offset: usize,
+}
+
+/// A doubt that the source takes new connections, although its stream works.
+#[derive(Debug, Clone, Copy)]
+struct Suspicion {
+    source: SocketAddr,
+    /// The start of the first request that could not be sent.
+    since: Instant,
+    /// A probe has failed too. A request alone may have been refused, or too large.
+    is_confirmed: bool,
 }
 
 impl Selector {
@@ -52,7 +61,7 @@ impl Selector {
             replica,
             upstream,
             failures: Mutex::default(),
-            unsendable: watch::Sender::new(None),
+            suspicion: watch::Sender::new(None),
             server_offset: rng::random_range(0..limits::SERVERS),
         }
     }
@@ -138,11 +147,7 @@ impl Selector {
     }
 
     fn candidate(&self, addr: SocketAddr, rank: Rank) -> UpstreamCandidate {
-        UpstreamCandidate {
-            addr,
-            rank,
-            failed: self.failures.lock().is_recent(addr, Instant::now()),
-        }
+        UpstreamCandidate { addr, rank, failed: self.failures.lock().has_failed_as_source(addr) }
     }
 
     /// Returns the agent from which to replicate next: a member, or else one of `cluster.join`.
@@ -158,66 +163,74 @@ impl Selector {
         order(candidates, rng::random()).into_iter().next()
     }
 
-    /// Records that a stream has caught up with its source.
-    pub fn record_stream(&self, addr: SocketAddr) {
-        self.failures.lock().forget(addr);
+    /// Records that the source has a leader, and that its stream has caught up.
+    pub fn record_healthy_source(&self) {
+        self.failures.lock().end_round();
     }
 
-    /// Records the end of a stream. Returns false if the agent had failed before, and so was chosen
-    /// only because all had. The next round then begins.
+    /// Records the end of a stream. Returns false if all candidates have failed by now.
     pub fn record_stream_end(&self, addr: SocketAddr) -> bool {
-        self.unsendable.send_replace(None);
-        if self.failures.lock().is_recent(addr, Instant::now()) {
-            *self.failures.lock() = Failures::default();
-            return false;
-        }
+        self.clear_suspicion();
         self.record_failure(addr);
-        true
+        self.failures.lock().record_source(addr)
     }
 
     /// Records the result of a request that began at `started`.
     fn record_request(&self, addr: SocketAddr, started: Instant, error: Option<&RequestError>) {
-        let is_source = self.choose(Recipient::Source) == Some(addr);
+        let source = self.choose(Recipient::Source);
+        if error.is_some() && source != Some(addr) {
+            self.record_failure(addr);
+        }
+        let Some(source) = source else { return };
         match error {
-            Some(_) if !is_source => self.record_failure(addr),
-            None if !is_source => {}
-            Some(RequestError::Call(CallError::NotSent(_))) => {
-                self.unsendable.send_if_modified(|since| {
-                    let is_new = since.is_none_or(|(known, _)| known != addr);
-                    if is_new {
-                        *since = Some((addr, started));
-                    }
-                    is_new
-                });
-            }
+            // Also for a server behind a relay, because the connection may lead through the relay.
+            Some(RequestError::Call(CallError::NotSent(_))) => self.suspect(source, started),
             // The source may wait for a leader. If it has none, its heartbeats say so.
             Some(RequestError::Call(CallError::Lost(_))) => {}
-            Some(_) | None => self.record_sendable(),
+            _ if source == addr => self.clear_suspicion(),
+            _ => {}
         }
     }
 
-    fn record_sendable(&self) {
+    fn suspect(&self, source: SocketAddr, since: Instant) {
+        self.suspicion.send_if_modified(|suspicion| {
+            let is_new = suspicion.is_none_or(|known| known.source != source);
+            if is_new {
+                *suspicion = Some(Suspicion { source, since, is_confirmed: false });
+            }
+            is_new
+        });
+    }
+
+    fn confirm_suspicion(&self) {
+        self.suspicion.send_modify(|suspicion| {
+            suspicion.iter_mut().for_each(|known| known.is_confirmed = true);
+        });
+    }
+
+    fn clear_suspicion(&self) {
         // Every request passes here, and most need no write lock.
-        if self.unsendable.borrow().is_some() {
-            self.unsendable.send_replace(None);
+        if self.suspicion.borrow().is_some() {
+            self.suspicion.send_replace(None);
         }
     }
 
     fn record_failure(&self, addr: SocketAddr) {
         let servers = self.servers();
-        self.failures.lock().record(addr, &servers, Instant::now());
+        self.failures.lock().record_server(addr, &servers);
     }
 
-    /// Returns how long no request could be sent to the source at `addr`.
-    pub fn unsendable_for(&self, addr: SocketAddr) -> Duration {
-        let since = self.unsendable.borrow().filter(|(known, _)| *known == addr);
-        since.map_or(Duration::ZERO, |(_, since)| since.elapsed())
+    /// Returns how long the source at `addr` is known to have taken neither a request nor a new
+    /// connection.
+    pub fn unreachable_for(&self, addr: SocketAddr) -> Duration {
+        let suspicion = self.suspicion.borrow().filter(|it| it.source == addr && it.is_confirmed);
+        suspicion.map_or(Duration::ZERO, |suspicion| suspicion.since.elapsed())
     }
 
-    /// Makes a server the choice behind a relay, as if all others had failed.
+    /// Makes a server the choice behind a relay, as if all others had failed since.
     #[cfg(test)]
     pub fn prefer_server(&self, addr: SocketAddr) {
-        self.servers().into_iter().for_each(|server| self.record_failure(server));
-        self.failures.lock().forget(addr);
+        let others = self.servers().into_iter().filter(|server| *server != addr);
+        others.for_each(|server| self.record_failure(server));
     }
 }

@@ -217,7 +217,7 @@ impl PeerResponse {
 
 /// Decodes a field at the end of a message. Returns its default if the message ends before it, as
 /// those of older releases do.
-fn if_sent<'de, T, D>(message: D) -> Result<T, D::Error>
+pub fn if_sent<'de, T, D>(message: D) -> Result<T, D::Error>
 where
     T: Deserialize<'de> + Default,
     D: Deserializer<'de>,

@@ -98,12 +98,8 @@ impl StreamApplier {
 
     /// Returns the request for a new stream.
     pub fn position(&self) -> ReplicationRequest {
-        let state = self.writer.state();
-        let identity = state.identity();
-        let (cluster, lineage) = (identity.cluster, identity.lineage);
-        let anew = self.anew || state.view().is_some();
-        let (applied, relay) = (state.applied(), self.relay);
-        ReplicationRequest { cluster, lineage, applied, anew, relay }
+        let request = ReplicationRequest::after(self.writer.state(), self.relay);
+        ReplicationRequest { anew: request.anew || self.anew, ..request }
     }
 
     /// Begins a new stream. A partial snapshot of the last one is discarded.
@@ -191,8 +187,10 @@ impl StreamApplier {
         let (old, new) = (self.writer.state(), &state);
         let same = (old.identity().cluster, old.identity().lineage)
             == (new.identity().cluster, new.identity().lineage);
-        if same && new.applied() < old.applied() || new.identity().is_superseded_by(old.identity())
-        {
+        let is_superseded = old.identity().cluster == new.identity().cluster
+            && new.identity().history_mark().is_superseded_by(old.identity().history_mark());
+        // A source of an older release does not check that itself.
+        if is_superseded || same && new.applied() < old.applied() {
             return Err(StreamError::Behind(new.applied().index));
         }
         let held =

@@ -123,7 +123,9 @@ impl<'a> Downstream<'a> {
         let (cluster, lineage) = (state.identity().cluster, state.identity().lineage);
         let is_known = (request.cluster, request.lineage) == (cluster, lineage);
         let applied = if is_known { request.applied } else { Applied::default() };
-        if !is_admitted || applied > state.applied() {
+        let is_superseded = request.cluster == cluster
+            && state.identity().history_mark().is_superseded_by(request.history);
+        if !is_admitted || is_superseded || applied > state.applied() {
             return self.send(ReplicationFrame::Behind(state.applied())).await;
         }
         if receiver.is_some_and(|receiver| !state.can_serve(state.view(), receiver)) {

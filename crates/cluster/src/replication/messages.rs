@@ -10,10 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{Applied, NodeId};
 use remora_replica::Checksum;
-use remora_state::ViewChanges;
+use remora_state::{HistoryMark, State, ViewChanges};
+
+use crate::peer::messages::if_sent;
 
 /// Position of the receiver. `cluster` is 0 if the receiver has no state yet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicationRequest {
     pub cluster: u128,
     pub lineage: u64,
@@ -23,9 +25,25 @@ pub struct ReplicationRequest {
     pub anew: bool,
     /// The receiver is a relay.
     pub relay: bool,
+    /// Older releases neither send nor read it.
+    #[serde(deserialize_with = "if_sent")]
+    pub history: HistoryMark,
 }
 
 impl ReplicationRequest {
+    /// Returns the request for what follows a state.
+    pub fn after(state: &State, relay: bool) -> ReplicationRequest {
+        let identity = state.identity();
+        ReplicationRequest {
+            cluster: identity.cluster,
+            lineage: identity.lineage,
+            applied: state.applied(),
+            anew: state.view().is_some(),
+            relay,
+            history: identity.history_mark(),
+        }
+    }
+
     pub fn encode(&self) -> Bytes {
         plain(self).into()
     }
@@ -48,6 +66,16 @@ pub struct UpstreamStatus {
     pub applied: Applied,
     /// Relays that the changes have passed, the upstream included. Empty if it is a server.
     pub path: Vec<NodeId>,
+}
+
+impl UpstreamStatus {
+    /// Returns the status in a frame, if it is a heartbeat.
+    pub fn of_heartbeat(frame: Bytes) -> Option<UpstreamStatus> {
+        match ReplicationFrame::decode(frame) {
+            Ok(ReplicationFrame::Heartbeat(status)) => Some(status),
+            _ => None,
+        }
+    }
 }
 
 /// A message from an upstream to its receiver.

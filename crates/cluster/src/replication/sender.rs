@@ -225,8 +225,7 @@ mod tests {
         others.set(receivers - 1);
         let serve = replication_service(cluster.replica.clone(), others, upstream_state);
         let (stream, theirs) = duplex(1 << 10);
-        let applied = Applied::default();
-        let request = ReplicationRequest { cluster: 0, lineage: 0, applied, anew: false, relay };
+        let request = ReplicationRequest { relay, ..ReplicationRequest::default() };
         let ask = postcard::to_stdvec(&request).unwrap().into();
         let caller = PeerCaller { peer: None, addr: ([127, 0, 0, 1], 1).into(), binding: [0; 32] };
         tokio::spawn(serve(caller, ask, StreamSender::over(Box::new(theirs))));

@@ -223,7 +223,7 @@ impl Source {
 }
 
 fn follow(cluster: u128, lineage: u64, applied: Applied) -> ReplicationRequest {
-    ReplicationRequest { cluster, lineage, applied, anew: false, relay: false }
+    ReplicationRequest { cluster, lineage, applied, ..ReplicationRequest::default() }
 }
 
 fn edge() -> StreamApplier {

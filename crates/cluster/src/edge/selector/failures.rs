@@ -1,37 +1,48 @@
-//! The relays and servers that have failed this agent, and when. Pure.
+//! The relays and servers that have failed this agent. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use tokio::time::Instant;
-
-/// How long a failure puts an agent last among the sources.
-const RECENT: Duration = Duration::from_secs(10);
-
-/// The last failure of each agent. It has the servers, and other addresses while they are recent.
 #[derive(Debug, Default)]
-pub struct Failures(BTreeMap<SocketAddr, Instant>);
+pub struct Failures {
+    /// The sources that have failed in this round. None expires by time: however many candidates
+    /// there are, each gets its turn.
+    round: BTreeSet<SocketAddr>,
+    /// The servers that have ever failed a stream or a request, in the order of their last failure.
+    servers: Vec<SocketAddr>,
+}
 
 impl Failures {
-    pub fn record(&mut self, addr: SocketAddr, servers: &[SocketAddr], now: Instant) {
-        self.0.retain(|addr, at| now < *at + RECENT || servers.contains(addr));
-        self.0.insert(addr, now);
+    /// Records a failed source. Returns false if it had failed before, and so was chosen only
+    /// because all had. That ends the round.
+    pub fn record_source(&mut self, addr: SocketAddr) -> bool {
+        let is_first = self.round.insert(addr);
+        if !is_first {
+            self.end_round();
+        }
+        is_first
     }
 
-    pub fn forget(&mut self, addr: SocketAddr) {
-        self.0.remove(&addr);
+    pub fn end_round(&mut self) {
+        self.round.clear();
     }
 
-    pub fn is_recent(&self, addr: SocketAddr, now: Instant) -> bool {
-        self.0.get(&addr).is_some_and(|at| now < *at + RECENT)
+    pub fn has_failed_as_source(&self, addr: SocketAddr) -> bool {
+        self.round.contains(&addr)
     }
 
-    /// Returns the server that has never failed, or else longest ago. Time alone does not change
-    /// the result, so connections stay. `offset` spreads the agents over equal servers.
+    /// Records a failure, if the address is among the current `servers`.
+    pub fn record_server(&mut self, addr: SocketAddr, servers: &[SocketAddr]) {
+        self.servers.retain(|failed| *failed != addr);
+        self.servers.push(addr);
+        self.servers.retain(|failed| servers.contains(failed));
+    }
+
+    /// Returns the server that has never failed, or else longest ago. `offset` spreads the agents
+    /// over equal servers.
     pub fn best_server(&self, servers: &[SocketAddr], offset: usize) -> Option<SocketAddr> {
         let rotated = servers.iter().cycle().skip(offset).take(servers.len());
-        rotated.min_by_key(|addr| self.0.get(addr)).copied()
+        rotated.min_by_key(|addr| self.servers.iter().position(|failed| failed == *addr)).copied()
     }
 }
 
@@ -45,25 +56,27 @@ mod tests {
 
     #[test]
     fn a_server_stays_the_choice_until_it_fails_and_returns_after_all_others() {
-        let (servers, start) = ([1, 2, 3].map(addr), Instant::now());
-        let mut failures = Failures::default();
+        let (servers, mut failures) = ([1, 2, 3].map(addr), Failures::default());
         let mut chosen = Vec::new();
-        for minute in 0..5 {
+        for _ in 0..5 {
             let server = failures.best_server(&servers, 4).unwrap();
             chosen.push(server.port());
-            failures.record(server, &servers, start + Duration::from_secs(60 * minute));
+            failures.record_server(server, &servers);
+            failures.record_server(addr(9), &servers);
         }
         assert_eq!(chosen, [2, 3, 1, 2, 3]);
+        assert_eq!(failures.servers.len(), servers.len());
         assert_eq!(failures.best_server(&[], 4), None);
     }
 
     #[test]
-    fn the_failure_of_another_address_expires() {
-        let (start, mut failures) = (Instant::now(), Failures::default());
-        failures.record(addr(1), &[], start);
-        assert!(failures.is_recent(addr(1), start + RECENT / 2));
-        assert!(!failures.is_recent(addr(1), start + RECENT));
-        failures.record(addr(2), &[], start + RECENT);
-        assert_eq!(failures.0.len(), 1);
+    fn only_a_second_failure_as_the_source_ends_a_round() {
+        let mut failures = Failures::default();
+        failures.record_server(addr(1), &[addr(1), addr(2)]);
+        assert!((1..=20).all(|port| failures.record_source(addr(port))));
+        assert!(failures.has_failed_as_source(addr(1)));
+        assert!(!failures.record_source(addr(7)));
+        assert!(!failures.has_failed_as_source(addr(1)));
+        assert_eq!(failures.best_server(&[addr(1), addr(2)], 0), Some(addr(2)));
     }
 }

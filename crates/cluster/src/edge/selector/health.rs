@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::select_ok;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Backoff, rng};
+use remora_model::Role;
 use remora_rpc::{ConnectionPool, RpcChannel};
 use remora_state::HeldKeys;
 
 use super::Selector;
-use crate::membership::discovery::HELLO_TIMEOUT;
-use crate::peer::calls::{self, Call, RequestError};
+use crate::peer::calls::{self, RequestError};
 use crate::peer::delivery::Recipient;
 use crate::peer::messages::PeerInfo;
-use crate::peer::messages::health::ServerReport;
 use crate::peer::status::LEADERLESS;
-use crate::replication::upstream_selection::order;
+use crate::replication::messages::{ReplicationRequest, UpstreamStatus};
+use crate::replication::upstream_selection::{order, unsuitable};
 
 /// The time by which each candidate for the source is tried later than the one before it.
 const HEAD_START: Duration = Duration::from_millis(200);
@@ -34,30 +34,51 @@ impl Selector {
     /// Returns a better source, once the one at `addr` takes no new connections and another does.
     /// Without that evidence the stream stays, because it might be the last that works.
     pub async fn until_better_source(&self, pool: &ConnectionPool, addr: SocketAddr) -> SocketAddr {
-        let mut unsendable = self.unsendable.subscribe();
+        let mut suspicion = self.suspicion.subscribe();
         let mut backoff = Backoff::new(SEARCH_BACKOFF.0, SEARCH_BACKOFF.1);
         loop {
+            let waiting_since = Instant::now();
             // The sender lives as long as `self`.
-            let _ =
-                unsendable.wait_for(|since| since.is_some_and(|(known, _)| known == addr)).await;
-            let others = order(self.member_sources(), rng::random());
-            let others = others.into_iter().filter(|other| *other != addr);
-            let attempts = [addr].into_iter().chain(others).zip(0..).map(|(candidate, turn)| {
-                async move {
-                    sleep(HEAD_START * turn).await;
-                    let report = probe(pool, candidate).await.ok_or(())?;
-                    let is_usable = candidate == addr || !is_cut_off(report.as_ref());
-                    if is_usable { Ok(candidate) } else { Err(()) }
-                }
-                .boxed()
-            });
-            match select_ok(attempts).await.map(|(candidate, _)| candidate) {
-                Ok(candidate) if candidate == addr => self.record_sendable(),
-                Ok(candidate) => return candidate,
+            let _ = suspicion.wait_for(|now| now.is_some_and(|now| now.source == addr)).await;
+            if waiting_since.elapsed() > SEARCH_BACKOFF.1 {
+                backoff.reset();
+            }
+            let mut others = order(self.member_sources(), rng::random());
+            others.retain(|other| *other != addr);
+            let mut probes = vec![self.probe_source(pool, addr).boxed()];
+            for (other, turn) in others.into_iter().zip(1..) {
+                probes.push(
+                    sleep(HEAD_START * turn).then(move |()| self.probe_other(pool, other)).boxed(),
+                );
+            }
+            match select_ok(probes).await.map(|(winner, _)| winner) {
+                Ok(winner) if winner == addr => self.clear_suspicion(),
+                Ok(winner) => return winner,
                 Err(()) => {}
             }
             sleep(backoff.next_delay()).await;
         }
+    }
+
+    async fn probe_source(
+        &self,
+        pool: &ConnectionPool,
+        addr: SocketAddr,
+    ) -> Result<SocketAddr, ()> {
+        let opened = pool.exchange(addr, RpcChannel::Control).await;
+        opened.map(|_| addr).map_err(|_| self.confirm_suspicion())
+    }
+
+    /// Succeeds if an agent would feed this one now. A relay may replicate from this agent, or have
+    /// lost its own source.
+    async fn probe_other(&self, pool: &ConnectionPool, addr: SocketAddr) -> Result<SocketAddr, ()> {
+        let request =
+            ReplicationRequest::after(&self.replica.snapshot(), self.me.role == Role::Relay);
+        let opened = pool.open_stream(addr, RpcChannel::Replication, request.encode()).await;
+        let frame = opened.map_err(drop)?.next_within(LEADERLESS).await.map_err(drop)?;
+        let status = frame.and_then(UpstreamStatus::of_heartbeat).ok_or(())?;
+        let is_suitable = unsuitable(self.me.id(), self.me.role, &status.path).is_none();
+        if is_suitable && status.last_contact <= LEADERLESS { Ok(addr) } else { Err(()) }
     }
 
     /// Fails if the server at `addr` has lost the leader, while the source of this agent has one.
@@ -74,8 +95,14 @@ impl Selector {
         if !has_other_path {
             return Ok(());
         }
-        let (_, report) = hello().send(pool, addr, CATCH_UP_TIMEOUT).await?;
-        if is_cut_off(report.as_ref()) { Err(RequestError::Declined(addr)) } else { Ok(()) }
+        // A server ignores what an agent without a log says of itself.
+        let hello = calls::hello(PeerInfo::without_cluster(0, (Ipv4Addr::UNSPECIFIED, 0).into()));
+        let (_, report) = hello.send(pool, addr, CATCH_UP_TIMEOUT).await?;
+        if report.is_some_and(|report| report.last_contact > LEADERLESS) {
+            Err(RequestError::Declined(addr))
+        } else {
+            Ok(())
+        }
     }
 
     /// Watches the server to which requests are forwarded. Returns once it lacks changes that this
@@ -98,20 +125,4 @@ impl Selector {
             }
         }
     }
-}
-
-/// Calls an agent on a new connection. Returns its report, which only a server sends.
-async fn probe(pool: &ConnectionPool, addr: SocketAddr) -> Option<Option<ServerReport>> {
-    let mut connection = pool.exchange(addr, RpcChannel::Control).await.ok()?;
-    let (_, report) = hello().send_over(&mut connection, HELLO_TIMEOUT).await.ok()?;
-    Some(report)
-}
-
-/// The receiver ignores what an agent without a log says of itself.
-fn hello() -> Call<(PeerInfo, Option<ServerReport>)> {
-    calls::hello(PeerInfo::without_cluster(0, (Ipv4Addr::UNSPECIFIED, 0).into()))
-}
-
-fn is_cut_off(report: Option<&ServerReport>) -> bool {
-    report.is_some_and(|report| report.last_contact > LEADERLESS)
 }

@@ -121,7 +121,7 @@ async fn an_attempt_is_abandoned_only_if_that_costs_nothing_or_its_source_is_los
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_source_counts_as_unsendable_from_the_first_failed_connection_to_the_next_response() {
+async fn a_source_counts_as_unreachable_from_the_first_failed_connection_to_the_next_response() {
     let (selector, _source) = selector(1);
     for (error, expected) in [
         (Some(CallError::Lost(String::new()).into()), 0),
@@ -137,7 +137,18 @@ async fn a_source_counts_as_unsendable_from_the_first_failed_connection_to_the_n
             error.map_or(Ok(()), Err)
         };
         let _ = selector.attempt(Delivery::FROM_SERVER, send).await;
-        assert_eq!(selector.unsendable_for(addr(1)).as_secs(), expected);
-        assert_eq!(selector.unsendable_for(addr(2)), Duration::ZERO);
+        selector.confirm_suspicion();
+        assert_eq!(selector.unreachable_for(addr(1)).as_secs(), expected);
+        assert_eq!(selector.unreachable_for(addr(2)), Duration::ZERO);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_without_a_connection_has_the_relay_probed_but_proves_nothing_against_it() {
+    let (selector, _source) = selector(RELAY);
+    let not_sent = |_| ready(Err::<(), _>(CallError::NotSent(String::new()).into()));
+    selector.attempt(Delivery::FROM_SERVER, not_sent).await.unwrap_err();
+    sleep(Duration::from_secs(9)).await;
+    assert_eq!(selector.suspicion.borrow().map(|it| it.source), Some(addr(RELAY)));
+    assert_eq!(selector.unreachable_for(addr(RELAY)), Duration::ZERO);
 }
