@@ -35,7 +35,7 @@ use super::change::{Change, Changes};
 use super::command::{Command, CommandRejected, Outcome, Proposal};
 use super::rows::Identity;
 use change_set::ChangeSet;
-pub(crate) use restore::keeps_a_lock;
+pub(crate) use restore::{ID_GAP, keeps_a_lock};
 
 impl State {
     /// Evaluates the entry at `at` and returns its outcome and changes, without mutating the state.

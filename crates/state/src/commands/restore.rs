@@ -19,7 +19,7 @@ use crate::snapshot::restore_staging::Piece;
 
 /// How far counters are advanced when the newest acknowledged writes may be lost, so that no id,
 /// revision or index is assigned twice.
-const ID_GAP: u64 = 1 << 10;
+pub(crate) const ID_GAP: u64 = 1 << 10;
 /// From this feature level on, a restore keeps the locks of current holders, because the commands
 /// that they protect keep running.
 const KEEP_LOCKS_LEVEL: u32 = 2;

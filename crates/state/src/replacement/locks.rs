@@ -11,6 +11,7 @@ use remora_model::{LeaseId, Revision, lease_of_lock_key};
 use super::edit;
 use crate::State;
 use crate::change::Change;
+use crate::commands::ID_GAP;
 use crate::rows::{Key, KeyRow, Lock};
 
 /// From this feature level on, a restore keeps semaphores, and brings back no lock and no lock delay
@@ -67,7 +68,8 @@ pub(super) fn merge(base: &State, backup: &mut State) {
     // has left its queue if it lacks that entry. It also does if it has the lease, whose client
     // would keep a returning entry alive without knowing.
     let is_own = base.identity.cluster == backup.identity.cluster
-        && (keeps_semaphores || base.identity.lineage == backup.identity.lineage);
+        && (base.identity.lineage == backup.identity.lineage
+            || keeps_semaphores && !may_be_recovered_since(base, backup));
     let (ended, unknown): (Vec<_>, Vec<_>) =
         queue_entries(backup).partition(|(_, row)| is_own || base.lease(row.lease).is_some());
     let mut changes = requeue(unknown, backup.revision);
@@ -87,6 +89,12 @@ pub(super) fn merge(base: &State, backup: &mut State) {
     }
     backup.revision = revision;
     edit(backup, &changes);
+}
+
+/// Returns whether the cluster may have been recovered since the backup, from a survivor that lacked
+/// some of its locks. A recovery skips member ids; half of them allow for the joins that it missed.
+fn may_be_recovered_since(base: &State, backup: &State) -> bool {
+    base.identity.next_node >= backup.identity.next_node + ID_GAP / 2
 }
 
 /// Returns the session lock of a key from a backup, or `None` if the key can stay as it is.

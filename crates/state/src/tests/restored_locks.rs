@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use remora_model::{ClusterTime, LeaseId, SessionId};
+use remora_model::{ClusterTime, LeaseId, NodeId, SessionId};
 
 use super::replacement::{BACKUP, FLOOR, at, replace, run};
 use super::restore::backup;
 use super::sessions::{session, with_node};
 use super::{TestStore, put};
 use crate::replacement::locks::{SEMAPHORE_FLAGS, SEMAPHORE_LEVEL};
-use crate::{Command, KvCommand, Outcome, Put, SessionDef};
+use crate::{Command, KvCommand, Outcome, Put, ReplacementSource, SessionDef};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -29,6 +29,8 @@ enum Meanwhile {
     Nothing,
     AnotherRestore,
     Reinstalled,
+    /// From a survivor that has never seen the lock.
+    Recovered,
 }
 
 const KEY: &str = "job/.lock";
@@ -96,7 +98,12 @@ impl Kind {
 fn a_restore_gives_no_lock_a_second_holder_and_blocks_no_free_one() {
     let kinds = [Kind::Queue, Kind::Session, Kind::Semaphore(0), Kind::Semaphore(SEMAPHORE_FLAGS)];
     for kind in kinds {
-        for meanwhile in [Meanwhile::Nothing, Meanwhile::AnotherRestore, Meanwhile::Reinstalled] {
+        for meanwhile in [
+            Meanwhile::Nothing,
+            Meanwhile::AnotherRestore,
+            Meanwhile::Reinstalled,
+            Meanwhile::Recovered,
+        ] {
             for then in [None, Some(1)] {
                 for now in [None, Some(1), Some(2)] {
                     check_restore(kind, meanwhile, then, now);
@@ -114,6 +121,9 @@ fn check_restore(kind: Kind, meanwhile: Meanwhile, then: Option<u8>, now: Option
     let saved = backup(&store.state);
     if meanwhile == Meanwhile::Reinstalled {
         store = cluster(2);
+    } else if meanwhile == Meanwhile::Recovered {
+        store = cluster(1);
+        replace(&mut store, ReplacementSource::Survivor(NodeId(1)), &[], at(FLOOR));
     } else if let Some(client) = then.filter(|_| then != now) {
         kind.unlock(&mut store, client);
     }
@@ -124,8 +134,9 @@ fn check_restore(kind: Kind, meanwhile: Meanwhile, then: Option<u8>, now: Option
         replace(&mut store, BACKUP, &empty, at(FLOOR));
     }
     replace(&mut store, BACKUP, &saved, at(2 * FLOOR));
-    // A new cluster cannot know whether the holder in the lost one has finished.
-    let expected = now.or(then.filter(|_| meanwhile == Meanwhile::Reinstalled));
+    // These cannot know whether the holder in the lost cluster has finished.
+    let is_unknown = matches!(meanwhile, Meanwhile::Reinstalled | Meanwhile::Recovered);
+    let expected = now.or(then.filter(|_| is_unknown));
     assert_eq!(kind.holder(&store), expected, "{case}");
     assert_eq!(kind.try_lock(&mut store, 3), expected.is_none(), "{case}");
 }
