@@ -50,13 +50,18 @@ struct Probe {
     lag: CommitLag,
     /// When it last called this server.
     last_request: Option<Instant>,
-    /// The last call failed, although the server had just called this one.
-    is_one_way: bool,
+    /// The number of calls in a row that failed, although the server had just called this one.
+    one_way_calls: u32,
     /// It answers on the open connection, but a new one cannot be opened.
     is_blocked: bool,
 }
 
 impl Probe {
+    /// One such call can also be the last that fails when a server restarts.
+    fn stays_one_way(&self) -> bool {
+        self.one_way_calls > 1
+    }
+
     fn has_answered_for(&self, time: Duration, now: Instant) -> bool {
         self.answers_since.is_some_and(|since| now >= since + time)
     }
@@ -80,7 +85,7 @@ impl ServerProbes {
             report: None,
             lag: CommitLag::default(),
             last_request: None,
-            is_one_way: false,
+            one_way_calls: 0,
             is_blocked: false,
         });
         let leads = call.leader == Some(id);
@@ -96,8 +101,9 @@ impl ServerProbes {
         probe.is_blocked = false;
         // A server that has just died has also called recently, but not after its last answer.
         let failing_since = probe.last_answer + LEADERLESS;
-        probe.is_one_way =
+        let is_one_way =
             probe.last_request.is_some_and(|at| at >= failing_since && call.at < at + LEADERLESS);
+        probe.one_way_calls = if is_one_way { probe.one_way_calls.saturating_add(1) } else { 0 };
     }
 
     pub fn record_answer(
@@ -111,7 +117,7 @@ impl ServerProbes {
         let probe = self.probe(id, call);
         probe.answers_since.get_or_insert(now);
         probe.last_answer = now;
-        probe.is_one_way = false;
+        probe.one_way_calls = 0;
         let next = report.as_ref().map_or(u64::MAX, |report| report.durable.saturating_add(1));
         probe.lag.record(call.committed, next, call.at);
         probe.report = report;
@@ -194,9 +200,9 @@ impl ServerProbes {
     /// Returns the known pairs of running servers, of which the first cannot connect to the second.
     pub fn broken_links(&self, me: NodeId, now: Instant) -> BTreeSet<(NodeId, NodeId)> {
         let mut running =
-            self.select(|probe| probe.is_one_way || probe.has_answered_for(LINK_SETTLED, now));
+            self.select(|probe| probe.stays_one_way() || probe.has_answered_for(LINK_SETTLED, now));
         running.insert(me);
-        let own = self.select(|probe| probe.is_one_way || probe.is_blocked);
+        let own = self.select(|probe| probe.stays_one_way() || probe.is_blocked);
         let mut links: BTreeSet<_> = own.into_iter().map(|to| (me, to)).collect();
         for from in &running {
             let reported = self.report(*from).into_iter().flat_map(ServerReport::cannot_connect_to);
@@ -215,7 +221,7 @@ impl ServerProbes {
 
     /// Returns the fault of a server that runs. `has_leader`: this server has one.
     pub fn fault(&self, id: NodeId, has_leader: bool) -> Option<ServerFault> {
-        if self.probes.get(&id)?.is_one_way {
+        if self.probes.get(&id)?.one_way_calls > 0 {
             return Some(ServerFault::OneWay);
         }
         let is_cut_off = has_leader && self.report(id)?.last_contact > LEADERLESS;
@@ -291,6 +297,7 @@ mod tests {
             ("it runs", 0..20, 0..20, vec![(OTHER, THIRD)]),
             ("it has died", 0..8, 0..10, vec![]),
             ("it has just restarted", 8..20, 8..20, vec![]),
+            ("it has called since its restart", 0..2, 11..20, vec![]),
             ("nobody reaches it", 0..5, 0..20, vec![(ME, THIRD), (OTHER, THIRD)]),
         ] {
             let mut probes = ServerProbes::default();

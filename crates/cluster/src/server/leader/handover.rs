@@ -125,6 +125,8 @@ pub struct Handovers {
     unconfirmed: Option<NodeId>,
     last: Option<Instant>,
     pause: Duration,
+    /// The fault of this server's disk at the last check.
+    disk_fault: Option<ServerFault>,
 }
 
 impl Handovers {
@@ -138,6 +140,10 @@ impl Handovers {
         }
         let (disk_fault, now) = (server.disk_fault(), Instant::now());
         let replacements = replacements(&status, &server.probes.lock(), disk_fault.is_some(), now);
+        // Earlier failures for another cause must not keep a leader that stores nothing.
+        if std::mem::replace(&mut self.disk_fault, disk_fault).is_none() && disk_fault.is_some() {
+            self.pause = MIN_PAUSE;
+        }
         let Some(transferee) = self.begin(&replacements, now) else { return };
         let why = match disk_fault {
             Some(ServerFault::DiskFull) => "disk full",
