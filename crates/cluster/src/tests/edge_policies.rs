@@ -16,6 +16,7 @@ use remora_state::{
 };
 
 use super::world::{Agent, SOON, World, until};
+use crate::peer::calls;
 use crate::server::followed_keys::changed_keys;
 use crate::{Config, ConfiguredRole, Consistency};
 
@@ -171,7 +172,7 @@ async fn no_request_gets_a_key_that_the_policies_deny() {
     // It may not read history either, which servers keep.
     let backend = edge.cluster.backend_slot.edge().unwrap();
     let query = HistoryQuery::Rows { range: one("secret"), revision: 2, after: None };
-    assert_eq!(backend.read_history(&query, 0).await, None);
+    assert_eq!(backend.call(&calls::read_history(query, 0), SOON).await, None);
     // A server decides by its own table what the edge gets, whatever it asks for.
     let asked = [one("secret"), one("web")].into();
     let id = edge.cluster.cluster_status().id;
