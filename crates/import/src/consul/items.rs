@@ -94,6 +94,38 @@ impl Item {
         body
     }
 
+    /// Gives links the names that their policies and roles have among `items`. The lists are read
+    /// one after the other, and a rename in between would leave a link that leads nowhere.
+    pub(super) fn align_links(items: &mut [Item]) {
+        let mut names: BTreeMap<(&str, String), String> = BTreeMap::new();
+        for item in items.iter() {
+            let list = match item.kind {
+                Kind::Policy => "Policies",
+                Kind::Role => "Roles",
+                _ => continue,
+            };
+            names.insert((list, item.id.clone()), item.text("Name").to_owned());
+        }
+        for item in items {
+            let old_ids = std::mem::take(&mut item.link_ids);
+            for list in LINKS {
+                let Some(Value::Array(links)) = item.body.get_mut(list) else { continue };
+                for name in links.iter_mut().filter_map(|link| link.get_mut("Name")) {
+                    let old_name = name.as_str().unwrap_or_default().to_owned();
+                    let id = old_ids.get(&(list, old_name));
+                    if let Some(listed) = id.and_then(|id| names.get(&(list, id.clone()))) {
+                        *name = listed.as_str().into();
+                    }
+                }
+                links.sort_by_cached_key(Value::to_string);
+            }
+            for ((list, name), id) in old_ids {
+                let name = names.get(&(list, id.clone())).cloned().unwrap_or(name);
+                item.link_ids.insert((list, name), id);
+            }
+        }
+    }
+
     pub(super) fn text(&self, name: &str) -> &str {
         self.body.get(name).and_then(Value::as_str).unwrap_or_default()
     }
@@ -258,6 +290,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_rename_between_two_lists_leaves_no_dangling_link() {
+        for (kind, list) in [(Kind::Policy, "Policies"), (Kind::Role, "Roles")] {
+            let token = |name: &str| {
+                let links = json!([{ "ID": "1", "Name": name }, { "ID": "2", "Name": "other" }]);
+                Item::new(Kind::Token, json!({ "AccessorID": "t", list: links }))
+            };
+            let mut items = [Item::new(kind, json!({ "ID": "1", "Name": "was" })), token("new")];
+            Item::align_links(&mut items);
+            assert_eq!(items[1].body, token("was").body);
+            assert_eq!(items[1].linked_by_id(), token("new").linked_by_id());
+        }
+    }
 
     #[test]
     fn only_other_content_is_overwritten_and_fixed_fields_need_a_new_item() {

@@ -57,6 +57,7 @@ impl Side<'_> {
             let reads = stream::iter(rows).map(|row| self.complete(kind, row));
             items.extend(reads.buffered(CONCURRENCY).try_concat().await?);
         }
+        Item::align_links(&mut items);
         Ok(items)
     }
 
