@@ -10,10 +10,12 @@ use remora_model::LeaseId;
 use remora_state::{Command, Outcome};
 use remora_testkit::history::{History, Lease};
 
+use super::api::Call;
 use super::clock::{Now, micros, now};
 use super::faults::{self, Fault};
 use super::net::Block;
 use super::run::World;
+use super::tasks;
 
 const LEASE: LeaseId = LeaseId(1 << 40);
 const TTL: Duration = Duration::from_secs(2);
@@ -119,6 +121,7 @@ fn a_lease_is_not_renewed_while_its_expiry_may_be_in_the_log() {
 /// afterwards, the leader being 0, and the number of elections.
 fn fill_leader(faults: [fn(usize) -> Option<Fault>; 2]) -> Result<(usize, u64), String> {
     let mut world = World::with_servers(1, 3);
+    world.clients.open = false;
     world.bootstrap()?;
     let leader = world.leader().ok_or("there is no leader")?;
     let (followers, before) = (faults::followers(&world), world.watchdog.elections);
@@ -126,7 +129,15 @@ fn fill_leader(faults: [fn(usize) -> Option<Fault>; 2]) -> Result<(usize, u64), 
         faults::inject(&mut world, fault, Duration::ZERO);
     }
     faults::inject(&mut world, Fault::FullDisk(vec![leader]), Duration::ZERO);
-    world.pass(FILLING.1 + PROPOSAL)?;
+    let api = world.api.clone();
+    world.tasks.spawn(async move {
+        let write = Call::etcd_put("filler", &"x".repeat(4000));
+        loop {
+            let _ = api.send(leader, &write, PROPOSAL).await;
+            tasks::sleep(KEEP_ALIVE_INTERVAL).await;
+        }
+    });
+    world.pass(FILLING.1)?;
     let servers = [leader, followers[0], followers[1]];
     let place = servers.into_iter().position(|host| Some(host) == world.leader());
     Ok((place.ok_or("there is no leader")?, world.watchdog.elections - before))

@@ -98,7 +98,8 @@ pub struct ReplicationReceiver {
     next_switch: Instant,
     switch_backoff: Backoff,
     losses: u64,
-    /// True if this agent has already left the leader for a less busy upstream.
+    /// True if this agent has already left the leader for a less busy upstream. It does so only
+    /// once: to move with every change of the leader would cost more than it saves.
     left_leader: bool,
     /// The current upstream works, but this agent is leaving it.
     leaving: bool,
@@ -225,16 +226,16 @@ impl ReplicationReceiver {
         }
     }
 
-    /// Returns whether to leave the upstream because it leads and others are less busy. Returns
-    /// true only once: to move with every change of the leader would cost more than it saves.
+    /// Returns whether an agent without a state should spare the leader its snapshot. One that has
+    /// a state leaves only for a source that is known to work.
     async fn should_leave_leader(&mut self, status: &UpstreamStatus) -> bool {
-        if self.left_leader || status.leader != Some(status.id) {
+        if self.left_leader
+            || status.leader != Some(status.id)
+            || self.applier.state().is_bootstrapped()
+        {
             return false;
         }
-        let mut others = self.selector.member_sources();
-        if others.is_empty() {
-            others = self.selector.join_sources(&self.pool, &self.join).await;
-        }
+        let others = self.selector.join_sources(&self.pool, &self.join).await;
         self.left_leader = others.iter().filter(|other| !other.failed).count() > 1;
         self.left_leader
     }
@@ -260,13 +261,19 @@ impl ReplicationReceiver {
         };
         let (selector, pool) = (self.selector.clone(), self.pool.clone());
         let mut better_source = pin!(selector.until_better_source(&pool, addr));
+        let mut less_busy_source = pin!(selector.until_less_busy_source(&pool, addr));
         loop {
+            let may_leave_leader = !self.left_leader;
             let step = tokio::select! {
                 step = self.step(addr, &mut stream, keys) => step,
                 successor = &mut better_source => {
                     tracing::warn!(source = %addr, %successor, "cannot connect to the source: switching");
                     (self.successor, self.leaving) = (Some(successor), true);
                     Err(SessionError::NoConnections)
+                }
+                successor = &mut less_busy_source, if may_leave_leader => {
+                    (self.successor, self.leaving, self.left_leader) = (Some(successor), true, true);
+                    Err(SessionError::Leader)
                 }
             };
             match step {

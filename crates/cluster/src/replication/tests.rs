@@ -251,7 +251,9 @@ fn a_snapshot_and_the_tail_behind_it_give_the_servers_state() {
         edge.state().checksum(SnapshotScope::Shared),
         source.writer.state().checksum(SnapshotScope::Shared)
     );
-    assert_eq!(edge.position(), follow(9, 1, source.writer.state().applied()));
+    let (applied, history) =
+        (source.writer.state().applied(), source.writer.state().identity().history_mark());
+    assert_eq!(edge.position(), ReplicationRequest { history, ..follow(9, 1, applied) });
 }
 
 #[test]

@@ -34,6 +34,9 @@ async fn start_chain_with_data(world: &World) -> [Agent; 3] {
     }
     let [relay, edge] = world.start_chain(&server).await;
     until("it has all of it", || edge.cluster.snapshot().revision() == 101).await;
+    // A claim is an entry, and would make two backups differ.
+    until("both have their names", || relay.cluster.holds_name() && edge.cluster.holds_name())
+        .await;
     [server, relay, edge]
 }
 

@@ -1,11 +1,12 @@
 //! Checks of relays and servers, for the faults that the heartbeats of the source do not show.
 
 use std::collections::BTreeSet;
+use std::future::pending;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::select_ok;
+use futures::future::{BoxFuture, select_ok};
 use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Backoff, rng};
@@ -14,6 +15,7 @@ use remora_rpc::{ConnectionPool, RpcChannel};
 use remora_state::HeldKeys;
 
 use super::Selector;
+use crate::edge::receiver::Upstream;
 use crate::peer::calls::{self, RequestError};
 use crate::peer::delivery::Recipient;
 use crate::peer::messages::PeerInfo;
@@ -43,14 +45,8 @@ impl Selector {
             if waiting_since.elapsed() > SEARCH_BACKOFF.1 {
                 backoff.reset();
             }
-            let mut others = order(self.member_sources(), rng::random());
-            others.retain(|other| *other != addr);
             let mut probes = vec![self.probe_source(pool, addr).boxed()];
-            for (other, turn) in others.into_iter().zip(1..) {
-                probes.push(
-                    sleep(HEAD_START * turn).then(move |()| self.probe_other(pool, other)).boxed(),
-                );
-            }
+            probes.extend(self.probes_of_others(pool, addr));
             match select_ok(probes).await.map(|(winner, _)| winner) {
                 Ok(winner) if winner == addr => self.clear_suspicion(),
                 Ok(winner) => return winner,
@@ -58,6 +54,48 @@ impl Selector {
             }
             sleep(backoff.next_delay()).await;
         }
+    }
+
+    /// Returns a less busy source, once the one at `addr` leads. Tries only once, and never returns
+    /// if no other agent works then.
+    pub async fn until_less_busy_source(
+        &self,
+        pool: &ConnectionPool,
+        addr: SocketAddr,
+    ) -> SocketAddr {
+        let leads = |now: &Option<Upstream>| {
+            let status =
+                now.as_ref().filter(|now| now.addr == addr && !now.lost).map(|now| &now.status);
+            status.is_some_and(|status| status.leader == Some(status.id))
+                && self
+                    .replica
+                    .snapshot()
+                    .servers_and_relays()
+                    .any(|other| other.peer_addr != addr && other.id != self.me.id())
+        };
+        if self.upstream.clone().wait_for(leads).await.is_ok() {
+            let probes = self.probes_of_others(pool, addr);
+            if !probes.is_empty()
+                && let Ok((winner, _)) = select_ok(probes).await
+            {
+                return winner;
+            }
+        }
+        pending().await
+    }
+
+    /// Returns a probe of each candidate but the source. The better ones start earlier.
+    fn probes_of_others<'a>(
+        &'a self,
+        pool: &'a ConnectionPool,
+        source: SocketAddr,
+    ) -> Vec<BoxFuture<'a, Result<SocketAddr, ()>>> {
+        let mut others = order(self.member_sources(), rng::random());
+        others.retain(|other| *other != source);
+        let probe = |(other, turn): (SocketAddr, u32)| {
+            sleep(HEAD_START * turn).then(move |()| self.probe_other(pool, other)).boxed()
+        };
+        others.into_iter().zip(1..).map(probe).collect()
     }
 
     async fn probe_source(
