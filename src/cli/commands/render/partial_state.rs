@@ -14,7 +14,6 @@ use remora_state::{
     LinkRow, State,
 };
 
-#[derive(Default)]
 pub(super) struct PartialState {
     state: State,
     /// The keys that were read or denied. A template waits for all others.
@@ -22,6 +21,14 @@ pub(super) struct PartialState {
     /// The placeholder instances of each service of each datacenter, which stand for its entry in the list of
     /// services. Empty once the service itself has been read.
     placeholders: BTreeMap<(Option<Arc<str>>, Folded), Vec<InstanceKey>>,
+}
+
+impl Default for PartialState {
+    fn default() -> PartialState {
+        // Like the keys of an edge with policies, these come without their leases and sessions.
+        let state = State::default().with_key_grants(BTreeMap::new());
+        PartialState { state, grants: BTreeMap::new(), placeholders: BTreeMap::new() }
+    }
 }
 
 impl PartialState {
@@ -115,11 +122,15 @@ pub(super) fn key_range(read: &Dependency) -> Option<KeyRange> {
 }
 
 fn apply(state: &mut State, rows: Vec<Change>) {
+    let modified = rows.iter().filter_map(|row| match row {
+        Change::Key(_, Some(row)) => Some(row.modified),
+        _ => None,
+    });
     let changes = Changes {
         applied: Applied::default(),
         stamp: ClusterTime::default(),
         index: state.index() + 1,
-        revision: state.revision() + 1,
+        revision: modified.fold(state.revision() + 1, Ord::max),
         rows,
     };
     state.apply_changes(&changes);
