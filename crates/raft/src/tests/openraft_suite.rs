@@ -27,7 +27,9 @@ impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for EmptyStoreBuilder 
         let dir = super::world::dir();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let opened = open(&disk, &super::world::config(1, &dir)).unwrap();
-        let (writer, _) = remora_replica::new(SnapshotScope::Server);
+        let (mut writer, _) = remora_replica::new(SnapshotScope::Server);
+        // The suite applies entries with gaps, which the feed does not allow.
+        writer.disable_feed();
         let machine = StateMachine::new(
             writer,
             opened.snapshots,
