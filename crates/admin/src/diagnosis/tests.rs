@@ -164,7 +164,10 @@ fn a_broken_link_names_the_server_and_the_direction() {
     // ACLs hide this one.
     status.members[2].cannot_connect_to = vec![9];
     let report = run(&status, &catalog(&[], vec![]));
-    assert_eq!(outline(&report), ["warning n2: server cannot open connections to n1 and n3 []"]);
+    assert_eq!(
+        outline(&report),
+        ["warning node n2: server cannot open connections to n1 and n3 []"]
+    );
 }
 
 #[test]
