@@ -107,6 +107,10 @@ impl Edge {
 
     /// Sets the new id after the cluster has admitted this agent again.
     pub fn set_id(&self, id: NodeId) {
+        if id != self.id() {
+            // The servers are about to close the connections of the old id, with any write on them.
+            self.pool.reconnect();
+        }
         self.me.set_id(id);
     }
 
