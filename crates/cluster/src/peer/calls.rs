@@ -84,8 +84,8 @@ impl<T> Call<T> {
         to: SocketAddr,
         within: Duration,
     ) -> Result<T, RequestError> {
-        let answer = traced::call(pool, to, encode(&self.request), within).await?;
-        let response = decode(&answer).map_err(|_| RequestError::Malformed(to))?;
+        let answer = traced::call(pool, to, encode(&self.request), within).await;
+        let response = decode_response(answer, to)?;
         if is_declined(&response) {
             return Err(RequestError::Declined(to));
         }
@@ -109,11 +109,15 @@ impl<T> Call<T> {
         from: SocketAddr,
     ) -> impl FnOnce(Result<Bytes, CallError>) -> Result<T, RequestError> + Send + use<T> {
         let accept = self.accept;
-        move |answer| {
-            let response = decode(&answer?).map_err(|_| RequestError::Malformed(from))?;
-            accept(response).ok_or(RequestError::Unexpected(from))
-        }
+        move |answer| accept(decode_response(answer, from)?).ok_or(RequestError::Unexpected(from))
     }
+}
+
+fn decode_response(
+    answer: Result<Bytes, CallError>,
+    from: SocketAddr,
+) -> Result<PeerResponse, RequestError> {
+    decode(&answer?).map_err(|_| RequestError::Malformed(from))
 }
 
 /// Passes on the request of another agent, and accepts any response.
