@@ -44,6 +44,8 @@ pub struct StateMachine {
     applies: Histogram,
     feature_level_guard: Arc<FeatureLevelGuard>,
     signals: Arc<StatusSignals>,
+    /// The greatest distance between the indexes of two entries in a row.
+    max_step: u64,
 }
 
 impl StateMachine {
@@ -75,7 +77,14 @@ impl StateMachine {
             applies,
             feature_level_guard,
             signals,
+            max_step: 1,
         }
+    }
+
+    /// openraft's storage suite leaves gaps between entries. A running server does not.
+    #[cfg(test)]
+    pub fn allow_gaps(self) -> StateMachine {
+        StateMachine { max_step: u64::MAX, ..self }
     }
 
     /// Returns the signals that the log produces from now on.
@@ -97,10 +106,9 @@ impl StateMachine {
 
     fn apply_entry(&mut self, entry: &Entry) -> io::Result<Reply> {
         let at = applied(&entry.log_id);
-        // openraft's storage suite leaves gaps. A running server does not.
-        let max_step = if cfg!(test) { u64::MAX } else { 1 };
         debug_assert!(
-            self.last.is_none_or(|last| last.index < at.index && at.index - last.index <= max_step),
+            self.last
+                .is_none_or(|last| last.index < at.index && at.index - last.index <= self.max_step),
             "entry {at:?} is applied after {:?}",
             self.last
         );

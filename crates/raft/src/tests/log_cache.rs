@@ -63,3 +63,25 @@ fn a_follower_catches_up_from_the_leaders_disk() {
     cluster.all_have(&keys);
     assert!(!cluster.has_snapshot(behind));
 }
+
+#[tokio::test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "does not follow")]
+async fn an_entry_of_an_older_term_fails_at_once() {
+    let dir = dir();
+    let disk: Arc<dyn Disk> = Arc::new(SharedDisk(Arc::default()));
+    let mut log = open(&disk, &config(1, &dir)).unwrap().log;
+    log.blocking_append([entry(0, 2), entry(1, 1)]).await.unwrap();
+}
+
+#[tokio::test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "a commit is truncated")]
+async fn the_truncation_of_a_commit_fails_at_once() {
+    let dir = dir();
+    let disk: Arc<dyn Disk> = Arc::new(SharedDisk(Arc::default()));
+    let mut log = open(&disk, &config(1, &dir)).unwrap().log;
+    log.blocking_append([entry(0, 1), entry(1, 1)]).await.unwrap();
+    log.save_committed(Some(entry(1, 1).log_id)).await.unwrap();
+    log.truncate_after(Some(entry(0, 1).log_id)).await.unwrap();
+}

@@ -37,7 +37,7 @@ impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for EmptyStoreBuilder 
             &Metrics::default(),
             Arc::new(FeatureLevelGuard::new(LEVEL)),
         );
-        Ok((dir, opened.log, machine))
+        Ok((dir, opened.log, machine.allow_gaps()))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests of the change feed and the backlog.
 
-use remora_model::{Applied, Role, TokenId, limits};
+use remora_model::{Applied, ClusterTime, Role, TokenId, limits};
 use remora_state::{Changes, Command, SnapshotScope, State, TokenDef, TokenPut};
 
 use super::{bootstrapped, put, run};
@@ -134,4 +134,15 @@ fn an_entry_is_sent_once_every_receiver_has_it() {
     near.set(at(10));
     drop(far);
     assert!(feed.is_sent(10), "a receiver that is gone does not count");
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "the feed has a gap")]
+fn a_gap_in_the_feed_fails_at_once() {
+    let (mut writer, _replica) = bootstrapped();
+    let state = writer.state();
+    let (stamp, index, revision) = (ClusterTime(3), state.index(), state.revision());
+    writer.apply_changes(Changes { applied: at(3), stamp, index, revision, rows: Vec::new() });
+    writer.publish();
 }
