@@ -137,7 +137,8 @@ pub async fn run(
                 return stop.begin();
             }
             ChecksumVerdict::Diverged(ids) => {
-                let text = format!("the state of {} differs from this server's", list(&ids));
+                let text =
+                    format!("the state of {} differs from this server's", list(server, &ids));
                 tracing::error!(at = at.index, "{text}");
                 status_board.set(SUBJECT, Level::Warning, text);
             }
@@ -147,18 +148,11 @@ pub async fn run(
                 tracing::error!(at = at.index, "{text}");
                 status_board.set(SUBJECT, Level::Failed, text);
             }
-            ChecksumVerdict::Unknown(ids) if !ids.is_empty() => {
-                let text = format!("could not be compared with {}", list(&ids));
-                status_board.set(SUBJECT, Level::Warning, text);
+            // A server that does not report is down, cut off or behind, which the status shows for as
+            // long as it lasts. A warning here would stay until the next checkpoint.
+            ChecksumVerdict::Unknown(_) | ChecksumVerdict::Pending | ChecksumVerdict::Equal => {
+                status_board.clear(SUBJECT);
             }
-            ChecksumVerdict::Unknown(_) | ChecksumVerdict::Pending => {
-                status_board.set(
-                    SUBJECT,
-                    Level::Warning,
-                    "the leader did not compare the checksums",
-                );
-            }
-            ChecksumVerdict::Equal => status_board.clear(SUBJECT),
         }
     }
 }
@@ -170,9 +164,13 @@ fn sum(state: &Arc<State>) -> StateChecksum {
     }
 }
 
-fn list(ids: &[NodeId]) -> String {
-    let ids: Vec<String> = ids.iter().map(|id| format!("server {id}")).collect();
-    ids.join(", ")
+fn list(server: &Server, ids: &[NodeId]) -> String {
+    let state = server.replica.snapshot();
+    let mut names = Vec::new();
+    for id in ids {
+        names.push(state.member(*id).map_or(format!("server {id}"), |it| it.name.to_string()));
+    }
+    names.join(", ")
 }
 
 async fn compare_with_leader(server: &Server, report: ChecksumReport) -> ChecksumVerdict {
