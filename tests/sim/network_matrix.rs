@@ -222,7 +222,7 @@ fn check_status(world: &mut World, cell: &Cell, host: usize) -> Result<(), Strin
 }
 
 /// Plays a cell on a new thread, whose random numbers depend only on the cell.
-fn judge(cell: &Cell) -> Result<(), String> {
+fn judge(cell: &Cell, play: fn(&mut World, &Cell) -> Result<(), String>) -> Result<(), String> {
     let cell = cell.clone();
     let played = std::thread::spawn(move || {
         let seed =
@@ -252,7 +252,7 @@ fn assert_cells_hold(cells: &[Cell]) {
             scope.spawn(|| {
                 loop {
                     let Some(cell) = pending.lock().unwrap().next() else { break };
-                    if let Err(why) = judge(cell) {
+                    if let Err(why) = judge(cell, play) {
                         println!("{}: {why}", cell.name());
                         *failed.lock().unwrap() += 1;
                     }
@@ -295,4 +295,32 @@ fn one_agent_without_egress_or_ingress_harms_no_other() {
         cell(&[(4, RELAY), (5, RELAY)], Block::KeepOldest),
         cell(&[(RELAY, 0), (RELAY, 1), (RELAY, 2)], Block::KeepOldest),
     ]);
+}
+
+/// Behind a stateful firewall, a restart ends connections that cannot be opened again. The leader
+/// must then give way, so that the server with the fault suffers, and not the one that restarted.
+#[test]
+fn a_follower_can_restart_while_the_leader_has_only_old_connections() {
+    let (egress, ingress) = ([(0, 1), (0, 2)], [(1, 0), (2, 0)]);
+    for blocked in [egress.to_vec(), ingress.to_vec(), [egress, ingress].concat()] {
+        let cell = Cell { servers: 3, leader: 0, blocked, block: Block::DropNew };
+        assert_eq!(judge(&cell, play_with_restart), Ok(()), "{}", cell.name());
+    }
+}
+
+fn play_with_restart(world: &mut World, cell: &Cell) -> Result<(), String> {
+    set_up(world, cell)?;
+    faults::inject(world, Fault::Blocked(cell.blocked.clone(), cell.block), Duration::ZERO);
+    world.pass(ADAPTATION)?;
+    world.crash(1, false);
+    world.pass(Duration::from_secs(1))?;
+    world.boot(1);
+    world.pass(ADAPTATION)?;
+    let mut observed = observe(world)?;
+    observed.require_progress(&faults::servers(world))?;
+    observed.failures.remove(&cell.leader);
+    if let Some((host, why)) = observed.failures.first_key_value() {
+        return Err(format!("h{host} has no fault, but fails: {why}"));
+    }
+    check_status(world, cell, 2)
 }

@@ -65,6 +65,14 @@ impl Probe {
     fn has_answered_for(&self, time: Duration, now: Instant) -> bool {
         self.answers_since.is_some_and(|since| now >= since + time)
     }
+
+    fn settled_report(&self, now: Instant) -> Option<&ServerReport> {
+        self.report.as_ref().filter(|_| self.has_answered_for(REPORT_SETTLED, now))
+    }
+
+    fn takes_connections(&self) -> bool {
+        self.answers_since.is_some() && !self.is_blocked
+    }
 }
 
 /// The results of this server's calls, with one row per other server. Pure.
@@ -192,8 +200,15 @@ impl ServerProbes {
     /// Returns the servers which report that they cannot reach the one with the id `me`.
     pub fn complainants(&self, me: NodeId, now: Instant) -> BTreeSet<NodeId> {
         self.select(|probe| {
-            probe.has_answered_for(REPORT_SETTLED, now)
-                && probe.report.as_ref().is_some_and(|report| report.unreachable.contains(&me))
+            probe.settled_report(now).is_some_and(|it| it.unreachable.contains(&me))
+        })
+    }
+
+    /// Returns whether another server and the one with the id `me` can open connections to each other.
+    pub fn is_partner(&self, me: NodeId, id: NodeId, now: Instant) -> bool {
+        self.probes.get(&id).is_some_and(|probe| {
+            let is_refuted = probe.settled_report(now).is_some_and(|it| !it.can_connect_to(me));
+            probe.takes_connections() && !is_refuted
         })
     }
 
@@ -219,10 +234,17 @@ impl ServerProbes {
         report.disk_fault.or(behind_since.map(|_| ServerFault::Behind))
     }
 
+    /// Returns whether this server is the likelier cause of its failed calls: several servers run,
+    /// and it can connect to none.
+    fn lacks_egress(&self) -> bool {
+        let running = self.select(|probe| probe.one_way_calls > 0 || probe.is_blocked);
+        running.len() > 1 && !self.probes.values().any(Probe::takes_connections)
+    }
+
     /// Returns the fault of a server that runs. `has_leader`: this server has one.
     pub fn fault(&self, id: NodeId, has_leader: bool) -> Option<ServerFault> {
         if self.probes.get(&id)?.one_way_calls > 0 {
-            return Some(ServerFault::OneWay);
+            return (!self.lacks_egress()).then_some(ServerFault::OneWay);
         }
         let is_cut_off = has_leader && self.report(id)?.last_contact > LEADERLESS;
         self.storage_fault(id).or(is_cut_off.then_some(ServerFault::NoLeader))
@@ -273,6 +295,34 @@ mod tests {
             }
             probes.record_failure(OTHER, call);
             assert_eq!(probes.fault(OTHER, true), expected, "second {second}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_can_connect_to_none_blames_no_other() {
+        const THIRD: NodeId = NodeId(3);
+        let start = Instant::now();
+        for (third, expected) in [
+            ("works", Some(ServerFault::OneWay)),
+            ("is dead", Some(ServerFault::OneWay)),
+            ("only calls", None),
+            ("takes no new connection", None),
+        ] {
+            let mut probes = ServerProbes::default();
+            for call in [call(start, 0, 0, ME), call(start, 6, 0, ME)] {
+                probes.record_request(OTHER, call.at);
+                probes.record_failure(OTHER, call);
+                if third != "is dead" {
+                    probes.record_request(THIRD, call.at);
+                }
+                if matches!(third, "is dead" | "only calls") {
+                    probes.record_failure(THIRD, call);
+                } else {
+                    probes.record_answer(THIRD, call, None, call.at);
+                    probes.record_connection(THIRD, third == "works");
+                }
+            }
+            assert_eq!(probes.fault(OTHER, true), expected, "the third server {third}");
         }
     }
 

@@ -38,6 +38,10 @@ impl ServerReport {
     pub fn cannot_connect_to(&self) -> impl Iterator<Item = NodeId> {
         self.unreachable.union(&self.blocked).copied()
     }
+
+    pub fn can_connect_to(&self, id: NodeId) -> bool {
+        !self.unreachable.contains(&id) && !self.blocked.contains(&id)
+    }
 }
 
 /// The problems of the cluster that the replicated state does not show.

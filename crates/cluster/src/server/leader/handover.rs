@@ -4,8 +4,9 @@
 //! so each failed transfer is a short outage. A transfer therefore goes only to a voter that is
 //! connected with a majority, and the pause before the next one grows with each failure.
 //!
-//! Two servers are *partners* if each can call the other. Raft needs only the leader's calls, but a
-//! follower's clients need the follower's.
+//! Two servers are *partners* if each can open a connection to the other. Raft needs only the
+//! leader's, but a follower's clients need the follower's. One that is merely still open does not
+//! count, because the next restart ends it.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -68,7 +69,7 @@ fn reached_by(status: &Status, probes: &ServerProbes, id: NodeId) -> Vec<NodeId>
     let mut voters = status.voters.clone();
     voters.retain(|voter| *voter != id);
     if let Some(report) = probes.report(id) {
-        voters.retain(|voter| report.cannot_connect_to().all(|failed| failed != *voter));
+        voters.retain(|voter| report.can_connect_to(*voter));
     }
     voters
 }
@@ -76,8 +77,8 @@ fn reached_by(status: &Status, probes: &ServerProbes, id: NodeId) -> Vec<NodeId>
 /// Counts the voters that are partners of a follower which answers this leader.
 fn partners(status: &Status, probes: &ServerProbes, id: NodeId) -> usize {
     let is_caller = |other: &NodeId| match probes.report(*other) {
-        Some(report) => !report.unreachable.contains(&id),
-        None if *other == status.id => true,
+        Some(report) => report.can_connect_to(id),
+        None if *other == status.id => !probes.blocked().contains(&id),
         // It takes longer to notice that calls stay away, so this is only the second choice.
         None => probes.report(id).is_none_or(|report| !report.silent.contains(other)),
     };
@@ -106,13 +107,14 @@ fn replacements(
     if has_disk_fault {
         return successors(status, probes);
     }
-    let complainants = probes.complainants(status.id, now);
-    // Otherwise the death of a follower would do, if the leader is the first to notice it.
-    if complainants.is_empty() {
+    let own_partners =
+        status.voters.iter().filter(|id| probes.is_partner(status.id, **id, now)).count();
+    // An unreachable follower alone is no reason: the leader may be the first to notice its death.
+    let misses_a_voter =
+        own_partners < status.voters.len() / 2 && !probes.unreachable(now).is_empty();
+    if !misses_a_voter && probes.complainants(status.id, now).is_empty() {
         return Vec::new();
     }
-    let is_partner = |id: &&NodeId| probes.answers(**id) && !complainants.contains(id);
-    let own_partners = status.voters.iter().filter(is_partner).count();
     let mut successors = successors(status, probes);
     successors.retain(|id| partners(status, probes, *id) > own_partners);
     successors
@@ -130,7 +132,7 @@ pub struct Handovers {
 }
 
 impl Handovers {
-    /// Transfers the leadership if this leader cannot store entries, or others cannot reach it.
+    /// Transfers the leadership if this leader cannot store entries, or is cut off from others.
     /// Raft would keep such a leader, because its followers still get its heartbeats.
     pub async fn give_way_if_unfit(&mut self, server: &Server) {
         let status = server.raft.status();
@@ -148,7 +150,7 @@ impl Handovers {
         let why = match disk_fault {
             Some(ServerFault::DiskFull) => "disk full",
             Some(_) => "this server's disk does not complete writes",
-            None => "other servers cannot connect to this one",
+            None => "connections to or from this server are blocked",
         };
         tracing::warn!(%transferee, "{why}: transferring leadership");
         // If Raft does not learn of the new leader, the other servers' reports show it.
