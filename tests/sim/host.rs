@@ -41,6 +41,7 @@ pub struct Host {
     /// The host that comes first in the agent's `join`.
     pub joins_first: usize,
     pub disk: SimDisk,
+    pub has_data_dir: bool,
     pub wall: Wall,
     pub port: Port,
     pub site: Site,
@@ -83,6 +84,7 @@ impl Host {
             voters: 3,
             joins_first: 0,
             disk,
+            has_data_dir: role == Role::Server,
             wall: Wall::default(),
             port: Port::default(),
             site: Site::default(),
@@ -111,7 +113,7 @@ impl Host {
     /// Returns the agent's configuration. The first host bootstraps the cluster, unless its disk
     /// was wiped. Every other host joins any of its peers.
     fn config(&self, hosts: usize) -> Config {
-        let data_dir = self.is_server().then(|| PathBuf::from("/data"));
+        let data_dir = self.has_data_dir.then(|| PathBuf::from("/data"));
         let mut config = Config::new(self.name(), data_dir);
         config.role = self.configured_role;
         config.bind = self.net.address(self.index);

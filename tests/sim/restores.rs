@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
+use remora_model::Role;
+
 use super::api::{CALL_TIMEOUT, Call, Reply};
 use super::clock::micros;
-use super::drills::{add_relay_and_edges, settle, sidecars};
+use super::drills::{settle, sidecars};
 use super::faults::{self, Fault, millis};
 use super::net::Block;
 use super::run::World;
@@ -30,7 +32,12 @@ pub enum Restore {
 
 pub fn play(world: &mut World, restore: Restore) -> Result<(), String> {
     if restore == Restore::Missed {
-        add_relay_and_edges(world, 1)?;
+        for role in [Role::Relay, Role::Edge] {
+            let host = world.add_host(role);
+            world.hosts[host].has_data_dir = true;
+            world.boot(host);
+            settle(world)?;
+        }
     }
     let server = settle(world)?;
     world.start_lockers();
@@ -108,7 +115,7 @@ fn cut_off_a_follower(world: &mut World) {
 }
 
 /// Leaves the relays and edges only the servers that have missed the restore. The watchdog checks
-/// that they keep the restored state.
+/// that they keep the restored state. After a restart, they must wait for it.
 fn send_sidecars_to_the_follower(world: &mut World) -> Result<(), String> {
     let lineage = world.leader_state().ok_or("there is no leader")?.identity().lineage;
     let is_restored = |world: &World, host: usize| {
@@ -122,7 +129,19 @@ fn send_sidecars_to_the_follower(world: &mut World) -> Result<(), String> {
     let restored = (0..world.hosts.len()).filter(|host| is_restored(world, *host));
     let links = restored.flat_map(|to| sidecars.iter().map(move |from| (*from, to))).collect();
     faults::inject(world, Fault::Blocked(links, Block::Refuse), Duration::ZERO);
-    world.pass(Duration::from_secs(3))
+    world.pass(Duration::from_secs(3))?;
+    for host in &sidecars {
+        world.crash(*host, true);
+        world.boot(*host);
+    }
+    world.pass(Duration::from_secs(3))?;
+    for host in sidecars {
+        let state = world.hosts[host].cluster().ok_or("an agent does not start")?.snapshot();
+        if state.is_bootstrapped() && !is_restored(world, host) {
+            return Err(format!("h{host} returns to the history before the restore"));
+        }
+    }
+    Ok(())
 }
 
 fn reinstall(world: &mut World) -> Result<(), String> {

@@ -7,6 +7,7 @@ pub mod export_client;
 pub mod exposed_ranges;
 pub mod followed_keys;
 pub mod history;
+pub mod history_file;
 pub mod local_node;
 pub mod login;
 pub mod name_claim;

@@ -29,6 +29,8 @@ const REGISTRATIONS: &str = "registrations";
 const ADDED_REGISTRATIONS: &str = "registrations.added";
 /// An empty file that a server leaves at a clean stop.
 const RESTART_MARK: &str = "restarting";
+/// The newest history that an edge or relay has followed.
+const HISTORY: &str = "history";
 
 const IDENTITY_VERSION: u32 = 1;
 const CHAIN_VERSION: u8 = 1;
@@ -295,6 +297,19 @@ impl DataDir {
             Some(bytes) => self.write(ADDED_REGISTRATIONS, bytes),
             None => self.forget(&[ADDED_REGISTRATIONS]),
         }
+    }
+
+    pub fn history_path(&self) -> PathBuf {
+        self.dir.join(HISTORY)
+    }
+
+    /// Loads what `store_history` has stored, if anything.
+    pub fn load_history(&self) -> Result<Option<Vec<u8>>, IdentityError> {
+        Ok(self.read(HISTORY)?.map(|(_, bytes)| bytes.to_vec()))
+    }
+
+    pub fn store_history(&self, bytes: &[u8]) -> Result<(), IdentityError> {
+        self.write(HISTORY, bytes)
     }
 
     pub fn has_restart_mark(&self) -> bool {

@@ -277,8 +277,8 @@ impl Identity {
 /// What puts the histories of one cluster in order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryMark {
-    restored: Revision,
-    next_node: u64,
+    pub restored: Revision,
+    pub next_node: u64,
 }
 
 impl HistoryMark {

@@ -24,7 +24,7 @@ use crate::peer::status::{LEADERLESS, OTHER_CLUSTER};
 use crate::replication::apply_stream::{StreamApplier, StreamError};
 use crate::replication::checksum::{ChecksumComparison, compute_checksums};
 use crate::replication::downstream::SERVERS_REPLACED;
-use crate::replication::messages::UpstreamStatus;
+use crate::replication::messages::{FollowedHistory, UpstreamStatus};
 use crate::replication::upstream_selection::unsuitable;
 
 /// Backoff between replacements of an upstream that has lost the leader. The first ones must come
@@ -77,6 +77,11 @@ enum SessionError {
     Leaderless(Duration),
     #[error("it takes no new connections")]
     NoConnections,
+    #[error(
+        "it lacks the last restore that this agent has followed. If all servers were rolled back on \
+         purpose, save a backup at one of them and restore it"
+    )]
+    MissedRestore,
 }
 
 /// The task that replicates the state from an upstream, and fails over to another one.
@@ -112,10 +117,12 @@ impl ReplicationReceiver {
         me: Arc<LocalNode>,
         pool: ConnectionPool,
         writer: Writer,
+        earlier_history: Option<FollowedHistory>,
         differed: Counter,
     ) -> ReplicationReceiver {
         let comparison = ChecksumComparison::new(differed);
-        let applier = StreamApplier::new(writer, me.role == Role::Relay, me.level, comparison);
+        let is_relay = me.role == Role::Relay;
+        let applier = StreamApplier::new(writer, earlier_history, is_relay, me.level, comparison);
         let (upstream, watched) = watch::channel(None);
         let selector = Arc::new(Selector::new(me.clone(), applier.replica(), watched));
         ReplicationReceiver {
@@ -293,6 +300,21 @@ impl ReplicationReceiver {
         }
     }
 
+    fn record_stream_error(&mut self, error: StreamError) -> SessionError {
+        match error {
+            StreamError::Outdated { current, .. } => self.me.set_cluster_level(current),
+            StreamError::RightsChanged => {
+                tracing::info!("{error}");
+                self.leaving = true;
+            }
+            StreamError::Behind(_) if self.applier.awaits_earlier_history() => {
+                return SessionError::MissedRestore;
+            }
+            _ => {}
+        }
+        error.into()
+    }
+
     /// Applies one frame. Returns true if it was a heartbeat and this agent has caught up.
     async fn step(
         &mut self,
@@ -322,14 +344,7 @@ impl ReplicationReceiver {
         if let Some(key) = self.me.to_corrupt() {
             self.applier.corrupt(key);
         }
-        let taken = self.applier.take(frame).inspect_err(|error| match error {
-            StreamError::Outdated { current, .. } => self.me.set_cluster_level(*current),
-            StreamError::RightsChanged => {
-                tracing::info!("{error}");
-                self.leaving = true;
-            }
-            _ => {}
-        })?;
+        let taken = self.applier.take(frame).map_err(|error| self.record_stream_error(error))?;
         let Some(status) = taken else { return Ok(false) };
         let begun_at = *self.begun_at.get_or_insert(status.applied.index);
         if let Some(why) = unsuitable(self.me.id(), self.me.role, &status.path) {

@@ -13,7 +13,9 @@ use remora_state::{
 
 use super::checksum::ChecksumComparison;
 use super::heartbeat_interval;
-use super::messages::{BadFrame, ReplicationFrame, ReplicationRequest, UpstreamStatus};
+use super::messages::{
+    BadFrame, FollowedHistory, ReplicationFrame, ReplicationRequest, UpstreamStatus,
+};
 
 /// Why a replication stream cannot continue.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,6 +44,8 @@ pub enum StreamError {
 /// Applies the frames of replication streams to this agent's state.
 pub struct StreamApplier {
     writer: Writer,
+    /// The history that this agent followed before its start. It counts until there is a state.
+    earlier_history: Option<FollowedHistory>,
     /// A partly received snapshot, the number of missing bytes, and whose view it is.
     arriving: Option<(Decoder, u64, Option<NodeId>)>,
     /// The last stream did not fit this agent's state: the next one must begin with a snapshot.
@@ -58,12 +62,22 @@ pub struct StreamApplier {
 impl StreamApplier {
     pub fn new(
         writer: Writer,
+        earlier_history: Option<FollowedHistory>,
         relay: bool,
         level: u32,
         comparison: ChecksumComparison,
     ) -> StreamApplier {
         let silence = heartbeat_interval::silence(heartbeat_interval::SHORTEST);
-        StreamApplier { writer, arriving: None, anew: false, relay, level, comparison, silence }
+        StreamApplier {
+            writer,
+            earlier_history,
+            arriving: None,
+            anew: false,
+            relay,
+            level,
+            comparison,
+            silence,
+        }
     }
 
     pub fn silence(&self) -> Duration {
@@ -98,8 +112,21 @@ impl StreamApplier {
 
     /// Returns the request for a new stream.
     pub fn position(&self) -> ReplicationRequest {
-        let request = ReplicationRequest::after(self.writer.state(), self.relay);
-        ReplicationRequest { anew: request.anew || self.anew, ..request }
+        let mut request = ReplicationRequest::after(self.writer.state(), self.relay);
+        request.anew |= self.anew;
+        if let Some(history) = self.history() {
+            (request.cluster, request.history) = (history.cluster, history.mark);
+        }
+        request
+    }
+
+    fn history(&self) -> Option<FollowedHistory> {
+        FollowedHistory::of(self.state()).or(self.earlier_history)
+    }
+
+    /// Returns whether this agent has no state yet, and accepts none from before a certain restore.
+    pub fn awaits_earlier_history(&self) -> bool {
+        self.earlier_history.is_some() && !self.state().is_bootstrapped()
     }
 
     /// Begins a new stream. A partial snapshot of the last one is discarded.
@@ -187,8 +214,7 @@ impl StreamApplier {
         let (old, new) = (self.writer.state(), &state);
         let same = (old.identity().cluster, old.identity().lineage)
             == (new.identity().cluster, new.identity().lineage);
-        let is_superseded = old.identity().cluster == new.identity().cluster
-            && new.identity().history_mark().is_superseded_by(old.identity().history_mark());
+        let is_superseded = self.history().is_some_and(|history| history.supersedes(new));
         // A source of an older release does not check that itself.
         if is_superseded || same && new.applied() < old.applied() {
             return Err(StreamError::Behind(new.applied().index));

@@ -15,7 +15,7 @@ use remora_replica::Replica;
 use remora_rpc::{PeerCaller, StreamSender, Streamer};
 
 use super::heartbeat_interval;
-use super::messages::{ReplicationFrame, ReplicationRequest, UpstreamStatus};
+use super::messages::{FollowedHistory, ReplicationFrame, ReplicationRequest, UpstreamStatus};
 use super::sender::ReplicationSender;
 use super::snapshot_cache::SnapshotCache;
 use super::upstream_selection::too_deep;
@@ -123,9 +123,8 @@ impl<'a> Downstream<'a> {
         let (cluster, lineage) = (state.identity().cluster, state.identity().lineage);
         let is_known = (request.cluster, request.lineage) == (cluster, lineage);
         let applied = if is_known { request.applied } else { Applied::default() };
-        let is_superseded = request.cluster == cluster
-            && state.identity().history_mark().is_superseded_by(request.history);
-        if !is_admitted || is_superseded || applied > state.applied() {
+        let followed = FollowedHistory { cluster: request.cluster, mark: request.history };
+        if !is_admitted || followed.supersedes(&state) || applied > state.applied() {
             return self.send(ReplicationFrame::Behind(state.applied())).await;
         }
         if receiver.is_some_and(|receiver| !state.can_serve(state.view(), receiver)) {

@@ -14,7 +14,7 @@ use remora_state::{HistoryMark, State, ViewChanges};
 
 use crate::peer::messages::if_sent;
 
-/// Position of the receiver. `cluster` is 0 if the receiver has no state yet.
+/// Position of the receiver. `cluster` is 0 if the receiver knows no history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicationRequest {
     pub cluster: u128,
@@ -50,6 +50,28 @@ impl ReplicationRequest {
 
     pub fn decode(bytes: &[u8]) -> Option<ReplicationRequest> {
         read(bytes).ok()
+    }
+}
+
+/// The newest history of a cluster that a receiver has followed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FollowedHistory {
+    pub cluster: u128,
+    pub mark: HistoryMark,
+}
+
+impl FollowedHistory {
+    /// Returns `None` for the empty state of an agent that has not synced yet.
+    pub fn of(state: &State) -> Option<FollowedHistory> {
+        let identity = state.identity();
+        let history = FollowedHistory { cluster: identity.cluster, mark: identity.history_mark() };
+        state.is_bootstrapped().then_some(history)
+    }
+
+    /// Returns whether this history has replaced that of a state.
+    pub fn supersedes(self, state: &State) -> bool {
+        let identity = state.identity();
+        identity.cluster == self.cluster && identity.history_mark().is_superseded_by(self.mark)
     }
 }
 

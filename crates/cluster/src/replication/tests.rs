@@ -20,7 +20,7 @@ use remora_state::{
 use super::apply_stream::{StreamApplier, StreamError};
 use super::checksum::ChecksumComparison;
 use super::downstream::{UpstreamState, replication_service};
-use super::messages::{ReplicationFrame, ReplicationRequest, UpstreamStatus};
+use super::messages::{FollowedHistory, ReplicationFrame, ReplicationRequest, UpstreamStatus};
 use super::upstream_selection::{Rank, UpstreamCandidate, order, rank, unsuitable};
 
 #[test]
@@ -151,10 +151,21 @@ fn a_snapshot_of_a_superseded_history_is_rejected() {
         for frame in history(2, 500, 10, 5) {
             edge.take(frame).unwrap();
         }
-        let before = edge.position();
-        let taken = offered.into_iter().try_for_each(|frame| edge.take(frame).map(drop));
-        assert_eq!(!matches!(taken, Err(StreamError::Behind(_))), is_accepted, "{case}: {taken:?}");
-        assert_eq!(edge.position() != before, is_accepted, "{case}");
+        // After a restart, only the history is known, and not the position in it.
+        let restarted = restarted_edge(FollowedHistory::of(edge.state()));
+        assert_eq!(restarted.position().history, edge.position().history);
+        for (mut edge, is_accepted) in
+            [(edge, is_accepted), (restarted, is_accepted || case == "the same, earlier")]
+        {
+            let before = edge.position();
+            let taken = offered.iter().try_for_each(|frame| edge.take(frame.clone()).map(drop));
+            assert_eq!(
+                !matches!(taken, Err(StreamError::Behind(_))),
+                is_accepted,
+                "{case}: {taken:?}"
+            );
+            assert_eq!(edge.position() != before, is_accepted, "{case}");
+        }
     }
 }
 
@@ -227,8 +238,13 @@ fn follow(cluster: u128, lineage: u64, applied: Applied) -> ReplicationRequest {
 }
 
 fn edge() -> StreamApplier {
+    restarted_edge(None)
+}
+
+fn restarted_edge(history: Option<FollowedHistory>) -> StreamApplier {
     let comparison = ChecksumComparison::new(Counter::default());
-    StreamApplier::new(remora_replica::new(SnapshotScope::Shared).0, false, LEVEL, comparison)
+    let writer = remora_replica::new(SnapshotScope::Shared).0;
+    StreamApplier::new(writer, history, false, LEVEL, comparison)
 }
 
 fn tail(changes: &[Bytes]) -> Bytes {

@@ -14,11 +14,13 @@ use crate::backend::{Backend, Phase};
 use crate::edge::Edge;
 use crate::edge::changed_token;
 use crate::edge::deleted_policies;
+use crate::edge::history_file;
 use crate::edge::local_node::LocalNode;
 use crate::edge::receiver::ReplicationReceiver;
 use crate::edge::rejoin::Rejoin;
 use crate::edge::relay::Relay;
 use crate::peer::status::SUBJECT;
+use crate::replication::messages::FollowedHistory;
 
 impl Startup {
     /// Runs the agent as an edge or relay, without a log.
@@ -41,7 +43,9 @@ impl Startup {
             Counter::default(),
         );
         let join = self.config.join.clone();
-        let receiver = ReplicationReceiver::new(context, join, me.clone(), pool, writer, differed);
+        let history = self.keep_history();
+        let receiver =
+            ReplicationReceiver::new(context, join, me.clone(), pool, writer, history, differed);
         let edge = Edge::start(
             me,
             self.replica.clone(),
@@ -60,6 +64,15 @@ impl Startup {
         self.context.status_board.clear(SUBJECT);
         self.context.tasks.spawn("follower", receiver.run(edge.clone()));
         self.keep_membership(edge, admission);
+    }
+
+    /// Returns the history that the agent followed before its start, and stores the next ones.
+    fn keep_history(&self) -> Option<FollowedHistory> {
+        let dir = self.agent_credentials.dir()?;
+        let history = history_file::load(dir);
+        let task = history_file::keep_current(dir.clone(), self.replica.clone(), history);
+        self.context.spawn_until_shutdown("history file", task);
+        history
     }
 
     /// Spawns the tasks that keep the agent's name and its row in the member table.
