@@ -31,6 +31,8 @@ const FLOOR_EPOCH: Duration = Duration::from_secs(1_735_689_600);
 const FLOOR_TICK: Duration = Duration::from_micros(10);
 /// Keeps numbers exact for clients that read them as floating-point numbers, whatever the clock.
 const FLOOR_MAX: u64 = 1 << 52;
+/// The floor of member ids outruns every cluster that averages less than 100 joins per second.
+const TICKS_PER_MEMBER_ID: u64 = 1_000;
 /// More writes than a cluster is likely to take after a backup: a week at 1,500 per second.
 const GAP: u64 = 1_000_000_000;
 
@@ -77,6 +79,13 @@ impl Safeguards {
         // The gap is only for a clock that is behind. It puts the numbers ahead of the clock, where
         // the restore of an older backup into a new cluster would not pass them.
         if self.floor > known { self.floor } else { known.saturating_add(GAP) }
+    }
+
+    /// Returns a member id above all that a lost cluster can have issued, also one that was recovered
+    /// from the same copy before. A certificate states only the id, so an agent whose id is issued
+    /// again would get the rights of the new member.
+    pub(crate) fn member_id_floor(&self) -> u64 {
+        self.floor / TICKS_PER_MEMBER_ID
     }
 
     pub(crate) fn skip_revisions(&self, known: Revision) -> Revision {

@@ -32,7 +32,7 @@ pub(super) fn replace(
             // A watch that resumes right after the last known revision must not start at this one.
             let revision = safeguards.skip_revisions(base.revision) + 1;
             let next = (safeguards.skip(base.index), revision);
-            restore::recover_at(change_set, survivor, *lineage, next)
+            restore::recover_at(change_set, survivor, *lineage, next, safeguards.member_id_floor())
         }
     }
 }

@@ -262,7 +262,7 @@ pub(super) fn recover(
 ) -> Result<Outcome, CommandRejected> {
     let base = change_set.base();
     let next = (base.index + INDEX_GAP, base.revision + REVISION_GAP);
-    recover_at(change_set, survivor, lineage, next)
+    recover_at(change_set, survivor, lineage, next, 0)
 }
 
 /// Makes one server the only one, with the state that it has. All other servers are removed from
@@ -272,6 +272,7 @@ pub(super) fn recover_at(
     survivor: NodeId,
     lineage: u64,
     (index, revision): (Index, Revision),
+    min_next_node: u64,
 ) -> Result<Outcome, CommandRejected> {
     let base = change_set.base();
     if base.members.get(&survivor).is_none_or(|member| member.role != Role::Server) {
@@ -284,7 +285,7 @@ pub(super) fn recover_at(
     }
     let mut identity = base.identity.clone();
     (identity.lineage, identity.restored) = (lineage, revision);
-    identity.next_node += ID_GAP;
+    identity.next_node = min_next_node.max(identity.next_node + ID_GAP);
     change_set.push(Change::Identity(identity));
     // Ended sessions change their keys, which must be part of the history that starts now.
     sessions::end_unbound(change_set);

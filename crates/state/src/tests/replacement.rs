@@ -329,3 +329,21 @@ fn the_policies_of_running_edges_outlast_a_backup_that_lacks_them() {
     assert_eq!([30, 31, 32].map(|id| name(id).unwrap()), ["taken", &renamed, "web"]);
     assert_eq!(name(33), None);
 }
+
+#[test]
+fn no_member_id_is_issued_again_when_the_same_copy_is_recovered_twice() {
+    let next_id_after_recovery = |floor| {
+        let mut store = super::sessions::with_node();
+        replace(&mut store, ReplacementSource::Survivor(NodeId(1)), &[], at(floor));
+        store.state.identity().next_node
+    };
+    let today = Duration::from_secs(1_800_000_000);
+    let first = next_id_after_recovery(Safeguards::floor_at(today));
+    let second = next_id_after_recovery(Safeguards::floor_at(today + Duration::from_secs(100)));
+    assert_eq!(second - first, 10_000);
+    assert_eq!(
+        next_id_after_recovery(Safeguards::floor_at(Duration::ZERO)),
+        1026,
+        "without a clock"
+    );
+}
