@@ -89,6 +89,18 @@ pub(super) fn merge(base: &State, backup: &mut State) {
     }
     backup.revision = revision;
     edit(backup, &changes);
+    if keeps_semaphores && is_own {
+        let changes = ended_empty_leases(base, backup);
+        edit(backup, &changes);
+    }
+}
+
+/// Returns the changes that remove the leases that have ended, and have no key to bring back. Such a
+/// lease can be a lock itself: `remora lock` holds one whose id is derived from the lock's name.
+fn ended_empty_leases(base: &State, backup: &State) -> Vec<Change> {
+    let ended = backup.leases().map(|lease| lease.id).filter(|id| base.lease(*id).is_none());
+    let empty = ended.filter(|id| backup.lease_keys(*id).next().is_none());
+    empty.map(|id| Change::Lease(id, None)).collect()
 }
 
 /// Returns whether the cluster may have been recovered since the backup, from a survivor that lacked

@@ -16,8 +16,10 @@ use crate::{Command, KvCommand, Outcome, Put, ReplacementSource, SessionDef};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// etcd's locks and elections, `remora lock` with or without slots, and the slots of reloads.
+    /// etcd's locks and elections, and the slots of reloads.
     Queue,
+    /// `remora lock`, with or without slots: the holder also needs a lease with a fixed id.
+    GuardedQueue,
     Session,
     /// Consul's semaphore with one slot. Its library sets flags, and the recipe of its manual none.
     Semaphore(u64),
@@ -34,6 +36,7 @@ enum Meanwhile {
 }
 
 const KEY: &str = "job/.lock";
+const GUARD: LeaseId = LeaseId(99);
 
 fn cluster(id: u128) -> TestStore {
     let mut store = with_node();
@@ -54,6 +57,11 @@ fn contender_key(client: u8) -> String {
 impl Kind {
     /// Contends as a client of this kind does. Returns whether it has the lock.
     fn try_lock(self, store: &mut TestStore, client: u8) -> bool {
+        if self == Kind::GuardedQueue {
+            let grant = Command::LeaseGrant { id: GUARD, ttl: Duration::from_secs(60) };
+            return Kind::Queue.try_lock(store, client)
+                && !matches!(store.apply(ClusterTime(0), grant), Outcome::Refused(_));
+        }
         if self == Kind::Queue {
             let id = LeaseId(client.into());
             run(store, Command::LeaseGrant { id, ttl: Duration::from_secs(60) });
@@ -74,6 +82,10 @@ impl Kind {
     fn unlock(self, store: &mut TestStore, client: u8) {
         match self {
             Kind::Queue => run(store, Command::LeaseRevoke(LeaseId(client.into()))),
+            Kind::GuardedQueue => {
+                run(store, Command::LeaseRevoke(GUARD));
+                Kind::Queue.unlock(store, client);
+            }
             _ => run(store, Command::SessionDestroy(SessionId(client.into()))),
         }
     }
@@ -81,7 +93,7 @@ impl Kind {
     fn holder(self, store: &TestStore) -> Option<u8> {
         let state = &store.state;
         match self {
-            Kind::Queue => {
+            Kind::Queue | Kind::GuardedQueue => {
                 let first = state.keys_with_prefix(b"job/").min_by_key(|(_, row)| row.create);
                 first.map(|(_, row)| row.lease.0.try_into().unwrap())
             }
@@ -96,7 +108,13 @@ impl Kind {
 
 #[test]
 fn a_restore_gives_no_lock_a_second_holder_and_blocks_no_free_one() {
-    let kinds = [Kind::Queue, Kind::Session, Kind::Semaphore(0), Kind::Semaphore(SEMAPHORE_FLAGS)];
+    let kinds = [
+        Kind::Queue,
+        Kind::GuardedQueue,
+        Kind::Session,
+        Kind::Semaphore(0),
+        Kind::Semaphore(SEMAPHORE_FLAGS),
+    ];
     for kind in kinds {
         for meanwhile in [
             Meanwhile::Nothing,
