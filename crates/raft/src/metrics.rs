@@ -23,7 +23,6 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(10);
 /// Raft's metrics.
 pub(super) struct RaftMetrics {
     term: Gauge,
-    leads: Gauge,
     applied: Gauge,
     leader_changes: Counter,
 }
@@ -32,11 +31,6 @@ impl RaftMetrics {
     pub(super) fn new(metrics: &Metrics) -> RaftMetrics {
         RaftMetrics {
             term: metrics.register("raft_term", "Raft's current term", Gauge::default()),
-            leads: metrics.register(
-                "raft_leader",
-                "1 while this server is the leader",
-                Gauge::default(),
-            ),
             applied: metrics.register(
                 "raft_applied_index",
                 "Index of the last applied log entry",
@@ -53,7 +47,6 @@ impl RaftMetrics {
     fn update(&self, status: &Status) {
         let gauge = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         self.term.set(gauge(status.term));
-        self.leads.set(i64::from(status.leads()));
         self.applied.set(gauge(status.applied.map_or(0, |applied| applied.index)));
     }
 }

@@ -19,7 +19,7 @@ use remora_raft::RaftHandle;
 use remora_replica::Replica;
 use remora_rpc::{ConnectionPool, NotHandled};
 use remora_state::{Command, CommandRejected};
-use remora_telemetry::Metrics;
+use remora_telemetry::{Metrics, Reading, Value};
 
 use super::authenticator::Authenticator;
 use super::health::ServerProbes;
@@ -98,7 +98,7 @@ impl Server {
         let peer_info = PeerInfo { cluster: me.cluster, id: me.node, ..parts.peer_info };
         let leader_tasks =
             LeaderTasks::new(raft.clone(), replica.clone(), max_expiry_pause, &metrics);
-        Arc::new_cyclic(|server| Server {
+        let server = Arc::new_cyclic(|server| Server {
             read_index_batcher: ReadIndexBatcher::start(
                 context,
                 route_through(server.clone(), Server::confirm_once),
@@ -119,7 +119,23 @@ impl Server {
             heard: Mutex::default(),
             needs_servers: Mutex::default(),
             since: Instant::now(),
-        })
+        });
+        let weak = Arc::downgrade(&server);
+        metrics
+            .read_unprefixed(move || weak.upgrade().iter().map(|it| it.leader_reading()).collect());
+        server
+    }
+
+    /// Raft's own role would stay that of a leader on a server that has not heard of its successor.
+    fn leader_reading(&self) -> Reading {
+        let leads = self.cluster_status().raft == Some(RaftRole::Leader);
+        let help = "1 while this server is the leader";
+        Reading { name: "remora_raft_leader", help, value: Value::Gauge(leads.into()) }
+    }
+
+    /// Returns a member's name for a message, or its id if it is unknown.
+    pub fn name_of(&self, id: NodeId) -> String {
+        self.replica.snapshot().member(id).map_or(id.to_string(), |member| member.name.to_string())
     }
 
     pub fn id(&self) -> NodeId {

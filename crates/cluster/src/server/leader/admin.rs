@@ -160,6 +160,7 @@ impl Server {
                 AdminResponse::Done
             }
             Ok(leader) => {
+                let (leader, transferee) = (self.name_of(leader), self.name_of(transferee));
                 AdminResponse::Failed(format!("server {leader} was elected, not {transferee}"))
             }
             Err(error) => failed(&error),
@@ -180,9 +181,7 @@ impl Server {
         let id = requested.or(best).or(nearest);
         let id = id.ok_or_else(|| AdminResponse::Refused(NO_OTHER_VOTER.to_owned()))?;
         handover::check(&status, &probes, id).map(|()| id).map_err(|why| {
-            let state = self.replica.snapshot();
-            let name = state.member(id).map_or(id.to_string(), |member| member.name.to_string());
-            let text = format!("server {name} cannot become the leader: {why}");
+            let text = format!("server {} cannot become the leader: {why}", self.name_of(id));
             match why {
                 Ineligible::CatchingUp => AdminResponse::NotYet(text),
                 _ => AdminResponse::Refused(text),

@@ -165,11 +165,8 @@ fn sum(state: &Arc<State>) -> StateChecksum {
 }
 
 fn list(server: &Server, ids: &[NodeId]) -> String {
-    let state = server.replica.snapshot();
-    let mut names = Vec::new();
-    for id in ids {
-        names.push(state.member(*id).map_or(format!("server {id}"), |it| it.name.to_string()));
-    }
+    let names: Vec<String> =
+        ids.iter().map(|id| format!("server {}", server.name_of(*id))).collect();
     names.join(", ")
 }
 

@@ -187,7 +187,9 @@ pub async fn transfer(server: &Server, to: NodeId) -> Result<NodeId, MembershipE
         status.wait_for(|now| now.term > term && now.leader.is_some()).await.ok()?.leader
     };
     let leader = timeout(TRANSFER_TIMEOUT, elected).await.ok().flatten();
-    leader.ok_or_else(|| MembershipError::Unknown(format!("server {to} did not take over in time")))
+    leader.ok_or_else(|| {
+        MembershipError::Unknown(format!("server {} did not take over in time", server.name_of(to)))
+    })
 }
 
 #[cfg(test)]
