@@ -66,6 +66,8 @@ pub enum ServerFault {
     NoLeader,
     #[error("it runs, but does not accept connections")]
     OneWay,
+    #[error("it is not connected in both directions with the other voters")]
+    Disconnected,
     /// A fault that a later release has added. This variant stays last.
     #[error("it reports a fault")]
     #[serde(other)]

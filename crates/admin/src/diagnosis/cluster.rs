@@ -1,7 +1,8 @@
 //! Problems of the cluster as a whole: why writes fail, or soon will.
 
-use remora_admin_api::{AgentStatus, Kind, Level, Member, Problem};
+use remora_admin_api::{AgentStatus, Kind, Level, Problem};
 use remora_cluster::OTHER_CLUSTER;
+use remora_model::ServerFault;
 use remora_text::shell;
 use remora_text::units::{count, human_bytes};
 
@@ -11,8 +12,6 @@ use super::list_names;
 const QUOTA_WARNING_PERCENT: u64 = 80;
 /// The board's subject under which an agent reports that its node name is taken.
 pub(super) const NAME_CONFLICT: &str = "cluster/name";
-const FIREWALL_ADVICE: &str =
-    "Check the firewalls: each server must reach the cluster port of every other.";
 
 /// The voting servers, as this agent sees them.
 #[derive(Debug, Clone, Copy)]
@@ -99,14 +98,8 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
     status.leader.is_none().then(|| {
         if let Some(fault) = status.member(status.id).and_then(|own| own.fault) {
             let summary = format!("{fault}, so it serves only stale reads");
-            let advice = "Repair its disk, and use the other servers meanwhile.".to_owned();
-            return Outage::new("This server cannot follow a leader".to_owned(), &summary, advice);
-        }
-        let own = status.member(status.id);
-        if let Some(others) = own.and_then(|own| blocked_peers(status, own)) {
-            let summary =
-                format!("it cannot open connections to {others}, so it serves only stale reads");
-            let advice = format!("{FIREWALL_ADVICE} Use the other servers meanwhile.");
+            let cause = if fault == ServerFault::Disconnected { "connections" } else { "disk" };
+            let advice = format!("Repair its {cause}, and use the other servers meanwhile.");
             return Outage::new("This server cannot follow a leader".to_owned(), &summary, advice);
         }
         let advice = "If no election succeeds soon, the servers' logs have the reason.".to_owned();
@@ -117,18 +110,16 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
 /// Returns a problem for each server that cannot open connections to others.
 pub(super) fn broken_links(status: &AgentStatus) -> impl Iterator<Item = Problem> {
     status.members.iter().filter_map(|member| {
-        let summary =
-            format!("server cannot open connections to {}", blocked_peers(status, member)?);
+        let others = member.cannot_connect_to.iter().filter_map(|id| status.member(*id));
+        let others: Vec<&str> = others.map(|other| other.name.as_str()).collect();
+        if others.is_empty() {
+            return None;
+        }
+        let summary = format!("server cannot open connections to {}", list_names(&others));
+        let advice = "Check the firewalls: each server must reach the cluster port of every other.";
         let problem = Problem::new(Level::Warning, Kind::Node, &member.name, summary);
-        Some(Problem { advice: FIREWALL_ADVICE.to_owned(), ..problem })
+        Some(Problem { advice: advice.to_owned(), ..problem })
     })
-}
-
-/// Returns the names of the running servers to which a server cannot connect, if there are any.
-fn blocked_peers(status: &AgentStatus, server: &Member) -> Option<String> {
-    let others = server.cannot_connect_to.iter().filter_map(|id| status.member(*id));
-    let names: Vec<&str> = others.map(|other| other.name.as_str()).collect();
-    (!names.is_empty()).then(|| list_names(&names))
 }
 
 pub(super) fn paused_expiry(status: &AgentStatus) -> Option<Problem> {

@@ -160,11 +160,10 @@ fn a_server_without_a_leader_blames_its_own_disk() {
 #[test]
 fn a_server_without_a_leader_blames_its_own_connections() {
     let mut status = status(&[], json!({ "leader": null }));
-    status.members[0].cannot_connect_to = vec![2, 3];
+    status.members[0].fault = Some(remora_model::ServerFault::Disconnected);
     let report = run(&status, &catalog(&[], vec![]));
     assert_eq!(report.headline, "This server cannot follow a leader");
-    let summary = "it cannot open connections to n2 and n3, so it serves only stale reads";
-    assert_eq!(report.problems[0].summary, summary);
+    assert!(report.problems[0].advice.starts_with("Repair its connections"), "{report:?}");
 }
 
 #[test]

@@ -162,6 +162,11 @@ impl ServerProbes {
         self.probes.get(&id).is_some_and(|probe| probe.answers_since.is_some())
     }
 
+    /// Returns true if the server has called this one since its start.
+    pub fn has_called(&self, id: NodeId) -> bool {
+        self.probes.get(&id).is_some_and(|probe| probe.last_request.is_some())
+    }
+
     pub fn report(&self, id: NodeId) -> Option<&ServerReport> {
         self.probes.get(&id)?.report.as_ref()
     }
@@ -171,10 +176,16 @@ impl ServerProbes {
         self.newest_leader.filter(|(newest, _)| *newest > term).map(|(_, leader)| leader)
     }
 
-    /// Returns how long the calls to a server have failed while it was the leader.
+    /// Returns how long the calls to the leader have failed. Failures from before its election count
+    /// only if it is known to have run then.
     pub fn leader_silence(&self, leader: NodeId, now: Instant) -> Duration {
         let failing = self.probes.get(&leader).filter(|probe| probe.answers_since.is_none());
-        let since = failing.and_then(|probe| Some(probe.leads_since?.max(probe.last_answer)));
+        let since = failing.and_then(|probe| {
+            if probe.stays_one_way() {
+                return Some(probe.last_answer);
+            }
+            Some(probe.leads_since?.max(probe.last_answer))
+        });
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
@@ -205,10 +216,13 @@ impl ServerProbes {
     }
 
     /// Returns whether another server and the one with the id `me` can open connections to each other.
+    /// One that has just died counts until the other servers' reports have had time to show that too.
     pub fn is_partner(&self, me: NodeId, id: NodeId, now: Instant) -> bool {
         self.probes.get(&id).is_some_and(|probe| {
             let is_refuted = probe.settled_report(now).is_some_and(|it| !it.can_connect_to(me));
-            probe.takes_connections() && !is_refuted
+            let is_gone =
+                probe.answers_since.is_none() && now >= probe.last_answer + CALLER_SILENCE;
+            !is_gone && !probe.is_blocked && !is_refuted
         })
     }
 
@@ -323,6 +337,17 @@ mod tests {
                 }
             }
             assert_eq!(probes.fault(OTHER, true), expected, "the third server {third}");
+        }
+    }
+
+    #[test]
+    fn a_dead_server_stays_a_partner_for_longer_than_the_others_take_to_report_it() {
+        let (start, mut probes) = (Instant::now(), ServerProbes::default());
+        probes.record_answer(OTHER, call(start, 0, 0, ME), None, start);
+        for (second, expected) in [(1, true), (3, true), (4, false)] {
+            let call = call(start, second, 0, ME);
+            probes.record_failure(OTHER, call);
+            assert_eq!(probes.is_partner(ME, OTHER, call.at), expected, "second {second}");
         }
     }
 

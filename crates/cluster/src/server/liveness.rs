@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use remora_model::{Member, NodeId, Role};
+use remora_model::{Member, NodeId, Role, ServerFault};
 use remora_state::State;
 
 use super::Server;
@@ -118,10 +118,31 @@ pub fn health(server: &Server) -> ClusterHealth {
     let own = server.report();
     let probes = server.probes.lock();
     let others = voters.iter().filter_map(|id| Some((*id, probes.fault(*id, leader.is_some())?)));
-    let faults = others.chain(own.disk_fault.map(|fault| (server.id(), fault))).collect();
+    let mut faults: BTreeMap<NodeId, ServerFault> =
+        others.chain(own.disk_fault.map(|fault| (server.id(), fault))).collect();
     let of_leader = leader.and_then(|leader| probes.report(leader)).unwrap_or(&own);
     let broken_links = probes.broken_links(server.id(), Instant::now());
+    let working = voters.iter().copied().filter(|id| !faults.contains_key(id)).collect();
+    for id in disconnected(&working, &broken_links) {
+        faults.insert(id, ServerFault::Disconnected);
+    }
     ClusterHealth { faults, paused_expiries: of_leader.paused_expiries, broken_links }
+}
+
+/// Returns the fewest voters without which all others are connected in both directions. Between the
+/// ends of one link, the server that cannot connect is chosen.
+fn disconnected(
+    voters: &BTreeSet<NodeId>,
+    broken_links: &BTreeSet<(NodeId, NodeId)>,
+) -> Vec<NodeId> {
+    let link = broken_links.iter().find(|(from, to)| voters.contains(from) && voters.contains(to));
+    let Some((from, to)) = link else { return Vec::new() };
+    let choices = [*from, *to].map(|end| {
+        let mut others = voters.clone();
+        others.remove(&end);
+        [vec![end], disconnected(&others, broken_links)].concat()
+    });
+    choices.into_iter().min_by_key(Vec::len).unwrap_or_default()
 }
 
 /// Returns those of the members that do not answer, as this server sees it.
@@ -184,4 +205,27 @@ pub async fn call(server: &Server, id: NodeId) -> (NodeId, Option<String>) {
     };
     server.probes.lock().record_failure(id, start);
     (id, Some(why))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fewest_voters_are_blamed_for_broken_links() {
+        for (case, links, expected) in [
+            ("healthy", &[][..], &[][..]),
+            ("one link", &[(2, 1)], &[2]),
+            ("no egress", &[(1, 2), (1, 3)], &[1]),
+            ("no ingress", &[(2, 1), (3, 1)], &[1]),
+            ("two separate links", &[(1, 2), (3, 4)], &[1, 3]),
+            ("a ring", &[(1, 2), (2, 3), (3, 1)], &[1, 2]),
+            ("to a standby", &[(1, 6)], &[]),
+        ] {
+            let voters = (1..=5).map(NodeId).collect();
+            let links = links.iter().map(|(from, to)| (NodeId(*from), NodeId(*to))).collect();
+            let blamed: Vec<u64> = disconnected(&voters, &links).iter().map(|id| id.0).collect();
+            assert_eq!(blamed, expected, "{case}");
+        }
+    }
 }

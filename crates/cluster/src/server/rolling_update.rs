@@ -34,14 +34,18 @@ pub async fn obstacle(server: &Server) -> Option<String> {
     let faults = health(server).faults;
     let probes = server.probes.lock();
     let working = voters.iter().filter(|id| {
-        let report = probes.report(**id).unwrap_or(&own);
-        answering.contains(id) && !faults.contains_key(id) && report.durable + MAX_LAG >= committed
+        let report = probes.report(**id);
+        // Right after a start, it is too early for a broken link to show among the faults.
+        let is_connected = answering.contains(id) && (report.is_none() || probes.has_called(**id));
+        is_connected
+            && !faults.contains_key(id)
+            && report.unwrap_or(&own).durable + MAX_LAG >= committed
     });
     // A server of an older release sends no report.
-    let is_oldest = answering
-        .iter()
-        .filter(|id| **id != server.id())
-        .all(|id| probes.report(*id).is_some_and(|report| report.uptime < own.uptime));
+    let is_younger =
+        |id: &NodeId| probes.report(*id).is_some_and(|report| report.uptime < own.uptime);
+    let is_oldest = answering.len() > voters.len() / 2
+        && answering.iter().filter(|id| **id != server.id()).all(is_younger);
     let working = working.count();
     let state = server.replica.snapshot();
     let mut servers: BTreeSet<NodeId> = state.servers().map(|member| member.id).collect();
@@ -50,7 +54,7 @@ pub async fn obstacle(server: &Server) -> Option<String> {
     let expected = expected_voters(voters.len(), state.identity().settings.voters, servers.len());
     (!may_continue(expected, working, is_oldest)).then(|| {
         format!(
-            "only {working} of {expected} voters store entries: another stop would end the quorum"
+            "only {working} of {expected} voters are connected and store entries: another stop would end the quorum"
         )
     })
 }
