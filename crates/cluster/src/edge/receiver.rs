@@ -11,7 +11,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-use remora_lifecycle::{Backoff, Gate, Level, TaskContext, rng};
+use remora_lifecycle::{Backoff, Gate, Level, Repeats, TaskContext, rng};
 use remora_model::Role;
 use remora_replica::Writer;
 use remora_rpc::{ConnectionPool, PeerRejected, RpcChannel, StreamReceiver};
@@ -79,7 +79,7 @@ enum SessionError {
     NoConnections,
     #[error(
         "it lacks the last restore that this agent has followed. If all servers were rolled back on \
-         purpose, save a backup at one of them and restore it"
+         purpose, see `remora recover --help`"
     )]
     MissedRestore,
 }
@@ -108,6 +108,7 @@ pub struct ReplicationReceiver {
     left_leader: bool,
     /// The current upstream works, but this agent is leaving it.
     leaving: bool,
+    repeats: Repeats,
 }
 
 impl ReplicationReceiver {
@@ -141,6 +142,7 @@ impl ReplicationReceiver {
             losses: 0,
             left_leader: false,
             leaving: false,
+            repeats: Repeats::default(),
         }
     }
 
@@ -308,7 +310,11 @@ impl ReplicationReceiver {
                 self.leaving = true;
             }
             StreamError::Behind(_) if self.applier.awaits_earlier_history() => {
-                return SessionError::MissedRestore;
+                let error = SessionError::MissedRestore;
+                if self.repeats.is_new(&error.to_string()) {
+                    tracing::warn!("refusing a source: {error}");
+                }
+                return error;
             }
             _ => {}
         }
