@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use remora_access::{AclCommand, DefaultPolicy, READ_ONLY};
+use remora_identity::JoinToken;
 use remora_lifecycle::rng::Rng;
 use remora_model::Role;
-use remora_state::PRESENCE_CHECK;
+use remora_state::{Command, Outcome, PRESENCE_CHECK, TokenDef, TokenPut};
 
 use super::agent::PRESENCE_TTL;
 use super::api::{Api, CALL_TIMEOUT, Call};
@@ -88,6 +90,28 @@ pub fn add_relay_and_edges(world: &mut World, edges: usize) -> Result<usize, Str
     }
     settle(world)?;
     Ok(relay)
+}
+
+/// Starts an edge that holds only the keys that it uses, and forwards the other requests.
+pub fn add_edge_with_policies(world: &mut World) -> Result<usize, String> {
+    let root = world.leader_state().ok_or("there is no leader")?.identity().root.unwrap();
+    let token = JoinToken::generate(Role::Edge, root).unwrap();
+    let public = token.key().unwrap().public().to_vec().into();
+    let def = TokenDef { id: token.id(), role: Role::Edge, public };
+    let commands = [
+        Command::Acl(AclCommand::Enable { default: DefaultPolicy::Allow, created: 0 }),
+        Command::PolicyTokenPut(TokenPut { def, ttl: None, uses: None }, [READ_ONLY].into()),
+    ];
+    world.perform_on(0, "the token is stored", |cluster| async move {
+        for command in commands {
+            let outcome = cluster.propose(command).await.unwrap();
+            assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+        }
+    })?;
+    let edge = world.add_host(Role::Edge);
+    world.hosts[edge].token = token;
+    world.boot(edge);
+    Ok(edge)
 }
 
 /// Returns the relays and edges.

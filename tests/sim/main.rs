@@ -11,6 +11,7 @@ mod drills;
 mod elections;
 mod failover;
 mod faults;
+mod forwarded_reads;
 mod full_disks;
 mod host;
 mod lagging_server;

@@ -12,13 +12,9 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-use remora_access::{AclCommand, DefaultPolicy, READ_ONLY};
 use remora_cluster::{AdminRequest, ClusterHealth};
-use remora_identity::JoinToken;
-use remora_model::Role;
-use remora_state::{Command, Outcome, TokenDef, TokenPut};
 
-use super::drills::{add_relay_and_edges, settle};
+use super::drills::{add_edge_with_policies, add_relay_and_edges, settle};
 use super::faults::{self, Fault};
 use super::liveness::observe;
 use super::net::{Block, Link};
@@ -137,38 +133,21 @@ fn from_edges_and_the_relay() -> Vec<Cell> {
     cells
 }
 
-/// Returns a join token whose edge holds only the keys that it uses, and forwards the other requests.
-fn token_with_policies(world: &mut World) -> Result<JoinToken, String> {
-    let root = world.leader_state().ok_or("there is no leader")?.identity().root.unwrap();
-    let token = JoinToken::generate(Role::Edge, root).unwrap();
-    let public = token.key().unwrap().public().to_vec().into();
-    let def = TokenDef { id: token.id(), role: Role::Edge, public };
-    let commands = [
-        Command::Acl(AclCommand::Enable { default: DefaultPolicy::Allow, created: 0 }),
-        Command::PolicyTokenPut(TokenPut { def, ttl: None, uses: None }, [READ_ONLY].into()),
-    ];
-    world.perform_on(0, "the token is stored", |cluster| async move {
-        for command in commands {
-            let outcome = cluster.propose(command).await.unwrap();
-            assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
-        }
+fn transfer(world: &mut World, from: usize, to: usize) -> Result<(), String> {
+    let id = world.hosts[to].cluster_status().ok_or("a server does not run")?.id;
+    let transferred = world.perform_on(from, "the transfer", |cluster| async move {
+        cluster.admin_request(AdminRequest::TransferLeader(Some(id))).await
     })?;
-    Ok(token)
+    transferred.map(drop).map_err(|error| error.to_string())
 }
 
 fn set_up(world: &mut World, cell: &Cell) -> Result<(), String> {
     world.clients.open = false;
     world.bootstrap()?;
     add_relay_and_edges(world, 1)?;
-    let edge = world.add_host(Role::Edge);
-    world.hosts[edge].token = token_with_policies(world)?;
-    world.boot(edge);
+    add_edge_with_policies(world)?;
     let leader = settle(world)?;
-    let id = world.hosts[cell.leader].cluster_status().ok_or("a server does not run")?.id;
-    let transferred = world.perform_on(leader, "the transfer", |cluster| async move {
-        cluster.admin_request(AdminRequest::TransferLeader(Some(id))).await
-    })?;
-    transferred.map_err(|error| error.to_string())?;
+    transfer(world, leader, cell.leader)?;
     // The servers trust each other's reports only after some seconds.
     world.pass(Duration::from_secs(4))
 }
@@ -293,6 +272,10 @@ fn one_agent_without_egress_or_ingress_harms_no_other() {
         cell(&[(0, 1), (0, 2)], Block::Drop),
         cell(&[(1, 0), (2, 0)], Block::Drop),
         cell(&[(4, RELAY), (5, RELAY)], Block::KeepOldest),
+        cell(
+            &[(4, 0), (5, 0), (4, 1), (5, 1), (4, 2), (5, 2), (RELAY, 0), (RELAY, 2)],
+            Block::DropNew,
+        ),
         cell(&[(RELAY, 0), (RELAY, 1), (RELAY, 2)], Block::KeepOldest),
     ]);
 }
@@ -323,4 +306,25 @@ fn play_with_restart(world: &mut World, cell: &Cell) -> Result<(), String> {
         return Err(format!("h{host} has no fault, but fails: {why}"));
     }
     check_status(world, cell, 2)
+}
+
+/// A new leader must not make a server without egress look healthy to the edges.
+#[test]
+fn a_server_without_egress_reports_no_leader_after_an_election() {
+    let cell = Cell { servers: 3, leader: 0, blocked: vec![(1, 0), (1, 2)], block: Block::Drop };
+    assert_eq!(judge(&cell, play_with_transfer), Ok(()));
+}
+
+fn play_with_transfer(world: &mut World, cell: &Cell) -> Result<(), String> {
+    set_up(world, cell)?;
+    faults::inject(world, Fault::Blocked(cell.blocked.clone(), cell.block), Duration::ZERO);
+    world.pass(ADAPTATION)?;
+    transfer(world, cell.leader, 2)?;
+    for _ in 0..50 {
+        if let Some(leader) = world.hosts[1].cluster_status().and_then(|status| status.leader) {
+            return Err(format!("h1 reports the leader {leader}, which it cannot reach"));
+        }
+        world.pass(Duration::from_millis(100))?;
+    }
+    Ok(())
 }

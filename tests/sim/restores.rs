@@ -94,7 +94,7 @@ pub fn play(world: &mut World, restore: Restore) -> Result<(), String> {
 
 /// Returns a backup of the leader's state. The API would write it on a real thread, which a seed
 /// does not control.
-fn back_up(world: &World) -> Result<Vec<u8>, String> {
+pub fn back_up(world: &World) -> Result<Vec<u8>, String> {
     let state = world.leader_state().ok_or("there is no leader")?;
     let mut backup = Vec::new();
     state.back_up(&mut backup).map_err(|error| error.to_string())?;

@@ -5,6 +5,7 @@
 //! token. The permissions of the server and of the edge add nothing.
 
 mod body;
+mod position;
 mod sent_at;
 mod server;
 mod subject;
@@ -144,10 +145,15 @@ impl Forwarder {
 
     async fn read_within(
         &self,
-        mut request: impl Fn() -> Request<Body>,
+        build: impl Fn() -> Request<Body>,
         lifetime: Lifetime,
         server_timeout: Duration,
     ) -> Result<Response<Body>, ForwardError> {
+        let mut request = move || {
+            let mut request = build();
+            position::stamp_read(&self.cluster, request.headers_mut());
+            request
+        };
         for _ in 1..READ_ATTEMPTS {
             match self.send_within(&mut request, lifetime, server_timeout).await {
                 Err(ForwardError::Call(CallError::Lost(_))) => {}
@@ -169,6 +175,7 @@ impl Forwarder {
         };
         let deadline = Instant::now() + server_timeout;
         let mut response = tunnel.send(|| to_http2(request()), deadline).await?;
+        position::accept_response(&self.cluster, response.headers_mut()).await?;
         // The connection to the client has its own version.
         *response.version_mut() = Version::default();
         if response.headers_mut().remove(server::STOPPING).is_some() {

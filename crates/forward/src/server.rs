@@ -1,20 +1,21 @@
 //! The server's side of forwarding: serves the requests that edges forward.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::IntoResponse as _;
-use futures::{FutureExt as _, TryFutureExt as _, future};
-use http::{HeaderName, HeaderValue, Method, Request};
+use futures::{FutureExt as _, future};
+use http::{HeaderName, HeaderValue, Method, Request, Response};
 use tokio::sync::oneshot;
 use tower::service_fn;
 
 use remora_cluster::Cluster;
 use remora_http::{AuditLog, Handler, serve_tunnel};
-use remora_lifecycle::TaskContext;
+use remora_lifecycle::{Shutdown, TaskContext};
 use remora_model::NodeId;
 
-use crate::SentAt;
+use crate::{SentAt, position};
 
 /// The extension of a request that an edge has forwarded. Frontends do not apply this server's
 /// default token to it, and reject it if the edge should have served the route itself.
@@ -49,13 +50,13 @@ pub fn serve_edges(
     context: &TaskContext,
 ) {
     let shutdown = context.shutdown.clone();
-    let tasks = context.tasks.clone();
+    let (tasks, server) = (context.tasks.clone(), cluster.clone());
     cluster.serve_edges(
         shutdown.clone(),
         Arc::new(move |caller, stream| {
             let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
             let from = format!("agent {edge} at {}", caller.addr).into();
-            let (handler, stopping) = (handler.clone(), shutdown.clone());
+            let (handler, server, stopping) = (handler.clone(), server.clone(), shutdown.clone());
             let routes = handler.routes();
             let service = service_fn(move |mut request: Request<Body>| {
                 if request.uri().path() == "/" {
@@ -65,14 +66,7 @@ pub fn serve_edges(
                 if let Some(sent_at) = SentAt::parse(request.headers()) {
                     request.extensions_mut().insert(sent_at);
                 }
-                let stopping = stopping.clone();
-                let response = handler.call(request).map_ok(move |mut response| {
-                    if stopping.has_begun() {
-                        response.headers_mut().insert(STOPPING, HeaderValue::from_static("true"));
-                    }
-                    response
-                });
-                response.right_future()
+                respond(server.clone(), handler.clone(), stopping.clone(), request).right_future()
             });
             let from_edge = Handler::new(service, routes);
             // The tunnel runs on a task of the cluster. This one makes a stopping server answer the
@@ -83,4 +77,22 @@ pub fn serve_edges(
             serving.map(move |()| drop(open)).boxed()
         }),
     );
+}
+
+async fn respond(
+    server: Cluster,
+    handler: Handler,
+    stopping: Shutdown,
+    request: Request<Body>,
+) -> Result<Response<Body>, Infallible> {
+    let edge_index = position::of_request(request.headers());
+    if let Some(refusal) = position::catch_up(&server, edge_index).await {
+        return Ok(refusal);
+    }
+    let mut response = handler.call(request).await?;
+    position::stamp_response(&server, response.headers_mut());
+    if stopping.has_begun() {
+        response.headers_mut().insert(STOPPING, HeaderValue::from_static("true"));
+    }
+    Ok(response)
 }

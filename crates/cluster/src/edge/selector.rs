@@ -228,7 +228,6 @@ impl Selector {
     }
 
     /// Makes a server the choice behind a relay, as if all others had failed since.
-    #[cfg(test)]
     pub fn prefer_server(&self, addr: SocketAddr) {
         let others = self.servers().into_iter().filter(|server| *server != addr);
         others.for_each(|server| self.record_failure(server));

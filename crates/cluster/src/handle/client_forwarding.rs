@@ -16,7 +16,7 @@ use super::Cluster;
 use crate::edge::Edge;
 use crate::edge::selector::Selector;
 use crate::peer::calls::RequestError;
-use crate::peer::delivery::{Delivery, Recipient};
+use crate::peer::delivery::Recipient;
 
 /// A connection to a server for clients' requests.
 pub struct ServerConnection {
@@ -40,7 +40,7 @@ impl Cluster {
     /// Makes one attempt to connect to a server.
     pub async fn connect_to_server(&self) -> io::Result<ServerConnection> {
         let edge = self.backend_slot.edge().ok_or(io::ErrorKind::Unsupported)?;
-        let opened = edge.selector.attempt(Delivery::FROM_SERVER, |addr| open(&edge, addr)).await;
+        let opened = edge.selector.connect_to_server(|addr| open(&edge, addr)).await;
         let (addr, connection) = opened.map_err(io::Error::other)?;
         let (stream, revoked) = connection.split();
         let permissions_changed = self.permissions_changed();
@@ -66,6 +66,11 @@ impl Cluster {
         if let Some(edge) = self.backend_slot.edge() {
             edge.selector.until_choice(Recipient::Server, |addr| addr.is_none()).await;
         }
+    }
+
+    /// Returns once this agent has applied the log entry at `index`.
+    pub async fn until_applied(&self, index: u64) {
+        self.replica.wait_for(index).await;
     }
 
     /// Serves the requests that edges pass on. Called once, when the APIs are there. Once `until`

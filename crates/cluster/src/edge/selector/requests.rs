@@ -4,6 +4,8 @@ use std::future::pending;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
+use futures::future::select_ok;
 use tokio::time::{Instant, sleep};
 
 use remora_model::{CallError, limits};
@@ -19,6 +21,8 @@ use crate::peer::retry::{DEPOSED_LEADER_GRACE, LAST_TRY, pause, pauses};
 const COSTLY_ATTEMPTS: usize = 3;
 /// Time for this agent and its relay to leave the stopping server that has broken it off.
 const COSTLY_PAUSE: Duration = Duration::from_millis(500);
+/// The time for which only the chosen server is asked for a connection.
+const CONNECT_HEAD_START: Duration = Duration::from_millis(500);
 
 impl Selector {
     /// Makes one attempt, and records its result. `send` gets the chosen agent.
@@ -40,6 +44,31 @@ impl Selector {
         };
         self.record_request(addr, started, result.as_ref().err());
         result
+    }
+
+    /// Makes one attempt to connect to a server. Behind a relay, the first other one that accepts
+    /// becomes the choice if the chosen one is slow: each dropped connection would cost a timeout.
+    pub async fn connect_to_server<T, F: Future<Output = Result<T, RequestError>>>(
+        &self,
+        connect: impl Fn(SocketAddr) -> F,
+    ) -> Result<T, RequestError> {
+        let mut others = self.servers();
+        let chosen = self.choose(Recipient::Server);
+        others.retain(|server| Some(*server) != chosen);
+        let has_choice = self.relay().is_some() && !others.is_empty();
+        let first_other = async {
+            sleep(CONNECT_HEAD_START).await;
+            let attempt = |addr| Box::pin(connect(addr).map_ok(move |opened| (addr, opened)));
+            select_ok(others.into_iter().map(attempt)).await.map(|(first, _)| first)
+        };
+        tokio::select! {
+            biased;
+            result = self.attempt(Delivery::FROM_SERVER, &connect) => result,
+            Ok((addr, opened)) = first_other, if has_choice => {
+                self.prefer_server(addr);
+                Ok(opened)
+            }
+        }
     }
 
     /// Returns once an attempt is no longer worth waiting for. Never returns while this agent

@@ -1,0 +1,112 @@
+//! Scenarios: a server misses a restore, and an edge with policies behind a relay forwards stale reads.
+//! Its clients must not see the old history once they have seen the new one.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use remora_state::{Command, Outcome};
+
+use super::api::{CALL_TIMEOUT, Call, encode};
+use super::drills::{add_edge_with_policies, add_relay_and_edges, settle};
+use super::faults::{self, Fault};
+use super::net::{Block, Link};
+use super::restores::back_up;
+use super::run::World;
+
+/// The hosts of a scenario.
+struct Cast {
+    leader: usize,
+    follower: usize,
+    /// The server that misses the restore.
+    stale: usize,
+    relay: usize,
+    edge: usize,
+}
+
+fn play(scenario: fn(&mut World, &Cast) -> Result<(), String>) {
+    let run = move || {
+        let mut world = World::with_servers(1, 3);
+        world.clients.open = false;
+        world.bootstrap()?;
+        let relay = add_relay_and_edges(&mut world, 0)?;
+        let edge = add_edge_with_policies(&mut world)?;
+        let leader = settle(&mut world)?;
+        let [follower, stale] = faults::followers(&world)[..] else { panic!("two followers") };
+        scenario(&mut world, &Cast { leader, follower, stale, relay, edge })
+    };
+    std::thread::spawn(run).join().unwrap().unwrap();
+}
+
+fn block(world: &mut World, links: &[Link], block: Block) {
+    faults::inject(world, Fault::Blocked(links.into(), block), Duration::ZERO);
+}
+
+/// Restores a backup while a server is cut off. Returns the first revision of the new history.
+fn restore(world: &mut World, cast: &Cast) -> Result<u64, String> {
+    let Cast { leader, follower, stale, .. } = *cast;
+    let links = [(stale, leader), (leader, stale), (stale, follower), (follower, stale)];
+    block(world, &links, Block::Refuse);
+    // The API would need a management token.
+    let stage = Command::Stage { id: 1, offset: 0, bytes: back_up(world)?.into() };
+    world.perform_on(leader, "the restore", |cluster| async move {
+        cluster.propose(stage).await.unwrap();
+        let outcome = cluster.propose(Command::Restore { id: 1, lineage: 1 }).await.unwrap();
+        assert!(matches!(outcome, Outcome::Restored { .. }), "{outcome:?}");
+    })?;
+    Ok(own_revision(world, leader))
+}
+
+fn own_revision(world: &World, host: usize) -> u64 {
+    world.hosts[host].cluster().unwrap().snapshot().revision().unsigned_abs()
+}
+
+/// Returns the revision of a stale read, or `None` if it fails.
+fn read(world: &mut World, host: usize) -> Result<Option<u64>, String> {
+    let api = world.api.clone();
+    let call = Call::etcd("kv/range", &json!({ "key": encode("key"), "serializable": true }));
+    let reply =
+        world.perform("a read", async move { api.send(host, &call, CALL_TIMEOUT).await })?;
+    Ok(reply.ok().map(|reply| reply.revision()))
+}
+
+#[test]
+fn an_edge_forwards_no_read_into_the_history_before_a_restore() {
+    play(|world, cast| {
+        let Cast { leader, follower, stale, relay, edge } = *cast;
+        block(world, &[(relay, follower)], Block::Refuse);
+        let restored = restore(world, cast)?;
+        world.until("the edge follows", |world| own_revision(world, edge) >= restored)?;
+        // The relay keeps its stream, but only the stale server takes connections.
+        block(world, &[(relay, leader), (edge, leader)], Block::DropNew);
+        block(world, &[(relay, stale)], Block::Refuse);
+        world.crash(follower, false);
+        let end = world.now + Duration::from_secs(15);
+        while world.now < end {
+            let revision = read(world, edge)?;
+            assert!(revision.is_none_or(|revision| revision >= restored), "{revision:?}");
+            world.pass(Duration::from_millis(100))?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn an_edge_shows_a_restore_only_once_it_has_followed_it() {
+    play(|world, cast| {
+        let Cast { leader, follower, stale, relay, edge } = *cast;
+        block(world, &[(relay, leader), (relay, follower)], Block::Refuse);
+        world.pass(Duration::from_secs(2))?;
+        let relay_addr = world.net.address(relay);
+        assert_eq!(world.hosts[edge].cluster_status().unwrap().upstream, Some(relay_addr));
+        block(world, &[(edge, stale)], Block::Refuse);
+        // From now on, the edge cannot reach the stale server through the relay either.
+        block(world, &[(relay, stale)], Block::KeepOldest);
+        assert!(read(world, edge)?.is_some());
+        let restored = restore(world, cast)?;
+        assert!(own_revision(world, edge) < restored);
+        assert!(read(world, edge)? >= Some(restored));
+        assert!(own_revision(world, edge) >= restored, "its own keys would be older");
+        Ok(())
+    });
+}
