@@ -333,7 +333,7 @@ fn the_policies_of_running_edges_outlast_a_backup_that_lacks_them() {
 #[test]
 fn no_member_id_is_issued_again_when_the_same_copy_is_recovered_twice() {
     let next_id_after_recovery = |floor| {
-        let mut store = super::sessions::with_node();
+        let mut store = with_node();
         replace(&mut store, ReplacementSource::Survivor(NodeId(1)), &[], at(floor));
         store.state.identity().next_node
     };
