@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use remora_state::{Command, Outcome};
+use remora_state::{Command, Outcome, Topic};
 
 use super::api::{CALL_TIMEOUT, Call, encode};
 use super::drills::{add_edge_with_policies, add_relay_and_edges, settle};
@@ -43,12 +43,12 @@ fn block(world: &mut World, links: &[Link], block: Block) {
 }
 
 /// Restores a backup while a server is cut off. Returns the first revision of the new history.
-fn restore(world: &mut World, cast: &Cast) -> Result<u64, String> {
+fn restore(world: &mut World, cast: &Cast, backup: Vec<u8>) -> Result<u64, String> {
     let Cast { leader, follower, stale, .. } = *cast;
     let links = [(stale, leader), (leader, stale), (stale, follower), (follower, stale)];
     block(world, &links, Block::Refuse);
     // The API would need a management token.
-    let stage = Command::Stage { id: 1, offset: 0, bytes: back_up(world)?.into() };
+    let stage = Command::Stage { id: 1, offset: 0, bytes: backup.into() };
     world.perform_on(leader, "the restore", |cluster| async move {
         cluster.propose(stage).await.unwrap();
         let outcome = cluster.propose(Command::Restore { id: 1, lineage: 1 }).await.unwrap();
@@ -61,12 +61,15 @@ fn own_revision(world: &World, host: usize) -> u64 {
     world.hosts[host].cluster().unwrap().snapshot().revision().unsigned_abs()
 }
 
-/// Returns the revision of a stale read, or `None` if it fails.
-fn read(world: &mut World, host: usize) -> Result<Option<u64>, String> {
+fn range() -> Value {
+    json!({ "key": encode("key"), "serializable": true })
+}
+
+/// Returns the revision of a response, or `None` if the call fails.
+fn call(world: &mut World, host: usize, call: Call) -> Result<Option<u64>, String> {
     let api = world.api.clone();
-    let call = Call::etcd("kv/range", &json!({ "key": encode("key"), "serializable": true }));
     let reply =
-        world.perform("a read", async move { api.send(host, &call, CALL_TIMEOUT).await })?;
+        world.perform("a call", async move { api.send(host, &call, CALL_TIMEOUT).await })?;
     Ok(reply.ok().map(|reply| reply.revision()))
 }
 
@@ -75,24 +78,28 @@ fn an_edge_forwards_no_read_into_the_history_before_a_restore() {
     play(|world, cast| {
         let Cast { leader, follower, stale, relay, edge } = *cast;
         block(world, &[(relay, follower)], Block::Refuse);
-        let restored = restore(world, cast)?;
+        let backup = back_up(world)?;
+        let restored = restore(world, cast, backup)?;
         world.until("the edge follows", |world| own_revision(world, edge) >= restored)?;
         // The relay keeps its stream, but only the stale server takes connections.
         block(world, &[(relay, leader), (edge, leader)], Block::DropNew);
         block(world, &[(relay, stale)], Block::Refuse);
         world.crash(follower, false);
-        let end = world.now + Duration::from_secs(15);
-        while world.now < end {
-            let revision = read(world, edge)?;
-            assert!(revision.is_none_or(|revision| revision >= restored), "{revision:?}");
-            world.pass(Duration::from_millis(100))?;
+        let txn = json!({ "success": [{ "request_range": range() }] });
+        for (path, body) in [("kv/range", range()), ("kv/txn", txn)] {
+            let end = world.now + Duration::from_secs(15);
+            while world.now < end {
+                let revision = call(world, edge, Call::etcd(path, &body))?;
+                assert!(revision.is_none_or(|it| it >= restored), "{path}: {revision:?}");
+                world.pass(Duration::from_millis(100))?;
+            }
         }
         Ok(())
     });
 }
 
 #[test]
-fn an_edge_shows_a_restore_only_once_it_has_followed_it() {
+fn an_edge_that_lacks_a_restore_keeps_to_its_own_keys_and_takes_writes() {
     play(|world, cast| {
         let Cast { leader, follower, stale, relay, edge } = *cast;
         block(world, &[(relay, leader), (relay, follower)], Block::Refuse);
@@ -102,11 +109,20 @@ fn an_edge_shows_a_restore_only_once_it_has_followed_it() {
         block(world, &[(edge, stale)], Block::Refuse);
         // From now on, the edge cannot reach the stale server through the relay either.
         block(world, &[(relay, stale)], Block::KeepOldest);
-        assert!(read(world, edge)?.is_some());
-        let restored = restore(world, cast)?;
-        assert!(own_revision(world, edge) < restored);
-        assert!(read(world, edge)? >= Some(restored));
-        assert!(own_revision(world, edge) >= restored, "its own keys would be older");
+        call(world, leader, Call::etcd_put("key", "before the backup"))?;
+        let backup = back_up(world)?;
+        call(world, leader, Call::etcd_put("key", "after the backup"))?;
+        let cluster = world.hosts[edge].cluster().unwrap().clone();
+        let _follows_the_key = cluster.watch([Topic::Key("key".into())]);
+        world.pass(Duration::from_secs(2))?;
+        let restored = restore(world, cast, backup)?;
+        assert!(call(world, edge, Call::etcd_put("other", ""))? > Some(restored));
+        let revision = call(world, edge, Call::etcd("kv/range", &range()))?;
+        assert!(
+            own_revision(world, edge) < restored,
+            "the edge has followed too early for this test"
+        );
+        assert!(revision.is_some_and(|it| it < restored), "its own keys are older: {revision:?}");
         Ok(())
     });
 }

@@ -25,6 +25,7 @@ use remora_http::BodyError;
 use remora_lifecycle::TaskContext;
 use remora_model::{CallError, KeyRange, limits};
 
+use position::History;
 use tunnel::Tunnel;
 
 pub use body::ForwardedBody;
@@ -106,8 +107,8 @@ impl Forwarder {
         ForwardedBody::read(body, max, server_max).await
     }
 
-    /// Forwards a request that must not run twice. `request` is called again if a stopping server
-    /// has refused it: see [`ForwardedBody`].
+    /// Forwards a request that must not run twice. `request` is called again if a server has refused
+    /// it, because it stops or is behind: see [`ForwardedBody`].
     pub async fn send(
         &self,
         request: impl FnMut() -> Request<Body>,
@@ -126,7 +127,8 @@ impl Forwarder {
     }
 
     /// Forwards a read that accepts stale keys. Returns `None` if no server answers, and the caller
-    /// should use the local state. It does not wait for a server if this agent holds `ranges`.
+    /// should use the local state. If this agent holds `ranges`, it does not wait for a server,
+    /// and takes no response from after a restore that it has not followed yet.
     pub async fn read_stale(
         &self,
         request: impl Fn() -> Request<Body>,
@@ -139,21 +141,19 @@ impl Forwarder {
         tokio::select! {
             biased;
             () = self.cluster.until_no_server() => None,
-            response = self.read_within(request, lifetime, Duration::ZERO) => response.ok(),
+            response = self.read_within(request, lifetime, Duration::ZERO) => {
+                let own = History::of(&self.cluster);
+                response.ok().filter(|response| response.extensions().get().is_none_or(|it: &History| *it <= own))
+            }
         }
     }
 
     async fn read_within(
         &self,
-        build: impl Fn() -> Request<Body>,
+        mut request: impl Fn() -> Request<Body>,
         lifetime: Lifetime,
         server_timeout: Duration,
     ) -> Result<Response<Body>, ForwardError> {
-        let mut request = move || {
-            let mut request = build();
-            position::stamp_read(&self.cluster, request.headers_mut());
-            request
-        };
         for _ in 1..READ_ATTEMPTS {
             match self.send_within(&mut request, lifetime, server_timeout).await {
                 Err(ForwardError::Call(CallError::Lost(_))) => {}
@@ -175,9 +175,10 @@ impl Forwarder {
         };
         let deadline = Instant::now() + server_timeout;
         let mut response = tunnel.send(|| to_http2(request()), deadline).await?;
-        position::accept_response(&self.cluster, response.headers_mut()).await?;
         // The connection to the client has its own version.
         *response.version_mut() = Version::default();
+        let history = History::take(response.headers_mut());
+        response.extensions_mut().insert(history);
         if response.headers_mut().remove(server::STOPPING).is_some() {
             response.extensions_mut().insert(ServerStopping);
         }

@@ -1,8 +1,8 @@
 //! Keeps an edge's clients from going back in time between its own state and that of a server.
 //!
-//! A server that is cut off does not know what it has missed, so each read states how far the edge
-//! is. The edge, in turn, may have to answer the next read from its own keys, so it passes on no
-//! response from after a restore that it has not followed yet.
+//! A server that is cut off does not know what it has missed, so each request states how far the
+//! edge is. The edge, in turn, may have to answer the next stale read from its own keys, so it does
+//! not show those keys from after a restore that it has not followed yet.
 
 use std::time::Duration;
 
@@ -12,65 +12,74 @@ use http::{HeaderMap, HeaderName, Response, StatusCode};
 use tokio::time::timeout;
 
 use remora_cluster::Cluster;
-use remora_model::{CallError, Revision, limits};
-use remora_state::Topic;
+use remora_model::Revision;
 
-/// In a read: the last log entry that the edge has applied. Older servers ignore it.
+/// In a request: the last log entry that the edge has applied. Older servers ignore it.
 const APPLIED: HeaderName = HeaderName::from_static("x-remora-applied");
-/// Marks the refusal of a server that lacks this entry.
-const BEHIND: HeaderName = HeaderName::from_static("x-remora-behind");
-/// In a response: the revision at which the server's history began, unless it is the first one.
+/// The revision at which the sender's history began, unless it is the first one.
 const RESTORED: HeaderName = HeaderName::from_static("x-remora-restored");
+/// Marks the refusal of a server that is behind the edge. It has not run the request.
+const BEHIND: HeaderName = HeaderName::from_static("x-remora-behind");
 
-/// The attempts of one read together outlast the time in which an edge leaves such a server.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// A healthy follower learns of a commit within this time. The edge decides how often to try.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// On the edge: states its position in a read.
-pub fn stamp_read(cluster: &Cluster, headers: &mut HeaderMap) {
-    headers.insert(APPLIED, cluster.snapshot().applied().index.into());
-}
+/// The history of an agent, by the revision at which it began. Later ones are greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct History(Revision);
 
-/// On the server: waits until it has what the edge has. Returns the refusal if that takes too long.
-pub async fn catch_up(cluster: &Cluster, index: Option<u64>) -> Option<Response<Body>> {
-    let is_behind = timeout(CATCH_UP_TIMEOUT, cluster.until_applied(index?)).await.is_err();
-    is_behind.then(|| (StatusCode::SERVICE_UNAVAILABLE, [(BEHIND, "true")]).into_response())
-}
-
-/// On the server: returns the position that a request states.
-pub fn of_request(headers: &HeaderMap) -> Option<u64> {
-    headers.get(APPLIED)?.to_str().ok()?.parse().ok()
-}
-
-/// On the server: states its history in a response.
-pub fn stamp_response(cluster: &Cluster, headers: &mut HeaderMap) {
-    let restored = cluster.snapshot().identity().restored;
-    if restored > 0 {
-        headers.insert(RESTORED, restored.into());
+impl History {
+    pub fn of(cluster: &Cluster) -> History {
+        History(cluster.snapshot().identity().restored)
     }
-}
 
-/// On the edge: returns once its client may see a response.
-pub async fn accept_response(cluster: &Cluster, headers: &mut HeaderMap) -> Result<(), CallError> {
-    if headers.contains_key(BEHIND) {
-        return Err(CallError::Lost("the server is behind this agent".to_owned()));
-    }
-    let restored = headers.remove(RESTORED).and_then(|value| value.to_str().ok()?.parse().ok());
-    match restored {
-        Some(restored) if !has_followed(cluster, restored) => {
-            let followed = timeout(limits::LEADER_TIMEOUT, until_followed(cluster, restored)).await;
-            followed.map_err(|_| CallError::Lost("this agent lacks the last restore".to_owned()))
+    pub fn write(self, headers: &mut HeaderMap) {
+        if self.0 > 0 {
+            headers.insert(RESTORED, self.0.into());
         }
-        _ => Ok(()),
+    }
+
+    pub fn take(headers: &mut HeaderMap) -> History {
+        let stated = headers.remove(RESTORED).and_then(|value| value.to_str().ok()?.parse().ok());
+        History(stated.unwrap_or(0))
     }
 }
 
-fn has_followed(cluster: &Cluster, restored: Revision) -> bool {
-    cluster.snapshot().identity().restored >= restored
+/// How far an edge is.
+#[derive(Debug, Clone, Copy)]
+pub struct Position {
+    history: History,
+    applied: u64,
 }
 
-async fn until_followed(cluster: &Cluster, restored: Revision) {
-    let mut watch = cluster.watch([Topic::Members]);
-    while !has_followed(cluster, restored) {
-        watch.changed().await;
+impl Position {
+    /// States this agent's position in a request, in place of any that its client has sent.
+    pub fn write(cluster: &Cluster, headers: &mut HeaderMap) {
+        let state = cluster.snapshot();
+        headers.remove(RESTORED);
+        History(state.identity().restored).write(headers);
+        headers.insert(APPLIED, state.applied().index.into());
     }
+
+    /// Returns `None` for the request of an older edge.
+    pub fn take(headers: &mut HeaderMap) -> Option<Position> {
+        let applied = headers.remove(APPLIED)?.to_str().ok()?.parse().ok()?;
+        Some(Position { history: History::take(headers), applied })
+    }
+
+    /// Returns whether a server is as far, at the latest after a short wait.
+    pub async fn is_reached_by(self, server: &Cluster) -> bool {
+        // A recovery starts a later history from a log that may be shorter.
+        History::of(server) > self.history
+            || timeout(CATCH_UP_TIMEOUT, server.until_applied(self.applied)).await.is_ok()
+                && History::of(server) >= self.history
+    }
+}
+
+pub fn refusal() -> Response<Body> {
+    (StatusCode::SERVICE_UNAVAILABLE, [(BEHIND, "true")]).into_response()
+}
+
+pub fn is_refusal<B>(response: &Response<B>) -> bool {
+    response.headers().contains_key(BEHIND)
 }

@@ -15,7 +15,8 @@ use remora_http::{AuditLog, Handler, serve_tunnel};
 use remora_lifecycle::{Shutdown, TaskContext};
 use remora_model::NodeId;
 
-use crate::{SentAt, position};
+use crate::SentAt;
+use crate::position::{self, History, Position};
 
 /// The extension of a request that an edge has forwarded. Frontends do not apply this server's
 /// default token to it, and reject it if the edge should have served the route itself.
@@ -83,14 +84,15 @@ async fn respond(
     server: Cluster,
     handler: Handler,
     stopping: Shutdown,
-    request: Request<Body>,
+    mut request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
-    let edge_index = position::of_request(request.headers());
-    if let Some(refusal) = position::catch_up(&server, edge_index).await {
-        return Ok(refusal);
+    if let Some(edge) = Position::take(request.headers_mut())
+        && !edge.is_reached_by(&server).await
+    {
+        return Ok(position::refusal());
     }
     let mut response = handler.call(request).await?;
-    position::stamp_response(&server, response.headers_mut());
+    History::of(&server).write(response.headers_mut());
     if stopping.has_begun() {
         response.headers_mut().insert(STOPPING, HeaderValue::from_static("true"));
     }

@@ -15,6 +15,7 @@ use remora_http::TunnelSender;
 use remora_lifecycle::{Backoff, TaskContext};
 use remora_model::{CallError, limits};
 
+use super::position::{Position, is_refusal};
 use super::{ForwardError, Lifetime};
 
 /// Grace period for requests in flight once their server has failed, or the agent stops.
@@ -64,7 +65,11 @@ impl Tunnel {
         let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
         while !self.context.shutdown.has_begun() {
             if let Some(mut sender) = self.sender().await {
-                match sender.send(request()).await {
+                let mut request = request();
+                Position::write(&self.cluster, request.headers_mut());
+                match sender.send(request).await {
+                    // This agent soon leaves such a server, unless it catches up.
+                    Ok(response) if is_refusal(&response) => {}
                     Ok(response) => {
                         // The body owns the permit, because the request is open until it ends.
                         let holding = move |error| {
