@@ -43,7 +43,7 @@ impl KeyFollower {
     pub async fn run(self) {
         let mut members = self.replica.watch([Topic::Members]);
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-        let mut seen = 0;
+        let (mut seen, mut lineage) = (0, 0);
         let mut verified = Instant::now();
         let own_pool = || self.edge.pool.with_network(self.edge.pool.network().clone());
         let (mut pool, mut exposed) = (own_pool(), ExposedRanges::default());
@@ -57,6 +57,10 @@ impl KeyFollower {
                 members.changed().await;
                 continue;
             };
+            // The log of a recovered cluster may be shorter than the one that this agent has seen.
+            if std::mem::replace(&mut lineage, state.identity().lineage) != lineage {
+                seen = 0;
+            }
             seen = state.applied().index.max(seen);
             let knows_diffs = state.identity().level >= KEY_DIFF_LEVEL;
             let verifies = !knows_diffs || verified.elapsed() >= VERIFY_INTERVAL;
@@ -86,12 +90,21 @@ impl KeyFollower {
                     && self.replica.subscribed_keys() == asked
                 {}
             };
-            let answer = tokio::select! {
-                answer = request => answer,
-                () = wants_others => {
-                    exposed.abandoned(asked);
-                    continue;
+            // The server that is being polled may have missed the restore.
+            let is_restored = async {
+                while self.replica.snapshot().identity().lineage == lineage {
+                    members.changed().await;
                 }
+            };
+            let answer = tokio::select! {
+                biased;
+                () = is_restored => None,
+                () = wants_others => None,
+                answer = request => Some(answer),
+            };
+            let Some(answer) = answer else {
+                exposed.abandoned(asked);
+                continue;
             };
             let Some((index, diff)) = answer else {
                 exposed.abandoned(asked);

@@ -18,7 +18,7 @@ use remora_state::{
 use super::world::{Agent, SOON, World, until};
 use crate::peer::calls;
 use crate::server::followed_keys::changed_keys;
-use crate::{Config, ConfiguredRole, Consistency};
+use crate::{Config, ConfiguredRole, Consistency, ForceRecovery};
 
 const POLICY: AclId = AclId(9);
 
@@ -112,6 +112,37 @@ async fn an_edge_follows_the_keys_that_it_reads_for_as_long_as_it_may() {
     for agent in [edge, server] {
         agent.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edge_follows_its_keys_after_each_recovery_of_the_same_copy() {
+    let world = World::new();
+    // The server keeps its port, which no other test can take at this address.
+    let any_port = ([127, 0, 68, 1], 0).into();
+    let first =
+        Agent::start(Config { bind: any_port, advertise: any_port, ..server(&world) }).await;
+    let addr = first.addr();
+    set_rules(&first, r#"key_prefix "web/" { policy = "read" }"#).await;
+    let edge = Agent::start(edge_with(&first, &[POLICY], world.edge("e1", &[addr])).await).await;
+    edge.synced().await;
+    let _reader = edge.cluster.watch([Topic::Prefix(Bytes::from_static(b"web/"))]);
+    let mut config = Config { bind: addr, advertise: addr, ..first.stop().await };
+    // The second log stays shorter than the first one.
+    for (copy, writes) in [("first", 50), ("second", 1)] {
+        let dir = world.path(copy);
+        let copied =
+            std::process::Command::new("cp").arg("-a").args([&world.path("s1"), &dir]).status();
+        assert!(copied.unwrap().success());
+        ForceRecovery::open(&dir).unwrap().recover().await.unwrap();
+        let server = Agent::start(Config { data_dir: Some(dir), ..config }).await;
+        server.synced().await;
+        for n in 1..=writes {
+            server.put(&format!("web/{copy}/{n}"), "v").await;
+        }
+        until("the last key arrives", || edge.has(&format!("web/{copy}/{writes}"))).await;
+        config = server.stop().await;
+    }
+    edge.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
