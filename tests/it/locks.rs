@@ -117,6 +117,22 @@ fn a_semaphore_admits_no_more_holders_than_its_limit() {
 }
 
 #[test]
+fn a_release_that_fails_is_repeated() {
+    let fixture = Fixture::new();
+    let script = "touch begun; while [ ! -e go ]; do sleep 0.05; done";
+    let mut holder = fixture.start_for("60s", &fixture.server, &["lock", "job"], script);
+    wait_for_file(&fixture.file("begun"));
+    fixture.server.pause();
+    fs::write(fixture.file("go"), "").unwrap();
+    let mut stderr = BufReader::new(holder.stderr.take().unwrap()).lines();
+    assert_eq!(stderr.next().unwrap().unwrap(), "remora: the release has failed; trying again");
+    fixture.server.resume();
+    assert!(holder.wait().unwrap().success());
+    let next = fixture.start(&fixture.server, &["lock", "job", "--try"], "true");
+    assert_eq!(wait_for_output(next), (Some(0), String::new()));
+}
+
+#[test]
 fn a_lost_lease_stops_the_command_and_a_commands_own_exit_is_reported() {
     let fixture = Fixture::new();
     let failing = fixture.start(&fixture.server, &["lock", "job"], "exit 7");

@@ -15,12 +15,10 @@ use remora_model::{LeaseId, lease_of_lock_key, lock_key};
 use remora_text::printable;
 
 use super::held::{HeldLock, has_key};
-use super::lease::{Lease, RETRY_DELAY, Uptime, grant_request, revoke, revoke_shared};
+use super::lease::{Lease, RETRY_DELAY, Uptime, grant_request, revoke, revoke_deadline};
 use super::runner::LockRequest;
 use crate::cli::{CliError, Result};
 
-/// Timeout for revoking the leases, which expire anyway.
-const REVOKE_TIMEOUT: Duration = Duration::from_secs(5);
 const PREVIOUS_STILL_RUNNING: &str = "the command of the previous holder is still running";
 
 type PendingGrant<'a> =
@@ -98,19 +96,26 @@ impl<'a> LockAttempt<'a> {
     pub(super) async fn release(&mut self) {
         let (pending_guard, guard, queue_lease) =
             (self.pending_guard.take(), self.guard.take(), self.queue_lease.take());
-        let revoke_all = async {
-            let pending_guard = match pending_guard {
-                Some(pending_guard) => pending_guard.await.ok().flatten(),
-                None => None,
-            };
-            if let Some(guard) = pending_guard.or(guard) {
-                revoke_shared(self.api, guard.id, guard.owned_until()).await;
-            }
-            if let Some(queue_lease) = queue_lease {
-                let _ = revoke(self.api, queue_lease.id).await;
-            }
+        let deadline = revoke_deadline();
+        let pending_guard = match pending_guard {
+            Some(pending_guard) => timeout(deadline.left(), pending_guard).await.ok(),
+            None => None,
         };
-        let _ = timeout(REVOKE_TIMEOUT, revoke_all).await;
+        let mut is_released = true;
+        if let Some(guard) = pending_guard.and_then(|granted| granted.ok()?).or(guard) {
+            let deadline = deadline.min(guard.owned_until());
+            // A guard that may have expired is no longer this process's to revoke.
+            is_released = deadline.left().is_zero() || revoke(self.api, guard.id, deadline).await;
+        }
+        if let Some(queue_lease) = queue_lease {
+            is_released &= revoke(self.api, queue_lease.id, deadline).await;
+        }
+        if !is_released {
+            note!(
+                "remora: could not release {}: others wait until its lease expires",
+                self.request
+            );
+        }
     }
 
     /// Puts the queue key and waits for the lock. Returns the fencing token, or none if the key or
@@ -168,7 +173,7 @@ impl<'a> LockAttempt<'a> {
         let (api, slots) = (self.api, self.request.slots);
         // The guard of an earlier round has not been renewed.
         if let Some(guard) = self.guard.take() {
-            revoke_shared(api, guard.id, guard.owned_until()).await;
+            revoke(api, guard.id, guard.owned_until()).await;
         }
         let first = u32::try_from(at).unwrap_or_default();
         for slot in (0..slots).map(|nth| (first + nth) % slots) {

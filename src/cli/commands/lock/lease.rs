@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use http::StatusCode;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{sleep, timeout};
 
@@ -10,12 +11,13 @@ use remora_client::Client;
 use remora_etcd_proto::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest};
 
 use super::runner::MARGIN;
-use crate::cli::Result;
 
 /// Delay between attempts to reach the agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Timeout of a renewal. The connection may be dead by then, so the retry uses a new one.
-const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout of a renewal or a revocation. The connection may be dead by then, so the retry uses a new one.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for revoking the leases of a lock, which expire anyway. It outlasts a change of the leader.
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time since boot, including suspend (`CLOCK_BOOTTIME`). Leases also expire while the machine
 /// sleeps.
@@ -99,7 +101,7 @@ impl<'a> Lease<'a> {
                     self.regrant().await
                 }
             };
-            let pause = match timeout(left.min(RENEWAL_TIMEOUT), alive).await {
+            let pause = match timeout(left.min(ATTEMPT_TIMEOUT), alive).await {
                 Ok(Ok(alive)) => {
                     self.renewed_at.set(alive.then_some(sent));
                     every
@@ -119,15 +121,24 @@ impl<'a> Lease<'a> {
     }
 }
 
-/// Revokes a lease whose id other processes use too, but only while it is certainly this one's.
-/// Otherwise the lease has expired, or will.
-pub(super) async fn revoke_shared(api: &Client, id: i64, owned_until: Uptime) {
-    let left = owned_until.left();
-    if !left.is_zero() {
-        let _ = timeout(left, revoke(api, id)).await;
-    }
+/// Returns the deadline of a release that begins now.
+pub(super) fn revoke_deadline() -> Uptime {
+    Uptime(Uptime::now().0 + REVOKE_TIMEOUT)
 }
 
-pub(super) async fn revoke(api: &Client, id: i64) -> Result {
-    Ok(api.call(&LeaseRevokeRequest { id }).await.map(drop)?)
+/// Revokes a lease, and returns whether it is gone. Until `deadline`, it tries again while the agent
+/// is slow or has no leader, because the next holder would otherwise wait for the lease to expire.
+pub(super) async fn revoke(api: &Client, id: i64, deadline: Uptime) -> bool {
+    while !deadline.left().is_zero() {
+        let request = LeaseRevokeRequest { id };
+        match timeout(deadline.left().min(ATTEMPT_TIMEOUT), api.call(&request)).await {
+            Ok(Ok(_)) => return true,
+            Ok(Err(error)) if error.status().is_none() || !error.is_transient() => {
+                return error.has_status(StatusCode::NOT_FOUND);
+            }
+            Ok(Err(_)) | Err(_) => note!("remora: the release has failed; trying again"),
+        }
+        sleep(RETRY_DELAY).await;
+    }
+    false
 }

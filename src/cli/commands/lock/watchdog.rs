@@ -12,17 +12,13 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
 };
-use tokio::time::timeout;
 
 use remora_lifecycle::process::{self, Tree};
 
 use super::held::HeldLock;
-use super::lease::{Uptime, revoke, revoke_shared};
+use super::lease::{Uptime, revoke, revoke_deadline};
 use crate::cli::Result;
 use crate::cli::connection::ApiArgs;
-
-/// Timeout for revoking the leases, which expire anyway.
-const REVOKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
@@ -78,16 +74,14 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     let guard_owned_until = wait()?;
     process::kill_descendants(args.keeper);
     let api = args.api.open()?;
-    let revoke_all = async {
-        let Some((guard, others)) = args.leases.split_first() else { return };
-        // This time is never after the deadline. So a holder that was only stopped finds its guard
-        // untouched, and the guard isn't revoked twice.
-        revoke_shared(&api, *guard, guard_owned_until).await;
-        for lease in others {
-            let _ = revoke(&api, *lease).await;
-        }
-    };
-    let _ = timeout(REVOKE_TIMEOUT, revoke_all).await;
+    let Some((guard, others)) = args.leases.split_first() else { return Ok(()) };
+    let deadline = revoke_deadline();
+    // This time is never after the holder's deadline. So a holder that was only stopped finds its
+    // guard untouched, and the guard isn't revoked twice.
+    revoke(&api, *guard, deadline.min(guard_owned_until)).await;
+    for lease in others {
+        revoke(&api, *lease, deadline).await;
+    }
     Ok(())
 }
 
