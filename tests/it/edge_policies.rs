@@ -181,7 +181,7 @@ fn blocking_queries_and_watches_go_through_the_edge() {
 
 /// A running `etcdctl watch`, with its output in a file.
 struct Etcdctl {
-    _child: Process,
+    child: Process,
     output: tempfile::NamedTempFile,
 }
 
@@ -193,7 +193,7 @@ impl Etcdctl {
         let mut command = Command::new("etcdctl");
         command.args([&endpoint, &user, "--dial-timeout=60s", "watch", key]).stdin(Stdio::null());
         let child = Process::spawn(command.stdout(output.reopen().unwrap()));
-        Etcdctl { _child: child, output }
+        Etcdctl { child, output }
     }
 
     /// Writes the key until the watch reports it.
@@ -213,6 +213,19 @@ impl Etcdctl {
             output => Err(output),
         });
     }
+}
+
+#[test]
+fn a_forwarded_watch_that_requires_a_leader_ends_when_the_edge_has_none() {
+    let agents = RestrictedCluster::start();
+    let mut watch = Etcdctl::watch(&agents.edge, &agents.app, "web/color");
+    watch.wait_until_open(&agents.manager());
+    agents.server.pause();
+    let ended = eventually("etcdctl gives up", TIMEOUT, || {
+        watch.child.try_wait().unwrap().ok_or_else(|| "it runs".to_owned())
+    });
+    assert!(!ended.success());
+    agents.server.resume();
 }
 
 #[test]

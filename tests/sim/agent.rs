@@ -80,7 +80,7 @@ impl Agent {
         links.start(&self.cluster, &context, metrics);
         let requests = HttpMetrics::new(metrics);
         let forwarder = Forwarder::new(&self.cluster, &context);
-        let (etcd, _) = remora_etcd::routers(
+        let (etcd, rpc) = remora_etcd::routers(
             remora_etcd::Config::default(),
             self.cluster.clone(),
             forwarder.clone(),
@@ -105,7 +105,7 @@ impl Agent {
         let config = remora_consul::Config { datacenter, session_ttl_min, ..Default::default() };
         let router = remora_consul::router(config, handles).merge(etcd);
         let routes = Routes(&[remora_consul::ROUTE_RULES, remora_etcd::ROUTE_RULES]);
-        let for_edges = Handler::new(router.clone(), routes);
+        let for_edges = Handler::new(rpc.before(router.clone()), routes);
         remora_forward::serve_edges(&self.cluster, for_edges, limits::KV_TXN, None, &context);
         Endpoint { runtime: Handle::current(), router, context }
     }

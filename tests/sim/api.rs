@@ -46,12 +46,17 @@ pub struct Call {
     method: Method,
     path: String,
     body: Bytes,
+    pub headers: Vec<(&'static str, &'static str)>,
 }
 
 impl Call {
+    fn new(method: Method, path: String, body: impl Into<Bytes>) -> Call {
+        Call { method, path, body: body.into(), headers: Vec::new() }
+    }
+
     /// Returns a call of etcd's JSON gateway. `path` is below `/v3/`.
     pub fn etcd(path: &str, body: &Value) -> Call {
-        Call { method: Method::POST, path: format!("/v3/{path}"), body: body.to_string().into() }
+        Call::new(Method::POST, format!("/v3/{path}"), body.to_string())
     }
 
     pub fn etcd_put(key: &str, value: &str) -> Call {
@@ -68,11 +73,11 @@ impl Call {
 
     /// Returns a read of Consul's API. `path` is below `/v1/`.
     pub fn consul_get(path: &str) -> Call {
-        Call { method: Method::GET, path: format!("/v1/{path}"), body: Bytes::new() }
+        Call::new(Method::GET, format!("/v1/{path}"), Bytes::new())
     }
 
     pub fn consul_put(path: &str, body: impl Into<Bytes>) -> Call {
-        Call { method: Method::PUT, path: format!("/v1/{path}"), body: body.into() }
+        Call::new(Method::PUT, format!("/v1/{path}"), body)
     }
 
     /// Returns the registration of a node that no agent runs.
@@ -137,7 +142,10 @@ impl Api {
         if context.shutdown.has_begun() {
             return None;
         }
-        let request = Request::builder().method(call.method.clone()).uri(call.path.as_str());
+        let mut request = Request::builder().method(call.method.clone()).uri(call.path.as_str());
+        for (name, value) in &call.headers {
+            request = request.header(*name, *value);
+        }
         let request = request.body(Body::from(call.body.clone())).unwrap();
         let (parts, response) = unbounded_channel();
         let _inside = runtime.enter();

@@ -1,5 +1,5 @@
-//! Scenarios: a server misses a restore, and an edge with policies behind a relay forwards stale reads.
-//! Its clients must not see the old history once they have seen the new one.
+//! Scenarios: an edge with policies forwards reads, and a server is cut off from the others. Its
+//! clients must keep their watches, and must not return to the history before a restore.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use remora_state::{Command, Outcome, Topic};
 
-use super::api::{CALL_TIMEOUT, Call, encode};
+use super::api::{CALL_TIMEOUT, Call, Part, encode};
 use super::drills::{add_edge_with_policies, add_relay_and_edges, settle};
 use super::faults::{self, Fault};
 use super::net::{Block, Link};
@@ -123,6 +123,37 @@ fn an_edge_that_lacks_a_restore_keeps_to_its_own_keys_and_takes_writes() {
             "the edge has followed too early for this test"
         );
         assert!(revision.is_some_and(|it| it < restored), "its own keys are older: {revision:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_watch_that_requires_a_leader_survives_the_isolation_of_its_server() {
+    play(|world, cast| {
+        let Cast { leader, follower, stale, relay, edge } = *cast;
+        block(world, &[(edge, relay), (edge, leader), (edge, follower)], Block::Refuse);
+        let source = Some(world.net.address(stale));
+        world.until("the edge has that source", |world| {
+            world.hosts[edge].cluster_status().is_some_and(|status| status.upstream == source)
+        })?;
+        faults::heal(world);
+        let mut watch = Call::etcd("watch", &json!({ "create_request": { "key": encode("key") } }));
+        // The first is the gateway's, and the second that of gRPC, which the edge speaks to its server.
+        watch.headers = vec![("grpc-metadata-hasleader", "true"), ("hasleader", "true")];
+        let mut parts = world.api.open(edge, &watch).unwrap();
+        world.pass(Duration::from_secs(1))?;
+        let links = [(stale, leader), (leader, stale), (stale, follower), (follower, stale)];
+        block(world, &links, Block::Drop);
+        world.pass(Duration::from_secs(10))?;
+        call(world, leader, Call::etcd_put("key", "value"))?;
+        world.pass(Duration::from_secs(5))?;
+        let mut received = String::new();
+        while let Ok(part) = parts.try_recv() {
+            if let Part::Data(data) = part {
+                received += &String::from_utf8_lossy(&data);
+            }
+        }
+        assert!(received.contains(&encode("value")), "{received}");
         Ok(())
     });
 }

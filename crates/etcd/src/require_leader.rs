@@ -10,6 +10,8 @@ use remora_cluster::Cluster;
 
 use crate::error::{EtcdError, Transport};
 
+pub(super) const GRPC_HEADER: &str = "hasleader";
+
 /// How often the leader is checked: an election in etcd may take as long.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive checks without a leader after which a stream ends.
@@ -21,7 +23,7 @@ pub(super) struct LeaderRequirement(Option<Cluster>);
 impl LeaderRequirement {
     pub fn of(cluster: &Cluster, headers: &HeaderMap, transport: Transport) -> LeaderRequirement {
         let name = match transport {
-            Transport::Grpc => "hasleader",
+            Transport::Grpc => GRPC_HEADER,
             Transport::Gateway => "grpc-metadata-hasleader",
         };
         let is_required = headers.get(name).is_some_and(|value| value == "true");

@@ -36,7 +36,7 @@ use super::{ForwardedCall, REPEAT_PAUSE, connection_lost, etcd_error};
 use crate::error::{Code, EtcdError};
 use crate::lock_queue::queue_prefix;
 use crate::rpc::encode;
-use crate::{EtcdContext, watch};
+use crate::{EtcdContext, require_leader, watch};
 
 /// Longest pause before a stream is resumed. Streams that are interrupted for lack of memory would
 /// otherwise displace each other for good.
@@ -103,6 +103,9 @@ impl ForwardedCall<'_> {
             gateway_to_grpc(&mut head, S::PATH);
         }
         head.extensions.insert(Streamed);
+        // This agent enforces that itself. A server that is cut off would end the stream before this
+        // agent has moved it to another one.
+        head.headers.remove(require_leader::GRPC_HEADER);
         let (frontend, backoff) = (frontend.clone(), Backoff::new(REPEAT_PAUSE, MAX_RESUME_PAUSE));
         let mut forwarded = ForwardedStream {
             frontend,

@@ -125,9 +125,10 @@ impl Rpc {
         if let Some(call) = call
             && let Some(forwarded) = ForwardedCall::of(frontend, call, &head, &credential).await?
         {
-            LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc).check()?;
+            let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc);
+            leader.check()?;
             if call != Call::Range {
-                return send(frontend, call, forwarded, body).await.map(Placed::Forwarded);
+                return send(frontend, call, forwarded, leader, body).await.map(Placed::Forwarded);
             }
             let (range, encoded) = read_range_request(frontend, body).await?;
             if let Some(response) = forwarded.send_range(&range, &encoded).await? {
@@ -144,6 +145,7 @@ async fn send(
     frontend: &EtcdContext,
     call: Call,
     forwarded: ForwardedCall<'_>,
+    leader: LeaderRequirement,
     body: Body,
 ) -> Result<Response<Body>, EtcdError> {
     let max = frontend.config.message_limit();
@@ -161,7 +163,7 @@ async fn send(
             return forwarded.send(body).await.map(forward::with_final_status);
         }
     };
-    Ok(response_body::streamed(responses))
+    Ok(response_body::streamed(leader.enforce(responses)))
 }
 
 enum Placed {
