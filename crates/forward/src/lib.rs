@@ -138,14 +138,13 @@ impl Forwarder {
         if !ranges.iter().all(|range| self.cluster.snapshot().holds_range(range).is_ok()) {
             return self.read_within(request, lifetime, STALE_READ_TIMEOUT).await.ok();
         }
-        tokio::select! {
+        let response = tokio::select! {
             biased;
-            () = self.cluster.until_no_server() => None,
-            response = self.read_within(request, lifetime, Duration::ZERO) => {
-                let own = History::of(&self.cluster);
-                response.ok().filter(|response| response.extensions().get().is_none_or(|it: &History| *it <= own))
-            }
-        }
+            () = self.cluster.until_no_server() => return None,
+            response = self.read_within(request, lifetime, Duration::ZERO) => response.ok()?,
+        };
+        let is_ahead = response.extensions().get() > Some(&History::of(&self.cluster));
+        (!is_ahead).then_some(response)
     }
 
     async fn read_within(

@@ -69,7 +69,7 @@ impl Position {
 
     /// Returns whether a server is as far, at the latest after a short wait.
     pub async fn is_reached_by(self, server: &Cluster) -> bool {
-        // A recovery starts a later history from a log that may be shorter.
+        // A recovery by an older release starts a later history from a log that may be shorter.
         History::of(server) > self.history
             || timeout(CATCH_UP_TIMEOUT, server.until_applied(self.applied)).await.is_ok()
                 && History::of(server) >= self.history

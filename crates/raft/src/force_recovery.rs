@@ -79,12 +79,17 @@ impl RecoveredLog {
     }
 
     /// Applies `command` far after the last entry of the old log, and starts a new log there with
-    /// this server as the only member. It is safe to repeat this after an interruption.
-    pub async fn recover_as_single_voter(mut self, command: Command) -> Result<Applied, OpenError> {
+    /// this server as the only member. It is safe to repeat this after an interruption. `min_index` must
+    /// exceed the log of any earlier recovery of the same data, which this log cannot know.
+    pub async fn recover_as_single_voter(
+        mut self,
+        command: Command,
+        min_index: u64,
+    ) -> Result<Applied, OpenError> {
         let failed = |error: io::Error| OpenError::Raft(error.to_string());
         let voted = self.opened.log.vote().map_or(0, |vote| vote.leader_id().term);
         let term = voted.max(self.last.term) + 1;
-        let at = Position { index: self.last.index + INDEX_GAP, term };
+        let at = Position { index: min_index.max(self.last.index + INDEX_GAP), term };
         let id = log_id(at);
         let proposal = Proposal { stamp: self.state.stamp(), command };
         let (outcome, changes) = self.state.apply(applied(&id), &proposal);

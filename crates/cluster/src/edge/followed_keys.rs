@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::select;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -57,7 +59,7 @@ impl KeyFollower {
                 members.changed().await;
                 continue;
             };
-            // The log of a recovered cluster may be shorter than the one that this agent has seen.
+            // After a recovery with a clock that is behind, the log may be shorter than before.
             if std::mem::replace(&mut lineage, state.identity().lineage) != lineage {
                 seen = 0;
             }
@@ -96,15 +98,14 @@ impl KeyFollower {
                     members.changed().await;
                 }
             };
+            let is_obsolete = select(Box::pin(is_restored), Box::pin(wants_others)).map(drop);
             let answer = tokio::select! {
                 biased;
-                () = is_restored => None,
-                () = wants_others => None,
-                answer = request => Some(answer),
-            };
-            let Some(answer) = answer else {
-                exposed.abandoned(asked);
-                continue;
+                () = is_obsolete => {
+                    exposed.abandoned(asked);
+                    continue;
+                }
+                answer = request => answer,
             };
             let Some((index, diff)) = answer else {
                 exposed.abandoned(asked);

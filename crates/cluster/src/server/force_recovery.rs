@@ -71,12 +71,13 @@ impl ForceRecovery {
         }
         // The directory may be an old copy, and may have been recovered before.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let floor = Safeguards::floor_at(now);
         let command = Command::Replace(Box::new(Replacement {
             source: ReplacementSource::Survivor(self.me.node),
             lineage: rng::random(),
-            safeguards: Safeguards { floor: Safeguards::floor_at(now), ..Safeguards::default() },
+            safeguards: Safeguards { floor, ..Safeguards::default() },
         }));
-        self.remains.recover_as_single_voter(command).await?;
+        self.remains.recover_as_single_voter(command, floor).await?;
         Ok(())
     }
 }

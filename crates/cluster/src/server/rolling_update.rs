@@ -54,7 +54,8 @@ pub async fn obstacle(server: &Server) -> Option<String> {
     let expected = expected_voters(voters.len(), state.identity().settings.voters, servers.len());
     (!may_continue(expected, working, is_oldest)).then(|| {
         format!(
-            "only {working} of {expected} voters are connected and store entries: another stop would end the quorum"
+            "only {working} of {expected} voters are connected and store entries: another stop \
+             would end the quorum"
         )
     })
 }

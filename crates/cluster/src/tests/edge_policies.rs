@@ -127,15 +127,17 @@ async fn an_edge_follows_its_keys_after_each_recovery_of_the_same_copy() {
     edge.synced().await;
     let _reader = edge.cluster.watch([Topic::Prefix(Bytes::from_static(b"web/"))]);
     let mut config = Config { bind: addr, advertise: addr, ..first.stop().await };
-    // The second log stays shorter than the first one.
     for (copy, writes) in [("first", 50), ("second", 1)] {
         let dir = world.path(copy);
         let copied =
             std::process::Command::new("cp").arg("-a").args([&world.path("s1"), &dir]).status();
         assert!(copied.unwrap().success());
+        let followed = edge.cluster.snapshot().applied().index;
         ForceRecovery::open(&dir).unwrap().recover().await.unwrap();
         let server = Agent::start(Config { data_dir: Some(dir), ..config }).await;
         server.synced().await;
+        // Otherwise the edge would take its old state for a current one until it has the new one.
+        assert!(server.cluster.snapshot().applied().index > followed, "{copy}");
         for n in 1..=writes {
             server.put(&format!("web/{copy}/{n}"), "v").await;
         }
