@@ -61,8 +61,9 @@ fn cached_queries_hold_no_patterns() {
     let before = peak_memory(&agent);
     // Each compiled pattern has a third of a MiB.
     (50..200).for_each(|n| assert_eq!(query(n), 200));
-    let grown = peak_memory(&agent) - before;
-    assert!(grown < 32 * MIB, "{grown}");
+    let after = peak_memory(&agent);
+    // The kernel's peak is an estimate, and may also fall.
+    assert!(after < before + 32 * MIB, "{before}, then {after}");
 }
 
 #[test]
