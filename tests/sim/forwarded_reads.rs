@@ -75,27 +75,42 @@ fn call(world: &mut World, host: usize, call: Call) -> Result<Option<u64>, Strin
 
 #[test]
 fn an_edge_forwards_no_read_into_the_history_before_a_restore() {
+    play(|world, cast| read_after_a_missed_restore(world, cast, "kv/range", &range()));
+}
+
+#[test]
+fn an_edge_forwards_no_transaction_into_the_history_before_a_restore() {
     play(|world, cast| {
-        let Cast { leader, follower, stale, relay, edge } = *cast;
-        block(world, &[(relay, follower)], Block::Refuse);
-        let backup = back_up(world)?;
-        let restored = restore(world, cast, backup)?;
-        world.until("the edge follows", |world| own_revision(world, edge) >= restored)?;
-        // The relay keeps its stream, but only the stale server takes connections.
-        block(world, &[(relay, leader), (edge, leader)], Block::DropNew);
-        block(world, &[(relay, stale)], Block::Refuse);
-        world.crash(follower, false);
         let txn = json!({ "success": [{ "request_range": range() }] });
-        for (path, body) in [("kv/range", range()), ("kv/txn", txn)] {
-            let end = world.now + Duration::from_secs(15);
-            while world.now < end {
-                let revision = call(world, edge, Call::etcd(path, &body))?;
-                assert!(revision.is_none_or(|it| it >= restored), "{path}: {revision:?}");
-                world.pass(Duration::from_millis(100))?;
-            }
-        }
-        Ok(())
+        read_after_a_missed_restore(world, cast, "kv/txn", &txn)
     });
+}
+
+fn read_after_a_missed_restore(
+    world: &mut World,
+    cast: &Cast,
+    path: &str,
+    body: &Value,
+) -> Result<(), String> {
+    let Cast { leader, follower, stale, relay, edge } = *cast;
+    // The relay replicates from a good server, and the edge forwards to the stale one.
+    block(world, &[(relay, stale)], Block::Refuse);
+    world.pass(Duration::from_secs(2))?;
+    let links = [(relay, leader), (relay, follower), (edge, leader), (edge, follower)];
+    block(world, &links, Block::DropNew);
+    assert!(call(world, edge, Call::etcd(path, body))?.is_some());
+    links.into_iter().for_each(|link| world.net.unblock(link));
+
+    let backup = back_up(world)?;
+    let restored = restore(world, cast, backup)?;
+    world.until("the edge follows", |world| own_revision(world, edge) >= restored)?;
+    for _ in 0..5 {
+        if let Some(revision) = call(world, edge, Call::etcd(path, body))? {
+            assert!(revision >= restored, "{revision}");
+            return Ok(());
+        }
+    }
+    Err("the edge does not find a good server".to_owned())
 }
 
 #[test]
