@@ -42,11 +42,15 @@ fn block(world: &mut World, links: &[Link], block: Block) {
     faults::inject(world, Fault::Blocked(links.into(), block), Duration::ZERO);
 }
 
+fn cut_off_stale_server(world: &mut World, cast: &Cast, how: Block) {
+    let Cast { leader, follower, stale, .. } = *cast;
+    block(world, &[(stale, leader), (leader, stale), (stale, follower), (follower, stale)], how);
+}
+
 /// Restores a backup while a server is cut off. Returns the first revision of the new history.
 fn restore(world: &mut World, cast: &Cast, backup: Vec<u8>) -> Result<u64, String> {
-    let Cast { leader, follower, stale, .. } = *cast;
-    let links = [(stale, leader), (leader, stale), (stale, follower), (follower, stale)];
-    block(world, &links, Block::Refuse);
+    let leader = cast.leader;
+    cut_off_stale_server(world, cast, Block::Refuse);
     // The API would need a management token.
     let stage = Command::Stage { id: 1, offset: 0, bytes: backup.into() };
     world.perform_on(leader, "the restore", |cluster| async move {
@@ -157,8 +161,7 @@ fn a_watch_that_requires_a_leader_survives_the_isolation_of_its_server() {
         watch.headers = vec![("grpc-metadata-hasleader", "true"), ("hasleader", "true")];
         let mut parts = world.api.open(edge, &watch).unwrap();
         world.pass(Duration::from_secs(1))?;
-        let links = [(stale, leader), (leader, stale), (stale, follower), (follower, stale)];
-        block(world, &links, Block::Drop);
+        cut_off_stale_server(world, cast, Block::Drop);
         world.pass(Duration::from_secs(10))?;
         call(world, leader, Call::etcd_put("key", "value"))?;
         world.pass(Duration::from_secs(5))?;
