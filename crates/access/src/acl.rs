@@ -10,6 +10,7 @@ use remora_model::{AclId, ClusterTime, Digest, Index, KeyRange};
 
 use super::auth_methods::{AuthMethodChange, AuthMethods};
 use super::effective_rules::EffectiveRules;
+use super::footprint::Tally;
 use super::policy;
 use super::rule::{Level, Resource, Rules};
 use super::table_diff::{changes, put_row};
@@ -86,15 +87,6 @@ pub struct Links {
     /// Also the links to a [`Template`].
     pub services: Vec<ServiceIdentity>,
     pub nodes: Vec<NodeIdentity>,
-}
-
-impl Links {
-    /// Returns roughly how many bytes of memory the links take.
-    pub fn weight(&self) -> usize {
-        let services = self.services.iter().map(|identity| 64 + identity.name.len());
-        let nodes = self.nodes.iter().map(|identity| 64 + identity.name.len());
-        16 * self.policies.len() + services.sum::<usize>() + nodes.sum::<usize>()
-    }
 }
 
 /// A named set of policies and identities that tokens can link to.
@@ -213,10 +205,17 @@ pub struct Acl {
     ends: OrdSet<(ClusterTime, AclId)>,
     /// Derived: the same tokens by their expiration on the wall clock.
     expirations: OrdSet<(u64, AclId)>,
+    /// Derived: the memory of policies, roles and tokens.
+    tally: Tally,
     wall_clock: WallClock,
 }
 
 impl Acl {
+    /// Returns the estimated memory of all tables, in bytes.
+    pub fn footprint(&self) -> u64 {
+        self.tally.bytes() + self.auth_methods.tally.bytes()
+    }
+
     /// Returns whether ACLs are enabled. If not, no request needs a token.
     pub fn enabled(&self) -> bool {
         self.switch.enabled
@@ -359,12 +358,12 @@ impl Acl {
             AclChange::Policy(id, policy) => {
                 let rules = policy.as_deref().map(read).map(Arc::new);
                 put_row(&mut self.rules, id, rules.as_ref());
-                let old = put_row(&mut self.policies, id, policy.as_ref());
+                let old = self.tally.put(&mut self.policies, id, policy.as_ref());
                 let name = policy.as_ref().map(|policy| &policy.name);
                 self.policy_names.rename(*id, old.map(|old| old.name.clone()), name);
             }
             AclChange::Role(id, role) => {
-                let old = put_row(&mut self.roles, id, role.as_ref());
+                let old = self.tally.put(&mut self.roles, id, role.as_ref());
                 let name = role.as_ref().map(|role| &role.name);
                 self.role_names.rename(*id, old.map(|old| old.name.clone()), name);
             }
@@ -384,6 +383,7 @@ impl Acl {
                 self.tokens.remove(&id)
             }
         };
+        self.tally.replace(old.as_ref(), token);
         if let Some(old) = old {
             // Among the changes of several entries, the next token with this secret may come first.
             if self.digests.get(&old.digest) == Some(&id) {

@@ -14,7 +14,8 @@ use super::acl_commands::{
     AclDecision, AclError as E, AclRow, AclTokenPut, Kind, When, check_count, check_length,
     check_name, delete_tokens, single_change,
 };
-use super::table_diff::{changes, put_row};
+use super::footprint::Tally;
+use super::table_diff::changes;
 
 /// An auth method. Its type is always `jwt`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,6 +127,8 @@ pub struct AuthMethods {
     methods: OrdMap<Arc<str>, Arc<AuthMethod>>,
     rules: OrdMap<AclId, Arc<BindingRule>>,
     tokens: OrdMap<AclId, Arc<str>>,
+    /// Derived: the memory of methods and rules.
+    pub(super) tally: Tally,
 }
 
 impl AuthMethods {
@@ -184,9 +187,11 @@ impl AuthMethods {
     pub(super) fn apply_change(&mut self, change: &AuthMethodChange) {
         match change {
             AuthMethodChange::Method(name, method) => {
-                put_row(&mut self.methods, name, method.as_ref());
+                self.tally.put(&mut self.methods, name, method.as_ref());
             }
-            AuthMethodChange::Rule(id, rule) => _ = put_row(&mut self.rules, id, rule.as_ref()),
+            AuthMethodChange::Rule(id, rule) => {
+                _ = self.tally.put(&mut self.rules, id, rule.as_ref())
+            }
             AuthMethodChange::Token(id, method) => {
                 self.tokens.insert(*id, method.clone());
             }

@@ -12,6 +12,7 @@ mod catalog_rights;
 mod comparison;
 mod effective_rules;
 mod etcd_permissions;
+pub mod footprint;
 pub mod hcl;
 mod initial_access;
 mod key_parts;

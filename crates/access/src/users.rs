@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::KeyRange;
 
+use super::footprint::Tally;
 use super::range_coverage;
-use super::table_diff::{changes, put_row};
+use super::table_diff::changes;
 
 /// The user, and the role, that may do everything.
 pub const ROOT: &str = "root";
@@ -84,16 +85,23 @@ pub struct UserTable {
     pub(super) switch: AuthSwitch,
     pub(super) users: OrdMap<Arc<str>, Arc<User>>,
     pub(super) roles: OrdMap<Arc<str>, Arc<Role>>,
+    /// Derived: the memory of users and roles.
+    tally: Tally,
 }
 
 impl Default for UserTable {
     fn default() -> UserTable {
         let switch = AuthSwitch { enabled: false, revision: 1 };
-        UserTable { switch, users: OrdMap::new(), roles: OrdMap::new() }
+        UserTable { switch, users: OrdMap::new(), roles: OrdMap::new(), tally: Tally::default() }
     }
 }
 
 impl UserTable {
+    /// Returns the estimated memory of users and roles, in bytes.
+    pub fn footprint(&self) -> u64 {
+        self.tally.bytes()
+    }
+
     /// Returns whether users are enabled. If not, they restrict nothing.
     pub fn enabled(&self) -> bool {
         self.switch.enabled
@@ -152,8 +160,12 @@ impl UserTable {
     pub fn apply_change(&mut self, change: &UserChange) {
         match change {
             UserChange::Switch(switch) => self.switch = *switch,
-            UserChange::User(name, user) => _ = put_row(&mut self.users, name, user.as_ref()),
-            UserChange::Role(name, role) => _ = put_row(&mut self.roles, name, role.as_ref()),
+            UserChange::User(name, user) => {
+                _ = self.tally.put(&mut self.users, name, user.as_ref())
+            }
+            UserChange::Role(name, role) => {
+                _ = self.tally.put(&mut self.roles, name, role.as_ref())
+            }
         }
     }
 

@@ -286,7 +286,9 @@ impl From<CommandRejected> for EtcdError {
                 Code::OutOfRange,
                 "etcdserver: mvcc: required revision is a future revision",
             ),
-            CommandRejected::NoSpace => EtcdError::no_space(),
+            CommandRejected::NoSpace | CommandRejected::OverCapacity { .. } => {
+                EtcdError::no_space()
+            }
             CommandRejected::Corrupt => {
                 EtcdError::new(Code::DataLoss, "etcdserver: corrupt cluster")
             }

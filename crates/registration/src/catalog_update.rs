@@ -41,6 +41,8 @@ pub(super) struct CatalogUpdate {
     pub(super) reports: Vec<Answer>,
     /// The command repairs rows that differed from the local state.
     pub(super) repairs: bool,
+    /// Some of those rows were registered by API.
+    pub(super) restores_api_rows: bool,
     pub(super) withdraws: bool,
     touched: BTreeSet<Subject>,
 }

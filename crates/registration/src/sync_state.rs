@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use remora_lifecycle::{Backoff, Repeats};
+use remora_state::CommandRejected;
 
 use super::handle::Answer;
 use super::scope::LastComparison;
@@ -37,6 +38,8 @@ pub(super) struct SyncState {
     pub(super) backoff: Backoff,
     /// The denials of configured services that were logged.
     pub(super) denials: Repeats,
+    /// Why the rows of the last comparison did not fit into the catalog.
+    pub(super) no_space: Option<CommandRejected>,
 }
 
 impl SyncState {
@@ -50,6 +53,7 @@ impl SyncState {
             retry_after: now,
             backoff: Backoff::new(Duration::from_millis(50), Duration::from_secs(2)),
             denials: Repeats::default(),
+            no_space: None,
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The task that updates the catalog: one command at a time.
 
+mod no_space;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -400,6 +402,7 @@ impl Worker {
         let rows = u32::try_from(rows).unwrap_or(u32::MAX);
         self.sync.compare_after = now + PAUSE_PER_ROW * rows;
         self.sync.is_dirty = false;
+        let denied = denied.or(self.defer_api_rows(&mut ops, now));
         if ops.is_empty() && !self.sync.forced {
             return self.report_synced(denied);
         }
@@ -409,6 +412,7 @@ impl Worker {
             ops.extend(alive.map(|check| check.put(&self.local.folded)));
         }
         catalog_update.repairs = true;
+        catalog_update.restores_api_rows = ops.iter().any(no_space::puts_api_row);
         for op in ops {
             if catalog_update.is_full() {
                 return;
@@ -498,6 +502,9 @@ impl Worker {
         catalog_update: &mut CatalogUpdate,
         refusal: CommandRejected,
     ) -> RegistrationError {
+        if matches!(refusal, CommandRejected::OverCapacity { .. }) {
+            self.retry_smaller(catalog_update, &refusal);
+        }
         if catalog_update.requests.len() > 1 {
             self.one_by_one += catalog_update.requests.len();
             for pending in catalog_update.requests.drain(..).rev() {

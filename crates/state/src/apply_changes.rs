@@ -8,6 +8,7 @@ use remora_model::{LeaseId, NodeId, Revision, Role};
 
 use super::State;
 use super::change::{Change, Changes};
+use super::footprint;
 use super::held_keys::HeldRanges;
 use super::key_diff::KeyDiff;
 use super::mvcc::history::{History, KeyEvent};
@@ -157,6 +158,7 @@ impl State {
             Change::Name(change) => self.names.apply(change, touch),
             Change::Imported(record) => self.import = record.clone().filter(|_| is_server),
             Change::Link(name, change) => self.apply_link(name, change, touch),
+            Change::Capacity(server, capacity) => self.put_capacity(*server, *capacity),
             Change::Checkpoint => {}
         }
     }
@@ -226,9 +228,7 @@ impl State {
 
     fn apply_key(&mut self, key: &Key, row: Option<&Arc<KeyRow>>, touch: &mut Touch) -> KeyWrite {
         touch.topics.insert(Topic::Key(key.clone()));
-        if let Some((key, tombstone)) = self.tombstones.remove(key) {
-            self.deletions.remove(&(tombstone.revision, key));
-        }
+        self.remove_tombstone(key);
         let write = self.put_key(key, row);
         if row.is_none() {
             let tombstone = Tombstone { revision: self.revision, at: self.stamp };
@@ -278,15 +278,20 @@ impl State {
     pub(super) fn add_tombstone(&mut self, key: &Key, tombstone: Tombstone) {
         self.tombstones.insert((key.clone(), tombstone));
         self.deletions.insert((tombstone.revision, key.clone()));
+        self.tombstones_size += footprint::tombstone(key);
+    }
+
+    fn remove_tombstone(&mut self, key: &Key) {
+        if let Some((key, tombstone)) = self.tombstones.remove(key) {
+            self.tombstones_size -= footprint::tombstone(&key);
+            self.deletions.remove(&(tombstone.revision, key));
+        }
     }
 
     fn apply_floor(&mut self, floor: Revision) {
         self.floor = floor;
         let forgotten = self.deletions.iter().take_while(|(revision, _)| *revision <= floor);
-        let forgotten: Vec<(Revision, Key)> = forgotten.cloned().collect();
-        for deletion in forgotten {
-            self.tombstones.remove(&deletion.1);
-            self.deletions.remove(&deletion);
-        }
+        let forgotten: Vec<Key> = forgotten.map(|(_, key)| key.clone()).collect();
+        forgotten.iter().for_each(|key| self.remove_tombstone(key));
     }
 }

@@ -130,6 +130,7 @@ impl State {
             | Command::Recover { .. }
             | Command::Alarm { .. }
             | Command::CompactForQuota
+            | Command::Capacity(..)
             | Command::Checkpoint => authorizer.may(RequiredPermission::Root),
         }
     }

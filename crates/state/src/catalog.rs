@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use remora_access::footprint::Tally;
 use remora_model::{Folded, Index, NodeId, fold};
 
 use super::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
@@ -47,6 +48,8 @@ pub(super) struct Catalog {
     /// Derived: tags by service, and checks by status.
     pub(super) summaries: Summaries,
     pub(super) indexes: TableIndexes,
+    /// Derived: the memory of all rows.
+    pub(super) tally: Tally,
 }
 
 /// A node's row with its own checks and its indexes.
@@ -131,6 +134,7 @@ impl Catalog {
         if let Some(agent) = old.as_ref().and_then(|old| old.row.def.agent) {
             self.agents.remove(&(agent, name.clone()));
         }
+        self.tally.replace(old.as_ref().map(|old| &old.row), row);
         self.address_index.move_node(name, old.as_ref().map(|old| &old.row), row);
         match row {
             Some(row) => {
@@ -172,6 +176,7 @@ impl Catalog {
             // No index advances for checks that find their instance, because their rows don't change.
             None => (None, self.orphans.remove(key).unwrap_or_default()),
         };
+        self.tally.replace(old.as_ref(), row);
         self.address_index.move_instance(old.as_ref(), row);
         self.summaries.move_instance(old.as_deref(), row.map(Arc::as_ref));
         let service = |row: &Arc<InstanceRow>| Folded::of(&row.def.name);
@@ -243,6 +248,7 @@ impl Catalog {
             Some(row) => self.checks.insert(row.clone()),
             None => self.checks.remove(&key.node, &key.id),
         };
+        self.tally.replace(old.as_ref(), row);
         self.summaries.move_check(key, old.as_deref(), row.map(Arc::as_ref));
         let status = |row: &Arc<CheckRow>| row.status;
         if key.id.as_ref() == PRESENCE_CHECK && old.as_ref().map(status) != row.map(status) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use remora_access::footprint::Footprint as _;
 use remora_access::{AclChange, EncryptedSecret, PasswordHash, UserChange};
 use remora_model::{
     AclId, Applied, ClusterTime, Folded, Index, LeaseId, Member, NodeId, QueryId, Revision,
@@ -13,11 +14,11 @@ use remora_model::{
 
 use super::alarms::{Alarm, RaisedBy};
 use super::autopilot::AutopilotRow;
+use super::capacity::Capacity;
 use super::catalog::user_events::EventDef;
 use super::import::record::ImportRecord;
 use super::links::LinkChange;
 use super::mvcc::history::KeyEvent;
-use super::mvcc::quota_usage;
 use super::names::NameChange;
 use super::prepared_query::QueryRow;
 use super::rows::{
@@ -92,6 +93,8 @@ pub enum Change {
     Imported(Option<Arc<ImportRecord>>),
     /// A change of the link to this datacenter. Sent from feature level 6 on.
     Link(Arc<str>, LinkChange),
+    /// Sent from feature level 7 on.
+    Capacity(NodeId, Option<Capacity>),
 }
 
 impl Changes {
@@ -142,32 +145,19 @@ impl Change {
     pub(super) fn is_quiet(&self) -> bool {
         matches!(
             self,
-            Change::Staged(_) | Change::Checkpoint | Change::Link(_, LinkChange::TableIndexes(_))
+            Change::Staged(_)
+                | Change::Checkpoint
+                | Change::Capacity(..)
+                | Change::Link(_, LinkChange::TableIndexes(_))
         )
     }
 
     fn weight(&self) -> usize {
-        /// A generous estimate for a row without long strings.
-        const ROW: usize = 512;
-        match self {
-            Change::Key(key, row) => {
-                ROW / 2 + key.len() + row.as_ref().map_or(0, |row| row.value.len())
-            }
-            Change::Check(_, Some(row)) | Change::Link(_, LinkChange::Check(_, Some(row))) => {
-                ROW + row.output.len()
-            }
-            Change::Query(_, Some(row)) => ROW + row.def.size(),
-            Change::Session(_, Some(row)) => ROW + quota_usage::session(row) as usize,
-            Change::LockDelay(key, _) => ROW / 4 + key.len(),
-            Change::Staged(Some(piece)) => ROW + piece.bytes.len(),
-            Change::Acl(AclChange::Policy(_, Some(policy))) => ROW + policy.text.len(),
-            Change::Acl(AclChange::Token(_, Some(token))) => {
-                ROW + token.description.len() + token.links.weight()
-            }
-            Change::Acl(AclChange::Role(_, Some(role))) => {
-                ROW + role.description.len() + role.links.weight()
-            }
-            _ => ROW,
-        }
+        let row = match self {
+            Change::Key(key, None) | Change::LockDelay(key, None) => key.len(),
+            Change::Staged(Some(piece)) => piece.bytes.len(),
+            change => change.footprint(),
+        };
+        size_of::<Change>() + row
     }
 }

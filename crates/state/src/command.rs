@@ -17,6 +17,7 @@ use remora_model::{
 use super::LEVEL;
 use super::alarms::Alarm;
 use super::autopilot::Autopilot;
+use super::capacity::{CAPACITY_LEVEL, Capacity, Resource};
 use super::catalog::user_events::EventDef;
 use super::import::IMPORT_LEVEL;
 use super::import::summary::{ImportRejected, ImportSummary};
@@ -138,7 +139,7 @@ pub enum Command {
         alarm: Alarm,
         on: bool,
     },
-    /// Compacts the oldest history by one step, if it takes too much of the quota.
+    /// Compacts the oldest history by one step, if it takes too much of the quota or the capacity.
     CompactForQuota,
     Account(UserCommand),
     /// Creates or replaces a prepared query. With `new` its id must not exist yet, otherwise it
@@ -188,6 +189,8 @@ pub enum Command {
     },
     /// Valid from [`LINK_LEVEL`] on.
     Link(Box<LinkUpdate>),
+    /// Records what a server can hold. Valid from [`CAPACITY_LEVEL`] on.
+    Capacity(NodeId, Capacity),
 }
 
 /// The feature level from which servers know [`Command::LeaseExpireGrant`].
@@ -234,6 +237,7 @@ impl Command {
             Command::ImportEtcd { .. } => IMPORT_LEVEL,
             Command::Replace(_) => REPLACE_LEVEL,
             Command::Link(_) => LINK_LEVEL,
+            Command::Capacity(..) => CAPACITY_LEVEL,
             Command::LeaseExpireGrant { .. } => EXPIRE_GRANT_LEVEL,
             Command::Kv(KvCommand::ReleaseAcquisition { .. }) => RELEASE_ACQUISITION_LEVEL,
             // A new cluster has no level yet, and will have that of its first server.
@@ -642,6 +646,11 @@ pub enum CommandRejected {
     NodeNameReserved { id: Arc<str>, name: Arc<str>, holder: Arc<NodeRow> },
     #[error(transparent)]
     Import(#[from] ImportRejected),
+    #[error(
+        "no space: the data has reached what the {resource} of the server {server} can hold; \
+         delete some, or enlarge the {resource}"
+    )]
+    OverCapacity { server: String, resource: Resource },
 }
 
 impl From<RangeError> for CommandRejected {

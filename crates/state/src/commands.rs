@@ -3,6 +3,7 @@
 mod acl;
 mod auth;
 mod autopilot;
+mod capacity;
 mod catalog;
 mod change_set;
 mod close;
@@ -16,7 +17,7 @@ mod members;
 mod names;
 mod node_ids;
 mod prepared_queries;
-mod quota;
+pub(crate) mod quota;
 mod replace;
 mod response_budget;
 mod restore;
@@ -55,6 +56,7 @@ impl State {
             }
         };
         quota::settle(&mut change_set);
+        capacity::settle(&mut change_set);
         (outcome, change_set.finish())
     }
 
@@ -90,6 +92,7 @@ fn authorize_and_evaluate(
     };
     sessions::end_unbound(change_set);
     quota::fits(change_set, command)?;
+    capacity::fits(change_set, command)?;
     Ok(outcome)
 }
 
@@ -148,6 +151,7 @@ fn evaluate(
         }
         Command::Replace(replacement) => replace::replace(change_set, replacement),
         Command::Link(update) => links::update(change_set, at, update),
+        Command::Capacity(server, capacity) => capacity::put(change_set, *server, *capacity),
         Command::Unstage(id) => Ok(restore::unstage(change_set, *id)),
         Command::Recover { survivor, lineage } => restore::recover(change_set, *survivor, *lineage),
         Command::EtcdTxn(txn) => txn_etcd::txn(change_set, txn),

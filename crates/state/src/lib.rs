@@ -9,10 +9,12 @@ mod apply_changes;
 mod authorize;
 mod authorize_catalog;
 mod autopilot;
+mod capacity;
 mod catalog;
 mod change;
 mod command;
 mod commands;
+mod footprint;
 mod held_keys;
 mod import;
 pub mod interpolation;
@@ -27,6 +29,7 @@ mod replacement;
 mod rows;
 mod size_limits;
 mod snapshot;
+mod space_effect;
 mod topic;
 mod tree;
 mod txn_consul;
@@ -60,6 +63,7 @@ use prepared_query::Queries;
 pub use alarms::{Alarm, AlarmKind, RaisedBy};
 pub use authorize::KeyRight;
 pub use autopilot::{Autopilot, AutopilotRow};
+pub use capacity::{Bounds, CAPACITY_LEVEL, Capacity, Resource};
 pub use catalog::agent_health::{
     ABSENT, AgentHealth, LEFT, PRESENCE_CHECK, PRESENT, presence_check,
 };
@@ -74,6 +78,7 @@ pub use command::{
     RELEASE_ACQUISITION_LEVEL, TokenDef, TokenPut, Trust,
 };
 pub use commands::txn_consul::SESSION_CHECK_LEVEL;
+pub use footprint::{RESERVED_OUTPUT, Usage};
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
 pub use import::IMPORT_LEVEL;
 pub use import::etcd_data::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, InvalidEtcdData};
@@ -107,6 +112,7 @@ pub use size_limits::SizeLimits;
 pub use snapshot::backup::{BackupError, BackupHead, BackupReader, backup_end};
 pub use snapshot::format::{Decoder, SnapshotError, SnapshotScope};
 pub use snapshot::restore_staging::{Piece, Staging};
+pub use space_effect::SpaceEffect;
 pub use topic::Topic;
 pub use txn_consul::{
     CheckPut, ConsulTxnOp, ConsulTxnResult, ConsulTxnRow, KeyOp, KeyPut, OpError, OpFailure, RowOp,
@@ -142,6 +148,9 @@ pub struct State {
     leases: OrdMap<LeaseId, LeaseRow>,
     sessions: Sessions,
     alarms: OrdMap<Alarm, RaisedBy>,
+    capacities: OrdMap<NodeId, Capacity>,
+    /// Derived from the capacities.
+    bounds: Option<Bounds>,
     catalog: Catalog,
     links: Links,
     /// If `catalog` is that of a link: the only services that it replicates.
@@ -151,6 +160,8 @@ pub struct State {
     autopilot: AutopilotRow,
     /// Derived: the bytes of the current keys, as the quota counts them.
     keys_size: u64,
+    /// Derived: the memory of the tombstones.
+    tombstones_size: u64,
     accounts: UserTable,
     acl: Acl,
     /// The policies that restrict each edge's view. An edge without any replicates everything.
@@ -210,6 +221,8 @@ impl State {
             leases: OrdMap::new(),
             sessions: Sessions::default(),
             alarms: OrdMap::new(),
+            capacities: OrdMap::new(),
+            bounds: None,
             catalog: Catalog::default(),
             links: Links::new(),
             linked_services: None,
@@ -217,6 +230,7 @@ impl State {
             events: Events::new(),
             autopilot: AutopilotRow::default(),
             keys_size: 0,
+            tombstones_size: 0,
             accounts: UserTable::default(),
             acl: Acl::default(),
             member_policies: OrdMap::new(),

@@ -11,7 +11,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use remora_access::Caller;
-use remora_access::table_diff::put_row;
+use remora_access::footprint::Tally;
 use remora_go::regexp::{Pattern, PatternBudget};
 use remora_model::{Digest, Index, QueryId, SessionId, limits};
 
@@ -156,6 +156,8 @@ pub(super) struct Queries {
     patterns: OrdMap<QueryId, Option<Arc<Pattern>>>,
     /// Derived: the queries of each session.
     of_sessions: OrdSet<(SessionId, QueryId)>,
+    /// Derived: the memory of all rows.
+    pub(super) tally: Tally,
 }
 
 impl Queries {
@@ -166,7 +168,7 @@ impl Queries {
         touch: &mut Touch,
     ) {
         touch.mark(&mut self.index, Topic::Queries);
-        let old = put_row(&mut self.rows, &id, row);
+        let old = self.tally.put(&mut self.rows, &id, row);
         if let Some(QueryRow { def, .. }) = old.as_deref() {
             if self.names.get(&def.folded()) == Some(&id) {
                 self.names.remove(&def.folded());

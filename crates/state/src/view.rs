@@ -94,6 +94,8 @@ impl View {
     pub fn select(&self, state: &State) -> State {
         let mut selected = State {
             alarms: state.alarms.clone(),
+            capacities: state.capacities.clone(),
+            bounds: state.bounds,
             queries: state.queries.clone(),
             events: state.events.clone(),
             autopilot: state.autopilot.clone(),

@@ -71,8 +71,9 @@ impl Cluster {
             return Err(ImportError::Level);
         }
         let safeguards = self.import_safeguards(options);
-        let preview =
-            move || Ok(state.preview_import(&decode(&data)?, options.force, &safeguards)?);
+        let preview = move || {
+            Ok(state.preview_import(&decode(&data, &state)?, options.force, &safeguards)?)
+        };
         run_blocking(preview).await.map_err(|error| ImportError::Unknown(error.to_string()))?
     }
 
@@ -157,8 +158,8 @@ impl Cluster {
     }
 }
 
-fn decode(data: &[u8]) -> Result<State, BackupError> {
-    let mut reader = BackupReader::default();
+fn decode(data: &[u8], target: &State) -> Result<State, BackupError> {
+    let mut reader = BackupReader::for_restore(target);
     data.chunks(limits::RESTORE_CHUNK).try_for_each(|piece| reader.push(piece))?;
     reader.finish().map(|(_, state)| state)
 }

@@ -261,7 +261,7 @@ impl RestoreSession {
         let bytes: Bytes = self.gathered.split().freeze();
         if self.offset == 0 {
             // Data that is not a backup is rejected before it enters the log.
-            BackupReader::default().push(&bytes)?;
+            BackupReader::for_restore(&self.cluster.snapshot()).push(&bytes)?;
             if bytes.is_empty() {
                 return Err(BackupError::Short(0).into());
             }

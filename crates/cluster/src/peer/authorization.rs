@@ -301,6 +301,7 @@ fn permission_for(command: &Command) -> CommandPermission {
         )
         | Command::RemoveMember(_)
         | Command::Settings(_)
+        | Command::Capacity(..)
         | Command::RaiseFeatureLevel(_)
         | Command::TokenPut(_)
         | Command::PolicyTokenPut { .. }

@@ -73,5 +73,6 @@ impl Summaries {
 }
 
 fn tag_keys(row: &InstanceRow) -> impl Iterator<Item = (Folded, Arc<str>)> {
-    row.def.tags.iter().map(|tag| (Folded::of(&row.def.name), tag.clone()))
+    let service = Folded::of(&row.def.name);
+    row.def.tags.iter().map(move |tag| (service.clone(), tag.clone()))
 }

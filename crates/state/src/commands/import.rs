@@ -22,7 +22,7 @@ pub(super) fn import_etcd(
     }
     let staging = base.staging.as_ref().filter(|staging| staging.id == id);
     let staging = staging.ok_or_else(|| ImportRejected::Invalid("nothing was staged".into()))?;
-    let source = staging.read().map_err(|error| ImportRejected::Invalid(error.to_string()))?;
+    let source = staging.read(base).map_err(|error| ImportRejected::Invalid(error.to_string()))?;
     let Plan { summary, rows, rebase } = plan(base, &source, id, force, safeguards)?;
     for row in rows {
         change_set.push(row);

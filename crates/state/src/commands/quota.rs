@@ -57,7 +57,7 @@ fn is_write(command: &Command) -> bool {
 }
 
 /// Returns true if the command may need more space.
-fn grows(command: &Command) -> bool {
+pub(crate) fn grows(command: &Command) -> bool {
     match command {
         Command::Put(_)
         | Command::LeaseGrant { .. }
@@ -80,7 +80,7 @@ fn puts(txn: &Txn) -> bool {
 
 /// Returns true if the command releases a lock. A release also writes a value, but must succeed in
 /// a full store if the value doesn't grow, because other sessions wait for the lock.
-fn releases(command: &Command) -> bool {
+pub(super) fn releases(command: &Command) -> bool {
     match command {
         Command::Kv(KvCommand::Release { .. } | KvCommand::ReleaseAcquisition { .. }) => true,
         Command::ConsulTxn(ops) => ops.iter().any(ConsulTxnOp::releases),

@@ -75,7 +75,7 @@ pub(super) fn read_staged(base: &State, id: u128) -> Result<State, CommandReject
     let staging = base.staging.as_ref().filter(|staging| staging.id == id);
     let staging =
         staging.ok_or_else(|| CommandRejected::Restore("nothing was staged".to_owned()))?;
-    let backup = staging.read().map_err(|error| CommandRejected::Restore(error.to_string()))?;
+    let backup = staging.read(base).map_err(|error| CommandRejected::Restore(error.to_string()))?;
     if backup.identity.level > base.identity.level {
         return Err(CommandRejected::Level {
             asked: backup.identity.level,

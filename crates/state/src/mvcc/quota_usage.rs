@@ -68,13 +68,17 @@ impl State {
 
     /// Returns true if history should be compacted now, before a write has to do it.
     pub fn needs_compaction(&self) -> bool {
+        self.history_exceeds_quota() || self.exceeds_history_bounds()
+    }
+
+    fn history_exceeds_quota(&self) -> bool {
         self.history_size() > self.history_budget() + self.identity.settings.quota / 16
     }
 
     /// Returns the revision for one step of compaction, or `None` if history doesn't take too much
     /// space.
     pub fn quota_compaction(&self) -> Option<Revision> {
-        if self.needs_compaction() { self.compaction_for_space(FULL_STEP) } else { None }
+        if self.history_exceeds_quota() { self.compaction_for_space(FULL_STEP) } else { None }
     }
 
     /// Returns the age for one step of compaction, when everything older than `age` has to go.
@@ -100,7 +104,7 @@ impl State {
         if surplus == 0 {
             return None;
         }
-        self.history.as_ref()?.compaction_for_space(surplus, most)
+        self.history.as_ref()?.compaction_for_space(surplus, most, 0)
     }
 }
 
@@ -134,8 +138,13 @@ impl History {
     }
 
     /// Returns the revision up to which a compaction frees this many bytes, scanning about `most`
-    /// events.
-    fn compaction_for_space(&self, bytes: u64, most: usize) -> Option<Revision> {
+    /// events. Each version counts with `overhead` beyond its size for the quota.
+    pub(crate) fn compaction_for_space(
+        &self,
+        bytes: u64,
+        most: usize,
+        overhead: u64,
+    ) -> Option<Revision> {
         let (mut freed, mut seen, mut upto) = (0, 0, None);
         for (revision, log) in self.from(self.compacted() + 1) {
             if freed >= bytes || seen >= most {
@@ -143,9 +152,10 @@ impl History {
             }
             for event in log.events.iter() {
                 let before = log.events.replaced(&event.key);
-                freed += before.map_or(0, |before| version(&event.key, before.row.as_deref()));
+                freed += before
+                    .map_or(0, |before| overhead + version(&event.key, before.row.as_deref()));
                 if event.row.is_none() {
-                    freed += version(&event.key, None);
+                    freed += overhead + version(&event.key, None);
                 }
             }
             seen += log.events.len();

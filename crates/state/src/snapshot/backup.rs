@@ -67,6 +67,11 @@ pub enum BackupError {
     Counts,
     #[error("the backup is too large: it unpacks to more than {} bytes", limits::BACKUP_UNPACKED)]
     TooLarge,
+    #[error(
+        "the data needs more than the {0} bytes that the servers can hold: give them more memory \
+         or disk"
+    )]
+    OverCapacity(u64),
 }
 
 impl BackupHead {
@@ -143,6 +148,8 @@ pub struct BackupReader {
     /// The checksum of everything before `last`.
     sum: crc32fast::Hasher,
     read: u64,
+    /// If set, only live data is read, up to this footprint.
+    capacity: Option<u64>,
 }
 
 /// Receives the decompressed bytes.
@@ -159,6 +166,9 @@ impl Body {
 
     /// Returns why unpacking failed after `read` bytes of the file.
     fn error(&self, read: u64) -> BackupError {
+        if let Err(SnapshotError::TooLarge(max)) = self.decoder.check_footprint() {
+            return BackupError::OverCapacity(max);
+        }
         if self.is_too_large() { BackupError::TooLarge } else { BackupError::Body(read) }
     }
 }
@@ -179,6 +189,12 @@ impl Write for Body {
 }
 
 impl BackupReader {
+    /// Returns a reader of data that is to enter `target`. It stops at what the servers can hold.
+    pub fn for_restore(target: &State) -> BackupReader {
+        let capacity = target.bounds().map(|bounds| bounds.total);
+        BackupReader { capacity, ..BackupReader::default() }
+    }
+
     /// Reads the next piece. After an error the reader can't be used any more.
     pub fn push(&mut self, piece: &[u8]) -> Result<(), BackupError> {
         self.read += piece.len() as u64;
@@ -197,7 +213,11 @@ impl BackupReader {
         }
         self.first.extend_from_slice(piece);
         let Some((head, rest)) = read_head(&self.first)? else { return Ok(()) };
-        let body = Body { decoder: Decoder::new(SnapshotScope::Server), len: 0 };
+        let mut decoder = Decoder::new(SnapshotScope::Server);
+        if let Some(capacity) = self.capacity {
+            decoder = decoder.only_live().within(capacity);
+        }
+        let body = Body { decoder, len: 0 };
         let Ok(mut unpacker) = zstd::stream::write::Decoder::new(body) else {
             return Err(BackupError::Body(read));
         };

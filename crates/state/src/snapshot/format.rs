@@ -50,6 +50,8 @@ pub enum SnapshotError {
     DanglingRow(Revision),
     #[error("the snapshot lacks its {0} part")]
     Missing(&'static str),
+    #[error("the data needs more than {0} bytes of memory")]
+    TooLarge(u64),
 }
 
 impl State {
@@ -172,13 +174,39 @@ pub struct Decoder {
     begun: bool,
     sections: u64,
     ended: bool,
+    max_footprint: u64,
 }
 
 impl Decoder {
     pub fn new(part: SnapshotScope) -> Decoder {
         let tables = Tables::default();
         let rest = Vec::new();
-        Decoder { tables, part, rest, offset: 0, begun: false, sections: 0, ended: false }
+        Decoder {
+            tables,
+            part,
+            rest,
+            offset: 0,
+            begun: false,
+            sections: 0,
+            ended: false,
+            max_footprint: u64::MAX,
+        }
+    }
+
+    /// Fails as soon as the state takes more memory than this.
+    pub fn within(self, max_footprint: u64) -> Decoder {
+        Decoder { max_footprint, ..self }
+    }
+
+    /// Reads only what a restore uses.
+    pub(super) fn only_live(mut self) -> Decoder {
+        self.tables.only_live = true;
+        self
+    }
+
+    pub(super) fn check_footprint(&self) -> Result<(), SnapshotError> {
+        let max = self.max_footprint;
+        if self.tables.footprint() > max { Err(SnapshotError::TooLarge(max)) } else { Ok(()) }
     }
 
     /// Reads the next piece. After an error the decoder can't be used any more.
@@ -247,6 +275,7 @@ impl Decoder {
                 sections::RowError::Malformed(why) => malformed(why),
                 sections::RowError::DanglingRow(revision) => SnapshotError::DanglingRow(revision),
             })?;
+            self.check_footprint()?;
         }
         Ok(Some(SECTION_HEAD + long))
     }

@@ -68,7 +68,7 @@ impl<'a> CurrentVersions<'a> {
 
 /// A history under construction.
 pub struct HistoryLoader {
-    history: History,
+    pub history: History,
     /// The versions that a later event will replace.
     outdated: BTreeMap<Key, Arc<KeyVersion>>,
     /// The revision whose events are being read.

@@ -14,6 +14,7 @@ impl Catalog {
         if let Some(agent) = row.def.agent {
             self.agents.insert((agent, name.clone()));
         }
+        self.tally.replace(None, Some(&row));
         self.address_index.move_node(&name, None, Some(&row));
         let entry = NodeEntry { row, checks: Default::default(), catalog_index: 0, index: 0 };
         self.nodes.insert(name, entry);
@@ -23,6 +24,7 @@ impl Catalog {
         if let Some(row) = Arc::get_mut(&mut row) {
             self.share_instance_strings(row);
         }
+        self.tally.replace(None, Some(&row));
         self.address_index.move_instance(None, Some(&row));
         self.summaries.move_instance(None, Some(&row));
         self.link_instance(InstanceEntry { row, checks: Default::default() });
@@ -34,6 +36,7 @@ impl Catalog {
         }
         let key = CheckKey { node: row.node.clone(), id: row.def.id.clone() };
         self.attach_check(&key, row.def.service_id.as_ref(), Some(&row));
+        self.tally.replace(None, Some(&row));
         self.summaries.move_check(&key, None, Some(&row));
         self.checks.insert(row);
     }

@@ -31,8 +31,8 @@ pub struct Piece {
 }
 
 impl Staging {
-    pub fn read(&self) -> Result<State, BackupError> {
-        let mut reader = BackupReader::default();
+    pub fn read(&self, target: &State) -> Result<State, BackupError> {
+        let mut reader = BackupReader::for_restore(target);
         for piece in self.pieces.values() {
             reader.push(piece)?;
         }

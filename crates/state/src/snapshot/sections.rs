@@ -58,6 +58,8 @@ const MEMBER_POLICIES: u8 = 20;
 const NAMES: u8 = 21;
 /// The links with their catalogs. Absent below feature level 6.
 const LINKS: u8 = 22;
+/// Absent below feature level 7.
+const CAPACITIES: u8 = 23;
 /// The server part starts here.
 const HISTORY: u8 = 128;
 /// The versions that a compaction kept. They aren't part of the log, so they have a section of
@@ -126,6 +128,7 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
     for (name, link) in &state.links {
         state.link_rows(link).try_for_each(|row| out.row(LINKS, &(name, row)))?;
     }
+    state.capacities.iter().try_for_each(|row| out.row(CAPACITIES, &row))?;
     match (part, &state.history) {
         (SnapshotScope::Server, Some(history)) => {
             write_history(state, history, out)?;
@@ -180,13 +183,22 @@ pub struct Tables {
     head: Option<Head>,
     history: Option<HistoryLoader>,
     import: Option<ImportRecord>,
+    /// Old versions, tombstones and a staged backup are left out.
+    pub only_live: bool,
 }
 
 impl Tables {
+    /// Returns the memory of what was read so far.
+    pub fn footprint(&self) -> u64 {
+        let versions = self.history.as_ref().map_or(0, |it| self.state.old_versions(&it.history));
+        self.state.usage().total() + versions
+    }
+
     /// Reads the rows of one section. Unknown kinds come from a later release, and are ignored.
     pub fn take(&mut self, kind: u8, part: SnapshotScope, rows: &[u8]) -> Result<(), RowError> {
         let state = &mut self.state;
         match kind {
+            TOMBSTONES | KEPT | PAST | STAGED if self.only_live => Ok(()),
             HEAD => each(rows, |head: Head| self.head = Some(head)),
             MEMBERS => each(rows, |(id, row): (NodeId, Arc<Member>)| {
                 state.members.insert(id, row);
@@ -242,6 +254,7 @@ impl Tables {
             }),
             NAMES => each(rows, |row: NameChange| state.names.apply(&row, &mut Touch::default())),
             LINKS => each(rows, |(name, row): (Arc<str>, LinkChange)| state.load_link(&name, row)),
+            CAPACITIES => each(rows, |(server, row)| state.put_capacity(server, Some(row))),
             HISTORY.. if part == SnapshotScope::Server => self.take_server_part(kind, rows),
             _ => Ok(()),
         }
@@ -299,7 +312,7 @@ impl Tables {
     }
 
     pub fn finish(self, part: SnapshotScope) -> Result<State, SnapshotError> {
-        let Tables { mut state, head, history, import } = self;
+        let Tables { mut state, head, history, import, .. } = self;
         head.ok_or(SnapshotError::Missing("shared"))?.apply_to(&mut state);
         state.history = history.map(HistoryLoader::finish);
         state.import = import.map(Arc::new);

@@ -1,0 +1,133 @@
+//! How large the state may become, so that every server can hold it.
+//!
+//! Each server logs its own capacity. `apply` goes by the smallest, and so decides alike on servers
+//! of different sizes. All sizes are bytes as [`Usage`] counts them.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use remora_model::{NodeId, Revision};
+
+use crate::State;
+use crate::footprint::{self, Usage};
+
+/// The feature level from which agents know capacities.
+pub const CAPACITY_LEVEL: u32 = 7;
+
+/// Old versions and tombstones each get a sixteenth of the capacity, up to this size, however full
+/// the state is. Watches and blocking queries need some of both.
+const HISTORY_RESERVE: u64 = 32 * 1024 * 1024;
+
+/// The size of the largest state that one server can hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Capacity {
+    pub memory: u64,
+    /// On the volume of its data directory, if that had no other files.
+    pub volume: u64,
+    /// On that volume beside the other files, but at most `memory`. It bounds only history:
+    /// otherwise one full disk would stop the writes of the whole cluster.
+    pub available: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Resource {
+    Memory,
+    Disk,
+}
+
+impl fmt::Display for Resource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Resource::Memory => "memory",
+            Resource::Disk => "disk",
+        })
+    }
+}
+
+/// The bounds that follow from the capacities of all servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bounds {
+    /// The smallest capacity, and where it comes from.
+    pub total: u64,
+    pub server: NodeId,
+    pub resource: Resource,
+    available: u64,
+}
+
+impl Bounds {
+    /// Returns the size of live data up to which keys, leases and sessions may grow.
+    pub fn live(self) -> u64 {
+        self.total / 4 * 3
+    }
+
+    /// Returns the size up to which the catalog and ACLs may grow. An eighth is theirs alone, so that
+    /// keys cannot stop registrations and logins.
+    pub fn catalog(self, usage: Usage) -> u64 {
+        self.live().saturating_sub(usage.keys) + self.total / 8
+    }
+
+    pub fn tombstones(self) -> u64 {
+        HISTORY_RESERVE.min(self.total / 16)
+    }
+
+    /// Returns the size above which old versions are compacted.
+    pub fn versions(self, usage: Usage) -> u64 {
+        let others = usage.total() - usage.versions;
+        self.total.min(self.available).saturating_sub(others).max(self.tombstones())
+    }
+}
+
+impl State {
+    /// Returns what a server has logged, if anything.
+    pub fn capacity(&self, server: NodeId) -> Option<Capacity> {
+        self.capacities.get(&server).copied()
+    }
+
+    /// Returns `None` until a server has logged its capacity.
+    pub fn bounds(&self) -> Option<Bounds> {
+        self.bounds
+    }
+
+    pub(crate) fn put_capacity(&mut self, server: NodeId, capacity: Option<Capacity>) {
+        remora_access::table_diff::put_row(&mut self.capacities, &server, capacity.as_ref());
+        let available = self.capacities.values().map(|it| it.available).min().unwrap_or_default();
+        let all = self.capacities.iter().flat_map(|(&server, capacity)| {
+            [(capacity.memory, Resource::Memory), (capacity.volume, Resource::Disk)]
+                .map(|(total, resource)| Bounds { total, server, resource, available })
+        });
+        self.bounds = all.min_by_key(|bounds| bounds.total);
+    }
+
+    /// Returns the revision for one step of compaction, if old versions exceed their bound. A step
+    /// frees a little more than it must, so that not every write has to compact.
+    pub(crate) fn compaction_for_capacity(
+        &self,
+        usage: Usage,
+        max_events: usize,
+    ) -> Option<Revision> {
+        let max = self.bounds?.versions(usage);
+        let surplus = usage.versions.checked_sub(max + 1)? + max / 16;
+        self.history.as_ref()?.compaction_for_space(surplus, max_events, footprint::VERSION)
+    }
+
+    /// The same for the revision up to which tombstones are removed.
+    pub(crate) fn floor_for_capacity(&self, max_tombstones: usize) -> Option<Revision> {
+        let max = self.bounds?.tombstones();
+        let mut surplus = self.tombstones_size.checked_sub(max + 1)? + max / 16;
+        let mut floor = None;
+        for (revision, key) in self.deletions.iter().take(max_tombstones) {
+            floor = Some(*revision);
+            let Some(rest) = surplus.checked_sub(footprint::tombstone(key)) else { break };
+            surplus = rest;
+        }
+        floor
+    }
+
+    pub(crate) fn exceeds_history_bounds(&self) -> bool {
+        let usage = self.usage();
+        self.bounds.is_some_and(|bounds| {
+            usage.versions > bounds.versions(usage) || usage.tombstones > bounds.tombstones()
+        })
+    }
+}

@@ -1,0 +1,117 @@
+//! Keeps the state within its [`Bounds`]: refuses live data, and shrinks history.
+
+use std::sync::Arc;
+
+use remora_access::footprint::Footprint;
+use remora_model::{NodeId, Role, Source};
+
+use super::change_set::ChangeSet;
+use super::quota;
+use crate::State;
+use crate::capacity::{Bounds, Capacity};
+use crate::change::Change;
+use crate::command::{Command, CommandRejected, Outcome};
+use crate::footprint::Usage;
+use crate::mvcc::quota_usage::STEP;
+use crate::space_effect::SpaceEffect;
+
+pub(super) fn put(
+    change_set: &mut ChangeSet<'_>,
+    server: NodeId,
+    capacity: Capacity,
+) -> Result<Outcome, CommandRejected> {
+    let base = change_set.base();
+    if !is_server(base, server) {
+        return Err(CommandRejected::NoMember(server));
+    }
+    if base.capacity(server) != Some(capacity) {
+        change_set.push(Change::Capacity(server, Some(capacity)));
+    }
+    Ok(Outcome::Done)
+}
+
+/// Drops the capacity of a server that the command has removed or replaced.
+fn forget_removed(change_set: &mut ChangeSet<'_>) {
+    if !change_set.rows().iter().any(|row| matches!(row, Change::Member(..))) {
+        return;
+    }
+    for server in change_set.base().capacities.keys() {
+        if !is_server(change_set.state(), *server) {
+            change_set.push(Change::Capacity(*server, None));
+        }
+    }
+}
+
+fn is_server(state: &State, id: NodeId) -> bool {
+    state.member(id).is_some_and(|member| member.role == Role::Server)
+}
+
+/// Checks that live data fits after the command, or does not grow.
+pub(super) fn fits(
+    change_set: &mut ChangeSet<'_>,
+    command: &Command,
+) -> Result<(), CommandRejected> {
+    let base = change_set.base();
+    let Some(bounds) = base.bounds() else { return Ok(()) };
+    let before = base.usage();
+    // The exact size needs a copy of the state, which most commands are spared.
+    let added: usize = change_set.rows().iter().map(Change::footprint).sum();
+    if before.live() + added as u64 <= bounds.live() || command.space_effect() != SpaceEffect::Grows
+    {
+        return Ok(());
+    }
+    let after = change_set.state().usage();
+    // Other commands add only the lock delays of the sessions that they end.
+    let writes_keys = quota::grows(command) || quota::releases(command);
+    let keys_fit = !writes_keys || after.keys <= before.keys || after.live() <= bounds.live();
+    let max_catalog = max_catalog(base, change_set.rows(), bounds, after);
+    let catalog_fits =
+        after.catalog + after.access <= max_catalog.max(before.catalog + before.access);
+    if after.live() <= before.live() || keys_fit && catalog_fits {
+        return Ok(());
+    }
+    let server = base.member(bounds.server).map(|it| it.name.to_string()).unwrap_or_default();
+    Err(CommandRejected::OverCapacity { server, resource: bounds.resource })
+}
+
+/// An agent removes the services of its config when it stops. If it could not register them again,
+/// or could not drain, a full state would turn each restart into an outage. No client can multiply
+/// these rows, so their bound is only a last resort.
+fn max_catalog(base: &State, rows: &[Change], bounds: Bounds, usage: Usage) -> u64 {
+    let has_client_data = rows.iter().any(|row| adds_client_data(base, row));
+    if has_client_data { bounds.catalog(usage) } else { bounds.total.saturating_mul(2) }
+}
+
+fn adds_client_data(base: &State, row: &Change) -> bool {
+    let (source, old, new) = match row {
+        Change::Node(_, Some(row)) => return row.def.agent.is_none(),
+        Change::Instance(key, Some(row)) => {
+            (row.source, base.instance(&key.node, &key.id).map(Arc::footprint), row.footprint())
+        }
+        Change::Check(key, Some(row)) => {
+            (row.source, base.check(&key.node, &key.id).map(Arc::footprint), row.footprint())
+        }
+        Change::Key(..) | Change::LockDelay(..) => return false,
+        row => return row.footprint() > 0,
+    };
+    matches!(source, Source::Api | Source::Catalog) && Some(new) > old
+}
+
+/// Finishes a command: removes the oldest history if it exceeds its bounds. A step is larger than the
+/// command, so no rate of writes can outrun it.
+pub(super) fn settle(change_set: &mut ChangeSet<'_>) {
+    forget_removed(change_set);
+    let (base, rows) = (change_set.base(), change_set.rows());
+    if base.bounds().is_none()
+        || rows.iter().any(|row| matches!(row, Change::Rebased(_) | Change::Floor(_)))
+    {
+        return;
+    }
+    let step = STEP + 2 * rows.len();
+    if let Some(revision) = base.compaction_for_capacity(base.usage(), step) {
+        change_set.push(Change::Compacted(revision));
+    }
+    if let Some(floor) = base.floor_for_capacity(step) {
+        change_set.push(Change::Floor(floor));
+    }
+}
