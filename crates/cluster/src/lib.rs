@@ -48,7 +48,9 @@ pub use peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError};
 pub use peer::messages::health::{ClusterHealth, Liveness};
 pub use peer::own_tokens::{OwnToken, OwnTokens};
 pub use peer::settings_drift::ConfiguredSettings;
-pub use peer::status::{ClusterStatus, HeaderInfo, OTHER_CLUSTER, RaftRole, TtlStatus};
+pub use peer::status::{
+    ClusterStatus, HeaderInfo, OTHER_CLUSTER, OUT_OF_MEMORY, RaftRole, TtlStatus,
+};
 pub use server::force_recovery::ForceRecovery;
 pub use server::leader::admin::AdminError;
 pub use startup::start;

@@ -169,9 +169,7 @@ async fn wait(
     end: End,
     mut done: impl FnMut(&State) -> bool,
 ) -> Result<Arc<State>, ConsulError> {
-    let Ok(_permit) = frontend.limits.waiters.try_acquire() else {
-        return Err(cached_query::too_many());
-    };
+    let _permit = cached_query::admit_waiters(1)?;
     loop {
         let woken = wait_for_change(frontend, end, watch.changed()).await?.is_some();
         let state = frontend.cluster.snapshot();

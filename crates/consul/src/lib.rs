@@ -165,8 +165,6 @@ struct Telemetry {
 
 /// Limits and counts of long requests, and the signal that ends them early.
 struct RequestLimits {
-    /// Permits for blocking queries that wait, and for the subjects of streams.
-    waiters: Arc<Semaphore>,
     /// Permits for restores of snapshots.
     restores: Semaphore,
     /// The number of open event streams.
@@ -226,12 +224,7 @@ fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
         telemetry: Telemetry { metrics, logs, started: SystemTime::now() },
         agent_control,
         shutdown: context.shutdown,
-        limits: RequestLimits {
-            waiters: Arc::new(Semaphore::new(limits::WAITERS)),
-            restores: Semaphore::new(limits::RESTORES),
-            streams,
-            leader_loss,
-        },
+        limits: RequestLimits { restores: Semaphore::new(limits::RESTORES), streams, leader_loss },
         user_events,
         cache,
     })

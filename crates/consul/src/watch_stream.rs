@@ -39,10 +39,7 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let until = until(&call)?;
     let resume_from = resume_position(&call)?;
     let mut subscriptions = subscription::all(&call)?;
-    let permits = u32::try_from(subscriptions.len()).unwrap_or(u32::MAX);
-    let Ok(permit) = call.frontend.limits.waiters.clone().try_acquire_many_owned(permits) else {
-        return Err(cached_query::too_many());
-    };
+    let permit = cached_query::admit_waiters(subscriptions.len())?;
     // Subscribes before reading, so that no change in between is missed.
     let topics = subscriptions.iter().flat_map(|subscription| subscription.entry.topics());
     let watch = call.frontend.cluster.watch(topics);

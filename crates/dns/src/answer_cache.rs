@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, LazyLock};
 
+use remora_lifecycle::memory::Cache;
 use remora_model::{Index, fold, limits};
 use remora_state::State;
 
@@ -16,7 +18,7 @@ const ENTRY: usize = 320;
 /// Number of hash buckets of services. Changes are tracked per bucket.
 const BUCKETS: usize = 4096;
 
-/// The answer cache of one worker, bounded by `limits::DNS_MEMO`. It has two generations: a hit
+/// The answer cache of one worker, within its part of the memory. It has two generations: a hit
 /// moves an entry to the young one. When that is full, it replaces the old one, whose entries are
 /// evicted.
 #[derive(Default)]
@@ -24,6 +26,26 @@ pub struct AnswerCache {
     young: Generation,
     old: Generation,
     changes: ServiceChanges,
+    _share: Share,
+}
+
+/// Its references count the caches, which divide their memory evenly.
+static SHARES: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+
+struct Share {
+    _reference: Arc<()>,
+}
+
+impl Default for Share {
+    fn default() -> Share {
+        Share { _reference: SHARES.clone() }
+    }
+}
+
+/// Returns the size of one generation in bytes.
+fn max_generation() -> usize {
+    let caches = Arc::strong_count(&SHARES) - 1;
+    (Cache::DnsAnswers.max() / caches.max(1)).min(limits::DNS_ANSWER_CACHE) / 2
 }
 
 /// The index of the last change per bucket of services. Most answers are known to be valid without
@@ -216,7 +238,7 @@ impl AnswerCache {
             _ => return,
         };
         let weight = ENTRY + name.len() + weight;
-        if weight > limits::DNS_ANSWER_CACHE / 2 {
+        if weight > max_generation() {
             return;
         }
         let Some(subject) = Subject::of(target, state) else { return };
@@ -238,7 +260,7 @@ impl AnswerCache {
     }
 
     fn keep(&mut self, key: Box<[u8]>, entry: Entry) {
-        if self.young.weight + entry.weight > limits::DNS_ANSWER_CACHE / 2 {
+        if self.young.weight + entry.weight > max_generation() {
             self.old = std::mem::take(&mut self.young);
         }
         self.young.insert(key, entry);

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-use remora_model::{Revision, limits};
+use remora_lifecycle::memory::Cache;
+use remora_model::Revision;
 use remora_state::{HistoryEvent, Key, KeyEvent};
 
 use remora_etcd_proto::KeyValue;
@@ -38,7 +39,7 @@ impl Events {
         let event = encode(past);
         known.weight += event.weight();
         known.events.insert(place, event.clone());
-        while known.weight > limits::EVENT_CACHE {
+        while known.weight > Cache::Events.max() {
             let Some((_, oldest)) = known.events.pop_first() else { break };
             known.weight -= oldest.weight();
         }
@@ -125,12 +126,12 @@ mod tests {
     #[test]
     fn the_cache_is_bounded() {
         let events = Events::default();
-        let value = "x".repeat(limits::EVENT_CACHE / 40);
+        let value = "x".repeat(Cache::Events.max() / 40);
         for revision in 0..100 {
             events.of(&past(revision, Some(&value)));
         }
         let known = events.known.lock();
-        assert!(known.weight <= limits::EVENT_CACHE, "{}", known.weight);
+        assert!(known.weight <= Cache::Events.max(), "{}", known.weight);
         assert!(
             known.events.len() < 12 && known.events.contains_key(&(99, "a".into(), true, true))
         );

@@ -8,7 +8,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use remora_cluster::{Cluster, ReadError};
-use remora_http::{Charge, max_response_size, prefetch};
+use remora_http::{Charge, prefetch};
+use remora_lifecycle::memory::{Class, Reservation};
 use remora_model::limits;
 use remora_state::{
     EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery, Key, KeyRow, RangeQuery,
@@ -27,14 +28,11 @@ pub(super) type Rows = Vec<(Key, Arc<KeyRow>)>;
 pub(super) struct FetchLimits {
     /// One permit for each read, which covers the page in transit.
     turns: Semaphore,
-    /// One permit for each byte of the earlier pages.
-    memory: Semaphore,
 }
 
 impl FetchLimits {
     pub fn new() -> FetchLimits {
-        let turns = Semaphore::new(limits::PAST_RANGES);
-        FetchLimits { turns, memory: Semaphore::new(max_response_size()) }
+        FetchLimits { turns: Semaphore::new(limits::PAST_RANGES) }
     }
 
     async fn turn(&self, cluster: &Cluster) -> Result<Option<SemaphorePermit<'_>>, EtcdError> {
@@ -49,8 +47,8 @@ impl FetchLimits {
     }
 
     /// Takes memory for rows that a range keeps while it fetches further ones.
-    fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, EtcdError> {
-        self.memory.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(|_| {
+    fn reserve(bytes: usize) -> Result<Reservation, EtcdError> {
+        Class::PastRanges.pool().try_reserve(bytes).ok_or_else(|| {
             let why = "etcdserver: this agent has no memory left for ranges of the past: \
                        set a limit, try again, or ask a server";
             EtcdError::new(Code::ResourceExhausted, why)
@@ -71,7 +69,7 @@ pub(super) async fn range(
     while !query.count_only
         && query.first().is_none_or(|first| kept.rows.len() < first && bytes <= enough)
     {
-        let _memory = frontend.fetches.reserve(bytes)?;
+        let _memory = FetchLimits::reserve(bytes)?;
         let (mut rows, has_next) = fetch(&frontend.cluster, query, after).await?;
         after = rows.last().map(|(key, _)| key.clone());
         if keys_only && query.sort_by != SortBy::Value {

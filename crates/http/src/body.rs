@@ -3,6 +3,7 @@
 mod budget;
 pub(crate) mod in_progress;
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -11,12 +12,13 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use tokio::time::timeout;
 
-use remora_model::limits;
+use remora_lifecycle::memory::Class;
 
 use budget::BodyBudget;
 
 /// Shared by all listeners, because they share the memory of the process.
-static BUDGET: BodyBudget = BodyBudget::new(limits::INCOMPLETE_BODIES);
+static BUDGET: LazyLock<BodyBudget> =
+    LazyLock::new(|| BodyBudget::new(Class::IncompleteBodies.pool()));
 
 /// Why a request body could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +45,9 @@ impl From<std::io::Error> for BodyError {
 pub enum Cutoff {
     #[error("the body did not arrive within {0:?}")]
     Timeout(Duration),
-    #[error("incomplete request bodies exceed {0} bytes on this agent, and this is the oldest")]
+    #[error(
+        "incomplete request bodies exceed their memory on this agent (at most {0} bytes), and this is the oldest"
+    )]
     Memory(usize),
 }
 
@@ -97,7 +101,7 @@ where
         let frame = tokio::select! {
             biased;
             () = reservation.evicted() => {
-                return Err(BodyError::Slow(Cutoff::Memory(limits::INCOMPLETE_BODIES)));
+                return Err(BodyError::Slow(Cutoff::Memory(Class::IncompleteBodies.pool().max())));
             }
             frame = body.frame() => frame,
         };

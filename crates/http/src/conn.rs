@@ -1,5 +1,6 @@
 //! One HTTP connection: version, timeouts, buffers, bodies.
 
+pub mod admission;
 pub mod detect_version;
 pub mod drain_body;
 pub mod h2_authority;

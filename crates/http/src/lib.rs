@@ -40,7 +40,7 @@ pub use origin_check::{HostRules, OriginVerdict, TrustedLocalClient};
 pub use read_ahead::{Buffered, ReadAhead};
 pub use response::encoder::{BodyWriter, encode_body, encode_body_within};
 pub use response::prefetch::{Charge, OverBudget, prefetch};
-pub use response::{max_response_size, memory_limit, spare_response_size};
+pub use response::{max_response_size, spare_response_size};
 pub use routes::{Refusal, RequestKind, RouteRules, Routes};
 pub use server::{Limits, serve};
 pub use token::token;

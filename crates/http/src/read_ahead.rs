@@ -13,29 +13,27 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
+use remora_lifecycle::memory::{Class, Pool, Reservation};
 use remora_model::limits;
 
-use crate::max_response_size;
 use spool::{DiskBudget, Spool};
 
-static RESPONSES: LazyLock<Budget> = LazyLock::new(Budget::for_this_host);
-static BACKUPS: LazyLock<Budget> = LazyLock::new(Budget::for_this_host);
+static RESPONSES: LazyLock<Budget> = LazyLock::new(|| Budget::new(Class::Transfers));
+static BACKUPS: LazyLock<Budget> = LazyLock::new(|| Budget::new(Class::Backups));
 
 type Chunks<E> = BoxStream<'static, Result<Bytes, E>>;
 
 struct Budget {
-    /// One permit for each byte.
-    memory: Semaphore,
+    memory: &'static Pool,
     disk: DiskBudget,
 }
 
 impl Budget {
-    fn for_this_host() -> Budget {
+    fn new(class: Class) -> Budget {
         let directories = vec![std::env::temp_dir(), PathBuf::from("/var/tmp")];
         let disk = DiskBudget::new(directories, limits::BACKUP as u64);
-        Budget { memory: Semaphore::new(max_response_size()), disk }
+        Budget { memory: class.pool(), disk }
     }
 }
 
@@ -49,7 +47,7 @@ pub struct ReadAhead<E> {
 /// Received bytes, which count against their budget until the last clone is read or dropped.
 #[derive(Clone, Default)]
 pub struct Buffered {
-    memory: Vec<(Bytes, Option<Arc<SemaphorePermit<'static>>>)>,
+    memory: Vec<(Bytes, Option<Arc<Reservation>>)>,
     /// What follows `memory`.
     spool: Option<Arc<Spool>>,
     size: u64,
@@ -90,13 +88,13 @@ impl Buffered {
     async fn push(&mut self, chunk: Bytes, budget: &'static Budget) -> io::Result<()> {
         let size = self.size + chunk.len() as u64;
         let overhead = (self.memory.len() * Self::CHUNK_OVERHEAD) as u64;
-        let cost = u32::try_from(chunk.len() + Self::CHUNK_OVERHEAD).unwrap_or(u32::MAX);
+        let cost = chunk.len() + Self::CHUNK_OVERHEAD;
         if let Some(spool) = &self.spool {
             spool.append(chunk).await?;
         } else if size + overhead <= limits::RESPONSE_SMALL as u64 {
             self.memory.push((chunk, None));
-        } else if let Ok(permit) = budget.memory.try_acquire_many(cost) {
-            self.memory.push((chunk, Some(Arc::new(permit))));
+        } else if let Some(reservation) = budget.memory.try_reserve(cost) {
+            self.memory.push((chunk, Some(Arc::new(reservation))));
         } else {
             self.spool.insert(Spool::create(&budget.disk).await?).append(chunk).await?;
         }
@@ -111,7 +109,7 @@ impl Buffered {
 
     pub fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send {
         let spooled = stream::iter(self.spool).flat_map(Spool::read);
-        stream::iter(self.memory).map(|(chunk, _permit)| Ok(chunk)).chain(spooled)
+        stream::iter(self.memory).map(|(chunk, _reservation)| Ok(chunk)).chain(spooled)
     }
 }
 
@@ -132,7 +130,7 @@ mod tests {
         ] {
             let paths = directories.iter().map(PathBuf::from).collect();
             let disk = DiskBudget::new(paths, 10 * CHUNK as u64);
-            let budget = &*Box::leak(Box::new(Budget { memory: Semaphore::new(3 * CHUNK), disk }));
+            let budget = &*Box::leak(Box::new(Budget { memory: Pool::fixed(3 * CHUNK), disk }));
             let sent: Vec<Bytes> = (0..chunks).map(|n| vec![n; CHUNK - 1].into()).collect();
             // The second round needs the budgets that the first has used.
             for _ in 0..2 {

@@ -4,7 +4,6 @@ mod backlog;
 mod budget;
 pub(crate) mod encoder;
 mod large_events;
-mod memory_limit;
 pub(crate) mod prefetch;
 
 use std::pin::Pin;
@@ -19,6 +18,7 @@ use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
 use remora_lifecycle::Repeats;
+use remora_lifecycle::memory::Class;
 use remora_model::limits;
 
 use crate::conn::timeouts::ConnectionTimer;
@@ -28,23 +28,18 @@ pub(crate) use backlog::{Backlog, Backlogs};
 use budget::{Reservation, ResponseBudget, WhenFull};
 use large_events::LargeEvent;
 
-pub use memory_limit::memory_limit;
-
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 const REFUSAL: &str = "too many large responses are being sent by this agent: try again";
 
-/// Medium frames have a budget of their own, so that a few huge ones cannot keep them out.
-static MEDIUM: LazyLock<ResponseBudget> = LazyLock::new(new_budget);
-static LARGE: LazyLock<ResponseBudget> = LazyLock::new(new_budget);
-
-fn new_budget() -> ResponseBudget {
-    ResponseBudget::new(max_response_size())
-}
+static MEDIUM: LazyLock<ResponseBudget> =
+    LazyLock::new(|| ResponseBudget::new(Class::MediumResponses.pool()));
+static LARGE: LazyLock<ResponseBudget> =
+    LazyLock::new(|| ResponseBudget::new(Class::LargeResponses.pool()));
 
 /// Returns the size in bytes beyond which a response is not built: that of a whole budget.
 pub fn max_response_size() -> usize {
-    memory_limit() / limits::RESPONSE_MEMORY_DIVISOR
+    Class::LargeResponses.pool().max()
 }
 
 /// Returns the size in bytes up to which a response fits now, without evicting another.
@@ -53,7 +48,7 @@ pub fn spare_response_size() -> usize {
 }
 
 /// Logs a shortage once, although it affects thousands of streams.
-fn warn_once(text: &str) {
+pub(crate) fn warn_once(text: &str) {
     static LOGGED: LazyLock<Mutex<Repeats>> = LazyLock::new(Mutex::default);
     if LOGGED.lock().is_new(text) {
         tracing::warn!("{text}");

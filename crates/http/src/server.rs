@@ -27,6 +27,7 @@ use remora_tls::ClientName;
 
 use crate::audit_log::{AuditEntry, AuditLog, AuditedClient};
 use crate::body::in_progress::in_progress;
+use crate::conn::admission;
 use crate::conn::detect_version::{DetectedVersion, detect_version};
 use crate::conn::drain_body::{drain_body, drainable, not_drainable};
 use crate::conn::h2_authority::is_placeholder;
@@ -91,7 +92,8 @@ async fn accept(listener: HttpListener, server: Arc<ServerContext>) {
     let (context, limits) = (&server.context, &server.limits);
     let mut connections: JoinSet<()> = JoinSet::new();
     loop {
-        let has_room = connections.len() < limits.connections;
+        let has_room = connections.len() < limits.connections
+            && admission::has_memory_for_connection(connections.len());
         let incoming = tokio::select! {
             biased;
             () = context.shutdown.begun() => break,
@@ -99,6 +101,8 @@ async fn accept(listener: HttpListener, server: Arc<ServerContext>) {
                 log_panic(ended);
                 continue;
             }
+            // Memory that others release wakes nobody.
+            () = tokio::time::sleep(ACCEPT_PAUSE), if !has_room => continue,
             accepted = listener.accept(), if has_room => match accepted {
                 Ok(incoming) => incoming,
                 Err(error) => {
@@ -107,7 +111,8 @@ async fn accept(listener: HttpListener, server: Arc<ServerContext>) {
                 }
             },
         };
-        connections.spawn(receive(incoming, server.clone()));
+        let memory = admission::reserve_connection();
+        connections.spawn(receive(incoming, server.clone()).map(move |()| drop(memory)));
     }
     drop(listener);
     let all = async { while connections.join_next().await.is_some() {} };
@@ -184,8 +189,13 @@ async fn handle_connection(
             }
             let transport =
                 backlog.clone().map_or_else(|| Transport::Http1(timer.clone()), Transport::Http2);
-            let guarded = |body| GuardedBody { body, _guard: guard };
-            let answering = audit.serve(request, |request| answer(&server, &work, request));
+            let memory = backlog
+                .as_ref()
+                .and_then(|_| admission::reserve_stream(&request, timer.requests()));
+            let is_admitted = backlog.is_none() || memory.is_some();
+            let guarded = |body| GuardedBody { body, _guard: guard, _memory: memory };
+            let answering =
+                audit.serve(request, |request| answer(&server, &work, request, is_admitted));
             answering.map_ok(move |answered| budgeted(answered.map(guarded), refusal, transport))
         })
     };
@@ -327,12 +337,15 @@ fn answer(
     server: &ServerContext,
     work: &Work,
     request: Request<Incoming>,
+    is_admitted: bool,
 ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
     let verdict = origin(&server.rules, &request);
     let (head, body) = request.into_parts();
     let expects_continue = head.headers.contains_key(EXPECT);
     let (body, rest) = if expects_continue { not_drainable(body) } else { drainable(body) };
-    let answering = match rejection(verdict) {
+    let refusal =
+        if is_admitted { rejection(verdict) } else { Some(admission::too_many_streams()) };
+    let answering = match refusal {
         None => {
             let request = Request::from_parts(head, body);
             Either::Left(in_progress(work.call(&server.handler, request)))

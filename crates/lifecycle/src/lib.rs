@@ -1,4 +1,4 @@
-//! Tasks, readiness, status board, shutdown, backoff, child processes, the disk.
+//! Tasks, readiness, status board, shutdown, backoff, child processes, memory, the disk.
 
 mod allocator;
 mod backoff;
@@ -6,6 +6,7 @@ mod blocking;
 mod context;
 mod control;
 pub mod disk;
+pub mod memory;
 pub mod process;
 mod readiness;
 mod repeats;

@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 
-use remora_model::{Applied, limits};
+use remora_lifecycle::memory::Cache;
+use remora_model::Applied;
 
 use super::feed::{Feed, Fetch, Published};
 
@@ -24,7 +25,7 @@ impl Backlog {
     }
 
     /// Collects what is published until `work` is done. Keeps up to `most` bytes, or
-    /// `limits::RING_BYTES` if that is more.
+    /// as much as the feed if that is more.
     pub async fn gather_during<T>(
         &mut self,
         feed: &Feed,
@@ -33,7 +34,7 @@ impl Backlog {
     ) -> T {
         let (mut work, mut tick) = (pin!(work), feed.tick());
         loop {
-            self.gather(feed, most.max(limits::RING_BYTES));
+            self.gather(feed, most.max(Cache::RecentChanges.max()));
             tokio::select! {
                 biased;
                 done = &mut work => return done,

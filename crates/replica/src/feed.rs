@@ -8,6 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use remora_lifecycle::memory::Cache;
 use remora_model::{Applied, NodeId, limits};
 use remora_state::Changes;
 
@@ -127,7 +128,8 @@ impl Feed {
             ring.weight += entry.weight();
             ring.entries.push_back(entry.clone());
         }
-        while ring.entries.len() > limits::RING_ENTRIES || ring.weight > limits::RING_BYTES {
+        while ring.entries.len() > limits::RING_ENTRIES || ring.weight > Cache::RecentChanges.max()
+        {
             let Some(oldest) = ring.entries.pop_front() else { break };
             ring.weight -= oldest.weight();
             ring.base = oldest.changes.applied;

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use remora_access::WallClock;
+use remora_lifecycle::memory;
 use remora_model::{Applied, KeyRange};
 use remora_state::{Changes, KeyDiff, Outcome, Proposal, SnapshotScope, State, Topic, ViewChanges};
 
@@ -62,6 +63,7 @@ pub struct Writer {
     shared: Arc<Shared>,
     /// Entries applied since the last `publish`.
     pending: Vec<Arc<Published>>,
+    pending_weight: usize,
     /// Topics that the pending changes touched.
     touched: BTreeSet<Topic>,
     feed_enabled: bool,
@@ -80,7 +82,14 @@ pub fn new(part: SnapshotScope) -> (Writer, Replica) {
         views: ViewSubscriptions::default(),
     });
     let (pending, touched) = (Vec::new(), BTreeSet::new());
-    let writer = Writer { state, shared: shared.clone(), pending, touched, feed_enabled: true };
+    let writer = Writer {
+        state,
+        shared: shared.clone(),
+        pending,
+        pending_weight: 0,
+        touched,
+        feed_enabled: true,
+    };
     (writer, Replica { shared })
 }
 
@@ -197,8 +206,9 @@ impl Writer {
     }
 
     /// Like `apply_changes`, and keeps the encoding in which the changes are forwarded.
-    pub fn apply_encoded(&mut self, changes: Changes, encoded: Bytes) {
-        self.apply_published(Published::received(changes, encoded));
+    pub fn apply_encoded(&mut self, changes: Changes, encoded: &[u8]) {
+        // A slice would keep the whole read buffer of its connection in memory.
+        self.apply_published(Published::received(changes, Bytes::copy_from_slice(encoded)));
     }
 
     fn apply_published(&mut self, entry: Published) {
@@ -206,6 +216,7 @@ impl Writer {
         if entry.changes.is_checkpoint() {
             self.checkpoint();
         }
+        self.pending_weight += entry.weight();
         self.pending.push(Arc::new(entry));
     }
 
@@ -230,6 +241,11 @@ impl Writer {
         self.publish_state(&[]);
     }
 
+    /// Returns true if the entries that are not published yet hold so much memory that it is time to.
+    pub fn is_publication_due(&self) -> bool {
+        self.pending_weight > memory::Cache::RecentChanges.max() / 2
+    }
+
     /// Stops keeping recent changes. For a replica from which no agent replicates.
     pub fn disable_feed(&mut self) {
         self.feed_enabled = false;
@@ -240,6 +256,7 @@ impl Writer {
         if self.pending.is_empty() {
             return;
         }
+        self.pending_weight = 0;
         let pending = std::mem::take(&mut self.pending);
         let lineage = self.shared.root.load().identity().lineage;
         if lineage != self.state.identity().lineage && lineage != 0 {
@@ -252,6 +269,7 @@ impl Writer {
     /// Returns the state as readers get it. Its tokens expire by the wall clock, so every check of
     /// a permission sees an expiration at once, however stale the state is.
     fn copy_for_readers(&self) -> Arc<State> {
+        memory::budget().record_state(self.state.usage().total());
         Arc::new(self.state.clone().with_wall_clock(WallClock(Some(wall_time))))
     }
 
@@ -280,6 +298,7 @@ impl Writer {
             "a superseded history is installed"
         );
         self.pending.clear();
+        self.pending_weight = 0;
         self.touched.clear();
         self.state = state.with_wall_clock(WallClock(None));
         let state = self.copy_for_readers();

@@ -15,12 +15,13 @@ use remora_lifecycle::{Backoff, Gate, Level, Repeats, TaskContext, rng};
 use remora_model::Role;
 use remora_replica::Writer;
 use remora_rpc::{ConnectionPool, PeerRejected, RpcChannel, StreamReceiver};
+use remora_text::units::human_bytes;
 
 use super::Edge;
 use super::followed_keys::{KeyFollower, KeyUpdate};
 use super::local_node::LocalNode;
 use super::selector::Selector;
-use crate::peer::status::{LEADERLESS, OTHER_CLUSTER};
+use crate::peer::status::{LEADERLESS, OTHER_CLUSTER, OUT_OF_MEMORY};
 use crate::replication::apply_stream::{StreamApplier, StreamError};
 use crate::replication::checksum::{ChecksumComparison, compute_checksums};
 use crate::replication::downstream::SERVERS_REPLACED;
@@ -34,6 +35,8 @@ const SWITCH_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Durati
 const JITTER: Duration = Duration::from_millis(150);
 /// Retry interval of an agent that does not support the cluster's feature level.
 const OUTDATED: Duration = Duration::from_secs(60);
+/// Retry interval of an agent that cannot hold the state.
+const TOO_LARGE: Duration = Duration::from_secs(5);
 const SUBJECT: &str = "cluster/upstream";
 
 /// The upstream, and its last status.
@@ -230,7 +233,9 @@ impl ReplicationReceiver {
             return;
         }
         self.context.status_board.set(SUBJECT, Level::Warning, why);
-        if followed {
+        if self.context.status_board.contains(OUT_OF_MEMORY) {
+            sleep(TOO_LARGE).await;
+        } else if followed {
             sleep(JITTER.mul_f64(rng::random_range(0.0..=1.0))).await;
         }
     }
@@ -305,6 +310,14 @@ impl ReplicationReceiver {
     fn record_stream_error(&mut self, error: StreamError) -> SessionError {
         match error {
             StreamError::Outdated { current, .. } => self.me.set_cluster_level(current),
+            StreamError::TooLarge => {
+                let max = human_bytes(self.applier.max_state);
+                let text = format!("{error}, which has room for {max}: replication has stopped");
+                if !self.context.status_board.contains(OUT_OF_MEMORY) {
+                    tracing::error!("{text}");
+                }
+                self.context.status_board.set(OUT_OF_MEMORY, Level::Failed, text);
+            }
             StreamError::RightsChanged => {
                 tracing::info!("{error}");
                 self.leaving = true;
@@ -386,7 +399,9 @@ impl ReplicationReceiver {
             return Err(SessionError::Leaderless(LEADERLESS));
         }
         let state = self.applier.state();
-        let synced = state.is_bootstrapped() && state.applied().index >= begun_at;
+        let synced = state.is_bootstrapped()
+            && state.applied().index >= begun_at
+            && state.usage().shared() <= self.applier.max_state;
         if synced && !is_stale {
             self.selector.record_healthy_source();
         }
@@ -394,6 +409,7 @@ impl ReplicationReceiver {
             self.context.readiness_gates.open(Gate::Synced);
             self.context.status_board.clear(SUBJECT);
             self.context.status_board.clear(OTHER_CLUSTER);
+            self.context.status_board.clear(OUT_OF_MEMORY);
         }
         Ok(synced)
     }

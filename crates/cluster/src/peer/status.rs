@@ -11,6 +11,8 @@ use remora_model::{NodeId, Role};
 pub const SUBJECT: &str = "cluster";
 /// Entry of an edge or relay that finds another cluster in the place of its own.
 pub const OTHER_CLUSTER: &str = "cluster/replaced";
+/// Entry of an agent that cannot hold the state.
+pub const OUT_OF_MEMORY: &str = "cluster/memory";
 
 /// A leader that has been silent for this long may have been deposed.
 pub const LEADERLESS: Duration = Duration::from_secs(2);

@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use remora_lifecycle::wipe_freed_memory;
+use remora_lifecycle::{memory, wipe_freed_memory};
 use remora_model::{Applied, NodeId, limits};
 use remora_replica::{Replica, Writer};
 use remora_state::{
-    Change, Changes, CommandRejected, Decoder, KeyDiff, SnapshotScope, State, ViewChanges,
+    Change, Changes, CommandRejected, Decoder, KeyDiff, SnapshotError, SnapshotScope, State,
+    ViewChanges,
 };
 
 use super::checksum::ChecksumComparison;
 use super::heartbeat_interval;
 use super::messages::{
-    BadFrame, FollowedHistory, ReplicationFrame, ReplicationRequest, UpstreamStatus,
+    BadFrame, FollowedHistory, ReplicationFrame, ReplicationRequest, STATE_TOO_LARGE,
+    UpstreamStatus,
 };
 
 /// Why a replication stream cannot continue.
@@ -23,7 +25,9 @@ pub enum StreamError {
     #[error(transparent)]
     Garbled(#[from] BadFrame),
     #[error("the source's snapshot cannot be read: {0}")]
-    Snapshot(#[from] remora_state::SnapshotError),
+    Snapshot(SnapshotError),
+    #[error("{STATE_TOO_LARGE}")]
+    TooLarge,
     #[error("the source jumped from entry {from} to {to}")]
     Gap { from: u64, to: u64 },
     #[error("the source is at entry {0}, behind this agent")]
@@ -39,6 +43,15 @@ pub enum StreamError {
     /// The snapshot or the change was not applied.
     #[error("{}", CommandRejected::Outdated { spoken: *spoken, current: *current })]
     Outdated { spoken: u32, current: u32 },
+}
+
+impl From<SnapshotError> for StreamError {
+    fn from(error: SnapshotError) -> StreamError {
+        match error {
+            SnapshotError::TooLarge(_) => StreamError::TooLarge,
+            error => StreamError::Snapshot(error),
+        }
+    }
 }
 
 /// Applies the frames of replication streams to this agent's state.
@@ -57,6 +70,8 @@ pub struct StreamApplier {
     comparison: ChecksumComparison,
     /// How long the upstream of this stream may send nothing.
     silence: Duration,
+    /// The memory that the state may take.
+    pub max_state: u64,
 }
 
 impl StreamApplier {
@@ -77,6 +92,7 @@ impl StreamApplier {
             level,
             comparison,
             silence,
+            max_state: memory::budget().received_state(),
         }
     }
 
@@ -114,6 +130,7 @@ impl StreamApplier {
     pub fn position(&self) -> ReplicationRequest {
         let mut request = ReplicationRequest::after(self.writer.state(), self.relay);
         request.anew |= self.anew;
+        request.max_state = Some(self.max_state);
         if let Some(history) = self.history() {
             (request.cluster, request.history) = (history.cluster, history.mark);
         }
@@ -143,7 +160,10 @@ impl StreamApplier {
         }
         self.anew |= matches!(
             taken,
-            Err(StreamError::Gap { .. } | StreamError::Garbled(_) | StreamError::Differs)
+            Err(StreamError::Gap { .. }
+                | StreamError::Garbled(_)
+                | StreamError::Differs
+                | StreamError::TooLarge)
         );
         taken
     }
@@ -153,6 +173,9 @@ impl StreamApplier {
             ReplicationFrame::Heartbeat(status) => return Ok(Some(status)),
             ReplicationFrame::HeartbeatInterval(interval) => {
                 self.silence = heartbeat_interval::silence(interval);
+            }
+            ReplicationFrame::Declined(why) if why == STATE_TOO_LARGE => {
+                return Err(StreamError::TooLarge);
             }
             ReplicationFrame::Declined(why) => return Err(StreamError::Declined(why)),
             ReplicationFrame::Agreed(checksum) => {
@@ -173,16 +196,27 @@ impl StreamApplier {
                     self.take_changes(encoded)?;
                 }
                 self.writer.publish();
+                self.check_size()?;
             }
         }
         Ok(None)
+    }
+
+    /// The state stays as it is, and is served as stale.
+    fn check_size(&self) -> Result<(), StreamError> {
+        if self.state().usage().shared() > self.max_state {
+            Err(StreamError::TooLarge)
+        } else {
+            Ok(())
+        }
     }
 
     fn expect_snapshot(&mut self, length: u64, view: Option<NodeId>) -> Result<(), StreamError> {
         if length > limits::SNAPSHOT as u64 {
             return Err(BadFrame("a snapshot that is too large").into());
         }
-        self.arriving = Some((Decoder::new(SnapshotScope::Shared), length, view));
+        let decoder = Decoder::new(SnapshotScope::Shared).within(self.max_state);
+        self.arriving = Some((decoder, length, view));
         Ok(())
     }
 
@@ -236,7 +270,7 @@ impl StreamApplier {
         }
         self.check_level(changes.level())?;
         self.writer.apply_view_changes(changes);
-        Ok(())
+        self.check_size()
     }
 
     fn take_changes(&mut self, encoded: Bytes) -> Result<(), StreamError> {
@@ -256,7 +290,7 @@ impl StreamApplier {
             }
         }
         if self.relay {
-            self.writer.apply_encoded(changes, encoded);
+            self.writer.apply_encoded(changes, &encoded);
         } else {
             self.writer.apply_changes(changes);
         }

@@ -15,7 +15,9 @@ use remora_replica::Replica;
 use remora_rpc::{PeerCaller, StreamSender, Streamer};
 
 use super::heartbeat_interval;
-use super::messages::{FollowedHistory, ReplicationFrame, ReplicationRequest, UpstreamStatus};
+use super::messages::{
+    FollowedHistory, ReplicationFrame, ReplicationRequest, STATE_TOO_LARGE, UpstreamStatus,
+};
 use super::sender::ReplicationSender;
 use super::snapshot_cache::SnapshotCache;
 use super::upstream_selection::too_deep;
@@ -109,7 +111,7 @@ impl<'a> Downstream<'a> {
         receiver: Option<NodeId>,
         request: ReplicationRequest,
     ) -> io::Result<()> {
-        if let Some(why) = self.rejection(&request) {
+        if let Some(why) = self.rejection(receiver, &request) {
             return self.send(ReplicationFrame::Declined(why)).await;
         }
         self.send_heartbeat().await?;
@@ -141,7 +143,14 @@ impl<'a> Downstream<'a> {
     }
 
     /// Returns why this agent rejects the receiver now, or `None` if it accepts it.
-    fn rejection(&self, request: &ReplicationRequest) -> Option<String> {
+    fn rejection(&self, receiver: Option<NodeId>, request: &ReplicationRequest) -> Option<String> {
+        // The receiver would find out by itself, but each of its attempts would cost a snapshot.
+        let state = self.source.replica.snapshot();
+        if request.max_state.is_some_and(|max| state.usage().shared() > max)
+            && receiver.is_none_or(|receiver| state.may_hold_all(receiver))
+        {
+            return Some(STATE_TOO_LARGE.to_owned());
+        }
         match (self.source.upstream_state)() {
             None => Some("this agent has not joined a cluster".to_owned()),
             Some(UpstreamState { closed: Some(why), .. }) => Some(why.to_owned()),

@@ -14,6 +14,9 @@ use remora_state::{HistoryMark, State, ViewChanges};
 
 use crate::peer::messages::if_sent;
 
+/// Why a source declines a receiver whose `max_state` is too small. Receivers compare this text.
+pub const STATE_TOO_LARGE: &str = "the cluster's data does not fit into this agent's memory";
+
 /// Position of the receiver. `cluster` is 0 if the receiver knows no history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicationRequest {
@@ -25,9 +28,12 @@ pub struct ReplicationRequest {
     pub anew: bool,
     /// The receiver is a relay.
     pub relay: bool,
-    /// Older releases neither send nor read it.
+    /// Older releases know neither this nor the next field.
     #[serde(deserialize_with = "if_sent")]
     pub history: HistoryMark,
+    /// The memory that the receiver has for a state.
+    #[serde(deserialize_with = "if_sent")]
+    pub max_state: Option<u64>,
 }
 
 impl ReplicationRequest {
@@ -41,6 +47,7 @@ impl ReplicationRequest {
             anew: state.view().is_some(),
             relay,
             history: identity.history_mark(),
+            max_state: None,
         }
     }
 

@@ -63,9 +63,7 @@ pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
 /// Handles `metrics/stream`: sends metrics until the client disconnects or the agent stops.
 pub fn stream(call: &ConsulRequest<'_>) -> HttpResult {
     let frontend = call.frontend.clone();
-    let Ok(permit) = frontend.limits.waiters.clone().try_acquire_owned() else {
-        return Err(cached_query::too_many());
-    };
+    let permit = cached_query::admit_waiters(1)?;
     let lines = stream::unfold((frontend, permit), |(frontend, permit)| async move {
         frontend.shutdown.or(sleep(INTERVAL)).await?;
         let line = with_metrics(&frontend, |metrics| {

@@ -9,6 +9,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 
 use remora_cluster::Cluster;
+use remora_lifecycle::memory::Cache;
 use remora_model::limits;
 use remora_replica::Watch;
 use remora_state::State;
@@ -19,8 +20,10 @@ use super::cached_body::CachedBody;
 use super::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};
 use crate::http::error::ConsulError;
 
-/// The capacity of one shard in bytes.
-const SHARD_CAPACITY: usize = limits::RESPONSE_CACHE / limits::RESPONSE_CACHE_SHARDS;
+/// Returns the bytes up to which a shard keeps more than its newest response.
+fn shard_capacity() -> usize {
+    limits::RESPONSE_CACHE.min(Cache::Responses.max()) / limits::RESPONSE_CACHE_SHARDS
+}
 
 /// Clones share one cache.
 #[derive(Clone)]
@@ -128,6 +131,7 @@ impl ResponseCache {
         self.0.evaluated.inc();
         let evaluated = entry.evaluate(&state, |content| content.digest(&self.0.hash_builder))?;
         self.keep(entry, &evaluated);
+        self.trim(entry.key());
         Ok(evaluated)
     }
 
@@ -171,6 +175,18 @@ impl ResponseCache {
         self.0.bytes.inc_by(signed(is) - signed(was) - signed(freed));
     }
 
+    /// Each shard keeps its newest response, however large. If those exceed the cache's share of
+    /// memory together, only the newest of all stays.
+    fn trim(&self, newest: &Arc<CacheKey>) {
+        for shard in &self.0.shards {
+            if self.0.bytes.get() <= signed(Cache::Responses.max()) {
+                return;
+            }
+            let freed = shard.lock().evict(newest);
+            self.0.bytes.dec_by(signed(freed));
+        }
+    }
+
     fn shard(&self, key: &CacheKey) -> MutexGuard<'_, Shard> {
         let shards = &self.0.shards;
         let at =
@@ -187,7 +203,7 @@ impl Shard {
         let before = self.bytes;
         // Two passes: the first one clears the `used` flag of each entry.
         for _ in 0..2 * self.eviction_queue.len() {
-            if self.bytes <= SHARD_CAPACITY {
+            if self.bytes <= shard_capacity() {
                 break;
             }
             let Some(key) = self.eviction_queue.pop_front() else { break };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 
+use remora_lifecycle::memory::{Class, Reservation, WAITER};
 use remora_model::Index;
 
 use super::linked_query::LinkedQuery;
@@ -119,7 +120,7 @@ pub async fn wait(
     asked: Index,
     end: End,
 ) -> Result<(), ConsulError> {
-    let Ok(_permit) = frontend.limits.waiters.try_acquire() else { return Err(too_many()) };
+    let _permit = admit_waiters(1)?;
     let Some(seen) = catch_up(frontend, entry, seen, asked, end).await? else { return Ok(()) };
     // Subscribes before reading again, so that no change in between is missed.
     let mut waiting = frontend.cache.join(entry);
@@ -179,11 +180,12 @@ async fn catch_up(
     }
 }
 
-pub fn too_many() -> ConsulError {
-    ConsulError::new(
-        StatusCode::TOO_MANY_REQUESTS,
-        "Too many blocking queries are waiting on this agent",
-    )
+/// Takes memory for blocking queries that wait, or for the subjects of a stream.
+pub fn admit_waiters(count: usize) -> Result<Reservation, ConsulError> {
+    Class::Waiters.pool().try_reserve(count * WAITER).ok_or_else(|| {
+        let text = "Too many blocking queries are waiting on this agent";
+        ConsulError::new(StatusCode::TOO_MANY_REQUESTS, text)
+    })
 }
 
 /// Decides when a wait ends. Pure.

@@ -10,8 +10,8 @@ use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH};
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
+use remora_lifecycle::memory::{Class, Pool, Reservation};
 use remora_lifecycle::run_blocking;
 use remora_model::limits;
 
@@ -19,13 +19,10 @@ const GZIP: HeaderValue = HeaderValue::from_static("gzip");
 /// The approximate size of the encoder's tables.
 const ENCODER_BYTES: usize = 512 * 1024;
 
-/// One permit for each byte. Equal queries share a plain body, but each has its own compressed one.
-static MEMORY: Semaphore = Semaphore::const_new(limits::GZIP_MEMORY);
-
-/// A compressed body, which holds its permits until it has been sent.
+/// A compressed body, which counts until it has been sent. Equal queries share only the plain one.
 struct CompressedBody {
     bytes: Vec<u8>,
-    _permit: Option<SemaphorePermit<'static>>,
+    _reservation: Reservation,
 }
 
 impl AsRef<[u8]> for CompressedBody {
@@ -47,18 +44,18 @@ pub fn is_accepted(headers: &HeaderMap) -> bool {
 
 /// Compresses the body of a response if it is complete and long enough, and there is memory for it.
 pub async fn compressed(response: Response<Body>) -> Response<Body> {
-    compress_within(response, &MEMORY).await
+    compress_within(response, Class::Compression.pool()).await
 }
 
-async fn compress_within(response: Response<Body>, memory: &'static Semaphore) -> Response<Body> {
+async fn compress_within(response: Response<Body>, memory: &'static Pool) -> Response<Body> {
     let len = response.body().size_hint().exact().and_then(|len| usize::try_from(len).ok());
     let is_long_enough = len.is_some_and(|len| len >= limits::GZIP_MIN);
     if !is_long_enough || response.headers().contains_key(CONTENT_ENCODING) {
         return response;
     }
     // The largest responses gain most, so they are compressed too, but only two at a time.
-    let needed = (len.unwrap_or_default() + ENCODER_BYTES).min(limits::GZIP_MEMORY / 2);
-    let Ok(permit) = memory.try_acquire_many(needed as u32) else { return response };
+    let needed = (len.unwrap_or_default() + ENCODER_BYTES).min(Class::Compression.pool().max() / 2);
+    let Some(reservation) = memory.try_reserve(needed) else { return response };
     let (mut parts, body) = response.into_parts();
     // This does not wait: a body of known length is complete.
     let Ok(body) = body.collect().await.map(|body| body.to_bytes()) else {
@@ -67,9 +64,9 @@ async fn compress_within(response: Response<Body>, memory: &'static Semaphore) -
     let shorter = match body.len() {
         long if long > limits::GZIP_BLOCKING => {
             let plain = body.clone();
-            run_blocking(move || gzip(&plain, permit)).await.and_then(|done| done)
+            run_blocking(move || gzip(&plain, reservation)).await.and_then(|done| done)
         }
-        _ => gzip(&body, permit),
+        _ => gzip(&body, reservation),
     };
     match shorter {
         Ok(shorter) => {
@@ -82,12 +79,12 @@ async fn compress_within(response: Response<Body>, memory: &'static Semaphore) -
 }
 
 /// Uses the fast level, which already achieves most of the compression.
-fn gzip(plain: &Bytes, mut permit: SemaphorePermit<'static>) -> io::Result<Bytes> {
+fn gzip(plain: &Bytes, mut reservation: Reservation) -> io::Result<Bytes> {
     let mut encoder = GzEncoder::new(Vec::with_capacity(plain.len() / 4), Compression::fast());
     encoder.write_all(plain)?;
     let bytes = encoder.finish()?;
-    let kept = permit.split(bytes.capacity().min(permit.num_permits()));
-    Ok(Bytes::from_owner(CompressedBody { bytes, _permit: kept }))
+    reservation.resize(bytes.capacity());
+    Ok(Bytes::from_owner(CompressedBody { bytes, _reservation: reservation }))
 }
 
 #[cfg(test)]
@@ -134,9 +131,9 @@ mod tests {
 
     #[tokio::test]
     async fn responses_are_plain_while_unsent_ones_hold_the_memory() {
-        static ONE: Semaphore = Semaphore::const_new(ENCODER_BYTES + limits::GZIP_MIN);
+        let one = Pool::fixed(ENCODER_BYTES + limits::GZIP_MIN);
         let respond =
-            || compress_within(Response::new(Body::from(vec![0_u8; limits::GZIP_MIN])), &ONE);
+            || compress_within(Response::new(Body::from(vec![0_u8; limits::GZIP_MIN])), one);
         let unsent = respond().await;
         assert!(unsent.headers().contains_key(CONTENT_ENCODING));
         assert!(!respond().await.headers().contains_key(CONTENT_ENCODING));

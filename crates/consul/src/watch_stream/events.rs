@@ -8,9 +8,9 @@ use bytes::Bytes;
 use futures::Stream;
 use futures::stream::unfold;
 use serde_json::json;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use remora_lifecycle::memory::Reservation;
 use remora_model::limits;
 use remora_replica::Watch;
 
@@ -38,7 +38,7 @@ pub struct EventStream {
     chunks: VecDeque<Bytes>,
     until: Option<Instant>,
     ended: bool,
-    _permit: OwnedSemaphorePermit,
+    _permit: Reservation,
 }
 
 /// One pass over all subscriptions, which began at this position of the state.
@@ -66,7 +66,7 @@ impl EventStream {
         rights: RightsWatch,
         sent: Cursor,
         until: Option<Instant>,
-        permit: OwnedSemaphorePermit,
+        permit: Reservation,
     ) -> EventStream {
         frontend.limits.streams.inc();
         let round = Round {

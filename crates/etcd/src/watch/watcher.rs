@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use remora_access::{Caller, Denied, RequiredPermission};
 use remora_etcd_proto::{WatchCreateRequest, watch_create_request};
+use remora_lifecycle::memory::{Class, WATCH};
 use remora_model::{KeyRange, Revision, limits};
 use remora_state::{EventsPage, EventsQuery, HistoryEvent, RangeError, State, Topic};
 
@@ -75,7 +76,7 @@ impl WatchRejected {
                 return format!(
                     "etcdserver: too many watches: at most {} on a stream, and {} on an agent",
                     limits::WATCHES_PER_STREAM,
-                    limits::WATCHES
+                    Class::Watches.pool().allowance() / WATCH
                 );
             }
         };

@@ -11,16 +11,17 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use remora_lifecycle::memory::{self, Pool};
+
 pub(super) struct BodyBudget {
-    max: usize,
+    pool: &'static Pool,
     table: Mutex<Table>,
 }
 
 struct Table {
     next_id: u64,
-    bytes: usize,
     /// The size and the eviction signal of each body, the oldest first.
-    bodies: BTreeMap<u64, (usize, Arc<Notify>)>,
+    bodies: BTreeMap<u64, (memory::Reservation, Arc<Notify>)>,
 }
 
 /// The share of one body, which is released when this is dropped.
@@ -32,9 +33,9 @@ pub(super) struct Reservation<'a> {
 }
 
 impl BodyBudget {
-    pub(super) const fn new(max: usize) -> BodyBudget {
-        let table = Table { next_id: 0, bytes: 0, bodies: BTreeMap::new() };
-        BodyBudget { max, table: Mutex::new(table) }
+    pub(super) fn new(pool: &'static Pool) -> BodyBudget {
+        let table = Table { next_id: 0, bodies: BTreeMap::new() };
+        BodyBudget { pool, table: Mutex::new(table) }
     }
 
     pub(super) fn reservation(&self) -> Reservation<'_> {
@@ -43,30 +44,31 @@ impl BodyBudget {
 }
 
 impl Table {
-    fn insert(&mut self) -> (u64, Arc<Notify>) {
+    fn insert(&mut self, pool: &'static Pool) -> (u64, Arc<Notify>) {
         let signal = Arc::new(Notify::new());
         self.next_id += 1;
-        self.bodies.insert(self.next_id, (0, signal.clone()));
+        self.bodies.insert(self.next_id, (pool.reserve(0), signal.clone()));
         (self.next_id, signal)
     }
 }
 
 impl Reservation<'_> {
-    /// Raises the share, and evicts the oldest bodies until all fit. That may include this one.
+    /// Raises the share, and evicts the oldest bodies until all fit. That may include this one,
+    /// unless it is the last: a body of any legal size must be able to arrive.
     pub(super) fn grow_to(&mut self, bytes: usize) {
         if bytes <= self.bytes {
             return;
         }
         self.bytes = bytes;
+        let pool = self.budget.pool;
         let mut table = self.budget.table.lock();
-        let id = self.entry.get_or_insert_with(|| table.insert()).0;
+        let id = self.entry.get_or_insert_with(|| table.insert(pool)).0;
         let Some((size, _)) = table.bodies.get_mut(&id) else { return };
-        let before = std::mem::replace(size, bytes);
-        table.bytes += bytes - before;
-        while table.bytes > self.budget.max
-            && let Some((_, (size, signal))) = table.bodies.pop_first()
+        size.resize(bytes);
+        while pool.used() > pool.allowance()
+            && table.bodies.len() > 1
+            && let Some((_, (_, signal))) = table.bodies.pop_first()
         {
-            table.bytes -= size;
             signal.notify_one();
         }
     }
@@ -83,10 +85,7 @@ impl Reservation<'_> {
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         let Some((id, _)) = &self.entry else { return };
-        let mut table = self.budget.table.lock();
-        if let Some((size, _)) = table.bodies.remove(id) {
-            table.bytes -= size;
-        }
+        self.budget.table.lock().bodies.remove(id);
     }
 }
 
@@ -98,7 +97,7 @@ mod tests {
 
     #[test]
     fn the_oldest_body_is_evicted_and_finished_ones_release_their_share() {
-        let budget = BodyBudget::new(100);
+        let budget = BodyBudget::new(Pool::fixed(100));
         let is_evicted = |body: &Reservation<'_>| body.evicted().now_or_never().is_some();
         let mut bodies = [(); 3].map(|()| budget.reservation());
         bodies.iter_mut().for_each(|body| body.grow_to(30));
@@ -107,8 +106,8 @@ mod tests {
         bodies[2].grow_to(41);
         assert_eq!(bodies.each_ref().map(is_evicted), [true, false, false]);
         bodies[0].grow_to(90);
-        assert_eq!(budget.table.lock().bytes, 71);
+        assert_eq!(budget.pool.used(), 71);
         drop(bodies);
-        assert_eq!(budget.table.lock().bytes, 0);
+        assert_eq!(budget.pool.used(), 0);
     }
 }

@@ -95,6 +95,11 @@ impl ConnectionTimer {
         RequestGuard(self.clone())
     }
 
+    /// Returns the number of requests in flight.
+    pub fn requests(&self) -> usize {
+        self.0.lock().requests
+    }
+
     /// Returns ready unless a request is in flight on an HTTP/1 connection.
     fn poll_answered(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.0.lock();
@@ -258,6 +263,8 @@ impl AsyncWrite for TimedStream {
 pub struct GuardedBody<B> {
     pub body: B,
     pub _guard: RequestGuard,
+    /// The memory of an HTTP/2 stream.
+    pub _memory: Option<remora_lifecycle::memory::Reservation>,
 }
 
 impl<B: Body + Unpin> Body for GuardedBody<B> {

@@ -17,17 +17,15 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use remora_lifecycle::memory::{Class, Reservation};
 use remora_model::limits;
 
 use super::large_events::{LargeEvent, LargeEvents};
-use super::{memory_limit, warn_once};
+use super::warn_once;
 use crate::Refusal;
 
 /// Memory for the bookkeeping of one queued frame.
 const FRAME_OVERHEAD: usize = 384;
-
-/// The bytes of all backlogs.
-static TOTAL: AtomicUsize = AtomicUsize::new(0);
 
 /// The backlog of one connection.
 #[derive(Clone, Default)]
@@ -59,6 +57,7 @@ impl Backlogs {
 struct Unsent {
     data: Bytes,
     backlog: Backlog,
+    memory: Reservation,
 }
 
 /// Admits the frames of one response to a backlog.
@@ -82,7 +81,7 @@ impl Backlog {
     }
 
     fn exceeds_share_of(&self, max: usize) -> bool {
-        exceeds_share(self.0.bytes.load(Relaxed), TOTAL.load(Relaxed), max)
+        exceeds_share(self.0.bytes.load(Relaxed), Class::Backlogs.pool().used(), max)
     }
 
     /// Returns false if there is no room in time.
@@ -151,15 +150,14 @@ impl Admission {
 
     /// Counts a frame for as long as the connection holds the result.
     pub(super) fn count(&self, data: Bytes) -> Bytes {
-        for counter in [&self.backlog.0.bytes, &TOTAL] {
-            counter.fetch_add(data.len() + FRAME_OVERHEAD, Relaxed);
-        }
-        Bytes::from_owner(Unsent { data, backlog: self.backlog.clone() })
+        let memory = Class::Backlogs.pool().reserve(data.len() + FRAME_OVERHEAD);
+        self.backlog.0.bytes.fetch_add(memory.bytes(), Relaxed);
+        Bytes::from_owner(Unsent { data, backlog: self.backlog.clone(), memory })
     }
 }
 
 fn max_total() -> usize {
-    memory_limit() / limits::RESPONSE_BACKLOG_DIVISOR
+    Class::Backlogs.pool().allowance()
 }
 
 /// A connection may hold as much as remains free, so stalled ones always leave room for others.
@@ -175,9 +173,8 @@ impl AsRef<[u8]> for Unsent {
 
 impl Drop for Unsent {
     fn drop(&mut self) {
-        for counter in [&self.backlog.0.bytes, &TOTAL] {
-            counter.fetch_sub(self.data.len() + FRAME_OVERHEAD, Relaxed);
-        }
+        self.backlog.0.bytes.fetch_sub(self.memory.bytes(), Relaxed);
+        self.memory.resize(0);
         if !self.backlog.exceeds_share_of(max_total()) {
             self.backlog.0.has_room.notify_one();
         }

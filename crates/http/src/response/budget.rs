@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use remora_lifecycle::memory::{self, Pool};
 use remora_model::limits;
 
 use super::warn_once;
@@ -28,17 +29,16 @@ pub(super) enum WhenFull {
 }
 
 pub(super) struct ResponseBudget {
-    max: usize,
+    pool: &'static Pool,
     table: Mutex<Table>,
 }
 
 #[derive(Default)]
 struct Table {
     next_id: u64,
-    bytes: usize,
     frames: BTreeMap<u64, HeldFrame>,
     /// The number of frames with each address and length. Equal queries share their memory.
-    allocations: BTreeMap<(usize, usize), usize>,
+    allocations: BTreeMap<(usize, usize), (usize, memory::Reservation)>,
 }
 
 struct HeldFrame {
@@ -82,8 +82,8 @@ pub(super) fn next_due(due: Instant, latest: Instant) -> Instant {
 }
 
 impl ResponseBudget {
-    pub(super) fn new(max: usize) -> ResponseBudget {
-        ResponseBudget { max, table: Mutex::default() }
+    pub(super) fn new(pool: &'static Pool) -> ResponseBudget {
+        ResponseBudget { pool, table: Mutex::default() }
     }
 
     /// Takes a frame, and evicts those of the slowest clients until it fits. Returns `None` if it
@@ -97,16 +97,18 @@ impl ResponseBudget {
         let now = Instant::now();
         let mut evicted = Vec::new();
         let mut table = self.table.lock();
-        if !table.fits(&data, self.max) {
+        if !table.fits(&data, self.pool) {
             for (due, id) in table.slowest_first() {
-                if table.fits(&data, self.max) || (due > now && when_full == WhenFull::Refuse) {
+                if table.fits(&data, self.pool) || (due > now && when_full == WhenFull::Refuse) {
                     break;
                 }
                 evicted.extend(table.remove(id));
             }
         }
         let frame = HeldFrame { data, sent: 0, due: now + limits::RESPONSE_LAG, source };
-        let id = table.fits(&frame.data, self.max).then(|| table.insert(frame));
+        // Other pools may have lowered the allowance since the evictions.
+        let is_admitted = when_full == WhenFull::Evict || table.fits(&frame.data, self.pool);
+        let id = is_admitted.then(|| table.insert(frame, self.pool));
         // Bodies run code when they are dropped, which must not happen under the lock.
         drop(table);
         for Borrower(connection) in evicted.iter().filter_map(|frame| frame.source.downcast_ref()) {
@@ -120,7 +122,7 @@ impl ResponseBudget {
 
     /// Returns how many bytes fit without a refusal or an eviction.
     pub(super) fn spare(&self) -> usize {
-        self.max.saturating_sub(self.table.lock().bytes)
+        self.pool.allowance().saturating_sub(self.pool.used())
     }
 
     /// Counts a frame for as long as a connection holds the result. The progress of its client is
@@ -134,9 +136,9 @@ impl ResponseBudget {
 
 impl Table {
     /// A frame of any size fits while there is no other.
-    fn fits(&self, data: &Bytes, max: usize) -> bool {
+    fn fits(&self, data: &Bytes, pool: &Pool) -> bool {
         self.frames.is_empty()
-            || self.bytes + data.len() <= max
+            || pool.used() + data.len() <= pool.allowance()
             || self.allocations.contains_key(&allocation(data))
     }
 
@@ -146,11 +148,9 @@ impl Table {
         order
     }
 
-    fn insert(&mut self, frame: HeldFrame) -> u64 {
-        let count = self.allocations.entry(allocation(&frame.data)).or_default();
-        if *count == 0 {
-            self.bytes += frame.data.len();
-        }
+    fn insert(&mut self, frame: HeldFrame, pool: &'static Pool) -> u64 {
+        let entry = self.allocations.entry(allocation(&frame.data));
+        let (count, _) = entry.or_insert_with(|| (0, pool.reserve(frame.data.len())));
         *count += 1;
         self.next_id += 1;
         self.frames.insert(self.next_id, frame);
@@ -161,11 +161,8 @@ impl Table {
         let frame = self.frames.remove(&id)?;
         let key = allocation(&frame.data);
         match self.allocations.get_mut(&key) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => {
-                self.allocations.remove(&key);
-                self.bytes -= frame.data.len();
-            }
+            Some((count, _)) if *count > 1 => *count -= 1,
+            _ => _ = self.allocations.remove(&key),
         }
         Some(frame)
     }
@@ -212,7 +209,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_clients_make_room_and_fast_ones_do_not() {
-        let budget = ResponseBudget::new(8 * MIB);
+        let budget = ResponseBudget::new(Pool::fixed(8 * MIB));
         let fast = read(&budget, 4 * MIB).unwrap();
         let trickling = read(&budget, 4 * MIB).unwrap();
         assert!(read(&budget, MIB).is_none());
@@ -224,18 +221,19 @@ mod tests {
         assert!(trickling.next_chunk().is_none());
         assert!(read(&budget, MIB).is_none());
         let write = budget.reserve(vec![0; MIB].into(), Box::new(()), WhenFull::Evict).unwrap();
-        assert_eq!(budget.table.lock().bytes, 5 * MIB);
+        assert_eq!(budget.pool.used(), 5 * MIB);
         assert_eq!(budget.spare(), 3 * MIB);
         drop((fast, trickling, newcomer, write));
-        assert_eq!(budget.table.lock().bytes, 0);
+        assert_eq!(budget.pool.used(), 0);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_borrowed_frame_counts_until_it_is_sent_or_its_connection_is_closed() {
-        static BUDGET: LazyLock<ResponseBudget> = LazyLock::new(|| ResponseBudget::new(MIB));
+        static BUDGET: LazyLock<ResponseBudget> =
+            LazyLock::new(|| ResponseBudget::new(Pool::fixed(MIB)));
         let timer = ConnectionTimer::new(Instant::now());
         drop(BUDGET.lend(vec![0; MIB].into(), timer.clone()));
-        assert_eq!(BUDGET.table.lock().bytes, 0);
+        assert_eq!(BUDGET.pool.used(), 0);
 
         let (_stalled_client, socket) = tokio::io::duplex(64);
         let mut stream = TimedStream::new(Box::new(socket), timer.clone());
@@ -251,11 +249,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_allocation_of_any_size_fits_and_is_freed_by_eviction() {
-        let budget = ResponseBudget::new(MIB);
+        let budget = ResponseBudget::new(Pool::fixed(MIB));
         let data = Bytes::from(vec![0; 2 * MIB]);
         let share = || budget.reserve(data.clone(), Box::new(data.clone()), WhenFull::Refuse);
         let shares = [share().unwrap(), share().unwrap()];
-        assert_eq!(budget.table.lock().bytes, 2 * MIB);
+        assert_eq!(budget.pool.used(), 2 * MIB);
         let _unsent = shares[0].next_chunk().unwrap();
         advance(limits::RESPONSE_LAG).await;
         assert!(read(&budget, MIB).is_some());

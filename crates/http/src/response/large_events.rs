@@ -13,9 +13,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+use remora_lifecycle::memory::Class;
+
 use super::backlog::exceeds_share;
 use super::budget::next_due;
-use super::max_response_size;
 
 /// Time by which a connection may fall behind `limits::RESPONSE_RATE` before its events are no
 /// longer waited for. Their streams are slow, and others of the same connection may not be.
@@ -58,7 +59,8 @@ impl LargeEvents {
     }
 
     fn is_full(&self) -> bool {
-        exceeds_share(self.bytes.load(Relaxed), TOTAL.load(Relaxed), max_response_size())
+        let max = Class::MediumResponses.pool().allowance();
+        exceeds_share(self.bytes.load(Relaxed), TOTAL.load(Relaxed), max)
     }
 
     /// Returns until when a further event waits, unless the others move meanwhile.
@@ -105,6 +107,7 @@ mod tests {
 
     use super::*;
     use crate::Refusal;
+    use crate::max_response_size;
     use crate::response::{Backlog, BoxError, Transport, budgeted};
 
     /// One event for each of the streams is twice a budget. Its pages are never touched.

@@ -6,8 +6,6 @@
 use std::collections::VecDeque;
 use std::future::pending;
 use std::pin::pin;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, Waker};
 
@@ -17,9 +15,10 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use remora_lifecycle::memory::{Class, Pool, Reservation};
 use remora_model::limits;
 
-use super::{max_response_size, warn_once};
+use super::warn_once;
 
 /// Memory for the bookkeeping of one message.
 const MESSAGE_OVERHEAD: usize = 192;
@@ -28,11 +27,10 @@ const MESSAGE_OVERHEAD: usize = 192;
 /// at most doubles its memory.
 const QUEUE: usize = limits::TUNNEL_STREAM_WINDOW as usize;
 
-static BUDGET: LazyLock<Budget> = LazyLock::new(|| Budget::new(max_response_size() / 2));
+static BUDGET: LazyLock<Budget> = LazyLock::new(|| Budget::new(Class::Events.pool()));
 
 struct Budget {
-    max: usize,
-    used: AtomicUsize,
+    pool: &'static Pool,
     /// One permit for each stream that may wait for memory, while its flow-control window fills.
     waiters: Semaphore,
     released: Notify,
@@ -46,7 +44,7 @@ pub struct OverBudget;
 /// The memory of one message, which is released when this is dropped.
 pub struct Charge {
     budget: &'static Budget,
-    bytes: usize,
+    memory: Reservation,
 }
 
 impl Charge {
@@ -58,25 +56,24 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.budget.used.fetch_sub(self.bytes, Relaxed);
+        self.memory.resize(0);
         self.budget.released.notify_waiters();
     }
 }
 
 impl Budget {
-    fn new(max: usize) -> Budget {
-        let waiters = Semaphore::new(max / QUEUE);
-        Budget { max, used: AtomicUsize::new(0), waiters, released: Notify::new() }
+    fn new(pool: &'static Pool) -> Budget {
+        let waiters = Semaphore::new(pool.max() / QUEUE);
+        Budget { pool, waiters, released: Notify::new() }
     }
 
     /// A message counts as at most half of the budget, so one of any size fits beside others. Tiny
     /// ones, such as the renewals of leases, have a reserve.
     fn try_charge(&'static self, len: usize) -> Option<Charge> {
-        let half = self.max / 2;
+        let half = self.pool.allowance() / 2;
         let bytes = (len + MESSAGE_OVERHEAD).min(half);
         let max = if len <= limits::RESPONSE_TINY { 3 * half } else { 2 * half };
-        let add = |used| Some(used + bytes).filter(|used| *used < max);
-        self.used.fetch_update(Relaxed, Relaxed, add).ok().map(|_| Charge { budget: self, bytes })
+        self.pool.try_reserve_within(bytes, max - 1).map(|memory| Charge { budget: self, memory })
     }
 
     /// Waiters form no queue, so that a small message does not wait behind large ones.
@@ -99,7 +96,7 @@ impl Budget {
 
     /// Slow clients may use only half, which leaves room for any message of the others.
     fn is_scarce(&self) -> bool {
-        self.used.load(Relaxed) >= self.max / 2
+        self.pool.used() >= self.pool.allowance() / 2
     }
 }
 
@@ -164,7 +161,7 @@ impl<T, E: From<OverBudget>> Shared<T, E> {
         loop {
             let Some((message, charge)) = source.try_next().await? else { return Ok(()) };
             self.update(|queue| {
-                queue.bytes += charge.bytes;
+                queue.bytes += charge.memory.bytes();
                 queue.messages.push_back((message, charge, Instant::now()));
             });
             self.pushed.notify_one();
@@ -199,7 +196,7 @@ impl<T, E: From<OverBudget>> Shared<T, E> {
     fn poll_next(&self, cx: &Context<'_>) -> Poll<Option<Result<T, E>>> {
         let mut queue = self.queue.lock();
         if let Some((message, charge, _)) = queue.messages.pop_front() {
-            queue.bytes -= charge.bytes;
+            queue.bytes -= charge.memory.bytes();
             // A burst must not leave its memory with an idle stream.
             if queue.messages.is_empty() {
                 queue.messages.shrink_to(4);
@@ -224,7 +221,7 @@ mod tests {
     const LEN: usize = QUEUE.div_ceil(4) - MESSAGE_OVERHEAD;
 
     fn budget(queues: usize) -> &'static Budget {
-        Box::leak(Box::new(Budget::new(queues * QUEUE)))
+        Box::leak(Box::new(Budget::new(Pool::fixed(queues * QUEUE))))
     }
 
     fn numbers(budget: &'static Budget) -> impl Stream<Item = Result<usize, OverBudget>> + Unpin {
@@ -236,9 +233,9 @@ mod tests {
         let budget = budget(8);
         let stream = numbers(budget);
         sleep(limits::RESPONSE_WAIT).await;
-        assert_eq!(budget.used.load(Relaxed), QUEUE.next_multiple_of(4));
+        assert_eq!(budget.pool.used(), QUEUE.next_multiple_of(4));
         assert_eq!(stream.try_collect::<Vec<_>>().await.unwrap(), Vec::from_iter(0..100));
-        assert_eq!(budget.used.load(Relaxed), 0);
+        assert_eq!(budget.pool.used(), 0);
     }
 
     #[tokio::test(start_paused = true)]
@@ -246,7 +243,7 @@ mod tests {
         let budget = budget(8);
         let stalled: Vec<_> = (0..20).map(|_| numbers(budget)).collect();
         sleep(limits::RESPONSE_LAG / 2).await;
-        assert!((7 * QUEUE..8 * QUEUE).contains(&budget.used.load(Relaxed)));
+        assert!((7 * QUEUE..8 * QUEUE).contains(&budget.pool.used()));
         sleep(limits::RESPONSE_WAIT / 2).await;
         let huge = budget.try_charge(100 * QUEUE).unwrap();
         assert!(budget.charge(100 * QUEUE).await.is_err());
@@ -285,7 +282,7 @@ mod tests {
         sleep(limits::RESPONSE_WAIT).await;
         drop(unread);
         tokio::task::yield_now().await;
-        assert_eq!(budget.used.load(Relaxed), 0);
+        assert_eq!(budget.pool.used(), 0);
 
         let (unread, _huge) = (once(), budget.charge(100 * QUEUE).await.unwrap());
         sleep(limits::RESPONSE_WAIT).await;

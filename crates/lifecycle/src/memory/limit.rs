@@ -2,7 +2,6 @@
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 
 use rustix::process::{Resource, getrlimit};
 
@@ -10,12 +9,7 @@ use rustix::process::{Resource, getrlimit};
 const DEFAULT: u64 = 8 << 30;
 
 /// Returns the least of `RLIMIT_DATA`, the limits of the cgroups and the machine's memory.
-pub fn memory_limit() -> usize {
-    static LIMIT: LazyLock<usize> = LazyLock::new(read_limit);
-    *LIMIT
-}
-
-fn read_limit() -> usize {
+pub(super) fn read_limit() -> usize {
     let cgroups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let files = limit_files(&cgroups);
     // A cgroup without a limit has `max`, which is no number.
