@@ -16,7 +16,7 @@ static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 /// File system of the data directory. A name is durable after `sync_dir`, the bytes of a file
 /// after `sync`; nothing else is.
 pub trait Disk: Send + Sync + 'static {
-    /// Creates a directory and its parents. Succeeds if it already exists.
+    /// Creates a directory and its parents, durably. Succeeds if it already exists.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
     /// Turns off copy-on-write for files that are created in a directory from now on, if the file
     /// system can do so. Such files need no new room when they are overwritten.
@@ -25,6 +25,13 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Returns the names in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
+    /// Like `list`, but a missing directory counts as empty.
+    fn list_if_present(&self, dir: &Path) -> io::Result<Vec<String>> {
+        match self.list(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            listed => listed,
+        }
+    }
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     /// Reads at most `len` bytes from `offset` on. Returns fewer only at the end of the file.
     fn read_at(&self, path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
@@ -79,7 +86,7 @@ struct RealFile(File);
 
 impl Disk for RealDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        std::fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)
+        create_dir_durably(dir, DIR_MODE)
     }
 
     fn write_in_place(&self, dir: &Path) -> io::Result<()> {
@@ -172,6 +179,27 @@ impl DiskFile for RealFile {
 
     fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
+    }
+}
+
+/// Creates a directory and its missing parents with this mode, so that they survive a power loss.
+pub fn create_dir_durably(dir: &Path, mode: u32) -> io::Result<()> {
+    let missing: Vec<&Path> =
+        dir.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).collect();
+    std::fs::DirBuilder::new().recursive(true).mode(mode).create(dir)?;
+    missing.into_iter().try_for_each(sync_parent)
+}
+
+/// Makes the name of a file or directory durable. Does nothing where that is impossible: this user
+/// may not read the parent, or its file system does not sync directories.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    match RealDisk.sync_dir(parent.unwrap_or(Path::new("."))) {
+        Err(error) if matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported) => {
+            Ok(())
+        }
+        synced => synced,
     }
 }
 

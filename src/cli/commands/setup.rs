@@ -4,22 +4,22 @@ pub(super) mod app;
 mod app_plan;
 pub(super) mod init;
 
-use std::fs::{DirBuilder, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::fs::Permissions;
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use tempfile::NamedTempFile;
 
+use remora_lifecycle::disk::{create_dir_durably, sync_parent};
 use remora_text::shell;
 
 const CONFIG: &str = "remora.yaml";
 const JOIN_TOKEN: &str = "join-token";
 
 fn create_dir(dir: &Path) -> Result<()> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    created.with_context(|| format!("cannot create {}", dir.display()))
+    create_dir_durably(dir, 0o700).with_context(|| format!("cannot create {}", dir.display()))
 }
 
 /// Writes a file that only its owner can read.
@@ -34,13 +34,14 @@ fn write_installer(dir: &Path) -> Result<()> {
 fn write_with_mode(dir: &Path, name: &str, contents: &[u8], mode: u32) -> Result<()> {
     create_dir(dir)?;
     let path = dir.join(name);
-    let written: io::Result<_> = NamedTempFile::new_in(dir).and_then(|mut file| {
+    let written = NamedTempFile::new_in(dir).and_then(|mut file| {
         file.write_all(contents)?;
         file.as_file().set_permissions(Permissions::from_mode(mode))?;
         file.as_file().sync_all()?;
-        Ok(file.persist(&path)?)
+        file.persist(&path)?;
+        sync_parent(&path)
     });
-    written.map(drop).with_context(|| format!("cannot write {}", path.display()))
+    written.with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// Returns the commands that install a directory on a host.

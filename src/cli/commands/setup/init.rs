@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use remora_config::{Listen, is_host};
 use remora_identity::{ApiAuthority, Key, OfflineTokens};
+use remora_lifecycle::disk::{create_dir_durably, sync_parent};
 use remora_model::{NodeName, limits};
 use remora_text::shell::quote;
 
@@ -140,7 +141,7 @@ fn check(servers: &[Server]) -> anyhow::Result<()> {
 /// if something has been put there meanwhile.
 fn create(args: &Args, dir: &Path) -> anyhow::Result<()> {
     let parent = dir.parent().filter(|_| !dir.exists()).unwrap_or(dir);
-    fs::create_dir_all(parent)?;
+    create_dir_durably(parent, 0o777)?;
     let staging = tempfile::tempdir_in(parent)?;
     let root = staging.path().join("cluster");
     let join_token = OfflineTokens::generate()?.server.reveal();
@@ -166,14 +167,18 @@ fn create(args: &Args, dir: &Path) -> anyhow::Result<()> {
     write(&admin, "env", env)?;
     write(&root, ".gitignore", "*\n")?;
     if parent != dir {
-        return Ok(fs::rename(root, dir)?);
+        fs::rename(root, dir)?;
+        drop(staging);
+        return Ok(sync_parent(dir)?);
     }
     // An existing directory may be a mount, a link or the working directory, so it stays. Of two
     // runs, the second fails at the first entry.
     let entries = [ADMIN, ".gitignore"].map(str::to_owned).into_iter();
-    Ok(entries
-        .chain(args.servers.iter().map(Server::dir_name))
-        .try_for_each(|name| fs::rename(root.join(&name), dir.join(name)))?)
+    for name in entries.chain(args.servers.iter().map(Server::dir_name)) {
+        fs::rename(root.join(&name), dir.join(name))?;
+    }
+    drop(staging);
+    Ok(sync_parent(&dir.join(ADMIN))?)
 }
 
 fn config(args: &Args, server: &Server) -> String {

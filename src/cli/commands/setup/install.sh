@@ -62,6 +62,8 @@ for file in join-token management-token api-ca.key templates/* remora.yaml; do
     [ ! -e "$file" ] || install -D --compare --backup=numbered -g remora -m 0640 "$file" "$etc/$file"
 done
 
+# The secrets must survive a power loss once the agent has used them.
+find $etc \( -type f -o -type d \) -exec sync $etc/.. {} +
 systemctl enable --quiet remora
 if [ ! -e $etc/.restart ] && systemctl is-active --quiet remora && remora ready >/dev/null 2>&1; then
     reloaded=$(remora reload) || roll_back reload "the agent has rejected the config"
