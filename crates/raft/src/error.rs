@@ -22,9 +22,9 @@ pub enum OpenError {
     Entries { dir: PathBuf, why: String },
     #[error("the snapshot {}: {why}", path.display())]
     Snapshot { path: PathBuf, why: String },
-    #[error("{}: {why}: install a newer release", path.display())]
+    #[error("{}: {why}: install a newer release, or put the file back if it is damaged", path.display())]
     Newer { path: PathBuf, why: String },
-    #[error("the log in {} begins after entry {purged}, but no snapshot reaches it", dir.display())]
+    #[error("a snapshot is missing from {}: the log begins after entry {purged}", dir.display())]
     SnapshotMissing { dir: PathBuf, purged: u64 },
     /// Entries that this server acknowledged are missing. It must not vote under its id any more.
     #[error("the log in {} ends at {last}, but had reached {known}: it was lost", dir.display())]
@@ -36,18 +36,14 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Returns true if entries that this server acknowledged are missing. It must not continue
-    /// under its id.
-    pub fn is_loss(&self) -> bool {
-        matches!(self, OpenError::LogLost { .. } | OpenError::SnapshotMissing { .. })
-    }
-
-    /// Returns true if a part of the data cannot be read. Other servers may still have that data. A
-    /// format that this release does not know is not damage.
+    /// Returns true if a part of the data is missing or cannot be read. Other servers may still
+    /// have that data. A format that this release does not know is not damage.
     pub fn is_damage(&self) -> bool {
         match self {
             OpenError::Wal(error) => error.is_damage(),
-            OpenError::Snapshot { .. } => true,
+            OpenError::Snapshot { .. }
+            | OpenError::SnapshotMissing { .. }
+            | OpenError::LogLost { .. } => true,
             _ => false,
         }
     }

@@ -23,7 +23,8 @@ const INDEX_GAP: u64 = 1 << 20;
 /// The log and state of a stopped server. The data directory is locked against other processes.
 pub struct RecoveredLog {
     opened: Storage,
-    id: NodeId,
+    /// The server that a recovery makes the only voter.
+    pub id: NodeId,
     state: State,
     last: Position,
     /// The voters, as far as this server knows. While the voters were changing, the old and the new

@@ -37,6 +37,7 @@ use super::network::client::{Network, Transport};
 use super::network::lost_log::AckTracker;
 use super::network::server::RaftService;
 use super::propose::Proposer;
+use super::snapshot_repair;
 use super::status::Status;
 use super::status_signals::{StatusSignal, StatusSignals};
 use super::status_watch::StatusWatch;
@@ -92,6 +93,7 @@ impl PreparedRaft {
         let status = publish_status(&core, &replica, RaftMetrics::new(metrics));
         let lease = LeaderLease::new(core.clone(), config.election_max);
         tokio::spawn(run_elections(core.clone(), lease.clone()));
+        snapshot_repair::spawn(core.clone(), store.clone());
         register_log_times(metrics, &opened);
         Maintenance {
             core: core.clone(),

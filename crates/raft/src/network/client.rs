@@ -202,7 +202,14 @@ impl Peer {
                 _ => return self.unexpected_response(),
             };
             let (file, len) = (stored.clone(), self.chunk_size);
-            let read = run_blocking(move || file.read_chunk(offset, len)).await.flatten();
+            let read = run_blocking(move || {
+                // Only after the first response, as an unreachable server is retried often.
+                if asks_offset {
+                    file.verify()?;
+                }
+                file.read_chunk(offset, len)
+            });
+            let read = read.await.flatten();
             bytes = read.map_err(|error| RPCError::Network(NetworkError::new(&error)))?.into();
         }
     }

@@ -16,11 +16,7 @@ pub fn set_aside(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     let mut any = false;
     for part in [WAL, SNAPSHOTS] {
         let (from, to) = (dir.join(part), dir.join(ASIDE).join(part));
-        let names = match disk.list(&from) {
-            Ok(names) => names,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(error),
-        };
+        let names = disk.list_if_present(&from)?;
         if names.is_empty() {
             continue;
         }

@@ -33,21 +33,19 @@ pub fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Storage, OpenError>
     let dir = config.dir.as_path();
     let lock = lock(&**disk, dir)?;
     let (wal_dir, snapshot_dir) = (dir.join(WAL), dir.join(SNAPSHOTS));
-    for path in [&wal_dir, &snapshot_dir] {
-        let unusable = |source| OpenError::DataDir { path: path.clone(), source };
-        disk.create_dir(path).map_err(unusable)?;
+    // A start that fails must not leave an empty directory where the missing one is to be put back.
+    let exists = wal::exists(&**disk, &wal_dir)?;
+    if let Some(LogMark { floor, .. }) = config.mark.filter(|_| !exists) {
+        let last = "nothing".to_owned();
+        return Err(OpenError::LogLost { dir: wal_dir, last, known: floor });
     }
+    create_dir(&**disk, &wal_dir)?;
     if let Err(error) = disk.write_in_place(&wal_dir) {
         tracing::debug!(%error, dir = %wal_dir.display(), "cannot turn off copy-on-write");
     }
     let unusable = |source| OpenError::DataDir { path: dir.to_owned(), source };
     disk.sync_dir(dir).map_err(unusable)?;
     let snapshots = SnapshotStore::open(disk.clone(), &snapshot_dir)?;
-    let exists = wal::exists(&**disk, &wal_dir)?;
-    if let Some(LogMark { floor, .. }) = config.mark.filter(|_| !exists) {
-        let last = "nothing".to_owned();
-        return Err(OpenError::LogLost { dir: wal_dir, last, known: floor });
-    }
     let mark = config.mark.unwrap_or_else(|| LogMark { incarnation: rng::random(), floor: 0 });
     let marker = config.marker.clone();
     let keep = move |floor| (marker.0)(LogMark { floor, ..mark });
@@ -56,7 +54,8 @@ pub fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Storage, OpenError>
         Wal::open_with(disk.clone(), &wal_dir, config.sizes.segment_bytes, floors)?;
     let reached = snapshots.newest().and_then(|newest| newest.meta.last_log_id);
     let reached = reached.map(|id| id.index);
-    check(&wal_dir, &recovered, reached, mark.floor)?;
+    check(dir, &recovered, reached, mark.floor)?;
+    create_dir(&**disk, &snapshot_dir)?;
     if config.mark.is_none() {
         // Stored before the first vote. From now on, a missing log counts as lost.
         (config.marker.0)(mark).map_err(unusable)?;
@@ -81,24 +80,34 @@ fn check(
     if let Some(purged) = recovered.purged
         && snapshot.is_none_or(|reached| reached < purged.index)
     {
-        return Err(OpenError::SnapshotMissing { dir: dir.to_owned(), purged: purged.index });
+        return Err(OpenError::SnapshotMissing { dir: dir.join(SNAPSHOTS), purged: purged.index });
     }
     let last = recovered.last().map(|last| last.index).max(snapshot);
     let committed = recovered.committed.map_or(0, |committed| committed.index);
     let known = committed.max(floor);
     if known > last.unwrap_or(0) {
         let last = last.map_or("nothing".to_owned(), |last| format!("entry {last}"));
-        return Err(OpenError::LogLost { dir: dir.to_owned(), last, known });
+        return Err(OpenError::LogLost { dir: dir.join(WAL), last, known });
     }
     Ok(())
 }
 
+/// Returns true if a data directory has any file of a log or a snapshot.
+pub fn has_log(disk: &dyn Disk, dir: &Path) -> bool {
+    [WAL, SNAPSHOTS]
+        .iter()
+        .any(|part| disk.list(&dir.join(part)).is_ok_and(|names| !names.is_empty()))
+}
+
+fn create_dir(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+    disk.create_dir(dir).map_err(|source| OpenError::DataDir { path: dir.to_owned(), source })
+}
+
 fn lock(disk: &dyn Disk, dir: &Path) -> Result<Lock, OpenError> {
-    let unusable = |source| OpenError::DataDir { path: dir.to_owned(), source };
-    disk.create_dir(dir).map_err(unusable)?;
+    create_dir(disk, dir)?;
     let path = dir.join(LOCK);
     disk.lock(&path).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => OpenError::Locked { dir: dir.to_owned(), lock: path },
-        _ => unusable(error),
+        _ => OpenError::DataDir { path, source: error },
     })
 }

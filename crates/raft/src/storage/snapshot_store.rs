@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
 use parking_lot::Mutex;
+use rustix::io::Errno;
 
 use remora_lifecycle::disk::Disk;
 use remora_state::State;
@@ -29,6 +30,7 @@ pub struct StoredSnapshot {
     pub sum: FileChecksum,
     disk: Arc<dyn Disk>,
     replaced: AtomicBool,
+    damaged: AtomicBool,
 }
 
 impl fmt::Debug for StoredSnapshot {
@@ -38,6 +40,46 @@ impl fmt::Debug for StoredSnapshot {
 }
 
 impl StoredSnapshot {
+    fn new(disk: Arc<dyn Disk>, path: PathBuf, meta: SnapshotMeta, sum: FileChecksum) -> Arc<Self> {
+        let replaced = AtomicBool::new(false);
+        let damaged = AtomicBool::new(false);
+        Arc::new(StoredSnapshot { meta, path, sum, disk, replaced, damaged })
+    }
+
+    /// Returns true once `verify` has found the file damaged or missing.
+    pub fn is_damaged(&self) -> bool {
+        self.damaged.load(Ordering::Acquire)
+    }
+
+    /// Returns true if the file exists and has its size. Unlike `verify`, this does not read it.
+    pub fn has_expected_size(&self) -> bool {
+        self.disk.len(&self.path).is_ok_and(|len| len == self.sum.bytes)
+    }
+
+    /// Reads the whole file, and fails unless it is what was written. Logs damage once.
+    pub fn verify(&self) -> io::Result<()> {
+        if self.is_damaged() {
+            return Err(SnapshotError::Checksum.into());
+        }
+        let error = match snapshot_file::check(&*self.disk, &self.path) {
+            Ok((_, sum)) if sum == self.sum => return Ok(()),
+            Ok(_) => io::Error::from(SnapshotError::Checksum),
+            Err(error) => error,
+        };
+        let errno = Errno::from_io_error(&error);
+        let is_transient = matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM));
+        if !is_transient && !self.damaged.swap(true, Ordering::AcqRel) {
+            let file = self.path.display();
+            tracing::error!(%error, %file, "the snapshot is damaged or missing: writing a new one");
+        }
+        Err(error)
+    }
+
+    /// Returns true if a snapshot at `last` would add nothing to this one.
+    fn supersedes(&self, last: Option<LogId>) -> bool {
+        self.meta.last_log_id > last || (self.meta.last_log_id == last && !self.is_damaged())
+    }
+
     pub fn id(&self) -> SnapshotId {
         let last = self.meta.last_log_id.as_ref().map(PlainId::from);
         SnapshotId { last, total: self.sum.bytes, crc: self.sum.crc }
@@ -94,13 +136,13 @@ impl SnapshotStore {
     /// be purged. Removes older and half-written snapshots, and keeps half-received ones.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<SnapshotStore, OpenError> {
         let unusable = |source| OpenError::DataDir { path: dir.to_owned(), source };
-        // The newest snapshot may have been renamed just before a crash, and the log relies on it.
-        disk.sync_dir(dir).map_err(unusable)?;
-        let names = disk.list(dir).map_err(unusable)?;
+        let names = disk.list_if_present(dir).map_err(unusable)?;
         let newest = names.iter().filter_map(|name| position(name).map(|at| (at, name))).max();
         let newest = newest.map(|(_, name)| name);
         let mut stored = None;
         if let Some(name) = newest {
+            // It may have been renamed just before a crash, and the log relies on it.
+            disk.sync_dir(dir).map_err(unusable)?;
             let path = dir.join(name);
             let (meta, sum) = snapshot_file::check(&*disk, &path).map_err(|error| {
                 let (path, why) = (path.clone(), error.to_string());
@@ -110,8 +152,7 @@ impl SnapshotStore {
                     OpenError::Snapshot { path, why }
                 }
             })?;
-            let (disk, replaced) = (disk.clone(), AtomicBool::new(false));
-            stored = Some(Arc::new(StoredSnapshot { meta, path, sum, disk, replaced }));
+            stored = Some(StoredSnapshot::new(disk.clone(), path, meta, sum));
         }
         for name in &names {
             let older = position(name).is_some() && Some(name) != newest;
@@ -138,13 +179,15 @@ impl SnapshotStore {
         self.newest.lock().as_ref().is_some_and(|newest| Arc::strong_count(newest) > 1)
     }
 
-    /// Makes a snapshot durable, and replaces the one before it. Does nothing if it is no newer.
+    /// Makes a snapshot durable, and replaces the one before it. Does nothing if that one is newer,
+    /// or as new and intact.
     pub fn save(&self, meta: &SnapshotMeta, state: &State) -> io::Result<()> {
         let _writing = self.writing.lock();
         let last = meta.last_log_id;
-        if self.newest().is_some_and(|newest| newest.meta.last_log_id >= last) {
+        if self.newest().is_some_and(|newest| newest.supersedes(last)) {
             return Ok(());
         }
+        self.disk.create_dir(&self.dir)?;
         let path = self.dir.join(name(last.as_ref()));
         let mut partial = path.clone().into_os_string();
         partial.push(PARTIAL);
@@ -167,9 +210,10 @@ impl SnapshotStore {
     ) -> io::Result<()> {
         self.disk.rename(from, &to)?;
         self.disk.sync_dir(&self.dir)?;
-        let (disk, replaced) = (self.disk.clone(), AtomicBool::new(false));
-        let stored = Arc::new(StoredSnapshot { meta, path: to, sum, disk, replaced });
-        if let Some(before) = self.newest.lock().replace(stored) {
+        let stored = StoredSnapshot::new(self.disk.clone(), to.clone(), meta, sum);
+        let before = self.newest.lock().replace(stored);
+        // The replacement of a damaged snapshot may have the same name.
+        if let Some(before) = before.filter(|before| before.path != to) {
             before.replaced.store(true, Ordering::Release);
         }
         Ok(())
@@ -220,6 +264,7 @@ impl SnapshotStore {
     fn begin(&self, id: &SnapshotId, term: u64) -> io::Result<Incoming> {
         let own = incoming_name(id);
         let mut at = 0;
+        self.disk.create_dir(&self.dir)?;
         for name in self.disk.list(&self.dir)? {
             let path = self.dir.join(&name);
             if name == own {
@@ -257,7 +302,7 @@ impl SnapshotStore {
     pub fn adopt(&self, id: &SnapshotId, meta: &SnapshotMeta) -> io::Result<()> {
         let _writing = self.writing.lock();
         let last = meta.last_log_id;
-        if self.newest().is_some_and(|newest| newest.meta.last_log_id >= last) {
+        if self.newest().is_some_and(|newest| newest.supersedes(last)) {
             return Ok(());
         }
         let sum = FileChecksum { bytes: id.total, crc: id.crc };

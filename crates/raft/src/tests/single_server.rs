@@ -269,6 +269,11 @@ async fn a_damaged_or_missing_snapshot_is_refused_with_its_name() {
     std::fs::remove_file(&path).unwrap();
     let error = refusal(&dir).await;
     assert!(matches!(error, OpenError::SnapshotMissing { .. }), "{error}");
+    let snapshots = dir.path().join("snapshots");
+    std::fs::remove_dir(&snapshots).unwrap();
+    let error = refusal(&dir).await;
+    assert!(error.is_damage() && error.to_string().contains("snapshots"), "{error}");
+    assert!(!snapshots.exists(), "an empty directory is in the way of the real one");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

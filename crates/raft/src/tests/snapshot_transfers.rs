@@ -1,6 +1,11 @@
 //! Snapshot transfers to a server that is behind: interrupted, resumed, replaced, damaged.
 
+use std::fs;
+
+use remora_lifecycle::disk::RealDisk;
+
 use super::world::{CHUNK, Cluster};
+use crate::storage::snapshot_file;
 
 /// Returns a cluster with a server that is cut off, and a leader that has purged the entries which
 /// this server lacks. The snapshot has at least `pieces` full chunks.
@@ -74,4 +79,44 @@ fn a_snapshot_that_was_replaced_meanwhile_is_sent_from_its_beginning() {
     assert_eq!(cluster.pieces(), 10 + whole / CHUNK);
     let left: Vec<_> = cluster.snapshot_files(behind).into_iter().map(|(name, _)| name).collect();
     assert!(left.iter().all(|name| name.ends_with(".snap")), "{left:?}");
+}
+
+#[test]
+fn a_damaged_snapshot_is_replaced_instead_of_being_sent() {
+    let (cluster, leader, _, keys) = behind(20);
+    let path = cluster.snapshot_dir(leader).join(&cluster.snapshot_files(leader)[0].0);
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[10 * CHUNK] ^= 1;
+    fs::write(&path, &bytes).unwrap();
+    cluster.heal();
+    cluster.all_have(&keys);
+    assert_eq!(cluster.pieces(), bytes.len() / CHUNK, "only the replacement was sent");
+}
+
+#[test]
+fn an_idle_server_replaces_a_damaged_or_missing_snapshot() {
+    let (mut cluster, leader, _, keys) = behind(5);
+    let dir = cluster.snapshot_dir(leader);
+    for fault in ["missing", "no directory", "truncated", "flipped"] {
+        let path = dir.join(&cluster.snapshot_files(leader)[0].0);
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[CHUNK] ^= 1;
+        match fault {
+            "missing" => fs::remove_file(&path).unwrap(),
+            "no directory" => fs::remove_dir_all(&dir).unwrap(),
+            "truncated" => fs::write(&path, &bytes[..CHUNK]).unwrap(),
+            _ => fs::write(&path, bytes).unwrap(),
+        }
+        cluster.wait(fault, || {
+            let files = fs::read_dir(&dir).into_iter().flatten().flatten();
+            let paths: Vec<_> = files.map(|file| file.path()).collect();
+            let [path] = paths.as_slice() else { return false };
+            path.extension().is_some_and(|extension| extension == "snap")
+                && snapshot_file::check(&RealDisk, path).is_ok()
+        });
+    }
+    cluster.kill(leader);
+    cluster.start(leader);
+    cluster.heal();
+    cluster.all_have(&keys);
 }

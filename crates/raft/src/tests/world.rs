@@ -389,6 +389,10 @@ impl Cluster {
         self.write_bytes(key, noise);
     }
 
+    pub fn snapshot_dir(&self, id: u64) -> std::path::PathBuf {
+        self.dirs[&id].path().join("snapshots")
+    }
+
     /// Returns the names and sizes of the files in a server's snapshot directory.
     pub fn snapshot_files(&self, id: u64) -> Vec<(String, u64)> {
         let files = std::fs::read_dir(self.dirs[&id].path().join("snapshots")).unwrap();

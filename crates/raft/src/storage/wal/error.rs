@@ -13,9 +13,9 @@ pub enum WalError {
     /// Never repaired silently: the entries after the damage were acknowledged.
     #[error("{} is corrupt at byte {offset}: {why}", path.display())]
     Corrupt { path: PathBuf, offset: u64, why: String },
-    #[error("{}: {why}: install a newer release", path.display())]
+    #[error("{}: {why}: install a newer release, or put the file back if it is damaged", path.display())]
     Newer { path: PathBuf, why: String },
-    #[error("{} is missing though segments before and after it exist", .0.display())]
+    #[error("the segment {} is missing", .0.display())]
     MissingSegment(PathBuf),
     #[error("entry {index} is missing from the log in {}", dir.display())]
     MissingEntry { dir: PathBuf, index: u64 },

@@ -38,6 +38,7 @@ pub(super) struct Segment {
 pub(super) fn recover(
     disk: &dyn Disk,
     dir: &Path,
+    segment_size: usize,
     reader: &EntryReader,
 ) -> Result<ScannedLog, WalError> {
     // A segment may have been renamed just before a crash.
@@ -45,6 +46,7 @@ pub(super) fn recover(
     let names = disk.list(dir).map_err(WalError::io("list", dir))?;
     let sequences: Vec<u64> = names.iter().filter_map(|name| segment::sequence(name)).collect();
     let mut found = ScannedLog { recovered: Recovered::default(), segments: Vec::new() };
+    let mut unmarked = Vec::new();
     for (position, sequence) in sequences.iter().enumerate() {
         if let Some(before) = found.segments.last()
             && before.header.sequence + 1 != *sequence
@@ -55,13 +57,19 @@ pub(super) fn recover(
         let path = segment::path(dir, *sequence);
         let bytes = disk.read(&path).map_err(WalError::io("read", &path))?;
         let header = read_header(&path, &bytes, *sequence)?;
+        check_size(&path, &bytes, segment_size)?;
         if let Some(before) = found.segments.last() {
             check_joint(dir, before, &header)?;
         }
         let next = read_frames(&path, &bytes, header, &mut found.recovered, reader)?;
         if position + 1 == sequences.len() {
+            if segment::has_successor(&bytes) {
+                return Err(WalError::MissingSegment(segment::path(dir, sequence + 1)));
+            }
             let torn = is_torn(&path, &bytes, &next)?;
             secure_tail(disk, &path, &bytes, &next, torn)?;
+        } else if !segment::has_successor(&bytes) {
+            unmarked.push(path);
         }
         found.segments.push(next);
     }
@@ -69,7 +77,26 @@ pub(super) fn recover(
         let purged = found.recovered.purged.map_or("nothing".to_owned(), |p| p.index.to_string());
         return Err(WalError::Gap { dir: dir.to_owned(), first, purged });
     }
+    // An earlier release wrote these, or a crash prevented the mark. Only now is it certain that the
+    // files after them belong to this log.
+    for path in unmarked {
+        if let Err(error) = disk.open(&path).and_then(|file| segment::mark_successor(&*file)) {
+            tracing::warn!(%error, "cannot mark a log segment as complete");
+        }
+    }
     Ok(found)
+}
+
+/// A segment has its full size before it gets its name, so no crash leaves a short one. Earlier
+/// releases did not record the size, but created no segment below `min_size`.
+fn check_size(path: &Path, bytes: &[u8], min_size: usize) -> Result<(), WalError> {
+    let expected = segment::allocated_size(bytes).unwrap_or(min_size as u64);
+    let len = bytes.len() as u64;
+    if len >= expected {
+        return Ok(());
+    }
+    let why = format!("it is truncated, and should have {expected} bytes");
+    Err(WalError::Corrupt { path: path.to_owned(), offset: len, why })
 }
 
 /// Checks that a segment begins with the frame that must follow the segment before it. Otherwise

@@ -2,10 +2,14 @@
 //!
 //! `magic 8, version u32, crc32 u32, sequence u64, salt u64, first frame u64`, little-endian. The
 //! header is synced before the file gets its name, so a named segment always has one.
+//!
+//! Then come `size u64` and `successor mark 8`, which reveal that the end of the log is missing.
+//! Earlier releases write zeros there and ignore both, so the checksum does not cover them.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
-use remora_lifecycle::disk::Disk;
+use remora_lifecycle::disk::{Disk, DiskFile};
 
 use super::error::WalError;
 
@@ -13,6 +17,9 @@ use super::error::WalError;
 pub(super) const HEADER: usize = 64;
 const MAGIC: &[u8; 8] = b"rmrawal\0";
 const VERSION: u32 = 1;
+const SIZE_OFFSET: usize = 40;
+const SUCCESSOR_OFFSET: usize = 48;
+const SUCCESSOR_MARK: &[u8; 8] = b"has-next";
 const SUFFIX: &str = ".wal";
 pub(super) const SPARE_PREFIX: &str = "spare-";
 
@@ -39,7 +46,8 @@ pub(super) enum HeaderError {
 }
 
 impl Header {
-    pub(super) fn encode(&self) -> [u8; HEADER] {
+    /// Encodes the header of a file of `size` bytes.
+    pub(super) fn encode(&self, size: usize) -> [u8; HEADER] {
         let mut body = Vec::with_capacity(HEADER);
         for number in [self.sequence, self.salt, self.first_frame] {
             body.extend_from_slice(&number.to_le_bytes());
@@ -49,6 +57,7 @@ impl Header {
         bytes.extend_from_slice(&VERSION.to_le_bytes());
         bytes.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
         bytes.extend_from_slice(&body);
+        bytes.extend_from_slice(&(size as u64).to_le_bytes());
         let mut header = [0; HEADER];
         for (to, from) in header.iter_mut().zip(bytes) {
             *to = from;
@@ -76,6 +85,23 @@ impl Header {
     }
 }
 
+/// Returns the size with which a segment was created, or `None` if its header has none.
+pub(super) fn allocated_size(segment: &[u8]) -> Option<u64> {
+    let size = u64::from_le_bytes(*segment.get(SIZE_OFFSET..)?.first_chunk::<8>()?);
+    (size > 0).then_some(size)
+}
+
+/// Returns true if the segment after this one is known to have existed.
+pub(super) fn has_successor(segment: &[u8]) -> bool {
+    segment.get(SUCCESSOR_OFFSET..).is_some_and(|rest| rest.starts_with(SUCCESSOR_MARK))
+}
+
+/// Records in a segment that the next one exists. The name of that one must be durable.
+pub(super) fn mark_successor(file: &dyn DiskFile) -> io::Result<()> {
+    file.write_at(SUCCESSOR_MARK, SUCCESSOR_OFFSET as u64)?;
+    file.sync()
+}
+
 /// Returns `<twenty digits>.wal`, so that names sort like sequence numbers.
 pub(super) fn path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("{sequence:020}{SUFFIX}"))
@@ -89,7 +115,7 @@ pub(super) fn sequence(name: &str) -> Option<u64> {
 
 /// Returns true if a directory has any segment of a log.
 pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
-    let names = disk.list(dir).map_err(WalError::io("list", dir))?;
+    let names = disk.list_if_present(dir).map_err(WalError::io("list", dir))?;
     Ok(names.iter().any(|name| sequence(name).is_some()))
 }
 

@@ -97,7 +97,8 @@ impl SegmentWriter {
         segment_size: usize,
     ) -> Result<(SegmentWriter, Recovered), WalError> {
         let reader = EntryReader::new(disk.clone(), dir);
-        let ScannedLog { recovered, mut segments } = recovery::recover(&*disk, dir, &reader)?;
+        let ScannedLog { recovered, mut segments } =
+            recovery::recover(&*disk, dir, segment_size, &reader)?;
         let mut spares = SegmentPool::open(disk.clone(), dir, segment_size)
             .map_err(WalError::io("look for spare segments in", dir))?;
         let (current, next_frame) = match segments.pop() {
@@ -269,6 +270,10 @@ impl SegmentWriter {
             begin(&*self.disk, &self.dir, &mut self.spares, header, size, self.segment_size)?;
         self.rolled = true;
         let before = std::mem::replace(&mut self.current, next);
+        if let Err(error) = segment::mark_successor(&*before.file) {
+            // No entry depends on the mark, and the next start writes it again.
+            tracing::warn!(%error, "cannot mark a log segment as complete");
+        }
         self.sealed.push_back(Sealed {
             sequence: before.header.sequence,
             last_index: before.last_index,
@@ -306,7 +311,11 @@ fn begin(
     let spare = if size == spare_size { spares.take() } else { spares.take_new(size) };
     let spare = spare.map_err(WalError::grow("create the next segment in", dir))?;
     let file = disk.open(&spare).map_err(WalError::io("open", &spare))?;
-    let begun = file.write_at(&header.encode(), 0).and_then(|()| file.sync());
+    // Writing the last byte makes the size durable, even if an earlier sync of the spare has failed.
+    let begun = file
+        .zero_at(size as u64 - 1, 1)
+        .and_then(|()| file.write_at(&header.encode(size), 0))
+        .and_then(|()| file.sync());
     begun.map_err(WalError::grow("begin", &spare)).inspect_err(|_| {
         // On a full disk, the file would only take up room.
         let _ = disk.remove(&spare);

@@ -137,3 +137,56 @@ fn a_log_whose_beginning_is_gone_is_refused() {
     let error = open(&dir).err().unwrap();
     assert!(matches!(error, WalError::Gap { .. }), "{error}");
 }
+
+/// Writes a log of several segments, and returns their paths.
+fn write_segments(dir: &TempDir) -> Vec<PathBuf> {
+    let (mut journal, _) = open(dir).unwrap();
+    for index in 0..30 {
+        journal.commit(&[entry(index, 300)]).unwrap();
+    }
+    (1..)
+        .map(|sequence| segment::path(dir.path(), sequence))
+        .take_while(|path| path.exists())
+        .collect()
+}
+
+#[test]
+fn any_truncated_or_missing_segment_is_refused_until_it_is_back() {
+    for is_of_earlier_release in [false, true] {
+        let dir = dir();
+        let paths = write_segments(&dir);
+        assert!(paths.len() > 2);
+        if is_of_earlier_release {
+            for path in &paths {
+                let mut bytes = fs::read(path).unwrap();
+                bytes[40..segment::HEADER].fill(0);
+                fs::write(path, bytes).unwrap();
+            }
+            assert_eq!(open(&dir).unwrap().1.entries.len(), 30);
+        }
+        // The last one comes first, before a start could have added a missing mark.
+        for path in paths.iter().rev() {
+            let intact = fs::read(path).unwrap();
+            fs::remove_file(path).unwrap();
+            assert!(open(&dir).err().unwrap().is_damage(), "{path:?}");
+            for len in [0, 44, segment::HEADER, 500, SEGMENT - 1] {
+                fs::write(path, &intact[..len]).unwrap();
+                let error = open(&dir).err().unwrap();
+                assert!(error.is_damage(), "{error}");
+                assert!(error.to_string().contains(path.to_str().unwrap()), "{error}");
+            }
+            fs::write(path, intact).unwrap();
+            assert_eq!(open(&dir).unwrap().1.entries.len(), 30);
+        }
+    }
+}
+
+#[test]
+fn a_truncated_segment_of_a_large_entry_is_refused() {
+    let dir = dir();
+    written(&dir, &[3 * SEGMENT]);
+    let path = segment::path(dir.path(), 2);
+    let bytes = fs::read(&path).unwrap();
+    fs::write(&path, &bytes[..2 * SEGMENT]).unwrap();
+    assert!(open(&dir).err().unwrap().is_damage());
+}
