@@ -13,6 +13,7 @@ use std::sync::LazyLock;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
+use remora_lifecycle::disk::create_dir_durably;
 use remora_model::limits;
 
 use super::accounts::Owner;
@@ -109,7 +110,8 @@ pub(super) fn stage(
         return Ok(None);
     }
     let directory = directory_of(&destination);
-    fs::create_dir_all(directory).map_err(WriteError::io("create the directory", directory))?;
+    create_dir_durably(directory, 0o777)
+        .map_err(WriteError::io("create the directory", directory))?;
     let method = WriteMethod::Renamed;
     let mut staged =
         StagedFile { path: None, to_remove: None, text: Vec::new(), destination, required, method };

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use remora_lifecycle::disk::create_dir_durably;
+
 use super::atomic_write::{self, InPlaceReason, RequiredAttributes, StagedFile, WriteMethod};
 use super::error::WriteError;
 use super::layout::{Layout, LayoutError};
@@ -50,7 +52,7 @@ pub(super) struct UpdateResult {
 impl Directory {
     /// Creates the directory if needed, reads its manifest, and removes temporary files of a crash.
     pub(super) fn open(root: &Path, scratch_dir: Option<PathBuf>) -> Result<Directory, WriteError> {
-        fs::create_dir_all(root).map_err(WriteError::io("create the directory", root))?;
+        create_dir_durably(root, 0o777).map_err(WriteError::io("create the directory", root))?;
         let owned = manifest::load(root)?;
         atomic_write::sweep_tree(root);
         Ok(Directory { identities: BTreeMap::new(), root: root.to_owned(), scratch_dir, owned })

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
-use std::{fs, io};
+use std::{fmt, fs, io};
 
 use serde::{Deserialize, Serialize};
+
+use remora_identity::checksum;
 
 use super::atomic_write::{self, RequiredAttributes};
 use super::error::WriteError;
@@ -42,8 +44,9 @@ pub(super) fn load(directory: &Path) -> Result<Manifest, WriteError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Manifest::default()),
         Err(error) => return Err(WriteError::io("read", &path)(error)),
     };
-    let content: ManifestFile = serde_json::from_slice(&text)
-        .map_err(|error| WriteError::io("understand", &path)(error.into()))?;
+    let text = checksum::verify(&text).map_err(|error| damaged(&path, error))?;
+    let content: ManifestFile =
+        serde_json::from_slice(text).map_err(|error| damaged(&path, error))?;
     if content.version != VERSION {
         let what = format!("version {} is not supported", content.version);
         return Err(WriteError::io("understand", &path)(io::Error::other(what)));
@@ -53,6 +56,11 @@ pub(super) fn load(directory: &Path) -> Result<Manifest, WriteError> {
         |file: &String| Path::new(file).components().all(|c| matches!(c, Component::Normal(_)));
     let files = content.files.into_iter().filter(inside).collect();
     Ok(Manifest { cluster: content.cluster, files })
+}
+
+fn damaged(path: &Path, why: impl fmt::Display) -> WriteError {
+    let what = format!("{why}; put the file back, or delete it and the files that it listed");
+    WriteError::io("understand", path)(io::Error::other(what))
 }
 
 pub(super) fn exists(root: &Path) -> bool {
@@ -67,7 +75,8 @@ pub(super) fn store(directory: &Path, manifest: &Manifest) -> Result<(), WriteEr
     let content = ManifestFile { version: VERSION, cluster, files };
     let text = serde_json::to_vec_pretty(&content)
         .map_err(|error| WriteError::io("write", &path)(error.into()))?;
-    match atomic_write::stage(&path, &text, RequiredAttributes::default(), None)? {
+    match atomic_write::stage(&path, &checksum::append(text), RequiredAttributes::default(), None)?
+    {
         Some(staged) => staged.commit().map(|_| ()),
         None => Ok(()),
     }

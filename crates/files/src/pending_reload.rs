@@ -1,17 +1,19 @@
 //! Remembers across restarts that a reload has not succeeded yet, and the text to go back to.
 
 use std::fs::{self, OpenOptions};
-use std::io;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use remora_identity::Sha256;
+use remora_identity::{Sha256, checksum};
 
 use super::atomic_write::directory_of;
 use super::error::WriteError;
 use super::old_text;
 
-/// Marks that a reload is pending: a hidden, empty file beside the one that changed. It is not
-/// synced. A power loss that removes it has also restarted the app that would be reloaded.
+/// Marks that a reload is pending: a hidden file beside the one that changed. It holds the checksum
+/// of the old text, or nothing. It is not synced: a power loss that removes it has also restarted the
+/// app that would be reloaded.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PendingReload {
     beside: PathBuf,
@@ -47,6 +49,7 @@ impl PendingReload {
     /// `last_text` is what the agent has left in the file, if it knows that. It takes precedence over
     /// the file, which another program may have edited or deleted.
     pub(super) fn mark(&self, last_text: Option<&[u8]>) -> Result<(), WriteError> {
+        let mut content = Vec::new();
         // The text to go back to is the one of the last successful reload. So it stays while a
         // reload is pending.
         if let Some(file) = &self.rollback
@@ -54,10 +57,14 @@ impl PendingReload {
         {
             keep_old_text(file, last_text, &self.beside)
                 .or_else(|_| keep_old_text(file, last_text, &self.fallback))?;
+            content = self.old_text().map(|text| checksum::trailer(&text)).unwrap_or_default();
         }
 
-        let make = |path| OpenOptions::new().write(true).create(true).truncate(false).open(path);
-        if let Err(error) = make(&self.beside).or_else(|_| make(&self.fallback)) {
+        let make = |path| {
+            OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)
+        };
+        let opened = make(&self.beside).or_else(|_| make(&self.fallback));
+        if let Err(error) = opened.and_then(|mut mark| mark.write_all(&content)) {
             tracing::debug!(mark = %self.beside.display(), %error, "cannot save that a reload is pending");
         }
         Ok(())
@@ -67,7 +74,14 @@ impl PendingReload {
     pub(super) fn old_text(&self) -> Option<Vec<u8>> {
         self.rollback.as_ref()?;
         let marks = [&self.beside, &self.fallback];
-        marks.into_iter().find_map(|mark| fs::read(old_text_of(mark)).ok())
+        let text = marks.into_iter().find_map(|mark| fs::read(old_text_of(mark)).ok())?;
+        let expected = marks.into_iter().find_map(|mark| fs::read(mark).ok()).unwrap_or_default();
+        if !expected.is_empty() && expected != checksum::trailer(&text) {
+            let file = old_text_of(&self.beside);
+            tracing::warn!(file = %file.display(), "the old text is damaged: not rolling back");
+            return None;
+        }
+        Some(text)
     }
 
     /// Removes the old text, so that it is not brought back twice.

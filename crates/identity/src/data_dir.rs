@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use remora_lifecycle::disk::Disk;
 use remora_model::{Digest, LogMark, NodeId, NodeName};
 
-use super::{AgentCertificate, CertificateAuthority, IdentityError, Key};
+use super::{AgentCertificate, CertificateAuthority, IdentityError, Key, checksum};
 
 /// The agent's membership, as JSON without secrets.
 const IDENTITY: &str = "identity";
@@ -150,11 +150,39 @@ type FileContent = (PathBuf, Zeroizing<Vec<u8>>);
 pub struct DataDir {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
+    ignores_lost_keys: bool,
 }
 
 impl DataDir {
     pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> DataDir {
-        DataDir { disk, dir }
+        DataDir { disk, dir, ignores_lost_keys: false }
+    }
+
+    /// Treats a key or a chain that cannot be read as absent, for an agent that can get new ones.
+    pub fn ignoring_lost_keys(self) -> DataDir {
+        DataDir { ignores_lost_keys: true, ..self }
+    }
+
+    /// Returns true if there is a file that an agent writes only after its identity. The key and the
+    /// registrations can precede it.
+    pub fn has_member_files(&self) -> bool {
+        [AUTHORITY, CHAIN, RESTART_MARK, HISTORY].iter().any(|name| self.has(name))
+    }
+
+    pub fn has_authority(&self) -> bool {
+        self.has(AUTHORITY)
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.disk.mode(&self.dir.join(name)).is_ok()
+    }
+
+    fn missing(&self, name: &str) -> IdentityError {
+        IdentityError::Missing(self.dir.join(name))
+    }
+
+    pub fn identity_path(&self) -> PathBuf {
+        self.dir.join(IDENTITY)
     }
 
     pub fn path(&self) -> &Path {
@@ -184,12 +212,12 @@ impl DataDir {
     /// Loads the identity, whatever the agent's name.
     pub fn read_identity(&self) -> Result<Option<Identity>, IdentityError> {
         let Some((path, bytes)) = self.read(IDENTITY)? else { return Ok(None) };
-        let garbled = |why: String| IdentityError::Content { path: path.clone(), why };
+        let text = checksum::verify(&bytes).map_err(|error| damaged(&path, error))?;
         let identity: Identity =
-            serde_json::from_slice(&bytes).map_err(|error| garbled(error.to_string()))?;
+            serde_json::from_slice(text).map_err(|error| damaged(&path, error))?;
         if identity.version != IDENTITY_VERSION {
             let why = format!("version {} is not known to this release", identity.version);
-            return Err(garbled(why));
+            return Err(content(&path, why));
         }
         Ok(Some(identity))
     }
@@ -198,16 +226,30 @@ impl DataDir {
     pub fn store_identity(&self, identity: &Identity) -> Result<(), IdentityError> {
         let path = self.dir.join(IDENTITY);
         match serde_json::to_vec_pretty(identity) {
-            Ok(text) => self.write(IDENTITY, &text),
+            Ok(text) => self.write(IDENTITY, &checksum::append(text)),
             Err(error) => Err(IdentityError::Content { path, why: error.to_string() }),
         }
     }
 
     /// Loads the agent's private key, if there is one.
     pub fn load_key(&self) -> Result<Option<Key>, IdentityError> {
+        self.absent_if_ignored(self.read_key())
+    }
+
+    fn read_key(&self) -> Result<Option<Key>, IdentityError> {
         let Some((path, bytes)) = self.read(KEY)? else { return Ok(None) };
-        let key = Key::from_pkcs8(&bytes).map_err(|error| content(&path, error))?;
-        Ok(Some(key))
+        // The file needs no checksum: its private and public halves must match.
+        Key::from_pkcs8(&bytes).map(Some).map_err(|error| damaged(&path, error))
+    }
+
+    fn absent_if_ignored<T>(
+        &self,
+        read: Result<Option<T>, IdentityError>,
+    ) -> Result<Option<T>, IdentityError> {
+        match read {
+            Err(error) if self.ignores_lost_keys && error.is_disk_fault() => Ok(None),
+            read => read,
+        }
     }
 
     pub fn store_key(&self, key: &Key) -> Result<(), IdentityError> {
@@ -217,17 +259,25 @@ impl DataDir {
     /// Loads the agent's certificate, whatever its dates. Returns `None` if there is no key or no
     /// chain. Fails if the chain belongs to another key.
     pub fn load_leaf(&self) -> Result<Option<AgentCertificate>, IdentityError> {
-        let (Some(key), Some((path, bytes))) = (self.load_key()?, self.read(CHAIN)?) else {
-            return Ok(None);
-        };
-        let garbled = |why: &str| IdentityError::Content { path: path.clone(), why: why.into() };
+        match self.require_leaf() {
+            Err(IdentityError::Missing(_)) => Ok(None),
+            read => self.absent_if_ignored(read.map(Some)),
+        }
+    }
+
+    /// Like `load_leaf`, but a missing file is an error.
+    pub fn require_leaf(&self) -> Result<AgentCertificate, IdentityError> {
+        let key = self.read_key()?.ok_or_else(|| self.missing(KEY))?;
+        let (path, bytes) = self.read(CHAIN)?.ok_or_else(|| self.missing(CHAIN))?;
+        let bytes = checksum::verify(&bytes).map_err(|error| damaged(&path, error))?;
         let chain = match bytes.split_first() {
-            Some((&CHAIN_VERSION, rest)) => postcard::from_bytes::<Vec<Vec<u8>>>(rest)
-                .map_err(|error| garbled(&error.to_string()))?,
-            Some(_) => return Err(garbled("its version is not known to this release")),
-            None => return Err(garbled("it is empty")),
+            Some((&CHAIN_VERSION, rest)) => {
+                postcard::from_bytes::<Vec<Vec<u8>>>(rest).map_err(|error| damaged(&path, error))?
+            }
+            Some(_) => return Err(damaged(&path, "its version is not known to this release")),
+            None => return Err(damaged(&path, "it is empty")),
         };
-        AgentCertificate::new(key, chain).map(Some).map_err(|error| content(&path, error))
+        AgentCertificate::new(key, chain).map_err(|error| damaged(&path, error))
     }
 
     /// Stores the certificate chain. It is durable when this returns. The key must be stored
@@ -235,13 +285,18 @@ impl DataDir {
     pub fn store_chain(&self, chain: &[Vec<u8>]) -> Result<(), IdentityError> {
         let bytes = postcard::to_extend(chain, vec![CHAIN_VERSION])
             .map_err(|error| content(&self.dir.join(CHAIN), error))?;
-        self.write(CHAIN, &bytes)
+        self.write(CHAIN, &checksum::append(bytes))
     }
 
     /// Loads the cluster's certificate authority, if this is a server.
     pub fn load_authority(&self) -> Result<Option<CertificateAuthority>, IdentityError> {
         let Some((path, bytes)) = self.read(AUTHORITY)? else { return Ok(None) };
-        CertificateAuthority::from_bundle(&bytes).map(Some).map_err(|error| content(&path, error))
+        CertificateAuthority::from_bundle(&bytes).map(Some).map_err(|error| damaged(&path, error))
+    }
+
+    /// Like `load_authority`, but a missing file is an error.
+    pub fn require_authority(&self) -> Result<CertificateAuthority, IdentityError> {
+        self.load_authority()?.ok_or_else(|| self.missing(AUTHORITY))
     }
 
     pub fn store_authority(&self, authority: &CertificateAuthority) -> Result<(), IdentityError> {
@@ -275,11 +330,23 @@ impl DataDir {
         Ok(self.read(REGISTRATIONS)?.map(|(_, bytes)| bytes.to_vec()))
     }
 
-    /// Returns the error for registrations that cannot be decoded. A newer release wrote them, or
-    /// they are damaged.
-    pub fn bad_registrations(&self) -> IdentityError {
-        let why = "this release cannot read it: move the file away to start without it";
-        IdentityError::Content { path: self.dir.join(REGISTRATIONS), why: why.to_owned() }
+    /// Renames registrations that cannot be read, so that the next write does not replace them.
+    /// Returns the path that they had.
+    pub fn set_aside_registrations(&self) -> PathBuf {
+        self.set_aside(REGISTRATIONS)
+    }
+
+    /// Like `set_aside_registrations`, for the added ones.
+    pub fn set_aside_added_registrations(&self) -> PathBuf {
+        self.set_aside(ADDED_REGISTRATIONS)
+    }
+
+    fn set_aside(&self, name: &str) -> PathBuf {
+        let path = self.dir.join(name);
+        if let Err(error) = self.disk.rename(&path, &self.dir.join(format!("{name}.damaged"))) {
+            tracing::warn!(%error, file = %path.display(), "cannot move a damaged file aside");
+        }
+        path
     }
 
     pub fn store_registrations(&self, bytes: &[u8]) -> Result<(), IdentityError> {
@@ -313,7 +380,7 @@ impl DataDir {
     }
 
     pub fn has_restart_mark(&self) -> bool {
-        self.disk.mode(&self.dir.join(RESTART_MARK)).is_ok()
+        self.has(RESTART_MARK)
     }
 
     pub fn store_restart_mark(&self, is_set: bool) -> Result<(), IdentityError> {
@@ -395,6 +462,10 @@ impl DataDir {
 
 fn content(path: &Path, error: impl std::fmt::Display) -> IdentityError {
     IdentityError::Content { path: path.to_owned(), why: error.to_string() }
+}
+
+fn damaged(path: &Path, error: impl std::fmt::Display) -> IdentityError {
+    IdentityError::Damaged { path: path.to_owned(), why: error.to_string() }
 }
 
 /// Encodes 128-bit numbers as hex strings, as they do not fit into a JSON number.

@@ -9,6 +9,7 @@
 mod agent_cert;
 mod api_certificates;
 mod ca;
+pub mod checksum;
 mod data_dir;
 mod error;
 mod join_proof;

@@ -34,8 +34,6 @@ pub enum RegistrationError {
     Refused(CommandRejected),
     #[error("the probes cannot be set up: {0}")]
     Probes(#[from] remora_health::HealthError),
-    #[error("the saved registrations cannot be read: {0}")]
-    Disk(String),
     #[error("this agent has left the cluster")]
     Stopped,
 }

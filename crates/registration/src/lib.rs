@@ -58,8 +58,7 @@ pub fn start(
     metrics: &Metrics,
 ) -> Result<Registration, RegistrationError> {
     let (presence_ttl, readiness_gates) = (config.presence_ttl, context.readiness_gates.clone());
-    let persisted = persist::PersistedState::open(config.data_dir.clone(), &context.tasks)
-        .map_err(|error| RegistrationError::Disk(error.to_string()))?;
+    let persisted = persist::PersistedState::open(config.data_dir.clone(), &context);
     let check_tls = TlsTable::load(&config.check_tls)?;
     let mut local = config.local_state()?;
     local.approved_checks = persisted.approved_checks();

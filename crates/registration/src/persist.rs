@@ -7,7 +7,7 @@
 //! file for that: it writes what was registered since to a second one, which the next regular write
 //! removes. That one starts with the digest of the first.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use remora_identity::{DataDir, IdentityError, digest_of};
+use remora_identity::{DataDir, IdentityError, checksum, digest_of};
 use remora_lifecycle::disk::RealDisk;
-use remora_lifecycle::{Backoff, Tasks, run_blocking};
+use remora_lifecycle::{Backoff, Level, StatusBoard, TaskContext, run_blocking};
 use remora_model::{CheckDef, CheckKind, Digest, Index, ServiceDef, Source};
 
 use super::approved_checks::ApprovedChecks;
@@ -25,6 +25,8 @@ use super::local_state::{Check, Edit, LocalState, Service};
 use super::plan::runs_program;
 use super::scope::{RowIds, Scope};
 
+const WRITE_SUBJECT: &str = "data_dir/registrations";
+const DAMAGE_SUBJECT: &str = "data_dir/registrations.damaged";
 const VERSION: u8 = 1;
 /// The pause before a write, so that a burst of changes is written once.
 const WRITE_DELAY: Duration = Duration::from_secs(1);
@@ -75,10 +77,7 @@ struct Draft {
 }
 
 impl PersistedState {
-    pub(super) fn open(
-        dir: Option<PathBuf>,
-        tasks: &Tasks,
-    ) -> Result<PersistedState, IdentityError> {
+    pub(super) fn open(dir: Option<PathBuf>, context: &TaskContext) -> PersistedState {
         let mut persisted = PersistedState {
             previous: None,
             due: None,
@@ -86,24 +85,17 @@ impl PersistedState {
             unsaved: RowIds::default(),
             disk: None,
         };
-        let Some(dir) = dir else { return Ok(persisted) };
+        let Some(dir) = dir else { return persisted };
         let dir = DataDir::new(Arc::new(RealDisk), dir);
-        if let Some(bytes) = dir.load_registrations()? {
-            let mut kept = decode(&bytes).ok_or_else(|| dir.bad_registrations())?;
-            let (added, whole) = (dir.load_added_registrations()?, digest_of(&bytes));
-            // After a crash or a rollback, it may belong to an older version of the first file.
-            if let Some(added) = added.and_then(|added| decode(added.strip_prefix(&whole.0)?)) {
-                kept.services.extend(added.services);
-                kept.checks.extend(added.checks);
-            }
-            persisted.previous = Some(kept);
-        }
+        persisted.previous = load(&dir, &context.status_board);
         let kept = Arc::new(persisted.previous.clone().unwrap_or_default());
         let (newest, changes) = watch::channel(Draft { number: 0, kept, added: None });
         let (done, tried) = watch::channel(0);
-        tasks.spawn("registrations", write(dir, changes, done));
+        context
+            .tasks
+            .spawn("registrations", write(dir, changes, done, context.status_board.clone()));
         persisted.disk = Some(Writer { newest, tried });
-        Ok(persisted)
+        persisted
     }
 
     /// Returns the services of the previous run, if the node was removed from the catalog since.
@@ -297,6 +289,63 @@ fn decode(bytes: &[u8]) -> Option<PersistedServices> {
     }
 }
 
+/// Why a file of the previous run cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    #[error(transparent)]
+    Read(#[from] IdentityError),
+    #[error(transparent)]
+    Checksum(#[from] checksum::Mismatch),
+    #[error("it is damaged, or of a newer release")]
+    Format,
+}
+
+/// Loads both files. One that cannot be read is moved aside, and the agent takes its services from
+/// the catalog, as it does with a new disk.
+fn load(dir: &DataDir, status_board: &StatusBoard) -> Option<PersistedServices> {
+    let (mut kept, digest) = load_whole(dir).unwrap_or_else(|error| {
+        report_damage(&dir.set_aside_registrations(), &error, status_board);
+        None
+    })?;
+    match load_added(dir, digest) {
+        Ok(added) => {
+            kept.services.extend(added.services);
+            kept.checks.extend(added.checks);
+        }
+        Err(error) => report_damage(&dir.set_aside_added_registrations(), &error, status_board),
+    }
+    Some(kept)
+}
+
+fn load_whole(dir: &DataDir) -> Result<Option<(PersistedServices, Digest)>, LoadError> {
+    let Some(bytes) = dir.load_registrations()? else { return Ok(None) };
+    let kept = decode(checksum::verify(&bytes)?).ok_or(LoadError::Format)?;
+    Ok(Some((kept, digest_of(&bytes))))
+}
+
+fn load_added(dir: &DataDir, whole: Digest) -> Result<PersistedServices, LoadError> {
+    let Some(bytes) = dir.load_added_registrations()? else {
+        return Ok(PersistedServices::default());
+    };
+    let content = checksum::verify(&bytes)?;
+    let (digest, added) = content.split_at_checked(whole.0.len()).ok_or(LoadError::Format)?;
+    // After a crash or a rollback, it may belong to an older version of the first file.
+    if digest != whole.0.as_slice() {
+        return Ok(PersistedServices::default());
+    }
+    decode(added).ok_or(LoadError::Format)
+}
+
+fn report_damage(file: &Path, error: &LoadError, status_board: &StatusBoard) {
+    let text = format!(
+        "cannot use {}: {error}. If services or checks of this agent are missing, register them \
+         again, or put the file back. A restart clears this warning",
+        file.display()
+    );
+    tracing::warn!("{text}");
+    status_board.set(DAMAGE_SUBJECT, Level::Warning, text);
+}
+
 /// A draft that is on disk, with the digest of its first file.
 type Stored = (Draft, Digest);
 
@@ -306,18 +355,23 @@ fn store(dir: &DataDir, draft: Draft, before: Option<Stored>) -> Result<Stored, 
     let whole = match before {
         Some((before, whole)) if Arc::ptr_eq(&before.kept, &draft.kept) => whole,
         _ => {
-            let bytes = encode(&draft.kept);
+            let bytes = checksum::append(encode(&draft.kept));
             dir.store_registrations(&bytes)?;
             digest_of(&bytes)
         }
     };
     let added = draft.added.as_ref().map(|added| [&whole.0[..], &encode(added)].concat());
-    dir.store_added_registrations(added.as_deref())?;
+    dir.store_added_registrations(added.map(checksum::append).as_deref())?;
     Ok((draft, whole))
 }
 
 /// Writes each change to the file. Ends after the last change, once the sender is dropped.
-async fn write(dir: DataDir, mut changes: watch::Receiver<Draft>, tried: watch::Sender<u64>) {
+async fn write(
+    dir: DataDir,
+    mut changes: watch::Receiver<Draft>,
+    tried: watch::Sender<u64>,
+    status_board: StatusBoard,
+) {
     let mut backoff = Backoff::new(WRITE_DELAY, MAX_BACKOFF);
     let mut failed = false;
     let mut stored = None;
@@ -340,11 +394,16 @@ async fn write(dir: DataDir, mut changes: watch::Receiver<Draft>, tried: watch::
         failed = matches!(written, Ok(Err(_)));
         match written {
             Ok(Ok(draft)) => stored = Some(draft),
-            Ok(Err(error)) => tracing::warn!(%error, "cannot save the registered services yet"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "cannot save the registered services yet");
+                let text = format!("cannot write {error}; continuing from memory, and retrying");
+                status_board.set(WRITE_SUBJECT, Level::Warning, text);
+            }
             Err(_) => {}
         }
         if !failed {
             backoff.reset();
+            status_board.clear(WRITE_SUBJECT);
         }
         tried.send_replace(number);
     }

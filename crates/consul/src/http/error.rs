@@ -224,9 +224,9 @@ impl From<RegistrationError> for ConsulError {
             RegistrationError::Reserved(_)
             | RegistrationError::Limit { .. }
             | RegistrationError::Invalid { .. } => ConsulError::bad(error.to_string()),
-            RegistrationError::Probes(_)
-            | RegistrationError::Disk(_)
-            | RegistrationError::Stopped => ConsulError::internal(error.to_string()),
+            RegistrationError::Probes(_) | RegistrationError::Stopped => {
+                ConsulError::internal(error.to_string())
+            }
         }
     }
 }

@@ -156,8 +156,9 @@ async fn a_new_cluster_without_keys_keeps_the_files_of_the_old_one() {
     world.delete("conf/a").await;
     // All clusters of these tests have the same id, so the manifest is changed instead.
     let manifest = world.read("d/.remora-files");
-    let other = manifest.replace("00000001\"", "00000002\"");
-    assert_ne!(manifest, other);
+    // Without its checksum, as an earlier release wrote it.
+    let other = manifest.trim_end().replace("00000001\"", "00000002\"");
+    assert_ne!(manifest.trim_end(), other);
     world.write("d/.remora-files", &other);
     let mut prefix = world.prefix("conf/", "d");
     prefix.reload = Some(world.logs_into("log"));
@@ -201,11 +202,14 @@ async fn a_manifest_that_is_damaged_stops_the_work_and_keeps_the_files() {
     world.start(vec![], vec![world.prefix("conf/", "d")]);
     world.rendered().await;
     world.stop().await;
-    world.write("d/.remora-files", "{ no json");
+    // One flipped bit, after which the manifest lists a file of the user.
+    world.write("d/c", "mine");
+    world.write("d/.remora-files", &world.read("d/.remora-files").replace("\"a\"", "\"c\""));
     world.start(vec![], vec![world.prefix("conf/", "d")]);
     until("it is said", || world.status("d").0 == Level::Failed).await;
     assert!(world.status("d").1.contains(".remora-files"), "{}", world.status("d").1);
     assert_eq!(world.read("d/a"), "1");
+    assert_eq!(world.read("d/c"), "mine");
 }
 
 #[tokio::test]

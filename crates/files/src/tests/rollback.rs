@@ -3,6 +3,7 @@
 use remora_lifecycle::Level;
 
 use super::{World, reload, shell, until};
+use crate::pending_reload::PendingReload;
 use crate::{ReloadSpec, TemplateSpec};
 
 /// Returns a reload that logs the text of `out`, and fails if it is bad.
@@ -117,4 +118,17 @@ async fn files_that_share_a_reload_go_back_together() {
     world.put("k", "bad").await;
     until("both are back", || world.read("log") == "good\nbad\ngood\n").await;
     assert_eq!((world.read("out"), world.read("other")), ("good".into(), "good too".into()));
+}
+
+#[tokio::test]
+async fn a_damaged_old_text_is_not_restored() {
+    let world = World::new();
+    world.write("out", "good");
+    let pending = PendingReload::for_file(&world.path("out"), &world.path("."), true);
+    // The second change before a reload keeps the first text, and its checksum.
+    assert!(pending.mark(None).is_ok() && pending.mark(None).is_ok());
+    for (text, expected) in [("", None), ("go", None), ("food", None), ("good", Some("good"))] {
+        world.write(".out.remora-reload-old", text);
+        assert_eq!(pending.old_text().as_deref(), expected.map(str::as_bytes), "{text:?}");
+    }
 }

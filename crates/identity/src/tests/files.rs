@@ -51,7 +51,8 @@ fn an_identity_round_trips_and_that_of_another_name_is_rejected() {
     let path = data.path().join("identity");
     let error = data.load_identity(&name("s2")).unwrap_err().to_string();
     assert!(error.contains("--node s1") && error.contains("not to s2"), "{error}");
-    let text = std::fs::read_to_string(&path).unwrap();
+    // Without the checksum, so that the parser has to find each fault.
+    let text = std::fs::read_to_string(&path).unwrap().trim_end().to_owned();
     assert!(text.contains(&"d1".repeat(32)), "{text}");
     for broken in [
         text.replace("\"version\": 1", "\"version\": 2"),
@@ -141,4 +142,58 @@ fn wide_file_permissions_are_restricted_again() {
     set_mode(&staged, 0o666);
     data.store_key(leaf.key()).unwrap();
     data.load_key().unwrap().unwrap();
+}
+
+#[test]
+fn no_flipped_bit_and_no_truncation_changes_what_is_loaded() {
+    let dir = tempfile::TempDir::new().unwrap();
+    let data = data(dir.path());
+    let authority = CertificateAuthority::generate(7, None).unwrap();
+    let leaf = member(&authority, Role::Server, 4);
+    let identity = Identity::new(name("s1"), 1);
+    data.store_identity(&identity).unwrap();
+    data.store_key(leaf.key()).unwrap();
+    data.store_chain(leaf.chain()).unwrap();
+    data.store_authority(&authority).unwrap();
+    for file in ["identity", "agent.key", "agent.chain", "authority"] {
+        let path = dir.path().join(file);
+        let intact = std::fs::read(&path).unwrap();
+        for at in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[at] ^= 1 << (at % 8);
+            for bytes in [&flipped[..], &intact[..at]] {
+                // ext4 flushes a file that is truncated and written again, which is slow.
+                std::fs::remove_file(&path).unwrap();
+                std::fs::write(&path, bytes).unwrap();
+                set_mode(&path, 0o600);
+                let is_unchanged = match file {
+                    "identity" => data.read_identity().map(|read| read.as_ref() == Some(&identity)),
+                    "authority" => data.require_authority().map(|_| false),
+                    _ => data.require_leaf().map(|read| {
+                        read.chain() == leaf.chain()
+                            && read.key().pkcs8().unwrap()[..] == leaf.key().pkcs8().unwrap()[..]
+                    }),
+                };
+                match is_unchanged {
+                    Ok(is_unchanged) => assert!(is_unchanged, "{file}, byte {at}"),
+                    Err(error) => assert!(error.to_string().contains(file), "byte {at}: {error}"),
+                }
+            }
+        }
+        std::fs::write(&path, intact).unwrap();
+    }
+}
+
+#[test]
+fn the_parsers_of_earlier_releases_skip_the_checksum() {
+    let dir = tempfile::TempDir::new().unwrap();
+    let data = data(dir.path());
+    let identity = Identity::new(name("s1"), 1);
+    data.store_identity(&identity).unwrap();
+    let bytes = std::fs::read(data.identity_path()).unwrap();
+    assert_eq!(serde_json::from_slice::<Identity>(&bytes).unwrap(), identity);
+    let chain = vec![vec![1_u8, 2, 3]];
+    data.store_chain(&chain).unwrap();
+    let bytes = std::fs::read(dir.path().join("agent.chain")).unwrap();
+    assert_eq!(postcard::from_bytes::<Vec<Vec<u8>>>(&bytes[1..]).unwrap(), chain);
 }

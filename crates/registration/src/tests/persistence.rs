@@ -206,6 +206,34 @@ async fn a_failed_write_is_retried() {
     std::fs::create_dir_all(file.join("full")).unwrap();
     harness.registration.register_check(tcp("a", 1)).await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(harness.context.status_board.contains("data_dir/registrations"));
     std::fs::remove_dir_all(&file).unwrap();
     harness.until("it is written", |_| file.is_file()).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(!harness.context.status_board.contains("data_dir/registrations"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_file_is_kept_and_reported_and_the_services_stay() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join(FILE);
+    let mut harness =
+        start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    harness.registration.register(service("a"), vec![tcp("", 1)], false).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let intact = std::fs::read(&file).unwrap();
+    // The file still parses, with another service name.
+    let mut flipped = intact.clone();
+    flipped[intact.windows(3).position(|bytes| bytes == b"web").unwrap()] ^= 1;
+    for damaged in [Vec::new(), intact[..10].to_vec(), flipped] {
+        let cluster = harness.end().await;
+        std::fs::write(&file, &damaged).unwrap();
+        harness = start_with_disk(dir.path(), cluster).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert!(harness.has("a"));
+        assert_ne!(harness.check("service:a"), not_approved());
+        assert!(harness.context.status_board.contains("data_dir/registrations.damaged"));
+        assert_eq!(std::fs::read(file.with_extension("damaged")).unwrap(), damaged);
+        assert!(file.is_file(), "it is written again");
+    }
 }
