@@ -70,14 +70,26 @@ pub(super) fn access_hint(dir: &Path) -> Option<String> {
         )),
         _ => {
             let owner = key_path(dir).metadata().ok()?.uid();
-            (user != ROOT && owner != user).then(|| {
-                format!(
+            if user != ROOT && owner != user {
+                return Some(format!(
                     "the files in {shown} belong to user {owner}, not to user {user}: run as \
                      user {owner}, or run `chown -R {user}:{group} {shown}`"
-                )
-            })
+                ));
+            }
+            let path = find_read_only(dir)?;
+            Some(format!("{} is read-only: make it writable for user {user}", path.display()))
         }
     }
+}
+
+/// Returns a file or directory that a server writes in place, but that this user cannot write to.
+fn find_read_only(dir: &Path) -> Option<PathBuf> {
+    let segments = fs::read_dir(dir.join("wal")).into_iter().flatten().flatten();
+    let fixed = ["lock", "wal", "snapshots"].map(|name| dir.join(name));
+    let mut paths = fixed.into_iter().chain(segments.map(|entry| entry.path()));
+    paths.find(|path| {
+        access(path.as_path(), Access::WRITE_OK).is_err_and(|error| error != Errno::NOENT)
+    })
 }
 
 fn key_path(dir: &Path) -> PathBuf {

@@ -10,6 +10,7 @@ pub mod identity_store;
 pub mod join_client;
 pub mod join_log;
 pub mod login;
+pub mod lost_files;
 pub mod member_row;
 pub mod name_claim;
 pub mod name_conflict;

@@ -52,7 +52,7 @@ pub async fn start(
     metrics: &Metrics,
 ) -> Result<Cluster, ClusterError> {
     config.check()?;
-    let identity_store = IdentityStore::load(&config)?;
+    let identity_store = IdentityStore::load(&config, &context.status_board)?;
     let (writer, replica) = remora_replica::new(SnapshotScope::Server);
     let agent_credentials =
         AgentCredentials::load(&config, identity_store.clone(), replica.clone())?;
@@ -196,7 +196,7 @@ impl Startup {
                 resumed(&self.config.name, me.node, Role::Server);
                 me
             }
-            None if alone => identity_store.bootstrap(self.agent_credentials.bootstrap()?)?,
+            None if alone => self.bootstrap(&identity_store)?,
             None => {
                 self.spawn(writer, Some(identity_store), None);
                 return Ok(());
@@ -204,22 +204,28 @@ impl Startup {
         };
         match self.open_log(&identity_store, me).await {
             Ok(ready) => self.serve(me, identity_store, ready, writer).await,
-            Err(ClusterError::Log(error)) if error.is_loss() => {
-                tracing::error!(%error, "this server rejoins as a new member");
-                identity_store.forget()?;
-                self.agent_credentials.forget();
-                self.spawn(writer, Some(identity_store), None);
-                Ok(())
-            }
             Err(ClusterError::Log(damage)) if damage.is_damage() => {
                 if self.others(&identity_store).is_empty() {
-                    return Err(ClusterError::Damaged(damage));
+                    let remedy = "restore a backup into an empty data_dir";
+                    return Err(ClusterError::Damaged { error: damage, remedy });
+                }
+                if self.config.token.is_none() {
+                    let remedy =
+                        "specify a server's join token in cluster.token_file to join again";
+                    return Err(ClusterError::Damaged { error: damage, remedy });
                 }
                 self.spawn(writer, Some(identity_store), Some(UnusableLog::Damaged(damage)));
                 Ok(())
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Creates the identity and the authority of a new cluster's first server.
+    fn bootstrap(&self, identity_store: &IdentityStore) -> Result<LocalMember, ClusterError> {
+        // After a crash, an authority without an identity would look like a lost membership.
+        identity_store.write(|_| {})?;
+        identity_store.bootstrap(self.agent_credentials.bootstrap()?)
     }
 
     /// Returns the addresses of other servers, as far as this one knows them without its log.
@@ -265,7 +271,8 @@ impl Startup {
             let status_board = &self.context.status_board;
             match unusable {
                 UnusableLog::Damaged(damage) => {
-                    wait_for_quorum(&self.pool, &others, status_board, &damage).await;
+                    let credentials = &self.agent_credentials;
+                    wait_for_quorum(&self.pool, credentials, &others, status_board, &damage).await;
                     tracing::error!(%damage, "this server rejoins as a new member");
                 }
                 UnusableLog::Copy(me, original) => {
@@ -332,7 +339,7 @@ impl Startup {
         let advice = advice(me.is_some(), eligible, &met);
         let why = match (decide(me.as_ref(), met), identity_store) {
             (BootstrapDecision::Bootstrap, Some(identity_store)) => {
-                let me = identity_store.bootstrap(self.agent_credentials.bootstrap()?)?;
+                let me = self.bootstrap(identity_store)?;
                 let ready = self.open_log(identity_store, me).await?;
                 return Ok(JoinAttempt::Server(me, identity_store.clone(), Box::new(ready)));
             }

@@ -18,6 +18,7 @@ mod history;
 mod join;
 mod lagging_server;
 mod liveness;
+mod lost_files;
 mod lost_log;
 mod network;
 mod partitions;

@@ -6,12 +6,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use remora_identity::DataDir;
-use remora_lifecycle::{Repeats, run_blocking};
+use remora_lifecycle::{Level, Repeats, StatusBoard, run_blocking};
 use remora_replica::Replica;
 use remora_state::Topic;
 
 use crate::replication::messages::FollowedHistory;
 
+const SUBJECT: &str = "data_dir/history";
 const VERSION: u8 = 1;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -31,12 +32,18 @@ pub fn load(dir: &DataDir) -> Option<FollowedHistory> {
 }
 
 /// Stores the history of the replica whenever it changes. A failing disk delays only this task.
-pub async fn keep_current(dir: DataDir, replica: Replica, mut stored: Option<FollowedHistory>) {
+pub async fn keep_current(
+    dir: DataDir,
+    replica: Replica,
+    mut stored: Option<FollowedHistory>,
+    status_board: StatusBoard,
+) {
     let mut watch = replica.watch([Topic::Members]);
     let mut repeats = Repeats::default();
     loop {
         let current = FollowedHistory::of(&replica.snapshot());
         let Some(current) = current.filter(|current| needs_storing(*current, stored)) else {
+            status_board.clear(SUBJECT);
             watch.changed().await;
             continue;
         };
@@ -47,6 +54,8 @@ pub async fn keep_current(dir: DataDir, replica: Replica, mut stored: Option<Fol
                 if repeats.is_new(&error.to_string()) {
                     tracing::warn!(%error, "cannot record which restore this agent follows");
                 }
+                let text = format!("cannot write {error}; continuing from memory, and retrying");
+                status_board.set(SUBJECT, Level::Warning, text);
                 sleep(RETRY_INTERVAL).await;
             }
             Err(_) => return,

@@ -1,4 +1,4 @@
-//! Waits until a server may discard its damaged log.
+//! Waits until a server may discard a log that is damaged, or missing in whole or in part.
 //!
 //! The log may be one of the last copies of its entries. So the server discards it only once the
 //! other servers have a quorum without it. The server then joins as a new member.
@@ -9,15 +9,18 @@ use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard};
 use remora_raft::OpenError;
 use remora_rpc::ConnectionPool;
 
+use super::credentials::AgentCredentials;
 use crate::peer::calls;
 use crate::peer::messages::Forwarding;
 
 /// Timeout for one server to have a quorum confirm the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns once one of `others` reports that a quorum has confirmed a leader.
+/// Returns once one of `others` reports that a quorum has confirmed a leader, or has removed this
+/// server. A removed server gets no other response.
 pub async fn wait_for_quorum(
     pool: &ConnectionPool,
+    credentials: &AgentCredentials,
     others: &[String],
     status_board: &StatusBoard,
     damage: &OpenError,
@@ -25,12 +28,16 @@ pub async fn wait_for_quorum(
     let mut pauses = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
     let mut repeats = Repeats::default();
     while !has_quorum(pool, others).await {
+        if !credentials.reported_removed_by().borrow().is_empty() {
+            return;
+        }
         let why = format!(
-            "{damage}; this server rejoins as a new member once the others have a leader. Where \
-             they are gone permanently, restore a backup into an empty data_dir"
+            "{damage}; this server rejoins as a new member once the others have a leader. If \
+             they cannot elect one, put the file back and restart, run `remora recover` on an \
+             intact server, or restore a backup into an empty data_dir"
         );
         if repeats.is_new(&why) {
-            tracing::error!(%damage, "the other servers have no leader: keeping the damaged log");
+            tracing::error!("{why}");
         }
         status_board.set("cluster", Level::Failed, why);
         tokio::time::sleep(pauses.next_delay()).await;

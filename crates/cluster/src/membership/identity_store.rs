@@ -7,9 +7,10 @@ use parking_lot::Mutex;
 
 use remora_identity::{DataDir, Identity, IdentityError, LocalMember};
 use remora_lifecycle::disk::Disk;
-use remora_lifecycle::rng;
+use remora_lifecycle::{StatusBoard, rng};
 use remora_model::{LogMark, NodeId, NodeName};
 
+use super::lost_files;
 use crate::peer::config::Config;
 use crate::peer::error::ClusterError;
 use crate::peer::messages::join::{BootstrapCandidate, nonce_hash};
@@ -31,12 +32,16 @@ pub struct IdentityStore {
 
 impl IdentityStore {
     /// Loads the identity file. Returns None for an agent without a data directory.
-    pub fn load(config: &Config) -> Result<Option<IdentityStore>, ClusterError> {
+    pub fn load(
+        config: &Config,
+        status_board: &StatusBoard,
+    ) -> Result<Option<IdentityStore>, ClusterError> {
         let Some(dir) = config.data_dir.clone() else { return Ok(None) };
         let (disk, name, expect) =
             (config.environment.disk.clone(), config.name.clone(), config.expect);
         let files = DataDir::new(disk.clone(), dir);
-        let identity = Arc::new(Mutex::new(files.load_identity(&name)?));
+        let identity = Arc::new(Mutex::new(lost_files::check(config, &files, status_board)?));
+        let files = if config.may_serve() { files } else { files.ignoring_lost_keys() };
         Ok(Some(IdentityStore { disk, files, name, expect, identity }))
     }
 

@@ -20,9 +20,12 @@ pub enum ClusterError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Log(#[from] remora_raft::OpenError),
-    /// The log is damaged, and no other server is known that could have a copy.
-    #[error("{0}; put the file back, or restore a backup into an empty data_dir")]
-    Damaged(remora_raft::OpenError),
+    /// The log is missing or damaged, and this server cannot get a copy from another one.
+    #[error("{error}; put the file back, or {remedy}")]
+    Damaged { error: remora_raft::OpenError, remedy: &'static str },
+    /// An identity file is missing or damaged.
+    #[error("{error}; put the file back, or {remedy}")]
+    LostFile { error: IdentityError, remedy: &'static str },
     #[error("cannot bootstrap the cluster: {0}")]
     Bootstrap(String),
 }
@@ -31,7 +34,9 @@ impl ClusterError {
     /// Returns whether every start will fail until the config or the files are changed.
     pub fn is_permanent(&self) -> bool {
         match self {
-            ClusterError::Config { .. } | ClusterError::Damaged(_) => true,
+            ClusterError::Config { .. }
+            | ClusterError::Damaged { .. }
+            | ClusterError::LostFile { .. } => true,
             ClusterError::Identity(error) => {
                 matches!(
                     error,

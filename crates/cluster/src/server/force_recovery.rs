@@ -4,13 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use remora_identity::{DataDir, LocalMember};
+use remora_identity::{DataDir, Identity, IdentityError, LocalMember};
 use remora_lifecycle::disk::{Disk, RealDisk};
 use remora_lifecycle::rng;
-use remora_model::{NodeId, NodeName, Role};
-use remora_raft::RecoveredLog;
+use remora_model::{LogMark, NodeId, NodeName, Role};
+use remora_raft::{RecoveredLog, has_log};
 use remora_state::{Command, Replacement, ReplacementSource, Safeguards, State};
 
+use crate::membership::lost_files::{AUTHORITY_REMEDY, with_remedy};
 use crate::peer::error::ClusterError;
 
 /// A stopped server that can become a cluster of its own. Its data directory is locked against
@@ -18,6 +19,7 @@ use crate::peer::error::ClusterError;
 pub struct ForceRecovery {
     me: LocalMember,
     pub name: NodeName,
+    identity: Identity,
     dir: DataDir,
     remains: RecoveredLog,
 }
@@ -26,21 +28,33 @@ impl ForceRecovery {
     /// Reads everything that the server has stored, and changes nothing.
     pub fn open(data_dir: &Path) -> Result<ForceRecovery, ClusterError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let nobody = |why: &str| ClusterError::Config { key: "data_dir", why: why.to_owned() };
         let dir = DataDir::new(disk.clone(), data_dir.to_owned());
-        let identity = dir.read_identity()?;
-        let identity = identity.ok_or_else(|| nobody("it contains no server identity"))?;
-        let Some(me) = identity.admitted else {
-            return Err(nobody("its server was never admitted to a cluster"));
+        let stored = match dir.read_identity() {
+            Ok(None) | Err(IdentityError::Damaged { .. }) if has_log(&*disk, data_dir) => None,
+            read => Some(read?.ok_or_else(|| unusable("it contains no server identity"))?),
         };
-        let mut config = remora_raft::Config::new(me.node, data_dir);
-        config.mark = identity.log;
-        let remains = RecoveredLog::open(&disk, &config)?;
-        let state = remains.state();
-        if state.member(me.node).is_none_or(|member| member.role != Role::Server) {
-            return Err(nobody("its log does not list it as a server of the cluster"));
+        if stored.as_ref().is_some_and(|identity| identity.admitted.is_none()) {
+            return Err(unusable("its server was never admitted to a cluster"));
         }
-        Ok(ForceRecovery { me, name: identity.name, dir, remains })
+        // With a mark, a missing log is an error, and is not created.
+        let mark = stored.as_ref().and_then(|identity| identity.log);
+        let mark = mark.unwrap_or_else(|| LogMark { incarnation: rng::random(), floor: 0 });
+        let mut config = remora_raft::Config::new(NodeId(0), data_dir);
+        config.mark = Some(mark);
+        let mut remains = RecoveredLog::open(&disk, &config)?;
+        // The recovered server could not start without it.
+        dir.require_authority().map_err(|error| with_remedy(error, AUTHORITY_REMEDY))?;
+        let state = remains.state();
+        let identity = match stored {
+            Some(identity) => identity,
+            None => rebuild_identity(state, mark)?,
+        };
+        let me = identity
+            .admitted
+            .filter(|me| state.member(me.node).is_some_and(|member| member.role == Role::Server))
+            .ok_or_else(|| unusable("its log does not list it as a server of the cluster"))?;
+        remains.id = me.node;
+        Ok(ForceRecovery { me, name: identity.name.clone(), identity, dir, remains })
     }
 
     pub fn id(&self) -> NodeId {
@@ -63,12 +77,10 @@ impl ForceRecovery {
     }
 
     /// Makes this server the only one, in a new lineage. Safe to repeat after an interruption.
-    pub async fn recover(self) -> Result<(), ClusterError> {
+    pub async fn recover(mut self) -> Result<(), ClusterError> {
         // The server no longer waits for the other servers of `cluster.expect`.
-        if let Some(mut identity) = self.dir.read_identity()?.filter(|one| one.expects > 0) {
-            identity.expects = 0;
-            self.dir.store_identity(&identity)?;
-        }
+        self.identity.expects = 0;
+        self.dir.store_identity(&self.identity)?;
         // The directory may be an old copy, and may have been recovered before.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let floor = Safeguards::floor_at(now);
@@ -80,4 +92,24 @@ impl ForceRecovery {
         self.remains.recover_as_single_voter(command, floor).await?;
         Ok(())
     }
+}
+
+/// Derives a lost identity from the log. That is possible only if the cluster has one server.
+fn rebuild_identity(state: &State, mark: LogMark) -> Result<Identity, ClusterError> {
+    let mut servers = state.servers();
+    let (Some(server), None) = (servers.next(), servers.next()) else {
+        return Err(unusable(
+            "the file `identity` is missing or damaged, and the log does not show which server \
+             this is: put the file back, or recover another server",
+        ));
+    };
+    let cluster = state.identity().cluster;
+    let mut identity = Identity::new(server.name.clone(), rng::random());
+    identity.admitted = Some(LocalMember { cluster, node: server.id, founder: false });
+    identity.log = Some(mark);
+    Ok(identity)
+}
+
+fn unusable(why: &str) -> ClusterError {
+    ClusterError::Config { key: "data_dir", why: why.to_owned() }
 }

@@ -19,6 +19,7 @@ use crate::edge::local_node::LocalNode;
 use crate::edge::receiver::ReplicationReceiver;
 use crate::edge::rejoin::Rejoin;
 use crate::edge::relay::Relay;
+use crate::membership::lost_files;
 use crate::peer::status::SUBJECT;
 use crate::replication::messages::FollowedHistory;
 
@@ -62,6 +63,7 @@ impl Startup {
         };
         self.backend_slot.publish(Phase::Serving(backend));
         self.context.status_board.clear(SUBJECT);
+        self.context.status_board.clear(lost_files::SUBJECT);
         self.context.tasks.spawn("follower", receiver.run(edge.clone()));
         self.keep_membership(edge, admission);
     }
@@ -70,7 +72,9 @@ impl Startup {
     fn keep_history(&self) -> Option<FollowedHistory> {
         let dir = self.agent_credentials.dir()?;
         let history = history_file::load(dir);
-        let task = history_file::keep_current(dir.clone(), self.replica.clone(), history);
+        let status_board = self.context.status_board.clone();
+        let task =
+            history_file::keep_current(dir.clone(), self.replica.clone(), history, status_board);
         self.context.spawn_until_shutdown("history file", task);
         history
     }

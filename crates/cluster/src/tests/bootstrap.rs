@@ -152,7 +152,7 @@ async fn a_restarted_first_server_still_waits_for_the_others() {
     // As on disk if the founder fails before the others vote.
     let path = world.path("s1").join("identity");
     let identity = || std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, identity().replacen('{', "{\"expects\":3,", 1)).unwrap();
+    std::fs::write(&path, identity().trim_end().replacen('{', "{\"expects\":3,", 1)).unwrap();
     let first = Agent::start(config).await;
     until("it says what it waits for", || {
         first.status_board().contains("serves once 3 servers vote")

@@ -137,6 +137,21 @@ async fn an_agent_stops_if_raft_fails_and_resumes_after_a_restart() {
     again.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_was_removed_while_it_had_no_log_joins_again() {
+    let world = World::new();
+    let mut agents = world.servers(3).await;
+    agents[0].put("kept", "v").await;
+    let config = agents.remove(2).stop().await;
+    agents[0].put("meanwhile", "v").await;
+    std::fs::remove_dir_all(world.path("s3").join("wal")).unwrap();
+    let old = identity(&world, "s3").admitted.unwrap().node;
+    rejoins_after(&world, &mut agents, config, old).await;
+    for agent in agents {
+        agent.stop().await;
+    }
+}
+
 async fn rejoins_after(world: &World, agents: &mut Vec<Agent>, config: crate::Config, old: NodeId) {
     agents[0].cluster.propose(Command::RemoveMember(old)).await.unwrap();
     let again = Agent::start(config).await;
