@@ -179,6 +179,9 @@ impl State {
             self.agent_nonces.remove(&(old.nonce, id));
             self.upstreams.remove(&id);
         }
+        if matches!(change, Change::Lost(_, None)) {
+            self.names.lost_at.remove(&id);
+        }
         self.index_agent(id);
         touch.topics.insert(Topic::Members);
     }

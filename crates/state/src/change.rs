@@ -117,6 +117,7 @@ impl Changes {
                     | Change::Name(NameChange::TokenServices(..))
                     | Change::Name(NameChange::MemberToken(..))
                     | Change::Name(NameChange::TokenTracked(..))
+                    | Change::Name(NameChange::LostAt(..))
             )
         };
         if !self.rows.iter().any(is_secret) {

@@ -135,6 +135,9 @@ pub enum NameChange {
     /// Whether every member that joined with this token has a `MemberToken` row: true for the tokens
     /// created from feature level 5 on. Servers only.
     TokenTracked(TokenId, bool),
+    /// The index at which a member was lost. The row is deleted with that of the lost member. Servers
+    /// only, from feature level 7 on.
+    LostAt(NodeId, Index),
 }
 
 /// The version of the claims that a task has last seen. The default has none.
@@ -149,6 +152,8 @@ pub(super) struct Names {
     pub token_services: OrdMap<TokenId, ServiceNames>,
     pub member_tokens: OrdMap<NodeId, TokenId>,
     pub tracked_tokens: OrdSet<TokenId>,
+    /// Has only lost members, and none that was lost below feature level 7.
+    pub lost_at: OrdMap<NodeId, Index>,
 }
 
 impl Names {
@@ -170,6 +175,7 @@ impl Names {
             }
             NameChange::TokenTracked(id, true) => _ = self.tracked_tokens.insert(*id),
             NameChange::TokenTracked(id, false) => _ = self.tracked_tokens.remove(id),
+            NameChange::LostAt(id, index) => _ = self.lost_at.insert(*id, *index),
         }
     }
 

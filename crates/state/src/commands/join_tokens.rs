@@ -1,5 +1,6 @@
 //! Commands on join tokens.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use remora_model::{AclId, Member, NodeId, Role, TokenId, limits};
@@ -16,6 +17,8 @@ use crate::rows::TokenRow;
 const TOKEN_POLICIES_LEVEL: u32 = 3;
 /// The feature level from which on the state records the token that each member joined with.
 const MEMBER_TOKENS_LEVEL: u32 = 5;
+/// The feature level from which a full table drops the tokens that can admit no agent.
+const RETIRE_SPENT_LEVEL: u32 = 7;
 
 /// Returns the bootstrap join token: the one whose key the cluster was created with, if any.
 pub(super) fn founding(trust: &Trust) -> Option<TokenId> {
@@ -33,11 +36,15 @@ pub(super) fn put(
     change_set: &mut ChangeSet<'_>,
     put: &TokenPut,
 ) -> Result<Outcome, CommandRejected> {
-    let tokens = &change_set.state().tokens;
-    let (id, known) = (put.def.id, tokens.len());
-    if tokens.contains_key(&id) {
+    let id = put.def.id;
+    if change_set.state().tokens.contains_key(&id) {
         return Err(CommandRejected::TokenExists(id));
     }
+    let base = change_set.base();
+    if base.identity.level >= RETIRE_SPENT_LEVEL && base.tokens.len() >= limits::JOIN_TOKENS {
+        retire_spent(change_set)?;
+    }
+    let known = change_set.state().tokens.len();
     if known >= limits::JOIN_TOKENS {
         return Err(CommandRejected::TooManyTokens(known));
     }
@@ -48,6 +55,21 @@ pub(super) fn put(
         change_set.push(Change::Name(NameChange::TokenTracked(id, true)));
     }
     Ok(Outcome::Done)
+}
+
+/// Retires the expired and used-up tokens that no member can return with. That is known only of
+/// tracked tokens.
+fn retire_spent(change_set: &mut ChangeSet<'_>) -> Result<(), CommandRejected> {
+    let base = change_set.base();
+    let now = change_set.stamp();
+    let in_use: BTreeSet<&TokenId> = base.names.member_tokens.values().collect();
+    for (id, row) in &base.tokens {
+        let is_spent = row.left == Some(0) || row.ends.is_some_and(|ends| ends <= now);
+        if is_spent && base.names.tracked_tokens.contains(id) && !in_use.contains(id) {
+            retire(change_set, *id)?;
+        }
+    }
+    Ok(())
 }
 
 /// Creates a join token for edges or relays with policies.

@@ -10,12 +10,14 @@ use super::{acl, catalog, change_identity, join_tokens, names, service_limit};
 use crate::State;
 use crate::change::Change;
 use crate::command::{Admission, ClusterBootstrap, CommandRejected, Outcome};
-use crate::names::JoinGrant;
+use crate::names::{JoinGrant, NameChange};
 use crate::rows::Identity;
 
 /// The id of the cluster's first member. It is fixed, because the Raft log must name the member
 /// before the first command is applied.
 const FIRST_MEMBER: NodeId = NodeId(1);
+/// The feature level from which servers record when a member was lost.
+const LOST_AT_LEVEL: u32 = 7;
 
 pub(super) fn bootstrap(
     change_set: &mut ChangeSet<'_>,
@@ -158,11 +160,28 @@ pub(super) fn mark_lost(change_set: &mut ChangeSet<'_>, member: &Member) {
     change_set.push(Change::Member(member.id, None));
     change_set.push(Change::Lost(member.id, Some(lost)));
     names::forget(change_set, member.id);
-    let oldest = change_set.state().lost.keys().next().copied();
-    if let Some(oldest) = oldest.filter(|_| change_set.state().lost.len() > limits::LOST_MEMBERS) {
-        change_set.push(Change::Lost(oldest, None));
-        forget(change_set, oldest);
+    if change_set.base().identity.level >= LOST_AT_LEVEL {
+        let index = change_set.index();
+        change_set.push(Change::Name(NameChange::LostAt(member.id, index)));
     }
+    if change_set.state().lost.len() > limits::LOST_MEMBERS
+        && let Some(evicted) = find_longest_lost(change_set.state())
+    {
+        change_set.push(Change::Lost(evicted, None));
+        forget(change_set, evicted);
+    }
+}
+
+/// Members that were lost below [`LOST_AT_LEVEL`] have no index. They come first, by id, which is
+/// also the order in which earlier releases evict them.
+fn find_longest_lost(state: &State) -> Option<NodeId> {
+    // Both tables are ordered by id, so one pass joins them.
+    let mut indexes = state.names.lost_at.iter().peekable();
+    let members = state.lost.keys().map(|id| {
+        let row = indexes.next_if(|(other, _)| *other == id);
+        (row.map(|(_, index)| *index), *id)
+    });
+    members.min().map(|(_, id)| id)
 }
 
 /// Removes the claim, the limit, the policies and the token of an agent that is no longer known.

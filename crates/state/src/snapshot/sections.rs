@@ -82,6 +82,8 @@ const IMPORT_OWN_KEYS: u8 = 138;
 /// Both are absent below feature level 5.
 const MEMBER_TOKENS: u8 = 139;
 const TRACKED_TOKENS: u8 = 140;
+/// Absent below feature level 7.
+const LOST_AT: u8 = 141;
 
 /// Writes every row of a part of the state.
 pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
@@ -137,6 +139,7 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
             state.names.token_services.iter().try_for_each(|row| out.row(TOKEN_SERVICES, &row))?;
             state.names.member_tokens.iter().try_for_each(|row| out.row(MEMBER_TOKENS, &row))?;
             state.names.tracked_tokens.iter().try_for_each(|id| out.row(TRACKED_TOKENS, id))?;
+            state.names.lost_at.iter().try_for_each(|row| out.row(LOST_AT, &row))?;
             if let Some(record) = &state.import {
                 out.row(IMPORT, &record.head)?;
                 record.own_keys.iter().try_for_each(|key| out.row(IMPORT_OWN_KEYS, key))?;
@@ -283,6 +286,9 @@ impl Tables {
             }),
             TRACKED_TOKENS => each(rows, |id: TokenId| {
                 self.state.names.tracked_tokens.insert(id);
+            }),
+            LOST_AT => each(rows, |(id, index): (NodeId, Index)| {
+                self.state.names.lost_at.insert(id, index);
             }),
             IMPORT => each(rows, |head| self.import.get_or_insert_default().head = head),
             IMPORT_OWN_KEYS => each(rows, |key: Key| {

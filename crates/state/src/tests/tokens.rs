@@ -5,6 +5,7 @@ use std::time::Duration;
 use remora_model::{ClusterTime, NodeId, NodeName, Role, TokenId, limits};
 
 use super::{TestStore, founder};
+use crate::names::NameChange;
 use crate::{
     Admission, Change, Command, CommandRejected, Outcome, SnapshotScope, State, TokenDef, TokenPut,
 };
@@ -159,20 +160,79 @@ fn a_lost_member_rejoins_without_a_token_unless_it_was_removed() {
     assert!(ids.iter().all(|id| store.state.lost_member(*id).is_none()));
 }
 
-#[test]
-fn the_oldest_of_too_many_lost_members_are_forgotten() {
+fn cluster_at_level(level: u32) -> TestStore {
     let mut store = TestStore::founded();
-    let most = limits::LOST_MEMBERS as u64;
-    let all: Vec<NodeId> = (0..=most)
-        .map(|n| {
-            let ask = admit(&format!("e{n}"), u128::from(n) + 100, Role::Edge, Some(EDGE));
-            let id = NodeId(admitted(store.apply(ClusterTime(0), ask)));
-            store.apply(ClusterTime(0), Command::RemoveFailedAgent { nodes: vec![id], term: 1 });
-            id
-        })
-        .collect();
-    let known = all.iter().filter(|id| store.state.lost_member(**id).is_some()).count();
-    assert_eq!((known, store.state.lost_member(all[0])), (all.len() - 1, None));
+    store.apply(ClusterTime(0), Command::AddMember(Admission { level: 7, ..founder() }));
+    assert_eq!(store.apply(ClusterTime(0), Command::RaiseFeatureLevel(level)), Outcome::Done);
+    store
+}
+
+fn add_edge(store: &mut TestStore, number: usize, token: TokenId) -> NodeId {
+    let admission = Admission {
+        name: NodeName::new(&format!("e{number}")).unwrap(),
+        nonce: number as u128 + 100,
+        role: Role::Edge,
+        token: Some(token),
+        level: 7,
+        ..founder()
+    };
+    NodeId(admitted(store.apply(ClusterTime(0), Command::AddMember(admission))))
+}
+
+fn lose(store: &mut TestStore, id: NodeId) {
+    store.apply(ClusterTime(0), Command::RemoveFailedAgent { nodes: vec![id], term: 1 });
+}
+
+#[test]
+fn the_longest_lost_member_is_evicted_from_level_7_on() {
+    for (first_level, last_level, records) in [(6, 6, 0), (6, 7, 1), (7, 7, limits::LOST_MEMBERS)] {
+        let mut store = cluster_at_level(first_level);
+        let host = add_edge(&mut store, 0, EDGE);
+        let mut pods = Vec::new();
+        for number in 1..=limits::LOST_MEMBERS {
+            let pod = add_edge(&mut store, number, EDGE);
+            lose(&mut store, pod);
+            pods.push(pod);
+        }
+        store.apply(ClusterTime(0), Command::RaiseFeatureLevel(last_level));
+        lose(&mut store, host);
+        let evicted = if last_level == 7 { pods[0] } else { host };
+        assert_eq!(store.state.lost_member(evicted), None);
+        assert_eq!(store.state.lost.len(), limits::LOST_MEMBERS);
+        assert_eq!(store.state.names.lost_at.len(), records);
+
+        let snapshot = store.state.encode(SnapshotScope::Server);
+        let decoded = State::decode(&snapshot, SnapshotScope::Server).unwrap();
+        assert_eq!(decoded.names.lost_at, store.state.names.lost_at);
+        let is_record = |row: &Change| matches!(row, Change::Name(NameChange::LostAt(..)));
+        assert!(!store.entries.iter().any(|entry| entry.shared().rows.iter().any(is_record)));
+
+        add_edge(&mut store, 0, EDGE);
+        assert!(!store.state.names.lost_at.contains_key(&host));
+    }
+}
+
+#[test]
+fn a_full_table_drops_only_the_tokens_that_can_admit_no_agent() {
+    let mut store = cluster_at_level(6);
+    for id in 10..14 {
+        store.apply(ClusterTime(0), put(id, Role::Edge, None, Some(1)));
+    }
+    add_edge(&mut store, 1, TokenId(11));
+    let lost = add_edge(&mut store, 2, TokenId(12));
+    lose(&mut store, lost);
+    let removed = add_edge(&mut store, 3, TokenId(13));
+    store.apply(ClusterTime(0), Command::RemoveMember(removed));
+    for number in store.state.tokens.len()..limits::JOIN_TOKENS {
+        store.apply(ClusterTime(0), put(100 + number as u64, Role::Edge, Some(1), None));
+    }
+    let late = ClusterTime(60_000);
+    let rejection = refused(store.apply(late, put(14, Role::Edge, None, None)));
+    assert_eq!(rejection, CommandRejected::TooManyTokens(limits::JOIN_TOKENS));
+    store.apply(late, Command::RaiseFeatureLevel(7));
+    assert_eq!(store.apply(late, put(14, Role::Edge, None, None)), Outcome::Done);
+    let ids: Vec<u64> = store.state.tokens.keys().map(|id| id.0).collect();
+    assert_eq!(ids, [1, 2, 10, 11, 12, 14]);
 }
 
 #[test]
