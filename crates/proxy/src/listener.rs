@@ -15,7 +15,7 @@ use futures::FutureExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use remora_lifecycle::{Shutdown, TaskContext};
 use remora_model::limits;
@@ -71,11 +71,14 @@ impl Listener {
     /// Runs until the listener is closed and its last client has disconnected.
     pub(crate) async fn run(self, socket: ListeningSocket, context: TaskContext) {
         let mut clients = JoinSet::new();
+        let mut sweep = interval(services::SWEEP_INTERVAL);
+        sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 () = self.closing.begun() => break,
                 Some(ended) = clients.join_next() => log_panic(&ended),
+                _ = sweep.tick() => self.services.stop_idle(),
                 accepted = socket.accept() => match accepted {
                     Ok(client) => self.serve_client(client, &mut clients, &context),
                     Err(error) => {

@@ -164,7 +164,7 @@ pub fn start(
     metrics: &Metrics,
 ) -> Proxy {
     let (meters, leaving) = (Arc::new(ProxyMetrics::new(metrics)), Shutdown::default());
-    let starter = Starter { cluster, context, meters, leaving };
+    let starter = Starter { cluster, context, meters, leaving, running: Arc::default() };
     let proxy = Proxy { starter, shared: bound.shared.clone(), running: Arc::default() };
     proxy.apply(bound);
     proxy
@@ -240,8 +240,7 @@ impl Proxy {
                 self.shared.sockets.forget(addr);
             }
         }
-        for label in labels.iter().filter(|label| running.iter().all(|one| one.label() != **label))
-        {
+        for label in &labels {
             self.starter.forget(label);
         }
     }

@@ -3,9 +3,10 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use remora_model::dns_name::{self, NameTarget};
 use remora_model::limits;
@@ -17,6 +18,8 @@ use crate::upstream::starter::{Started, Starter};
 
 /// An upstream that no request has used for this long is stopped.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The interval of [`ServiceUpstreams::stop_idle`].
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The domains and the datacenter for which this agent's DNS answers.
 #[derive(Debug, Clone)]
@@ -114,13 +117,9 @@ impl ServiceUpstreams {
         if predecessor.is_none() && !(exists && name.tag.iter().all(has_tag)) {
             return Err(Failure::UnknownService(host.to_owned()));
         }
-        running.retain(|other, one| {
-            let stays = one.used.elapsed() < IDLE_TIMEOUT && *other != name;
-            if !stays {
-                self.starter.stop(&one.started);
-            }
-            stays
-        });
+        if let Some(Running { started, .. }) = running.remove(&name) {
+            self.starter.retire(&started.upstream, &started.replaced);
+        }
         if running.len() >= limits::PROXY_SERVICES {
             return Err(Failure::Busy);
         }
@@ -131,10 +130,25 @@ impl ServiceUpstreams {
         };
         let (tls, cutoff) = (settings.connector.tls.clone(), settings.cutoff.child());
         let started = self.starter.start(config, tls, &self.listen, cutoff, predecessor.as_deref());
+        // A reload may have changed the label. If not, the counters continue.
+        if let Some(predecessor) = &predecessor {
+            self.starter.forget(&predecessor.label);
+        }
         let upstream = started.upstream.clone();
         let entry = Running { started, settings: settings.clone(), used: Instant::now() };
         running.insert(name, entry);
         Ok(upstream)
+    }
+
+    /// Stops the idle upstreams, and removes their series and status entries.
+    pub(super) fn stop_idle(&self) {
+        self.running.lock().retain(|_, one| {
+            let stays = one.used.elapsed() < IDLE_TIMEOUT || one.started.is_in_use();
+            if !stays {
+                self.starter.stop(&one.started);
+            }
+            stays
+        });
     }
 
     /// Returns the upstreams that run now.

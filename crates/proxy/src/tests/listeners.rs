@@ -213,3 +213,39 @@ async fn a_call_for_an_unregistered_service_gets_a_status_that_is_retried() {
     assert_eq!(head.get("grpc-status"), Some("14"));
     assert!(head.get("grpc-message").unwrap().contains("is not a service"), "{head:?}");
 }
+
+#[tokio::test]
+async fn an_idle_service_loses_its_series_and_status_unless_another_listener_has_it() {
+    let app = App::http("app").await;
+    let wildcard = UpstreamConfig { service: EVERY_SERVICE.to_owned(), ..upstream(Protocol::Http) };
+    let harness = Harness::of(wildcard.clone()).await;
+    let named = UpstreamConfig::new("api", Listen::Tcp(reserve_port().unwrap()), Protocol::Http);
+    harness.proxy.apply(harness.proxy.bind(Config { upstreams: vec![wildcard, named] }).unwrap());
+    for service in ["api", "removed", "unused"] {
+        harness.register_as(service, service, "127.0.0.1", app.addr.port(), 1).await;
+        assert_eq!(harness.raw(GET.replace("api", service).as_bytes()).await.status, 200);
+        assert!(harness.context.status_board.contains(&format!("proxy/{service}")));
+    }
+    for (_, upstream) in harness.proxy.upstreams() {
+        upstream.meter.grpc_call("OK");
+    }
+    harness.remove("removed").await;
+    let open = || harness.metric("remora_proxy_active", "*");
+    eventually("the clients have disconnected", async || open() == 0.0).await;
+    skip(5 * MINUTE).await;
+    assert_eq!(harness.proxy.upstreams().len(), 4);
+    skip(6 * MINUTE).await;
+    eventually("the sweep", async || harness.proxy.upstreams().len() == 1).await;
+    // The series of instances end with the watch, at its next tick.
+    skip(10 * MINUTE).await;
+    eventually("the watch ends", async || !harness.metrics.encode().contains("\"unused\"")).await;
+    let text = harness.metrics.encode();
+    for series in ["service=\"removed\"", "service=\"unused\"", "endpoints{service=\"*\"}"] {
+        assert!(!text.contains(series), "{series}: {text}");
+    }
+    let entries = harness.context.status_board.entries();
+    let subjects: Vec<&str> = entries.iter().map(|(subject, _)| subject.as_str()).collect();
+    assert_eq!(subjects, ["proxy/api"]);
+    assert_eq!(harness.metric("remora_proxy_endpoints", "api"), 1.0);
+    assert_eq!(harness.metric("remora_proxy_requests", "api"), 1.0);
+}

@@ -7,12 +7,15 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
+use remora_http::GRPC_CODES;
 use remora_model::Endpoint;
 use remora_telemetry::{Labels, Metrics};
 
 use super::instance_series::{InstanceSeries, SeriesHandle};
 use super::traffic::{Traffic, UpstreamRequests};
 use crate::balance::{RecentRequests, RecentSummary};
+
+const STATUS_CLASSES: [&str; 6] = ["other", "1xx", "2xx", "3xx", "4xx", "5xx"];
 
 /// The metric families of all upstreams.
 pub(crate) struct ProxyMetrics {
@@ -117,6 +120,22 @@ impl ProxyMetrics {
         self.endpoints.remove(&vec![("service", service.to_owned())]);
     }
 
+    /// Removes the series of an HTTP service that [`ProxyMetrics::forget`] leaves.
+    pub(crate) fn forget_traffic(&self, service: &str) {
+        let label = ("service", service.to_owned());
+        for class in STATUS_CLASSES {
+            self.requests.remove(&vec![label.clone(), ("class", class.to_owned())]);
+        }
+        for code in GRPC_CODES {
+            self.grpc_calls.remove(&vec![label.clone(), ("code", code.to_owned())]);
+        }
+        let labels = vec![label];
+        for family in [&self.connections, &self.connect_failures, &self.refused, &self.unserved] {
+            family.remove(&labels);
+        }
+        self.active.remove(&labels);
+    }
+
     pub(crate) fn upstream(&self, service: &str) -> UpstreamMetrics {
         let of = || vec![("service", service.to_owned())];
         let class = |class: &str| {
@@ -127,7 +146,7 @@ impl ProxyMetrics {
             service: service.to_owned(),
             instances: self.instances.clone(),
             grpc_calls: self.grpc_calls.clone(),
-            requests: ["other", "1xx", "2xx", "3xx", "4xx", "5xx"].map(class),
+            requests: STATUS_CLASSES.map(class),
             connections: self.connections.get_or_create(&of()).clone(),
             connect_failures: self.connect_failures.get_or_create(&of()).clone(),
             refused: self.refused.get_or_create(&of()).clone(),

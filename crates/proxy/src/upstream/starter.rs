@@ -1,7 +1,10 @@
 //! Starts upstreams: each with the watch of its instances.
 
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use remora_cluster::Cluster;
 use remora_lifecycle::{Shutdown, TaskContext};
@@ -21,6 +24,9 @@ pub(crate) struct Starter {
     pub meters: Arc<ProxyMetrics>,
     /// Begins when the agent is told to stop.
     pub leaving: Shutdown,
+    /// The number of running upstreams by label. Those with the same label share their series and
+    /// their status entry, which must stay until the last one stops.
+    pub running: Arc<Mutex<HashMap<String, usize>>>,
 }
 
 /// A running upstream.
@@ -28,6 +34,13 @@ pub(crate) struct Started {
     pub upstream: Arc<Upstream>,
     /// Stops the watch of its instances.
     pub replaced: Shutdown,
+}
+
+impl Started {
+    /// Returns whether a request or a tunnel holds the upstream, besides this and the watch.
+    pub(crate) fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.upstream) > 2
+    }
 }
 
 impl Starter {
@@ -41,6 +54,7 @@ impl Starter {
         cutoff: Shutdown,
         predecessor: Option<&Upstream>,
     ) -> Started {
+        *self.running.lock().entry(config.label()).or_default() += 1;
         let meter = self.meters.upstream(&config.label());
         let via = pseudonym(self.cluster.name().as_str(), listen);
         let connector = Connector {
@@ -57,7 +71,10 @@ impl Starter {
         }
         let upstream = Arc::new(upstream);
         let replaced = self.context.shutdown.child();
-        if !upstream.config.is_for_every_service() {
+        if upstream.config.is_for_every_service() {
+            // It never has instances of its own, and a gauge of 0 would report an outage.
+            self.meters.forget(&upstream.label);
+        } else {
             let watch = EndpointWatch::new(upstream.clone(), self, replaced.clone());
             self.context.tasks.spawn("proxy endpoints", watch.run());
         }
@@ -67,19 +84,32 @@ impl Starter {
     /// Stops an upstream that the config does not name. Open connections may go on.
     pub(crate) fn stop(&self, started: &Started) {
         self.retire(&started.upstream, &started.replaced);
-        self.forget(&started.upstream.label);
+        let label = &started.upstream.label;
+        self.forget(label);
+        let running = self.running.lock();
+        if !running.contains_key(label) {
+            self.meters.forget_traffic(label);
+        }
     }
 
     /// Ends the reports of an upstream that no longer gets new connections.
     pub(crate) fn retire(&self, upstream: &Upstream, replaced: &Shutdown) {
         replaced.begin();
         self.context.status_board.clear(&discovery::denied_fallback_subject(upstream));
+        let mut running = self.running.lock();
+        match running.get_mut(&upstream.label) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = running.remove(&upstream.label),
+        }
     }
 
-    /// Removes the status and the metrics of an upstream that no listener uses any more.
+    /// Removes the status and the gauge of instances of a label, unless an upstream still has it.
     pub(crate) fn forget(&self, label: &str) {
-        self.context.status_board.clear(&discovery::subject(label));
-        self.meters.forget(label);
+        let running = self.running.lock();
+        if !running.contains_key(label) {
+            self.context.status_board.clear(&discovery::subject(label));
+            self.meters.forget(label);
+        }
     }
 }
 
