@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use url::Url;
 
 use remora_kubernetes::ApiServer;
-use remora_model::limits;
+use remora_model::{check_json_tree, limits};
 
 use super::config::Config;
 use super::document::fetch_document;
@@ -103,6 +103,7 @@ async fn get_api_server_keys() -> Result<String, String> {
 
 /// Returns the usable keys of a key set. The others are ignored (RFC 7517, 5).
 pub(super) fn parse_key_set(text: &str) -> Result<Vec<Key>, String> {
+    check_json_tree(text.as_bytes()).map_err(|error| format!("returns too much: {error}"))?;
     let set: KeySet = serde_json::from_str(text)
         .map_err(|error| format!("does not return a JSON Web Key Set: {error}"))?;
     if set.keys.len() > limits::JWT_KEYS {

@@ -70,6 +70,7 @@ pub(super) fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M, EtcdError> {
         Err(error) => error,
     };
     let refused = || EtcdError::invalid(format!("proto: {}", located::<M>(body, &strict)));
+    remora_model::check_json_tree(body).map_err(|error| EtcdError::invalid(error.to_string()))?;
     let mut values = Deserializer::from_slice(body).into_iter::<Value>();
     let Some(Ok(mut value)) = values.next() else { return Err(refused()) };
     // A `Value` keeps the last of two fields with the same name, which are an error in a message.

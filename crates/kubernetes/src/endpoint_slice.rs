@@ -12,6 +12,9 @@ pub(crate) const SERVICE_LABEL: &str = "remora.io/service";
 const OWNER_LABEL: &str = "kubernetes.io/service-name";
 /// The key in an instance's metadata that marks it as synced.
 pub const NAMESPACE_META: &str = "kubernetes-namespace";
+/// The estimated memory of an instance, and of a string, without their text.
+const INSTANCE_BYTES: usize = 256;
+const STRING_BYTES: usize = 32;
 
 /// An endpoint of a labelled Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +70,28 @@ struct Port {
     port: Option<u16>,
 }
 
+fn strings_size<'a>(strings: impl IntoIterator<Item = &'a String>) -> usize {
+    strings.into_iter().map(|text| STRING_BYTES + text.len()).sum()
+}
+
 impl EndpointSlice {
+    /// Estimates the memory of the slice and its instances, each of which copies its names and ports.
+    pub(crate) fn expanded_size(&self) -> usize {
+        let Metadata { name, labels, resource_version, r#continue } = &self.metadata;
+        let names = [Some(name), labels.get(OWNER_LABEL), labels.get(SERVICE_LABEL)];
+        let mut copied = INSTANCE_BYTES + strings_size(names.into_iter().flatten());
+        for port in self.ports.iter().flatten() {
+            copied += STRING_BYTES + port.name.as_ref().map_or(0, String::len);
+        }
+        let metadata = labels.keys().chain(labels.values()).chain([resource_version, r#continue]);
+        let mut size = copied + strings_size(metadata);
+        for endpoint in self.endpoints.iter().flatten() {
+            let pod = endpoint.target_ref.as_ref().map(|target| &target.name);
+            size += copied + strings_size(endpoint.addresses.iter().chain(pod));
+        }
+        size
+    }
+
     fn instance(&self, namespace: &str, endpoint: &Endpoint) -> Option<Instance> {
         let Metadata { name, labels, .. } = &self.metadata;
         let address = endpoint.addresses.first()?;

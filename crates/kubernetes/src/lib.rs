@@ -17,7 +17,7 @@ use reqwest::{RequestBuilder, Response, redirect};
 use serde_json::Value;
 
 use remora_lifecycle::Backoff;
-use remora_model::limits;
+use remora_model::{JsonTooLarge, check_json_tree, limits};
 use remora_text::errors::os_error_text;
 use remora_text::printable;
 use remora_tls::{Trust, client_tls};
@@ -53,6 +53,10 @@ pub enum ApiServerError {
     Malformed(#[from] serde_json::Error),
     #[error("the API server's response has more than {0} bytes")]
     TooLarge(usize),
+    #[error("the API server's response is too large: {0}")]
+    TooComplex(#[from] JsonTooLarge),
+    #[error("the endpoints of the labelled Services take more than {0} bytes")]
+    TooManyEndpoints(usize),
 }
 
 impl From<reqwest::Error> for ApiServerError {
@@ -196,6 +200,7 @@ async fn read_body(
 ) -> Result<(StatusCode, String), ApiServerError> {
     let mut body = Vec::new();
     while append_chunk(&mut response, &mut body, max).await? {}
+    check_json_tree(&body)?;
     Ok((response.status(), String::from_utf8_lossy(&body).into_owned()))
 }
 

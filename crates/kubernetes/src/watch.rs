@@ -10,12 +10,14 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use remora_lifecycle::Backoff;
-use remora_model::limits::KUBERNETES_RESPONSE;
+use remora_model::limits::{KUBERNETES_RESPONSE, PEM_FILE};
+use remora_model::{check_json_size, check_json_tree};
 
 use super::endpoint_slice::{EndpointSlice, Instances, Metadata, SERVICE_LABEL, instances};
 use super::{ApiServer, ApiServerError, REQUEST_TIMEOUT, append_chunk, read_body};
 
-const PAGE_SIZE: &str = "50";
+/// This many slices with the maximum of 1,000 endpoints are within the limits of a JSON body.
+const PAGE_SIZE: &str = "8";
 /// The API server ends a watch after this time, so one that reaches `REQUEST_TIMEOUT` is broken.
 const WATCH_SECONDS: &str = "25";
 
@@ -38,12 +40,42 @@ enum Event {
 }
 
 /// All slices at one resource version, by name.
+#[derive(Default)]
 struct Slices {
     version: String,
     by_name: BTreeMap<String, EndpointSlice>,
 }
 
 impl Slices {
+    /// Adds a page of a list. Returns the token of the next page, which is empty after the last.
+    fn add_page(&mut self, body: &[u8]) -> Result<String, ApiServerError> {
+        check_json_size(body)?;
+        let Page { metadata, items } = serde_json::from_slice(body)?;
+        self.by_name.extend(items.into_iter().flatten().map(|it| (it.metadata.name.clone(), it)));
+        self.version = metadata.resource_version;
+        self.check_size()?;
+        Ok(metadata.r#continue)
+    }
+
+    /// Applies complete lines of a watch.
+    fn apply_lines(&mut self, lines: &[u8]) -> Result<(), ApiServerError> {
+        for line in lines.split(|byte| *byte == b'\n') {
+            check_json_tree(line)?;
+            for event in serde_json::Deserializer::from_slice(line).into_iter() {
+                self.apply(event?)?;
+            }
+        }
+        self.check_size()
+    }
+
+    fn check_size(&self) -> Result<(), ApiServerError> {
+        let size: usize = self.by_name.values().map(EndpointSlice::expanded_size).sum();
+        if size > KUBERNETES_RESPONSE {
+            return Err(ApiServerError::TooManyEndpoints(KUBERNETES_RESPONSE));
+        }
+        Ok(())
+    }
+
     fn apply(&mut self, event: Event) -> Result<(), ApiServerError> {
         match event {
             Event::Added(slice) | Event::Modified(slice) => {
@@ -96,15 +128,15 @@ impl SliceWatch<'_> {
     }
 
     async fn list(&self) -> Result<Slices, ApiServerError> {
-        let (mut by_name, mut next) = (BTreeMap::new(), String::new());
+        let mut slices = Slices::default();
+        let mut next = String::new();
         loop {
-            let response = self.get(&[("limit", PAGE_SIZE), ("continue", &next)]).await?;
-            let (_, body) = read_body(response, KUBERNETES_RESPONSE).await?;
-            let Page { metadata, items } = serde_json::from_str(&body)?;
-            by_name.extend(items.into_iter().flatten().map(|it| (it.metadata.name.clone(), it)));
-            next = metadata.r#continue;
+            let mut response = self.get(&[("limit", PAGE_SIZE), ("continue", &next)]).await?;
+            let mut body = Vec::new();
+            while append_chunk(&mut response, &mut body, KUBERNETES_RESPONSE).await? {}
+            next = slices.add_page(&body)?;
             if next.is_empty() {
-                return Ok(Slices { version: metadata.resource_version, by_name });
+                return Ok(slices);
             }
         }
     }
@@ -123,11 +155,7 @@ impl SliceWatch<'_> {
         let (mut response, mut buffer) = (self.get(&query).await?, Vec::new());
         while append_chunk(&mut response, &mut buffer, KUBERNETES_RESPONSE).await? {
             let Some(end) = buffer.iter().rposition(|byte| *byte == b'\n') else { continue };
-            for event in
-                serde_json::Deserializer::from_slice(buffer.drain(..=end).as_slice()).into_iter()
-            {
-                slices.apply(event?)?;
-            }
+            slices.apply_lines(buffer.drain(..=end).as_slice())?;
             publish(&slices);
         }
         Ok(slices)
@@ -142,7 +170,42 @@ impl SliceWatch<'_> {
         if response.status() == StatusCode::OK {
             return Ok(response);
         }
-        let (status, body) = read_body(response, KUBERNETES_RESPONSE).await?;
+        let (status, body) = read_body(response, PEM_FILE).await?;
         Err(ApiServerError::rejected(status, &body))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn pages_and_events_are_limited_before_they_expand() {
+        let long = "x".repeat(100_000);
+        for (service, port, endpoints, expected) in [
+            ("web", "http", 1000, None),
+            ("web", "http", 70_000, Some("objects")),
+            (long.as_str(), "http", 1000, Some("take more than")),
+            ("web", long.as_str(), 1000, Some("take more than")),
+        ] {
+            let slice = json!({
+                "metadata": { "labels": { SERVICE_LABEL: service } },
+                "ports": [{ "name": port, "port": 80 }],
+                "endpoints": vec![json!({ "addresses": ["127.0.0.1"] }); endpoints],
+            });
+            let page = format!(r#"{{"metadata":{{}},"items":[{slice}]}}"#);
+            let event = format!("{{\"type\":\"ADDED\",\"object\":{slice}}}\n");
+            for error in [
+                Slices::default().add_page(page.as_bytes()).err(),
+                Slices::default().apply_lines(event.as_bytes()).err(),
+            ] {
+                match expected {
+                    Some(text) => assert!(error.unwrap().to_string().contains(text), "{text}"),
+                    None => assert!(error.is_none(), "{error:?}"),
+                }
+            }
+        }
     }
 }

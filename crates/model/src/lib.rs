@@ -29,7 +29,7 @@ pub use digest::{Digest, TokenId, unhex};
 pub use health::Health;
 pub use id::{AclId, Applied, Index, LeaseId, NodeId, QueryId, Revision, SessionId};
 pub use instance::{Endpoint, ServiceDef, Source, TaggedAddress, Weights, host_of};
-pub use json_size::{JsonTooLarge, check_json_size};
+pub use json_size::{JsonSize, JsonTooLarge, check_json_size, check_json_tree};
 pub use key_path::{KeyListing, KeyPath, KeySource, NamedKey, PathDialect, shell_variable_name};
 pub use lock_key::{lease_of_lock_key, lock_key};
 pub use log_mark::LogMark;

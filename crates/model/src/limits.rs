@@ -123,6 +123,12 @@ pub const RESPONSE_LAG: Duration = Duration::from_millis(250);
 pub const JSON_OBJECTS: usize = 64 * 1024;
 /// Maximum values of any type in a JSON body.
 pub const JSON_VALUES: usize = 256 * 1024;
+/// Maximum estimated memory of a JSON text that is decoded into a generic tree.
+pub const JSON_TREE: usize = 28 * 1024 * 1024;
+/// Maximum keys, values and collections in a YAML body, with its aliases expanded.
+pub const YAML_NODES: usize = 32 * 1024;
+/// Maximum parser events that the anchors of a YAML text store. Nested anchors each store a copy.
+pub const YAML_ANCHOR_EVENTS: usize = 32 * 1024;
 /// Maximum query parameters of a read of the Consul API.
 pub const QUERY_PARAMETERS: usize = 1024;
 /// Maximum size of the request line and headers of an HTTP request.
@@ -339,8 +345,9 @@ pub const CHECK_OUTPUT: usize = 4 * 1024;
 pub const CATALOG_CHECKS: usize = 256;
 /// Maximum instances registered with one agent.
 pub const INSTANCES_PER_AGENT: usize = 4096;
-/// A page of EndpointSlices, or an event of their watch.
-pub const KUBERNETES_RESPONSE: usize = 64 * 1024 * 1024;
+/// Maximum size of a page of EndpointSlices, of an event of their watch, and of the instances that
+/// the slices of one namespace expand to.
+pub const KUBERNETES_RESPONSE: usize = 16 * 1024 * 1024;
 /// Maximum ids of its former instances that an agent remembers.
 pub const FORMER_INSTANCES: usize = 1024;
 /// Minimum interval of a health probe.
@@ -628,6 +635,11 @@ pub const LINK_RESPONSE: usize = 64 * 1024 * 1024;
 pub const LINK_BUFFERED: usize = 4 * 1024 * 1024;
 /// Maximum JSON values in a linked catalog. Tiny values take far more memory than text.
 pub const LINK_VALUES: usize = 5_000_000;
+/// Maximum size of a string in a linked catalog, and of a list or map in one of its rows.
+pub const LINK_FIELD: usize = 4 * 1024 * 1024;
+/// The decoded rows of a linked catalog, without their text, may take this multiple of
+/// [`LINK_RESPONSE`].
+pub const LINK_DECODED_FACTOR: usize = 2;
 /// Maximum nodes, instances and checks that one link replicates.
 pub const LINK_ROWS: usize = 250_000;
 /// Maximum blocking queries that a server forwards over one link. Together with [`LINK_REQUESTS`],

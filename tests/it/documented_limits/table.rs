@@ -62,6 +62,9 @@ pub fn documented() -> Vec<Limit> {
         HTTP_BODY "Request body, unless another limit applies"
         JSON_OBJECTS "Objects in a JSON body"
         JSON_VALUES "Values in a JSON body"
+        JSON_TREE "Memory of a decoded JSON body"
+        YAML_NODES "YAML nodes in `/status/syntax`"
+        YAML_ANCHOR_EVENTS "Items under YAML anchors, also in templates"
         QUERY_PARAMETERS "Query parameters of a Consul read"
         HTTP_HEADER_TIMEOUT "Time to send the headers"
         HTTP_BODY_TIMEOUT "Time to send a body or gRPC message"
@@ -212,7 +215,7 @@ pub fn documented() -> Vec<Limit> {
 /// Ranges of settings, and timings, which the page of their feature states.
 pub const DOCUMENTED_ELSEWHERE: &str = "\
     CONFIGURABLE_MAX TXN_OPS_MAX HISTORY_AGE_RANGE SESSION_FACTOR PROXY_RETRIES SPANS SPANS_MAX \
-    ACCESS_TOKEN_TTL AUDIT_STALL_TIMEOUT TLS_RELOAD_INTERVAL";
+    ACCESS_TOKEN_TTL AUDIT_STALL_TIMEOUT TLS_RELOAD_INTERVAL LINK_FIELD LINK_DECODED_FACTOR";
 
 /// Caches, queues, chunks and the protocol between agents: nothing that a user plans for.
 pub const INTERNAL: &str = "\

@@ -10,7 +10,8 @@ const OTHER_SECTIONS: [&str; 6] =
     ["TLS", "Upstreams", "Templates and files", "Cluster", "Backups", "Logs"];
 
 /// The limits that have no case, by the reason.
-const WITHOUT_CASE: [(&str, &str); 7] = [
+const WITHOUT_CASE: [(&str, &str); 8] = [
+    ("the unit tests of `/status/syntax` have it", "JSON_TREE YAML_NODES YAML_ANCHOR_EVENTS"),
     ("needs a signed request; the unit tests of logins have it", "JWT"),
     (
         "has a test of its own here",

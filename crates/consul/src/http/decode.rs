@@ -11,7 +11,7 @@ use serde_json::{Map, Number, Value};
 
 use remora_go::base64::STANDARD;
 use remora_go::duration::{self, DurationError};
-use remora_model::{SortedMap, check_json_size, read_text};
+use remora_model::{SortedMap, check_json_tree, read_text};
 
 /// An error in a body, with Go's text, or in a file, with a text for the person who wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -104,7 +104,7 @@ fn value(body: &[u8]) -> Result<Value> {
         Ok(Cow::Borrowed(text)) => Cow::Borrowed(text.as_bytes()),
         Err(_) => Cow::Borrowed(body),
     };
-    check_json_size(&text).map_err(|error| DecodeError::new(error.to_string()))?;
+    check_json_tree(&text).map_err(|error| DecodeError::new(error.to_string()))?;
     let mut stream = serde_json::Deserializer::from_slice(&text);
     Value::deserialize(&mut stream).map_err(|error| syntax(&text, &error))
 }

@@ -9,6 +9,8 @@ use serde::de::{
 };
 use serde_saphyr::{NonFiniteFloatPolicy, Spanned};
 
+use remora_model::limits;
+
 /// What the numbers and booleans of a document become.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scalars {
@@ -26,7 +28,10 @@ pub(super) fn yaml(text: &str, scalars: Scalars) -> Result<Value, serde_saphyr::
         // A commit such as `123e4567` looks like a float that is too large.
         Scalars::AsWritten => NonFiniteFloatPolicy::PassThrough,
     };
-    let options = serde_saphyr::options! { non_finite_float_policy: non_finite };
+    let options = serde_saphyr::options! {
+        non_finite_float_policy: non_finite,
+        budget: serde_saphyr::budget! { max_recorded_anchor_events: limits::YAML_ANCHOR_EVENTS },
+    };
     let node = match serde_saphyr::from_str_with_options(text, options.clone())? {
         Node::Literal(value) => return Ok(value),
         node => node,
@@ -267,5 +272,12 @@ mod tests {
             let text = format!("{}{}", "[".repeat(depth), "]".repeat(depth));
             assert_eq!(yaml(&text, Scalars::Typed).is_ok(), depth == 64);
         }
+    }
+
+    #[test]
+    fn the_copies_of_nested_anchors_are_limited() {
+        let items = "x,".repeat(limits::YAML_ANCHOR_EVENTS / 2);
+        assert!(yaml(&format!("&a [[[{items}]]]"), Scalars::Typed).is_ok());
+        assert!(yaml(&format!("&a [&b [&c [{items}]]]"), Scalars::Typed).is_err());
     }
 }

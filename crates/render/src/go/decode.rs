@@ -6,6 +6,8 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 
+use remora_model::limits;
+
 use super::types::{ANY_MAP, DICT, Type};
 use super::value::{Key, Value};
 
@@ -24,6 +26,7 @@ pub(super) fn yaml(text: &str) -> Result<Value, String> {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
         with_snippet: false,
+        budget: serde_saphyr::budget! { max_recorded_anchor_events: limits::YAML_ANCHOR_EVENTS },
     };
     let read: Result<Vec<Document<false>>, _> =
         serde_saphyr::from_multiple_with_options(text, options);
