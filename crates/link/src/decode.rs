@@ -5,17 +5,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
+use serde_json::value::RawValue;
 
 use remora_health::truncate_note;
 use remora_model::catalog_limits::{self, LimitError};
 use remora_model::{
-    CheckDef, CheckKind, Folded, Health, Locality, Meta, NamedPort, ServiceDef, SortedMap,
-    TaggedAddress, Weights, given_meta, limits,
+    CheckDef, CheckKind, Folded, Health, JsonSize, Locality, Meta, NamedPort, ServiceDef,
+    SortedMap, TaggedAddress, Weights, given_meta, limits,
 };
 use remora_state::{NodeDef, PRESENCE_CHECK};
 
 use crate::LinkConfig;
+use crate::json::{Bounded, for_each};
 use crate::translate::WAN;
+
+/// The estimated memory of a row without its text, of the first allocation of a node's map of
+/// instances, of a tag, and of an entry in a map.
+const ROW_BYTES: usize = 384;
+const INSTANCE_MAP_BYTES: usize = 1536;
+const TAG_BYTES: usize = 48;
+const ENTRY_BYTES: usize = 64;
+
+const OVERSIZED: &str = "its tags, meta, ports or tagged addresses exceed their limit";
 
 /// A complete catalog.
 #[derive(Debug, Default)]
@@ -55,21 +66,23 @@ pub enum InvalidCatalog {
 /// An entry of `/v1/internal/ui/nodes`. Go writes empty lists and maps as `null`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct NodeJson {
+struct NodeJson<'a> {
     #[serde(rename = "ID", default)]
     id: String,
     node: Arc<str>,
     address: Arc<str>,
-    tagged_addresses: Option<SortedMap<String>>,
-    meta: Option<Meta>,
+    #[serde(default)]
+    tagged_addresses: Bounded<SortedMap<String>>,
+    #[serde(default)]
+    meta: Bounded<Meta>,
     locality: Option<LocalityJson>,
     #[serde(default)]
     peer_name: String,
     // Required, though they may be null: a list of bare nodes must not pass for an empty catalog.
-    #[serde(deserialize_with = "Option::deserialize")]
-    services: Option<Vec<ServiceJson>>,
-    #[serde(deserialize_with = "Option::deserialize")]
-    checks: Option<Vec<CheckJson>>,
+    #[serde(borrow)]
+    services: &'a RawValue,
+    #[serde(borrow)]
+    checks: &'a RawValue,
 }
 
 #[derive(Deserialize)]
@@ -80,13 +93,17 @@ struct ServiceJson {
     service: String,
     #[serde(default)]
     kind: String,
-    tags: Option<Vec<Arc<str>>>,
-    meta: Option<Meta>,
+    #[serde(default)]
+    tags: Bounded<Vec<Arc<str>>>,
+    #[serde(default)]
+    meta: Bounded<Meta>,
     address: Arc<str>,
-    tagged_addresses: Option<BTreeMap<String, AddressJson>>,
+    #[serde(default)]
+    tagged_addresses: Bounded<BTreeMap<String, AddressJson>>,
     #[serde(default)]
     port: i64,
-    ports: Option<Vec<PortJson>>,
+    #[serde(default)]
+    ports: Bounded<Vec<PortJson>>,
     weights: Option<WeightsJson>,
     locality: Option<LocalityJson>,
     #[serde(default)]
@@ -138,76 +155,146 @@ struct LocalityJson {
     zone: String,
 }
 
-pub fn decode(body: &[u8], config: &LinkConfig) -> Result<Catalog, InvalidCatalog> {
-    if body.iter().filter(|byte| **byte == b',').count() > limits::LINK_VALUES {
-        return Err(InvalidCatalog::TooLarge(limits::LINK_VALUES, "values"));
-    }
-    let dump: Option<Vec<NodeJson>> = serde_json::from_slice(body)?;
-    // A link reads only the other side's own catalog.
-    let own: Vec<_> = dump.into_iter().flatten().filter(|node| node.peer_name.is_empty()).collect();
-    if own.is_empty() {
-        return Err(InvalidCatalog::Empty);
-    }
-    let mut catalog = Catalog::default();
-    check_unique("node", own.iter().map(|json| Folded::new(&json.node).as_str().to_owned()))?;
-    for json in own {
-        catalog.add(json, config)?;
-    }
-    if catalog.nodes.values().map(Node::rows).sum::<usize>() > limits::LINK_ROWS {
-        return Err(InvalidCatalog::TooLarge(limits::LINK_ROWS, "nodes, instances and checks"));
-    }
-    Ok(catalog)
+/// Decodes one row at a time. `max_response` is the limit on the size of `body`, from which that on
+/// the decoded rows is derived.
+pub fn decode(
+    body: &[u8],
+    config: &LinkConfig,
+    max_response: usize,
+) -> Result<Catalog, InvalidCatalog> {
+    let size = JsonSize::of(body);
+    check_limit(size.values, limits::LINK_VALUES, "values")?;
+    check_limit(size.longest_string, limits::LINK_FIELD, "bytes in one string")?;
+    let max_bytes = limits::LINK_DECODED_FACTOR * max_response;
+    let mut decoder = Decoder { config, catalog: Catalog::default(), rows: 0, bytes: 0, max_bytes };
+    let mut names = BTreeSet::new();
+    for_each::<NodeJson<'_>, InvalidCatalog>(body, |json| {
+        // A link reads only the other side's own catalog.
+        if !json.peer_name.is_empty() {
+            return Ok(());
+        }
+        check_unique("node", &mut names, Folded::new(&json.node).as_str())?;
+        decoder.add(json)
+    })?;
+    if names.is_empty() { Err(InvalidCatalog::Empty) } else { Ok(decoder.catalog) }
+}
+
+fn check_limit(size: usize, max: usize, unit: &'static str) -> Result<(), InvalidCatalog> {
+    if size > max { Err(InvalidCatalog::TooLarge(max, unit)) } else { Ok(()) }
 }
 
 fn check_unique(
     kind: &'static str,
-    mut names: impl Iterator<Item = impl AsRef<str> + Ord>,
+    seen: &mut BTreeSet<Box<str>>,
+    name: &str,
 ) -> Result<(), InvalidCatalog> {
-    let mut seen = BTreeSet::new();
-    match names.find_map(|name| seen.replace(name)) {
-        Some(name) => Err(InvalidCatalog::Duplicate(kind, name.as_ref().to_owned())),
-        None => Ok(()),
+    if seen.insert(name.into()) {
+        Ok(())
+    } else {
+        Err(InvalidCatalog::Duplicate(kind, name.to_owned()))
     }
 }
 
-impl Catalog {
-    /// Adds a node. A row above a local limit is omitted, so that it cannot stop the whole link. So is
-    /// the subject of such a check, which might otherwise seem healthy.
-    fn add(&mut self, mut json: NodeJson, config: &LinkConfig) -> Result<(), InvalidCatalog> {
-        let services = json.services.take().unwrap_or_default();
-        let all_checks = json.checks.take().unwrap_or_default();
-        check_unique("instance", services.iter().map(|service| &service.id))?;
-        check_unique("check", all_checks.iter().map(|check| &check.id))?;
-        let mut checks: BTreeMap<String, Vec<Check>> = BTreeMap::new();
-        for check in all_checks {
-            checks.entry(check.service_id.clone()).or_default().push(check.into());
-        }
+struct Decoder<'a> {
+    config: &'a LinkConfig,
+    catalog: Catalog,
+    rows: usize,
+    /// The estimated memory of the catalog and of the node in progress.
+    bytes: usize,
+    max_bytes: usize,
+}
+
+impl Decoder<'_> {
+    fn add(&mut self, json: NodeJson<'_>) -> Result<(), InvalidCatalog> {
+        let before = self.bytes;
+        let node = self.read_node(json)?;
+        // Rows that were left out take no memory any more.
+        self.bytes = before;
+        let Some(node) = node else { return Ok(()) };
+        self.charge(node.size())?;
+        self.rows += node.rows();
+        self.catalog.nodes.insert(Folded::new(&node.def.name), node);
+        check_limit(self.rows, limits::LINK_ROWS, "nodes, instances and checks")
+    }
+
+    /// A row above a local limit is omitted, so that it cannot stop the whole link. So is the subject
+    /// of such a check, which might otherwise seem healthy.
+    fn read_node(&mut self, json: NodeJson<'_>) -> Result<Option<Node>, InvalidCatalog> {
+        let services = json.services.get();
+        let is_oversized = json.is_oversized();
+        let mut checks = self.read_checks(json.checks)?;
         let own_checks = checks.remove("").unwrap_or_default();
-        let def = json.into_def(config.translates_wan);
+        let def = json.into_def(self.config.translates_wan);
         let mut node = Node { def, checks: own_checks, instances: BTreeMap::new() };
-        for service in services.into_iter().filter(|service| service.is_linked(config)) {
+        let mut ids = BTreeSet::new();
+        for_each::<ServiceJson, InvalidCatalog>(services.as_bytes(), |service| {
+            check_unique("instance", &mut ids, &service.id)?;
             let checks = checks.remove(&service.id).unwrap_or_default();
-            let def = service.into_def(config.translates_wan);
-            match catalog_limits::check_service(&def).and(check_limits(&checks)) {
-                Ok(()) => _ = node.instances.insert(def.id.clone(), (def, checks)),
-                Err(why) => self.omit(&format!("the instance {:.64}", def.id), why),
+            if let Some(def) = self.read_instance(service, &checks) {
+                self.charge(instance_size(&def))?;
+                node.instances.insert(def.id.clone(), (def, checks));
             }
-        }
-        if config.services.is_some() && node.instances.is_empty() {
-            return Ok(());
+            Ok(())
+        })?;
+        if self.config.services.is_some() && node.instances.is_empty() {
+            return Ok(None);
         }
         let NodeDef { name, address, tagged_addresses, meta, .. } = &node.def;
         let fits = catalog_limits::check_node(name, address, tagged_addresses, meta);
         match fits.and(check_limits(&node.checks)) {
-            Ok(()) => _ = self.nodes.insert(Folded::new(name), node),
-            Err(why) => self.omit(&format!("the node {name:.64}"), why),
+            Ok(()) if is_oversized => self.omit("node", name, OVERSIZED),
+            Ok(()) => return Ok(Some(node)),
+            Err(why) => self.omit("node", name, why),
         }
-        Ok(())
+        Ok(None)
     }
 
-    fn omit(&mut self, what: &str, why: impl std::fmt::Display) {
-        self.omission.get_or_insert_with(|| format!("{what} is missing: {why}"));
+    /// Returns the checks of a node by the id of their instance.
+    fn read_checks(
+        &mut self,
+        list: &RawValue,
+    ) -> Result<BTreeMap<String, Vec<Check>>, InvalidCatalog> {
+        let mut checks: BTreeMap<String, Vec<Check>> = BTreeMap::new();
+        let mut ids = BTreeSet::new();
+        for_each::<CheckJson, InvalidCatalog>(list.get().as_bytes(), |check| {
+            check_unique("check", &mut ids, &check.id)?;
+            // Most instances have one check, and a vector would allocate room for four.
+            let entry = checks.entry(check.service_id.clone());
+            entry.or_insert_with(|| Vec::with_capacity(1)).push(check.into());
+            self.charge(ROW_BYTES)
+        })?;
+        Ok(checks)
     }
+
+    fn read_instance(&mut self, json: ServiceJson, checks: &[Check]) -> Option<ServiceDef> {
+        if !json.is_linked(self.config) {
+            return None;
+        }
+        let is_oversized = json.is_oversized();
+        let def = json.into_def(self.config.translates_wan);
+        match catalog_limits::check_service(&def).and(check_limits(checks)) {
+            Ok(()) if is_oversized => self.omit("instance", &def.id, OVERSIZED),
+            Ok(()) => return Some(def),
+            Err(why) => self.omit("instance", &def.id, why),
+        }
+        None
+    }
+
+    fn charge(&mut self, bytes: usize) -> Result<(), InvalidCatalog> {
+        self.bytes += bytes;
+        check_limit(self.bytes, self.max_bytes, "bytes once it is decoded")
+    }
+
+    fn omit(&mut self, kind: &str, name: &str, why: impl std::fmt::Display) {
+        self.catalog
+            .omission
+            .get_or_insert_with(|| format!("the {kind} {name:.64} is missing: {why}"));
+    }
+}
+
+fn instance_size(def: &ServiceDef) -> usize {
+    let entries = def.meta.len() + def.tagged_addresses.len();
+    ROW_BYTES + def.tags.len() * TAG_BYTES + entries * ENTRY_BYTES
 }
 
 fn check_limits(checks: &[Check]) -> Result<(), LimitError> {
@@ -215,6 +302,14 @@ fn check_limits(checks: &[Check]) -> Result<(), LimitError> {
 }
 
 impl Node {
+    fn size(&self) -> usize {
+        let entries = self.def.meta.len() + self.def.tagged_addresses.len();
+        let map = if self.instances.is_empty() { 0 } else { INSTANCE_MAP_BYTES };
+        let instances: usize = self.instances.values().map(|(def, _)| instance_size(def)).sum();
+        let other_rows = self.rows() - self.instances.len();
+        other_rows * ROW_BYTES + entries * ENTRY_BYTES + map + instances
+    }
+
     fn rows(&self) -> usize {
         let instances = self.instances.values().map(|(_, checks)| 1 + checks.len());
         1 + self.checks.len() + instances.sum::<usize>()
@@ -231,9 +326,13 @@ fn meta(given: Option<Meta>, locality: Option<LocalityJson>) -> Meta {
     meta
 }
 
-impl NodeJson {
+impl NodeJson<'_> {
+    fn is_oversized(&self) -> bool {
+        self.meta.is_oversized || self.tagged_addresses.is_oversized
+    }
+
     fn into_def(self, translates_wan: bool) -> NodeDef {
-        let tagged_addresses = self.tagged_addresses.unwrap_or_default();
+        let tagged_addresses = self.tagged_addresses.value.unwrap_or_default();
         let wan = tagged_addresses.get(WAN).filter(|wan| translates_wan && !wan.is_empty());
         NodeDef {
             name: self.node,
@@ -241,13 +340,20 @@ impl NodeJson {
             uuid: self.id.chars().take(limits::NODE_NAME).collect(),
             address: wan.map_or(self.address, |wan| wan.as_str().into()),
             tagged_addresses,
-            meta: meta(self.meta, self.locality),
+            meta: meta(self.meta.value, self.locality),
             presence_ttl: Duration::ZERO,
         }
     }
 }
 
 impl ServiceJson {
+    fn is_oversized(&self) -> bool {
+        self.tags.is_oversized
+            || self.meta.is_oversized
+            || self.tagged_addresses.is_oversized
+            || self.ports.is_oversized
+    }
+
     /// Proxies and gateways of Consul's service mesh accept only its own clients.
     fn is_linked(&self, config: &LinkConfig) -> bool {
         matches!(&*self.kind, "" | "typical")
@@ -256,12 +362,12 @@ impl ServiceJson {
     }
 
     fn into_def(self, translates_wan: bool) -> ServiceDef {
-        let tagged = self.tagged_addresses.into_iter().flatten().map(|(name, tagged)| {
+        let tagged = self.tagged_addresses.value.into_iter().flatten().map(|(name, tagged)| {
             (name, TaggedAddress { address: tagged.address, port: port(tagged.port) })
         });
         let mut def = ServiceDef {
-            tags: self.tags.unwrap_or_default(),
-            meta: meta(self.meta, self.locality),
+            tags: self.tags.value.unwrap_or_default(),
+            meta: meta(self.meta.value, self.locality),
             address: self.address,
             tagged_addresses: tagged.collect(),
             port: port(self.port),
@@ -272,7 +378,7 @@ impl ServiceJson {
             def.weights =
                 Weights { passing: weight(weights.passing), warning: weight(weights.warning) };
         }
-        if let Some(ports) = self.ports.filter(|ports| !ports.is_empty()) {
+        if let Some(ports) = self.ports.value.filter(|ports| !ports.is_empty()) {
             let ports = ports.into_iter().filter(|port| !port.name.contains(char::is_control));
             let ports =
                 ports.map(|PortJson { name, port, default }| NamedPort { name, port, default });

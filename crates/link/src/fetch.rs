@@ -176,12 +176,13 @@ impl EncodedBody {
         Ok(plain.into())
     }
 
-    fn decode(&self, config: &LinkConfig) -> Result<Catalog, String> {
+    fn decode(self, config: &LinkConfig) -> Result<Catalog, String> {
         let plain = self.plain(limits::LINK_RESPONSE + 1).map_err(|why| format!("gzip: {why}"))?;
         if plain.len() > limits::LINK_RESPONSE {
             return Err(too_large());
         }
-        decode(&plain, config).map_err(|why| why.to_string())
+        drop(self.bytes);
+        decode(&plain, config, limits::LINK_RESPONSE).map_err(|why| why.to_string())
     }
 }
 

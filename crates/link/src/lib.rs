@@ -12,6 +12,7 @@ mod decode;
 mod diff;
 mod fetch;
 mod forward;
+mod json;
 mod report;
 mod server;
 mod supervisor;

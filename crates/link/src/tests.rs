@@ -76,7 +76,7 @@ fn check(id: &str, status: &str, output: &str) -> Value {
 }
 
 fn catalog(nodes: &Value, config: &LinkConfig) -> Catalog {
-    decode(nodes.to_string().as_bytes(), config).unwrap()
+    decode(nodes.to_string().as_bytes(), config, limits::LINK_RESPONSE).unwrap()
 }
 
 fn ok(body: impl Into<Body>) -> Result<Response<Body>, CallError> {
@@ -153,6 +153,49 @@ fn rows_are_selected_translated_and_limited() {
         instances.map(|(def, _)| (&*def.address, def.port, def.socket_path())).collect();
     assert_eq!(found, [("192.0.2.1", 443, "")]);
     assert!(catalog.omission.unwrap().starts_with("the instance sick is missing: check name"));
+}
+
+#[test]
+fn an_oversized_field_is_not_decoded_and_costs_only_its_row() {
+    // No field accepts these items, so decoding one would fail the whole catalog.
+    let oversized = json!(vec![0; limits::TAGS + 1]);
+    let mut full = service("full");
+    full["Tags"] = json!(vec!["a,b"; limits::TAGS]);
+    for field in ["Tags", "Meta", "TaggedAddresses", "Ports"] {
+        let mut instance = service("large");
+        instance[field] = oversized.clone();
+        let nodes = json!([node("a", json!([instance, full]), Value::Null)]);
+        let catalog = catalog(&nodes, &config(&[]));
+        assert_eq!(catalog.nodes[&Folded::new("a")].instances.len(), 1, "{field}");
+        assert!(catalog.omission.unwrap().starts_with("the instance large is missing"), "{field}");
+    }
+    for field in ["Meta", "TaggedAddresses"] {
+        let mut large = node("large", Value::Null, Value::Null);
+        large[field] = oversized.clone();
+        let catalog = catalog(&json!([large, node("a", Value::Null, Value::Null)]), &config(&[]));
+        assert_eq!(catalog.nodes.len(), 1, "{field}");
+        assert!(catalog.omission.unwrap().starts_with("the node large is missing"), "{field}");
+    }
+}
+
+#[test]
+fn decoding_stops_as_soon_as_the_rows_exceed_their_memory() {
+    // The last item is invalid, and must not be reached.
+    let list = |row: fn(&str) -> Value| -> Value {
+        (0..1000).map(|n| row(&n.to_string())).chain([json!(0)]).collect()
+    };
+    let mut tagged = service("tagged");
+    tagged["Tags"] = json!(vec![""; limits::TAGS]);
+    for (nodes, expected) in [
+        (list(|name| node(name, Value::Null, Value::Null)), "decoded"),
+        (json!([node("a", list(service), Value::Null)]), "decoded"),
+        (json!([node("a", Value::Null, list(|id| check(id, "passing", "")))]), "decoded"),
+        (json!([node("a", json!([tagged, 0]), Value::Null)]), "decoded"),
+        (json!(["x".repeat(limits::LINK_FIELD + 1)]), "in one string"),
+    ] {
+        let error = decode(nodes.to_string().as_bytes(), &config(&[]), 80_000).unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
 }
 
 fn apply(state: &mut State, command: Command) {

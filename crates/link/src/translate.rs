@@ -2,9 +2,13 @@
 
 use axum::body::Body;
 use http::Response;
+use serde::de::Error as _;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use remora_model::limits;
+use remora_model::{check_json_tree, limits};
+
+use crate::json::for_each;
 
 /// The tagged address that other datacenters use.
 pub const WAN: &str = "wan";
@@ -12,10 +16,33 @@ pub const WAN: &str = "wan";
 pub async fn response(remote: Response<Body>) -> Result<Response<Body>, String> {
     let (parts, body) = remote.into_parts();
     let body = axum::body::to_bytes(body, limits::LINK_BUFFERED).await;
-    let mut json: Value = serde_json::from_slice(&body.map_err(|why| why.to_string())?)
-        .map_err(|why| why.to_string())?;
+    let body = body.map_err(|why| why.to_string())?;
+    let translated = translate_body(&body).map_err(|why| why.to_string())?;
+    Ok(Response::from_parts(parts, Body::from(translated)))
+}
+
+/// Translates a list item by item, because a tree takes many times the memory of its text.
+fn translate_body(body: &[u8]) -> serde_json::Result<String> {
+    if !body.trim_ascii_start().starts_with(b"[") {
+        return translate_text(body);
+    }
+    let mut output = String::from("[");
+    for_each::<&RawValue, serde_json::Error>(body, |item| {
+        if output.len() > 1 {
+            output.push(',');
+        }
+        output.push_str(&translate_text(item.get().as_bytes())?);
+        Ok(())
+    })?;
+    output.push(']');
+    Ok(output)
+}
+
+fn translate_text(text: &[u8]) -> serde_json::Result<String> {
+    check_json_tree(text).map_err(serde_json::Error::custom)?;
+    let mut json: Value = serde_json::from_slice(text)?;
     translate(&mut json);
-    Ok(Response::from_parts(parts, Body::from(json.to_string())))
+    Ok(json.to_string())
 }
 
 /// The parser limits the depth.
@@ -35,14 +62,29 @@ fn translate(json: &mut Value) {
 fn translate_row(fields: &mut Map<String, Value>, prefix: &str) {
     let tagged = fields.get(&format!("{prefix}TaggedAddresses"));
     let (address, port) = match tagged.and_then(|tagged| tagged.get(WAN)) {
-        Some(wan) if wan.is_object() => (wan["Address"].clone(), wan["Port"].clone()),
-        Some(wan) => (wan.clone(), Value::Null),
+        Some(wan) if wan.is_object() => (wan["Address"].as_str(), wan["Port"].as_i64()),
+        Some(wan) => (wan.as_str(), None),
         None => return,
     };
-    if address.as_str().is_some_and(|address| !address.is_empty()) {
+    if let Some(address) = address.filter(|address| !address.is_empty()).map(Value::from) {
         fields.insert(format!("{prefix}Address"), address);
     }
-    if port.as_i64().is_some_and(|port| port != 0) {
-        fields.insert(format!("{prefix}Port"), port);
+    if let Some(port) = port.filter(|port| *port != 0) {
+        fields.insert(format!("{prefix}Port"), port.into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_on_a_tree_applies_to_each_item_of_a_list() {
+        let list = format!("[{}0]", r#"{"":0},"#.repeat(60_000));
+        assert_eq!(translate_body(list.as_bytes()).unwrap(), list);
+        for text in [format!("[{list}]"), format!(r#"{{"Nodes":{list}}}"#)] {
+            let error = translate_body(text.as_bytes()).unwrap_err();
+            assert!(error.to_string().contains("once it is decoded"), "{error}");
+        }
     }
 }
