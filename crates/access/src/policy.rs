@@ -14,6 +14,8 @@ pub enum RulesError {
     Shape(String),
     #[error("Failed to parse ACL rules: line {line}: there is no `{written}`: write `{meant}`")]
     Misspelt { line: usize, written: String, meant: String },
+    #[error("Rules of {len} is too long: at most {max}")]
+    TooLong { len: usize, max: usize },
 }
 
 /// Parses the rules in a text. Unknown resources are ignored, as in Consul: they may come from a

@@ -2,31 +2,39 @@
 //!
 //! The parser itself cannot refuse more: it runs when the log is applied, also on stored policies.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use remora_model::limits;
+
 use super::hcl::{self, Grammar, Item, Value};
 use super::policy::{BACKUP, RulesError, is_backup_rule, misspelt, named};
 use super::rule::Resource;
 
 /// Checks the rules of a policy that is about to be written. Syntax errors are left to the parser.
 pub fn check_rules(text: &str) -> Result<(), RulesError> {
+    if text.len() > limits::ACL_RULES {
+        return Err(RulesError::TooLong { len: text.len(), max: limits::ACL_RULES });
+    }
     misspelt(text).map_or(Ok(()), Err)?;
     let items = hcl::read(text, Grammar::Policies).unwrap_or_default();
-    let mut levels: Vec<(Resource, &Value)> = Vec::new();
+    let writes = items.iter().filter(|item| has_level(&item.value, "write"));
+    let writable: BTreeSet<String> = writes.filter_map(resource_of).collect();
+    let mut levels: BTreeMap<Resource, &Value> = BTreeMap::new();
     for item in &items {
         let Some((first, rest)) = item.names.split_first() else { continue };
         let word = resource_word(first);
         match Resource::ALL.into_iter().find(|known| known.name() == word) {
             Some(resource) if resource.is_whole() => {
-                if levels.iter().any(|(known, level)| *known == resource && **level != item.value) {
+                if levels.insert(resource, &item.value).is_some_and(|level| *level != item.value) {
                     return Err(error(item.line, &format!("`{first}` is given two levels")));
                 }
-                levels.push((resource, &item.value));
             }
             Some(_) => named(rest, &item.value, &mut |name, body| check_body(item, name, body))?,
             None if word == BACKUP && !is_backup_rule(rest, &item.value) => {
                 return Err(error(item.line, "the only rule for backups is `backup = \"read\"`"));
             }
             // Identities belong to the service mesh, so there is nothing to deny.
-            None if word != "identity" && restricts(&item.value, &items) => {
+            None if word != "identity" && restricts(&item.value, &writable) => {
                 let why =
                     format!("`{first}` is not supported, so its rules would restrict nothing");
                 return Err(error(item.line, &why));
@@ -62,22 +70,21 @@ fn resource_word(name: &str) -> String {
     lower.strip_suffix("_prefix").unwrap_or(&lower).to_owned()
 }
 
-/// Returns whether an ignored block denies, or would lower a `write` that the policy grants.
-fn restricts(block: &Value, policy: &[Item]) -> bool {
-    let resource = |item: &Item| item.names.first().map(|name| resource_word(name));
-    let is_granted = |inner: &Item| {
-        policy
-            .iter()
-            .any(|rule| resource(rule) == resource(inner) && has_level(&rule.value, "write"))
-    };
+fn resource_of(item: &Item) -> Option<String> {
+    item.names.first().map(|name| resource_word(name))
+}
+
+/// Returns whether an ignored block denies, or would lower the level of a `writable` resource.
+fn restricts(block: &Value, writable: &BTreeSet<String>) -> bool {
     let lowers = |inner: &Item| {
-        is_granted(inner) && ["read", "list"].iter().any(|level| has_level(&inner.value, level))
+        resource_of(inner).is_some_and(|resource| writable.contains(&resource))
+            && ["read", "list"].iter().any(|level| has_level(&inner.value, level))
     };
     match block {
         Value::Object(items) => {
-            items.iter().any(|item| lowers(item) || restricts(&item.value, policy))
+            items.iter().any(|item| lowers(item) || restricts(&item.value, writable))
         }
-        Value::List(values) => values.iter().any(|value| restricts(value, policy)),
+        Value::List(values) => values.iter().any(|value| restricts(value, writable)),
         word => has_level(word, "deny"),
     }
 }
@@ -129,5 +136,17 @@ mod tests {
         ] {
             assert_eq!(check_rules(text), Ok(()), "{text}");
         }
+    }
+
+    #[test]
+    fn the_size_is_checked_before_the_rules() {
+        let max = limits::ACL_RULES;
+        let rule = r#"keys "a" { policy = "deny" }"#;
+        let text = format!("{rule}{}", " ".repeat(max - rule.len()));
+        assert!(matches!(check_rules(&text), Err(RulesError::Misspelt { .. })));
+        assert_eq!(
+            check_rules(&format!("{text} ")),
+            Err(RulesError::TooLong { len: max + 1, max })
+        );
     }
 }
