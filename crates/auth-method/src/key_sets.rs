@@ -37,13 +37,16 @@ impl KeySets {
         config: &Config,
         now: impl Fn() -> Duration,
     ) -> Result<Map<String, Value>, JwtRejected> {
-        let jwt = Jwt::parse(token, config)?;
+        let mut jwt = Jwt::parse(token, config)?;
         if let Some(issuer) = Issuer::of(config) {
             // No new key can make a JWT valid whose claims are not.
             let may_refresh = jwt.check_claims(config, now()).is_ok();
             let fetch = || issuer.clone().fetch(self.may_use_service_account).boxed();
             let cache = self.cache(&issuer);
+            // Many unverified logins may wait here, and claims take up to 100 times their text.
+            jwt.claims.clear();
             cache.check_signature(&jwt, may_refresh, &fetch).await?;
+            jwt = Jwt::parse(token, config)?;
         } else {
             // Earlier releases stored keys that can verify nothing. The others still work.
             let keys = config.public_keys.iter().filter_map(|pem| Key::from_pem(pem).ok());

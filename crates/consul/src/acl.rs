@@ -96,6 +96,14 @@ pub fn disabled() -> ConsulError {
     ConsulError::new(StatusCode::UNAUTHORIZED, AclError::Disabled.to_string())
 }
 
+/// Rejects a field that the state would reject for its length, before the field is parsed.
+fn check_length(what: &str, len: usize, max: usize) -> Result<(), ConsulError> {
+    if len <= max {
+        return Ok(());
+    }
+    Err(ConsulError::internal(AclError::TooLong { what: what.to_owned(), len, max }.to_string()))
+}
+
 /// Decodes a body that must be an object. The error has Consul's text.
 async fn fields(body: Body, kind: &'static str) -> Result<Fields, ConsulError> {
     let body = whole(body, limits::HTTP_BODY).await?;

@@ -15,7 +15,7 @@ use remora_cluster::Consistency;
 use remora_go::duration;
 use remora_model::{Index, limits};
 
-use super::{change, delete, fields, listed, read, undecoded};
+use super::{change, check_length, delete, fields, listed, read, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::ConsulError;
@@ -173,6 +173,8 @@ pub(super) fn requested(
     if !["", "local", "global"].contains(&locality.as_str()) {
         return Err(invalid("TokenLocality should be one of 'local' or 'global'"));
     }
+    let len = serde_json::to_string(&config).map_or(0, |text| text.len());
+    check_length("Config", len, limits::ACL_RULES)?;
     let config = Config::validate(config).map_err(|error| invalid(&error.to_string()))?.into();
     let (create, modified) = (Index::default(), Index::default());
     let name = old.map_or_else(|| name.into(), |old| old.name.clone());

@@ -9,9 +9,11 @@ use remora_access::{
 };
 use remora_auth_method::{Config, rule_error};
 use remora_cluster::Consistency;
-use remora_model::Index;
+use remora_model::{Index, limits};
 
-use super::{Write, change, delete, fields, id, id_of, listed, read, templated, undecoded};
+use super::{
+    Write, change, check_length, delete, fields, id, id_of, listed, read, templated, undecoded,
+};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::ConsulError;
@@ -140,6 +142,8 @@ pub(super) fn decode_put(write: &Write<'_>, mut fields: Fields) -> Result<AclCom
         _ if variable.is_empty() => bind_name,
         _ => return Err(invalid("BindVars needs the BindType \"templated-policy\"")),
     };
+    check_length("Selector", selector.len(), limits::FILTER)?;
+    check_length("BindName", bind_name.len(), limits::ACL_DESCRIPTION)?;
     let (create, modified) = (Index::default(), Index::default());
     let rule =
         BindingRule { id, description, method, selector, bind_type, bind_name, create, modified };
