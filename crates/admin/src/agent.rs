@@ -12,7 +12,6 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{get, post};
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use serde::Deserialize;
@@ -25,6 +24,7 @@ use remora_proxy::Traffic;
 
 use super::cluster::{ApiError, parse, respond};
 use super::credentials::Reader;
+use super::request_body::RequestBody;
 use super::{AdminParts, json, traffic};
 
 /// Default duration of an ejection.
@@ -112,7 +112,7 @@ async fn dns(
     json(&parts, &if is_visible { parts.frontends.dns(&service) } else { Vec::new() })
 }
 
-async fn eject(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
+async fn eject(State(parts): State<Arc<AdminParts>>, body: RequestBody) -> Response<Body> {
     let done = || {
         let EjectRequest { service, id, node, period } = parse(&body)?;
         let instance = InstanceName { service, id, node };
@@ -130,7 +130,7 @@ async fn eject(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Bo
     respond(&parts, done())
 }
 
-async fn readmit(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
+async fn readmit(State(parts): State<Arc<AdminParts>>, body: RequestBody) -> Response<Body> {
     let done = parse(&body)
         .and_then(|instance| parts.frontends.readmit(&instance).map_err(ApiError::Conflict));
     respond(&parts, done)
@@ -142,7 +142,7 @@ struct RenderRequest {
     file: String,
 }
 
-async fn render(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
+async fn render(State(parts): State<Arc<AdminParts>>, body: RequestBody) -> Response<Body> {
     let done =
         parse(&body).and_then(|RenderRequest { file }| match parts.frontends.render(&file) {
             true => Ok(()),

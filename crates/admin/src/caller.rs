@@ -15,6 +15,7 @@ use remora_model::KeyRange;
 use super::AdminParts;
 use super::cluster::{ApiError, parse, respond};
 use super::credentials::Reader;
+use super::request_body::RequestBody;
 
 /// Maximum number of permissions in one request.
 const MAX_CHECKS: usize = 500;
@@ -56,7 +57,7 @@ fn is_for_admin_routes(permission: &Permission) -> bool {
 pub async fn check(
     State(parts): State<Arc<AdminParts>>,
     reader: Reader,
-    body: Bytes,
+    body: RequestBody,
 ) -> Response<Body> {
     let results = async {
         let permissions: Vec<Permission> = parse(&body)?;

@@ -17,14 +17,15 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodRouter, delete, get, post, put};
-use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use remora_access::Denied;
 use remora_cluster::{AdminError, ProposeError, ReadError};
+use remora_model::check_json_size;
 
+use super::request_body::RequestBody;
 use super::{AdminParts, TEXT, build_response, import, snapshot};
 
 pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
@@ -133,7 +134,8 @@ pub(super) fn respond<T: Serialize>(
 }
 
 /// Parses a JSON body. An empty body is an empty object.
-pub(super) fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ApiError> {
-    let body = if body.is_empty() { &b"{}"[..] } else { body };
+pub(super) fn parse<T: DeserializeOwned>(body: &RequestBody) -> Result<T, ApiError> {
+    let body = if body.0.is_empty() { &b"{}"[..] } else { &body.0[..] };
+    check_json_size(body).map_err(|error| ApiError::Request(error.to_string()))?;
     serde_json::from_slice(body).map_err(|error| ApiError::Request(format!("the body: {error}")))
 }

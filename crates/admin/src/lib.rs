@@ -14,6 +14,7 @@ mod keys;
 mod locks;
 mod probes;
 mod problems;
+mod request_body;
 mod snapshot;
 mod status;
 mod status_stream;
@@ -102,7 +103,7 @@ pub fn router(parts: AdminParts) -> Router {
         .route("/status/ca", get(api_authority))
         .route("/status/caller", get(caller::describe).post(caller::check))
         .route("/status/stream", get(status_stream::stream))
-        .route("/status/syntax", post(syntax::check))
+        .merge(syntax::routes(parts.has_ui))
         .route("/admin/agent/drain", post(drain::drain))
         .merge(agent::routes(&parts))
         .merge(health::routes(&parts))

@@ -2,21 +2,23 @@
 
 use std::sync::Arc;
 
+use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
+use axum::routing::post;
 use http::Response;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use remora_http::collect;
 use remora_lifecycle::run_blocking;
-use remora_model::limits;
+use remora_model::{check_json_tree, limits};
 
 use super::AdminParts;
 use super::cluster::{ApiError, respond};
+use super::request_body::RequestBody;
 
-/// The route needs no permission, so all its callers share one thread.
+/// The route needs no permission, so all its callers share one thread, and the memory of one parse.
 static TURN: Mutex<()> = Mutex::const_new(());
 
 #[derive(Serialize)]
@@ -33,10 +35,16 @@ enum Verdict {
     Error(String),
 }
 
-pub(super) async fn check(State(parts): State<Arc<AdminParts>>, body: Body) -> Response<Body> {
+/// Only the web UI calls the route, so an agent without one does not have it.
+pub(super) fn routes(has_ui: bool) -> Router<Arc<AdminParts>> {
+    if has_ui { Router::new().route("/status/syntax", post(check)) } else { Router::new() }
+}
+
+async fn check(
+    State(parts): State<Arc<AdminParts>>,
+    RequestBody(text): RequestBody,
+) -> Response<Body> {
     let syntax = async {
-        let text = collect(body, limits::HTTP_BODY, limits::HTTP_BODY_TIMEOUT).await;
-        let text = text.map_err(|error| ApiError::Request(error.to_string()))?;
         let turn = TURN.lock().await;
         let parsed = run_blocking(move || {
             // The thread goes on if the client disconnects.
@@ -49,15 +57,32 @@ pub(super) async fn check(State(parts): State<Arc<AdminParts>>, body: Body) -> R
 }
 
 fn parse(text: &[u8]) -> Syntax {
-    let json = match serde_json::from_slice(text) {
+    Syntax { json: parse_json(text), yaml: parse_yaml(text) }
+}
+
+fn parse_json(text: &[u8]) -> Verdict {
+    if let Err(error) = check_json_tree(text) {
+        return Verdict::Error(error.to_string());
+    }
+    match serde_json::from_slice(text) {
         Ok(value) => Verdict::Structured(is_structured(&value)),
         Err(error) => Verdict::Error(error.to_string()),
+    }
+}
+
+fn parse_yaml(text: &[u8]) -> Verdict {
+    // The parser also counts the nodes and scalars that an alias repeats.
+    let budget = serde_saphyr::budget! {
+        max_nodes: limits::YAML_NODES,
+        max_total_scalar_bytes: limits::HTTP_BODY,
+        max_recorded_anchor_events: limits::YAML_ANCHOR_EVENTS,
+        max_recorded_anchor_bytes: limits::HTTP_BODY,
     };
-    let yaml = match serde_saphyr::from_bytes_multiple::<Value, Vec<_>>(text) {
+    let options = serde_saphyr::options! { budget: budget, with_snippet: false };
+    match serde_saphyr::from_bytes_multiple_with_options::<Value, Vec<_>>(text, options) {
         Ok(documents) => Verdict::Structured(documents.iter().any(is_structured)),
-        Err(error) => Verdict::Error(error.without_snippet().to_string()),
-    };
-    Syntax { json, yaml }
+        Err(error) => Verdict::Error(error.to_string()),
+    }
 }
 
 fn is_structured(value: &Value) -> bool {
@@ -66,7 +91,10 @@ fn is_structured(value: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tower::ServiceExt as _;
+
     use super::*;
+    use crate::tests::{pages_of, solo};
 
     #[test]
     fn a_text_is_a_document_a_scalar_or_an_error_with_its_line() {
@@ -86,6 +114,57 @@ mod tests {
                         assert!(expected.is_none() && why.contains("line"), "{text:.20}: {why}");
                     }
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn a_valid_text_that_expands_too_much_is_an_error() {
+        let list = |item: &str, count: usize| format!("[{}0]", item.repeat(count));
+        for item in ["{},{},", r#"{"a":0},"#, "0,0,0,0,0,"] {
+            assert_eq!(parse_json(list(item, 1000).as_bytes()), Verdict::Structured(true));
+            assert!(
+                matches!(parse_json(list(item, 60_000).as_bytes()), Verdict::Error(_)),
+                "{item}"
+            );
+        }
+        for (count, fits) in [(100, true), (20_000, false)] {
+            let items = list("0,", count);
+            let escaped = format!("\"\\n{}\"", "x".repeat(count * 50));
+            for text in [
+                format!("[{items}, {items}]"),
+                format!("&a [&b [{items}]]"),
+                format!("[&a {items}, *a]"),
+                format!("[&a {escaped}, *a, *a]"),
+                format!("&a [&b [&c [{escaped}]]]"),
+            ] {
+                assert_eq!(
+                    parse_yaml(text.as_bytes()) == Verdict::Structured(true),
+                    fits,
+                    "{text:.20}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn the_route_exists_only_with_the_web_ui() {
+        assert!(routes(true).has_routes());
+        assert!(!routes(false).has_routes());
+    }
+
+    #[tokio::test]
+    async fn the_routes_without_a_permission_limit_their_bodies() {
+        let (pages, _context) = pages_of(solo());
+        for path in ["/status/syntax", "/status/caller"] {
+            for (body, expected) in [
+                ("{},".repeat(limits::JSON_OBJECTS + 1), "more than 65536 objects"),
+                (" ".repeat(limits::HTTP_BODY + 1), "at most 2097152"),
+            ] {
+                let request = http::Request::post(path).body(Body::from(body)).unwrap();
+                let response = pages.clone().oneshot(request).await.unwrap();
+                let text = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+                assert!(String::from_utf8_lossy(&text).contains(expected), "{path}: {text:?}");
             }
         }
     }

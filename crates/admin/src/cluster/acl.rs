@@ -5,7 +5,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
 use axum::extract::State;
-use bytes::Bytes;
 use http::Response;
 
 use remora_access::{AclCommand, DefaultPolicy};
@@ -15,6 +14,7 @@ use remora_state::Command;
 
 use super::{ApiError, parse, respond};
 use crate::AdminParts;
+use crate::request_body::RequestBody;
 
 pub(super) async fn show(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
     respond(&parts, current_settings(&parts).await)
@@ -36,7 +36,10 @@ async fn current_settings(parts: &AdminParts) -> Result<AclSettings, ApiError> {
     })
 }
 
-pub(super) async fn switch(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
+pub(super) async fn switch(
+    State(parts): State<Arc<AdminParts>>,
+    body: RequestBody,
+) -> Response<Body> {
     let done = async {
         let request: AclRequest = parse(&body)?;
         if let Some(command) = request.key_list_policy.map(AclCommand::KeyListPolicy) {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
-use bytes::Bytes;
 use http::Response;
 
 use remora_admin_api::{JoinTokenRequest, JoinTokenSummary, NewJoinToken, RetireResponse};
@@ -18,6 +17,7 @@ use remora_state::{Command, TokenDef, TokenPut, TokenRow};
 
 use super::{ApiError, parse, respond};
 use crate::AdminParts;
+use crate::request_body::RequestBody;
 
 /// Default TTL of a server's join token, which is meant to be used soon.
 const SERVER_TTL: Duration = Duration::from_secs(24 * 3600);
@@ -26,7 +26,10 @@ const SERVER_USES: u64 = 1;
 const MAX_LISTED_SPENT: usize = 20;
 const MAX_TTL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-pub(super) async fn create(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
+pub(super) async fn create(
+    State(parts): State<Arc<AdminParts>>,
+    body: RequestBody,
+) -> Response<Body> {
     let made = async { create_token(&parts, parse(&body)?).await };
     respond(&parts, made.await)
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
-use bytes::Bytes;
 use http::Response;
 
 use remora_admin_api::{
@@ -18,6 +17,7 @@ use remora_state::{Command, Settings};
 use remora_text::units::{human_bytes, human_duration};
 
 use super::{ApiError, parse, respond};
+use crate::request_body::RequestBody;
 use crate::{AdminParts, status};
 
 pub(super) async fn list(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
@@ -42,7 +42,7 @@ async fn list_servers(parts: &AdminParts) -> Result<ServerList, ApiError> {
 
 pub(super) async fn transfer_leader(
     State(parts): State<Arc<AdminParts>>,
-    body: Bytes,
+    body: RequestBody,
 ) -> Response<Body> {
     let done = async {
         let to = match parse::<TransferRequest>(&body)?.id {
@@ -72,7 +72,7 @@ fn describe(settings: &Settings) -> ClusterSettings {
     ClusterSettings { voters, standbys, quota, history: history.as_secs() }
 }
 
-pub(super) async fn set(State(parts): State<Arc<AdminParts>>, body: Bytes) -> Response<Body> {
+pub(super) async fn set(State(parts): State<Arc<AdminParts>>, body: RequestBody) -> Response<Body> {
     let done = async { change(&parts, &parse(&body)?).await };
     respond(&parts, done.await)
 }
