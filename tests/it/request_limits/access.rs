@@ -22,6 +22,25 @@ fn limits_of_acls_hold() {
 }
 
 #[test]
+fn an_oversized_field_is_refused_before_it_is_parsed() {
+    let agent = start_with_acls();
+    let method = |name: &str, url: &str| json!({ "Name": name, "Type": "jwt", "Config": { "JWKSURL": url } });
+    assert_eq!(manage(&agent, "acl/auth-method", &method("m", "https://127.0.0.1:1/")).0, 200);
+    let rule = |selector: &str, name: &str| json!({ "AuthMethod": "m", "BindType": "role", "Selector": selector, "BindName": name });
+    // Each field's parser would reject this text with another error.
+    let invalid = "keys = \"${\"\n".repeat(limits::ACL_RULES / 8);
+    for (path, body) in [
+        ("acl/policy", json!({ "Name": "p", "Rules": "keys {}\n".repeat(limits::ACL_RULES) })),
+        ("acl/auth-method", method("other", &invalid)),
+        ("acl/binding-rule", rule(&invalid, "web")),
+        ("acl/binding-rule", rule("", &invalid)),
+    ] {
+        let (_, error) = manage(&agent, path, &body);
+        assert!(error.contains("is too long: at most"), "{path}: {error:.200}");
+    }
+}
+
+#[test]
 fn limits_of_users_hold() {
     run_cases(&Agent::start(capped()), user_cases());
 }
