@@ -78,7 +78,12 @@ fn parse_yaml(text: &[u8]) -> Verdict {
         max_recorded_anchor_events: limits::YAML_ANCHOR_EVENTS,
         max_recorded_anchor_bytes: limits::HTTP_BODY,
     };
-    let options = serde_saphyr::options! { budget: budget, with_snippet: false };
+    let options = serde_saphyr::options! {
+        budget: budget,
+        // Each level of nested merges would copy all entries, outside the budget.
+        merge_keys: serde_saphyr::MergeKeyPolicy::AsOrdinary,
+        with_snippet: false,
+    };
     match serde_saphyr::from_bytes_multiple_with_options::<Value, Vec<_>>(text, options) {
         Ok(documents) => Verdict::Structured(documents.iter().any(is_structured)),
         Err(error) => Verdict::Error(error.to_string()),
@@ -102,6 +107,8 @@ mod tests {
         for (text, json, yaml) in [
             ("{\"a\": 1}", Some(true), Some(true)),
             ("a: 1\n---\n80: b", None, Some(true)),
+            // A merge would fail for a scalar.
+            ("<<: 1", None, Some(true)),
             ("some words", None, Some(false)),
             ("a: [1", None, None),
             (&nested, None, None),
