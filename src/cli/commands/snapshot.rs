@@ -1,6 +1,7 @@
 //! `remora snapshot`: saves a backup, restores one, or verifies one without an agent.
 
 mod access;
+mod clock;
 mod directory;
 mod etcd;
 mod target;
@@ -107,7 +108,7 @@ async fn save_dated(dir: &Path, keep: Option<NonZeroUsize>, api: &ApiArgs) -> Re
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let name = directory::file_name(SystemTime::now());
     save(&dir.join(&name), api).await?;
-    keep.map_or(Ok(()), |keep| directory::delete_old(dir, &name, keep.get()))
+    keep.map_or(Ok(()), |keep| directory::delete_old(dir, &name, keep.get(), SystemTime::now()))
 }
 
 /// Saves a backup. A file is written only if the backup is complete and verified. With a pipe, only
@@ -180,9 +181,12 @@ async fn restore(args: &RestoreArgs) -> Result {
     }
     let path = &args.file;
     let is_dir = !is_stdio(path) && path.is_dir();
-    let file = if is_dir { directory::find_newest(path)? } else { path.clone() };
+    let file = if is_dir { directory::find_newest(path, SystemTime::now())? } else { path.clone() };
     // Verifies the backup first, so that a damaged file never reaches the cluster.
     let mut source = Source::open(&file)?;
+    // A backup contains no date, and a pipe may have none either.
+    let modified = source.file.metadata().and_then(|metadata| metadata.modified());
+    let date = modified.unwrap_or_else(|_| SystemTime::now());
     let upload = match source.check()? {
         Checked::Backup(_) if args.bump_revision.is_some() => {
             let name = &source.name;
@@ -204,6 +208,9 @@ async fn restore(args: &RestoreArgs) -> Result {
             return etcd::report(upload.etcd.unwrap_or_default(), &summary, &source.name);
         }
     };
+    if clock::is_behind(revision, date) {
+        note!("remora: warning: {}", clock::WARNING);
+    }
     if let Some(before) = before {
         let after = access::fetch(&api).await;
         for warning in access::warnings(before, after, &AgentFlags::of(&args.api)) {
