@@ -21,6 +21,8 @@ use super::{IdentityError, Lifetimes, Trust, verify_chain};
 /// The first byte of a bundle.
 const VERSION: u8 = 1;
 const CHECKSUM: usize = 32;
+/// The certificates above the leaves are valid from this year on.
+const FIRST_YEAR: i32 = 2000;
 
 /// The bootstrap key and its certificate. Before there is a cluster, it certifies the candidates
 /// for bootstrapping one.
@@ -281,7 +283,7 @@ pub(super) fn certify(
 /// and a cluster that was bootstrapped with a wrong clock keeps working.
 pub(super) fn key_params(name: String, path_len: u8) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.not_before = date_time_ymd(2000, 1, 1);
+    params.not_before = date_time_ymd(FIRST_YEAR, 1, 1);
     params.not_after = date_time_ymd(9999, 12, 31) + Duration::from_secs(24 * 3600 - 1);
     params.use_authority_key_identifier_extension = true;
     params.distinguished_name = DistinguishedName::new();
@@ -335,7 +337,9 @@ pub(super) fn leaf_params(
     }
     let mut params = CertificateParams::default();
     params.not_before = begins.into();
-    params.not_after = ends.into();
+    // A host without a clock boots in 1970. Its peers can identify it, and report its clock, only if
+    // the whole chain is valid at some date.
+    params.not_after = date_time_ymd(FIRST_YEAR, 1, 1).max(ends.into());
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     params.distinguished_name = DistinguishedName::new();
     params.subject_alt_names = names;

@@ -84,7 +84,7 @@ pub fn verify_chain(
 }
 
 /// Like [`verify_chain`], for a holder that only wants a new certificate. Accepts a leaf in its
-/// grace time.
+/// grace time, and one that is not valid yet, which a server has issued while its clock was ahead.
 pub fn verify_for_renewal(
     chain: &[&[u8]],
     trust: &Trust,
@@ -93,6 +93,10 @@ pub fn verify_for_renewal(
 ) -> Result<VerifiedCertificate, CertificateRejected> {
     match verify_chain(chain, trust, now, grace) {
         Err(CertificateRejected::InGrace(verified)) => Ok(verified),
+        Err(CertificateRejected::NotYetValid) => {
+            let dates = chain.first().and_then(|leaf| validity(leaf));
+            verify_chain(chain, trust, dates.map_or(now, |(_, ends)| ends), grace)
+        }
         result => result,
     }
 }

@@ -19,6 +19,7 @@ use remora_text::errors::reason;
 
 use crate::RpcChannel;
 use crate::auth::tls::PeerTls;
+use crate::clock::ClockExchange;
 use crate::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
 
 /// A connection without calls for this long is closed.
@@ -114,14 +115,14 @@ struct PendingCalls(Mutex<BTreeMap<u64, PendingCall>>);
 /// Writes calls and reads answers until either fails, the peer sends a `Leave`, or the queue is
 /// closed or unused.
 async fn exchange_calls(open: OpenConnection, first: Call, queue: &mut mpsc::Receiver<Call>) {
-    let OpenConnection { caller, guard, mut reader, mut writer, .. } = open;
+    let OpenConnection { caller, guard, mut reader, mut writer, clock, .. } = open;
     let addr = caller.addr;
     let pending = PendingCalls::default();
     let leave = Shutdown::default();
     let talk = async {
         tokio::select! {
-            ended = write_calls(&mut writer, first, queue, &pending, &leave) => ended?,
-            ended = read_responses(&mut reader, &pending, &leave) => ended?,
+            ended = write_calls(&mut writer, first, queue, &pending, &leave, clock.clone()) => ended?,
+            ended = read_responses(&mut reader, &pending, &leave, &clock) => ended?,
         }
         // Calls that were written before a `Leave` arrived or the queue was closed are answered or
         // refused.
@@ -151,6 +152,7 @@ async fn write_calls(
     queue: &mut mpsc::Receiver<Call>,
     pending: &PendingCalls,
     leave: &Shutdown,
+    mut clock: ClockExchange,
 ) -> io::Result<()> {
     let mut batch = vec![first];
     let mut next = 1;
@@ -170,6 +172,7 @@ async fn write_calls(
             writer.put(&Frame::new(Kind::Request, next, call.body)).await?;
             next += 1;
         }
+        clock.put_if_due(writer).await?;
         writer.flush().await?;
         ping.reset();
         if last_sweep.elapsed() >= frame::PING {
@@ -197,8 +200,12 @@ async fn read_responses(
     reader: &mut Reader,
     pending: &PendingCalls,
     leave: &Shutdown,
+    clock: &ClockExchange,
 ) -> io::Result<()> {
     while let Some(frame) = reader.next().await? {
+        if frame.kind == Kind::Ping {
+            clock.record(&frame);
+        }
         take(frame, pending, leave)?;
     }
     Ok(())

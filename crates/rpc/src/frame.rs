@@ -16,6 +16,7 @@ use remora_net::{Connection, PeerNetwork, Rewind};
 
 use crate::auth::connections::ConnectionGuard;
 use crate::auth::tls::{ChannelRefused, PeerTls, describe_tls_error};
+use crate::clock::ClockExchange;
 use crate::{PeerCaller, RpcChannel};
 
 const MAGIC: &[u8; 8] = b"rmrpeer\0";
@@ -61,7 +62,7 @@ impl Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub kind: Kind,
-    /// Matches an answer to its request; 0 in other frames.
+    /// Matches an answer to its request. In other frames it is 0, or the sender's time (`clock`).
     pub id: u64,
     pub body: Bytes,
 }
@@ -221,6 +222,7 @@ pub(crate) struct OpenConnection {
     pub guard: ConnectionGuard,
     pub reader: Reader,
     pub writer: Writer,
+    pub clock: ClockExchange,
 }
 
 /// Connects, sends a hello and waits for the welcome. Only the welcome proves which agent listens
@@ -235,15 +237,27 @@ pub(crate) async fn connect(
         let secured = peer_tls.call(network.connect(addr).await?, addr, channel).await?;
         let caller = PeerCaller { peer: secured.peer, addr, binding: secured.binding };
         let (mut reader, mut writer) = halves(secured.stream, limits::PEER_FRAME);
+        // The join channel lets both agents learn whose clock is wrong, and starts no service.
+        let channel = if secured.late { RpcChannel::Join } else { channel };
+        let clock = ClockExchange::new(peer_tls.authenticator(), secured.peer, channel, true);
         let mut hello = BytesMut::with_capacity(HELLO);
         hello.put_slice(MAGIC);
         hello.put_u16_le(VERSION);
         hello.put_u8(channel as u8);
-        writer.send(&Frame::new(Kind::Hello, 0, hello.freeze())).await?;
-        match reader.next().await? {
+        writer.send(&clock.stamp(Kind::Hello, hello.freeze())).await?;
+        let reply = reader.next().await;
+        if let Ok(Some(frame)) = &reply {
+            clock.record(frame);
+        }
+        if secured.late {
+            let why =
+                "the peer's certificate has expired, or is not valid yet by this agent's clock";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+        }
+        match reply? {
             Some(frame) if frame.kind == Kind::HelloAck => {
                 peer_tls.succeeded(channel);
-                Ok(OpenConnection { caller, channel, guard: secured.guard, reader, writer })
+                Ok(OpenConnection { caller, channel, guard: secured.guard, reader, writer, clock })
             }
             Some(frame) if frame.kind == Kind::Refused => Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
@@ -274,22 +288,24 @@ pub(crate) async fn accept(
         let Some(hello) = reader.next().await? else {
             return Err(io::ErrorKind::UnexpectedEof.into());
         };
-        let channel = read_hello(hello)?;
+        let channel = read_hello(hello.clone())?;
+        let clock = ClockExchange::new(peer_tls.authenticator(), secured.peer, channel, false);
+        clock.record(&hello);
         let admitted = match peer_tls.admits(secured.peer, secured.late, channel) {
             Ok(()) if !offers(channel) => Err(ChannelRefused::NotServed(channel)),
             admitted => admitted,
         };
         if let Err(refusal) = admitted {
             let why = refusal.to_string();
-            writer.send(&Frame::new(Kind::Refused, 0, why.clone().into())).await?;
+            writer.send(&clock.stamp(Kind::Refused, why.clone().into())).await?;
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
-        writer.send(&Frame::new(Kind::HelloAck, 0, Bytes::new())).await?;
+        writer.send(&clock.stamp(Kind::HelloAck, Bytes::new())).await?;
         reader.most = match secured.peer {
             Some(_) => limits::PEER_FRAME,
             None => limits::PEER_UNAUTHENTICATED_FRAME,
         };
-        Ok(OpenConnection { caller, channel, guard: secured.guard, reader, writer })
+        Ok(OpenConnection { caller, channel, guard: secured.guard, reader, writer, clock })
     };
     timeout(limits::PEER_HELLO, open).await.unwrap_or_else(|_| {
         Err(io::Error::new(io::ErrorKind::TimedOut, "the peer sent no hello in time"))

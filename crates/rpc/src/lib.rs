@@ -6,6 +6,7 @@
 //! one line in the log. A peer without a certificate may only ask to join.
 
 mod auth;
+mod clock;
 mod connection;
 mod dedicated;
 mod frame;
@@ -26,6 +27,7 @@ pub use auth::identity::{
     Binding, LocalCertificate, Peer, PeerAuthenticator, PeerCaller, PeerRejected, VerifiedPeer,
 };
 pub use auth::tls::{ChannelRefused, PeerTls};
+pub use clock::ClockSample;
 pub use dedicated::{BareConnection, DedicatedConnection};
 pub use pool::ConnectionPool;
 pub use server::{Service, serve};

@@ -107,6 +107,14 @@ impl ConnectionPool {
         Ok(DedicatedConnection::new(self.open(to, channel).await?))
     }
 
+    /// Opens a dedicated connection on the join channel with this agent's certificate, even if that
+    /// was rejected before: a clock may have been corrected since.
+    pub async fn exchange_for_renewal(&self, to: SocketAddr) -> io::Result<DedicatedConnection> {
+        let peer_tls = self.shared.peer_tls.for_renewal();
+        let open = frame::connect(&*self.shared.network, &peer_tls, to, RpcChannel::Join).await?;
+        Ok(DedicatedConnection::new(open))
+    }
+
     /// Opens a connection without frames.
     pub async fn open_bare(
         &self,

@@ -20,6 +20,7 @@ use remora_net::{Connection, PeerListener};
 
 use crate::auth::handshakes::HandshakeSlot;
 use crate::auth::tls::{PeerTls, is_not_known_yet};
+use crate::clock::ClockExchange;
 use crate::frame::{self, Frame, Kind, OpenConnection, Reader, Writer};
 use crate::stream::StreamSender;
 use crate::{BareService, CloseHandler, Handler, NotHandled, PeerCaller, RpcChannel, Streamer};
@@ -93,7 +94,7 @@ async fn connection(
         tracing::debug!(%from, "handshake evicted: too many at once");
         return;
     };
-    let OpenConnection { caller, channel, guard, reader, writer } = match accepted {
+    let OpenConnection { caller, channel, guard, reader, writer, clock } = match accepted {
         Ok(accepted) => accepted,
         // A client that only checks whether the port is open sends nothing.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return,
@@ -118,7 +119,7 @@ async fn connection(
     let served = async {
         match services.get(&channel) {
             Some(Service::Calls(handler) | Service::WatchedCalls(handler, _)) => {
-                answer_calls(caller, reader, writer, handler, stop).await
+                answer_calls(caller, reader, writer, handler, stop, &clock).await
             }
             Some(Service::Stream(streamer)) => {
                 let pushed = push_stream(caller, reader, writer, streamer);
@@ -169,6 +170,7 @@ async fn answer_calls(
     writer: Writer,
     handler: &Handler,
     stop: &Shutdown,
+    clock: &ClockExchange,
 ) -> io::Result<()> {
     // The calls in flight bound this channel: each call has a permit until its answer is written. A
     // peer without a certificate has one call in flight at a time.
@@ -178,8 +180,8 @@ async fn answer_calls(
     // Once this agent stops, the caller closes the connection: a call in flight to a closed
     // connection would be lost.
     tokio::select! {
-        ended = handle_calls(caller, reader, (handler, stop), &permits, answers) => ended,
-        ended = write_answers(writer, queue, stop) => ended,
+        ended = handle_calls(caller, reader, (handler, stop), &permits, answers, clock) => ended,
+        ended = write_answers(writer, queue, stop, clock.clone()) => ended,
     }
 }
 
@@ -194,6 +196,7 @@ async fn handle_calls(
     (handler, stop): (&Handler, &Shutdown),
     permits: &Arc<Semaphore>,
     answers: mpsc::UnboundedSender<Answer>,
+    clock: &ClockExchange,
 ) -> io::Result<()> {
     let mut running = FuturesUnordered::new();
     // Bytes of the requests in progress: several large ones must not pile up.
@@ -215,7 +218,10 @@ async fn handle_calls(
         };
         let Some(frame) = frame else { return Ok(()) };
         match frame.kind {
-            Kind::Ping => continue,
+            Kind::Ping => {
+                clock.record(&frame);
+                continue;
+            }
             Kind::Request => {}
             kind => return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{kind:?}"))),
         }
@@ -262,6 +268,7 @@ async fn write_answers(
     mut writer: Writer,
     mut queue: mpsc::UnboundedReceiver<Answer>,
     stop: &Shutdown,
+    mut clock: ClockExchange,
 ) -> io::Result<()> {
     const BATCH: usize = 256;
     let mut batch = Vec::new();
@@ -281,6 +288,7 @@ async fn write_answers(
         for answer in &batch {
             writer.put(&answer.frame).await?;
         }
+        clock.put_if_due(&mut writer).await?;
         writer.flush().await?;
         batch.clear();
         ping.reset();

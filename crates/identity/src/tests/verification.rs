@@ -116,8 +116,8 @@ fn dates_count_to_the_second_and_grace_is_for_renewal_only() {
     let at = |now| verify_chain(&chain, &root(&authority), now, short().grace);
     let renewal = |now| verify_for_renewal(&chain, &root(&authority), now, short().grace);
     assert_eq!(at(begins - seconds(1)), Err(CertificateRejected::NotYetValid));
-    assert_eq!(renewal(begins - seconds(1)), Err(CertificateRejected::NotYetValid));
     let good = at(begins).unwrap();
+    assert_eq!(renewal(begins - seconds(1)), Ok(good));
     assert_eq!(at(ends), Ok(good));
     for late in [seconds(1), seconds(5), short().grace] {
         assert_eq!(at(ends + late), Err(CertificateRejected::InGrace(good)), "{late:?}");
@@ -128,6 +128,25 @@ fn dates_count_to_the_second_and_grace_is_for_renewal_only() {
         (at(over), renewal(over)),
         (Err(CertificateRejected::Expired), Err(CertificateRejected::Expired))
     );
+}
+
+#[test]
+fn a_chain_identifies_its_holder_whatever_the_clocks_of_issuer_and_verifier() {
+    let authority = CertificateAuthority::generate(7, None).unwrap();
+    let other = CertificateAuthority::generate(7, None).unwrap();
+    let request = Key::generate().unwrap().request().unwrap();
+    let year = seconds(365 * 86_400);
+    let clocks = [std::time::UNIX_EPOCH, day() - year, day(), day() + year];
+    for issued in clocks {
+        let chain = authority.issue(&request, Role::Edge, NodeId(4), &short(), issued).unwrap();
+        let chain = slices(&chain);
+        for now in clocks {
+            let ours = verify_for_renewal(&chain, &root(&authority), now, year * 100);
+            assert_eq!(ours.map(|it| it.holder.node), Ok(NodeId(4)), "{issued:?}, {now:?}");
+            let foreign = verify_for_renewal(&chain, &root(&other), now, year * 100);
+            assert_eq!(foreign, Err(CertificateRejected::UnknownAuthority), "{issued:?}, {now:?}");
+        }
+    }
 }
 
 /// The grace time concerns only dates. Every other error is still one.

@@ -4,9 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::{fmt, io};
 
+use bytes::Bytes;
+
 use remora_model::{NodeId, Role};
 
-use crate::RpcChannel;
+use crate::{ClockSample, RpcChannel};
 
 /// Binds a message to its connection (RFC 9266, TLS 1.3 exporter).
 pub type Binding = [u8; 32];
@@ -51,6 +53,9 @@ pub enum PeerRejected {
     /// so.
     #[error("member {0} was retired")]
     Retired(NodeId),
+    /// The peer's certificate is genuine, but has expired too long ago to be renewed.
+    #[error("{why}")]
+    Expired { peer: Peer, why: String },
     /// The peer states that it is a member of another cluster.
     #[error("{0}")]
     OtherCluster(String),
@@ -81,7 +86,7 @@ impl From<&str> for PeerRejected {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VerifiedPeer {
     pub peer: Peer,
-    /// The certificate expired a short while ago. It is only valid for its renewal.
+    /// The certificate has expired, or is not valid yet. It is only valid for its renewal.
     pub late: bool,
 }
 
@@ -114,4 +119,18 @@ pub trait PeerAuthenticator: Send + Sync + 'static {
 
     /// Called when a member has accepted this agent's certificate.
     fn certificate_accepted(&self) {}
+
+    /// Returns the time by which certificates are verified, in milliseconds since 1970. 0 keeps it
+    /// from the peers.
+    fn wall_clock(&self) -> u64 {
+        0
+    }
+
+    /// Returns what other members receive with this agent's time.
+    fn clock_report(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    /// Called with the time of a peer that has proved its key, whatever its certificate's dates.
+    fn record_clock(&self, _sample: ClockSample<'_>) {}
 }

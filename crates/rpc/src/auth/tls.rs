@@ -28,6 +28,8 @@ const LABEL: &[u8] = b"EXPORTER-remora-join";
 #[derive(Clone)]
 pub struct PeerTls {
     shared: Arc<Shared>,
+    /// Presents the certificate even where the authenticator would connect without it.
+    always_presents: bool,
 }
 
 struct Shared {
@@ -58,7 +60,7 @@ pub struct SecuredConnection {
 pub enum ChannelRefused {
     #[error("{0:?} is not for agents without a certificate")]
     NoCertificate(RpcChannel),
-    #[error("the certificate has expired")]
+    #[error("the certificate has expired, or is not valid yet: are the clocks right?")]
     Expired,
     #[error("{:?} is not for the role {}", .0, .1.as_str())]
     WrongRole(RpcChannel, Role),
@@ -79,7 +81,15 @@ impl PeerTls {
             rejections: Notify::new(),
             certified_key: Mutex::default(),
         };
-        PeerTls { shared: Arc::new(shared) }
+        PeerTls { shared: Arc::new(shared), always_presents: false }
+    }
+
+    pub(crate) fn for_renewal(&self) -> PeerTls {
+        PeerTls { shared: self.shared.clone(), always_presents: true }
+    }
+
+    pub(crate) fn authenticator(&self) -> Arc<dyn PeerAuthenticator> {
+        self.shared.authenticator.clone()
     }
 
     /// Waits until the next caller rejects this agent's certificate.
@@ -140,15 +150,15 @@ impl PeerTls {
         }
     }
 
-    /// Secures a connection to the agent at `addr`.
-    pub async fn call(
+    /// Secures a connection to the agent at `addr`. If it is `late`, it must carry only a hello.
+    pub(crate) async fn call(
         &self,
         stream: Connection,
         addr: SocketAddr,
         channel: RpcChannel,
     ) -> io::Result<SecuredConnection> {
         let verifier = self.verifier(Some(channel));
-        let certificate = self.certified_key(Some((addr, channel)))?;
+        let certificate = self.certified_key((!self.always_presents).then_some((addr, channel)))?;
         let config = verifier::client_config(&verifier, certificate).map_err(io::Error::other)?;
         let name = ServerName::IpAddress(addr.ip().into());
         let secured = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
@@ -188,12 +198,8 @@ impl PeerTls {
     ) -> io::Result<SecuredConnection> {
         let denied = |why: &str| io::Error::new(io::ErrorKind::PermissionDenied, why.to_owned());
         let verified = verifier.verified();
-        match verified {
-            None if calling => return Err(denied("the peer sent no certificate")),
-            Some(verified) if calling && verified.late => {
-                return Err(denied("the peer's certificate has expired: are the clocks right?"));
-            }
-            _ => {}
+        if calling && verified.is_none() {
+            return Err(denied("the peer sent no certificate"));
         }
         let peer = verified.map(|verified| verified.peer);
         let guard = self.shared.registry.register(peer);

@@ -59,15 +59,20 @@ impl PeerVerifier {
         rest: &[CertificateDer<'_>],
     ) -> Result<(), rustls::Error> {
         let chain: Vec<&[u8]> = std::iter::once(own).chain(rest).map(|der| &der[..]).collect();
-        let verified = self.authenticator.verify(&chain);
+        let verified = match self.authenticator.verify(&chain) {
+            // The caller only compares the clocks, and then closes the connection. The callee must
+            // send the alert, which makes an edge join again.
+            Err(PeerRejected::Expired { peer, .. }) if self.channel.is_some() => {
+                Ok(VerifiedPeer { peer, late: true })
+            }
+            verified => verified,
+        };
         let verified = verified.and_then(|verified| self.fits(verified));
         let refusal = match &verified {
             Ok(_) => None,
             Err(PeerRejected::Retired(_)) => Some(CertificateError::Revoked),
             // The peer receives the alert "access denied".
-            Err(PeerRejected::Other(_) | PeerRejected::OtherCluster(_)) => {
-                Some(CertificateError::ApplicationVerificationFailure)
-            }
+            Err(_) => Some(CertificateError::ApplicationVerificationFailure),
         };
         if self.outcome.set(verified).is_err() {
             // A peer sends one certificate message per handshake.
