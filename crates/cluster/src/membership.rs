@@ -2,6 +2,7 @@
 
 pub mod bootstrap_expect;
 pub mod cert_renewal;
+pub mod clock_offsets;
 pub mod credentials;
 pub mod damaged_log;
 pub mod discovery;

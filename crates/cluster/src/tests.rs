@@ -7,6 +7,8 @@ mod backups;
 mod bootstrap;
 mod bootstrap_candidates;
 mod checksums;
+mod clocks;
+mod credential_files;
 mod credentials;
 mod edge_policies;
 mod edges;

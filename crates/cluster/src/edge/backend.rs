@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use remora_access::Caller;
@@ -55,6 +56,8 @@ pub struct Edge {
     me: Arc<LocalNode>,
     /// Tells this process from others with the same member id.
     pub run: u128,
+    /// While this process joins again without its certificate: its key among its name's rivals.
+    pub rejoining_as: watch::Sender<Option<u128>>,
     /// Begins when this agent has released its name, or stops.
     pub released: Shutdown,
     /// True if a write of this agent's node has failed, but may still be applied.
@@ -85,6 +88,7 @@ impl Edge {
             read_batcher: ReadBatcher::start(context, edge.clone(), replica.clone()),
             me,
             run: rng::random(),
+            rejoining_as: watch::Sender::default(),
             released: context.shutdown.child(),
             has_unsettled_write: AtomicBool::new(false),
             replica,

@@ -28,7 +28,14 @@ impl Edge {
     }
 
     fn must_claim(&self, state: &State) -> bool {
-        let is_challenged = state.claim(self.id()).is_some_and(|claim| claim.challenge.is_some());
+        // Servers cannot tell this process's own join from that of a copy. If it answered that
+        // challenge, they would refuse it for as long as it lives.
+        let own = *self.rejoining_as.borrow();
+        let is_challenged = state.claim(self.id()).is_some_and(|claim| {
+            let is_own = claim.rivals.last().is_some_and(|rival| Some(rival.key) == own);
+            let has_other = claim.rivals.iter().any(|it| !it.refused && Some(it.key) != own);
+            claim.challenge.is_some() && (has_other || !is_own)
+        });
         state.agent(self.id()).is_some() && (is_challenged || !self.holds_name(state))
     }
 
@@ -44,12 +51,17 @@ impl Edge {
     /// Claims the name for this process, and answers challenges.
     pub async fn keep_name(&self, addr: IpAddr, status_board: &StatusBoard) {
         let mut watch = self.replica.watch(TOPICS);
+        let mut rejoining_as = self.rejoining_as.subscribe();
         let mut conflict = NameConflict::new(status_board);
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
         loop {
             if !self.must_claim(&self.replica.snapshot()) {
                 conflict.clear();
-                watch.changed().await;
+                tokio::select! {
+                    biased;
+                    () = watch.changed() => {}
+                    _ = rejoining_as.changed() => {}
+                }
                 continue;
             }
             let claim = Command::Name(NameCommand::Claim { id: self.id(), run: self.run, addr });

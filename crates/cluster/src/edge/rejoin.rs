@@ -1,5 +1,6 @@
 //! Joins again after the cluster has forgotten this agent.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +11,9 @@ use remora_state::Admission;
 
 use super::Edge;
 use crate::membership::credentials::AgentCredentials;
-use crate::membership::join_client::{JoinRejection, ask_servers, request_join};
+use crate::membership::join_client::{JoinRejection, ask_servers, request_join, request_renewal};
 use crate::membership::name_conflict::NameConflict;
+use crate::peer::messages::join::nonce_hash;
 
 const SUBJECT: &str = "cluster/admission";
 /// Logged for an agent that has to join again.
@@ -35,6 +37,7 @@ impl Rejoin {
         loop {
             if rejected_by.borrow_and_update().is_empty() {
                 self.status_board.clear(SUBJECT);
+                self.edge.rejoining_as.send_if_modified(|key| key.take().is_some());
                 conflict.clear();
                 backoff.reset();
                 if rejected_by.changed().await.is_err() {
@@ -70,8 +73,19 @@ impl Rejoin {
     /// Asks the known servers, and those behind the names in `join`, to admit this agent.
     async fn join_again(&self) -> Result<(), JoinRejection> {
         let Edge { pool, replica, .. } = &*self.edge;
-        let ask = |addr| request_join(&self.agent_credentials, pool, addr, &self.admission);
-        let admitted = ask_servers(pool, replica, &self.join, ask).await?;
+        ask_servers(pool, replica, &self.join, |addr| self.renew_or_join(addr)).await
+    }
+
+    /// Tries a renewal first, which needs no token: a wrong clock may have caused the rejection.
+    async fn renew_or_join(&self, addr: SocketAddr) -> Result<(), JoinRejection> {
+        let (credentials, pool) = (&*self.agent_credentials, &self.edge.pool);
+        let renewed = request_renewal(credentials, pool, addr).await;
+        let is_rejected = credentials.rejected_by().borrow().contains(&addr);
+        if renewed.is_ok() || !is_rejected {
+            return renewed;
+        }
+        self.edge.rejoining_as.send_replace(Some(nonce_hash(self.admission.nonce)));
+        let admitted = request_join(credentials, pool, addr, &self.admission).await?;
         self.edge.set_id(admitted.node);
         Ok(())
     }

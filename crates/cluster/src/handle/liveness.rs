@@ -1,6 +1,6 @@
 //! Which members answer, and whether this agent reaches the cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -35,6 +35,12 @@ impl Cluster {
             unreachable: unreachable.map(|member| member.id).collect(),
             ..Liveness::default()
         }
+    }
+
+    /// Returns the seconds by which each wrong clock is ahead of the servers'; negative if it is
+    /// behind. Until this agent has joined, its own has the id 0.
+    pub fn wrong_clocks(&self) -> BTreeMap<NodeId, i64> {
+        self.agent_credentials.wrong_clocks()
     }
 
     /// Returns why a rolling update must not stop another server now, or `None` if it may. Calls

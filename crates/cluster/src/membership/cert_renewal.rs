@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::sleep;
 
-use remora_lifecycle::{Backoff, Level, Repeats, TaskContext, rng};
+use remora_lifecycle::{Backoff, Level, Repeats, TaskContext, rng, run_blocking};
 use remora_replica::Replica;
 use remora_rpc::{ConnectionPool, PeerTls};
 use remora_state::Topic;
@@ -16,6 +16,7 @@ use super::credentials::AgentCredentials;
 use super::join_client::{JoinRejection, ask_servers, request_renewal};
 
 const SUBJECT: &str = "cluster/certificate";
+const STORE_SUBJECT: &str = "cluster/certificate/file";
 /// Interval at which the clock is checked, because it may jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Time from a change of the members to the check of all connections.
@@ -40,50 +41,84 @@ impl CertRenewal {
             "Seconds until this agent's certificate expires; negative once expired",
             Gauge::default(),
         );
+        let clock_offset: Gauge = metrics.register(
+            "cluster_clock_offset_seconds",
+            "Seconds by which this agent's clock is ahead of the servers'; 0 within 30 s of them",
+            Gauge::default(),
+        );
         let context = self.context.clone();
         let members =
             recheck(self.tls.clone(), self.replica.clone(), self.agent_credentials.clone());
         context.spawn_until_shutdown("members' certificates", members);
-        context.spawn_until_shutdown("own certificate", self.run(left));
+        context.spawn_until_shutdown("own certificate", self.run(left, clock_offset));
     }
 
-    async fn run(self, left: Gauge) {
+    async fn run(self, left: Gauge, clock_offset: Gauge) {
         let mut jitter: f64 = rng::random();
         let pause = self.agent_credentials.lifetimes().leaf / 50;
         // Without a valid certificate the agent is cut off, and its servers may start later than it
         // does. So it retries more often than it checks the clock.
         let mut backoff =
             Backoff::new(pause.min(Duration::from_secs(1)), pause.min(CLOCK_CHECK_INTERVAL));
-        let (mut wait, mut repeats) = (Duration::ZERO, Repeats::default());
+        let mut repeats = Repeats::default();
         loop {
-            sleep(wait).await;
-            left.set(seconds_left(self.agent_credentials.ends(), self.agent_credentials.now()));
-            if !self.agent_credentials.is_due(jitter) {
-                wait = pause.min(CLOCK_CHECK_INTERVAL);
-                continue;
-            }
-            match self.renew().await {
-                Ok(()) => {
-                    tracing::info!("certificate renewed");
-                    self.context.status_board.clear(SUBJECT);
-                    backoff.reset();
-                    jitter = rng::random();
-                    wait = Duration::ZERO;
-                }
-                Err(rejection) => {
-                    let why = rejection.to_string();
-                    if repeats.is_new(&why) {
-                        tracing::warn!(why, "cannot renew the certificate yet");
+            // Also after a renewal: by a clock that is days ahead, the new certificate is due too.
+            let mut wait = pause.min(CLOCK_CHECK_INTERVAL);
+            let mut problem = None;
+            if self.agent_credentials.is_due(jitter) {
+                match self.renew().await {
+                    Ok(()) => {
+                        tracing::info!("certificate renewed");
+                        backoff.reset();
+                        jitter = rng::random();
                     }
-                    self.context.status_board.set(
-                        SUBJECT,
-                        Level::Warning,
-                        format!("not renewed: {why}"),
-                    );
-                    wait = backoff.next_delay();
+                    Err(rejection) => {
+                        problem = Some(self.describe(&rejection));
+                        wait = backoff.next_delay();
+                    }
                 }
             }
+            self.report(SUBJECT, problem, &mut repeats);
+            let unstored = self.flush().await;
+            self.report(STORE_SUBJECT, unstored, &mut repeats);
+            left.set(seconds_left(self.agent_credentials.ends(), self.agent_credentials.now()));
+            clock_offset.set(self.agent_credentials.clock_offset().unwrap_or(0));
+            sleep(wait).await;
         }
+    }
+
+    fn describe(&self, rejection: &JoinRejection) -> String {
+        let Some(dates) = self.agent_credentials.unmet_dates() else {
+            return format!("not renewed: {rejection}");
+        };
+        let (state, date) = if self.agent_credentials.now() < *dates.start() {
+            ("is not valid before", *dates.start())
+        } else {
+            ("expired at", *dates.end())
+        };
+        format!(
+            "not renewed: by this agent's clock, its certificate {state} {}; it waits until the \
+             clock is corrected or a server issues a new one: {rejection}",
+            humantime::format_rfc3339_seconds(date)
+        )
+    }
+
+    /// Stores a certificate that is only in memory. Returns the warning if that fails again.
+    async fn flush(&self) -> Option<String> {
+        let store = self.agent_credentials.unflushed_store()?;
+        let error = run_blocking(move || store.flush()).await.ok()?.err()?;
+        Some(format!(
+            "not stored: this agent uses its certificate from memory, and may need a join token \
+             after a restart: {error}"
+        ))
+    }
+
+    fn report(&self, subject: &str, problem: Option<String>, repeats: &mut Repeats) {
+        let Some(problem) = problem else { return self.context.status_board.clear(subject) };
+        if repeats.is_new(&problem) {
+            tracing::warn!("certificate {problem}");
+        }
+        self.context.status_board.set(subject, Level::Warning, problem);
     }
 
     async fn renew(&self) -> Result<(), JoinRejection> {

@@ -1,31 +1,34 @@
 //! This agent's credentials: certificate, key, trust anchors, member id.
 
+mod authenticator;
+mod follower_store;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use remora_identity::{
-    AgentCertificate, BootstrapAuthority, CertificateAuthority, CertificateRejected, DataDir,
-    Holder, Identity, IdentityError, JoinToken, Key, Lifetimes, Trust, is_due, stated_holder,
-    verify_chain, verify_for_renewal,
+    AgentCertificate, BootstrapAuthority, CertificateAuthority, DataDir, Holder, Identity,
+    IdentityError, JoinToken, Key, Lifetimes, LocalMember, Trust, is_due, verify_chain,
 };
 use remora_lifecycle::rng;
-use remora_model::{Digest, NodeId, Role};
+use remora_model::{NodeId, Role};
 use remora_replica::Replica;
-use remora_rpc::{
-    LocalCertificate, Peer, PeerAuthenticator, PeerRejected, RpcChannel, VerifiedPeer,
-};
+use remora_rpc::{LocalCertificate, Peer, PeerAuthenticator};
 use remora_state::{State, TokenDef};
 
+use super::clock_offsets::ClockOffsets;
 use super::identity_store::IdentityStore;
-use crate::peer::authorization::{self, PeerKind};
 use crate::peer::config::{Clock, Config, JoinLogin};
 use crate::peer::error::ClusterError;
+use follower_store::{FollowerRecord, FollowerStore};
 
 /// This agent's certificate, key and trust anchors. Also authenticates peers in TLS handshakes.
 pub struct AgentCredentials {
@@ -33,6 +36,8 @@ pub struct AgentCredentials {
     login: Option<JoinLogin>,
     /// The identity file, with the directory for keys, if this agent stores anything.
     identity_store: Option<IdentityStore>,
+    /// None on an agent that may become a server: it joins again at every start until it is one.
+    follower_store: Option<Arc<FollowerStore>>,
     /// The agent may become a server. The join then records the membership in the identity file.
     may_serve: bool,
     /// The nonce for join requests of an agent that stores nothing.
@@ -40,6 +45,7 @@ pub struct AgentCredentials {
     replica: Replica,
     lifetimes: Lifetimes,
     clock: Clock,
+    clock_offsets: Mutex<ClockOffsets>,
     held: Mutex<CurrentCredentials>,
     /// Agents that have rejected this agent's certificate since another one last accepted it.
     rejected_by: watch::Sender<BTreeSet<SocketAddr>>,
@@ -58,6 +64,22 @@ struct CurrentCredentials {
     own: Option<OwnCertificate>,
     /// Only on servers.
     authority: Option<Arc<CertificateAuthority>>,
+    step: Option<ForwardStep>,
+}
+
+impl CurrentCredentials {
+    fn follower_record(&self) -> Option<FollowerRecord> {
+        let Trust::Root { root, cluster } = self.trust? else { return None };
+        let member = LocalMember { cluster, node: self.me?.id, founder: false };
+        Some(FollowerRecord { certificate: self.own.as_ref()?.certificate.clone(), member, root })
+    }
+}
+
+/// The last step of a server's clock past the expiry of its own certificate.
+struct ForwardStep {
+    at: Instant,
+    /// The expiry dates of the certificates that were valid at the same time as the server's.
+    expiries: RangeInclusive<SystemTime>,
 }
 
 struct OwnCertificate {
@@ -100,15 +122,21 @@ impl AgentCredentials {
         identity_store: Option<IdentityStore>,
         replica: Replica,
     ) -> Result<Arc<AgentCredentials>, ClusterError> {
+        let random_nonce: u128 = rng::random();
+        let follower_store = identity_store.clone().filter(|_| !config.may_serve());
+        let follower_store =
+            follower_store.map(|it| Arc::new(FollowerStore::new(it, random_nonce)));
         let agent_credentials = AgentCredentials {
             token: config.token.clone(),
             login: config.login.clone(),
             identity_store,
+            follower_store,
             may_serve: config.may_serve(),
-            random_nonce: rng::random(),
+            random_nonce,
             replica,
             lifetimes: config.lifetimes,
             clock: config.environment.clock.clone(),
+            clock_offsets: Mutex::default(),
             held: Mutex::default(),
             rejected_by: watch::Sender::default(),
             reported_removed_by: watch::Sender::default(),
@@ -187,16 +215,27 @@ impl AgentCredentials {
         };
         let trust = Trust::Root { root, cluster: admitted.cluster };
         held.trust = Some(trust);
-        let Some(leaf) = dir.load_leaf()? else { return Ok(false) };
-        let chain: Vec<&[u8]> = leaf.chain().iter().map(Vec::as_slice).collect();
-        // A certificate that can no longer be renewed does not prevent the start.
-        let verified = verify_for_renewal(&chain, &trust, self.now(), self.lifetimes.grace);
-        if let Ok(remora_identity::VerifiedCertificate { holder, .. }) = verified {
-            held.me = Some(Peer { id: holder.node, role: holder.role });
-            held.own = Some(OwnCertificate::new(leaf.key(), leaf.chain().to_vec(), false)?);
+        let Some(store) = &self.follower_store else { return Ok(false) };
+        match store.load(&trust) {
+            Ok((me, leaf)) => {
+                held.me = Some(me);
+                held.own = Some(OwnCertificate::new(leaf.key(), leaf.chain().to_vec(), false)?);
+                held.key = dir.load_key()?;
+                Ok(true)
+            }
+            Err(error @ IdentityError::InsecurePermissions { .. }) => Err(error.into()),
+            Err(error) if self.token.is_some() || self.login.is_some() => {
+                tracing::warn!(%error, "cannot use the stored certificate: this agent joins again");
+                Ok(false)
+            }
+            Err(error) => {
+                let why = format!(
+                    "{error}: restore that file, or specify a token from `remora join-token`, with \
+                     which this agent joins again"
+                );
+                Err(ClusterError::Config { key: "cluster.token_file", why })
+            }
         }
-        held.key = dir.load_key()?;
-        Ok(held.me.is_some())
     }
 
     pub fn dir(&self) -> Option<&DataDir> {
@@ -237,10 +276,7 @@ impl AgentCredentials {
     /// Returns the nonce for joining as an edge or relay. With a data directory, it stays the same
     /// over restarts.
     pub fn follower_nonce(&self) -> Result<u128, IdentityError> {
-        match &self.identity_store {
-            Some(identity_store) => Ok(identity_store.write(|_| {})?.nonce),
-            None => Ok(self.random_nonce),
-        }
+        Ok(self.follower_store.as_ref().map_or(self.random_nonce, |store| store.nonce()))
     }
 
     /// Creates the authority of a new cluster and this server's certificate. The authority is
@@ -290,7 +326,7 @@ impl AgentCredentials {
     }
 
     /// Returns a certificate signing request for this agent's key, and the key's X.509 public key
-    /// info. The key is durable.
+    /// info.
     pub fn request(&self) -> Result<(Vec<u8>, Vec<u8>), IdentityError> {
         let mut held = self.held.lock();
         let key = self.key(&mut held)?;
@@ -298,8 +334,10 @@ impl AgentCredentials {
     }
 
     fn key<'a>(&self, held: &'a mut CurrentCredentials) -> Result<&'a Key, IdentityError> {
+        // An edge or relay loads and stores its key together with its certificate.
+        let dir = self.dir().filter(|_| self.may_serve);
         if held.key.is_none()
-            && let Some(dir) = self.dir()
+            && let Some(dir) = dir
         {
             held.key = dir.load_key()?;
         }
@@ -307,13 +345,14 @@ impl AgentCredentials {
             return Ok(held.key.insert(key));
         }
         let key = Key::generate()?;
-        if let Some(dir) = self.dir() {
+        if let Some(dir) = dir {
             dir.store_key(&key)?;
         }
         Ok(held.key.insert(key))
     }
 
-    /// Adopts the membership that a cluster granted, if all its parts match. Durable on return.
+    /// Adopts the membership that a cluster granted, if all its parts match. A server's authority
+    /// is durable on return.
     pub fn adopt_membership(&self, membership: Membership) -> Result<(), IdentityError> {
         let wrong = |why: &str| IdentityError::Crypto(format!("invalid join response: {why}"));
         let mut held = self.held.lock();
@@ -337,33 +376,30 @@ impl AgentCredentials {
             _ => {}
         }
         let own = OwnCertificate::new(self.key(&mut held)?, membership.chain.clone(), false)?;
-        self.store(&membership, root)?;
+        if let (Some(dir), Some(authority)) = (self.dir(), &membership.authority) {
+            dir.store_authority(authority)?;
+        }
         held.trust = Some(Trust::Root { root, cluster: membership.cluster });
         held.me = Some(Peer { id: membership.id, role: membership.role });
         held.authority = membership.authority.map(Arc::new);
         held.own = Some(own);
         drop(held);
+        self.store_follower();
         self.certificate_accepted();
         Ok(())
     }
 
-    fn store(&self, membership: &Membership, root: Digest) -> Result<(), IdentityError> {
-        let Some(identity_store) = &self.identity_store else { return Ok(()) };
-        match &membership.authority {
-            Some(authority) => identity_store.files().store_authority(authority),
-            // An agent that may become a server joins again at every start until it is one.
-            None if self.may_serve => Ok(()),
-            None => {
-                identity_store.files().store_chain(&membership.chain)?;
-                let (cluster, node) = (membership.cluster, membership.id);
-                identity_store.write(|identity| {
-                    identity.admitted =
-                        Some(remora_identity::LocalMember { cluster, node, founder: false });
-                    identity.root = Some(root);
-                })?;
-                Ok(())
-            }
+    /// Stores the credentials of an edge or relay, without the lock that handshakes need.
+    fn store_follower(&self) {
+        let record = self.held.lock().follower_record();
+        if let (Some(store), Some(record)) = (&self.follower_store, record) {
+            store.store(record);
         }
+    }
+
+    /// Returns the store of an edge or relay whose certificate is not durable yet.
+    pub fn unflushed_store(&self) -> Option<Arc<FollowerStore>> {
+        self.follower_store.clone().filter(|store| store.has_unstored())
     }
 
     /// Adopts a renewed certificate. Connections made with the old one stay open.
@@ -383,11 +419,9 @@ impl AgentCredentials {
                 "the renewed certificate belongs to another agent".to_owned(),
             ));
         }
-        if let (Some(dir), false) = (self.dir(), self.may_serve) {
-            dir.store_chain(&own.certificate.chain)?;
-        }
         held.own = Some(own);
         drop(held);
+        self.store_follower();
         self.certificate_accepted();
         Ok(())
     }
@@ -409,7 +443,10 @@ impl AgentCredentials {
             return Ok(false);
         };
         let own = OwnCertificate::new(self.key(&mut held)?, chain, candidate)?;
-        held.own = Some(own);
+        if let Some(old) = held.own.replace(own).filter(|old| old.ends < now) {
+            let expiries = old.begins..=old.ends + self.lifetimes.leaf;
+            held.step = Some(ForwardStep { at: Instant::now(), expiries });
+        }
         Ok(true)
     }
 
@@ -437,144 +474,15 @@ impl AgentCredentials {
         self.held.lock().own.as_ref().map(|own| own.ends)
     }
 
+    /// Returns the dates of this agent's certificate, if its clock is outside them.
+    pub fn unmet_dates(&self) -> Option<RangeInclusive<SystemTime>> {
+        let dates = self.held.lock().own.as_ref().map(|own| own.begins..=own.ends);
+        dates.filter(|dates| !dates.contains(&self.now()))
+    }
+
     /// Returns true if the certificate is to be renewed now. `jitter` is a random number in [0, 1).
     pub fn is_due(&self, jitter: f64) -> bool {
         let now = self.now();
         self.held.lock().own.as_ref().is_some_and(|own| is_due(own.begins, own.ends, now, jitter))
-    }
-
-    /// Watches the agents that reject this agent's certificate. The set is empty once another agent
-    /// accepts it.
-    pub fn rejected_by(&self) -> watch::Receiver<BTreeSet<SocketAddr>> {
-        self.rejected_by.subscribe()
-    }
-
-    /// Watches the agents that say that this server was removed from the cluster.
-    pub fn reported_removed_by(&self) -> watch::Receiver<BTreeSet<SocketAddr>> {
-        self.reported_removed_by.subscribe()
-    }
-
-    /// Returns true if the certificate is no longer accepted, in general or at this address.
-    fn is_rejected(&self, held: &CurrentCredentials, at: SocketAddr) -> bool {
-        let over = held.own.as_ref().is_none_or(|own| {
-            self.now().duration_since(own.ends).unwrap_or_default() > self.lifetimes.grace
-        });
-        let refused = self.rejected_by.borrow().contains(&at);
-        over || refused || held.me.is_some_and(|me| self.check_member(me).is_err())
-    }
-
-    /// Checks a peer against the member table. An agent with a stale table does not reject newer
-    /// members.
-    fn check_member(&self, peer: Peer) -> Result<(), PeerRejected> {
-        let state = self.replica.snapshot();
-        if !state.is_bootstrapped() {
-            return Ok(());
-        }
-        match state.member(peer.id) {
-            Some(member) if member.role == peer.role => Ok(()),
-            Some(member) => {
-                let (was, is) = (member.role.as_str(), peer.role.as_str());
-                Err(format!("{} was admitted as {was}, but presents the role {is}", peer.id).into())
-            }
-            None if peer.id.0 >= state.identity().next_node => Ok(()),
-            // The peer was removed for its silence, and comes back.
-            None if state.lost_member(peer.id).is_some_and(|lost| lost.role == peer.role) => Ok(()),
-            None => Err(PeerRejected::Retired(peer.id)),
-        }
-    }
-}
-
-/// Returns true if a chain states a cluster other than this member's. A bootstrap candidate, such
-/// as a server that has lost its disk, states none.
-fn is_of_other_cluster(chain: &[&[u8]], trust: &Trust) -> bool {
-    let Trust::Root { cluster, .. } = trust else { return false };
-    let holder = chain.first().and_then(|leaf| stated_holder(leaf));
-    holder.is_some_and(|holder| holder.cluster != 0 && holder.cluster != *cluster)
-}
-
-/// Explains why a certificate chain is rejected, and what to do about it.
-fn explained(rejection: &CertificateRejected, trust: &Trust, now: SystemTime) -> String {
-    match (rejection, trust) {
-        (CertificateRejected::UnknownAuthority, Trust::Token(_)) => format!(
-            "{rejection}: this agent's join token is of another cluster; `remora join-token` at a \
-             server of this cluster creates a valid one"
-        ),
-        (CertificateRejected::NoName, _) => format!("{rejection}: is that a Remora agent?"),
-        (CertificateRejected::NotYetValid | CertificateRejected::Expired, _) => {
-            format!("{rejection} (here it is {})", humantime::format_rfc3339_seconds(now))
-        }
-        _ => rejection.to_string(),
-    }
-}
-
-impl PeerAuthenticator for AgentCredentials {
-    fn presented(
-        &self,
-        calling: Option<(SocketAddr, RpcChannel)>,
-    ) -> Option<Arc<LocalCertificate>> {
-        let held = self.held.lock();
-        let own = held.own.as_ref()?;
-        // To join, an agent connects without a certificate. A candidate's certificate means nothing
-        // to a cluster, and one that is no longer accepted would only be rejected.
-        match calling {
-            Some((at, RpcChannel::Join)) if own.candidate || self.is_rejected(&held, at) => None,
-            _ => Some(own.certificate.clone()),
-        }
-    }
-
-    fn verify(&self, chain: &[&[u8]]) -> Result<VerifiedPeer, PeerRejected> {
-        let trust = self.held.lock().trust.ok_or("this agent trusts no authority yet")?;
-        let (verified, late) = match verify_chain(chain, &trust, self.now(), self.lifetimes.grace) {
-            Ok(verified) => (verified, false),
-            Err(CertificateRejected::InGrace(verified)) => (verified, true),
-            Err(rejection @ CertificateRejected::UnknownAuthority)
-                if self.login.is_some() && matches!(trust, Trust::Token(_)) =>
-            {
-                return Err(format!("{rejection}: cluster.login.root is of another cluster").into());
-            }
-            Err(rejection) => {
-                let why = explained(&rejection, &trust, self.now());
-                let is_foreign = is_of_other_cluster(chain, &trust);
-                return Err(if is_foreign { PeerRejected::OtherCluster(why) } else { why.into() });
-            }
-        };
-        let peer = Peer { id: verified.holder.node, role: verified.holder.role };
-        self.check_peer(peer)?;
-        Ok(VerifiedPeer { peer, late })
-    }
-
-    fn check_peer(&self, peer: Peer) -> Result<(), PeerRejected> {
-        match PeerKind::of(Some(peer)) {
-            // Candidates are verified by the bootstrap key alone.
-            PeerKind::Candidate => Ok(()),
-            _ => self.check_member(peer),
-        }
-    }
-
-    fn admits(&self, caller: Peer, channel: RpcChannel) -> bool {
-        authorization::may_open(PeerKind::of(Some(caller)), channel)
-    }
-
-    fn may_call(&self, callee: Peer, channel: RpcChannel) -> bool {
-        authorization::may_serve(PeerKind::of(Some(callee)), channel)
-    }
-
-    fn certificate_rejected(&self, by: SocketAddr, retired: bool) {
-        match self.held.lock().me {
-            Some(me) if me.role.follows() => {
-                self.rejected_by.send_if_modified(|by_whom| by_whom.insert(by));
-            }
-            // One agent's answer is not enough: that agent may be the one that is wrong.
-            Some(_) if retired => {
-                self.reported_removed_by.send_if_modified(|by_whom| by_whom.insert(by));
-            }
-            _ => {}
-        }
-    }
-
-    /// Discards earlier rejections. The agents that rejected the certificate were wrong: a clock
-    /// that is behind is enough for that.
-    fn certificate_accepted(&self) {
-        self.rejected_by.send_if_modified(|by_whom| !std::mem::take(by_whom).is_empty());
     }
 }

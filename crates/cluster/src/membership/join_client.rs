@@ -13,12 +13,14 @@ use remora_rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
 use remora_state::Admission;
 use remora_text::errors::os_error_text;
 
+use super::bootstrap_expect::Discovered;
 use super::credentials::{AgentCredentials, Membership};
-use super::discovery::connect_error_text;
+use super::discovery::{connect_error_text, discover};
 use super::join_log::joined;
 use crate::peer::authorization::PeerKind;
 use crate::peer::calls::{self, RequestError};
 use crate::peer::config::JoinLogin;
+use crate::peer::messages::PeerInfo;
 use crate::peer::messages::auth::JwtLogin;
 use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::{
@@ -78,7 +80,7 @@ async fn connect(
     connection.map_err(|error| JoinRejection::NotYet(connect_error_text(addr, &error)))
 }
 
-/// Asks the server at `addr` to admit this agent. Everything in the response is durable on return.
+/// Asks the server at `addr` to admit this agent. A server's authority is durable on return.
 /// Nothing is sent before the server has proved that it belongs to the join token's cluster.
 pub async fn request_join(
     agent_credentials: &AgentCredentials,
@@ -153,8 +155,8 @@ pub async fn join_any(
     Err(last)
 }
 
-/// Asks the servers of the member table, which is empty after a start, and then those behind the
-/// names in `join`, until one grants the request. If none does, returns the last refusal or error.
+/// Asks the servers of the member table, and then the agents behind the names in `join`, until one
+/// grants the request. If none does, returns the last refusal or error.
 pub async fn ask_servers<T, F: Future<Output = Result<T, JoinRejection>>>(
     pool: &ConnectionPool,
     replica: &Replica,
@@ -163,6 +165,9 @@ pub async fn ask_servers<T, F: Future<Output = Result<T, JoinRejection>>>(
 ) -> Result<T, JoinRejection> {
     let state = replica.snapshot();
     let mut addrs: Vec<_> = state.servers().map(|member| member.peer_addr).collect();
+    if addrs.is_empty() {
+        addrs = discover_servers(pool, join).await;
+    }
     addrs.shuffle(&mut rng::Rng);
     for name in join {
         let named = pool.resolve(name).await.unwrap_or_default();
@@ -180,6 +185,21 @@ pub async fn ask_servers<T, F: Future<Output = Result<T, JoinRejection>>>(
         }
     }
     Err(last)
+}
+
+/// Returns the servers that the agents in `join` know. The member table is empty after a start, and
+/// those agents may all be relays, which issue no certificates.
+async fn discover_servers(pool: &ConnectionPool, join: &[String]) -> Vec<SocketAddr> {
+    let me = PeerInfo::without_cluster(rng::random(), SocketAddr::from(([0, 0, 0, 0], 0)));
+    let mut addrs = Vec::new();
+    for agent in discover(pool, join, &me).await {
+        if let Discovered::Member(_, member) = agent {
+            addrs.extend(member.others.into_iter().map(|(_, addr)| addr));
+        }
+    }
+    addrs.sort();
+    addrs.dedup();
+    addrs
 }
 
 fn adopt(
@@ -202,7 +222,9 @@ pub async fn request_renewal(
     pool: &ConnectionPool,
     addr: SocketAddr,
 ) -> Result<(), JoinRejection> {
-    let mut connection = connect(pool, addr).await?;
+    let connection = pool.exchange_for_renewal(addr).await;
+    let mut connection =
+        connection.map_err(|error| JoinRejection::NotYet(connect_error_text(addr, &error)))?;
     let (request, _) = agent_credentials.request()?;
     let renewed = calls::renew(request).send_over(&mut connection, RENEWAL_TIMEOUT).await?;
     Ok(agent_credentials.renew(renewed.map_err(JoinRejection::Refused)?)?)

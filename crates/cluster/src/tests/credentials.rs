@@ -419,7 +419,7 @@ impl PeerAuthenticator for NoCertificate {
     }
 }
 
-fn pool_with(credentials: Arc<dyn PeerAuthenticator>) -> ConnectionPool {
+pub(super) fn pool_with(credentials: Arc<dyn PeerAuthenticator>) -> ConnectionPool {
     let guard = PeerTls::new(credentials);
     ConnectionPool::new(&Tasks::default(), &Shutdown::default(), Arc::new(Tcp), &guard)
 }

@@ -106,6 +106,11 @@ impl World {
         config
     }
 
+    pub fn edge_with_disk(&self, name: &str, join: &[SocketAddr]) -> Config {
+        let data_dir = Some(self.path(name));
+        Config { role: ConfiguredRole::Edge, data_dir, ..self.edge(name, join) }
+    }
+
     pub fn relay(&self, name: &str, join: &[SocketAddr]) -> Config {
         let token = Some(self.tokens.relay.clone());
         Config { role: ConfiguredRole::Relay, token, ..self.edge(name, join) }
