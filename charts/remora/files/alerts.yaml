@@ -87,6 +87,16 @@ groups:
             not reach a server, or its clock is wrong. Once the certificate has expired, the others reject
             the agent until it has renewed it.
           runbook: docs/guides/troubleshooting.md#the-agent-does-not-join-the-cluster
+      - alert: RemoraClockSkew
+        expr: abs(remora_cluster_clock_offset_seconds) > 30
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the servers' by {{ $value | humanizeDuration }}"
+          description: >-
+            Synchronize it, for example with NTP. From 10 minutes on, new connections between agents can
+            fail. No restart is needed.
+          runbook: docs/reference/clocks.md
 
   - name: remora-agents
     rules:

@@ -47,6 +47,8 @@ pub struct AgentStatus {
     pub voters: Vec<u64>,
     /// Number of unreachable agents whose nodes the leader does not fail yet.
     pub paused_expiries: u64,
+    /// As in [`Member`], for this agent. It is also known while the agent has no members.
+    pub clock_offset_s: Option<i64>,
     pub index: u64,
     pub revision: i64,
     pub applied: u64,
@@ -128,6 +130,8 @@ pub struct Member {
     pub fault: Option<ServerFault>,
     /// The ids of the running servers to which this server cannot open connections.
     pub cannot_connect_to: Vec<u64>,
+    /// If its clock is wrong: the seconds by which it is ahead of the servers', or behind if negative.
+    pub clock_offset_s: Option<i64>,
 }
 
 /// A listener, as `status` shows it.

@@ -2,6 +2,7 @@
 //! the others. It is a pure function behind `/status/problems`, `remora status` and `remora top`.
 
 mod agent;
+mod clocks;
 mod cluster;
 mod facts;
 mod nodes;
@@ -30,6 +31,7 @@ pub fn diagnose(status: &AgentStatus, catalog: &Catalog, now: SystemTime) -> Rep
     let mut services = services::find(catalog, &mut nodes);
     let mut others = upstreams::find(status, &mut nodes, &mut services, now);
     others.extend(agent::find(status, outage.as_mut(), nodes.has_unreachable(), now));
+    others.extend(clocks::find(status));
     others.extend(cluster::broken_links(status));
     others.extend(cluster::paused_expiry(status));
     others.extend(cluster::quota(status));

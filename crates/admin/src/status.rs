@@ -35,6 +35,10 @@ pub(super) async fn read(parts: &AdminParts, credential: &Credential) -> AgentSt
     let status = cluster.cluster_status();
     let policies = state.policies_of(status.id).into_iter().flat_map(|policies| policies.iter());
     let policies = policies.filter_map(|id| state.acl().policy(*id));
+    let clocks = cluster.wrong_clocks();
+    let members = members.map(|member| {
+        describe(&state, &status, &liveness, member, clocks.get(&member.id).copied())
+    });
     let gates = &parts.context.readiness_gates;
     AgentStatus {
         node: node.to_owned(),
@@ -57,6 +61,7 @@ pub(super) async fn read(parts: &AdminParts, credential: &Credential) -> AgentSt
         term: status.term,
         voters: status.voters.iter().map(|id| id.0).collect(),
         paused_expiries: liveness.health.paused_expiries,
+        clock_offset_s: clocks.get(&status.id).copied(),
         index: state.index(),
         revision: state.revision(),
         applied: state.applied().index,
@@ -72,7 +77,7 @@ pub(super) async fn read(parts: &AdminParts, credential: &Credential) -> AgentSt
         upstreams: may_read_agent.then(|| parts.frontends.upstreams()),
         upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),
         links: if may_read_agent { links(&state) } else { Vec::new() },
-        members: members.map(|member| describe(&state, &status, &liveness, member)).collect(),
+        members: members.collect(),
         board: may_read_agent.then(|| status_board(parts)),
     }
 }
@@ -112,6 +117,7 @@ fn describe(
     cluster_status: &ClusterStatus,
     liveness: &Liveness,
     member: &remora_model::Member,
+    clock_offset_s: Option<i64>,
 ) -> Member {
     let broken_links = liveness.health.broken_links.iter().filter(|(from, _)| *from == member.id);
     Member {
@@ -127,6 +133,7 @@ fn describe(
         left: state.has_left(member),
         fault: liveness.health.faults.get(&member.id).copied(),
         cannot_connect_to: broken_links.map(|(_, to)| to.0).collect(),
+        clock_offset_s,
     }
 }
 

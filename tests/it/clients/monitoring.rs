@@ -18,7 +18,7 @@ use super::prometheus::Prometheus;
 type Series = (&'static str, &'static str, &'static str);
 
 /// Each alert, with the series that make it fire.
-const CONDITIONS: [(&str, &[Series]); 20] = [
+const CONDITIONS: [(&str, &[Series]); 21] = [
     ("RemoraAgentDown", &[("up{job='remora'}", "0x20", "1x20")]),
     ("RemoraNoLeader", &[("etcd_server_has_leader", "0x20", "1x20")]),
     ("RemoraLeaderChanges", &[("etcd_server_leader_changes_seen_total", "0+1x20", "1x20")]),
@@ -44,6 +44,7 @@ const CONDITIONS: [(&str, &[Series]); 20] = [
         "RemoraCertificateNotRenewed",
         &[("remora_cluster_certificate_seconds", "3600x20", "86400x20")],
     ),
+    ("RemoraClockSkew", &[("remora_cluster_clock_offset_seconds", "-3600x20", "0x20")]),
     ("RemoraStaleAnswers", &[("remora_dns_staleness_seconds", "30x20", "0x20")]),
     ("RemoraHeartbeatsMissed", &[("remora_presence_missed_beats_total", "0+10x20", "0x20")]),
     ("RemoraServiceWithoutInstance", &[("remora_proxy_endpoints{service='web'}", "0x20", "1x20")]),

@@ -6,7 +6,7 @@ use remora_model::ServerFault;
 use remora_text::shell;
 use remora_text::units::{count, human_bytes};
 
-use super::list_names;
+use super::{clocks, list_names};
 
 /// Usage of the quota, in percent, above which a warning is reported.
 const QUOTA_WARNING_PERCENT: u64 = 80;
@@ -73,16 +73,22 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
         let headline = "This agent's servers were replaced by a different cluster".to_owned();
         return Some(Outage::new(headline, &entry.text, String::new()));
     }
+    let servers = status.members.iter().filter(|member| member.role == "server" && !member.alive);
+    let clock = clocks::advice(status, servers);
     if status.id == 0 {
         let headline = "This agent has not joined its cluster".to_owned();
         let advice = "Check `cluster.join`, the join token and this agent's log.".to_owned();
-        return Some(Outage::new(headline, "this agent has not joined yet", advice));
+        return Some(Outage::new(
+            headline,
+            "this agent has not joined yet",
+            clock.unwrap_or(advice),
+        ));
     }
     if is_isolated(status) {
         let headline = "This agent cannot reach any server".to_owned();
         let summary = "no server is reachable, so writes fail and reads may be stale";
         let advice = "Check the network, and the status on a server.".to_owned();
-        return Some(Outage::new(headline, summary, advice));
+        return Some(Outage::new(headline, summary, clock.unwrap_or(advice)));
     }
     if let Some(Quorum { voters, alive, .. }) = lost_quorum(status) {
         let headline = format!("No quorum: {alive} of {} alive", count(voters, "server"));
@@ -93,7 +99,7 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
             "Start {}. If the loss is permanent, see `remora recover --help`.",
             list_names(&dead)
         );
-        return Some(Outage::new(headline, "no quorum, so writes fail", advice));
+        return Some(Outage::new(headline, "no quorum, so writes fail", clock.unwrap_or(advice)));
     }
     status.leader.is_none().then(|| {
         if let Some(fault) = status.member(status.id).and_then(|own| own.fault) {
@@ -111,6 +117,7 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
 pub(super) fn broken_links(status: &AgentStatus) -> impl Iterator<Item = Problem> {
     status.members.iter().filter_map(|member| {
         let others = member.cannot_connect_to.iter().filter_map(|id| status.member(*id));
+        let clock = clocks::advice(status, others.clone().chain([member]));
         let others: Vec<&str> = others.map(|other| other.name.as_str()).collect();
         if others.is_empty() {
             return None;
@@ -118,7 +125,7 @@ pub(super) fn broken_links(status: &AgentStatus) -> impl Iterator<Item = Problem
         let summary = format!("server cannot open connections to {}", list_names(&others));
         let advice = "Check the firewalls: each server must reach the cluster port of every other.";
         let problem = Problem::new(Level::Warning, Kind::Node, &member.name, summary);
-        Some(Problem { advice: advice.to_owned(), ..problem })
+        Some(Problem { advice: clock.unwrap_or_else(|| advice.to_owned()), ..problem })
     })
 }
 

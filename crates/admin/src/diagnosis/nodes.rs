@@ -7,7 +7,7 @@ use remora_model::Health;
 use remora_text::shell::remora_command;
 
 use super::cluster::{self, Quorum};
-use super::{Catalog, Failure, list_names};
+use super::{Catalog, Failure, clocks, list_names};
 
 /// The nodes that have a problem, by their names in lower case.
 pub(super) struct Nodes(BTreeMap<String, Node>);
@@ -82,6 +82,9 @@ fn member_problem(status: &AgentStatus, member: &Member, condition: &str) -> Pro
 
 fn unreachable_member(status: &AgentStatus, member: &Member) -> Problem {
     let problem = member_problem(status, member, "is unreachable");
+    if let Some(advice) = clocks::advice(status, [member]) {
+        return Problem { advice, ..problem };
+    }
     // A removal is a write.
     if cluster::outage(status).is_some() {
         return problem;

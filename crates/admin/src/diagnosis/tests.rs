@@ -224,3 +224,25 @@ fn a_report_is_bounded_and_counts_what_it_omits() {
     assert_eq!((report.problems[0].effects.len(), report.problems[0].omitted), (20, 980));
     assert_eq!(report.problems[1].output.len(), 500);
 }
+
+#[test]
+fn a_wrong_clock_is_reported_and_replaces_the_advice_for_what_it_causes() {
+    for (case, dead, wrong, offset, expected) in [
+        ("before any harm", &[][..], 3_usize, -3600, "node n3: its clock is 1h behind"),
+        ("a server is cut off", &[3], 3, 3600, "node n3: its clock is 1h ahead of"),
+        ("an edge is cut off", &[4], 4, -90, "node n4: its clock is 1m 30s behind"),
+        ("this server is cut off", &[2, 3], 1, 86_400, "node n1: its clock is 1d ahead of"),
+    ] {
+        let mut status = status(dead, json!({}));
+        status.members[wrong - 1].clock_offset_s = Some(offset);
+        status.members[wrong - 1].cannot_connect_to = vec![2];
+        status.clock_offset_s = status.members[0].clock_offset_s;
+        let problems = run(&status, &Catalog::default()).problems;
+        let reports = problems.iter().filter(|problem| problem.title().starts_with(expected));
+        assert_eq!(reports.count(), 1, "{case}: {problems:?}");
+        for problem in problems {
+            assert!(problem.advice.contains("clock"), "{case}: {problem:?}");
+            assert_eq!(problem.command, "", "{case}");
+        }
+    }
+}
