@@ -41,6 +41,10 @@ pub trait Disk: Send + Sync + 'static {
         Ok(rest.get(..len).unwrap_or(rest).to_vec())
     }
     fn len(&self, path: &Path) -> io::Result<u64>;
+    /// Returns the space of a directory's volume, if the file system reports it.
+    fn space(&self, _dir: &Path) -> Option<Space> {
+        None
+    }
     /// Returns the permissions of a file (`0o777` at most). A disk without owners reports a private
     /// file.
     fn mode(&self, path: &Path) -> io::Result<u32> {
@@ -68,6 +72,14 @@ pub trait Disk: Send + Sync + 'static {
     }
 }
 
+/// The bytes of a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Space {
+    pub total: u64,
+    /// What an unprivileged user can still write.
+    pub free: u64,
+}
+
 /// A file open for writing at offsets.
 pub trait DiskFile: Send + Sync {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
@@ -85,6 +97,13 @@ pub struct RealDisk;
 struct RealFile(File);
 
 impl Disk for RealDisk {
+    fn space(&self, dir: &Path) -> Option<Space> {
+        let volume = rustix::fs::statvfs(dir).ok().filter(|volume| volume.f_blocks > 0)?;
+        let [total, free] =
+            [volume.f_blocks, volume.f_bavail].map(|blocks| blocks.saturating_mul(volume.f_frsize));
+        Some(Space { total, free })
+    }
+
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         create_dir_durably(dir, DIR_MODE)
     }

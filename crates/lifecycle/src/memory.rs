@@ -43,6 +43,8 @@ pub enum Class {
     Watches,
     IncompleteBodies,
     Requests,
+    /// On the leader, wherever their requests have arrived.
+    Proposals,
     /// Apart from large ones, so that a few of those cannot keep them out.
     MediumResponses,
     LargeResponses,
@@ -56,13 +58,14 @@ pub enum Class {
 }
 
 impl Class {
-    const ALL: [Class; 14] = [
+    const ALL: [Class; 15] = [
         Class::Connections,
         Class::Streams,
         Class::Waiters,
         Class::Watches,
         Class::IncompleteBodies,
         Class::Requests,
+        Class::Proposals,
         Class::MediumResponses,
         Class::LargeResponses,
         Class::Backlogs,
@@ -85,6 +88,7 @@ impl Class {
             Class::Watches => (limit / 4).min(limits::WATCHES * WATCH),
             Class::IncompleteBodies => (limit / 4).min(limits::INCOMPLETE_BODIES),
             Class::Requests => limit / limits::REQUEST_MEMORY_DIVISOR * REQUEST_COPIES,
+            Class::Proposals => limit / 8,
             Class::Backlogs => limit / limits::RESPONSE_BACKLOG_DIVISOR,
             Class::Compression => (limit / 16).min(limits::GZIP_MEMORY),
             Class::Events => limit / 16,
@@ -174,10 +178,25 @@ impl MemoryBudget {
         self.limit() as u64 / 4
     }
 
-    /// Returns the size of the largest state that an agent accepts from another. It holds two while
-    /// a snapshot replaces its own.
-    pub fn received_state(&self) -> u64 {
+    /// Returns the size of the largest state that fits beside the current one. A server needs that
+    /// only in a cluster that is above its capacity.
+    pub fn second_state(&self) -> u64 {
+        (2 * self.edge_state()).saturating_sub(self.totals.state.load(Relaxed) as u64)
+    }
+
+    /// Returns the capacity of an edge or relay. It holds two states while a snapshot arrives.
+    pub fn edge_state(&self) -> u64 {
         self.limit() as u64 / 8 * 3
+    }
+
+    /// Returns how much of its log a starting server keeps in memory. It reads the rest twice.
+    pub fn replayed_log(&self) -> usize {
+        self.limit() / 16
+    }
+
+    /// Returns the size of the largest catalog that a link accepts. Decoding takes a multiple of it.
+    pub fn link_response(&self) -> usize {
+        (self.limit() / 16).min(limits::LINK_RESPONSE)
     }
 
     pub fn record_state(&self, bytes: u64) {
@@ -239,6 +258,11 @@ impl Pool {
         self.try_reserve_within(bytes, self.allowance())
     }
 
+    /// Like `try_reserve`, but admits any size to an empty pool, or it could never succeed.
+    pub fn try_reserve_any_size(&'static self, bytes: usize) -> Option<Reservation> {
+        self.try_reserve_within(bytes, self.allowance().max(bytes))
+    }
+
     /// Returns `None` if the pool would hold more than `max`.
     pub fn try_reserve_within(&'static self, bytes: usize, max: usize) -> Option<Reservation> {
         let add = |used: usize| used.checked_add(bytes).filter(|used| *used <= max);
@@ -290,7 +314,7 @@ mod tests {
     #[test]
     fn all_classes_fit_beside_the_state_and_none_is_starved() {
         let budget = &*Box::leak(Box::new(MemoryBudget::new(LIMIT)));
-        for state in [0, budget.server_state(), budget.received_state()] {
+        for state in [0, budget.server_state(), budget.edge_state()] {
             budget.record_state(state);
             for first in 0..Class::ALL.len() {
                 let pools = budget.pools.iter().cycle().skip(first).take(Class::ALL.len());

@@ -1,5 +1,6 @@
 //! Rewrites the log of a stopped server so that it is the only voter.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
@@ -53,7 +54,13 @@ impl RecoveredLog {
             last = snapshot.meta.last_log_id.as_ref().map(position);
         }
         let committed = opened.log.committed().map(|id| id.index).max(last.map(|at| at.index));
-        for entry in opened.log.after(last.map(|at| at.index)) {
+        let mut entries = VecDeque::new();
+        loop {
+            if entries.is_empty() {
+                let read = opened.log.after(last.map(|at| at.index));
+                entries = read.map_err(|error| garbled(error.to_string()))?.into();
+            }
+            let Some(entry) = entries.pop_front() else { break };
             let at = applied(&entry.log_id);
             let changes = match &entry.payload {
                 EntryPayload::Normal(logged) => {

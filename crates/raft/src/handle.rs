@@ -37,10 +37,10 @@ use super::network::client::{Network, Transport};
 use super::network::lost_log::AckTracker;
 use super::network::server::RaftService;
 use super::propose::Proposer;
-use super::snapshot_repair;
 use super::status::Status;
 use super::status_signals::{StatusSignal, StatusSignals};
 use super::status_watch::StatusWatch;
+use super::storage::disk_usage::DiskUsage;
 use super::storage::log_store::LogStore;
 use super::storage::open::{Storage, open};
 use super::storage::state_machine::StateMachine;
@@ -93,17 +93,21 @@ impl PreparedRaft {
         let status = publish_status(&core, &replica, RaftMetrics::new(metrics));
         let lease = LeaderLease::new(core.clone(), config.election_max);
         tokio::spawn(run_elections(core.clone(), lease.clone()));
-        snapshot_repair::spawn(core.clone(), store.clone());
         register_log_times(metrics, &opened);
-        Maintenance {
+        let disk_usage = Arc::new(parking_lot::Mutex::new(opened.disk_usage));
+        let maintenance = Maintenance {
             core: core.clone(),
             store,
             log: log.clone(),
             pressure: opened.pressure.clone(),
             sizes: config.sizes,
             disk_full: disk_full(metrics),
-        }
-        .spawn();
+            replica: replica.clone(),
+            disk: opened.disk.clone(),
+            dir: config.dir.clone(),
+            disk_usage: disk_usage.clone(),
+        };
+        tokio::spawn(maintenance.run());
         let proposer = Proposer {
             core: core.clone(),
             queue: WriteQueue::start(core.clone()),
@@ -127,6 +131,7 @@ impl PreparedRaft {
             status,
             feature_level_guard,
             signals,
+            disk_usage,
             membership_lock,
         };
         let raft = RaftHandle { inner: Arc::new(inner) };
@@ -165,6 +170,7 @@ struct Inner {
     status: StatusWatch,
     feature_level_guard: Arc<FeatureLevelGuard>,
     signals: Arc<StatusSignals>,
+    disk_usage: Arc<parking_lot::Mutex<Option<DiskUsage>>>,
     /// Held during a membership change. A change of voters is two entries, and no other change may
     /// come between them.
     membership_lock: Mutex<()>,
@@ -493,6 +499,11 @@ impl RaftHandle {
     /// once the present segment is full.
     pub fn is_full(&self) -> bool {
         self.inner.service.pressure().is_short()
+    }
+
+    /// Returns the last measurement of the disk, if its file system reports a size.
+    pub fn disk_usage(&self) -> Option<DiskUsage> {
+        *self.inner.disk_usage.lock()
     }
 
     /// Returns how long the disk has not completed a write of the log, if it counts as hung.

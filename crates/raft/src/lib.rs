@@ -22,7 +22,7 @@ mod propose;
 mod runtime;
 #[cfg(any(test, feature = "test-util"))]
 mod sim_disk;
-mod snapshot_repair;
+mod snapshot_check;
 mod status;
 mod status_signals;
 mod status_watch;
@@ -44,6 +44,7 @@ pub use status::{Role, Status};
 pub use status_signals::StatusSignal;
 pub use status_watch::StatusWatch;
 pub use storage::archive::set_aside;
+pub use storage::disk_usage::DiskUsage;
 pub use storage::log_marker::Marker;
 pub use storage::open::has_log;
 pub use storage::wal;

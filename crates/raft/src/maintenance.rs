@@ -1,19 +1,25 @@
 //! Background maintenance: snapshots, and purges of the log.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
+use remora_lifecycle::disk::Disk;
 use remora_lifecycle::run_blocking;
+use remora_replica::Replica;
 
 use super::config::LogSizes;
 use super::error::TakeSnapshotError;
 use super::handle::Core;
+use super::snapshot_check;
+use super::storage::disk_usage::DiskUsage;
 use super::storage::log_store::LogStore;
-use super::storage::retention::snapshot_due;
+use super::storage::retention::Retention;
 use super::storage::snapshot_store::SnapshotStore;
 use super::storage::wal::FillLevel;
 
@@ -31,50 +37,90 @@ pub(super) struct Maintenance {
     pub(super) sizes: LogSizes,
     /// 1 while the disk has no room for the next segment.
     pub(super) disk_full: Gauge,
+    pub(super) replica: Replica,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) dir: PathBuf,
+    /// The last measurement.
+    pub(super) disk_usage: Arc<Mutex<Option<DiskUsage>>>,
+}
+
+/// What has happened since the last snapshot.
+#[derive(Default)]
+struct Progress {
+    /// The bytes that the log had written before it.
+    written_before: u64,
+    peak_state: u64,
 }
 
 impl Maintenance {
-    pub(super) fn spawn(self) {
+    /// Runs until Raft stops.
+    pub(super) async fn run(self) {
         let mut server = self.core.server_metrics();
-        tokio::spawn(async move {
-            let mut taken_at = 0;
-            let mut resume_at = Instant::now();
-            loop {
-                // A follower's metrics change with each request of the leader.
-                let stopped = async { while server.changed().await.is_ok() {} };
-                if timeout(CHECK_INTERVAL, stopped).await.is_ok() {
-                    return;
-                }
-                self.disk_full.set(i64::from(self.pressure.is_short()));
-                if Instant::now() < resume_at {
-                    continue;
-                }
-                if let Err(error) = self.snapshot(&mut taken_at).await {
-                    tracing::warn!(%error, "cannot take a snapshot");
-                    resume_at = Instant::now() + PAUSE;
-                }
-                self.purge().await;
+        let mut progress = Progress::default();
+        let mut verified_at = Instant::now();
+        let mut resume_at = Instant::now();
+        loop {
+            // A follower's metrics change with each request of the leader.
+            let stopped = async { while server.changed().await.is_ok() {} };
+            tokio::select! {
+                biased;
+                () = stopped => return,
+                () = sleep(CHECK_INTERVAL) => {}
+                // Large writes can fill a small disk within one interval.
+                () = self.pressure.until_grown() => {}
             }
-        });
+            self.disk_full.set(i64::from(self.pressure.is_short()));
+            let retention = self.measure(&mut progress).await;
+            self.pressure.reserve(retention.next_snapshot());
+            if Instant::now() >= resume_at
+                && (retention.is_snapshot_due()
+                    || snapshot_check::is_damaged(&self.store, &mut verified_at).await)
+            {
+                let written_before = self.pressure.written();
+                match take_snapshot(&self.core, &self.store).await {
+                    Ok(()) => progress = Progress { written_before, peak_state: retention.state },
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot take a snapshot");
+                        resume_at = Instant::now() + PAUSE;
+                    }
+                }
+            }
+            self.purge(retention.tail()).await;
+        }
     }
 
-    async fn snapshot(&self, taken_at: &mut u64) -> Result<(), TakeSnapshotError> {
-        let written = self.pressure.written();
-        let last = self.store.newest().map_or(0, |newest| newest.sum.bytes);
-        let grown = written - *taken_at;
-        if snapshot_due(grown, last, self.sizes.snapshot_bytes, self.store.is_sending()) {
-            take_snapshot(&self.core, &self.store).await?;
-            *taken_at = written;
+    async fn measure(&self, progress: &mut Progress) -> Retention {
+        let (disk, dir, segment) = (self.disk.clone(), self.dir.clone(), self.sizes.segment_bytes);
+        if let Ok(Some(usage)) =
+            run_blocking(move || DiskUsage::measure(&*disk, &dir, segment)).await
+        {
+            *self.disk_usage.lock() = Some(usage);
         }
-        Ok(())
+        let mut capacity = self.disk_usage.lock().map(DiskUsage::available_capacity);
+        if self.pressure.is_short() {
+            // The log can grow by only half a segment, which must be enough to cause a snapshot.
+            capacity = capacity.map(|_| segment as u64 / 4);
+        }
+        let state = self.replica.snapshot().usage().total();
+        progress.peak_state = progress.peak_state.max(state);
+        let snapshot_file = self.store.newest().map_or(0, |newest| newest.sum.bytes);
+        Retention {
+            sizes: self.sizes,
+            grown: self.pressure.written() - progress.written_before,
+            snapshot_file,
+            is_sending: self.store.is_sending(),
+            peak_state: progress.peak_state,
+            state,
+            capacity,
+        }
     }
 
     /// Purges entries before the newest snapshot that exceed a limit in bytes. openraft limits only
     /// the number of entries that it keeps for lagging followers.
-    async fn purge(&self) {
+    async fn purge(&self, tail: u64) {
         let newest = self.store.newest().and_then(|newest| newest.meta.last_log_id);
         let Some(newest) = newest else { return };
-        if let Some(upto) = self.log.excess(newest.index, self.sizes.keep_bytes) {
+        if let Some(upto) = self.log.excess(newest.index, tail) {
             // This fails only if openraft has stopped.
             let _ = self.core.trigger().purge_log(upto).await;
         }
@@ -91,10 +137,14 @@ pub(super) async fn take_snapshot(
     let (meta, state) =
         view.await.map_err(|fatal| TakeSnapshotError::Stopped(fatal.to_string()))?;
     let newest = store.newest().and_then(|newest| newest.meta.last_log_id);
-    if meta.last_log_id <= newest {
+    let has_advanced = meta.last_log_id > newest;
+    if !has_advanced && !store.newest().is_some_and(|newest| newest.is_damaged()) {
         return Ok(());
     }
     let store = store.clone();
     run_blocking(move || store.save(&meta, &state)).await??;
+    if !has_advanced {
+        return Ok(());
+    }
     core.trigger().snapshot().await.map_err(|fatal| TakeSnapshotError::Stopped(fatal.to_string()))
 }

@@ -10,9 +10,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use remora_access::Caller;
+use remora_lifecycle::memory::{Class, Reservation};
 use remora_model::{Applied, ClusterTime, limits};
 use remora_replica::Replica;
-use remora_state::{Command, Effect};
+use remora_state::{Command, Effect, SpaceEffect};
 
 use super::clock::ClusterClock;
 use super::error::ProposeError;
@@ -60,9 +61,7 @@ impl Proposer {
             if len > max {
                 return Err(ProposeError::TooLarge { len, max });
             }
-            if self.pressure.refuses(len) {
-                return Err(ProposeError::NoSpace);
-            }
+            let _memory = self.admit(command, len)?;
             match self.write(logged, started + self.timeout).await {
                 Err(WriteError::NoQuorum)
                     if started.elapsed() < JUST_ELECTED && !self.has_lost_quorum() =>
@@ -78,6 +77,24 @@ impl Proposer {
                 Ok(done) => return Ok(done),
             }
         }
+    }
+
+    /// Checks that the disk and the memory have room for a command of `len` bytes.
+    fn admit(&self, command: &Command, len: usize) -> Result<Option<Reservation>, ProposeError> {
+        if self.pressure.refuses(len)
+            && (command.space_effect() != SpaceEffect::Frees
+                || self.pressure.refuses_with_reserve(len))
+        {
+            return Err(ProposeError::NoSpace);
+        }
+        if len <= limits::REQUEST_SMALL {
+            return Ok(None);
+        }
+        // The command and its encoding.
+        let memory = Class::Proposals.pool().try_reserve_any_size(2 * len);
+        memory
+            .map(Some)
+            .ok_or_else(|| ProposeError::Busy("they exceed the leader's memory".to_owned()))
     }
 
     /// Returns the command with an invalid token, if its own has expired by the wall clock. Commands

@@ -1,6 +1,7 @@
 //! Raft's storage: the log, snapshots, the state machine.
 
 pub mod archive;
+pub mod disk_usage;
 mod log_cache;
 pub mod log_marker;
 pub mod log_store;

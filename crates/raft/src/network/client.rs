@@ -1,5 +1,6 @@
 //! Sends Raft's requests to other servers.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,6 +71,8 @@ pub struct Network {
     /// Bytes of a snapshot that are sent in one request.
     chunk_size: usize,
     round_trips: RoundTrips,
+    /// The series of `round_trips`, which the clients share.
+    series: BTreeMap<Labels, Arc<Histogram>>,
 }
 
 /// Round-trip times by the id of the other server.
@@ -87,7 +90,7 @@ impl Network {
             "Round-trip time of heartbeats to other servers",
             RoundTrips::new_with_constructor(latencies),
         );
-        Network { transport, acknowledged, chunk_size, round_trips }
+        Network { transport, acknowledged, chunk_size, round_trips, series: BTreeMap::new() }
     }
 }
 
@@ -98,7 +101,12 @@ impl RaftNetworkFactory<Types> for Network {
         let (transport, acknowledged) = (self.transport.clone(), self.acknowledged.clone());
         // The id is in hexadecimal, as etcd writes the ids of members.
         let to = vec![("To", format!("{target:x}"))];
-        let round_trips = self.round_trips.get_or_create(&to).clone();
+        let create = |to: &Labels| Arc::new(self.round_trips.get_or_create(to).clone());
+        let round_trips = self.series.entry(to).or_insert_with_key(create).clone();
+        // A replaced server never returns with its id.
+        for (unused, _) in self.series.extract_if(.., |_, series| Arc::strong_count(series) == 1) {
+            self.round_trips.remove(&unused);
+        }
         Peer { target, transport, acknowledged, chunk_size: self.chunk_size, round_trips }
     }
 }
@@ -109,7 +117,7 @@ pub struct Peer {
     transport: Arc<dyn Transport>,
     acknowledged: Arc<AckTracker>,
     chunk_size: usize,
-    round_trips: Histogram,
+    round_trips: Arc<Histogram>,
 }
 
 impl Peer {

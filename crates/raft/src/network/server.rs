@@ -10,12 +10,12 @@ use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use remora_lifecycle::run_blocking;
+use remora_lifecycle::{memory, run_blocking};
 
 use super::codec::{CodecError, PlainVote};
 use super::commit_lag::CommitLag;
 use super::lost_log::LogExtent;
-use super::messages::{self, Append, Chunk, ChunkReply, Request, Response};
+use super::messages::{self, Append, Chunk, ChunkReply, Request, Response, SnapshotId};
 use crate::leader_lease::LeaderLease;
 use crate::storage::log_store::LogStore;
 use crate::storage::open::Storage;
@@ -54,14 +54,15 @@ pub struct RaftService {
     /// Set once another server reports that this one's log lacks entries which this one
     /// acknowledged.
     lost: Arc<watch::Sender<bool>>,
-    /// Held while a snapshot chunk is handled: one at a time, whichever server sends it.
-    receive_lock: Arc<Mutex<()>>,
+    /// Held while a snapshot chunk is handled: one at a time, whichever server sends it. It has the
+    /// last snapshot that did not fit into memory, which is not received again.
+    receive_lock: Arc<Mutex<Option<SnapshotId>>>,
     lag: Arc<parking_lot::Mutex<CommitLag>>,
 }
 
 impl RaftService {
     pub(crate) fn new(core: Core, opened: Storage, lease: LeaderLease) -> RaftService {
-        let Storage { incarnation, log, pressure, snapshots: store } = opened;
+        let Storage { incarnation, log, pressure, snapshots: store, .. } = opened;
         let lost = Arc::new(watch::Sender::new(false));
         let (receive_lock, lag) = Default::default();
         RaftService { core, lease, store, pressure, log, incarnation, lost, receive_lock, lag }
@@ -143,8 +144,8 @@ impl RaftService {
 
     async fn append(&self, append: Append) -> Result<Response, RequestError> {
         // openraft stops for good when an append fails, so an append that would fail must not reach
-        // it.
-        if append.has_entries() && self.pressure.refuses(append.size()) {
+        // it. The leader has decided which entries may use the reserve.
+        if append.has_entries() && self.pressure.refuses_with_reserve(append.size()) {
             return Err(RequestError::DiskFull);
         }
         let request: AppendEntriesRequest<Types> = append.try_into()?;
@@ -166,12 +167,15 @@ impl RaftService {
     }
 
     async fn chunk(&self, chunk: Chunk) -> Result<Response, RequestError> {
-        let _turn = self.receive_lock.lock().await;
+        let mut too_large = self.receive_lock.lock().await;
         let Chunk { vote, snapshot_id, offset, bytes } = chunk;
         // The leader has not received the response to the last chunk. openraft ignores a snapshot
         // that it already has, and answers.
         if let Some(stored) = self.store.newest().filter(|stored| stored.covers(&snapshot_id)) {
             return self.install(vote, stored.meta.clone(), SnapshotSource::Stored(stored)).await;
+        }
+        if *too_large == Some(snapshot_id) {
+            return Err(io::Error::from(io::ErrorKind::OutOfMemory).into());
         }
         if self.pressure.is_short() {
             // The received chunks take up room that the log needs.
@@ -186,7 +190,15 @@ impl RaftService {
         }
         // Read before openraft sees it, as openraft stops for good if that fails.
         let store = self.store.clone();
-        let (meta, state) = run_blocking(move || store.unpack(&snapshot_id)).await??;
+        let max_state = memory::budget().second_state();
+        let unpacked = run_blocking(move || store.unpack(&snapshot_id, max_state)).await?;
+        if let Err(error) = &unpacked
+            && error.kind() == io::ErrorKind::OutOfMemory
+        {
+            tracing::error!(%error, "cannot hold the leader's snapshot: waiting for a smaller one");
+            *too_large = Some(snapshot_id);
+        }
+        let (meta, state) = unpacked?;
         let answer =
             self.install(vote, meta, SnapshotSource::Received(snapshot_id, Box::new(state))).await;
         self.store.forget(&snapshot_id);

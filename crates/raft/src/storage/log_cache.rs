@@ -42,6 +42,11 @@ impl LogCache {
         LogCache { purged, ..LogCache::default() }
     }
 
+    /// Sets the sizes of the entries before the first one in memory.
+    pub fn with_evicted(self, evicted: VecDeque<u32>) -> LogCache {
+        LogCache { evicted, ..self }
+    }
+
     pub fn purged(&self) -> Option<LogId> {
         self.purged
     }

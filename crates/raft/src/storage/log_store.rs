@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -18,7 +19,7 @@ use remora_telemetry::latencies;
 
 use super::log_cache::{self, LogCache};
 use super::open::Lock;
-use super::wal::{Record, Recovered, Wal};
+use super::wal::{Position, Record, Recovered, Wal};
 use crate::network::codec::{self, CodecError, PlainVote};
 use crate::types::{Entry, LogId, Types, Vote, log_id, position};
 
@@ -63,7 +64,8 @@ impl LogStore {
     ) -> Result<LogStore, CodecError> {
         let vote =
             recovered.vote.as_deref().map(|bytes| codec::decode::<PlainVote>("a vote", bytes));
-        let mut entries = LogCache::after(recovered.purged.map(log_id));
+        let mut entries =
+            LogCache::after(recovered.purged.map(log_id)).with_evicted(recovered.evicted);
         for (at, bytes) in recovered.entries {
             entries.push(codec::decode_entry(at, bytes)?);
         }
@@ -124,11 +126,20 @@ impl LogStore {
         self.read().vote
     }
 
-    /// Returns the entries after `index`, or all of them if it is `None`. Only for a log that Raft
-    /// doesn't run on: all its entries are still in memory.
-    pub fn after(&self, index: Option<u64>) -> Vec<Entry> {
-        let from = index.map_or(0, |index| index + 1);
-        self.read().entries.cached(from..u64::MAX).cloned().collect()
+    /// Returns some entries after `index`, or from the start if it is `None`; none at the end of the
+    /// log. Only for a log that Raft doesn't run on. Blocks on the disk.
+    pub fn after(&self, index: Option<u64>) -> io::Result<Vec<Entry>> {
+        let log = &self.read().entries;
+        let from = index.map_or(0, |index| index + 1).max(log.first());
+        if from >= log.first_cached() {
+            return Ok(log.cached(from..u64::MAX).cloned().collect());
+        }
+        decode(self.shared.wal.reader().read(from..log.first_cached()).map_err(io::Error::other)?)
+    }
+
+    #[cfg(test)]
+    pub fn cached_len(&self) -> usize {
+        self.read().entries.cached(0..u64::MAX).count()
     }
 
     /// Restarts the log after `at`, the last entry of a snapshot, in one durable step.
@@ -180,9 +191,7 @@ impl LogStore {
                 Err(error) => return Err(io::Error::other(error)),
             };
             wanted.start += records.len() as u64;
-            let read = records.into_iter().map(|(at, bytes)| codec::decode_entry(at, bytes));
-            let read: Vec<Entry> = read.collect::<Result<_, _>>().map_err(io::Error::other)?;
-            take(&mut entries, &mut bytes, max_bytes, read.into_iter());
+            take(&mut entries, &mut bytes, max_bytes, decode(records)?.into_iter());
         }
         Ok(entries)
     }
@@ -194,6 +203,11 @@ impl LogStore {
     fn write(&self) -> RwLockWriteGuard<'_, Log> {
         self.shared.log.write()
     }
+}
+
+fn decode(records: Vec<(Position, Bytes)>) -> io::Result<Vec<Entry>> {
+    let entries = records.into_iter().map(|(at, bytes)| codec::decode_entry(at, bytes));
+    entries.collect::<Result<_, _>>().map_err(io::Error::other)
 }
 
 /// Appends entries while their total size in `bytes` is below `max_bytes`.

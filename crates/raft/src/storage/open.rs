@@ -8,6 +8,7 @@ use remora_lifecycle::disk::Disk;
 use remora_lifecycle::rng;
 use remora_model::LogMark;
 
+use super::disk_usage::DiskUsage;
 use super::log_store::LogStore;
 use super::snapshot_store::SnapshotStore;
 use super::wal::{self, FillLevel, FloorStore, Recovered, Wal};
@@ -27,6 +28,8 @@ pub struct Storage {
     pub log: LogStore,
     pub pressure: Arc<FillLevel>,
     pub snapshots: SnapshotStore,
+    pub disk: Arc<dyn Disk>,
+    pub disk_usage: Option<DiskUsage>,
 }
 
 pub fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Storage, OpenError> {
@@ -66,7 +69,15 @@ pub fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Storage, OpenError>
     pressure.count(recovered.bytes_behind(reached));
     let log = LogStore::new(wal, recovered, lock, config.sizes.cache_bytes)
         .map_err(|error| OpenError::Entries { dir: wal_dir, why: error.to_string() })?;
-    Ok(Storage { incarnation: mark.incarnation, log, pressure, snapshots })
+    let disk_usage = DiskUsage::measure(&**disk, dir, config.sizes.segment_bytes);
+    Ok(Storage {
+        incarnation: mark.incarnation,
+        log,
+        pressure,
+        snapshots,
+        disk: disk.clone(),
+        disk_usage,
+    })
 }
 
 /// Checks that the log continues the snapshot, and that both together reach everything that this

@@ -1,33 +1,86 @@
-//! Decides when a snapshot is due, after which the log is compacted.
+//! Decides when a snapshot is due, and how much of the log stays after it. All sizes are in bytes.
 
-/// Returns true once the log has grown by more than `floor` and by more than the size of the last
-/// snapshot. So snapshots at most double the bytes that are written. While the last snapshot is
-/// being sent, the log must grow twice as much: the entries after that snapshot must still be there
-/// when the transfer ends.
-pub fn snapshot_due(grown: u64, last_snapshot: u64, floor: u64, sending: bool) -> bool {
-    let enough = floor.max(last_snapshot);
-    grown > if sending { enough.saturating_mul(2) } else { enough }
+use crate::config::LogSizes;
+
+/// A server's files and state at one moment.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Retention {
+    pub sizes: LogSizes,
+    /// The log since the last snapshot.
+    pub grown: u64,
+    pub snapshot_file: u64,
+    pub is_sending: bool,
+    /// The memory of the state at its largest since the last snapshot, and now.
+    pub peak_state: u64,
+    pub state: u64,
+    /// The largest state that fits on the disk now, if that is known.
+    pub capacity: Option<u64>,
+}
+
+impl Retention {
+    /// Returns true once the log has grown by more than its floor and by more than the size of the
+    /// last snapshot. So snapshots at most double the bytes that are written. While the last snapshot
+    /// is being sent, the log must grow twice as much: the entries after that snapshot must still be
+    /// there when the transfer ends. A small disk overrides both.
+    pub fn is_snapshot_due(self) -> bool {
+        let enough = self.sizes.snapshot_bytes.max(self.snapshot_file);
+        let enough = if self.is_sending { enough.saturating_mul(2) } else { enough };
+        self.grown > enough.min(self.capacity.unwrap_or(u64::MAX)) || self.has_shrunk()
+    }
+
+    /// A deletion or a compaction frees the disk only with the next snapshot. Until then, a start and
+    /// a new server also need the memory of the old state.
+    fn has_shrunk(self) -> bool {
+        let freed = self.peak_state.saturating_sub(self.state);
+        freed > (self.peak_state / 4).max(self.sizes.segment_bytes as u64)
+    }
+
+    /// Returns the size of the entries before a snapshot that stay for lagging followers.
+    pub fn tail(self) -> u64 {
+        self.sizes.keep_bytes.min(self.capacity.map_or(u64::MAX, |capacity| capacity / 2))
+    }
+
+    /// Returns about the most that the next snapshot takes. Only a snapshot can free the log, so the
+    /// log must leave this much room.
+    pub fn next_snapshot(self) -> u64 {
+        self.state.min(self.snapshot_file + self.grown)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_small_state_waits_for_the_floor() {
-        assert!(!snapshot_due(64, 10, 64, false));
-        assert!(snapshot_due(65, 10, 64, false));
+    fn base() -> Retention {
+        let sizes = LogSizes {
+            snapshot_bytes: 64,
+            segment_bytes: 16,
+            keep_bytes: 32,
+            ..LogSizes::default()
+        };
+        Retention { sizes, snapshot_file: 10, ..Retention::default() }
     }
 
     #[test]
-    fn a_large_state_waits_for_its_own_size() {
-        assert!(!snapshot_due(65, 100, 64, false));
-        assert!(snapshot_due(101, 100, 64, false));
+    fn a_snapshot_is_due_once_the_log_exceeds_its_threshold() {
+        for (case, retention, threshold, tail) in [
+            ("a small state", base(), 64, 32),
+            ("a large state", Retention { snapshot_file: 100, ..base() }, 100, 32),
+            ("a transfer", Retention { is_sending: true, ..base() }, 128, 32),
+            ("a large disk", Retention { capacity: Some(500), ..base() }, 64, 32),
+            ("a small disk", Retention { capacity: Some(20), is_sending: true, ..base() }, 20, 10),
+        ] {
+            assert!(!Retention { grown: threshold, ..retention }.is_snapshot_due(), "{case}");
+            assert!(Retention { grown: threshold + 1, ..retention }.is_snapshot_due(), "{case}");
+            assert_eq!(retention.tail(), tail, "{case}");
+        }
     }
 
     #[test]
-    fn a_snapshot_transfer_delays_the_next_snapshot() {
-        assert!(!snapshot_due(128, 10, 64, true));
-        assert!(snapshot_due(129, 10, 64, true));
+    fn a_snapshot_is_due_once_the_state_has_shrunk_by_a_quarter_and_a_segment() {
+        for (peak_state, state, expected) in [(100, 75, false), (100, 74, true), (20, 4, false)] {
+            let retention = Retention { peak_state, state, ..base() };
+            assert_eq!(retention.is_snapshot_due(), expected, "{peak_state} {state}");
+        }
     }
 }

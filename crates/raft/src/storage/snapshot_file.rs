@@ -106,16 +106,30 @@ pub fn check(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, FileChec
 /// Reads a whole snapshot, and fails if it is damaged. There is no size limit: the log before the
 /// snapshot is purged, so a server that rejected its own snapshot could never start again.
 pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, State, FileChecksum)> {
+    read_within(disk, path, u64::MAX)
+}
+
+/// Like [`read`], for the snapshot of another server, which may have more memory than this one.
+pub fn read_within(
+    disk: &dyn Disk,
+    path: &Path,
+    max_state: u64,
+) -> io::Result<(SnapshotMeta, State, FileChecksum)> {
     let mut reader = FileReader::open(disk, path)?;
     let meta = read_meta(&mut reader)?;
     let garbled = |why: String| io::Error::from(SnapshotError::Garbled(why));
     let mut decompressor = zstd::stream::Decoder::new(&mut reader)?;
-    let mut decoder = Decoder::new(SnapshotScope::Server);
+    let mut decoder = Decoder::new(SnapshotScope::Server).within(max_state);
     let mut chunk = vec![0; 64 * 1024];
     loop {
         let read = decompressor.read(&mut chunk)?;
         let Some(read) = chunk.get(..read).filter(|read| !read.is_empty()) else { break };
-        decoder.push(read).map_err(|error| garbled(error.to_string()))?;
+        decoder.push(read).map_err(|error| match error {
+            remora_state::SnapshotError::TooLarge(_) => {
+                io::Error::new(io::ErrorKind::OutOfMemory, error)
+            }
+            error => garbled(error.to_string()),
+        })?;
     }
     drop(decompressor);
     let state = decoder.finish().map_err(|error| garbled(error.to_string()))?;

@@ -286,15 +286,17 @@ impl SnapshotStore {
     }
 
     /// Reads a completely received snapshot. Removes it if it is damaged.
-    pub fn unpack(&self, id: &SnapshotId) -> io::Result<(SnapshotMeta, State)> {
+    pub fn unpack(&self, id: &SnapshotId, max_state: u64) -> io::Result<(SnapshotMeta, State)> {
         let path = self.dir.join(incoming_name(id));
-        let read = snapshot_file::read(&*self.disk, &path).and_then(|(meta, state, sum)| {
-            let last = meta.last_log_id.as_ref().map(PlainId::from);
-            if (SnapshotId { last, total: sum.bytes, crc: sum.crc }) == *id {
-                return Ok((meta, state));
-            }
-            Err(SnapshotError::Garbled("it does not match the announced id".to_owned()).into())
-        });
+        let read = snapshot_file::read_within(&*self.disk, &path, max_state).and_then(
+            |(meta, state, sum)| {
+                let last = meta.last_log_id.as_ref().map(PlainId::from);
+                if (SnapshotId { last, total: sum.bytes, crc: sum.crc }) == *id {
+                    return Ok((meta, state));
+                }
+                Err(SnapshotError::Garbled("it does not match the announced id".to_owned()).into())
+            },
+        );
         read.inspect_err(|_| self.forget(id))
     }
 

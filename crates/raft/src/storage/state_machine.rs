@@ -168,6 +168,9 @@ impl RaftStateMachine<Types> for StateMachine {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let reply = self.apply_entry(&entry)?;
+            if self.writer.is_publication_due() {
+                self.writer.publish();
+            }
             answers.extend(responder.map(|responder| (responder, reply)));
         }
         // The state is published first, so that a client that gets a response can read the outcome.

@@ -8,7 +8,7 @@ use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 
 use remora_lifecycle::disk::Disk;
-use remora_state::SnapshotScope;
+use remora_state::{Command, KvCommand, SnapshotScope};
 use remora_telemetry::Metrics;
 
 use super::faulty_disk::{FaultyDisk, SharedDisk};
@@ -73,6 +73,25 @@ async fn a_command_larger_than_what_is_left_is_refused_while_smaller_ones_pass()
     raft.propose(put("small", "v")).await.unwrap();
     disk.full.store(false, Ordering::SeqCst);
     until_written(&raft, "large", 60_000).await;
+    raft.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_that_free_space_use_the_reserve() {
+    let (dir, disk) = (dir(), Arc::new(FaultyDisk::default()));
+    let raft = alone(config(1, &dir), &disk).await;
+    disk.full.store(true, Ordering::SeqCst);
+    for size in [1000, 0] {
+        while raft.propose(put("k", vec![7; size])).await.is_ok() {}
+    }
+    for command in [
+        Command::Kv(KvCommand::DeleteTree { prefix: "k".repeat(100).into() }),
+        Command::Compact(2),
+        Command::Settings(Default::default()),
+    ] {
+        raft.propose(command).await.unwrap();
+    }
+    assert_eq!(raft.propose(put("k", "")).await.err(), Some(ProposeError::NoSpace));
     raft.shutdown().await;
 }
 

@@ -38,7 +38,7 @@ async fn committed_entries_are_evicted_and_read_back() {
     for restarted in [false, true] {
         log.save_committed(Some(entries[198].log_id)).await.unwrap();
         log.save_committed(Some(entries[199].log_id)).await.unwrap();
-        assert!(log.after(None).len() < 10, "restarted: {restarted}");
+        assert!(log.cached_len() < 10, "restarted: {restarted}");
         faulty.lacks_descriptor.store(true, Ordering::SeqCst);
         assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries);
         assert!(!faulty.lacks_descriptor.load(Ordering::SeqCst));

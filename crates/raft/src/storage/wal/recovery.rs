@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use remora_lifecycle::disk::Disk;
+use remora_lifecycle::memory;
 
 use super::entry_reader::{EntryReader, first_entry};
 use super::error::WalError;
@@ -72,6 +73,7 @@ pub(super) fn recover(
             unmarked.push(path);
         }
         found.segments.push(next);
+        found.recovered.evict(memory::budget().replayed_log());
     }
     if let Some(first) = found.recovered.gap() {
         let purged = found.recovered.purged.map_or("nothing".to_owned(), |p| p.index.to_string());

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ pub(super) struct SegmentPool {
     next_name: u64,
     creating: Option<(PathBuf, Receiver<io::Result<()>>)>,
     failed: Option<Instant>,
+    /// Bytes of the disk that spare files must leave free, for the next snapshot.
+    pub(super) reserved: Arc<AtomicU64>,
 }
 
 impl SegmentPool {
@@ -48,7 +51,21 @@ impl SegmentPool {
             }
         }
         let dir = dir.to_owned();
-        Ok(SegmentPool { disk, dir, size, ready, next_name, creating: None, failed: None })
+        Ok(SegmentPool {
+            disk,
+            dir,
+            size,
+            ready,
+            next_name,
+            creating: None,
+            failed: None,
+            reserved: Arc::default(),
+        })
+    }
+
+    fn has_room_for_spare(&self) -> bool {
+        let needed = self.size as u64 + self.reserved.load(Ordering::Relaxed);
+        self.disk.space(&self.dir).is_none_or(|space| space.free >= needed)
     }
 
     fn name(&mut self) -> PathBuf {
@@ -64,6 +81,9 @@ impl SegmentPool {
             return;
         }
         let path = self.name();
+        if !self.has_room_for_spare() {
+            return self.record_failure(&io::ErrorKind::StorageFull.into(), &path);
+        }
         let (sender, receiver) = channel();
         let (disk, size, made) = (self.disk.clone(), self.size, path.clone());
         let spawned = remora_lifecycle::thread("wal-spare", move || {
@@ -97,12 +117,15 @@ impl SegmentPool {
                 self.ready.push_back(path);
             }
             Err(error) => {
-                if self.failed.is_none() {
-                    tracing::warn!(%error, file = %path.display(), "no room for the next segment");
-                }
-                self.failed = Some(Instant::now());
+                self.record_failure(&error, &path);
                 let _ = self.disk.remove(&path);
             }
+        }
+    }
+
+    fn record_failure(&mut self, error: &io::Error, path: &Path) {
+        if self.failed.replace(Instant::now()).is_none() {
+            tracing::warn!(%error, file = %path.display(), "no room for the next segment");
         }
     }
 
@@ -143,7 +166,8 @@ impl SegmentPool {
 
     /// Keeps a segment that is no longer needed as a spare file, or removes it.
     pub(super) fn recycle(&mut self, segment: &Path, size: usize) -> io::Result<()> {
-        if self.ready.len() >= KEPT || size != self.size {
+        let max = if self.has_room_for_spare() { KEPT } else { 1 };
+        if self.ready.len() >= max || size != self.size {
             return self.disk.remove(segment);
         }
         let path = self.name();

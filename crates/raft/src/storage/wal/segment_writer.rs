@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -233,9 +234,18 @@ impl SegmentWriter {
     }
 
     /// Returns how many bytes can be written without another segment. Half of the segment is a
-    /// reserve for votes.
+    /// reserve.
     pub(super) fn room(&self) -> usize {
         (self.current.size / 2).saturating_sub(self.current.at)
+    }
+
+    /// Like `room`, with half of the reserve. The other half is for votes.
+    pub(super) fn room_with_reserve(&self) -> usize {
+        (self.current.size / 4 * 3).saturating_sub(self.current.at)
+    }
+
+    pub(super) fn reserved(&self) -> Arc<AtomicU64> {
+        self.spares.reserved.clone()
     }
 
     /// Returns true if these records fit into the current segment.

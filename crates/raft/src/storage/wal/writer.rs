@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::Histogram;
+use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -80,6 +81,11 @@ pub struct FillLevel {
     short: AtomicBool,
     /// Bytes that certainly find room while there is no next segment.
     room: AtomicU64,
+    /// The same for entries that may use the reserve.
+    room_with_reserve: AtomicU64,
+    /// Bytes of the disk that new segments must leave free.
+    reserved: Arc<AtomicU64>,
+    has_grown: Notify,
     /// Bytes that were submitted and are not written yet.
     queued: AtomicU64,
     written: AtomicU64,
@@ -94,6 +100,9 @@ impl Default for FillLevel {
         FillLevel {
             short: AtomicBool::default(),
             room: AtomicU64::default(),
+            room_with_reserve: AtomicU64::default(),
+            reserved: Arc::default(),
+            has_grown: Notify::new(),
             queued: AtomicU64::default(),
             written: AtomicU64::default(),
             syncs: latencies(),
@@ -118,8 +127,27 @@ impl FillLevel {
 
     /// Returns true if a record of this size might find no room, as there is no next segment.
     pub fn refuses(&self, bytes: usize) -> bool {
+        self.exceeds(&self.room, bytes)
+    }
+
+    /// Like `refuses`, for an entry that may free space.
+    pub fn refuses_with_reserve(&self, bytes: usize) -> bool {
+        self.exceeds(&self.room_with_reserve, bytes)
+    }
+
+    /// Keeps new segments out of this many bytes of the disk.
+    pub fn reserve(&self, bytes: u64) {
+        self.reserved.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns whenever the log has grown by another few megabytes.
+    pub async fn until_grown(&self) {
+        self.has_grown.notified().await;
+    }
+
+    fn exceeds(&self, room: &AtomicU64, bytes: usize) -> bool {
         let wanted = self.queued.load(Ordering::Relaxed) + bytes as u64 + OVERHEAD;
-        self.is_short() && wanted > self.room.load(Ordering::Relaxed)
+        self.is_short() && wanted > room.load(Ordering::Relaxed)
     }
 
     /// Returns how long the disk has not completed a write, if that is so long that it counts as
@@ -133,9 +161,12 @@ impl FillLevel {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// Counts bytes that were written before the log was opened.
+    /// Counts written bytes, also those from before the log was opened.
     pub fn count(&self, bytes: u64) {
-        self.written.fetch_add(bytes, Ordering::Relaxed);
+        let before = self.written.fetch_add(bytes, Ordering::Relaxed);
+        if before % BATCH as u64 + bytes >= BATCH as u64 {
+            self.has_grown.notify_one();
+        }
     }
 
     /// Returns a histogram of the duration of syncs, in seconds.
@@ -145,12 +176,14 @@ impl FillLevel {
 
     fn update(&self, journal: &SegmentWriter) {
         self.room.store(journal.room() as u64, Ordering::Relaxed);
+        self.room_with_reserve.store(journal.room_with_reserve() as u64, Ordering::Relaxed);
         self.short.store(journal.is_short(), Ordering::Relaxed);
     }
 
     /// Marks the log as full: there is no room even for the records that were submitted.
     fn mark_full(&self) {
         self.room.store(0, Ordering::Relaxed);
+        self.room_with_reserve.store(0, Ordering::Relaxed);
         self.short.store(true, Ordering::Relaxed);
     }
 }
@@ -215,7 +248,7 @@ impl Wal {
         let (journal, recovered) = SegmentWriter::open(disk, dir, segment_size)?;
         // Unbounded, because proposals and appends in flight have limits of their own.
         let (queue, operations) = unbounded_channel();
-        let pressure = Arc::new(FillLevel::default());
+        let pressure = Arc::new(FillLevel { reserved: journal.reserved(), ..FillLevel::default() });
         let (shared, reader) = (pressure.clone(), journal.reader());
         let commits = GroupCommit::new(journal, floors, operations, shared);
         let lazy = commits.lazy.clone();
@@ -350,7 +383,7 @@ impl GroupCommit {
         self.pressure.syncs.observe(begun.elapsed().as_secs_f64());
         let queued: usize = batch.iter().map(size).sum();
         self.pressure.queued.fetch_sub(queued as u64, Ordering::Relaxed);
-        self.pressure.written.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.pressure.count(bytes as u64);
         update(&self.pressure, &self.journal);
         self.floors.follow(&mut self.journal);
         let waiting = batch.drain(..).filter_map(|operation| operation.done);
