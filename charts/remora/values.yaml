@@ -86,8 +86,8 @@ networkPolicy:
   extraIngress: []
 
 # `limits` of the servers' remora.yaml. `quota` bounds the size of all keys and their history. It is
-# read when the cluster bootstraps. Each server holds all of it in memory, and the log beside it. If
-# the keys may fill the quota and are rewritten, set at most an eighth of the memory limit.
+# read when the cluster bootstraps. The memory limit and the volume bound the data too: give both
+# about eight times the quota.
 limits:
   quota: 128MiB
 

@@ -52,7 +52,7 @@ groups:
             directory to a faster one.
           runbook: docs/guides/servers.md#move-a-server
       - alert: RemoraQuota
-        expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8
+        expr: remora_storage_quota_used_bytes / etcd_server_quota_backend_bytes > 0.8
         for: 5m
         labels: { severity: ticket }
         annotations:
@@ -60,6 +60,25 @@ groups:
           description: >-
             Writes fail at 100 %. Delete keys, or raise the quota: `remora servers set --quota BYTES`.
           runbook: docs/guides/troubleshooting.md#fix-database-space-exceeded
+      - alert: RemoraCapacity
+        expr: max by (job) (remora_storage_live_bytes / remora_storage_live_max_bytes) > 0.8
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Live data takes {{ $value | humanizePercentage }} of what the servers can hold"
+          description: >-
+            Writes fail at 100 %. `remora status` shows whose memory or disk is the limit. Enlarge it, or
+            delete keys or instances.
+          runbook: docs/guides/troubleshooting.md#fix-database-space-exceeded
+      - alert: RemoraDiskLow
+        expr: remora_storage_disk_low == 1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is almost full"
+          description: >-
+            Delete other files on the volume of its data directory, or enlarge the volume.
+          runbook: docs/guides/troubleshooting.md#fix-a-full-disk
       - alert: RemoraServersDiffer
         expr: remora_cluster_replicas_differ == 1
         labels: { severity: page }
@@ -110,6 +129,16 @@ groups:
             It answers lookups from memory, and they get out of date. Check the way to port 8300 of the
             servers, then `remora status` on it.
           runbook: docs/guides/monitoring.md
+      - alert: RemoraEdgeMemory
+        expr: remora_storage_replica_bytes / remora_storage_replica_max_bytes > 0.8
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The data takes {{ $value | humanizePercentage }} of what {{ $labels.instance }} can hold"
+          description: >-
+            It stops replicating at 100 %. Give it more memory, or limit what it replicates by a join token
+            with policies.
+          runbook: docs/reference/capacity.md#edges-and-relays
       - alert: RemoraHeartbeatsMissed
         expr: increase(remora_presence_missed_beats_total[5m]) > 10
         labels: { severity: ticket }

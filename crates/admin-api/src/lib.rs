@@ -11,6 +11,7 @@ mod problems;
 mod referral;
 mod services;
 mod status;
+mod storage;
 mod template_data;
 mod upstreams;
 
@@ -22,5 +23,6 @@ pub use problems::*;
 pub use referral::*;
 pub use services::*;
 pub use status::*;
+pub use storage::{LimitedBy, Meter, Storage};
 pub use template_data::*;
 pub use upstreams::*;

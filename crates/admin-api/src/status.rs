@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use remora_model::ServerFault;
 use remora_state::names::ServiceNames;
 
+use crate::storage::Storage;
 use crate::upstreams::{UpstreamInstance, UpstreamTotal};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -57,6 +58,7 @@ pub struct AgentStatus {
     pub size: u64,
     /// Bytes above which writes are rejected.
     pub quota: u64,
+    pub storage: Storage,
     /// False on an edge whose join token names policies.
     pub holds_all_keys: bool,
     /// False if the join token's policies do not allow every service and node.

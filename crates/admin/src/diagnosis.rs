@@ -7,6 +7,7 @@ mod cluster;
 mod facts;
 mod nodes;
 mod services;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod upstreams;
@@ -34,7 +35,7 @@ pub fn diagnose(status: &AgentStatus, catalog: &Catalog, now: SystemTime) -> Rep
     others.extend(clocks::find(status));
     others.extend(cluster::broken_links(status));
     others.extend(cluster::paused_expiry(status));
-    others.extend(cluster::quota(status));
+    others.extend(storage::find(status));
     others.extend(services.into_problems());
 
     let node_headline = nodes.headline();

@@ -18,6 +18,7 @@ mod request_body;
 mod snapshot;
 mod status;
 mod status_stream;
+mod storage;
 mod syntax;
 mod traffic;
 pub mod ui;
@@ -90,6 +91,7 @@ impl AdminParts {
 
 /// Returns the endpoints as a router without a fallback, and starts to record health changes.
 pub fn router(parts: AdminParts) -> Router {
+    storage::register(&parts.metrics, parts.cluster.clone());
     let parts = Arc::new(parts);
     let ready = any(probes::ready).layer(Extension(probes::Started(tokio::time::Instant::now())));
     Router::new()

@@ -14,7 +14,7 @@ use remora_lifecycle::{Gate, Level};
 use remora_model::{NodeId, Role};
 
 use super::credentials::Reader;
-use super::{AdminParts, CLUSTER, json};
+use super::{AdminParts, CLUSTER, json, storage};
 
 /// Responds even before the state is synced. ACLs restrict the page once the state defines them.
 pub async fn show(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Response<Body> {
@@ -68,6 +68,7 @@ pub(super) async fn read(parts: &AdminParts, credential: &Credential) -> AgentSt
         keys: state.key_count(),
         size: state.live_size(),
         quota: state.identity().settings.quota,
+        storage: storage::read(cluster),
         holds_all_keys: state.holds_all_keys(),
         holds_whole_catalog: state.holds_catalog(),
         key_policies: policies.map(|policy| policy.name.to_string()).collect(),

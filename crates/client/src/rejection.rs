@@ -50,8 +50,8 @@ const KNOWN: [(&[&str], &str); 11] = [
     ),
     (
         &["database space exceeded", "no space: keys and leases"],
-        "the storage quota or a server's disk is full: delete keys, or raise the quota with \
-         `remora servers set --quota SIZE`; `remora status` shows the usage",
+        "the storage quota, or a server's memory or disk, is full: `remora status` shows which; \
+         delete keys, or raise the quota with `remora servers set --quota SIZE`",
     ),
     (
         &["request is too large", "grpc: received message larger than max"],

@@ -7,7 +7,7 @@ mod etcd;
 mod target;
 mod user_data;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::num::NonZeroUsize;
 use std::os::fd::AsFd as _;
@@ -105,7 +105,8 @@ pub(super) async fn run(args: Args) -> Result {
 }
 
 async fn save_dated(dir: &Path, keep: Option<NonZeroUsize>, api: &ApiArgs) -> Result {
-    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    remora_lifecycle::disk::create_dir_durably(dir, 0o777)
+        .with_context(|| format!("cannot create {}", dir.display()))?;
     let name = directory::file_name(SystemTime::now());
     save(&dir.join(&name), api).await?;
     keep.map_or(Ok(()), |keep| directory::delete_old(dir, &name, keep.get(), SystemTime::now()))

@@ -18,7 +18,7 @@ use super::prometheus::Prometheus;
 type Series = (&'static str, &'static str, &'static str);
 
 /// Each alert, with the series that make it fire.
-const CONDITIONS: [(&str, &[Series]); 21] = [
+const CONDITIONS: [(&str, &[Series]); 24] = [
     ("RemoraAgentDown", &[("up{job='remora'}", "0x20", "1x20")]),
     ("RemoraNoLeader", &[("etcd_server_has_leader", "0x20", "1x20")]),
     ("RemoraLeaderChanges", &[("etcd_server_leader_changes_seen_total", "0+1x20", "1x20")]),
@@ -34,10 +34,19 @@ const CONDITIONS: [(&str, &[Series]); 21] = [
     (
         "RemoraQuota",
         &[
-            ("etcd_mvcc_db_total_size_in_bytes", "90x20", "50x20"),
+            ("remora_storage_quota_used_bytes", "90x20", "1x20"),
+            ("etcd_mvcc_db_total_size_in_bytes", "94x20", "94x20"),
             ("etcd_server_quota_backend_bytes", "100x20", "100x20"),
         ],
     ),
+    (
+        "RemoraCapacity",
+        &[
+            ("remora_storage_live_bytes", "81x20", "79x20"),
+            ("remora_storage_live_max_bytes", "100x20", "100x20"),
+        ],
+    ),
+    ("RemoraDiskLow", &[("remora_storage_disk_low", "1x20", "0x20")]),
     ("RemoraServersDiffer", &[("remora_cluster_replicas_differ", "1x20", "0x20")]),
     ("RemoraWritesFail", &[("remora_cluster_proposal_failures_total", "0+1x20", "3x20")]),
     (
@@ -46,6 +55,13 @@ const CONDITIONS: [(&str, &[Series]); 21] = [
     ),
     ("RemoraClockSkew", &[("remora_cluster_clock_offset_seconds", "-3600x20", "0x20")]),
     ("RemoraStaleAnswers", &[("remora_dns_staleness_seconds", "30x20", "0x20")]),
+    (
+        "RemoraEdgeMemory",
+        &[
+            ("remora_storage_replica_bytes", "81x20", "79x20"),
+            ("remora_storage_replica_max_bytes", "100x20", "100x20"),
+        ],
+    ),
     ("RemoraHeartbeatsMissed", &[("remora_presence_missed_beats_total", "0+10x20", "0x20")]),
     ("RemoraServiceWithoutInstance", &[("remora_proxy_endpoints{service='web'}", "0x20", "1x20")]),
     (

@@ -4,7 +4,7 @@
 use std::time::SystemTime;
 
 use remora_admin_api::{AgentStatus, BoardEntry, Kind, Level, Problem};
-use remora_cluster::OTHER_CLUSTER;
+use remora_cluster::{OTHER_CLUSTER, OUT_OF_MEMORY};
 
 use super::cluster::{NAME_CONFLICT, Outage};
 use super::facts::since;
@@ -31,7 +31,7 @@ pub(super) fn find(
     for entry in status.board_problems() {
         let subject = entry.subject.as_str();
         let is_reported = match subject {
-            NAME_CONFLICT | OTHER_CLUSTER | "cluster/leader" => outage.is_some(),
+            NAME_CONFLICT | OTHER_CLUSTER | OUT_OF_MEMORY | "cluster/leader" => outage.is_some(),
             "cluster/members" => outage.is_some() || has_unreachable_nodes,
             _ => subject.starts_with(upstreams::SUBJECT_PREFIX),
         };

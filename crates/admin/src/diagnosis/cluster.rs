@@ -1,15 +1,12 @@
 //! Problems of the cluster as a whole: why writes fail, or soon will.
 
 use remora_admin_api::{AgentStatus, Kind, Level, Problem};
-use remora_cluster::OTHER_CLUSTER;
+use remora_cluster::{OTHER_CLUSTER, OUT_OF_MEMORY};
 use remora_model::ServerFault;
-use remora_text::shell;
-use remora_text::units::{count, human_bytes};
+use remora_text::units::count;
 
-use super::{clocks, list_names};
+use super::{clocks, list_names, storage};
 
-/// Usage of the quota, in percent, above which a warning is reported.
-const QUOTA_WARNING_PERCENT: u64 = 80;
 /// The board's subject under which an agent reports that its node name is taken.
 pub(super) const NAME_CONFLICT: &str = "cluster/name";
 
@@ -72,6 +69,10 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
     if let Some(entry) = status.board_problems().find(|entry| entry.subject == OTHER_CLUSTER) {
         let headline = "This agent's servers were replaced by a different cluster".to_owned();
         return Some(Outage::new(headline, &entry.text, String::new()));
+    }
+    if let Some(entry) = status.board_problems().find(|entry| entry.subject == OUT_OF_MEMORY) {
+        let headline = "This agent has too little memory for the cluster's data".to_owned();
+        return Some(Outage::new(headline, &entry.text, storage::REPLICA_ADVICE.to_owned()));
     }
     let servers = status.members.iter().filter(|member| member.role == "server" && !member.alive);
     let clock = clocks::advice(status, servers);
@@ -142,24 +143,5 @@ pub(super) fn paused_expiry(status: &AgentStatus) -> Option<Problem> {
                  up to `cluster.max_expiry_pause`."
                 .to_owned(),
         ..Problem::new(Level::Warning, Kind::Cluster, "cluster", summary)
-    })
-}
-
-pub(super) fn quota(status: &AgentStatus) -> Option<Problem> {
-    let percent = status.size.saturating_mul(100).checked_div(status.quota)?;
-    if percent < QUOTA_WARNING_PERCENT {
-        return None;
-    }
-    let usage = format!("{} of {} used", human_bytes(status.size), human_bytes(status.quota));
-    let (level, summary) = if percent < 100 {
-        (Level::Warning, format!("{usage} ({percent}%); writes fail at 100%"))
-    } else {
-        (Level::Critical, format!("{usage}, so writes fail"))
-    };
-    let doubled = format!("{}MiB", status.size.max(status.quota).div_ceil(1 << 20) * 2);
-    Some(Problem {
-        advice: "Delete keys, or raise the quota.".to_owned(),
-        command: shell::command(["remora", "servers", "set", "--quota", &doubled]),
-        ..Problem::new(level, Kind::Quota, "quota", summary)
     })
 }

@@ -3,7 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use remora_admin::diagnosis::Quorum;
-use remora_admin_api::{AgentStatus, LinkStatus, ListenerInfo, ServiceSummary, Status};
+use remora_admin_api::{
+    AgentStatus, LinkStatus, ListenerInfo, Meter, ServiceSummary, Status, Storage,
+};
 use remora_text::printable;
 use remora_text::units::{count, human_bytes, human_duration};
 
@@ -27,6 +29,7 @@ pub(super) fn lines(
     }
     let sections = [
         ("Cluster", vec![quorum(status), population, storage(status)]),
+        ("Storage", meters(&status.storage)),
         ("Links", status.links.iter().map(link).collect()),
         ("Agent", vec![identity(status), condition(status, now)]),
         ("Listeners", listeners(status, columns.saturating_sub(TITLE_WIDTH))),
@@ -78,6 +81,21 @@ fn breakdown(total: usize, noun: &str, parts: &[(usize, &str)]) -> String {
 fn storage(status: &AgentStatus) -> String {
     let keys = count(status.keys, "key");
     format!("{keys}, {} of {} quota used", human_bytes(status.size), human_bytes(status.quota))
+}
+
+fn meters(storage: &Storage) -> Vec<String> {
+    let meters = [
+        ("live data", storage.live),
+        ("catalog", storage.catalog),
+        ("history", storage.history),
+        ("disk", storage.disk),
+        ("this agent's copy", storage.replica),
+    ];
+    let texts = meters.into_iter().filter_map(|(name, meter)| {
+        let Meter { used, max } = meter?;
+        Some(format!("{name} {} of {}", human_bytes(used), human_bytes(max)))
+    });
+    texts.collect::<Vec<_>>().chunks(2).map(|pair| pair.join(", ")).collect()
 }
 
 fn link(LinkStatus { datacenter, state, age_ms, services, .. }: &LinkStatus) -> String {

@@ -17,6 +17,15 @@ import {
 /** The changes that are listed until the user asks for all. */
 const FIRST_CHANGES = 8;
 const QUOTA_WARNING = 0.8;
+const QUOTA_FULL = 0.98;
+/** The fields of `status.storage`, with their labels and what happens at their maximum. */
+const METERS = [
+  ["live", "Live data", "keys cannot grow"],
+  ["catalog", "Catalog", "registrations fail"],
+  ["history", "History", "the oldest is compacted"],
+  ["disk", "Disk", "this server stores no writes"],
+  ["replica", "This agent", "replication stops"],
+];
 
 /** Follows each diagnosis, so that the tiles and the problems describe the same moment. */
 const polled = (path) => live(path, diagnose().data);
@@ -83,17 +92,22 @@ function catalogTile(label, resource) {
   };
 }
 
+/** Shows the quota or the servers' capacity, whichever is reached first. */
 function quotaTile() {
-  const { size, quota, keys, holds_all_keys } = status;
+  const { size, quota, keys, holds_all_keys, storage } = status;
   const tile = { label: "Quota", url: href("keys") };
   if (!holds_all_keys) return { ...tile, value: "–", detail: "This edge holds only some keys" };
   if (!quota) return { ...tile, value: bytes(size), detail: plural(keys, "key") };
-  const share = size / quota;
-  const level = share >= 1 ? "critical" : share > QUOTA_WARNING ? "warning" : "passing";
+  const data = storage?.live;
+  const isCapacity = data && (data.max - data.used < quota - size || data.used / data.max > QUOTA_WARNING);
+  const { used, max } = isCapacity ? data : { used: size, max: quota };
+  const share = used / max;
+  const level = share >= QUOTA_FULL ? "critical" : share > QUOTA_WARNING ? "warning" : "passing";
   const percent = `${Math.floor(100 * share)}%`;
   return {
     ...tile,
-    value: figure(percent, `of ${bytes(quota)} used`),
+    label: isCapacity ? "Capacity" : "Quota",
+    value: figure(percent, `of ${bytes(max)} used`),
     detail: [
       svg("svg", { class: `meter ${level}`, "aria-hidden": "true" },
         svg("rect", { width: `${Math.min(100, Math.ceil(100 * share))}%`, height: "100%" })),
@@ -102,6 +116,15 @@ function quotaTile() {
         : h("span", { class: `remark ${level}` }, "Writes fail at 100%"),
     ],
   };
+}
+
+function storageCard() {
+  const rows = METERS.filter(([name]) => status.storage?.[name]).map(([name, label, effect]) => {
+    const { used, max } = status.storage[name];
+    return h("li", { class: "entry", key: name },
+      h("strong", null, label), h("div", null, `${bytes(used)} of ${bytes(max)}`), muted(`When full, ${effect}`));
+  });
+  return rows.length > 0 && card({ title: "Storage" }, h("ul", { class: "entries storage" }, rows));
 }
 
 function charts(history) {
@@ -201,6 +224,7 @@ export function overview({ params }) {
       card({ title: "Problems", note: data?.count && `${data.count.total}, causes first` },
         loaded(diagnosis, problems)),
       changesCard(params.get("changes") === "all")),
+    storageCard(),
     status.links?.length > 0 && card({ title: "Linked datacenters" },
       h("ul", { class: "entries changes" }, status.links.map(linkEntry))),
   ];

@@ -1,0 +1,44 @@
+//! What the data takes of memory and disk. All sizes are in bytes, overhead included.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Meter {
+    pub used: u64,
+    pub max: u64,
+}
+
+impl Meter {
+    pub fn percent(self) -> u64 {
+        self.used.saturating_mul(100).checked_div(self.max).unwrap_or_default()
+    }
+}
+
+/// The first four fields are absent on an edge with policies, and below feature level 7.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Storage {
+    /// Keys, leases, sessions, the catalog and ACLs. At its maximum, keys cannot grow.
+    pub live: Option<Meter>,
+    /// The catalog and ACLs alone.
+    pub catalog: Option<Meter>,
+    /// Only on a server. At its maximum, the oldest history is compacted.
+    pub history: Option<Meter>,
+    pub limited_by: Option<LimitedBy>,
+    /// On a server: its log and snapshots, and what they could take of their volume.
+    pub disk: Option<Meter>,
+    /// On an edge or relay: its copy of the data.
+    pub replica: Option<Meter>,
+    /// The memory that this agent may use.
+    pub memory: u64,
+    /// The ids of the servers whose volume is almost filled by other files.
+    pub low_disks: Vec<u64>,
+}
+
+/// The smallest capacity of any server.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct LimitedBy {
+    pub server: u64,
+    /// `memory` or `disk`.
+    pub resource: String,
+}

@@ -1,0 +1,68 @@
+//! Reads the usage of memory and disk, for `/status` and the metrics.
+
+use remora_admin_api::{LimitedBy, Meter, Storage};
+use remora_cluster::Cluster;
+use remora_lifecycle::memory;
+use remora_model::Role;
+use remora_telemetry::{Metrics, Reading, Value};
+
+pub(super) fn read(cluster: &Cluster) -> Storage {
+    let state = cluster.snapshot();
+    let usage = state.usage();
+    let bounds = state.bounds().filter(|_| state.holds_all_keys());
+    let is_server = cluster.cluster_status().role == Role::Server;
+    let servers = state.servers().map(|server| server.id);
+    let low_disks =
+        servers.filter(|id| state.capacity(*id).is_some_and(|it| it.is_disk_low(usage)));
+    Storage {
+        live: bounds.map(|bounds| Meter { used: usage.live(), max: bounds.live() }),
+        catalog: bounds
+            .map(|bounds| Meter { used: usage.catalog + usage.access, max: bounds.catalog(usage) }),
+        history: state.max_history().map(|max| Meter { used: usage.history(), max }),
+        limited_by: bounds
+            .map(|it| LimitedBy { server: it.server.0, resource: it.resource.to_string() }),
+        disk: cluster
+            .disk_usage()
+            .map(|disk| Meter { used: disk.used, max: disk.used.saturating_add(disk.volume.free) }),
+        replica: (!is_server)
+            .then(|| Meter { used: usage.shared(), max: memory::budget().edge_state() }),
+        memory: memory::budget().limit() as u64,
+        low_disks: low_disks.map(|id| id.0).collect(),
+    }
+}
+
+pub(super) fn register(metrics: &Metrics, cluster: Cluster) {
+    metrics.read_unprefixed(move || readings(&cluster));
+}
+
+fn readings(cluster: &Cluster) -> Vec<Reading> {
+    let Storage { live, catalog, history, disk, replica, memory, low_disks, .. } = read(cluster);
+    let is_disk_low = disk.map(|_| u64::from(low_disks.contains(&cluster.cluster_status().id.0)));
+    let used = |meter: Option<Meter>| meter.map(|meter| meter.used);
+    let max = |meter: Option<Meter>| meter.map(|meter| meter.max);
+    let traffic = memory::budget().traffic() as u64;
+    let gauges = [
+        (
+            "remora_storage_quota_used_bytes",
+            "What counts against the quota",
+            Some(cluster.snapshot().live_size()),
+        ),
+        ("remora_storage_live_bytes", "Memory of all data but history", used(live)),
+        ("remora_storage_live_max_bytes", "Live data above which keys cannot grow", max(live)),
+        ("remora_storage_catalog_bytes", "Memory of the catalog and ACLs", used(catalog)),
+        ("remora_storage_catalog_max_bytes", "Size above which they cannot grow", max(catalog)),
+        ("remora_storage_history_bytes", "Memory of old versions and tombstones", used(history)),
+        ("remora_storage_history_max_bytes", "Size above which history shrinks", max(history)),
+        ("remora_storage_disk_bytes", "Size of this server's log and snapshots", used(disk)),
+        ("remora_storage_disk_max_bytes", "That size plus the free space", max(disk)),
+        ("remora_storage_disk_low", "1 while other files almost fill the volume", is_disk_low),
+        ("remora_storage_replica_bytes", "Memory of an edge's or relay's data", used(replica)),
+        ("remora_storage_replica_max_bytes", "Size above which replication stops", max(replica)),
+        ("remora_memory_limit_bytes", "Memory that this agent may use", Some(memory)),
+        ("remora_memory_traffic_bytes", "Memory held for clients", Some(traffic)),
+    ];
+    let readings = gauges.into_iter().filter_map(|(name, help, value)| {
+        Some(Reading { name, help, value: Value::Gauge(i64::try_from(value?).unwrap_or(i64::MAX)) })
+    });
+    readings.collect()
+}
