@@ -248,7 +248,7 @@ impl Acl {
     }
 
     fn delete_method(&self, name: &Arc<str>) -> AclDecision {
-        let AuthMethods { methods, rules, tokens } = &self.auth_methods;
+        let AuthMethods { methods, rules, tokens, tally: _ } = &self.auth_methods;
         if !methods.contains_key(name) {
             return AclDecision::default();
         }

@@ -25,7 +25,8 @@ pub fn check_rules(text: &str) -> Result<(), RulesError> {
         let word = resource_word(first);
         match Resource::ALL.into_iter().find(|known| known.name() == word) {
             Some(resource) if resource.is_whole() => {
-                if levels.insert(resource, &item.value).is_some_and(|level| *level != item.value) {
+                let earlier = levels.insert(resource, &item.value);
+                if earlier.is_some_and(|level| *level != item.value) {
                     return Err(error(item.line, &format!("`{first}` is given two levels")));
                 }
             }

@@ -2,6 +2,7 @@
 
 pub mod authenticator;
 pub mod backend;
+mod capacity;
 pub mod closing;
 pub mod connection_check;
 pub mod followed_keys;

@@ -67,7 +67,7 @@ where
     }
     let gathered = timeout(within, gather(body, max)).await;
     let whole = gathered.map_err(|_| BodyError::Slow(Cutoff::Timeout(within)))??;
-    in_progress::admit(whole.len())?;
+    in_progress::admit(&whole)?;
     Ok(whole)
 }
 

@@ -150,17 +150,11 @@ type FileContent = (PathBuf, Zeroizing<Vec<u8>>);
 pub struct DataDir {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    ignores_lost_keys: bool,
 }
 
 impl DataDir {
     pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> DataDir {
-        DataDir { disk, dir, ignores_lost_keys: false }
-    }
-
-    /// Treats a key or a chain that cannot be read as absent, for an agent that can get new ones.
-    pub fn ignoring_lost_keys(self) -> DataDir {
-        DataDir { ignores_lost_keys: true, ..self }
+        DataDir { disk, dir }
     }
 
     /// Returns true if there is a file that an agent writes only after its identity. The key and the
@@ -233,23 +227,9 @@ impl DataDir {
 
     /// Loads the agent's private key, if there is one.
     pub fn load_key(&self) -> Result<Option<Key>, IdentityError> {
-        self.absent_if_ignored(self.read_key())
-    }
-
-    fn read_key(&self) -> Result<Option<Key>, IdentityError> {
         let Some((path, bytes)) = self.read(KEY)? else { return Ok(None) };
         // The file needs no checksum: its private and public halves must match.
         Key::from_pkcs8(&bytes).map(Some).map_err(|error| damaged(&path, error))
-    }
-
-    fn absent_if_ignored<T>(
-        &self,
-        read: Result<Option<T>, IdentityError>,
-    ) -> Result<Option<T>, IdentityError> {
-        match read {
-            Err(error) if self.ignores_lost_keys && error.is_disk_fault() => Ok(None),
-            read => read,
-        }
     }
 
     pub fn store_key(&self, key: &Key) -> Result<(), IdentityError> {
@@ -261,13 +241,13 @@ impl DataDir {
     pub fn load_leaf(&self) -> Result<Option<AgentCertificate>, IdentityError> {
         match self.require_leaf() {
             Err(IdentityError::Missing(_)) => Ok(None),
-            read => self.absent_if_ignored(read.map(Some)),
+            read => read.map(Some),
         }
     }
 
     /// Like `load_leaf`, but a missing file is an error.
     pub fn require_leaf(&self) -> Result<AgentCertificate, IdentityError> {
-        let key = self.read_key()?.ok_or_else(|| self.missing(KEY))?;
+        let key = self.load_key()?.ok_or_else(|| self.missing(KEY))?;
         let (path, bytes) = self.read(CHAIN)?.ok_or_else(|| self.missing(CHAIN))?;
         let bytes = checksum::verify(&bytes).map_err(|error| damaged(&path, error))?;
         let chain = match bytes.split_first() {

@@ -14,8 +14,8 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use remora_lifecycle::memory::budget;
 use remora_lifecycle::{Backoff, run_blocking};
-use remora_model::limits;
 use remora_state::LinkErrorKind::{Invalid, Rejected, Unreachable};
 use remora_state::{LinkError, LinkErrorKind};
 use remora_text::printable;
@@ -146,7 +146,7 @@ struct EncodedBody {
 /// Returns the body of a successful response, and its index.
 async fn read(response: Response<Body>) -> Result<(EncodedBody, u64), (LinkErrorKind, String)> {
     let (parts, body) = response.into_parts();
-    let bytes = match Limited::new(body, limits::LINK_RESPONSE).collect().await {
+    let bytes = match Limited::new(body, budget().link_response()).collect().await {
         Ok(body) => body.to_bytes(),
         Err(why) if why.is::<LengthLimitError>() => return Err((Invalid, too_large())),
         Err(why) => return Err((Unreachable, format!("the response is incomplete: {why}"))),
@@ -177,17 +177,18 @@ impl EncodedBody {
     }
 
     fn decode(self, config: &LinkConfig) -> Result<Catalog, String> {
-        let plain = self.plain(limits::LINK_RESPONSE + 1).map_err(|why| format!("gzip: {why}"))?;
-        if plain.len() > limits::LINK_RESPONSE {
+        let plain =
+            self.plain(budget().link_response() + 1).map_err(|why| format!("gzip: {why}"))?;
+        if plain.len() > budget().link_response() {
             return Err(too_large());
         }
         drop(self.bytes);
-        decode(&plain, config, limits::LINK_RESPONSE).map_err(|why| why.to_string())
+        decode(&plain, config, budget().link_response()).map_err(|why| why.to_string())
     }
 }
 
 fn too_large() -> String {
-    let max = human_bytes(limits::LINK_RESPONSE as u64);
+    let max = human_bytes(budget().link_response() as u64);
     format!("the catalog exceeds {max}: narrow the policy of the link's token")
 }
 

@@ -24,7 +24,7 @@ pub struct JsonSize {
     /// In bytes, without the backslashes of escapes.
     pub longest_string: usize,
     /// The estimated memory as a `serde_json::Value`, without the text of strings.
-    tree_bytes: usize,
+    pub tree_bytes: usize,
 }
 
 impl JsonSize {

@@ -1,4 +1,6 @@
 //! All limits. Sizes and lengths are in bytes unless the comment says otherwise.
+//!
+//! On a small host, `lifecycle/memory.rs` gives pools and caches less than their limit here.
 
 use std::time::Duration;
 
@@ -226,6 +228,8 @@ pub const PEER_HANDSHAKES: usize = 1024;
 pub const PEER_UNAUTHENTICATED_PER_SOURCE: usize = 256;
 /// Maximum addresses with rejected joins that the join rate limit tracks.
 pub const REJECTED_JOINS: usize = 4096;
+/// Maximum clocks of edges and relays that an agent tracks, and wrong clocks that it reports.
+pub const CLOCKS: usize = 64;
 /// Maximum number of rivals that are remembered for one name.
 pub const NAME_RIVALS: usize = 8;
 /// Maximum number of service names in one join token.

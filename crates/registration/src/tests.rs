@@ -3,6 +3,7 @@
 mod alias_and_script_checks;
 mod anti_entropy;
 mod config_reload;
+mod full_catalog;
 mod harness;
 mod in_flight;
 mod persistence;

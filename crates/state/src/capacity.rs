@@ -18,6 +18,8 @@ pub const CAPACITY_LEVEL: u32 = 7;
 /// Old versions and tombstones each get a sixteenth of the capacity, up to this size, however full
 /// the state is. Watches and blocking queries need some of both.
 const HISTORY_RESERVE: u64 = 32 * 1024 * 1024;
+/// About 300 MiB on the disk.
+const LOW_DISK: u64 = 64 * 1024 * 1024;
 
 /// The size of the largest state that one server can hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +30,15 @@ pub struct Capacity {
     /// On that volume beside the other files, but at most `memory`. It bounds only history:
     /// otherwise one full disk would stop the writes of the whole cluster.
     pub available: u64,
+}
+
+impl Capacity {
+    /// Returns true if other files leave the server so little that its log may soon find no room.
+    pub fn is_disk_low(self, usage: Usage) -> bool {
+        // Otherwise the bound on live data is reached first.
+        let is_limit = self.available < self.memory.min(self.volume) / 4 * 3;
+        is_limit && self.available < 2 * usage.live() + LOW_DISK.min(self.volume / 4)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +98,14 @@ impl State {
     /// Returns `None` until a server has logged its capacity.
     pub fn bounds(&self) -> Option<Bounds> {
         self.bounds
+    }
+
+    /// Returns about the size at which a server's history shrinks, for the quota or the capacity.
+    pub fn max_history(&self) -> Option<u64> {
+        let usage = self.usage();
+        let overhead = self.old_versions(self.history.as_ref()?) - self.history_size();
+        let by_quota = self.max_history_size() + overhead;
+        Some(self.bounds?.versions(usage).min(by_quota) + usage.tombstones)
     }
 
     pub(crate) fn put_capacity(&mut self, server: NodeId, capacity: Option<Capacity>) {

@@ -4,6 +4,7 @@ mod accounts;
 mod acl;
 mod address_index;
 mod against_model;
+mod capacity;
 mod close;
 mod commands;
 mod compaction;

@@ -5,22 +5,30 @@
 
 use std::time::Duration;
 
+use remora_access::{
+    AclCommand, AclTokenPut, DefaultPolicy, EncryptedSecret, PolicyPut, SecretId, UserCommand,
+};
 use remora_model::{
-    Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, LeaseId, NodeName, ServiceDef,
-    Source,
+    AclId, Applied, CheckDef, CheckKind, ClusterTime, Digest, Folded, Health, HttpTarget, LeaseId,
+    NodeId, NodeName, QueryId, ServiceDef, SessionId, Source, Target,
 };
 use remora_state::{
-    CatalogOp, ClusterBootstrap, Command, NodeDef, Outcome, Proposal, Put, SnapshotScope, State,
+    Capacity, CatalogOp, ClusterBootstrap, Command, CommandRejected, KvCommand, NodeDef, Outcome,
+    Proposal, Put, QueryDef, SessionDef, SnapshotScope, State,
 };
 
 const COUNT: usize = 5000;
 const VALUE_BYTES: usize = 100;
 
-fn apply(state: &mut State, command: Command) {
+fn try_apply(state: &mut State, command: Command) -> Result<(), CommandRejected> {
     let at = Applied { term: 1, index: state.applied().index + 1 };
     let (outcome, changes) = state.apply(at, &Proposal { stamp: ClusterTime(at.index), command });
-    assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
     state.apply_changes(&changes);
+    if let Outcome::Refused(refusal) = outcome { Err(refusal) } else { Ok(()) }
+}
+
+fn apply(state: &mut State, command: Command) {
+    try_apply(state, command).unwrap();
 }
 
 fn bootstrapped() -> State {
@@ -91,4 +99,137 @@ fn a_key_and_an_old_version_take_little_beyond_their_value() {
 fn an_instance_with_a_check_takes_less_than_a_kilobyte() {
     let instance = bytes_per_command(&mut bootstrapped(), register);
     assert!(instance <= 760, "an instance takes {instance} bytes");
+}
+
+/// Returns a registration whose three rows are edited.
+fn registration(
+    number: usize,
+    edit: impl Fn(&mut NodeDef, &mut ServiceDef, &mut CheckDef),
+) -> Vec<Command> {
+    use CatalogOp::{PutCheck, PutInstance, PutNode};
+    let mut command = register(number);
+    if let Command::Catalog(ops) = &mut command
+        && let [PutNode(node), PutInstance { def: service, .. }, PutCheck { def, .. }] =
+            &mut ops[..]
+    {
+        edit(node, service, def);
+    }
+    vec![command]
+}
+
+fn names(number: usize) -> impl Iterator<Item = String> {
+    (0..32).map(move |item| format!("{number}-{item}"))
+}
+
+fn leased_key(number: usize) -> Vec<Command> {
+    let Command::Put(put) = put(number) else { unreachable!() };
+    let lease = LeaseId(number as i64);
+    vec![
+        Command::LeaseGrant { id: lease, ttl: Duration::from_secs(9) },
+        Command::Put(Put { lease, ..put }),
+    ]
+}
+
+fn lock(number: usize) -> Vec<Command> {
+    let session = SessionId(number as u128);
+    let def = SessionDef {
+        id: session,
+        name: String::new(),
+        node: node_name(0).into(),
+        behavior: Default::default(),
+        ttl: None,
+        ttl_text: String::new(),
+        lock_delay: 0,
+        node_checks: vec!["service:instance-00000000".into()],
+        service_checks: None,
+        checks: Vec::new(),
+    };
+    let acquire =
+        KvCommand::Acquire { key: number.to_string().into(), value: "".into(), flags: 0, session };
+    vec![Command::SessionCreate(def), Command::Kv(acquire)]
+}
+
+fn probe(number: usize) -> Vec<Command> {
+    let headers = names(number).map(|name| (name.clone(), vec![name])).collect();
+    let target = Target::Http(HttpTarget { headers, ..HttpTarget::get("http://localhost/") });
+    let kind = CheckKind::probe(target, Duration::ZERO, Duration::ZERO);
+    registration(number, |_, _, check| check.kind = kind.clone())
+}
+
+fn query(number: usize) -> Vec<Command> {
+    let mut def = QueryDef {
+        id: QueryId(number as u128),
+        name: number.to_string(),
+        session: None,
+        token: String::new(),
+        template: Default::default(),
+        target: Default::default(),
+        ttl: None,
+        ttl_text: String::new(),
+    };
+    def.target.node_meta = Some(names(number).map(|name| (name.clone(), name)).collect());
+    vec![Command::QueryPut { def, new: true }]
+}
+
+fn policy(number: usize) -> Vec<Command> {
+    let rules: String =
+        names(number).map(|name| format!("key {name:?}{{policy=\"read\"}}\n")).collect();
+    let put = PolicyPut::made(AclId((number as u128) << 64), &format!("p{number}"), &rules);
+    vec![Command::Acl(AclCommand::PolicyPut(put))]
+}
+
+fn token(number: usize) -> Vec<Command> {
+    let digest = Digest(format!("{number:032}").into_bytes().try_into().unwrap());
+    let secret = SecretId::Sealed { digest, sealed: EncryptedSecret(vec![0; 64].into()) };
+    let put = AclTokenPut::new(AclId((number as u128) << 64), Some(secret));
+    vec![Command::Acl(AclCommand::TokenPut(put))]
+}
+
+type Rows = fn(usize) -> Vec<Command>;
+
+const TABLES: [(&str, Rows); 12] = [
+    ("keys", |n| vec![put(n)]),
+    ("leases", leased_key),
+    ("sessions", lock),
+    ("instances", |n| vec![register(n)]),
+    ("services", |n| registration(n, |_, it, _| it.name = format!("s{n}").into())),
+    ("tags", |n| registration(n, |_, it, _| it.tags = names(n).map(Into::into).collect())),
+    ("meta", |n| registration(n, |it, _, _| it.meta = names(n).zip(names(n)).collect())),
+    ("probes", probe),
+    ("queries", query),
+    ("policies", policy),
+    ("tokens", token),
+    ("users", |n| {
+        vec![Command::Account(UserCommand::UserAdd {
+            name: format!("{n:0256}").into(),
+            hash: None,
+        })]
+    }),
+];
+
+#[test]
+fn every_table_is_refused_before_its_real_memory_exceeds_the_capacity() {
+    const CAPACITY: u64 = 2 << 20;
+    for (table, rows) in TABLES {
+        let mut state = bootstrapped();
+        apply(&mut state, register(0));
+        apply(
+            &mut state,
+            Command::Acl(AclCommand::Enable { default: DefaultPolicy::Allow, created: 0 }),
+        );
+        let capacity = Capacity { memory: CAPACITY, volume: u64::MAX, available: CAPACITY };
+        apply(&mut state, Command::Capacity(NodeId(1), capacity));
+        let allocated = allocation_counter::measure(|| {
+            let filled = (1..COUNT).flat_map(rows).try_for_each(|it| try_apply(&mut state, it));
+            assert!(
+                matches!(filled, Err(CommandRejected::OverCapacity { .. })),
+                "{table}: {filled:?}"
+            );
+        });
+        let (real, counted) = (allocated.bytes_current as u64, state.usage().total());
+        assert!(
+            real <= counted && counted <= CAPACITY.min(3 * real),
+            "{table}: {real} count as {counted}"
+        );
+    }
 }

@@ -43,6 +43,11 @@ impl Cluster {
         self.agent_credentials.wrong_clocks()
     }
 
+    /// Returns the usage of this server's disk; `None` on other agents.
+    pub fn disk_usage(&self) -> Option<remora_raft::DiskUsage> {
+        self.backend_slot.server()?.raft.disk_usage()
+    }
+
     /// Returns why a rolling update must not stop another server now, or `None` if it may. Calls
     /// the other voters.
     pub async fn update_obstacle(&self) -> Option<String> {

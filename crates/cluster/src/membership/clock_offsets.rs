@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use remora_model::{NodeId, Role};
+use remora_model::{NodeId, Role, limits};
 use remora_rpc::{ClockSample, Peer};
 
 use crate::peer::messages::decode;
@@ -23,8 +23,6 @@ const JITTER: i64 = 2;
 const SETTLED: Duration = Duration::from_secs(5);
 /// The lifetime of a reading. Peers send one at least every 2 s, or try to reconnect.
 const FRESH: Duration = Duration::from_secs(10);
-/// Maximum number of rows for edges and relays, and of wrong clocks in a report.
-const MAX_CLOCKS: usize = 64;
 
 /// The seconds by which each wrong clock is ahead of the reference; negative if it is behind.
 pub type WrongClocks = BTreeMap<NodeId, i64>;
@@ -92,7 +90,7 @@ impl ClockOffsets {
         let is_reference = if is_server { role == Role::Server } else { sample.is_outgoing };
         // An edge speaks only for itself.
         let report = if role == Role::Edge { None } else { decode(sample.report).ok() };
-        let report = report.filter(|it: &ClockReport| it.wrong.len() <= MAX_CLOCKS);
+        let report = report.filter(|it: &ClockReport| it.wrong.len() <= limits::CLOCKS);
         let mut offset = seconds_ahead(sample.millis, millis);
         if is_reference && !is_server {
             // An edge hears only its source, whose clock may be the wrong one.
@@ -104,7 +102,7 @@ impl ClockOffsets {
         let row = Row { offset, since, last: now, is_reference, reported };
         let reference = self.reference(me, now).map_or(0, |row| row.offset);
         let has_news = differ(offset, reference, TOLERANCE) || row.reported(now).next().is_some();
-        if is_reference || has_news && self.rows.len() < MAX_CLOCKS {
+        if is_reference || has_news && self.rows.len() < limits::CLOCKS {
             self.rows.insert(id, row);
         }
     }
@@ -138,7 +136,7 @@ impl ClockOffsets {
         let measured = settled.map(|(id, row)| (id, row.offset.saturating_add(own)));
         let all = [(me.id, own)].into_iter().chain(measured).chain(self.reported(me, false, now));
         let wrong = all.filter(|(_, offset)| differ(*offset, 0, TOLERANCE));
-        ClockReport { own, wrong: wrong.take(MAX_CLOCKS).collect() }
+        ClockReport { own, wrong: wrong.take(limits::CLOCKS).collect() }
     }
 
     /// Returns what the references, or else the other peers, report. An agent judges its own clock,
@@ -270,8 +268,8 @@ mod tests {
             }
             assert!(!table.wrong_clocks(peer(0), now).contains_key(&accused));
         }
-        assert_eq!(table.rows.len(), MAX_CLOCKS);
-        assert_eq!(table.wrong_clocks(peer(0), start + SETTLED).len(), MAX_CLOCKS);
+        assert_eq!(table.rows.len(), limits::CLOCKS);
+        assert_eq!(table.wrong_clocks(peer(0), start + SETTLED).len(), limits::CLOCKS);
         assert!(table.wrong_clocks(peer(0), start + SETTLED + FRESH).is_empty());
     }
 }

@@ -179,12 +179,7 @@ impl AgentCredentials {
         let admitted = identity.as_ref().and_then(|identity| identity.admitted);
         let known = match (self.dir(), admitted) {
             (Some(dir), Some(admitted)) if self.may_serve => {
-                let Some(authority) = dir.load_authority()? else {
-                    let path = dir.path().join("authority");
-                    let why = "a server's authority is missing: empty the data directory, and it \
-                               joins as a new server";
-                    return Err(IdentityError::Content { path, why: why.to_owned() }.into());
-                };
+                let authority = dir.require_authority()?;
                 held.trust =
                     Some(Trust::Root { root: authority.root(), cluster: authority.cluster() });
                 held.me = Some(Peer { id: admitted.node, role: Role::Server });

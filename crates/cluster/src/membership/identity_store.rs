@@ -41,7 +41,6 @@ impl IdentityStore {
             (config.environment.disk.clone(), config.name.clone(), config.expect);
         let files = DataDir::new(disk.clone(), dir);
         let identity = Arc::new(Mutex::new(lost_files::check(config, &files, status_board)?));
-        let files = if config.may_serve() { files } else { files.ignoring_lost_keys() };
         Ok(Some(IdentityStore { disk, files, name, expect, identity }))
     }
 

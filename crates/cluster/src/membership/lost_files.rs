@@ -44,7 +44,7 @@ pub fn check(
         Err(error) => (None, Some(error)),
     };
     if let Some(error) = fault {
-        if !error.is_disk_fault() || config.token.is_none() {
+        if !error.is_disk_fault() || config.token.is_none() && config.login.is_none() {
             return Err(with_remedy(error, FOLLOWER_REMEDY));
         }
         let text = format!("{error}; joining with the token. If that fails, put the file back");

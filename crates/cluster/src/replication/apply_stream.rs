@@ -92,7 +92,7 @@ impl StreamApplier {
             level,
             comparison,
             silence,
-            max_state: memory::budget().received_state(),
+            max_state: memory::budget().edge_state(),
         }
     }
 

@@ -129,6 +129,24 @@ fn an_unsupported_feature_level_is_not_applied() {
 }
 
 #[test]
+fn a_state_that_outgrows_the_memory_ends_the_stream_and_the_old_one_stays() {
+    let (mut source, mut edge) = (Source::new(9, 1), edge());
+    let take_all = |edge: &mut StreamApplier, frames: [Bytes; 3]| {
+        frames.into_iter().try_for_each(|frame| edge.take(frame).map(drop))
+    };
+    edge.max_state = 500;
+    take_all(&mut edge, source.snapshot()).unwrap();
+    assert_eq!(edge.take(tail(&[source.put("a")])), Ok(None));
+    assert_eq!(edge.take(tail(&[source.put("b")])), Err(StreamError::TooLarge));
+    assert!(edge.position().anew, "the same changes would overflow it again");
+    source.put("c");
+    assert_eq!(take_all(&mut edge, source.snapshot()), Err(StreamError::TooLarge));
+    assert_eq!(edge.state().key_count(), 2);
+    edge.max_state = 5000;
+    assert_eq!(take_all(&mut edge, source.snapshot()), Ok(()));
+}
+
+#[test]
 fn a_snapshot_of_a_superseded_history_is_rejected() {
     let history = |lineage, restored, next_node, entries| {
         let mut source = Source::new(9, lineage);

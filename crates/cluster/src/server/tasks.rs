@@ -19,7 +19,7 @@ use super::Server;
 use super::closing::{self, close};
 use super::leader::{consistency_check, voters};
 use super::removed::until_removed;
-use super::{connection_check, rolling_update, shutdown};
+use super::{capacity, connection_check, rolling_update, shutdown};
 use crate::membership::bootstrap_expect::Discovered;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::{discover, hello};
@@ -75,6 +75,7 @@ impl ServerTasks {
         tasks.spawn("announce", async move {
             stop.or(announce(&announcer, &self.own, &self.join, &board, &stop)).await;
         });
+        context.spawn_until_shutdown("capacity", capacity::run(server.clone()));
         context.spawn_until_shutdown("disk", watch_disk(server.clone(), status_board.clone()));
         let replica = server.replica.clone();
         let drift = settings_drift::report(self.configured_settings, replica, status_board.clone());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 
-use remora_lifecycle::memory::{Class, Reservation, WAITER};
+use remora_lifecycle::memory::{self, Reservation, WAITER};
 use remora_model::Index;
 
 use super::linked_query::LinkedQuery;
@@ -182,7 +182,7 @@ async fn catch_up(
 
 /// Takes memory for blocking queries that wait, or for the subjects of a stream.
 pub fn admit_waiters(count: usize) -> Result<Reservation, ConsulError> {
-    Class::Waiters.pool().try_reserve(count * WAITER).ok_or_else(|| {
+    memory::Class::Waiters.pool().try_reserve(count * WAITER).ok_or_else(|| {
         let text = "Too many blocking queries are waiting on this agent";
         ConsulError::new(StatusCode::TOO_MANY_REQUESTS, text)
     })

@@ -9,7 +9,7 @@ use std::cell::OnceCell;
 use tokio::task::futures::TaskLocalFuture;
 
 use remora_lifecycle::memory::{Class, Pool, REQUEST_COPIES, Reservation};
-use remora_model::limits;
+use remora_model::{JsonSize, limits};
 
 use super::BodyError;
 
@@ -24,18 +24,21 @@ pub(crate) fn in_progress<F: Future>(handler: F) -> TaskLocalFuture<Share, F> {
     SHARE.scope(Share::new(), handler)
 }
 
-/// Counts a complete body of `len` bytes until the current handler ends.
-pub(super) fn admit(len: usize) -> Result<(), BodyError> {
-    if len <= limits::REQUEST_SMALL { Ok(()) } else { admit_to(Class::Requests.pool(), len) }
+/// Counts a complete body until the current handler ends.
+pub(super) fn admit(body: &[u8]) -> Result<(), BodyError> {
+    if body.len() <= limits::REQUEST_SMALL {
+        return Ok(());
+    }
+    // Decoded JSON can take a hundred times the memory of its text, on every thread at once.
+    let decoded = JsonSize::of(body).tree_bytes.min(limits::JSON_TREE);
+    admit_to(Class::Requests.pool(), decoded.max(body.len() * REQUEST_COPIES))
 }
 
-fn admit_to(pool: &'static Pool, len: usize) -> Result<(), BodyError> {
-    let bytes = len.saturating_mul(REQUEST_COPIES);
+fn admit_to(pool: &'static Pool, bytes: usize) -> Result<(), BodyError> {
     let admitted = SHARE.try_with(|share| {
         // An edge reads a body again if it does not forward it.
         if share.get().is_none() {
-            // A body above the whole allowance is admitted alone, or it could never succeed.
-            let reservation = pool.try_reserve_within(bytes, pool.allowance().max(bytes));
+            let reservation = pool.try_reserve_any_size(bytes);
             let _ = share.set(reservation.ok_or(BodyError::Busy(pool.max() / REQUEST_COPIES))?);
         }
         Ok(())
@@ -54,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_share_is_counted_once_and_held_until_its_handler_ends() {
-        let pool = Pool::fixed(100 * REQUEST_COPIES);
+        let pool = Pool::fixed(100);
         let request = |len| in_progress(async move { admit_to(pool, len) }).now_or_never().unwrap();
         let mut waiting = Box::pin(in_progress(async {
             admit_to(pool, 60).unwrap();
@@ -63,7 +66,7 @@ mod tests {
         }));
         assert!(waiting.as_mut().now_or_never().is_none());
         assert!(request(40).is_ok());
-        assert!(matches!(request(41), Err(BodyError::Busy(100))));
+        assert!(matches!(request(41), Err(BodyError::Busy(25))));
         drop(waiting);
         assert!(request(101).is_ok());
     }

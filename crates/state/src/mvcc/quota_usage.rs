@@ -55,7 +55,7 @@ impl State {
     }
 
     /// Returns the bytes of versions that aren't current any more.
-    fn history_size(&self) -> u64 {
+    pub(crate) fn history_size(&self) -> u64 {
         self.history.as_ref().map_or(0, |history| history.size().saturating_sub(self.keys_size))
     }
 
@@ -72,7 +72,11 @@ impl State {
     }
 
     fn history_exceeds_quota(&self) -> bool {
-        self.history_size() > self.history_budget() + self.identity.settings.quota / 16
+        self.history_size() > self.max_history_size()
+    }
+
+    pub(crate) fn max_history_size(&self) -> u64 {
+        self.history_budget() + self.identity.settings.quota / 16
     }
 
     /// Returns the revision for one step of compaction, or `None` if history doesn't take too much

@@ -45,7 +45,7 @@ fn import(
     let before = store.state.clone();
     let id = u128::from(before.applied().index);
     stage(store, id, &data.into_backup().unwrap(), 64);
-    let source = store.state.staging().unwrap().read().unwrap();
+    let source = store.state.staging().unwrap().read(&store.state).unwrap();
     let preview = before.preview_import(&source, force, &Safeguards::default());
     let lineage = before.identity().lineage + 1;
     let outcome = store.apply(NOW, Command::ImportEtcd { id, lineage, force });

@@ -198,6 +198,7 @@ impl Model {
             | Command::Recover { .. }
             | Command::Alarm { .. }
             | Command::CompactForQuota
+            | Command::Capacity(..)
             | Command::Account(_)
             | Command::Acl(_)
             | Command::OnBehalfOf(_)

@@ -39,13 +39,7 @@ impl FollowerStore {
     pub fn load(&self, trust: &Trust) -> Result<(Peer, AgentCertificate), IdentityError> {
         let dir = self.identity_store.files();
         let path = dir.path().join("agent.chain");
-        let Some(leaf) = dir.load_leaf()? else {
-            let path = if dir.load_key()?.is_some() { path } else { dir.key_path() };
-            return Err(IdentityError::Content {
-                path,
-                why: "it is missing or damaged".to_owned(),
-            });
-        };
+        let leaf = dir.require_leaf()?;
         let chain: Vec<&[u8]> = leaf.chain().iter().map(Vec::as_slice).collect();
         let holder = verify_for_renewal(&chain, trust, UNIX_EPOCH, Duration::MAX)
             .map_err(|rejection| IdentityError::Content { path, why: rejection.to_string() })?

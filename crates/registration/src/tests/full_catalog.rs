@@ -1,0 +1,41 @@
+//! What an agent can still do while the catalog is at its bound.
+
+use remora_model::{Folded, Health, NodeId};
+use remora_state::{Capacity, CatalogOp, Command, RESERVED_OUTPUT};
+
+use super::harness::{Harness, NODE, service, ttl};
+
+async fn set_capacity(harness: &Harness, memory: u64) {
+    let capacity = Capacity { memory, volume: u64::MAX, available: memory };
+    harness.cluster.propose(Command::Capacity(NodeId(1), capacity)).await.unwrap();
+}
+
+async fn full() -> Harness {
+    let harness = Harness::open(vec![(service("configured"), vec![])]).await;
+    harness.registration.register(service("w1"), vec![ttl(900)], false).await.unwrap();
+    set_capacity(&harness, harness.state().usage().live()).await;
+    harness
+}
+
+#[tokio::test(start_paused = true)]
+async fn results_drains_and_deregistrations_pass_and_new_instances_do_not() {
+    let harness = full().await;
+    let registration = &harness.registration;
+    let error = registration.register(service("w2"), vec![], false).await.unwrap_err();
+    assert!(error.to_string().contains("no space"), "{error}");
+    registration.report("service:w1", Health::Warning, "x".repeat(4000)).await.unwrap();
+    assert_eq!(harness.check("service:w1"), Some((Health::Warning, "x".repeat(RESERVED_OUTPUT))));
+    registration.drain().await.unwrap();
+    registration.deregister("w1").await.unwrap();
+    assert!(!harness.has("w1") && !harness.has("w2"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_node_returns_with_its_config_at_once_and_with_the_rest_later() {
+    let harness = full().await;
+    harness.catalog(CatalogOp::RemoveNode(Folded::new(NODE))).await;
+    harness.until("the config is back", |harness| harness.has("configured")).await;
+    assert!(!harness.has("w1"));
+    set_capacity(&harness, 1 << 20).await;
+    harness.until("the app is back", |harness| harness.has("w1")).await;
+}

@@ -1,0 +1,165 @@
+//! The state stays within the capacity of the smallest server. `tests/footprint.rs` fills each table.
+
+use proptest::prelude::*;
+
+use remora_access::footprint::Footprint as _;
+use remora_model::{ClusterTime, Folded, NodeId, NodeName, ServiceDef, Source};
+
+use super::commands::commands;
+use super::restore::{backup, restore};
+use super::sessions::with_node;
+use super::{TestStore, founder};
+use crate::{
+    Admission, Capacity, CatalogOp, Command, CommandRejected, KvCommand, Outcome, Resource,
+    SnapshotScope, SpaceEffect, State, Usage,
+};
+
+const MIB: u64 = 1 << 20;
+const VALUE: usize = 10_000;
+
+fn run(store: &mut TestStore, command: Command) -> Outcome {
+    store.apply(ClusterTime(0), command)
+}
+
+fn memory(bytes: u64) -> Capacity {
+    Capacity { memory: bytes, volume: u64::MAX, available: bytes }
+}
+
+fn limit(store: &mut TestStore, capacity: Capacity) {
+    assert_eq!(run(store, Command::Capacity(NodeId(1), capacity)), Outcome::Done);
+}
+
+fn put(key: impl ToString, len: usize) -> Command {
+    Command::Put(super::put(&key.to_string(), &"x".repeat(len)))
+}
+
+fn delete(key: impl ToString) -> Command {
+    Command::Kv(KvCommand::Delete { key: key.to_string().into(), cas: None })
+}
+
+fn register(id: usize, source: Source) -> Command {
+    let def = ServiceDef::new(&id.to_string(), "web");
+    Command::Catalog(vec![CatalogOp::PutInstance { node: Folded::new("n1"), def, source }])
+}
+
+fn is_full(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Refused(CommandRejected::OverCapacity { .. }))
+}
+
+/// Returns the number of commands that were accepted.
+fn fill(store: &mut TestStore, command: impl Fn(usize) -> Command) -> usize {
+    (0..5000).position(|number| is_full(&run(store, command(number)))).unwrap()
+}
+
+proptest! {
+    #[test]
+    fn a_server_that_starts_from_a_snapshot_decides_alike(commands in commands(), bytes in 0..20_000_u64) {
+        let mut store = TestStore::founded();
+        limit(&mut store, memory(bytes));
+        for (stamp, command) in commands {
+            let scope = SnapshotScope::Server;
+            let state = State::decode(&store.state.encode(scope), scope).unwrap();
+            let before = store.state.usage();
+            prop_assert_eq!((state.usage(), state.bounds()), (before, store.state.bounds()));
+            let (expected, changes) = TestStore { state, entries: Vec::new() }.decide(stamp, command.clone());
+            prop_assert!(!is_full(&expected) || command.space_effect() == SpaceEffect::Grows);
+            prop_assert_eq!(store.apply(stamp, command), expected);
+            prop_assert_eq!(store.entries.last(), Some(&changes));
+            prop_assert!(store.state.usage().live() <= before.live() + changes.rows.footprint() as u64);
+        }
+    }
+}
+
+#[test]
+fn history_and_tombstones_shrink_to_the_smallest_resource() {
+    let large = memory(64 * MIB);
+    for capacity in [
+        memory(MIB),
+        Capacity { volume: MIB, ..large },
+        Capacity { available: MIB, ..memory(4 * MIB) },
+    ] {
+        let mut store = TestStore::founded();
+        limit(&mut store, capacity);
+        for number in 0..400 {
+            let key = format!("{number:VALUE$}");
+            for command in [put("same", VALUE), put(&key, 0), delete(&key)] {
+                assert!(!matches!(run(&mut store, command), Outcome::Refused(_)));
+                assert!(store.state.usage().total() < MIB + 3 * VALUE as u64, "{capacity:?}");
+            }
+        }
+        assert!(store.state.usage().history() > MIB / 4 * 3, "{capacity:?}");
+    }
+}
+
+#[test]
+fn the_smallest_server_decides_until_it_is_removed() {
+    let mut store = TestStore::founded();
+    limit(&mut store, memory(64 * MIB));
+    let token = Some(remora_model::TokenId(1));
+    let admission = Admission { name: NodeName::new("n2").unwrap(), nonce: 2, token, ..founder() };
+    run(&mut store, Command::AddMember(admission));
+    let small = Command::Capacity(NodeId(2), Capacity { volume: MIB, ..memory(64 * MIB) });
+    run(&mut store, small.clone());
+    let count = fill(&mut store, |key| put(key, VALUE));
+    let refusal = CommandRejected::OverCapacity { server: "n2".into(), resource: Resource::Disk };
+    assert_eq!(run(&mut store, put(count, VALUE)), Outcome::Refused(refusal));
+    run(&mut store, Command::RemoveMember(NodeId(2)));
+    assert_eq!(run(&mut store, small), Outcome::Refused(CommandRejected::NoMember(NodeId(2))));
+    assert!(!is_full(&run(&mut store, put(count, VALUE))));
+}
+
+#[test]
+fn other_files_on_a_disk_refuse_no_write_but_cause_a_warning() {
+    let mut store = TestStore::founded();
+    limit(&mut store, Capacity { available: 0, ..memory(MIB) });
+    assert!(fill(&mut store, |key| put(key, VALUE)) > 70);
+    for (volume, available, live, expected) in [
+        (10_000, 1000, 700, false),
+        (20, 20, 14, false),
+        (10_000, 500, 100, false),
+        (10_000, 500, 300, true),
+        (10_000, 50, 0, true),
+    ] {
+        let capacity =
+            Capacity { memory: 1000 * MIB, volume: volume * MIB, available: available * MIB };
+        let usage = Usage { keys: live * MIB, ..Usage::default() };
+        assert_eq!(capacity.is_disk_low(usage), expected, "{volume} {available} {live}");
+    }
+}
+
+#[test]
+fn a_state_above_its_bound_can_shrink_and_keeps_discovery_working() {
+    let mut store = with_node();
+    (0..600).for_each(|key| _ = run(&mut store, put(key % 300, VALUE)));
+    limit(&mut store, memory(MIB));
+    assert!(store.state.needs_compaction());
+    run(&mut store, Command::CompactForQuota);
+    assert!(!store.state.needs_compaction());
+    assert_eq!(store.state.key_count(), 300);
+    let registered = fill(&mut store, |id| register(id, Source::Api));
+    assert!(registered > 200);
+    for (command, is_accepted) in [
+        (put("new", 0), false),
+        (put(0, VALUE + 1), false),
+        (put(0, VALUE), true),
+        (register(registered, Source::Catalog), false),
+        (register(registered, Source::Config), true),
+    ] {
+        assert_eq!(!is_full(&run(&mut store, command.clone())), is_accepted, "{command:.80?}");
+    }
+    (0..250).for_each(|key| assert_eq!(run(&mut store, delete(key)), Outcome::Kv(true)));
+    assert!(!is_full(&run(&mut store, put("new", VALUE))));
+}
+
+#[test]
+fn a_backup_is_restored_if_its_live_data_fits_whatever_its_history() {
+    for (keys, fits) in [(90, true), (300, false)] {
+        let mut source = TestStore::founded();
+        (0..600).for_each(|key| _ = run(&mut source, put(key % keys, VALUE)));
+        let mut store = TestStore::founded();
+        limit(&mut store, memory(MIB));
+        let outcome = restore(&mut store, &backup(&source.state), 4096);
+        assert_eq!(format!("{outcome:?}").contains("more memory"), !fits, "{outcome:?}");
+        assert_eq!(store.state.key_count(), if fits { keys } else { 0 });
+    }
+}
