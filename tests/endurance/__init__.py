@@ -1,0 +1,1 @@
+"""Black-box matrices of damaged files, wrong clocks and full memory. See scripts/endurance."""

@@ -1,0 +1,7 @@
+"""The cells that cannot meet their rule.
+
+Each entry is a pattern of cell names, a part of the expected complaint, and the reason. Such a cell
+still runs, and fails with any other complaint.
+"""
+
+ALLOWED = []
