@@ -1,0 +1,282 @@
+"""The matrix of memory: default settings, under the limits of a sidecar and the smallest server.
+
+The rule of every cell: no agent dies, a refusal is a clear error, and the agent then serves reads.
+"""
+
+import contextlib
+import gzip
+import json
+import resource
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+from .cluster import DEADLINE, require, run, wait_until
+from .memory_limit import AMPLE, KIB, MIB, SERVER, LimitedCluster, read_sidecar_limit
+from .memory_load import Connection, Mock, encode, require_clear, require_reads, resolve
+from .memory_routes import SHAPES, check_routes
+from .memory_tables import (
+    Filler,
+    check_table,
+    etcd,
+    is_out_of_space,
+    key_range,
+    list_tables,
+    put,
+    restart,
+)
+
+SAMPLE_SIZE = 2
+JOBS = 1
+
+ROLES = ("server", "sidecar", "sidecar-with-policies")
+TABLES = list_tables()
+# The limits of docs/reference/limits.md.
+CONNECTIONS = 32_768
+LINK_RESPONSE = 64 * MIB
+
+
+def raise_descriptor_limit():
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    return hard
+
+
+class Pools:
+    """Clients that hold as much of an agent's memory as they can."""
+
+    def __init__(self, agent, stack):
+        self.agent = agent
+        self.stack = stack
+
+    def hold(self, *request, missing=0):
+        connection = Connection(self.agent, receive_buffer=4 * KIB)
+        self.stack.callback(connection.close)
+        return connection.send(*request, missing=missing)
+
+    def stall(self, *request):
+        """Waits for the first byte of the response, and reads none."""
+        with contextlib.suppress(ConnectionError):
+            self.hold(*request).socket.recv(1, socket.MSG_PEEK)
+
+    def query_dns(self):
+        for number in range(2000):
+            name = f"t{number % 1000}.wide.service.{'consul' if number < 1000 else 'remora'}"
+            require(resolve(self.agent, name), f"no response to {name}")
+
+    def open_idle_connections(self):
+        for _ in range(1000):
+            self.stall("GET", "/livez")
+
+    def block_queries(self):
+        for number in range(1000):
+            self.hold("GET", f"/v1/kv/{number}{'k' * 8 * KIB}?index={1 << 60}&wait=10m")
+
+    def open_watches(self):
+        for stream in range(16):
+            watches = ({"create_request": {"key": encode(f"{stream}/{n}")}} for n in range(4096))
+            self.stall("POST", "/v3/watch", "\n".join(map(json.dumps, watches)).encode())
+        for _ in range(32):
+            self.stall(*etcd("watch", create_request=key_range("k") | {"prev_kv": True}))
+
+    def stall_bodies(self):
+        for _ in range(128):
+            self.hold("POST", "/v3/kv/put", b" " * (1400 * KIB), missing=1)
+
+    def stall_readers(self):
+        for number in range(48):
+            self.stall("GET", f"/v1/kv/k/{number}?recurse")
+            self.stall(*etcd("kv/range", **key_range("k"), limit=number % 16 + 1))
+        for _ in range(4):
+            self.stall("GET", "/v1/snapshot")
+
+    def write_large_values(self):
+        def write(number):
+            response = self.agent.call("PUT", f"/v1/kv/k/{number % 64}/0", bytes(480 * KIB))
+            require_clear("a large write", response)
+
+        with ThreadPoolExecutor(32) as pool:
+            list(pool.map(write, range(256)))
+
+
+def check_pools(cluster, role):
+    raise_descriptor_limit()
+    agent = server = cluster.start_server()
+    if role == "sidecar":
+        agent = cluster.start_sidecar().wait_ready()
+    service = {"Service": "wide", "Port": 80, "Tags": [f"t{n}" for n in range(1000)]}
+    for number in range(64):
+        server.must(*put("catalog/register", Node=f"n{number}", Address="::1", Service=service))
+    # A state may take about a quarter of the memory, so this ends with a refusal.
+    Filler(server, TABLES["keys/large"]).grow(SERVER // 3)
+    with contextlib.ExitStack() as stack:
+        pools = Pools(agent, stack)
+        # The clients that an agent disconnects soonest come last.
+        pools.query_dns()
+        pools.open_idle_connections()
+        pools.block_queries()
+        pools.open_watches()
+        pools.stall_bodies()
+        pools.stall_readers()
+        pools.write_large_values()
+    require_reads(agent)
+
+
+def check_connections(cluster, head_size):
+    """Opens connections until the agent refuses one, or lets it wait."""
+    # Half of the limit, so that the ephemeral ports suffice.
+    count = min(CONNECTIONS // 2, raise_descriptor_limit() - 256)
+    agent = cluster.start_server()
+    with contextlib.ExitStack() as stack:
+        for opened in range(1, count + 1):
+            connection = Pools(agent, stack).hold("GET", f"/livez?{'a' * head_size}")
+            connection.socket.settimeout(DEADLINE / 10)
+            cluster.remarks = [f"{opened} connections"]
+            if connection.receive().status != 200:
+                break
+    require_reads(agent)
+
+
+def check_small_follower(cluster, table):
+    large, _, small = cluster.add_servers(3)
+    for server in cluster.servers:
+        cluster.limit(server, SERVER if server is small else AMPLE)
+    cluster.start_servers()
+    if (leader := cluster.leader()) is not large:
+        leader.must("POST", "/admin/servers/transfer-leader", {"id": large.name})
+    filler = Filler(large, table)
+    if table.delete:
+        refusal = filler.fill()
+        require(is_out_of_space(refusal), f"the refusal does not mention space: {refusal}")
+    else:
+        filler.grow_unrefused(SERVER * 5 // 4)
+    restart(small)
+    require(count_rows(small) == count_rows(large), "the servers have decided differently")
+
+
+def count_rows(agent):
+    request = etcd("kv/range", **key_range("k"), count_only=True)
+    keys = wait_until("keys can be counted", lambda: agent.must(*request)).json().get("count")
+    return keys, len(agent.must("GET", "/v1/catalog/nodes?consistent").json())
+
+
+def check_lowered_limit(cluster, table):
+    server = cluster.start_server(AMPLE)
+    filler = Filler(server, table)
+    # More than the smaller server accepts, and less than it can hold.
+    filler.grow_unrefused(SERVER // 3)
+    expected = count_rows(server)
+    restart(cluster.limit(server, SERVER))
+    require(count_rows(server) == expected, "the state has not opened whole")
+    filler.fill()
+    filler.shrink(0.8)
+
+
+def check_small_edge(cluster, table, moment):
+    server = cluster.start_server(AMPLE)
+    edge = cluster.start_sidecar().wait_ready() if moment == "growth" else None
+    filler = Filler(server, table)
+    filler.grow_unrefused(read_sidecar_limit() * 9 // 8)
+    edge = edge or cluster.start_sidecar()
+
+    def reports_memory():
+        edge.require_running()
+        return "memory" in edge.must("GET", "/status/problems").text
+
+    def has_caught_up():
+        edge.require_running()
+        return edge.must("GET", "/v1/kv/marker?stale")
+
+    wait_until("the edge reports its lack of memory", reports_memory)
+    filler.shrink(0.95)
+    server.must("PUT", "/v1/kv/marker")
+    wait_until("the edge has caught up", has_caught_up)
+    wait_until("the edge reports no lack of memory", lambda: not reports_memory())
+    require_reads(edge.wait_ready())
+
+
+def check_small_volume(cluster):
+    """Memory is ample, so only the disk can bound the history."""
+    server = cluster.limit(cluster.add_servers(1)[0], AMPLE)
+    server.data_dir.mkdir()
+    run("mount", "-t", "tmpfs", "-o", "size=128m,mode=700", "tmpfs", server.data_dir)
+    cluster.cleanup.callback(run, "umount", server.data_dir)
+    cluster.start_servers()
+    filler = Filler(server, TABLES["history/large"])
+    # A tmpfs fills faster than snapshots are taken, so a write may have to wait for one.
+    for _ in range(3 * 128 * MIB // (500 * KIB)):
+        filler.require_writes()
+    restart(server)
+    filler.require_writes()
+
+
+def check_link(cluster, nodes, tags):
+    service = {"ID": "a", "Service": "a", "Address": "", "Tags": tags}
+    node = {"Address": "127.0.0.1", "Services": [service], "Checks": None}
+    body = json.dumps([node | {"Node": f"n{number}"} for number in range(nodes)]).encode()
+    require(len(body) <= LINK_RESPONSE, "the mock's catalog exceeds the limit")
+    mock = Mock(gzip.compress(body, 1), {"Content-Encoding": "gzip", "X-Consul-Index": 1})
+    server = cluster.start_server(config={"datacenters": {"dc2": {"http": [mock.url]}}})
+
+    def is_replicated_or_reported():
+        server.require_running()
+        if mock.requests < 3:
+            return False
+        problems = server.must("GET", "/status/problems").text
+        is_reported = "dc2" in problems and any(w in problems for w in ("space", "memory", " than "))
+        return is_reported or server.must("GET", "/v1/catalog/node/n0?dc=dc2").json()
+
+    wait_until("the link works, or its catalog is reported as too large", is_replicated_or_reported)
+    restart(server)
+    wait_until("local writes succeed", lambda: server.must("PUT", "/v1/kv/local", "value"))
+
+
+def check_probes(cluster, count, body_size, header_size):
+    raise_descriptor_limit()
+    agent = cluster.start_role("sidecar")
+    mock = Mock(b"\xff" * body_size, {"Padding": "a" * header_size})
+    checks = [{"HTTP": mock.url, "Interval": "1s", "Timeout": "30s"}] * 16
+    for number in range(count // len(checks)):
+        agent.must(*put("agent/service/register", Name=f"s{number}", Checks=checks))
+
+    def have_results():
+        agent.require_running()
+        if mock.requests < 2 * count:
+            return False
+        return all(check["Output"] for check in agent.must("GET", "/v1/agent/checks").json().values())
+
+    wait_until("all checks have a result", have_results)
+    require_reads(agent)
+
+
+def run_cell(name, check, *arguments):
+    with LimitedCluster() as cluster:
+        try:
+            check(cluster, *arguments)
+        finally:
+            print(f"measured {name}: {cluster.summarize()}", flush=True)
+
+
+def cells():
+    rows = {f"routes/{r}/{shape}": (check_routes, r, shape) for r in ROLES for shape in SHAPES}
+    rows |= {f"tables/{name}": (check_table, table) for name, table in TABLES.items()}
+    for name in ("keys", "instances"):
+        table = TABLES[f"{name}/large"]
+        rows[f"small-follower/{name}"] = (check_small_follower, table)
+        rows[f"lowered-limit/{name}"] = (check_lowered_limit, table)
+        for moment in ("start", "growth"):
+            rows[f"small-edge/{name}/{moment}"] = (check_small_edge, table, moment)
+    rows |= {
+        "small-follower/history": (check_small_follower, TABLES["history/large"]),
+        "small-volume": (check_small_volume,),
+        "pools/server": (check_pools, "server"),
+        "pools/sidecar": (check_pools, "sidecar"),
+        "connections/idle": (check_connections, 0),
+        "connections/large-heads": (check_connections, 60 * KIB),
+        "link/large": (check_link, 250, [f"{n:04000}" for n in range(64)]),
+        "link/tags": (check_link, 1100, [f"{n:x}" for n in range(4096)]),
+        "link/tiny": (check_link, 120_000, []),
+        "probes/large-bodies": (check_probes, 16, 64 * MIB, 0),
+        "probes/large-headers": (check_probes, 1024, 8 * KIB, 380 * KIB),
+    }
+    return {f"memory/{name}": partial(run_cell, f"memory/{name}", *row) for name, row in rows.items()}
