@@ -54,6 +54,14 @@ def wait_until(what, probe, seconds=DEADLINE):
         time.sleep(POLL_INTERVAL)
 
 
+def observe(seconds, check):
+    """Repeats a check that something does not happen. A slow machine cannot make it fail."""
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        check()
+        time.sleep(1)
+
+
 def run(*command):
     subprocess.run(command, check=True, stdin=subprocess.DEVNULL)
 
@@ -106,7 +114,8 @@ class Agent:
             "dns": {"listen": [f"{ip}:{DNS_PORT}"], "forward": "off"},
         }
         self.config = merge(defaults, config)
-        self.env = {}
+        # A backtrace would push its cause out of the report.
+        self.env = {"RUST_BACKTRACE": "0"}
         self.before_exec = None
         self.process = None
 
@@ -172,6 +181,7 @@ class Agent:
             headers["Authorization" if path.startswith("/v3/") else "X-Consul-Token"] = token
         try:
             with contextlib.closing(self.connect(timeout)) as connection:
+                connection.connect()
                 # An agent may refuse a request before it has read the body.
                 with contextlib.suppress(BrokenPipeError, ConnectionResetError):
                     connection.request(method, path, body, headers)
@@ -189,6 +199,23 @@ class Agent:
 
     def status(self):
         return self.must("GET", "/status").json()
+
+    def diagnose(self):
+        """Returns the output of `remora status`."""
+        result = self.cli("status")
+        return result.stdout + result.stderr
+
+    def wait_passing(self):
+        def probe():
+            self.require_running()
+            if not (output := self.diagnose()).startswith("PASSING"):
+                raise Refused(output)
+            return True
+
+        wait_until(f"the status at {self.name} is PASSING", probe)
+
+    def wait_writable(self):
+        wait_until("a write succeeds", lambda: self.must("PUT", "/v1/kv/probe", self.name))
 
     def cli(self, *arguments):
         return self.cluster.cli(*arguments, "--http-addr", f"{self.ip}:{HTTP_PORT}")
@@ -226,6 +253,11 @@ class Cluster:
                 for line in agent.log().splitlines()[-6:]:
                     error.add_note(f"{agent.name}| {line[:400]}")
         self.cleanup.close()
+
+    def mount_tmpfs(self, path):
+        path.mkdir(exist_ok=True)
+        run("mount", "-t", "tmpfs", "-o", "mode=700", "tmpfs", path)
+        self.cleanup.callback(run, "umount", "--lazy", path)
 
     def write_file(self, name, text):
         path = self.directory / name
