@@ -27,6 +27,7 @@ mod documented_limits;
 mod durability;
 mod edge_policies;
 mod edge_routes;
+mod endurance;
 mod etcd_auth;
 mod etcd_flags;
 mod etcd_maintenance;

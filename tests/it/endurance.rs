@@ -1,0 +1,35 @@
+//! A sample of each matrix in `tests/endurance/`. `scripts/endurance` runs all cells.
+
+use std::process::Command;
+
+use remora_testkit::{kill_at_exit, paths};
+
+fn run_sample(matrix: &str) {
+    let output = kill_at_exit(&mut Command::new(paths::workspace().join("scripts/endurance")))
+        .args(["--sample", "1", matrix])
+        .env("REMORA", paths::program())
+        .env("PATH", paths::search_path())
+        // Files on a tmpfs would count against an agent's memory limit.
+        .env("TMPDIR", paths::tmp_dir())
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{text}");
+    assert!(text.contains(" passed, 0 failed"), "{text}");
+}
+
+#[test]
+fn damaged_files_lose_no_data() {
+    run_sample("files");
+}
+
+/// Needs a dynamically linked program, so `scripts/release` selects this test by name.
+#[test]
+fn wrong_clocks_are_reported_and_survived() {
+    run_sample("clocks");
+}
+
+#[test]
+fn legal_requests_do_not_exhaust_memory() {
+    run_sample("memory");
+}
