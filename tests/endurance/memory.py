@@ -11,7 +11,7 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from .cluster import DEADLINE, require, run, wait_until
+from .cluster import DEADLINE, Failure, require, run, wait_until
 from .memory_limit import AMPLE, KIB, MIB, SERVER, LimitedCluster, read_sidecar_limit
 from .memory_load import Connection, Mock, encode, require_clear, require_reads, resolve
 from .memory_routes import SHAPES, check_routes
@@ -56,8 +56,10 @@ class Pools:
 
     def stall(self, *request):
         """Waits for the first byte of the response, and reads none."""
-        with contextlib.suppress(ConnectionError):
+        try:
             self.hold(*request).socket.recv(1, socket.MSG_PEEK)
+        except OSError as error:
+            raise Failure(f"{request[1]} was neither served nor refused: {error}") from error
 
     def query_dns(self):
         for number in range(2000):

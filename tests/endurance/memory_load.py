@@ -65,8 +65,10 @@ class Connection:
                     body += self.reader.read(size + 2)[:-2]
                 self.reader.readline()
             return Response(status, headers, body)
-        except (OSError, IndexError, ValueError) as error:
-            return Response(0, {}, f"no complete response: {error!r}".encode())
+        except OSError as error:
+            return Response(0, {}, repr(error).encode())
+        except (IndexError, ValueError):
+            return Response(0, {}, b"the connection was closed before the response was complete")
 
 
 def require_clear(what, response):

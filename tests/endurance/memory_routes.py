@@ -16,8 +16,6 @@ CLIENTS = 32
 COSTLIEST_ROUTES = 3
 # These would stop the agent, and delete the test's token.
 SKIPPED = ("/v1/agent/leave", "/v1/acl/logout")
-# These wait for each other, unless each request has a name of its own.
-LOCKS = ("/v3/lock/lock", "/v3/election/campaign")
 # Fields in which a route decodes a list of large structures. The others get an unknown field.
 LIST_FIELDS = {
     "/v1/txn": None,
@@ -35,8 +33,14 @@ def repeat(item, size):
     return f"[{','.join([item] * (size // (len(item) + 1)))}]"
 
 
+def nest_objects(size):
+    # Longer keys keep the smaller body within the limit on objects.
+    opening = '{"abc":' if size == SIZES[0] else '{"":'
+    return repeat(opening * 100 + "0" + "}" * 100, size)
+
+
 SHAPES = {
-    "nested-objects": lambda size: repeat('{"abc":' * 100 + "0" + "}" * 100, size),
+    "nested-objects": nest_objects,
     "nested-lists": lambda size: repeat("[" * 100 + "]" * 100, size),
     "tiny-objects": lambda size: repeat('{"a":0}', size),
     "tiny-values": lambda size: repeat("0", size),
@@ -65,11 +69,21 @@ def list_routes():
     return sorted(routes)
 
 
+def format_body(path, value):
+    if path in ("/v3/lock/lock", "/v3/election/campaign"):
+        # Callers with the same name would wait for each other.
+        return f'{{"name": "{encode(uuid.uuid4().hex)}", "unknown": {value}}}'
+    if path == "/v3/watch":
+        # The response starts with the first valid request, which must therefore not be YAML.
+        request = '{"create_request": {"key": "YQ=="}, "unknown": '
+        return f"{request}0}}{value}" if value.startswith("&") else f"{request}{value}}}"
+    field = LIST_FIELDS.get(path, "unknown")
+    return f'{{"{field}": {value}}}' if field and value else value
+
+
 def send(agent, method, path, value):
     """Returns the seconds until the response."""
-    field = LIST_FIELDS.get(path, "unknown")
-    name = f'"name": "{encode(uuid.uuid4().hex)}", ' if path in LOCKS else ""
-    body = (f'{{{name}"{field}": {value}}}' if field and value else value).encode()
+    body = format_body(path, value).encode()
     begun = time.monotonic()
     with contextlib.closing(Connection(agent)) as connection:
         response = connection.send(method, path, body).receive(is_stream=True)

@@ -3,9 +3,10 @@
 import contextlib
 import itertools
 import json
+import re
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from .cluster import DEADLINE, require, wait_until
 from .memory_limit import KIB, MIB, SERVER, read_anonymous_memory
@@ -89,6 +90,16 @@ def catalog(listing, rows=1, **fields):
         ("GET", f"/v1/{listing}"),
         rows,
     )
+
+
+def instances(tags):
+    """Each has a service of its own, because instances of one service share equal tags."""
+
+    def create(n):
+        service = {"Service": f"s{n}", "Tags": tags}
+        return put("catalog/register", Node=f"n{n}", Address="127.0.0.1", Service=service)
+
+    return replace(catalog("catalog/services"), create=create)
 
 
 def catalog_txn(kind, rows, make_row):
@@ -190,8 +201,8 @@ def list_tables():
         "sessions/tiny": sessions(TTL="24h"),
         "nodes/large": catalog("catalog/nodes", NodeMeta=meta),
         "nodes/tiny": catalog_txn("Node", TXN_OPS, lambda name: NODE | {"Node": name}),
-        "instances/large": catalog("health/service/a", Service={"Service": "a", "Tags": long_tags}),
-        "instances/tags": catalog("health/service/a", Service={"Service": "a", "Tags": short_tags}),
+        "instances/large": instances(long_tags),
+        "instances/tags": instances(short_tags),
         "instances/tiny": catalog("health/service/a", Service={"Service": "a"}),
         "txn-instances/large": catalog_txn(
             "Service", 1, lambda name: {"ID": name, "Service": name, "Tags": long_tags}
@@ -243,10 +254,12 @@ class Filler:
         self.table = table
         self.numbers = itertools.count()
         self.created = []
-        body = table.create(0)[2]
+        self.baseline = read_anonymous_memory(agent)
+        _, path, body = table.create(0)
         length = len(body if isinstance(body, bytes) else json.dumps(body))
         # Base64 adds a third.
-        self.request_size = max(length * 3 // 4, table.rows * MIN_ROW_SIZE)
+        payload = length * 3 // 4 if path.startswith("/v3/") else length
+        self.request_size = max(payload, table.rows * MIN_ROW_SIZE)
         self.width = max(1, min(MAX_CONNECTIONS, 128 * KIB // length))
         for request in table.setup:
             agent.must(*request)
@@ -273,7 +286,6 @@ class Filler:
     def grow(self, size):
         """Writes about `size` bytes. Returns the first refusal, or None."""
         cluster = self.agent.cluster
-        baseline = read_anonymous_memory(self.agent)
         numbers = itertools.islice(self.numbers, size // self.request_size)
         try:
             for number, response in self.exchange(numbers, self.table.create):
@@ -283,7 +295,7 @@ class Filler:
             return None
         finally:
             rows = len(self.created) * self.table.rows
-            growth = max(0, cluster.peaks[self.agent.name] - baseline)
+            growth = max(0, cluster.peaks.get(self.agent.name, 0) - self.baseline)
             cluster.remarks.append(f"{rows} rows, {growth // max(rows, 1)} bytes each")
 
     def grow_unrefused(self, size):
@@ -301,6 +313,9 @@ class Filler:
                 "`remora status` reports the lack of space",
                 lambda: self.agent.cli("status", "--check").returncode in (1, 2),
             )
+        else:
+            is_row_limit = re.search(r"\d{4} (entries|services|checks|prepared)", refusal.text)
+            require(is_row_limit, f"the refusal mentions neither space nor a limit: {refusal}")
         return refusal
 
     def shrink(self, share):
