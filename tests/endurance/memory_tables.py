@@ -19,7 +19,10 @@ MIN_ROW_SIZE = 64
 # Errors of a busy machine, which say nothing about the table.
 TRANSIENT = ("unknown", "leader", "timed out")
 NODE = {"Node": "external", "Address": "127.0.0.1"}
-AUTH_METHOD = {"Type": "jwt", "Config": {"JWKSURL": "https://127.0.0.1:1/", "ClaimMappings": {"a": "a"}}}
+AUTH_METHOD = {
+    "Type": "jwt",
+    "Config": {"JWKSURL": "https://127.0.0.1:1/", "ClaimMappings": {"a": "a"}},
+}
 
 
 @dataclass

@@ -121,7 +121,8 @@ class Churn:
             self.lease_key: 1,
             self.use_token: 1,
             self.pad_log: 1,
-            self.look_up: 1,
+            # Rare, because each adds 6 KiB to caches that would take hours to reach their bounds.
+            self.look_up: 7,
             self.use_proxy: 7,
             self.replace_pod: 19,
         }
@@ -184,7 +185,7 @@ class Churn:
         identity = {"ServiceName": format_name("external", self.round)}
         request = {"AccessorID": accessor, "ServiceIdentities": [identity]}
         token = agent.must("PUT", "/v1/acl/token", request).json()["SecretID"]
-        agent.must("GET", "/v1/catalog/services", token=token)
+        agent.must("GET", "/v1/acl/token/self", token=token)
 
     def pad_log(self, _agent):
         """The comparison fails, so the value enters the log, but adds no noise to the history."""
