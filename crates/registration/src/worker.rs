@@ -118,6 +118,10 @@ impl Worker {
             if self.withdrawn {
                 return;
             }
+            // The requests before these changed nothing, so no outcome will wake the worker.
+            if in_flight.is_none() && !self.queue.is_empty() {
+                continue;
+            }
             let topics = self.topics_to_watch();
             if topics != watched {
                 watch = self.watch(&topics);

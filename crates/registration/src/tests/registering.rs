@@ -119,3 +119,12 @@ async fn an_output_that_changes_with_every_report_is_shown_once_a_minute() {
     let logged = harness.state().index() - before;
     assert!((2..=3).contains(&logged), "{logged} changes for 120 outputs");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_request_behind_one_that_changes_nothing_is_answered() {
+    let harness = Harness::open(vec![]).await;
+    let register = || harness.registration.register(service("w1"), vec![], false);
+    register().await.unwrap();
+    let burst = futures::future::try_join_all((0..20).map(|_| register()));
+    tokio::time::timeout(Duration::from_secs(60), burst).await.unwrap().unwrap();
+}
