@@ -9,10 +9,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use remora_cluster::{Cluster, Consistency};
 use remora_lifecycle::run_blocking;
-use remora_state::{CatalogOp, Command, Freshness, LinkErrorKind, LinkRow, LinkUpdate, Outcome};
+use remora_state::{
+    CatalogOp, Command, CommandRejected, Freshness, LinkErrorKind, LinkRow, LinkUpdate, Outcome,
+    State,
+};
 
 use crate::decode::Catalog;
-use crate::diff::{Outputs, diff};
+use crate::diff::{Outputs, diff, diff_without_growth};
 use crate::fetch::{Observation, Outage, error};
 
 /// A shorter outage is not reported: the other side elects a leader, or restarts a server.
@@ -20,6 +23,8 @@ const GRACE: Duration = Duration::from_secs(3);
 /// Each update of the age wakes every agent, so they become rarer as an outage lasts.
 const AGE_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 const OUTPUT_INTERVAL: Duration = Duration::from_secs(60);
+/// A refused entry takes room in the log, too.
+const NO_SPACE_DELAY: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Writes one link, in one term of this leader.
@@ -31,8 +36,12 @@ pub struct Writer<'a> {
 
 /// The local cluster has not confirmed a read or a write.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct NotCommitted(String);
+pub enum NotCommitted {
+    #[error("{0}")]
+    NoSpace(CommandRejected),
+    #[error("{0}")]
+    Other(String),
+}
 
 impl Writer<'_> {
     /// `configured` is the row of the link before any contact.
@@ -62,7 +71,11 @@ impl Writer<'_> {
                 if failures.is_power_of_two() {
                     tracing::warn!(datacenter = %self.name, %error, "cannot update the link");
                 }
+                let is_full = matches!(error, NotCommitted::NoSpace(_));
                 sleep(RETRY_DELAY).await;
+                if is_full {
+                    let _ = timeout(NO_SPACE_DELAY, observed.changed()).await;
+                }
             } else if let Observation::Failing(outage) = observation {
                 let recovered = observed.wait_for(|it| matches!(it, Observation::Catalog(_)));
                 let _ = timeout(next_update(&outage, configured.max_stale), recovered).await;
@@ -99,11 +112,30 @@ impl Writer<'_> {
         catalog: Arc<Catalog>,
         outputs: Outputs,
     ) -> Result<(), NotCommitted> {
+        let row = |omission: Option<&str>| {
+            let error = omission.map(|text| error(LinkErrorKind::Incomplete, text));
+            Arc::new(LinkRow { freshness: Freshness::Current, error, ..configured.clone() })
+        };
+        let remote = catalog.clone();
+        let whole = move |local: &State| diff(local, &remote, outputs);
+        let result = self.write_diff(configured, row(catalog.omission.as_deref()), whole).await;
+        if let Err(NotCommitted::NoSpace(why)) = &result {
+            let row = row(Some(&format!("new instances are missing: {why}")));
+            self.write_diff(configured, row, move |local| diff_without_growth(local, &catalog))
+                .await?;
+        }
+        result
+    }
+
+    async fn write_diff(
+        &self,
+        configured: &LinkRow,
+        row: Arc<LinkRow>,
+        diff: impl FnOnce(&State) -> Vec<Vec<CatalogOp>> + Send + 'static,
+    ) -> Result<(), NotCommitted> {
         let old = self.read_row().await?;
-        let error = catalog.omission.as_ref().map(|text| error(LinkErrorKind::Incomplete, text));
-        let row = Arc::new(LinkRow { freshness: Freshness::Current, error, ..configured.clone() });
         let local = self.cluster.snapshot().link_catalog(&self.name);
-        let batches = run_blocking(move || diff(&local, &catalog, outputs)).await;
+        let batches = run_blocking(move || diff(&local)).await;
         let mut batches = batches.map_err(not_committed)?;
         if batches.is_empty() && old.as_ref() == Some(&row) {
             return Ok(());
@@ -127,6 +159,9 @@ impl Writer<'_> {
     ) -> Result<(), NotCommitted> {
         let update = LinkUpdate { name: self.name.clone(), term: self.term, ops, row };
         match self.cluster.propose(Command::Link(Box::new(update))).await.map_err(not_committed)? {
+            Outcome::Refused(why @ CommandRejected::OverCapacity { .. }) => {
+                Err(NotCommitted::NoSpace(why))
+            }
             Outcome::Refused(why) => Err(not_committed(why)),
             _ => Ok(()),
         }
@@ -134,7 +169,7 @@ impl Writer<'_> {
 }
 
 fn not_committed(why: impl ToString) -> NotCommitted {
-    NotCommitted(why.to_string())
+    NotCommitted::Other(why.to_string())
 }
 
 /// Returns the row of a link from which no new catalog has arrived.

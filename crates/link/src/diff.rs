@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use remora_model::{Folded, Source};
-use remora_state::{CatalogOp, State};
+use remora_model::{Folded, Health, Source};
+use remora_state::{CatalogOp, State, reserved_output};
 
 use crate::decode::{Catalog, Check, Node};
 
@@ -42,6 +42,49 @@ pub fn diff(local: &State, remote: &Catalog, outputs: Outputs) -> Vec<Vec<Catalo
         groups.extend(removals(local, name, remote.nodes.get(name)).into_iter().map(|op| vec![op]));
     }
     batches(&groups)
+}
+
+/// Like [`diff`], for a cluster that has no space: only statuses and removals. An instance is removed
+/// if it would need a new row to have the right address, or to fail.
+pub fn diff_without_growth(local: &State, remote: &Catalog) -> Vec<Vec<CatalogOp>> {
+    let mut groups = Vec::new();
+    for (name, row) in local.nodes() {
+        let has_failures = |checks: &[Check]| {
+            let mut failing = checks.iter().filter(|check| check.status != Health::Passing);
+            failing.all(|Check { def, .. }| {
+                local.check(name, &def.id).is_some_and(|row| row.def.service_id == def.service_id)
+            })
+        };
+        let node = remote.nodes.get(name);
+        let node = node.filter(|it| it.def.address == row.def.address && has_failures(&it.checks));
+        if let Some(node) = node {
+            groups.push(changed_statuses(local, name, &node.checks));
+            for (id, (def, checks)) in &node.instances {
+                let Some(old) = local.instance(name, id).map(|row| &row.def) else { continue };
+                let is_same =
+                    (&old.name, &old.address, old.port) == (&def.name, &def.address, def.port);
+                groups.push(if is_same && has_failures(checks) {
+                    changed_statuses(local, name, checks)
+                } else {
+                    vec![CatalogOp::RemoveInstance { node: name.clone(), id: id.clone() }]
+                });
+            }
+        }
+        groups.extend(removals(local, name, node).into_iter().map(|op| vec![op]));
+    }
+    batches(&groups)
+}
+
+fn changed_statuses(local: &State, node: &Folded, checks: &[Check]) -> Vec<CatalogOp> {
+    let report = |Check { def, status, output }: &Check| {
+        (local.check(node, &def.id)?.status != *status).then(|| CatalogOp::Report {
+            node: node.clone(),
+            check: def.id.clone(),
+            status: *status,
+            output: reserved_output(output).to_owned(),
+        })
+    };
+    checks.iter().filter_map(report).collect()
 }
 
 fn changed_checks<'a>(

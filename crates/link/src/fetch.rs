@@ -189,7 +189,9 @@ impl EncodedBody {
 
 fn too_large() -> String {
     let max = human_bytes(budget().link_response() as u64);
-    format!("the catalog exceeds {max}: narrow the policy of the link's token")
+    format!(
+        "the catalog exceeds {max}, the limit for this server's memory: narrow the policy of the link's token"
+    )
 }
 
 /// Returns an error whose text, which may be the other side's, is short and fits on one line.

@@ -19,7 +19,7 @@ use remora_state::{
 };
 
 use crate::decode::{Catalog, decode};
-use crate::diff::{Outputs, diff};
+use crate::diff::{Outputs, diff, diff_without_growth};
 use crate::fetch::{self, Observation};
 use crate::{ForwardError, Forwarded, Link, LinkConfig, Links, RemoteServer, TOKEN};
 
@@ -235,6 +235,33 @@ fn between_entries_a_service_is_never_empty_and_no_critical_instance_is_healthy(
     let (local, chatty) = (state.link_catalog("dc2"), generation("b", "2"));
     assert!(diff(&local, &chatty, Outputs::Ignore).is_empty());
     assert_eq!(diff(&local, &chatty, Outputs::Compare).concat().len(), 300);
+}
+
+#[test]
+fn a_full_cluster_still_replicates_whatever_takes_an_instance_out_of_service() {
+    let ids = ["failed", "drained", "moved", "gone", "well"];
+    let before = node("a", json!(ids.map(service)), json!([check("failed", "passing", "")]));
+    let mut services = ["failed", "drained", "moved", "new", "well"].map(service);
+    services[2]["Port"] = 9.into();
+    let checks = ["failed", "drained"].map(|id| check(id, "critical", &"x".repeat(4000)));
+    let after = node("a", json!(services), json!(checks));
+    let [before, after] = [before, after].map(|node| catalog(&json!([node]), &config(&[])));
+    let update = |batches: Vec<Vec<CatalogOp>>| {
+        let (max_stale, freshness) = (Duration::MAX, Freshness::Current);
+        let row = LinkRow { position: 0, services: None, max_stale, freshness, error: None };
+        let (ops, row) = (batches.concat(), Some(Arc::new(row)));
+        Command::Link(Box::new(LinkUpdate { name: "dc2".into(), term: 1, ops, row }))
+    };
+    let mut state = State::default();
+    apply(&mut state, Command::Bootstrap(ClusterBootstrap::unshared(NodeName::new("n").unwrap())));
+    apply(&mut state, update(diff(&State::default(), &before, Outputs::Compare)));
+    let size = state.usage().live();
+    let batches = diff_without_growth(&state.link_catalog("dc2"), &after);
+    apply(&mut state, update(batches));
+    let local = state.link_catalog("dc2");
+    let healthy: Vec<_> = local.healthy("web", None).map(|it| &*it.instance.def.id).collect();
+    assert_eq!(healthy, ["well"]);
+    assert!(state.usage().live() < size && diff_without_growth(&local, &after).is_empty());
 }
 
 #[test]

@@ -34,6 +34,11 @@ const MAP: usize = 640;
 /// needs no space, and is never refused.
 pub const RESERVED_OUTPUT: usize = 128;
 
+/// Returns the part of an output that never needs additional space.
+pub fn reserved_output(output: &str) -> &str {
+    &output[..output.floor_char_boundary(RESERVED_OUTPUT)]
+}
+
 /// The memory of a state, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {

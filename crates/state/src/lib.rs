@@ -78,7 +78,7 @@ pub use command::{
     RELEASE_ACQUISITION_LEVEL, TokenDef, TokenPut, Trust,
 };
 pub use commands::txn_consul::SESSION_CHECK_LEVEL;
-pub use footprint::{RESERVED_OUTPUT, Usage};
+pub use footprint::{RESERVED_OUTPUT, Usage, reserved_output};
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
 pub use import::IMPORT_LEVEL;
 pub use import::etcd_data::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, InvalidEtcdData};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use remora_model::Source;
-use remora_state::{CatalogOp, CommandRejected, RESERVED_OUTPUT};
+use remora_state::{CatalogOp, CommandRejected, RESERVED_OUTPUT, reserved_output};
 
 use super::Worker;
 use crate::catalog_update::CatalogUpdate;
@@ -36,7 +36,7 @@ impl Worker {
                 && let Some(check) = self.local.check_mut(check)
                 && check.output.len() > RESERVED_OUTPUT
             {
-                check.output.truncate(check.output.floor_char_boundary(RESERVED_OUTPUT));
+                check.output = reserved_output(&check.output).to_owned();
                 is_smaller = true;
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use remora_access::footprint::Footprint;
-use remora_model::{NodeId, Role, Source};
+use remora_model::{CheckDef, NodeId, Role, Source};
 
 use super::change_set::ChangeSet;
 use super::quota;
@@ -11,9 +11,13 @@ use crate::State;
 use crate::capacity::{Bounds, Capacity};
 use crate::change::Change;
 use crate::command::{Command, CommandRejected, Outcome};
-use crate::footprint::Usage;
+use crate::footprint::{Usage, reserved_output};
 use crate::mvcc::quota_usage::STEP;
+use crate::rows::CheckRow;
 use crate::space_effect::SpaceEffect;
+
+/// The size of a maintenance check with a reason of a few sentences.
+const MAINTENANCE_CHECK: usize = 4096;
 
 pub(super) fn put(
     change_set: &mut ChangeSet<'_>,
@@ -64,7 +68,11 @@ pub(super) fn fits(
     // Other commands add only the lock delays of the sessions that they end.
     let writes_keys = quota::grows(command) || quota::releases(command);
     let keys_fit = !writes_keys || after.keys <= before.keys || after.live() <= bounds.live();
-    let max_catalog = max_catalog(base, change_set.rows(), bounds, after);
+    let max_catalog = match command {
+        // Another datacenter must not stop the registrations of this one.
+        Command::Link(_) => bounds.catalog(after) - bounds.total / 16,
+        _ => max_catalog(base, change_set.rows(), bounds, after),
+    };
     let catalog_fits =
         after.catalog + after.access <= max_catalog.max(before.catalog + before.access);
     if after.live() <= before.live() || keys_fit && catalog_fits {
@@ -88,6 +96,7 @@ fn adds_client_data(base: &State, row: &Change) -> bool {
         Change::Instance(key, Some(row)) => {
             (row.source, base.instance(&key.node, &key.id).map(Arc::footprint), row.footprint())
         }
+        Change::Check(_, Some(row)) if is_maintenance_mode(row) => return false,
         Change::Check(key, Some(row)) => {
             (row.source, base.check(&key.node, &key.id).map(Arc::footprint), row.footprint())
         }
@@ -95,6 +104,29 @@ fn adds_client_data(base: &State, row: &Change) -> bool {
         row => return row.footprint() > 0,
     };
     matches!(source, Source::Api | Source::Catalog) && Some(new) > old
+}
+
+/// A node or an instance has at most one such check.
+fn is_maintenance_mode(row: &CheckRow) -> bool {
+    let has_id = match &row.def.service_id {
+        Some(id) => row.def.id.strip_prefix(CheckDef::SERVICE_MAINTENANCE) == Some(id),
+        None => &*row.def.id == CheckDef::NODE_MAINTENANCE,
+    };
+    has_id && row.footprint() <= MAINTENANCE_CHECK
+}
+
+/// Truncates the new output of a check if the catalog has no room for it: a failure must not be
+/// refused for its text. Agents truncate their own, because they compare it with the catalog.
+pub(super) fn fitting_output<'a>(state: &State, old: &CheckRow, output: &'a str) -> &'a str {
+    let growth = output.len().saturating_sub(old.output.len()) as u64;
+    let is_full = |bounds: Bounds| {
+        let usage = state.usage();
+        usage.catalog + usage.access + growth > bounds.catalog(usage)
+    };
+    if growth > 0 && state.bounds().is_some_and(is_full) {
+        return reserved_output(output);
+    }
+    output
 }
 
 /// Finishes a command: removes the oldest history if it exceeds its bounds. A step is larger than the

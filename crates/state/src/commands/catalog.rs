@@ -5,7 +5,7 @@ use std::sync::Arc;
 use remora_model::{CheckDef, Folded, Health, NodeId, ServiceDef, Source};
 
 use super::change_set::ChangeSet;
-use super::{members, node_ids, take_over};
+use super::{capacity, members, node_ids, take_over};
 use crate::State;
 use crate::catalog::agent_health::{ABSENT, PRESENCE_CHECK, presence_check};
 use crate::change::Change;
@@ -141,6 +141,10 @@ fn put_check(
         return Err(CommandRejected::NoInstanceForCheck { node, id, check });
     }
     let old = state.check(node, &def.id).cloned();
+    let output = match &old {
+        Some(old) if source == Source::Catalog => capacity::fitting_output(state, old, output),
+        _ => output,
+    };
     let same = old.as_ref().is_some_and(|old| {
         old.def == *def && old.status == status && old.output == output && old.source == source
     });

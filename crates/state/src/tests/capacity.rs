@@ -3,7 +3,9 @@
 use proptest::prelude::*;
 
 use remora_access::footprint::Footprint as _;
-use remora_model::{ClusterTime, Folded, NodeId, NodeName, ServiceDef, Source};
+use remora_model::{
+    CheckDef, CheckKind, ClusterTime, Folded, Health, NodeId, NodeName, ServiceDef, Source,
+};
 
 use super::commands::commands;
 use super::restore::{backup, restore};
@@ -161,5 +163,38 @@ fn a_backup_is_restored_if_its_live_data_fits_whatever_its_history() {
         let outcome = restore(&mut store, &backup(&source.state), 4096);
         assert_eq!(format!("{outcome:?}").contains("more memory"), !fits, "{outcome:?}");
         assert_eq!(store.state.key_count(), if fits { keys } else { 0 });
+    }
+}
+
+#[test]
+fn a_full_catalog_keeps_no_instance_in_service() {
+    let check = |id: &str, service: Option<&str>, status, len| {
+        let def = CheckDef {
+            service_id: service.map(Into::into),
+            ..CheckDef::new(id, id, CheckKind::Maintenance)
+        };
+        let (node, output) = (Folded::new("n1"), "x".repeat(len));
+        Command::Catalog(vec![CatalogOp::PutCheck {
+            node,
+            def,
+            status,
+            output,
+            source: Source::Catalog,
+        }])
+    };
+    for (id, service, is_accepted) in [
+        ("existing", Some("0"), true),
+        ("_service_maintenance:0", Some("0"), true),
+        ("_node_maintenance", None, true),
+        ("_service_maintenance:other", Some("0"), false),
+    ] {
+        let mut store = with_node();
+        limit(&mut store, memory(MIB));
+        run(&mut store, register(0, Source::Catalog));
+        run(&mut store, check("existing", Some("0"), Health::Passing, 0));
+        fill(&mut store, |id| register(id, Source::Catalog));
+        run(&mut store, check(id, service, Health::Critical, 2000));
+        let status = store.state.check(&Folded::new("n1"), id).map(|row| row.status);
+        assert_eq!(status, is_accepted.then_some(Health::Critical), "{id}");
     }
 }
