@@ -11,7 +11,7 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from .cluster import DEADLINE, Failure, require, run, wait_until
+from .cluster import Failure, require, run, wait_until
 from .memory_limit import AMPLE, KIB, MIB, SERVER, LimitedCluster, read_sidecar_limit
 from .memory_load import Connection, Mock, encode, require_clear, require_reads, resolve
 from .memory_routes import SHAPES, check_routes
@@ -125,17 +125,19 @@ def check_pools(cluster, role):
 
 
 def check_connections(cluster, head_size):
-    """Opens connections until the agent refuses one, or lets it wait."""
+    """Opens connections until the agent refuses one. Probes and the status must still work."""
     # Half of the limit, so that the ephemeral ports suffice.
     count = min(CONNECTIONS // 2, raise_descriptor_limit() - 256)
     agent = cluster.start_server()
     with contextlib.ExitStack() as stack:
         for opened in range(1, count + 1):
-            connection = Pools(agent, stack).hold("GET", f"/livez?{'a' * head_size}")
-            connection.socket.settimeout(DEADLINE / 10)
+            connection = Pools(agent, stack).hold("GET", f"/v1/status/leader?{'a' * head_size}")
             cluster.remarks = [f"{opened} connections"]
             if connection.receive().status != 200:
                 break
+        agent.must("GET", "/livez")
+        if not head_size:
+            require("connections" in agent.diagnose(), "the status does not report the refusals")
     require_reads(agent)
 
 

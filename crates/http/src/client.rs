@@ -138,8 +138,12 @@ fn send(
         }
         // Header names are capitalized as in Go's clients: an app may look for `X-Token` and not
         // for `x-token`.
-        let (mut client, connection) =
-            http1::Builder::new().title_case_headers(true).handshake(io).await?;
+        let (mut client, connection) = http1::Builder::new()
+            .title_case_headers(true)
+            // With hyper's 408 KiB, the checks in flight could exceed a sidecar's memory.
+            .max_buf_size(remora_model::limits::HTTP_HEADERS)
+            .handshake(io)
+            .await?;
         Ok((async move { client.send_request(request).await }.boxed(), connection.boxed()))
     })
 }

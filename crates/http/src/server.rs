@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use futures::future::{BoxFuture, Either, ready};
+use futures::future::{BoxFuture, Either, OptionFuture, ready};
 use futures::{FutureExt as _, TryFutureExt as _};
 use http::header::{CONNECTION, CONTENT_TYPE, EXPECT, HOST, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
@@ -20,7 +20,7 @@ use hyper_util::server::graceful::GracefulConnection;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use remora_lifecycle::TaskContext;
+use remora_lifecycle::{Level, TaskContext};
 use remora_model::limits;
 use remora_net::{Connection, Rewind};
 use remora_tls::ClientName;
@@ -43,6 +43,7 @@ use crate::response::{Backlog, Transport, budgeted};
 use crate::routes::Refusal;
 use crate::tunnel::ClientId;
 
+const SUBJECT: &str = "http/connections";
 /// How long to wait after a failed `accept`: most likely, the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -91,9 +92,11 @@ pub fn serve(
 async fn accept(listener: HttpListener, server: Arc<ServerContext>) {
     let (context, limits) = (&server.context, &server.limits);
     let mut connections: JoinSet<()> = JoinSet::new();
+    let mut overflow: JoinSet<()> = JoinSet::new();
+    let mut warn_until = None;
     loop {
         let has_room = connections.len() < limits.connections
-            && admission::has_memory_for_connection(connections.len());
+            && overflow.len() < admission::OVERFLOW_CONNECTIONS;
         let incoming = tokio::select! {
             biased;
             () = context.shutdown.begun() => break,
@@ -101,8 +104,15 @@ async fn accept(listener: HttpListener, server: Arc<ServerContext>) {
                 log_panic(ended);
                 continue;
             }
-            // Memory that others release wakes nobody.
-            () = tokio::time::sleep(ACCEPT_PAUSE), if !has_room => continue,
+            Some(ended) = overflow.join_next() => {
+                log_panic(ended);
+                continue;
+            }
+            Some(()) = OptionFuture::from(warn_until.map(tokio::time::sleep_until)) => {
+                warn_until = None;
+                context.status_board.clear(SUBJECT);
+                continue;
+            }
             accepted = listener.accept(), if has_room => match accepted {
                 Ok(incoming) => incoming,
                 Err(error) => {
@@ -111,8 +121,15 @@ async fn accept(listener: HttpListener, server: Arc<ServerContext>) {
                 }
             },
         };
-        let memory = admission::reserve_connection();
-        connections.spawn(receive(incoming, server.clone()).map(move |()| drop(memory)));
+        let memory = admission::reserve_connection(connections.len());
+        let served = receive(incoming, server.clone(), memory.is_some());
+        if memory.is_some() {
+            connections.spawn(served.map(move |()| drop(memory)));
+        } else {
+            warn_until = Some(Instant::now() + admission::OVERFLOW_LIFETIME);
+            context.status_board.set(SUBJECT, Level::Warning, admission::NO_MEMORY);
+            overflow.spawn(tokio::time::timeout(admission::OVERFLOW_LIFETIME, served).map(drop));
+        }
     }
     drop(listener);
     let all = async { while connections.join_next().await.is_some() {} };
@@ -139,7 +156,7 @@ impl ServerContext {
 }
 
 /// Performs the TLS handshake, then serves the connection.
-async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>) {
+async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>, has_memory: bool) {
     let from = server.audit.as_ref().map(|_| incoming.client().into()).unwrap_or_default();
     let audit = AuditedClient {
         log: server.audit.clone(),
@@ -151,7 +168,7 @@ async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>) {
     // Boxed, so that its memory is freed before the connection is served.
     match server.context.shutdown.or(incoming.handshake().boxed()).await {
         Some(Ok((stream, name))) => {
-            handle_connection(stream, name, is_trusted, audit, server).await;
+            handle_connection(stream, name, is_trusted, has_memory, audit, server).await;
         }
         Some(Err(error)) => tracing::debug!(%error, "HTTP connection rejected"),
         None => {}
@@ -163,6 +180,7 @@ async fn handle_connection(
     stream: Connection,
     name: Option<ClientName>,
     is_trusted: bool,
+    has_memory: bool,
     audit: AuditedClient,
     server: Arc<ServerContext>,
 ) {
@@ -192,7 +210,8 @@ async fn handle_connection(
             let memory = backlog
                 .as_ref()
                 .and_then(|_| admission::reserve_stream(&request, timer.requests()));
-            let is_admitted = backlog.is_none() || memory.is_some();
+            let is_admitted = (backlog.is_none() || memory.is_some())
+                && (has_memory || admission::is_monitoring(request.uri().path()));
             let guarded = |body| GuardedBody { body, _guard: guard, _memory: memory };
             let answering =
                 audit.serve(request, |request| answer(&server, &work, request, is_admitted));
@@ -202,7 +221,8 @@ async fn handle_connection(
     let stream = TokioIo::new(stream);
     let ended = match version {
         DetectedVersion::Http1 => {
-            let connection = pin!(server.http1.serve_connection(stream, answer));
+            let connection =
+                pin!(server.http1.clone().keep_alive(has_memory).serve_connection(stream, answer));
             run_connection(InlineConnection::new(connection, None), &timer, &work, &server).await
         }
         // Boxed: it is twice as large as the one for HTTP/1.
@@ -343,8 +363,7 @@ fn answer(
     let (head, body) = request.into_parts();
     let expects_continue = head.headers.contains_key(EXPECT);
     let (body, rest) = if expects_continue { not_drainable(body) } else { drainable(body) };
-    let refusal =
-        if is_admitted { rejection(verdict) } else { Some(admission::too_many_streams()) };
+    let refusal = if is_admitted { rejection(verdict) } else { Some(admission::no_memory()) };
     let answering = match refusal {
         None => {
             let request = Request::from_parts(head, body);

@@ -38,6 +38,8 @@ pub fn budget() -> &'static MemoryBudget {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     Connections,
+    /// Those that have outgrown the size of an idle connection.
+    ReadBuffers,
     Streams,
     Waiters,
     Watches,
@@ -58,8 +60,9 @@ pub enum Class {
 }
 
 impl Class {
-    const ALL: [Class; 15] = [
+    const ALL: [Class; 16] = [
         Class::Connections,
+        Class::ReadBuffers,
         Class::Streams,
         Class::Waiters,
         Class::Watches,
@@ -91,7 +94,7 @@ impl Class {
             Class::Proposals => limit / 8,
             Class::Backlogs => limit / limits::RESPONSE_BACKLOG_DIVISOR,
             Class::Compression => (limit / 16).min(limits::GZIP_MEMORY),
-            Class::Events => limit / 16,
+            Class::ReadBuffers | Class::Events => limit / 16,
             Class::MediumResponses
             | Class::LargeResponses
             | Class::Transfers
@@ -181,7 +184,7 @@ impl MemoryBudget {
     /// Returns the size of the largest state that fits beside the current one. A server needs that
     /// only in a cluster that is above its capacity.
     pub fn second_state(&self) -> u64 {
-        (2 * self.edge_state()).saturating_sub(self.totals.state.load(Relaxed) as u64)
+        (self.limit() as u64 / 8 * 5).saturating_sub(self.totals.state.load(Relaxed) as u64)
     }
 
     /// Returns the capacity of an edge or relay. It holds two states while a snapshot arrives.

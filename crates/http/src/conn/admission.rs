@@ -1,5 +1,7 @@
 //! Counts connections and HTTP/2 streams in the memory budget.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Request, Response, StatusCode};
@@ -12,18 +14,26 @@ use crate::response::warn_once;
 const GUARANTEED_CONNECTIONS: usize = 16;
 const GUARANTEED_STREAMS: usize = 4;
 
-/// Returns whether a listener with `open` connections may accept another.
-pub fn has_memory_for_connection(open: usize) -> bool {
+/// Connections for which there is no memory get one response each. Otherwise clients would wait
+/// without an error, and a liveness probe would get the agent killed.
+pub const OVERFLOW_CONNECTIONS: usize = 128;
+pub const OVERFLOW_LIFETIME: Duration = Duration::from_secs(10);
+pub const NO_MEMORY: &str =
+    "too many connections or streams for this agent's memory: new ones are refused";
+
+/// Returns `None` if there is no memory for another connection of a listener that has `open` ones.
+pub fn reserve_connection(open: usize) -> Option<Reservation> {
     let pool = Class::Connections.pool();
-    let fits = open < GUARANTEED_CONNECTIONS || pool.used() < pool.allowance();
-    if !fits {
-        warn_once("HTTP connections exceed their memory: new ones wait");
+    if open < GUARANTEED_CONNECTIONS {
+        Some(pool.reserve(CONNECTION))
+    } else {
+        pool.try_reserve(CONNECTION)
     }
-    fits
 }
 
-pub fn reserve_connection() -> Reservation {
-    Class::Connections.pool().reserve(CONNECTION)
+/// Returns true for the paths that are served on a connection for which there is no memory.
+pub fn is_monitoring(path: &str) -> bool {
+    matches!(path.split('/').nth(1), Some("livez" | "readyz" | "health" | "status" | "metrics"))
 }
 
 /// Returns `None` if there is no memory for the last of the `open` streams of a connection.
@@ -36,10 +46,9 @@ pub fn reserve_stream<B>(request: &Request<B>, open: usize) -> Option<Reservatio
 }
 
 /// gRPC clients read this status as `UNAVAILABLE`.
-pub fn too_many_streams() -> Response<Body> {
-    warn_once("HTTP/2 streams exceed their memory: new ones are refused");
-    let mut response =
-        Response::new(Body::from("too many streams are open on this agent: try again"));
+pub fn no_memory() -> Response<Body> {
+    warn_once(NO_MEMORY);
+    let mut response = Response::new(Body::from(NO_MEMORY));
     *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));

@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use remora_lifecycle::memory::{Class, Reservation};
 use remora_model::limits;
 use remora_net::Connection;
 
 use super::h2_authority::Reader;
+use super::read_buffer::{Arrival, ReadBuffer};
 use super::write_buffer::WriteBuffer;
 use crate::target::Targets;
 
@@ -69,14 +71,19 @@ impl ConnectionTimer {
         })))
     }
 
-    /// Records that bytes arrived. Returns true if a request's header begins with them.
-    fn arrived(&self, now: Instant) -> bool {
+    /// Records that bytes arrived, and returns what they belong to.
+    fn arrived(&self, now: Instant) -> Arrival {
         let mut state = self.0.lock();
-        let begins = !state.multiplexed && state.requests == 0 && state.head_since.is_none();
-        if begins {
+        if state.multiplexed {
+            Arrival::Frames
+        } else if state.requests > 0 {
+            Arrival::Body
+        } else if state.head_since.is_some() {
+            Arrival::Head
+        } else {
             state.head_since = Some(now);
+            Arrival::NewHead
         }
-        begins
     }
 
     /// Records that the connection speaks HTTP/2.
@@ -173,6 +180,7 @@ pub struct TimedStream {
     stream: Connection,
     reader: Reader,
     targets: Targets,
+    read_buffer: ReadBuffer,
     write_buffer: WriteBuffer,
     timer: ConnectionTimer,
     last_read: Instant,
@@ -183,10 +191,16 @@ pub struct TimedStream {
 
 impl TimedStream {
     pub fn new(stream: Connection, timer: ConnectionTimer) -> TimedStream {
-        let (reader, targets, write_buffer) =
-            (Reader::new(), Targets::new(), WriteBuffer::default());
-        let last_read = Instant::now();
-        TimedStream { stream, reader, targets, write_buffer, timer, last_read, half_closed: None }
+        TimedStream {
+            stream,
+            reader: Reader::new(),
+            targets: Targets::new(),
+            read_buffer: ReadBuffer::new(Class::ReadBuffers.pool()),
+            write_buffer: WriteBuffer::default(),
+            timer,
+            last_read: Instant::now(),
+            half_closed: None,
+        }
     }
 
     /// Reports the end of the stream. While a request is in flight, the end is delayed until
@@ -217,11 +231,13 @@ impl AsyncRead for TimedStream {
             return timed.poll_end(cx);
         }
         let before = buf.filled().len();
-        ready!(timed.reader.poll_read(&mut timed.stream, cx, buf))?;
+        let max = timed.read_buffer.max_read().map_or(u64::MAX, |max| max as u64);
+        ready!(timed.reader.poll_read(&mut (&mut timed.stream).take(max), cx, buf))?;
         if buf.filled().len() > before {
             timed.last_read = Instant::now();
-            let begins = timed.timer.arrived(timed.last_read);
-            timed.targets.escape(buf, before, begins);
+            let arrival = timed.timer.arrived(timed.last_read);
+            timed.read_buffer.record(buf.filled().len() - before, arrival)?;
+            timed.targets.escape(buf, before, arrival == Arrival::NewHead);
         } else if buf.remaining() > 0 {
             return timed.poll_end(cx);
         }
@@ -264,7 +280,7 @@ pub struct GuardedBody<B> {
     pub body: B,
     pub _guard: RequestGuard,
     /// The memory of an HTTP/2 stream.
-    pub _memory: Option<remora_lifecycle::memory::Reservation>,
+    pub _memory: Option<Reservation>,
 }
 
 impl<B: Body + Unpin> Body for GuardedBody<B> {
