@@ -152,10 +152,15 @@ def is_reported(victim, witness):
     raise Refused(f"{witness.name} says of {victim.name}: {output}")
 
 
+def has_unexpired_certificate(agent):
+    return datetime.fromisoformat(agent.status()["certificate_ends"]).timestamp() > time.time()
+
+
 def wait_for_recovery(agents):
     for agent in agents:
         agent.wait_ready()
         agent.wait_writable()
+        wait_until(f"{agent.name} has renewed its certificate", partial(has_unexpired_certificate, agent))
         # The agent has just applied its own write, so its state is current.
         response = agent.call("GET", "/v1/kv/leased?stale")
         require(response.status == 200, f"the lease expired early: {response}")

@@ -336,7 +336,8 @@ pub(super) fn leaf_params(
         *first = *first & 0x7f | 0x40;
     }
     let mut params = CertificateParams::default();
-    params.not_before = begins.into();
+    // Verifiers cannot parse an earlier date.
+    params.not_before = begins.max(SystemTime::UNIX_EPOCH).into();
     // A host without a clock boots in 1970. Its peers can identify it, and report its clock, only if
     // the whole chain is valid at some date.
     params.not_after = date_time_ymd(FIRST_YEAR, 1, 1).max(ends.into());

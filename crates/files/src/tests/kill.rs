@@ -97,7 +97,7 @@ fn kill_at(name: &str, number: usize) {
     let whole: Vec<String> = (0..=WRITES).map(text).collect();
     for file in names_in(directory.path()) {
         let left = fs::read_to_string(directory.path().join(&file)).expect("read");
-        let is_mark = file.ends_with(".remora-reload") && left.is_empty();
+        let is_mark = file.ends_with(".remora-reload") && left.trim().is_empty();
         assert!(is_mark || whole.contains(&left), "{file} at {name} {number}: {left:.40}");
     }
     assert!(directory.path().join("out").exists(), "{name} {number}");

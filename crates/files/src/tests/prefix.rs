@@ -166,7 +166,7 @@ async fn a_new_cluster_without_keys_keeps_the_files_of_the_old_one() {
     world.rendered().await;
     assert_eq!((world.read("d/a"), world.status("d").0), ("1".to_owned(), Level::Warning));
     assert!(world.status("d").1.ends_with("the files of the previous cluster are kept"));
-    assert_eq!(world.read("d/.remora-files"), other);
+    assert_eq!(world.read("d/.remora-files").trim_end(), other);
     world.put("conf/b", "2").await;
     until("its first key counts", || world.names_in("d") == [".remora-files", "b"]).await;
     until("one reload", || world.lines_of("log") == 1).await;

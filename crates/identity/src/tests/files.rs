@@ -170,8 +170,8 @@ fn no_flipped_bit_and_no_truncation_changes_what_is_loaded() {
                     "identity" => data.read_identity().map(|read| read.as_ref() == Some(&identity)),
                     "authority" => data.require_authority().map(|_| false),
                     _ => data.require_leaf().map(|read| {
-                        read.chain() == leaf.chain()
-                            && read.key().pkcs8().unwrap()[..] == leaf.key().pkcs8().unwrap()[..]
+                        // One bit selects another encoding of the same key.
+                        read.chain() == leaf.chain() && read.key().public() == leaf.key().public()
                     }),
                 };
                 match is_unchanged {
