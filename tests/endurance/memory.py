@@ -13,7 +13,7 @@ from functools import partial
 
 from .cluster import Failure, require, run, wait_until
 from .memory_limit import AMPLE, KIB, MIB, SERVER, LimitedCluster, read_sidecar_limit
-from .memory_load import Connection, Mock, encode, require_clear, require_reads, resolve
+from .memory_load import Connection, Mock, encode, random_text, require_clear, require_reads, resolve
 from .memory_routes import SHAPES, check_routes
 from .memory_tables import (
     Filler,
@@ -141,6 +141,36 @@ def check_connections(cluster, head_size):
     require_reads(agent)
 
 
+def check_old_states(cluster, holder):
+    """Replaces all data between clients, each of which could keep the previous data in memory."""
+    server = cluster.start_server()
+    with contextlib.ExitStack() as stack:
+        pools = Pools(server, stack)
+        for number in range(7):
+            for key in range(90):
+                value = random_text(640 * KIB)
+                response = server.must(*etcd("kv/put", key=encode(f"k/{key}"), value=value))
+            if holder == "backups":
+                pools.hold("GET", "/v1/snapshot")
+            elif holder == "watches":
+                start = int(response.json()["header"]["revision"]) - 25
+                request = key_range("k") | {"prev_kv": True, "start_revision": start}
+                pools.stall(*etcd("watch", create_request=request))
+            else:
+                cluster.add_edge(f"e{number}").start()
+    for agent in cluster.agents:
+        require_reads(agent.wait_ready())
+
+
+def check_small_newcomer(cluster):
+    server = cluster.start_server(AMPLE)
+    filler = Filler(server, TABLES["keys/large"])
+    filler.grow_unrefused(SERVER)
+    newcomer = cluster.limit(cluster.add_edge("s2", role="server", has_disk=True), SERVER).start()
+    wait_until("the newcomer is refused", lambda: "too little memory" in newcomer.log())
+    filler.require_writes()
+
+
 def check_small_follower(cluster, table):
     large, _, small = cluster.add_servers(3)
     for server in cluster.servers:
@@ -192,6 +222,7 @@ def check_small_edge(cluster, table, moment):
         return edge.must("GET", "/v1/kv/marker?stale")
 
     wait_until("the edge reports its lack of memory", reports_memory)
+    wait_until("the server reports it", lambda: "memory that node edge" in server.diagnose())
     filler.shrink(0.95)
     server.must("PUT", "/v1/kv/marker")
     wait_until("the edge has caught up", has_caught_up)
@@ -270,7 +301,9 @@ def cells():
         rows[f"lowered-limit/{name}"] = (check_lowered_limit, table)
         for moment in ("start", "growth"):
             rows[f"small-edge/{name}/{moment}"] = (check_small_edge, table, moment)
+    rows |= {f"old-states/{it}": (check_old_states, it) for it in ("backups", "watches", "edges")}
     rows |= {
+        "small-newcomer": (check_small_newcomer,),
         "small-follower/history": (check_small_follower, TABLES["history/large"]),
         "small-volume": (check_small_volume,),
         "pools/server": (check_pools, "server"),

@@ -9,6 +9,7 @@ mod heartbeat_interval;
 pub mod messages;
 mod pace;
 pub mod propagation;
+pub mod receiver_memory;
 mod sender;
 mod snapshot_cache;
 #[cfg(test)]

@@ -43,6 +43,7 @@ use crate::peer::messages::PeerInfo;
 use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::status::SUBJECT;
+use crate::replication::receiver_memory::ReceiverMemory;
 
 /// Starts the backend. Returns at once if other agents have to be asked first. Until they
 /// have answered, the handle reports that it has not synced.
@@ -169,7 +170,11 @@ impl Startup {
             Gauge::default(),
         );
         let (credentials, tracer) = (&self.agent_credentials, &self.config.tracer);
-        let services = services(&self.peer_service, credentials, &self.replica, followers, tracer);
+        let memory = ReceiverMemory::default();
+        let report = memory.clone().report(self.context.status_board.clone());
+        self.context.spawn_until_shutdown("edges' memory", report);
+        let services =
+            services(&self.peer_service, credentials, &self.replica, followers, memory, tracer);
         serve(listener, tls, services, &self.context.tasks, &self.listening);
     }
 

@@ -52,9 +52,11 @@ async fn save(call: ConsulRequest<'_>) -> HttpResult {
         Mode::Stale => Consistency::Local,
         Mode::Default | Mode::Consistent => Consistency::Linearizable,
     };
+    let (term, index) = (view.state.applied().term, view.state.index());
+    // The backup may have to wait for another one.
+    drop(view.state);
     let backup = call.frontend.cluster.back_up_at(consistency, &call.requester).await;
-    let term = view.state.applied().term;
-    let (len, pieces) = archive::pack(backup.map_err(save_failure)?, term, view.state.index());
+    let (len, pieces) = archive::pack(backup.map_err(save_failure)?, term, index);
     let mut response = Response::new(Body::from_stream(pieces));
     let headers = response.headers_mut();
     response::add_vary(headers);

@@ -285,6 +285,8 @@ impl WatchStream {
             };
             Ok((id, watcher, permit))
         });
+        let header = header(&self.ctx.frontend, &state);
+        drop(state);
         let (id, watcher, permit) = match watcher {
             Ok(accepted) => accepted,
             Err(refused) => {
@@ -294,8 +296,8 @@ impl WatchStream {
                 return self.send(refused, &[NO_WATCH]).await;
             }
         };
-        self.ctx.frontend.far_starts.observe(request.start_revision, state.revision());
-        let header = Some(header(&self.ctx.frontend, &state));
+        self.ctx.frontend.far_starts.observe(request.start_revision, header.revision);
+        let header = Some(header);
         let watch = self.ctx.frontend.cluster.watch([watcher.topic()]);
         let group = self.groups.add(id, watcher, watch, permit);
         self.send(WatchResponse { header, created: true, ..Default::default() }, &[id]).await?;
@@ -409,6 +411,7 @@ impl WatchStream {
             if behind.is_empty() {
                 break state;
             }
+            drop(state);
             for id in behind {
                 self.send_pending(id).await?;
             }
@@ -425,6 +428,7 @@ impl WatchStream {
         }
         self.progress = false;
         let header = Some(header(&self.ctx.frontend, &state));
+        drop(state);
         self.send(WatchResponse { header, ..Default::default() }, &[NO_WATCH]).await
     }
 
@@ -445,11 +449,13 @@ impl WatchStream {
         let notified = self.groups.watchers().filter(|(_, watcher)| watcher.progress_notify);
         let ids: Vec<GroupId> = notified.map(|(id, _)| id).collect();
         for id in ids {
-            let state = self.ctx.frontend.cluster.snapshot();
+            let header = header_now(&self.ctx.frontend);
             self.send_pending(id).await?;
             let Some(Group { watcher, watch_ids, .. }) = self.groups.get_mut(id) else { continue };
-            if !std::mem::take(&mut watcher.has_sent_events) && watcher.may_send_progress(&state) {
-                let header = Some(header(&self.ctx.frontend, &state));
+            if !std::mem::take(&mut watcher.has_sent_events)
+                && watcher.may_send_progress(header.revision)
+            {
+                let header = Some(header);
                 let watch_ids: Vec<i64> = watch_ids.iter().copied().collect();
                 self.send(WatchResponse { header, ..Default::default() }, &watch_ids).await?;
             }

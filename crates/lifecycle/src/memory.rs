@@ -5,11 +5,12 @@
 //! | the state | a quarter on a server, three eighths on an edge |
 //! | all [`Class`]es of traffic together | what the state leaves of one half, at most three eighths |
 //! | the [`Cache`]s | an eighth |
-//! | the program, and a second state during a restore or a snapshot | the rest |
+//! | the program, [`Copies`], and a second state during a restore or a snapshot | the rest |
 //!
 //! The budget only counts. Each user of a pool decides whether it refuses, waits or evicts. It is a
 //! static for the same reason as the allocator: a process has one memory.
 
+mod copies;
 mod limit;
 
 use std::sync::atomic::AtomicUsize;
@@ -17,6 +18,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 
 use remora_model::limits;
+
+pub use copies::{Copies, CopyPermit};
 
 /// The memory of an idle connection with its buffers, of an HTTP/2 stream beside its headers, of a
 /// blocking query, and of an etcd watch beside its keys.
@@ -26,6 +29,8 @@ pub const WAITER: usize = 2 * 1024;
 pub const WATCH: usize = 1024;
 /// How often a request is copied on its way into the log.
 pub const REQUEST_COPIES: usize = 4;
+/// The program, the buffers of the log, and what the allocator has not returned yet.
+const PROGRAM: usize = 64 << 20;
 
 static BUDGET: LazyLock<MemoryBudget> = LazyLock::new(|| MemoryBudget::new(limit::read_limit()));
 
@@ -140,6 +145,10 @@ impl Cache {
 pub struct MemoryBudget {
     totals: Arc<Totals>,
     pools: [Pool; Class::ALL.len()],
+    /// Apart from each other, so that a slow download delays no edge.
+    pub backups: Copies,
+    pub edge_snapshots: Copies,
+    pub view_snapshots: Copies,
 }
 
 struct Totals {
@@ -168,7 +177,14 @@ impl MemoryBudget {
             used: AtomicUsize::new(0),
             totals: totals.clone(),
         });
-        MemoryBudget { totals, pools }
+        let copies = || Copies::new(limit as u64 / 8);
+        MemoryBudget {
+            totals,
+            pools,
+            backups: copies(),
+            edge_snapshots: copies(),
+            view_snapshots: copies(),
+        }
     }
 
     /// Returns the bytes that the process may use.
@@ -184,7 +200,8 @@ impl MemoryBudget {
     /// Returns the size of the largest state that fits beside the current one. A server needs that
     /// only in a cluster that is above its capacity.
     pub fn second_state(&self) -> u64 {
-        (self.limit() as u64 / 8 * 5).saturating_sub(self.totals.state.load(Relaxed) as u64)
+        let others = PROGRAM.min(self.limit() / 4) + self.totals.state.load(Relaxed);
+        (self.limit() / 8 * 7).saturating_sub(others).min(self.limit() / 2) as u64
     }
 
     /// Returns the capacity of an edge or relay. It holds two states while a snapshot arrives.

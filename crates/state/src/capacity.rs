@@ -108,6 +108,14 @@ impl State {
         Some(self.bounds?.versions(usage).min(by_quota) + usage.tombstones)
     }
 
+    /// Returns false if a new server with this capacity could not hold the live data, or would put
+    /// the cluster above its bound. One of about the size of the smallest can still replace that.
+    pub fn admits_server(&self, capacity: u64) -> bool {
+        let lowered = self.bounds.filter(|bounds| capacity < bounds.total / 8 * 7);
+        let max = lowered.map(|bounds| Bounds { total: capacity, ..bounds }.live());
+        self.usage().live() <= max.unwrap_or(capacity.saturating_mul(2))
+    }
+
     pub(crate) fn put_capacity(&mut self, server: NodeId, capacity: Option<Capacity>) {
         remora_access::table_diff::put_row(&mut self.capacities, &server, capacity.as_ref());
         let available = self.capacities.values().map(|it| it.available).min().unwrap_or_default();

@@ -81,7 +81,8 @@ async fn answer(
         ExportKind::Backup => {
             let state = retry::read(server, &server.replica).await?;
             check_permission(server, &state, request.caller, RequiredPermission::Backup)?;
-            let mut backup = scans.back_up(state).await?;
+            drop(state);
+            let mut backup = scans.back_up(&server.replica).await?;
             let sent = async {
                 send(stream, &Frame::Backup(backup.len)).await?;
                 while let Some(piece) = backup.pieces.next().await {

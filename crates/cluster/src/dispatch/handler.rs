@@ -27,6 +27,7 @@ use crate::peer::messages::auth::LoggedIn;
 use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse, ReadIndex};
 use crate::replication::downstream::{UpstreamState, replication_service};
+use crate::replication::receiver_memory::ReceiverMemory;
 use crate::server::{Server, leader_probe};
 
 /// Dispatches authorized peer requests to this agent's server or relay.
@@ -218,6 +219,7 @@ pub fn services(
     agent_credentials: &Arc<AgentCredentials>,
     replica: &Replica,
     followers: Gauge,
+    receiver_memory: ReceiverMemory,
     tracer: &Tracer,
 ) -> BTreeMap<RpcChannel, Service> {
     let request_authorizer = Arc::new(RequestAuthorizer::new(
@@ -265,7 +267,12 @@ pub fn services(
         requests(RpcChannel::Join),
         (
             RpcChannel::Replication,
-            Service::Stream(replication_service(replica.clone(), followers, upstream_state)),
+            Service::Stream(replication_service(
+                replica.clone(),
+                followers,
+                receiver_memory,
+                upstream_state,
+            )),
         ),
         (RpcChannel::Export, Service::Stream(export_service(peer_service.clone()))),
     ])

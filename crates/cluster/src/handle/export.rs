@@ -53,8 +53,8 @@ impl Cluster {
             let request = self.request(requester, ExportKind::Backup);
             return export_client::back_up(&edge, &request).await;
         }
-        let state = self.read(consistency).await?;
-        self.peer_service.scans.back_up(state).await
+        self.read(consistency).await?;
+        self.peer_service.scans.back_up(&self.replica).await
     }
 
     fn request(&self, requester: &AuthenticatedCaller, kind: ExportKind) -> Request {

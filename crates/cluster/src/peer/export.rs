@@ -11,8 +11,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use remora_access::Caller;
 use remora_http::written;
-use remora_lifecycle::run_blocking;
+use remora_lifecycle::{memory, run_blocking};
 use remora_model::{Revision, limits};
+use remora_replica::Replica;
 use remora_state::{CommandRejected, KeyHash, State};
 
 use super::error::ReadError;
@@ -117,13 +118,17 @@ impl ScanLimiter {
         Ok(hash.map_err(CommandRejected::from)?)
     }
 
-    pub async fn back_up(&self, state: Arc<State>) -> Result<Backup, ExportError> {
+    /// Exports the state that is current once there is memory to keep it.
+    pub async fn back_up(&self, replica: &Replica) -> Result<Backup, ExportError> {
         let permit = acquire(&self.downloads).await?;
+        let size = replica.snapshot().usage().total();
+        let memory = memory::budget().backups.acquire(size).await;
+        let state = replica.snapshot();
         // The length is sent first, so the backup is written twice. The first time, its bytes are
         // only counted.
         let len = self.run(state.clone(), measure).await?;
         let pieces = written(limits::BACKUP_CHUNK, move |out| {
-            let _permit = permit;
+            let _permits = (permit, memory);
             state.back_up(out)
         });
         Ok(Backup { len, pieces: pieces.map(Ok).boxed() })

@@ -18,13 +18,16 @@ use super::heartbeat_interval;
 use super::messages::{
     FollowedHistory, ReplicationFrame, ReplicationRequest, STATE_TOO_LARGE, UpstreamStatus,
 };
+use super::receiver_memory::ReceiverMemory;
 use super::sender::ReplicationSender;
 use super::snapshot_cache::SnapshotCache;
 use super::upstream_selection::too_deep;
 use super::view_sender::{ViewLimiter, ViewSender};
+use crate::peer::status::LEADERLESS;
 
 /// How long a receiver waits for this agent to learn of its admission. Then it asks another one.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub const SOURCE_LOST: &str = "this relay has lost its own source";
 /// Receivers compare this text.
@@ -42,6 +45,7 @@ pub(super) struct Source {
     pub replica: Replica,
     pub snapshots: SnapshotCache,
     pub view_limiter: ViewLimiter,
+    pub receiver_memory: ReceiverMemory,
     followers: Gauge,
     upstream_state: Box<dyn Fn() -> Option<UpstreamState> + Send + Sync>,
 }
@@ -51,11 +55,19 @@ pub(super) struct Source {
 pub fn replication_service(
     replica: Replica,
     followers: Gauge,
+    receiver_memory: ReceiverMemory,
     upstream_state: impl Fn() -> Option<UpstreamState> + Send + Sync + 'static,
 ) -> Streamer {
     let (snapshots, view_limiter) = Default::default();
     let upstream_state = Box::new(upstream_state);
-    let source = Arc::new(Source { replica, snapshots, view_limiter, followers, upstream_state });
+    let source = Arc::new(Source {
+        replica,
+        snapshots,
+        view_limiter,
+        receiver_memory,
+        followers,
+        upstream_state,
+    });
     Arc::new(move |caller: PeerCaller, body: Bytes, stream: StreamSender| {
         let source = source.clone();
         async move {
@@ -116,7 +128,11 @@ impl<'a> Downstream<'a> {
         }
         self.send_heartbeat().await?;
         let replica = &self.source.replica;
-        let admitted = timeout(ADMISSION_TIMEOUT, admission_of(replica, receiver));
+        // Without a leader, this agent learns of nothing.
+        let has_leader =
+            (self.source.upstream_state)().is_some_and(|it| it.status.last_contact <= LEADERLESS);
+        let wait = if has_leader { ADMISSION_TIMEOUT } else { Duration::ZERO };
+        let admitted = timeout(wait, admission_of(replica, receiver));
         let is_admitted = self.wait_for(admitted).await?.is_ok();
         let state = replica.snapshot();
         if !state.is_bootstrapped() {
@@ -145,10 +161,7 @@ impl<'a> Downstream<'a> {
     /// Returns why this agent rejects the receiver now, or `None` if it accepts it.
     fn rejection(&self, receiver: Option<NodeId>, request: &ReplicationRequest) -> Option<String> {
         // The receiver would find out by itself, but each of its attempts would cost a snapshot.
-        let state = self.source.replica.snapshot();
-        if request.max_state.is_some_and(|max| state.usage().shared() > max)
-            && receiver.is_none_or(|receiver| state.may_hold_all(receiver))
-        {
+        if !self.source.receiver_memory.check(&self.source.replica.snapshot(), receiver, request) {
             return Some(STATE_TOO_LARGE.to_owned());
         }
         match (self.source.upstream_state)() {
@@ -159,7 +172,11 @@ impl<'a> Downstream<'a> {
     }
 
     pub async fn send(&mut self, frame: ReplicationFrame) -> io::Result<()> {
-        self.stream.push(frame.encode()).await
+        self.send_all([frame.encode()]).await
+    }
+
+    pub async fn send_all(&mut self, frames: impl IntoIterator<Item = Bytes>) -> io::Result<()> {
+        unless_stalled(self.stream.push_all(frames)).await
     }
 
     pub fn heartbeat(&self) -> io::Result<ReplicationFrame> {
@@ -182,6 +199,11 @@ impl<'a> Downstream<'a> {
             }
         }
     }
+}
+
+/// A receiver that does not read would keep snapshots, changes and old states in memory.
+pub(super) async fn unless_stalled(write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+    timeout(STALL_TIMEOUT, write).await?
 }
 
 fn timer(first: Instant, interval: Duration) -> Interval {

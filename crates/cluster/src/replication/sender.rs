@@ -11,17 +11,14 @@ use tokio::time::{Instant, timeout};
 use remora_model::{Applied, NodeId};
 use remora_replica::{Fetch, Published};
 
-use super::downstream::{Downstream, Source, policies_changed};
+use super::downstream::{Downstream, Source, policies_changed, unless_stalled};
 use super::messages::{ReplicationFrame, ReplicationRequest, before_changes};
 use super::pace::Pace;
-use super::snapshot_cache::SharedSnapshot;
 
 /// Maximum number of entries taken from the feed at once.
 const MAX_ENTRIES: usize = 512;
 /// Maximum size of encoded changes that are copied into one frame. Each receiver gets its own copy.
 const MAX_COPIED_BYTES: usize = 64 << 10;
-/// How long a snapshot is kept for other receivers after it was sent: many agents start together.
-const KEEP_SNAPSHOT: Duration = Duration::from_secs(5);
 
 /// The sending side of one replication stream.
 pub(super) struct ReplicationSender<'a> {
@@ -30,13 +27,11 @@ pub(super) struct ReplicationSender<'a> {
     receiver: Option<NodeId>,
     /// Lineage of the receiver's state.
     lineage: u64,
-    /// The snapshot that was sent, and when.
-    held_snapshot: Option<(Arc<SharedSnapshot>, Instant)>,
 }
 
 impl<'a> ReplicationSender<'a> {
     pub fn new(downstream: Downstream<'a>, receiver: Option<NodeId>, lineage: u64) -> Self {
-        ReplicationSender { downstream, receiver, lineage, held_snapshot: None }
+        ReplicationSender { downstream, receiver, lineage }
     }
 
     /// Sends what follows the receiver's position.
@@ -98,7 +93,10 @@ impl<'a> ReplicationSender<'a> {
                         self.downstream.send(ReplicationFrame::Agreed(checksum)).await?;
                     }
                 }
-                _ = self.downstream.heartbeat_timer.tick() => self.send_heartbeat().await?,
+                _ = self.downstream.heartbeat_timer.tick() => {
+                    self.downstream.source.receiver_memory.check(&replica.snapshot(), self.receiver, &request);
+                    self.downstream.send_heartbeat().await?;
+                }
             }
         }
     }
@@ -111,13 +109,6 @@ impl<'a> ReplicationSender<'a> {
         if is_permitted && state.view().is_none() { Ok(()) } else { Err(policies_changed()) }
     }
 
-    async fn send_heartbeat(&mut self) -> io::Result<()> {
-        if self.held_snapshot.as_ref().is_some_and(|(_, since)| since.elapsed() > KEEP_SNAPSHOT) {
-            self.held_snapshot = None;
-        }
-        self.downstream.send_heartbeat().await
-    }
-
     async fn push_tail(&mut self, tail: &[Arc<Published>]) -> io::Result<Applied> {
         self.check_policies()?;
         let mut rest = tail;
@@ -126,9 +117,8 @@ impl<'a> ReplicationSender<'a> {
             match now {
                 [_] => {
                     let changes = first.encoded();
-                    self.downstream
-                        .stream
-                        .push_prefixed(&before_changes(changes), changes.clone())
+                    let head = before_changes(changes);
+                    unless_stalled(self.downstream.stream.push_prefixed(&head, changes.clone()))
                         .await?;
                 }
                 few => {
@@ -150,13 +140,13 @@ impl<'a> ReplicationSender<'a> {
         let mut backlog = snapshot.backlog.clone();
         for frame in &snapshot.frames {
             self.check_policies()?;
-            let pushing = self.downstream.stream.push(frame.clone());
+            let pushing = self.downstream.send_all([frame.clone()]);
             backlog.gather_during(feed, size, pushing).await?;
         }
         self.lineage = snapshot.lineage;
         let mut applied = snapshot.applied;
-        self.held_snapshot = Some((snapshot, Instant::now()));
-        self.send_heartbeat().await?;
+        snapshot.keep();
+        self.downstream.send_heartbeat().await?;
         while matches!(feed.after(applied, 0), Fetch::Snapshot) {
             let tail = backlog.take(MAX_ENTRIES);
             if tail.is_empty() {
@@ -164,7 +154,7 @@ impl<'a> ReplicationSender<'a> {
             }
             applied = backlog.gather_during(feed, size, self.push_tail(&tail)).await?;
             if self.downstream.heartbeat_timer.tick().now_or_never().is_some() {
-                self.send_heartbeat().await?;
+                self.downstream.send_heartbeat().await?;
             }
         }
         Ok(applied)
@@ -223,7 +213,12 @@ mod tests {
             || Some(UpstreamState { status: UpstreamStatus::default(), closed: None });
         let others = Gauge::default();
         others.set(receivers - 1);
-        let serve = replication_service(cluster.replica.clone(), others, upstream_state);
+        let serve = replication_service(
+            cluster.replica.clone(),
+            others,
+            Default::default(),
+            upstream_state,
+        );
         let (stream, theirs) = duplex(1 << 10);
         let request = ReplicationRequest { relay, ..ReplicationRequest::default() };
         let ask = postcard::to_stdvec(&request).unwrap().into();

@@ -3,16 +3,22 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::timeout;
 
+use remora_lifecycle::memory::{self, CopyPermit};
 use remora_lifecycle::run_blocking;
 use remora_model::Applied;
 use remora_replica::{Backlog, Replica};
 use remora_state::{SnapshotScope, State};
 
 use super::messages::{CHUNK, ReplicationFrame};
+
+/// How long a snapshot is kept for other receivers after it was sent: many agents start together.
+const KEEP: Duration = Duration::from_secs(5);
 
 /// An encoded snapshot, split into frames.
 pub(super) struct SharedSnapshot {
@@ -21,6 +27,9 @@ pub(super) struct SharedSnapshot {
     pub frames: Vec<Bytes>,
     /// Changes that were published while the snapshot was encoded.
     pub backlog: Backlog,
+    /// Signals that no further receiver can use it.
+    outdated: Notify,
+    _memory: CopyPermit,
 }
 
 /// The last snapshot, for as long as a stream holds it.
@@ -34,13 +43,19 @@ impl SnapshotCache {
     /// Concurrent callers wait for one encoding and share it.
     pub async fn take(&self, replica: &Replica, least: Applied) -> io::Result<Arc<SharedSnapshot>> {
         let mut last = self.last.lock().await;
-        if let Some(known) = last.upgrade().filter(|known| fits(known, replica, least)) {
-            return Ok(known);
+        if let Some(known) = last.upgrade() {
+            if fits(&known, replica, least) {
+                return Ok(known);
+            }
+            known.outdated.notify_one();
         }
+        // The backlog can grow as large as the frames.
+        let size = 2 * replica.snapshot().usage().shared();
+        let memory = memory::budget().edge_snapshots.acquire(size).await;
         let state = replica.snapshot();
         let mut backlog = Backlog::after(state.applied());
         let size = usize::try_from(state.live_size()).unwrap_or(usize::MAX);
-        let encoding = run_blocking(move || SharedSnapshot::of(&state));
+        let encoding = run_blocking(move || SharedSnapshot::of(&state, memory));
         let snapshot = backlog.gather_during(replica.feed(), size, encoding).await?;
         let snapshot = Arc::new(SharedSnapshot { backlog, ..snapshot });
         *last = Arc::downgrade(&snapshot);
@@ -77,10 +92,27 @@ pub(super) fn snapshot_frames(state: &State) -> Vec<Bytes> {
 }
 
 impl SharedSnapshot {
-    fn of(state: &State) -> SharedSnapshot {
+    fn of(state: &State, _memory: CopyPermit) -> SharedSnapshot {
         let frames = snapshot_frames(state);
         let (applied, lineage) = (state.applied(), state.identity().lineage);
-        SharedSnapshot { applied, lineage, frames, backlog: Backlog::after(applied) }
+        SharedSnapshot {
+            applied,
+            lineage,
+            frames,
+            backlog: Backlog::after(applied),
+            outdated: Notify::new(),
+            _memory,
+        }
+    }
+
+    /// Keeps it for other receivers. A stream cannot do that, because it may stall.
+    pub fn keep(self: Arc<Self>) {
+        tokio::spawn(async move {
+            if timeout(KEEP, self.outdated.notified()).await.is_ok() {
+                // For the next task that keeps it.
+                self.outdated.notify_one();
+            }
+        });
     }
 
     pub fn size(&self) -> usize {

@@ -272,7 +272,8 @@ fn tail(changes: &[Bytes]) -> Bytes {
 #[test]
 fn a_snapshot_and_the_tail_behind_it_give_the_servers_state() {
     let (mut source, mut edge) = (Source::new(9, 1), edge());
-    assert_eq!(edge.position(), follow(0, 0, Applied::default()));
+    let position = ReplicationRequest { max_state: None, ..edge.position() };
+    assert_eq!(position, follow(0, 0, Applied::default()));
     let early = source.put("early");
     for frame in source.snapshot() {
         edge.take(frame).unwrap();
@@ -355,7 +356,12 @@ fn view_stream(role: Role, receivers: &Gauge) -> (Source, DuplexStream) {
     source.changed(Change::MemberPolicies(id, Some([AclId(9)].into())));
     source.writer.publish();
     let upstream_state = || Some(UpstreamState { status: UpstreamStatus::default(), closed: None });
-    let serve = replication_service(source.writer.replica(), receivers.clone(), upstream_state);
+    let serve = replication_service(
+        source.writer.replica(),
+        receivers.clone(),
+        Default::default(),
+        upstream_state,
+    );
     let (peer, addr) = (Some(Peer { id, role }), ([127, 0, 0, 1], 1).into());
     let (request, (stream, theirs)) = (follow(0, 0, Applied::default()).encode(), duplex(1 << 10));
     let caller = PeerCaller { peer, addr, binding: [0; 32] };

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use remora_lifecycle::run_blocking;
+use remora_lifecycle::{memory, run_blocking};
 use remora_model::{Applied, NodeId, Role, limits};
 use remora_replica::{Checksum, Replica, ViewUpdate, ViewWatch};
 use remora_state::{SnapshotScope, State, StateDiff, View, ViewChanges};
@@ -79,6 +79,9 @@ impl<'a> ViewSender<'a> {
     async fn send_snapshot(&mut self) -> io::Result<ViewWatch> {
         let Source { replica, view_limiter, .. } = self.downstream.source;
         let turn = self.downstream.wait_for(view_limiter.encodings.acquire()).await?;
+        let usage = replica.snapshot().usage();
+        let memory = memory::budget().view_snapshots.acquire(usage.catalog + usage.access);
+        let mut memory = self.downstream.wait_for(memory).await?;
         let watched = replica.views().watch(self.receiver);
         let watched = watched.filter(|(_, state)| state.can_serve(state.view(), self.receiver));
         let (watch, state) = watched.ok_or_else(policies_changed)?;
@@ -87,7 +90,10 @@ impl<'a> ViewSender<'a> {
         let encoding = run_blocking(move || snapshot_frames(&view.select(&state)));
         let frames = self.downstream.wait_for(encoding).await??;
         drop(turn);
-        self.downstream.stream.push_all(frames).await?;
+        memory.shrink_to(frames.iter().map(|frame| frame.len() as u64).sum());
+        for frame in frames {
+            self.downstream.send_all([frame]).await?;
+        }
         self.downstream.send_heartbeat().await?;
         Ok(watch)
     }
@@ -113,10 +119,12 @@ impl<'a> ViewSender<'a> {
             if is_due && watch.view.role == Role::Edge {
                 frames.extend(self.downstream.adapt_interval().map(|frame| frame.encode()));
             }
-            self.downstream.stream.push_all(frames).await?;
             self.position = state.applied();
+            // Only a checksum needs the state while the receiver reads.
+            let checksum = turn.zip(Some(state));
+            self.downstream.send_all(frames).await?;
             watch.mark_sent();
-            if let Some(turn) = turn {
+            if let Some((turn, state)) = checksum {
                 self.send_checksum(watch.view.clone(), state, turn).await?;
                 next_turn.set(checksum_permit(self.downstream.source));
             }

@@ -127,6 +127,13 @@ impl JoinServer {
         let Some(authority) = self.agent_credentials.authority() else {
             return denied("this server has no certificate authority to admit agents with");
         };
+        if let AnyJoinRequest::Token(join) = join
+            && join.capacity.is_some_and(|it| !server.replica.snapshot().admits_server(it))
+        {
+            return denied(
+                "the new server has too little memory for the cluster's data: it needs 6 times the live data that `remora status` shows",
+            );
+        }
         let role = admission.role;
         let nonce = nonce_hash(admission.nonce);
         let admission = Admission { token: join.token(), nonce, ..admission.clone() };

@@ -371,6 +371,7 @@ fn each_request_is_permitted_only_to_its_kinds_of_peer_and_channels() {
         request: Vec::new(),
         admission: admission(),
         proof: Vec::new(),
+        capacity: None,
     };
     let beats = |id| PeerRequest::ReadIndex {
         heartbeats: vec![Heartbeat::Presence(id)],

@@ -482,7 +482,13 @@ fn join_request(token: &JoinToken, binding: &[u8; 32], name: &str, nonce: u128) 
     };
     let proof = prove(&token.key().unwrap(), binding, &key.spki()).unwrap();
     let request = key.request().unwrap();
-    PeerRequest::Join(Box::new(JoinRequest { token: token.id(), request, admission, proof }))
+    PeerRequest::Join(Box::new(JoinRequest {
+        token: token.id(),
+        request,
+        admission,
+        proof,
+        capacity: None,
+    }))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

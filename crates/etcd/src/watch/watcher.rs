@@ -179,10 +179,9 @@ impl Watcher {
         self.query.from > state.revision()
     }
 
-    /// Returns whether the client may be told that it has received everything up to the state's
-    /// revision.
-    pub fn may_send_progress(&self, state: &State) -> bool {
-        self.is_synced(state) && self.client_revision <= state.revision()
+    /// Returns whether the client may be told that it has received everything up to `revision`.
+    pub fn may_send_progress(&self, revision: Revision) -> bool {
+        self.query.from > revision && self.client_revision <= revision
     }
 
     /// Returns the query for the next events.

@@ -174,8 +174,10 @@ impl RaftService {
         if let Some(stored) = self.store.newest().filter(|stored| stored.covers(&snapshot_id)) {
             return self.install(vote, stored.meta.clone(), SnapshotSource::Stored(stored)).await;
         }
-        if *too_large == Some(snapshot_id) {
-            return Err(io::Error::from(io::ErrorKind::OutOfMemory).into());
+        let max_state = memory::budget().second_state();
+        // A state is larger than its file, which therefore need not be received.
+        if *too_large == Some(snapshot_id) || snapshot_id.total > max_state {
+            return Err(refuse_too_large(&mut too_large, snapshot_id));
         }
         if self.pressure.is_short() {
             // The received chunks take up room that the log needs.
@@ -190,13 +192,9 @@ impl RaftService {
         }
         // Read before openraft sees it, as openraft stops for good if that fails.
         let store = self.store.clone();
-        let max_state = memory::budget().second_state();
         let unpacked = run_blocking(move || store.unpack(&snapshot_id, max_state)).await?;
-        if let Err(error) = &unpacked
-            && error.kind() == io::ErrorKind::OutOfMemory
-        {
-            tracing::error!(%error, "cannot hold the leader's snapshot: waiting for a smaller one");
-            *too_large = Some(snapshot_id);
+        if unpacked.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::OutOfMemory) {
+            return Err(refuse_too_large(&mut too_large, snapshot_id));
         }
         let (meta, state) = unpacked?;
         let answer =
@@ -216,6 +214,15 @@ impl RaftService {
             self.core.install_full_snapshot(vote.into(), snapshot).await.map_err(stopped)?;
         Ok(Response::Chunk(ChunkReply::Installed(PlainVote::from(&answer.vote))))
     }
+}
+
+fn refuse_too_large(last: &mut Option<SnapshotId>, id: SnapshotId) -> RequestError {
+    if last.replace(id) != Some(id) {
+        tracing::error!(
+            "cannot hold the leader's snapshot: delete data, or give this server more memory"
+        );
+    }
+    io::Error::from(io::ErrorKind::OutOfMemory).into()
 }
 
 /// Converts an error of openraft, which fails a request only once it has stopped.

@@ -198,3 +198,13 @@ fn a_full_catalog_keeps_no_instance_in_service() {
         assert_eq!(status, is_accepted.then_some(Health::Critical), "{id}");
     }
 }
+
+#[test]
+fn a_new_server_must_hold_the_data_and_must_not_stop_writes() {
+    let mut store = TestStore::founded();
+    (0..300).for_each(|key| _ = run(&mut store, put(key, VALUE)));
+    for (smallest, new, expected) in [(64, 5, true), (64, 3, false), (2, 2, true), (1, 1, false)] {
+        limit(&mut store, memory(smallest * MIB));
+        assert_eq!(store.state.admits_server(new * MIB), expected, "{smallest} {new}");
+    }
+}

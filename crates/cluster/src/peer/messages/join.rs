@@ -35,6 +35,9 @@ pub struct JoinRequest {
     pub admission: Admission,
     /// Made with the token's key, over this connection and the agent's key.
     pub proof: Proof,
+    /// The memory that a server has for the state. Older releases do not know this field.
+    #[serde(deserialize_with = "super::if_sent")]
+    pub capacity: Option<u64>,
 }
 
 /// An edge's request to join with a JWT.
