@@ -309,7 +309,7 @@ class Filler:
         """Grows the table until the agent refuses, for lack of space or at a number of rows."""
         refusal = self.grow(SERVER + 64 * MIB)
         require(refusal, "more than a server's memory was accepted")
-        require(len(self.created) > MAX_CONNECTIONS // 4, f"refused from the start: {refusal}")
+        require(len(self.created) > MAX_CONNECTIONS // 8, f"refused from the start: {refusal}")
         self.agent.cluster.remarks.append(f"refused with {str(refusal)[:90]}")
         if is_out_of_space(refusal):
             wait_until(
@@ -317,7 +317,7 @@ class Filler:
                 lambda: self.agent.cli("status", "--check").returncode in (1, 2),
             )
         else:
-            is_row_limit = re.search(r"\d{4} (entries|services|checks|prepared)", refusal.text)
+            is_row_limit = re.search(r"\d{4} (bytes|entries|services|checks|prepared)", refusal.text)
             require(is_row_limit, f"the refusal mentions neither space nor a limit: {refusal}")
         return refusal
 

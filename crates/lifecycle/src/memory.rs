@@ -219,6 +219,12 @@ impl MemoryBudget {
         (self.limit() / 16).min(limits::LINK_RESPONSE)
     }
 
+    /// Returns the size of the definitions that apps may register with this agent. It keeps several
+    /// copies of them, and the catalog does not count the secret parts.
+    pub fn registrations(&self) -> usize {
+        self.limit() / 64
+    }
+
     pub fn record_state(&self, bytes: u64) {
         self.totals.state.store(usize::try_from(bytes).unwrap_or(usize::MAX), Relaxed);
     }

@@ -50,6 +50,8 @@ pub(super) struct LocalState {
     pub(super) changed: RowIds,
     services: BTreeMap<Arc<str>, Service>,
     checks: BTreeMap<Arc<str>, Check>,
+    /// The encoded size of their definitions.
+    size: usize,
     /// The ids of the alias checks.
     aliases: BTreeSet<Arc<str>>,
     /// The ids of each instance's checks.
@@ -80,6 +82,7 @@ impl LocalState {
             changed: RowIds::default(),
             services: BTreeMap::new(),
             checks: BTreeMap::new(),
+            size: 0,
             aliases: BTreeSet::new(),
             checks_of: BTreeMap::new(),
         }
@@ -143,9 +146,26 @@ impl LocalState {
         self.checks_of.get(service).into_iter().flatten()
     }
 
+    pub(super) fn size(&self) -> usize {
+        self.size
+    }
+
+    /// Returns by how much an edit changes the size.
+    pub(super) fn growth(&self, edit: &Edit) -> isize {
+        let service = |id: &str| self.service(id).map_or(0, |it| encoded_size(&it.def));
+        let check = |id: &Arc<str>| self.check(id).map_or(0, |it| encoded_size(&it.def));
+        match edit {
+            Edit::PutService(new) => encoded_size(&new.def) - service(&new.def.id),
+            Edit::RemoveService(id) => -service(id) - self.checks_of(id).map(check).sum::<isize>(),
+            Edit::PutCheck(new) => encoded_size(&new.def) - check(&new.def.id),
+            Edit::RemoveCheck(id) => -check(id),
+        }
+    }
+
     /// Applies an edit. Returns the ids of the checks that it affected.
     pub(super) fn edit(&mut self, edit: Edit) -> Vec<Arc<str>> {
         self.changed.note(&edit);
+        self.size = self.size.saturating_add_signed(self.growth(&edit));
         let checks = match edit {
             Edit::PutService(service) => {
                 let (id, name) = (service.def.id.clone(), service.def.name.clone());
@@ -227,6 +247,10 @@ impl LocalState {
             }
         }
     }
+}
+
+fn encoded_size(def: &impl serde::Serialize) -> isize {
+    postcard::experimental::serialized_size(def).unwrap_or_default().cast_signed()
 }
 
 impl Edit {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use remora_lifecycle::memory;
 use remora_model::{CheckDef, CheckKind, Folded, Health, ServiceDef, Source, Target};
 use remora_state::{CatalogOp, CheckKey, LEFT, State};
 
@@ -48,6 +49,16 @@ pub(super) fn plan(
     request: &LocalRequest,
 ) -> Result<Vec<Edit>, RegistrationError> {
     let mut edits = edits_for(local, state, request)?;
+    let max = memory::budget().registrations();
+    match request {
+        LocalRequest::RegisterCheck(def) if def.is_maintenance() => {
+            check_size(local, &edits, 2 * max)?
+        }
+        LocalRequest::Register { .. } | LocalRequest::RegisterCheck(_) => {
+            check_size(local, &edits, max)?
+        }
+        _ => {}
+    }
     for edit in &mut edits {
         if let Edit::PutCheck(check) = edit
             && local.check(&check.def.id).is_none()
@@ -57,6 +68,14 @@ pub(super) fn plan(
         }
     }
     Ok(edits)
+}
+
+fn check_size(local: &LocalState, edits: &[Edit], max: usize) -> Result<(), RegistrationError> {
+    let growth: isize = edits.iter().map(|edit| local.growth(edit)).sum();
+    if growth > 0 && local.size().saturating_add_signed(growth) > max {
+        return Err(RegistrationError::Limit { what: "bytes of services and checks", max });
+    }
+    Ok(())
 }
 
 fn edits_for(
