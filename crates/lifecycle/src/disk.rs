@@ -11,6 +11,8 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 /// Only the owner can read the log, because it holds every key.
 const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
+/// Free space counts only as far as there are inodes for files of this size.
+const TYPICAL_FILE: u64 = 16 << 20;
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 /// File system of the data directory. A name is durable after `sync_dir`, the bytes of a file
@@ -101,7 +103,9 @@ impl Disk for RealDisk {
         let volume = rustix::fs::statvfs(dir).ok().filter(|volume| volume.f_blocks > 0)?;
         let [total, free] =
             [volume.f_blocks, volume.f_bavail].map(|blocks| blocks.saturating_mul(volume.f_frsize));
-        Some(Space { total, free })
+        // btrfs reports no inodes at all.
+        let inodes = if volume.f_files == 0 { u64::MAX } else { volume.f_favail };
+        Some(Space { total, free: free.min(inodes.saturating_mul(TYPICAL_FILE)) })
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {

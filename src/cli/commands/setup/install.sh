@@ -17,7 +17,7 @@ fail() {
 [ "$(id -u)" = 0 ] || fail "run it as root"
 { command -v remora && id remora; } >/dev/null 2>&1 || fail "install the remora package first"
 
-if [ "${1:-}" != --force ] && [ -n "$(ls -A /var/lib/remora 2>/dev/null)" ]; then
+if [ "${1:-}" != --force ] && [ -n "$(ls -A --ignore=lost+found /var/lib/remora 2>/dev/null)" ]; then
     if ! cmp -s join-token $etc/join-token || [ "$(grep '^node:' remora.yaml)" != "$(grep -s '^node:' $etc/remora.yaml)" ]; then
         fail "this host has an agent with another join token or name. If it belongs to another cluster, stop it and move
 /var/lib/remora away. To give it these files and keep its data, add --force"
