@@ -506,6 +506,11 @@ impl RaftHandle {
         *self.inner.disk_usage.lock()
     }
 
+    /// Returns true if a file of the log was deleted. Blocks on the disk.
+    pub fn has_lost_segment(&self) -> bool {
+        self.inner.log.has_lost_segment()
+    }
+
     /// Returns how long the disk has not completed a write of the log, if it counts as hung.
     pub fn disk_hung_for(&self) -> Option<Duration> {
         self.inner.service.pressure().hung_for()

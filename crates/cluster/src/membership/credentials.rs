@@ -464,6 +464,19 @@ impl AgentCredentials {
         self.sign_own().map(|_| ())
     }
 
+    /// See [`IdentityStore::repair`]. It copies the keys, so that handshakes do not wait for the disk.
+    pub fn repair_files(&self) -> Result<(), IdentityError> {
+        let held = self.held.lock();
+        let (Some(store), Some(key), Some(authority)) =
+            (&self.identity_store, &held.key, held.authority.clone())
+        else {
+            return Ok(());
+        };
+        let key = Key::from_pkcs8(&key.pkcs8()?)?;
+        drop(held);
+        store.repair(&key, &authority)
+    }
+
     /// Returns when this agent's certificate expires, or None if it has no certificate.
     pub fn ends(&self) -> Option<SystemTime> {
         self.held.lock().own.as_ref().map(|own| own.ends)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use remora_identity::{DataDir, Identity, IdentityError, LocalMember};
+use remora_identity::{CertificateAuthority, DataDir, Identity, IdentityError, Key, LocalMember};
 use remora_lifecycle::disk::Disk;
 use remora_lifecycle::{StatusBoard, rng};
 use remora_model::{LogMark, NodeId, NodeName};
@@ -93,6 +93,27 @@ impl IdentityStore {
             *identity = Some(changed.clone());
         }
         Ok(changed)
+    }
+
+    /// Writes a server's files again if they are missing or damaged.
+    pub fn repair(&self, key: &Key, authority: &CertificateAuthority) -> Result<(), IdentityError> {
+        let identity = self.identity.lock();
+        let Some(identity) = identity.as_ref().filter(|it| it.admitted.is_some()) else {
+            return Ok(());
+        };
+        let files = &self.files;
+        let log =
+            |file: &str| tracing::warn!(file, "replaced a missing or damaged file from memory");
+        if !matches!(files.read_identity(), Ok(Some(_))) {
+            files.store_identity(identity).inspect(|()| log("identity"))?;
+        }
+        if !matches!(files.load_key(), Ok(Some(_))) {
+            files.store_key(key).inspect(|()| log("agent.key"))?;
+        }
+        if files.require_authority().is_err() {
+            files.store_authority(authority).inspect(|()| log("authority"))?;
+        }
+        Ok(())
     }
 
     /// Returns the nonce for joining as a server. It is durable.

@@ -252,7 +252,8 @@ impl Source {
 }
 
 fn follow(cluster: u128, lineage: u64, applied: Applied) -> ReplicationRequest {
-    ReplicationRequest { cluster, lineage, applied, ..ReplicationRequest::default() }
+    let max_state = Some(edge().max_state);
+    ReplicationRequest { cluster, lineage, applied, max_state, ..ReplicationRequest::default() }
 }
 
 fn edge() -> StreamApplier {
@@ -272,8 +273,7 @@ fn tail(changes: &[Bytes]) -> Bytes {
 #[test]
 fn a_snapshot_and_the_tail_behind_it_give_the_servers_state() {
     let (mut source, mut edge) = (Source::new(9, 1), edge());
-    let position = ReplicationRequest { max_state: None, ..edge.position() };
-    assert_eq!(position, follow(0, 0, Applied::default()));
+    assert_eq!(edge.position(), follow(0, 0, Applied::default()));
     let early = source.put("early");
     for frame in source.snapshot() {
         edge.take(frame).unwrap();

@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod consistency_check;
+pub mod expired_tokens;
 pub mod expiry_loop;
 pub mod expiry_pause;
 pub mod feature_level;

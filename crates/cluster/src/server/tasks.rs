@@ -17,9 +17,9 @@ use remora_state::{Admission, Topic};
 
 use super::Server;
 use super::closing::{self, close};
-use super::leader::{consistency_check, voters};
+use super::leader::{consistency_check, expired_tokens, voters};
 use super::removed::until_removed;
-use super::{capacity, connection_check, rolling_update, shutdown};
+use super::{capacity, connection_check, file_check, rolling_update, shutdown};
 use crate::membership::bootstrap_expect::Discovered;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::{discover, hello};
@@ -77,6 +77,13 @@ impl ServerTasks {
         });
         context.spawn_until_shutdown("capacity", capacity::run(server.clone()));
         context.spawn_until_shutdown("disk", watch_disk(server.clone(), status_board.clone()));
+        let credentials = self.agent_credentials.clone();
+        let files = file_check::run(server.clone(), credentials.clone(), status_board.clone());
+        context.spawn_until_shutdown("file check", files);
+        context.spawn_until_shutdown(
+            "expired tokens",
+            expired_tokens::run(server.clone(), credentials),
+        );
         let replica = server.replica.clone();
         let drift = settings_drift::report(self.configured_settings, replica, status_board.clone());
         context.spawn_until_shutdown("settings", drift);

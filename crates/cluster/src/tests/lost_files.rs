@@ -181,3 +181,18 @@ async fn an_edge_joins_again_with_its_token_and_stops_without_one() {
     futures::future::join_all(cases).await;
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_server_replaces_its_keys_and_reports_a_deleted_log() {
+    let world = World::new();
+    let agent = Agent::start(world.server("s1", &[])).await;
+    agent.put("kept", "v").await;
+    let paths = ["identity", "agent.key", "authority"].map(|file| world.path("s1").join(file));
+    paths.iter().zip(FAULTS).for_each(|(path, fault)| _ = damage(path, fault));
+    let files = DataDir::new(Arc::new(RealDisk), world.path("s1"));
+    until("the last file is back", || files.require_authority().is_ok()).await;
+    let agent = Agent::start(agent.stop().await).await;
+    until("it has the key", || agent.has("kept")).await;
+    fs::remove_file(world.path("s1").join("wal/00000000000000000001.wal")).unwrap();
+    until("it reports the log", || agent.status_board().contains("save a backup")).await;
+}

@@ -87,6 +87,10 @@ impl LogStore {
         self.shared.lock.lock().take();
     }
 
+    pub fn has_lost_segment(&self) -> bool {
+        self.shared.wal.reader().has_lost_segment()
+    }
+
     /// Returns the index of the oldest entry that is kept, or of the next one if none is.
     pub fn first(&self) -> u64 {
         self.read().entries.first()

@@ -9,7 +9,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use remora_access::AclCommand;
-use remora_model::{AclId, ClusterTime, limits};
+use remora_model::{ClusterTime, limits};
 use remora_raft::{ProposeError, RaftHandle, Role};
 use remora_replica::Replica;
 use remora_state::{Command, Proposal, State};
@@ -297,21 +297,6 @@ impl LeaderTasks {
             && let Err(error) = self.raft.propose(Command::Acl(AclCommand::Expire)).await
         {
             tracing::debug!(%error, "cannot expire ACL tokens");
-        }
-        // `Expire` goes by the cluster's clock, which falls behind while there is no leader.
-        let expired: Vec<AclId> = {
-            let state = self.replica.snapshot();
-            let acl = state.acl();
-            // While ACLs are disabled, no token can be deleted.
-            let max = if acl.enabled() { CONCURRENT_EXPIRATIONS } else { 0 };
-            acl.expired_tokens().take(max).collect()
-        };
-        stream::iter(expired).for_each_concurrent(None, |id| self.delete_token(id)).await;
-    }
-
-    async fn delete_token(&self, id: AclId) {
-        if let Err(error) = self.raft.propose(Command::Acl(AclCommand::TokenDelete(id))).await {
-            tracing::debug!(%error, "cannot delete an expired ACL token");
         }
     }
 

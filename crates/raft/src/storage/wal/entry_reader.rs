@@ -1,6 +1,6 @@
 //! Reads entries back from the segments, so that they need not stay in memory.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -98,6 +98,19 @@ impl EntryReader {
         }
         let is_found = entries.first().is_some_and(|(first, _)| first.index == wanted.start);
         if is_found { Ok(entries) } else { Err(missing()) }
+    }
+
+    /// Returns true if a segment that holds entries was deleted. Blocks on the disk.
+    pub fn has_lost_segment(&self) -> bool {
+        // The first span may be purged.
+        let needed = || -> BTreeSet<u64> {
+            self.spans.lock().iter().skip(1).map(|span| span.segment.sequence).collect()
+        };
+        let before = needed();
+        let Ok(names) = self.disk.list_if_present(&self.dir) else { return false };
+        let found: BTreeSet<u64> =
+            names.iter().filter_map(|name| segment::sequence(name)).collect();
+        found.is_empty() || before.intersection(&needed()).any(|it| !found.contains(it))
     }
 
     /// Returns the span of an entry, and the index at which the next span takes over.

@@ -1,0 +1,41 @@
+//! Finds files that were lost while the server runs. The next start would be too late.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use remora_lifecycle::{Level, Repeats, StatusBoard, run_blocking};
+
+use super::Server;
+use crate::membership::credentials::AgentCredentials;
+
+const SUBJECT: &str = "cluster/data_dir";
+const INTERVAL: Duration = Duration::from_secs(10);
+const LOST_LOG: &str = "log files were deleted from data_dir, so this server will not start again \
+                        without a quorum of other servers: save a backup now";
+
+pub async fn run(server: Arc<Server>, credentials: Arc<AgentCredentials>, board: StatusBoard) {
+    let mut repeats = Repeats::default();
+    loop {
+        sleep(INTERVAL).await;
+        let (server, credentials) = (server.clone(), credentials.clone());
+        let Ok(Some(problem)) = run_blocking(move || repair(&server, &credentials)).await else {
+            board.clear(SUBJECT);
+            continue;
+        };
+        if repeats.is_new(&problem) {
+            tracing::error!("{problem}");
+        }
+        board.set(SUBJECT, Level::Warning, problem);
+    }
+}
+
+/// Returns what cannot be repaired.
+fn repair(server: &Server, credentials: &AgentCredentials) -> Option<String> {
+    // An operator who empties the directory must not find new files in it.
+    if server.raft.has_lost_segment() {
+        return Some(LOST_LOG.to_owned());
+    }
+    credentials.repair_files().err().map(|error| format!("cannot replace a lost file: {error}"))
+}
