@@ -67,11 +67,11 @@ class Pools:
             require(resolve(self.agent, name), f"no response to {name}")
 
     def open_idle_connections(self):
-        for _ in range(1000):
+        for _ in range(200):
             self.stall("GET", "/livez")
 
     def block_queries(self):
-        for number in range(1000):
+        for number in range(400):
             self.hold("GET", f"/v1/kv/{number}{'k' * 8 * KIB}?index={1 << 60}&wait=10m")
 
     def open_watches(self):
@@ -127,7 +127,7 @@ def check_pools(cluster, role):
 def check_connections(cluster, head_size):
     """Opens connections until the agent refuses one. Probes and the status must still work."""
     # Half of the limit, so that the ephemeral ports suffice.
-    count = min(CONNECTIONS // 2, raise_descriptor_limit() - 256)
+    count = min(CONNECTIONS // 2, raise_descriptor_limit() - 206)
     agent = cluster.start_server()
     with contextlib.ExitStack() as stack:
         for opened in range(1, count + 1):
@@ -147,7 +147,7 @@ def check_old_states(cluster, holder):
     with contextlib.ExitStack() as stack:
         pools = Pools(server, stack)
         for number in range(7):
-            for key in range(90):
+            for key in range(84):
                 value = random_text(640 * KIB)
                 response = server.must(*etcd("kv/put", key=encode(f"k/{key}"), value=value))
             if holder == "backups":

@@ -50,7 +50,13 @@ async fn list_services(
 ) -> Response<Body> {
     let state = parts.cluster.snapshot();
     let visibility = reader.visibility(&parts, &state).await;
-    json(&parts, &services::summaries(&state, &visibility, &changes.of_services()))
+    let mut rows = services::summaries(&state, &visibility, &changes.of_services());
+    // `remora status` must work when tags have filled the catalog.
+    let tags: usize = rows.iter().flat_map(|row| &row.tags).map(|tag| tag.len()).sum();
+    if tags > remora_http::max_response_size() / 2 {
+        rows.iter_mut().for_each(|row| row.tags.clear());
+    }
+    json(&parts, &rows)
 }
 
 async fn page_services(

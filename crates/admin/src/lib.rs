@@ -42,6 +42,7 @@ use remora_access::Caller;
 use remora_admin_api::ListenerInfo;
 use remora_cluster::{Cluster, Credential};
 use remora_forward::{Forwarder, FromEdge, NOT_FORWARDED};
+use remora_http::{BodyWriter, encode_body_within, max_response_size};
 use remora_http::{HttpMetrics, RouteRules};
 use remora_identity::ApiIssuer;
 use remora_lifecycle::{Shutdown, TaskContext};
@@ -164,7 +165,11 @@ async fn metrics(State(parts): State<Arc<AdminParts>>, headers: HeaderMap) -> Re
 }
 
 fn json(parts: &AdminParts, rows: &impl Serialize) -> Response<Body> {
-    let body = serde_json::to_vec(rows).unwrap_or_default();
+    let encode = |out: &mut BodyWriter| _ = serde_json::to_writer(out, rows);
+    let Some(body) = encode_body_within(max_response_size(), encode) else {
+        let text = "the response is too large for this agent's memory";
+        return build_response(parts, StatusCode::INTERNAL_SERVER_ERROR, TEXT, text);
+    };
     build_response(parts, StatusCode::OK, HeaderValue::from_static("application/json"), body)
 }
 

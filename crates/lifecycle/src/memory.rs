@@ -2,7 +2,7 @@
 //!
 //! | part | share |
 //! |---|---|
-//! | the state | a quarter on a server, three eighths on an edge |
+//! | the state | about a quarter on a server, three eighths on an edge |
 //! | all [`Class`]es of traffic together | what the state leaves of one half, at most three eighths |
 //! | the [`Cache`]s | an eighth |
 //! | the program, [`Copies`], and a second state during a restore or a snapshot | the rest |
@@ -192,15 +192,20 @@ impl MemoryBudget {
         self.totals.limit
     }
 
-    /// Returns the capacity of a server. A restore needs three times as much.
+    /// Returns the capacity of a server. A restore needs almost three times as much, beside the
+    /// program.
     pub fn server_state(&self) -> u64 {
-        self.limit() as u64 / 4
+        (self.limit() - self.program() / 2) as u64 / 4
+    }
+
+    fn program(&self) -> usize {
+        PROGRAM.min(self.limit() / 4)
     }
 
     /// Returns the size of the largest state that fits beside the current one. A server needs that
     /// only in a cluster that is above its capacity.
     pub fn second_state(&self) -> u64 {
-        let others = PROGRAM.min(self.limit() / 4) + self.totals.state.load(Relaxed);
+        let others = self.program() + self.totals.state.load(Relaxed);
         (self.limit() / 8 * 7).saturating_sub(others).min(self.limit() / 2) as u64
     }
 

@@ -78,6 +78,22 @@ impl Bounds {
         self.live().saturating_sub(usage.keys) + self.total / 8
     }
 
+    /// Returns the size of the largest backup file. That of a full state has a little more than the
+    /// capacity if its values do not compress.
+    pub(crate) fn staged(self, usage: Usage) -> u64 {
+        (self.total / 4).saturating_mul(5).min(self.restore_room(usage))
+    }
+
+    /// Returns how much live data may be read from the staged file.
+    pub(crate) fn restored(self, usage: Usage) -> u64 {
+        self.total.min(self.restore_room(usage).saturating_sub(usage.staged))
+    }
+
+    /// A server holds the old data, the file and the new data at once.
+    fn restore_room(self, usage: Usage) -> u64 {
+        (self.total / 8).saturating_mul(23).saturating_sub(usage.live())
+    }
+
     pub fn tombstones(self) -> u64 {
         HISTORY_RESERVE.min(self.total / 16)
     }

@@ -25,8 +25,7 @@ impl State {
         if self.identity.level < LARGE_STATE_LEVEL {
             return SizeLimits { quota: 3 * GIB, backup: 2 * GIB, snapshot: 4 * GIB };
         }
-        // A backup of a full state has a little more than the capacity if its values do not compress.
-        let staged = self.bounds.map_or(u64::MAX, |it| it.total.saturating_add(it.total / 4));
+        let staged = self.bounds.map_or(u64::MAX, |it| it.staged(self.usage()));
         SizeLimits {
             quota: limits::QUOTA_RANGE.1,
             backup: staged.min(limits::BACKUP as u64),

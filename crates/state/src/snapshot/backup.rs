@@ -68,8 +68,8 @@ pub enum BackupError {
     #[error("the backup is too large: it unpacks to more than {} bytes", limits::BACKUP_UNPACKED)]
     TooLarge,
     #[error(
-        "the data needs more than the {0} bytes that the servers can hold: give them more memory \
-         or disk"
+        "the data needs more than the {0} bytes that the servers can hold beside their current \
+         data: give them more memory or disk"
     )]
     OverCapacity(u64),
 }
@@ -191,7 +191,7 @@ impl Write for Body {
 impl BackupReader {
     /// Returns a reader of data that is to enter `target`. It stops at what the servers can hold.
     pub fn for_restore(target: &State) -> BackupReader {
-        let capacity = target.bounds().map(|bounds| bounds.total);
+        let capacity = target.bounds().map(|bounds| bounds.restored(target.usage()));
         BackupReader { capacity, ..BackupReader::default() }
     }
 

@@ -208,3 +208,13 @@ fn a_new_server_must_hold_the_data_and_must_not_stop_writes() {
         assert_eq!(store.state.admits_server(new * MIB), expected, "{smallest} {new}");
     }
 }
+
+#[test]
+fn a_restore_counts_the_data_that_it_replaces() {
+    let mut store = TestStore::founded();
+    (0..75).for_each(|key| _ = run(&mut store, put(key, VALUE)));
+    let file = backup(&store.state);
+    (75..250).for_each(|key| _ = run(&mut store, put(key, VALUE)));
+    limit(&mut store, memory(MIB));
+    assert!(format!("{:?}", restore(&mut store, &file, 4096)).contains("more memory"));
+}
