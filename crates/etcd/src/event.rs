@@ -47,6 +47,13 @@ impl Events {
     }
 }
 
+/// Returns about the memory of an event while its response is built.
+pub(super) fn memory_of(past: &HistoryEvent) -> usize {
+    const OVERHEAD: usize = 400;
+    let rows = past.event.row.iter().chain(&past.prev);
+    OVERHEAD + 2 * (past.event.key.len() + rows.map(|row| row.value.len()).sum::<usize>())
+}
+
 fn encode(past: &HistoryEvent) -> Event {
     let HistoryEvent { revision, event: KeyEvent { key, row }, prev } = past;
     let prev_kv = prev.as_ref().map(|row| key_value(key, row, false));

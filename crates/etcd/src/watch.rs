@@ -38,6 +38,7 @@ use remora_state::{CommandRejected, EventsQuery, HistoryEvent, HistoryPage, Stat
 use super::EtcdContext;
 use super::auth_interceptor::CallContext;
 use super::error::EtcdError;
+use super::event::memory_of;
 use super::history::{self, StreamShare};
 use super::kv::{header, header_at, header_now};
 use super::metrics::GaugeGuard;
@@ -51,6 +52,8 @@ pub(super) use watcher::range_of;
 
 /// Broadcasts that are buffered between the watch and the connection.
 const RESPONSE_BUFFER: usize = 4;
+/// After events that take this much memory, no more are read until they have left that buffer.
+const MAX_QUEUED_EVENTS: usize = 32 * 1024;
 /// How often an idle watch with `progress_notify` is sent the store's revision, plus up to a tenth.
 /// If its server fails, the revision that a client knows must be younger than the last compaction,
 /// or the client has to start again. Kubernetes sets the same interval for etcd.
@@ -301,6 +304,9 @@ impl WatchStream {
         let watch = self.ctx.frontend.cluster.watch([watcher.topic()]);
         let group = self.groups.add(id, watcher, watch, permit);
         self.send(WatchResponse { header, created: true, ..Default::default() }, &[id]).await?;
+        if request.start_revision > 0 {
+            self.flush().await?;
+        }
         self.send_and_wait(group).await
     }
 
@@ -347,7 +353,12 @@ impl WatchStream {
                 tokio::task::yield_now().await;
                 Ok(())
             }
-            Next::Events(events, revision) => self.send_events(id, &events, revision).await,
+            Next::Events(events, revision) => {
+                self.send_events(id, &events, revision).await?;
+                let is_large = events.iter().map(memory_of).sum::<usize>() > MAX_QUEUED_EVENTS;
+                drop(events);
+                if is_large { self.flush().await } else { Ok(()) }
+            }
             Next::Compacted(compact_revision) => {
                 let watch_ids = self.groups.remove(id);
                 // The header has no revision, as in etcd.
@@ -468,6 +479,19 @@ impl WatchStream {
         WatchResponse { header: Some(header_now(&self.ctx.frontend)), ..Default::default() }
     }
 
+    /// Waits until the connection has taken all responses. Its budget counts them, and can evict them.
+    async fn flush(&mut self) -> Result<(), End> {
+        let _slow = self.mark_slow();
+        self.out.reserve_many(self.out.max_capacity()).await.map(drop).map_err(|_| End::Gone)
+    }
+
+    /// None of the watches gets events until the client reads the earlier responses.
+    fn mark_slow(&mut self) -> GaugeGuard {
+        let count = self.groups.watch_count();
+        self.counted.set(count);
+        GaugeGuard::new(&self.ctx.frontend.counts.slow, count)
+    }
+
     async fn send(&mut self, response: WatchResponse, watch_ids: &[i64]) -> Result<(), End> {
         self.send_fragments(&[response], watch_ids).await
     }
@@ -478,18 +502,14 @@ impl WatchStream {
         watch_ids: &[i64],
     ) -> Result<(), End> {
         for broadcast in Broadcast::of(fragments, watch_ids) {
-            let place = match self.out.try_reserve() {
-                Ok(place) => place,
-                Err(TrySendError::Closed(())) => return Err(End::Gone),
-                Err(TrySendError::Full(())) => {
-                    // None of the watches gets events until the client reads the responses before.
-                    let count = self.groups.watch_count();
-                    self.counted.set(count);
-                    let _slow = GaugeGuard::new(&self.ctx.frontend.counts.slow, count);
-                    self.out.reserve().await.map_err(|_| End::Gone)?
+            match self.out.try_send(Ok(broadcast)) {
+                Ok(()) => {}
+                Err(TrySendError::Closed(_)) => return Err(End::Gone),
+                Err(TrySendError::Full(broadcast)) => {
+                    let _slow = self.mark_slow();
+                    self.out.send(broadcast).await.map_err(|_| End::Gone)?;
                 }
-            };
-            place.send(Ok(broadcast));
+            }
         }
         Ok(())
     }

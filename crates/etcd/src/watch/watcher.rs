@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use remora_access::{Caller, Denied, RequiredPermission};
 use remora_etcd_proto::{WatchCreateRequest, watch_create_request};
+use remora_http::max_response_size;
 use remora_lifecycle::memory::{Class, WATCH};
 use remora_model::{KeyRange, Revision, limits};
 use remora_state::{EventsPage, EventsQuery, HistoryEvent, RangeError, State, Topic};
@@ -240,6 +241,14 @@ impl Watcher {
         events.retain(|past| if past.event.row.is_some() { !self.no_put } else { !self.no_delete });
         if events.is_empty() {
             return if page.next > page.current { Next::Nothing } else { Next::More };
+        }
+        // A revision cannot be split. After a compaction, clients read the range again.
+        if events.iter().map(crate::event::memory_of).sum::<usize>() > max_response_size() {
+            tracing::warn!(
+                revision = reached,
+                "too many events for this agent's memory: watch cancelled"
+            );
+            return Next::Compacted(page.next);
         }
         self.has_sent_events = true;
         self.client_revision = self.client_revision.max(reached);
