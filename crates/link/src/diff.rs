@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use remora_model::{Folded, Health, Source};
+use remora_model::{Folded, Health, ServiceDef, Source};
 use remora_state::{CatalogOp, State, reserved_output};
 
 use crate::decode::{Catalog, Check, Node};
@@ -44,8 +44,8 @@ pub fn diff(local: &State, remote: &Catalog, outputs: Outputs) -> Vec<Vec<Catalo
     batches(&groups)
 }
 
-/// Like [`diff`], for a cluster that has no space: only statuses and removals. An instance is removed
-/// if it would need a new row to have the right address, or to fail.
+/// Like [`diff`], for a cluster that has no space: only statuses, addresses and removals. An
+/// instance is removed if it would need space to have the right address, or to fail.
 pub fn diff_without_growth(local: &State, remote: &Catalog) -> Vec<Vec<CatalogOp>> {
     let mut groups = Vec::new();
     for (name, row) in local.nodes() {
@@ -61,13 +61,21 @@ pub fn diff_without_growth(local: &State, remote: &Catalog) -> Vec<Vec<CatalogOp
             groups.push(changed_statuses(local, name, &node.checks));
             for (id, (def, checks)) in &node.instances {
                 let Some(old) = local.instance(name, id).map(|row| &row.def) else { continue };
-                let is_same =
-                    (&old.name, &old.address, old.port) == (&def.name, &def.address, def.port);
-                groups.push(if is_same && has_failures(checks) {
-                    changed_statuses(local, name, checks)
-                } else {
-                    vec![CatalogOp::RemoveInstance { node: name.clone(), id: id.clone() }]
-                });
+                let node = name.clone();
+                if old.name != def.name
+                    || old.address.len() < def.address.len()
+                    || !has_failures(checks)
+                {
+                    groups.push(vec![CatalogOp::RemoveInstance { node, id: id.clone() }]);
+                    continue;
+                }
+                let mut ops = changed_statuses(local, name, checks);
+                if (&old.address, old.port) != (&def.address, def.port) {
+                    let def =
+                        ServiceDef { address: def.address.clone(), port: def.port, ..old.clone() };
+                    ops.push(CatalogOp::PutInstance { node, def, source: Source::Catalog });
+                }
+                groups.push(ops);
             }
         }
         groups.extend(removals(local, name, node).into_iter().map(|op| vec![op]));

@@ -242,7 +242,8 @@ fn a_full_cluster_still_replicates_whatever_takes_an_instance_out_of_service() {
     let ids = ["failed", "drained", "moved", "gone", "well"];
     let before = node("a", json!(ids.map(service)), json!([check("failed", "passing", "")]));
     let mut services = ["failed", "drained", "moved", "new", "well"].map(service);
-    services[2]["Port"] = 9.into();
+    services[2]["Address"] = "a-much-longer-address.example".into();
+    services[4]["Port"] = 9.into();
     let checks = ["failed", "drained"].map(|id| check(id, "critical", &"x".repeat(4000)));
     let after = node("a", json!(services), json!(checks));
     let [before, after] = [before, after].map(|node| catalog(&json!([node]), &config(&[])));
@@ -259,8 +260,9 @@ fn a_full_cluster_still_replicates_whatever_takes_an_instance_out_of_service() {
     let batches = diff_without_growth(&state.link_catalog("dc2"), &after);
     apply(&mut state, update(batches));
     let local = state.link_catalog("dc2");
-    let healthy: Vec<_> = local.healthy("web", None).map(|it| &*it.instance.def.id).collect();
-    assert_eq!(healthy, ["well"]);
+    let healthy: Vec<_> =
+        local.healthy("web", None).map(|it| (&*it.instance.def.id, it.instance.def.port)).collect();
+    assert_eq!(healthy, [("well", 9)]);
     assert!(state.usage().live() < size && diff_without_growth(&local, &after).is_empty());
 }
 

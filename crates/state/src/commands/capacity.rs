@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use remora_access::footprint::Footprint;
-use remora_model::{CheckDef, NodeId, Role, Source};
+use remora_model::{NodeId, Role, Source};
 
 use super::change_set::ChangeSet;
 use super::quota;
@@ -15,9 +15,6 @@ use crate::footprint::{Usage, reserved_output};
 use crate::mvcc::quota_usage::STEP;
 use crate::rows::CheckRow;
 use crate::space_effect::SpaceEffect;
-
-/// The size of a maintenance check with a reason of a few sentences.
-const MAINTENANCE_CHECK: usize = 4096;
 
 pub(super) fn put(
     change_set: &mut ChangeSet<'_>,
@@ -84,10 +81,16 @@ pub(super) fn fits(
 
 /// An agent removes the services of its config when it stops. If it could not register them again,
 /// or could not drain, a full state would turn each restart into an outage. No client can multiply
-/// these rows, so their bound is only a last resort.
+/// these rows, so their bound is only a last resort. Maintenance mode has a reserve of its own.
 fn max_catalog(base: &State, rows: &[Change], bounds: Bounds, usage: Usage) -> u64 {
-    let has_client_data = rows.iter().any(|row| adds_client_data(base, row));
-    if has_client_data { bounds.catalog(usage) } else { bounds.total.saturating_mul(2) }
+    let max = |row: &Change| match row {
+        Change::Check(_, Some(row)) if row.def.is_maintenance() => {
+            bounds.catalog(usage) + bounds.total / 8
+        }
+        _ => bounds.catalog(usage),
+    };
+    let of_clients = rows.iter().filter(|row| adds_client_data(base, row));
+    of_clients.map(max).min().unwrap_or(bounds.total.saturating_mul(2))
 }
 
 fn adds_client_data(base: &State, row: &Change) -> bool {
@@ -96,7 +99,6 @@ fn adds_client_data(base: &State, row: &Change) -> bool {
         Change::Instance(key, Some(row)) => {
             (row.source, base.instance(&key.node, &key.id).map(Arc::footprint), row.footprint())
         }
-        Change::Check(_, Some(row)) if is_maintenance_mode(row) => return false,
         Change::Check(key, Some(row)) => {
             (row.source, base.check(&key.node, &key.id).map(Arc::footprint), row.footprint())
         }
@@ -104,15 +106,6 @@ fn adds_client_data(base: &State, row: &Change) -> bool {
         row => return row.footprint() > 0,
     };
     matches!(source, Source::Api | Source::Catalog) && Some(new) > old
-}
-
-/// A node or an instance has at most one such check.
-fn is_maintenance_mode(row: &CheckRow) -> bool {
-    let has_id = match &row.def.service_id {
-        Some(id) => row.def.id.strip_prefix(CheckDef::SERVICE_MAINTENANCE) == Some(id),
-        None => &*row.def.id == CheckDef::NODE_MAINTENANCE,
-    };
-    has_id && row.footprint() <= MAINTENANCE_CHECK
 }
 
 /// Truncates the new output of a check if the catalog has no room for it: a failure must not be

@@ -171,7 +171,7 @@ fn a_full_catalog_keeps_no_instance_in_service() {
     let check = |id: &str, service: Option<&str>, status, len| {
         let def = CheckDef {
             service_id: service.map(Into::into),
-            ..CheckDef::new(id, id, CheckKind::Maintenance)
+            ..CheckDef::new(id, id, CheckKind::Static)
         };
         let (node, output) = (Folded::new("n1"), "x".repeat(len));
         Command::Catalog(vec![CatalogOp::PutCheck {
@@ -186,7 +186,7 @@ fn a_full_catalog_keeps_no_instance_in_service() {
         ("existing", Some("0"), true),
         ("_service_maintenance:0", Some("0"), true),
         ("_node_maintenance", None, true),
-        ("_service_maintenance:other", Some("0"), false),
+        ("new", Some("0"), false),
     ] {
         let mut store = with_node();
         limit(&mut store, memory(MIB));
@@ -196,6 +196,10 @@ fn a_full_catalog_keeps_no_instance_in_service() {
         run(&mut store, check(id, service, Health::Critical, 2000));
         let status = store.state.check(&Folded::new("n1"), id).map(|row| row.status);
         assert_eq!(status, is_accepted.then_some(Health::Critical), "{id}");
+        fill(&mut store, |n| {
+            check(&format!("_service_maintenance:{n}"), None, Health::Critical, 2000)
+        });
+        assert!(store.state.usage().live() <= MIB);
     }
 }
 
