@@ -184,9 +184,12 @@ async fn handle_connection(
     audit: AuditedClient,
     server: Arc<ServerContext>,
 ) {
+    let timeouts = if has_memory { server.timeouts() } else { admission::OVERFLOW_TIMEOUTS };
     let timer = ConnectionTimer::new(Instant::now());
     let stream = TimedStream::new(stream, timer.clone());
-    let Some((version, stream)) = detect_in_time(stream, &timer, &server).await else { return };
+    let Some((version, stream)) = detect_in_time(stream, &timer, timeouts, &server).await else {
+        return;
+    };
     let work = Work::default();
     let answer = {
         let (timer, work, server) = (timer.clone(), work.clone(), server.clone());
@@ -223,7 +226,14 @@ async fn handle_connection(
         DetectedVersion::Http1 => {
             let connection =
                 pin!(server.http1.clone().keep_alive(has_memory).serve_connection(stream, answer));
-            run_connection(InlineConnection::new(connection, None), &timer, &work, &server).await
+            run_connection(
+                InlineConnection::new(connection, None),
+                &timer,
+                timeouts,
+                &work,
+                &server,
+            )
+            .await
         }
         // Boxed: it is twice as large as the one for HTTP/1.
         DetectedVersion::Http2 => {
@@ -234,6 +244,7 @@ async fn handle_connection(
             run_connection(
                 InlineConnection::new(connection.as_mut(), Some(executor)),
                 &timer,
+                timeouts,
                 &work,
                 &server,
             )
@@ -250,10 +261,11 @@ async fn handle_connection(
 async fn detect_in_time(
     stream: TimedStream,
     timer: &ConnectionTimer,
+    timeouts: ConnectionTimeouts,
     server: &ServerContext,
 ) -> Option<(DetectedVersion, Rewind<TimedStream>)> {
     let overdue = async {
-        while let Verdict::Wait(until) = timer.check(Instant::now(), server.timeouts()) {
+        while let Verdict::Wait(until) = timer.check(Instant::now(), timeouts) {
             tokio::time::sleep_until(until).await;
         }
     };
@@ -270,13 +282,13 @@ async fn detect_in_time(
 async fn run_connection<C>(
     mut both: InlineConnection<Pin<&mut C>>,
     timer: &ConnectionTimer,
+    timeouts: ConnectionTimeouts,
     work: &Work,
     server: &ServerContext,
 ) -> hyper::Result<()>
 where
     C: GracefulConnection<Error = hyper::Error>,
 {
-    let timeouts = server.timeouts();
     let mut look = Instant::now();
     loop {
         tokio::select! {

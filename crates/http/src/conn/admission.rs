@@ -8,6 +8,7 @@ use http::{HeaderValue, Request, Response, StatusCode};
 
 use remora_lifecycle::memory::{CONNECTION, Class, Reservation, STREAM};
 
+use super::timeouts::ConnectionTimeouts;
 use crate::response::warn_once;
 
 /// Connections that a listener, and streams that a connection, may have whatever the others hold.
@@ -18,6 +19,8 @@ const GUARANTEED_STREAMS: usize = 4;
 /// without an error, and a liveness probe would get the agent killed.
 pub const OVERFLOW_CONNECTIONS: usize = 128;
 pub const OVERFLOW_LIFETIME: Duration = Duration::from_secs(10);
+pub const OVERFLOW_TIMEOUTS: ConnectionTimeouts =
+    ConnectionTimeouts { head: Duration::from_millis(300), idle: Duration::from_millis(100) };
 pub const NO_MEMORY: &str =
     "too many connections or streams for this agent's memory: new ones are refused";
 
