@@ -13,7 +13,15 @@ from functools import partial
 
 from .cluster import Failure, require, run, wait_until
 from .memory_limit import AMPLE, KIB, MIB, SERVER, LimitedCluster, read_sidecar_limit
-from .memory_load import Connection, Mock, encode, random_text, require_clear, require_reads, resolve
+from .memory_load import (
+    Connection,
+    Mock,
+    encode,
+    random_text,
+    require_clear,
+    require_reads,
+    resolve,
+)
 from .memory_routes import SHAPES, check_routes
 from .memory_tables import (
     Filler,
@@ -127,7 +135,7 @@ def check_pools(cluster, role):
 def check_connections(cluster, head_size):
     """Opens connections until the agent refuses one. Probes and the status must still work."""
     # Half of the limit, so that the ephemeral ports suffice.
-    count = min(CONNECTIONS // 2, raise_descriptor_limit() - 206)
+    count = min(CONNECTIONS // 2, raise_descriptor_limit() - 256)
     agent = cluster.start_server()
     with contextlib.ExitStack() as stack:
         for opened in range(1, count + 1):
@@ -141,25 +149,56 @@ def check_connections(cluster, head_size):
     require_reads(agent)
 
 
+def replace_keys(server):
+    """Writes almost as much as the smallest server holds. Returns the revision."""
+    for key in range(84):
+        value = random_text(640 * KIB)
+        response = server.must(*etcd("kv/put", key=encode(f"k/{key}"), value=value))
+    return int(response.json()["header"]["revision"])
+
+
 def check_old_states(cluster, holder):
     """Replaces all data between clients, each of which could keep the previous data in memory."""
     server = cluster.start_server()
     with contextlib.ExitStack() as stack:
         pools = Pools(server, stack)
-        for number in range(7):
-            for key in range(84):
-                value = random_text(640 * KIB)
-                response = server.must(*etcd("kv/put", key=encode(f"k/{key}"), value=value))
+        for number in range(20 if holder == "watches" else 7):
+            revision = replace_keys(server)
             if holder == "backups":
                 pools.hold("GET", "/v1/snapshot")
             elif holder == "watches":
-                start = int(response.json()["header"]["revision"]) - 25
-                request = key_range("k") | {"prev_kv": True, "start_revision": start}
+                request = key_range("k") | {"prev_kv": True, "start_revision": revision - 20}
                 pools.stall(*etcd("watch", create_request=request))
             else:
                 cluster.add_edge(f"e{number}").start()
     for agent in cluster.agents:
         require_reads(agent.wait_ready())
+
+
+def check_watched_deletion(cluster, table):
+    """All events of one revision go into one response."""
+    server = cluster.start_server()
+    Filler(server, table).fill()
+    with contextlib.ExitStack() as stack:
+        for number in range(12):
+            request = key_range("k") | {"prev_kv": number % 2 == 0}
+            Pools(server, stack).stall(*etcd("watch", create_request=request))
+        server.must(*etcd("kv/deleterange", **key_range("k")))
+        wait_until("the watches are cancelled", lambda: "too many events" in server.log())
+    require_reads(server)
+
+
+def check_restore_beside_backup(cluster):
+    server = cluster.start_server()
+    edge = cluster.add_edge("edge").start().wait_ready()
+    replace_keys(server)
+    backup = server.must("GET", "/v1/snapshot").body
+    with contextlib.ExitStack() as stack:
+        replace_keys(server)
+        Pools(server, stack).stall("GET", "/v1/snapshot")
+        replace_keys(server)
+        server.must("PUT", "/v1/snapshot", backup)
+        edge.wait_writable()
 
 
 def check_small_newcomer(cluster):
@@ -303,6 +342,9 @@ def cells():
             rows[f"small-edge/{name}/{moment}"] = (check_small_edge, table, moment)
     rows |= {f"old-states/{it}": (check_old_states, it) for it in ("backups", "watches", "edges")}
     rows |= {
+        "old-states/restore": (check_restore_beside_backup,),
+        "watched-deletion/large": (check_watched_deletion, TABLES["keys/large"]),
+        "watched-deletion/tiny": (check_watched_deletion, TABLES["keys/tiny"]),
         "small-newcomer": (check_small_newcomer,),
         "small-follower/history": (check_small_follower, TABLES["history/large"]),
         "small-volume": (check_small_volume,),

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use remora_lifecycle::memory::Cache;
 use remora_model::Applied;
 
@@ -32,15 +34,17 @@ impl Backlog {
         most: usize,
         work: impl Future<Output = T>,
     ) -> T {
-        let (mut work, mut tick) = (pin!(work), feed.tick());
-        loop {
-            self.gather(feed, most.max(Cache::RecentChanges.max()));
-            tokio::select! {
-                biased;
-                done = &mut work => return done,
-                Ok(()) = tick.changed() => {}
-            }
-        }
+        on_each_change(feed, work, || self.gather(feed, most)).await
+    }
+
+    /// The same for a backlog that several receivers share.
+    pub async fn gather_shared_during<T>(
+        shared: &Mutex<Backlog>,
+        feed: &Feed,
+        most: usize,
+        work: impl Future<Output = T>,
+    ) -> T {
+        on_each_change(feed, work, || shared.lock().gather(feed, most)).await
     }
 
     fn gather(&mut self, feed: &Feed, most: usize) {
@@ -49,7 +53,7 @@ impl Backlog {
             self.weight += tail.iter().map(|entry| entry.weight()).sum::<usize>();
             self.end = Some(tail.last().map_or(end, |last| last.changes.applied));
             self.entries.extend(tail);
-            if self.weight <= most {
+            if self.weight <= most.max(Cache::RecentChanges.max()) {
                 return;
             }
         }
@@ -66,5 +70,17 @@ impl Backlog {
         let taken: Vec<_> = self.entries.drain(..most.min(self.entries.len())).collect();
         self.weight -= taken.iter().map(|entry| entry.weight()).sum::<usize>();
         taken
+    }
+}
+
+async fn on_each_change<T>(feed: &Feed, work: impl Future<Output = T>, mut act: impl FnMut()) -> T {
+    let (mut work, mut tick) = (pin!(work), feed.tick());
+    loop {
+        act();
+        tokio::select! {
+            biased;
+            done = &mut work => return done,
+            Ok(()) = tick.changed() => {}
+        }
     }
 }

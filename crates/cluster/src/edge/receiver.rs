@@ -410,6 +410,9 @@ impl ReplicationReceiver {
             self.context.status_board.clear(SUBJECT);
             self.context.status_board.clear(OTHER_CLUSTER);
             self.context.status_board.clear(OUT_OF_MEMORY);
+        } else if !state.is_bootstrapped() {
+            let text = format!("waiting for the first snapshot from {addr}");
+            self.context.status_board.set(SUBJECT, Level::Warning, text);
         }
         Ok(synced)
     }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::stream::{BoxStream, StreamExt as _};
+use futures::stream::{BoxStream, Stream, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -131,8 +131,36 @@ impl ScanLimiter {
             let _permits = (permit, memory);
             state.back_up(out)
         });
+        let pieces = cut_off_by(until_restore_needs(replica.clone(), size), pieces);
         Ok(Backup { len, pieces: pieces.map(Ok).boxed() })
     }
+}
+
+/// Returns once a restore needs the memory of an old state of this size.
+async fn until_restore_needs(replica: Replica, size: u64) {
+    let (mut applied, budget) = (replica.applied(), memory::budget());
+    while replica.snapshot().usage().staged == 0
+        || size + budget.server_state() <= budget.second_state()
+    {
+        // The sender lives as long as the replica.
+        let _ = applied.changed().await;
+    }
+    tracing::warn!("aborting the download of a backup: a restore needs its memory");
+}
+
+/// Drops `pieces` when `end` completes. That takes a task, because nothing polls a stalled response.
+fn cut_off_by(
+    end: impl Future<Output = ()> + Send + 'static,
+    pieces: impl Stream<Item = Bytes> + Send + 'static,
+) -> impl Stream<Item = Bytes> {
+    let (sender, receiver) = futures::channel::mpsc::channel(0);
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = pieces.map(Ok).forward(sender) => {}
+            () = end => {}
+        }
+    });
+    receiver
 }
 
 fn measure(state: &State) -> u64 {

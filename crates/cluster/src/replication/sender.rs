@@ -3,13 +3,14 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::time::{Instant, timeout};
 
 use remora_model::{Applied, NodeId};
-use remora_replica::{Fetch, Published};
+use remora_replica::{Backlog, Fetch, Published};
 
 use super::downstream::{Downstream, Source, policies_changed, unless_stalled};
 use super::messages::{ReplicationFrame, ReplicationRequest, before_changes};
@@ -137,12 +138,15 @@ impl<'a> ReplicationSender<'a> {
         let Source { replica, snapshots, .. } = self.downstream.source;
         let snapshot = self.downstream.wait_for(snapshots.take(replica, least)).await??;
         let (feed, size) = (replica.feed(), snapshot.size());
-        let mut backlog = snapshot.backlog.clone();
         for frame in &snapshot.frames {
             self.check_policies()?;
+            if snapshot.is_revoked.load(Relaxed) {
+                return Err(io::Error::other("the receiver is too slow for the rate of changes"));
+            }
             let pushing = self.downstream.send_all([frame.clone()]);
-            backlog.gather_during(feed, size, pushing).await?;
+            Backlog::gather_shared_during(&snapshot.backlog, feed, size, pushing).await?;
         }
+        let mut backlog = snapshot.backlog.lock().clone();
         self.lineage = snapshot.lineage;
         let mut applied = snapshot.applied;
         snapshot.keep();

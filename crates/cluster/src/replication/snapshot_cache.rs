@@ -2,6 +2,9 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::pin::pin;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -19,14 +22,17 @@ use super::messages::{CHUNK, ReplicationFrame};
 
 /// How long a snapshot is kept for other receivers after it was sent: many agents start together.
 const KEEP: Duration = Duration::from_secs(5);
+const REVOKE_AFTER: Duration = Duration::from_secs(5);
 
 /// An encoded snapshot, split into frames.
 pub(super) struct SharedSnapshot {
     pub applied: Applied,
     pub lineage: u64,
     pub frames: Vec<Bytes>,
-    /// Changes that were published while the snapshot was encoded.
-    pub backlog: Backlog,
+    /// Changes that were published while the snapshot was encoded or sent.
+    pub backlog: parking_lot::Mutex<Backlog>,
+    /// Set if it can bring no receiver up to date, and its successor waits for its memory.
+    pub is_revoked: AtomicBool,
     /// Signals that no further receiver can use it.
     outdated: Notify,
     _memory: CopyPermit,
@@ -51,13 +57,22 @@ impl SnapshotCache {
         }
         // The backlog can grow as large as the frames.
         let size = 2 * replica.snapshot().usage().shared();
-        let memory = memory::budget().edge_snapshots.acquire(size).await;
+        let mut acquiring = pin!(memory::budget().edge_snapshots.acquire(size));
+        let memory = loop {
+            if let Ok(memory) = timeout(REVOKE_AFTER, &mut acquiring).await {
+                break memory;
+            }
+            if let Some(known) = last.upgrade().filter(|it| !fits(it, replica, Applied::default()))
+            {
+                known.is_revoked.store(true, Relaxed);
+            }
+        };
         let state = replica.snapshot();
         let mut backlog = Backlog::after(state.applied());
         let size = usize::try_from(state.live_size()).unwrap_or(usize::MAX);
         let encoding = run_blocking(move || SharedSnapshot::of(&state, memory));
         let snapshot = backlog.gather_during(replica.feed(), size, encoding).await?;
-        let snapshot = Arc::new(SharedSnapshot { backlog, ..snapshot });
+        let snapshot = Arc::new(SharedSnapshot { backlog: backlog.into(), ..snapshot });
         *last = Arc::downgrade(&snapshot);
         Ok(snapshot)
     }
@@ -66,7 +81,7 @@ impl SnapshotCache {
 fn fits(known: &SharedSnapshot, replica: &Replica, least: Applied) -> bool {
     known.applied >= least
         && known.lineage == replica.snapshot().identity().lineage
-        && known.backlog.reaches(replica.feed())
+        && known.backlog.lock().reaches(replica.feed())
 }
 
 /// Returns the frames of a snapshot of the shared state, or of a view.
@@ -99,7 +114,8 @@ impl SharedSnapshot {
             applied,
             lineage,
             frames,
-            backlog: Backlog::after(applied),
+            backlog: Backlog::after(applied).into(),
+            is_revoked: AtomicBool::new(false),
             outdated: Notify::new(),
             _memory,
         }
