@@ -68,6 +68,8 @@ pub enum ServerFault {
     OneWay,
     #[error("it is not connected in both directions with the other voters")]
     Disconnected,
+    #[error("files of its log were deleted")]
+    LogDeleted,
     /// A fault that a later release has added. This variant stays last.
     #[error("it reports a fault")]
     #[serde(other)]

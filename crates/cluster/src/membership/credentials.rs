@@ -237,6 +237,10 @@ impl AgentCredentials {
         self.identity_store.as_ref().map(IdentityStore::files)
     }
 
+    pub fn capacity(&self) -> Option<u64> {
+        self.identity_store.as_ref().map(IdentityStore::capacity)
+    }
+
     pub fn token(&self) -> Option<&JoinToken> {
         self.token.as_ref()
     }

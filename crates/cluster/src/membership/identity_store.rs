@@ -7,8 +7,9 @@ use parking_lot::Mutex;
 
 use remora_identity::{CertificateAuthority, DataDir, Identity, IdentityError, Key, LocalMember};
 use remora_lifecycle::disk::Disk;
-use remora_lifecycle::{StatusBoard, rng};
+use remora_lifecycle::{StatusBoard, memory, rng};
 use remora_model::{LogMark, NodeId, NodeName};
+use remora_raft::DiskUsage;
 
 use super::lost_files;
 use crate::peer::config::Config;
@@ -51,6 +52,12 @@ impl IdentityStore {
     /// Returns the content of the file. Returns None before the file is written for the first time.
     pub fn identity(&self) -> Option<Identity> {
         self.identity.lock().clone()
+    }
+
+    /// Returns the capacity that this agent would have as a server.
+    pub fn capacity(&self) -> u64 {
+        let usage = self.disk.space(self.files.path()).map(DiskUsage::empty);
+        usage.map_or(u64::MAX, DiskUsage::volume_capacity).min(memory::budget().server_state())
     }
 
     pub fn admitted(&self) -> Option<LocalMember> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::seq::SliceRandom;
 
 use remora_identity::{CertificateAuthority, IdentityError, LocalMember, prove};
-use remora_lifecycle::{memory, rng};
+use remora_lifecycle::rng;
 use remora_model::{Role, limits};
 use remora_replica::Replica;
 use remora_rpc::{ConnectionPool, DedicatedConnection, RpcChannel};
@@ -115,7 +115,7 @@ async fn prepare(
     if let Some(token) = credentials.token() {
         let connection = connect(pool, addr).await?;
         let proof = prove(&token.key()?, &connection.caller.binding, &spki)?;
-        let capacity = (admission.role == Role::Server).then(|| memory::budget().server_state());
+        let capacity = credentials.capacity().filter(|_| admission.role == Role::Server);
         let join = JoinRequest { token: token.id(), request, admission, proof, capacity };
         return Ok((connection, AnyJoinRequest::Token(Box::new(join))));
     }

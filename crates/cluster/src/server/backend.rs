@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -64,6 +66,7 @@ pub struct Server {
     pub initial_access: Option<InitialAccess>,
     pub contacts: PeerContacts,
     pub probes: Mutex<ServerProbes>,
+    pub is_log_deleted: AtomicBool,
     /// See [`Cluster::may_be_updating`](crate::Cluster::may_be_updating).
     pub may_be_updating: bool,
     pub read_batcher: ReadBatcher,
@@ -114,6 +117,7 @@ impl Server {
             initial_access: parts.initial_access,
             contacts: PeerContacts::default(),
             probes: Mutex::default(),
+            is_log_deleted: AtomicBool::new(false),
             may_be_updating: parts.may_be_updating,
             peer_info,
             heard: Mutex::default(),
@@ -172,7 +176,8 @@ impl Server {
 
     pub fn disk_fault(&self) -> Option<ServerFault> {
         let is_hung = self.raft.disk_hung_for().map(|_| ServerFault::DiskHung);
-        is_hung.or(self.raft.is_full().then_some(ServerFault::DiskFull))
+        let is_deleted = self.is_log_deleted.load(Relaxed).then_some(ServerFault::LogDeleted);
+        is_hung.or(self.raft.is_full().then_some(ServerFault::DiskFull)).or(is_deleted)
     }
 
     /// Returns whether the cluster needs more servers. Only the leader knows which servers are up.

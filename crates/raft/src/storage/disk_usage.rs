@@ -34,6 +34,11 @@ impl DiskUsage {
         Some(DiskUsage { volume, used, segment: segment as u64 })
     }
 
+    /// Returns the usage of a server that has no log yet.
+    pub fn empty(volume: Space) -> DiskUsage {
+        DiskUsage { volume, used: 0, segment: crate::LogSizes::default().segment_bytes as u64 }
+    }
+
     /// Returns the size of the largest state that fits if the volume has no other files.
     pub fn volume_capacity(self) -> u64 {
         self.capacity_of(self.volume.total)

@@ -35,7 +35,7 @@ pub struct JoinRequest {
     pub admission: Admission,
     /// Made with the token's key, over this connection and the agent's key.
     pub proof: Proof,
-    /// The memory that a server has for the state. Older releases do not know this field.
+    /// The largest state that a server can hold. Older releases do not know this field.
     #[serde(deserialize_with = "super::if_sent")]
     pub capacity: Option<u64>,
 }

@@ -149,6 +149,7 @@ impl Handovers {
         let Some(transferee) = self.begin(&replacements, now) else { return };
         let why = match disk_fault {
             Some(ServerFault::DiskFull) => "disk full",
+            Some(ServerFault::LogDeleted) => "log files were deleted",
             Some(_) => "this server's disk does not complete writes",
             None => "connections to or from this server are blocked",
         };
