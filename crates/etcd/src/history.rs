@@ -7,17 +7,18 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use remora_cluster::{Cluster, ReadError};
-use remora_http::{Charge, prefetch};
+use remora_cluster::Cluster;
+use remora_http::{Charge, max_response_size, prefetch};
 use remora_lifecycle::memory::{Class, Reservation};
 use remora_model::limits;
 use remora_state::{
-    EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery, Key, KeyRow, RangeQuery,
-    RangeResult, SortBy, Txn, TxnAnswer, TxnDone, TxnOp,
+    CommandRejected, EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery, Key, KeyRow,
+    RangeQuery, RangeResult, SortBy, Txn, TxnAnswer, TxnDone, TxnOp,
 };
 
 use super::EtcdContext;
 use super::error::{Code, EtcdError};
+use super::event::memory_of;
 
 /// Memory of a row besides its key and value.
 const ROW_OVERHEAD: usize = 160;
@@ -165,15 +166,26 @@ pub(super) async fn events(
 }
 
 /// A revision with more events than fit into one response arrives in parts, which are joined: a
-/// watch gets a revision as a whole.
+/// watch gets a revision as a whole. One that is too large for that counts as compacted.
 pub(super) async fn fetch_events(
     cluster: &Cluster,
     events: &EventsQuery,
-) -> Result<HistoryPage, ReadError> {
+) -> Result<HistoryPage, EtcdError> {
     let (mut query, mut received) = (HistoryQuery::Events(events.clone()), Vec::new());
+    let mut memory = 0;
     loop {
+        // Half of it is for the response.
+        let _memory = FetchLimits::reserve(memory / 2)?;
         match cluster.read_history(&query).await? {
             HistoryPage::Part(part) => {
+                memory += part.events.iter().map(memory_of).sum::<usize>();
+                if memory > max_response_size() {
+                    let (asked, compacted) = (part.next, part.next + 1);
+                    return Ok(HistoryPage::Refused(CommandRejected::Compacted {
+                        asked,
+                        compacted,
+                    }));
+                }
                 received.extend(part.events);
                 let events = EventsQuery { from: part.next, ..events.clone() };
                 query = HistoryQuery::Rest { events, told: received.len() };

@@ -7,6 +7,7 @@ mod broadcast;
 mod far_start;
 mod groups;
 mod quota;
+mod turns;
 mod watcher;
 
 #[cfg(test)]
@@ -349,6 +350,11 @@ impl WatchStream {
     async fn handle_next(&mut self, id: GroupId, next: Next) -> Result<(), End> {
         match next {
             Next::Nothing | Next::NeedsServer => Ok(()),
+            Next::NeedsTurn => {
+                let _slow = self.mark_slow();
+                turns::wait().await;
+                Ok(())
+            }
             Next::More => {
                 tokio::task::yield_now().await;
                 Ok(())

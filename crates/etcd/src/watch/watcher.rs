@@ -37,6 +37,8 @@ pub(super) struct Watcher {
     synced: bool,
     /// A server is being asked for the next events.
     pub fetching_history: bool,
+    /// The revision for which it last waited for a turn.
+    turn_at: Option<Revision>,
     /// Events have been sent since the last progress notification.
     pub has_sent_events: bool,
     /// The start revision of the watch, or the newest revision that its client has seen. This agent
@@ -98,6 +100,8 @@ pub(super) enum Next {
     Compacted(Revision),
     /// Only servers have the next events.
     NeedsServer,
+    /// The next events are so large that the watch must wait for its turn, and read them again.
+    NeedsTurn,
 }
 
 /// Returns the range of a request. Without a key it begins at the first one.
@@ -136,6 +140,7 @@ impl Watcher {
             progress_notify: request.progress_notify,
             synced: false,
             fetching_history: false,
+            turn_at: None,
             has_sent_events: false,
             client_revision: request.start_revision,
         })
@@ -236,19 +241,24 @@ impl Watcher {
         // Not the store's revision if there are more events: clients continue after the revision in
         // the header.
         let reached = page.next - 1;
-        self.query.from = page.next;
+        let from = std::mem::replace(&mut self.query.from, page.next);
         let mut events = page.events;
         events.retain(|past| if past.event.row.is_some() { !self.no_put } else { !self.no_delete });
         if events.is_empty() {
             return if page.next > page.current { Next::Nothing } else { Next::More };
         }
+        let memory: usize = events.iter().map(crate::event::memory_of).sum();
         // A revision cannot be split. After a compaction, clients read the range again.
-        if events.iter().map(crate::event::memory_of).sum::<usize>() > max_response_size() {
+        if memory > max_response_size() {
             tracing::warn!(
                 revision = reached,
                 "too many events for this agent's memory: watch cancelled"
             );
             return Next::Compacted(page.next);
+        }
+        if super::turns::is_needed(memory) && self.turn_at.replace(from) != Some(from) {
+            self.query.from = from;
+            return Next::NeedsTurn;
         }
         self.has_sent_events = true;
         self.client_revision = self.client_revision.max(reached);
