@@ -45,7 +45,7 @@ pub async fn etcd(
     };
     let options = ImportOptions { force, stale, source };
     let result = if dry_run {
-        parts.cluster.preview_import(data, options).await
+        parts.cluster.preview_import(&data, options).await
     } else {
         parts.cluster.import_etcd(&requester, data, options).await
     };
@@ -97,22 +97,30 @@ fn parse_params(query: Option<&str>) -> Option<ImportParams> {
     Some(options)
 }
 
-/// Reads a body of at most `max` bytes.
-async fn receive(body: Body, max: u64) -> Result<Bytes, (StatusCode, String)> {
+/// Reads a body of at most `max` bytes, in pieces of the log. One buffer would double as it grows.
+async fn receive(body: Body, max: u64) -> Result<Vec<Bytes>, (StatusCode, String)> {
     let mut pieces = pin!(pieces(body, limits::HTTP_BODY_TIMEOUT));
-    let mut data = Vec::new();
+    let (mut data, mut rest, mut len) = (Vec::new(), Vec::new(), 0);
     while let Some(piece) = pieces.next().await {
         let piece = piece.map_err(|error| match error {
             BodyError::Slow(_) => (StatusCode::REQUEST_TIMEOUT, error.to_string()),
             _ => (StatusCode::BAD_REQUEST, error.to_string()),
         })?;
-        if (data.len() + piece.len()) as u64 > max {
-            let text = format!("an import has at most {max} bytes after compression");
-            return Err((StatusCode::PAYLOAD_TOO_LARGE, text));
+        len += piece.len() as u64;
+        // The excess is read too, or the client would lose the response.
+        if len <= max {
+            rest.extend_from_slice(&piece);
         }
-        data.extend_from_slice(&piece);
+        while rest.len() >= limits::RESTORE_CHUNK {
+            data.push(Bytes::copy_from_slice(rest.drain(..limits::RESTORE_CHUNK).as_slice()));
+        }
     }
-    Ok(data.into())
+    if len > max {
+        let text = format!("an import has at most {max} bytes after compression");
+        return Err((StatusCode::PAYLOAD_TOO_LARGE, text));
+    }
+    data.extend((!rest.is_empty()).then(|| rest.into()));
+    Ok(data)
 }
 
 fn status_of(error: &ImportError) -> StatusCode {

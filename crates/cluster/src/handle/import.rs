@@ -5,7 +5,6 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use remora_lifecycle::{rng, run_blocking};
-use remora_model::limits;
 use remora_state::{
     BackupError, BackupReader, Command, CommandRejected, IMPORT_LEVEL, ImportId, ImportRejected,
     ImportSummary, Outcome, REPLACE_LEVEL, Replacement, ReplacementSource, Safeguards, State,
@@ -21,7 +20,7 @@ use crate::peer::error::{ProposeError, ReadError};
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     #[error("the data is not what `remora import etcd` sends: {0}")]
-    Encoding(#[from] BackupError),
+    Encoding(BackupError),
     #[error(transparent)]
     Rejected(#[from] ImportRejected),
     #[error("some agents run an older release: upgrade them first")]
@@ -47,6 +46,15 @@ pub struct ImportOptions {
     pub source: u32,
 }
 
+impl From<BackupError> for ImportError {
+    fn from(error: BackupError) -> ImportError {
+        match error {
+            BackupError::OverCapacity(_) => ImportRejected::Invalid(error.to_string()).into(),
+            error => ImportError::Encoding(error),
+        }
+    }
+}
+
 impl From<CommandRejected> for ImportError {
     fn from(refusal: CommandRejected) -> ImportError {
         match refusal {
@@ -62,7 +70,7 @@ impl Cluster {
     /// the log. Must be called on a server.
     pub async fn preview_import(
         &self,
-        data: Bytes,
+        data: &[Bytes],
         options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
         self.read(Consistency::Linearizable).await?;
@@ -71,21 +79,23 @@ impl Cluster {
             return Err(ImportError::Level);
         }
         let safeguards = self.import_safeguards(options);
+        let data = data.to_vec();
         let preview = move || {
             Ok(state.preview_import(&decode(&data, &state)?, options.force, &safeguards)?)
         };
         run_blocking(preview).await.map_err(|error| ImportError::Unknown(error.to_string()))?
     }
 
-    /// Imports `EtcdData::into_backup`'s bytes: all of them or nothing. Must be called on a server.
+    /// Imports `EtcdData::into_backup`'s bytes, in pieces of the log: all of them or nothing. Must be
+    /// called on a server.
     pub async fn import_etcd(
         &self,
         requester: &AuthenticatedCaller,
-        data: Bytes,
+        data: Vec<Bytes>,
         options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
         // The command decides again, but data that would be refused need not enter the log.
-        let preview = self.preview_import(data.clone(), options).await?;
+        let preview = self.preview_import(&data, options).await?;
         if preview.repeated {
             return Ok(preview);
         }
@@ -95,7 +105,7 @@ impl Cluster {
             self.unstage(id).await;
         }
         let ImportId(id) = ImportId::new(options.source, rng::random());
-        let result = self.stage_and_import(requester, id, &data, options).await;
+        let result = self.stage_and_import(requester, id, data, options).await;
         match &result {
             Ok(ImportSummary { revision, keys, .. }) => {
                 let (added, replaced, deleted) = (keys.added, keys.replaced, keys.deleted);
@@ -119,12 +129,12 @@ impl Cluster {
         &self,
         requester: &AuthenticatedCaller,
         id: u128,
-        data: &[u8],
+        data: Vec<Bytes>,
         options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
         let mut offset = 0;
-        for piece in data.chunks(limits::RESTORE_CHUNK) {
-            let command = Command::Stage { id, offset, bytes: Bytes::copy_from_slice(piece) };
+        for piece in data {
+            let command = Command::Stage { id, offset, bytes: piece.clone() };
             let staged = self.propose_for(requester, command).await;
             if let Outcome::Refused(refusal) = staged.map_err(ImportError::Staging)? {
                 return Err(refusal.into());
@@ -158,8 +168,8 @@ impl Cluster {
     }
 }
 
-fn decode(data: &[u8], target: &State) -> Result<State, BackupError> {
-    let mut reader = BackupReader::for_restore(target);
-    data.chunks(limits::RESTORE_CHUNK).try_for_each(|piece| reader.push(piece))?;
+fn decode(data: &[Bytes], target: &State) -> Result<State, BackupError> {
+    let mut reader = BackupReader::for_file(target, data.iter().map(|it| it.len() as u64).sum());
+    data.iter().try_for_each(|piece| reader.push(piece))?;
     reader.finish().map(|(_, state)| state)
 }

@@ -112,7 +112,11 @@ impl Cluster {
                 }
             };
             if let Err(error) = pushed {
+                let is_uploading = restoring.offset > 0
+                    && matches!(error, RestoreError::Refused(CommandRejected::Restore(_)));
                 restoring.abandon().await;
+                // A client that is still sending would lose the response.
+                while is_uploading && pieces.next().await.is_some_and(|piece| piece.is_ok()) {}
                 return Ok(Err(error));
             }
         }

@@ -139,7 +139,9 @@ impl ScanLimiter {
 /// Returns once a restore needs the memory of an old state of this size.
 async fn until_restore_needs(replica: Replica, size: u64) {
     let (mut applied, budget) = (replica.applied(), memory::budget());
-    while replica.snapshot().usage().staged == 0
+    // These pieces may be abandoned.
+    let staged = replica.snapshot().usage().staged;
+    while [0, staged].contains(&replica.snapshot().usage().staged)
         || size + budget.server_state() <= budget.second_state()
     {
         // The sender lives as long as the replica.

@@ -186,6 +186,16 @@ fn check_space(
     if grows && needed > quota {
         return Err(ImportRejected::Quota { needed, quota });
     }
+    let live = source.usage().live()
+        + own_size
+        + own_keys.len() as u64 * crate::footprint::VERSION
+        + base.usage().catalog;
+    if let Some(bounds) = base.bounds().filter(|bounds| grows && live > bounds.live()) {
+        let (max, resource) = (bounds.live(), bounds.resource);
+        return Err(ImportRejected::Invalid(format!(
+            "live data would take {live} bytes, and the bound is {max}: give the servers more {resource}"
+        )));
+    }
     if base.has_alarm(AlarmKind::Corrupt) || (grows && base.has_alarm(AlarmKind::NoSpace)) {
         return Err(ImportRejected::Alarm);
     }

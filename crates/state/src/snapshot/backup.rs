@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use remora_model::{Applied, Index, Revision, limits};
 
 use super::format::{Decoder, SnapshotError, SnapshotScope};
-use crate::State;
+use crate::{State, Usage};
 
 const MAGIC: &[u8; 8] = b"rmrbkup\0";
 /// The magic bytes of a gzip file.
@@ -191,7 +191,13 @@ impl Write for Body {
 impl BackupReader {
     /// Returns a reader of data that is to enter `target`. It stops at what the servers can hold.
     pub fn for_restore(target: &State) -> BackupReader {
-        let capacity = target.bounds().map(|bounds| bounds.restored(target.usage()));
+        BackupReader::for_file(target, target.usage().staged)
+    }
+
+    /// The same for a file of this length that is not staged yet.
+    pub fn for_file(target: &State, len: u64) -> BackupReader {
+        let usage = Usage { staged: len, ..target.usage() };
+        let capacity = target.bounds().map(|bounds| bounds.restored(usage));
         BackupReader { capacity, ..BackupReader::default() }
     }
 

@@ -250,3 +250,13 @@ fn invalid_data_is_refused() {
     let error = state.preview_import(&state, true, &Safeguards::default()).unwrap_err().to_string();
     assert!(error.contains("backup of Remora"), "{error}");
 }
+
+#[test]
+fn an_import_must_not_put_the_cluster_above_its_bound() {
+    let mut store = cluster();
+    import(&mut store, etcd(), false).unwrap();
+    let (memory, mut store) = (store.state.usage().live() * 9 / 8, cluster());
+    let capacity = crate::Capacity { memory, volume: u64::MAX, available: memory };
+    store.apply(NOW, Command::Capacity(remora_model::NodeId(1), capacity));
+    assert!(import(&mut store, etcd(), false).unwrap_err().to_string().contains("the bound is"));
+}
