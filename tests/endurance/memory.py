@@ -149,6 +149,20 @@ def check_connections(cluster, head_size):
     require_reads(agent)
 
 
+def check_descriptors(cluster):
+    """Idle clients must leave the log the descriptors for its next segments."""
+    raise_descriptor_limit()
+    server = cluster.add_servers(1)[0]
+    server.before_exec = partial(resource.setrlimit, resource.RLIMIT_NOFILE, (1024, 1024))
+    cluster.start_servers()
+    edge = cluster.add_edge("edge").start().wait_ready()
+    with contextlib.ExitStack() as stack:
+        for _ in range(1100):
+            Pools(server, stack).stall("GET", "/livez")
+        replace_keys(edge)
+    require_reads(server)
+
+
 def replace_keys(server):
     """Writes almost as much as the smallest server holds. Returns the revision."""
     for key in range(84):
@@ -183,9 +197,28 @@ def check_watched_deletion(cluster, table):
         for number in range(12):
             request = key_range("k") | {"prev_kv": number % 2 == 0}
             Pools(server, stack).stall(*etcd("watch", create_request=request))
-        server.must(*etcd("kv/deleterange", **key_range("k")))
+        # On a busy machine, it takes longer than a request waits.
+        require_clear("the deletion", server.call(*etcd("kv/deleterange", **key_range("k"))))
         wait_until("the watches are cancelled", lambda: "too many events" in server.log())
     require_reads(server)
+
+
+def check_large_revision(cluster):
+    """The responses fit one at a time, and every watch must get its own."""
+    server = cluster.start_server()
+    request = key_range("k") | {"prev_kv": True, "start_revision": replace_keys(server) + 1}
+
+    def count_events(stream):
+        stream.readline()
+        return len(json.loads(stream.readline())["result"].get("events", []))
+
+    connections = [server.connect(90) for _ in range(20)]
+    for connection in connections:
+        connection.request("POST", "/v3/watch", json.dumps({"create_request": request}))
+    with ThreadPoolExecutor(len(connections)) as pool:
+        counts = pool.map(count_events, [connection.getresponse() for connection in connections])
+        server.must(*etcd("kv/deleterange", key=encode("k/1"), range_end=encode("k/3")))
+        require(set(counts) == {22}, "a watch has lost events")
 
 
 def check_restore_beside_backup(cluster):
@@ -343,6 +376,7 @@ def cells():
     rows |= {f"old-states/{it}": (check_old_states, it) for it in ("backups", "watches", "edges")}
     rows |= {
         "old-states/restore": (check_restore_beside_backup,),
+        "watched-deletion/turns": (check_large_revision,),
         "watched-deletion/large": (check_watched_deletion, TABLES["keys/large"]),
         "watched-deletion/tiny": (check_watched_deletion, TABLES["keys/tiny"]),
         "small-newcomer": (check_small_newcomer,),
@@ -350,6 +384,7 @@ def cells():
         "small-volume": (check_small_volume,),
         "pools/server": (check_pools, "server"),
         "pools/sidecar": (check_pools, "sidecar"),
+        "connections/descriptors": (check_descriptors,),
         "connections/idle": (check_connections, 0),
         "connections/large-heads": (check_connections, 60 * KIB),
         "link/large": (check_link, 250, [f"{n:04000}" for n in range(64)]),

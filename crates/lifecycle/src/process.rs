@@ -28,7 +28,9 @@ use super::Signal;
 
 pub use activation::NamedSocket;
 pub use captured::{Ended, Leftovers, output, run};
-pub use command::{Command, SECRETS, raise_file_limit, save_inherited, withhold_variables};
+pub use command::{
+    Command, SECRETS, file_limit, raise_file_limit, save_inherited, withhold_variables,
+};
 pub use descendants::kill_descendants;
 pub use messages::{Scope, Stop, TerminalAccess};
 pub use orphans::reap_orphans;

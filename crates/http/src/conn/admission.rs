@@ -7,6 +7,7 @@ use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Request, Response, StatusCode};
 
 use remora_lifecycle::memory::{CONNECTION, Class, Reservation, STREAM};
+use remora_lifecycle::process::file_limit;
 
 use super::timeouts::ConnectionTimeouts;
 use crate::response::warn_once;
@@ -14,6 +15,8 @@ use crate::response::warn_once;
 /// Connections that a listener, and streams that a connection, may have whatever the others hold.
 const GUARANTEED_CONNECTIONS: usize = 16;
 const GUARANTEED_STREAMS: usize = 4;
+/// Descriptors for files, other agents, and connections that are being refused.
+const RESERVED_FILES: usize = 384;
 
 /// Connections for which there is no memory get one response each. Otherwise clients would wait
 /// without an error, and a liveness probe would get the agent killed.
@@ -22,7 +25,7 @@ pub const OVERFLOW_LIFETIME: Duration = Duration::from_secs(10);
 pub const OVERFLOW_TIMEOUTS: ConnectionTimeouts =
     ConnectionTimeouts { head: Duration::from_millis(300), idle: Duration::from_millis(100) };
 pub const NO_MEMORY: &str =
-    "too many connections or streams for this agent's memory: new ones are refused";
+    "too many connections or streams for this agent's memory or file limit: new ones are refused";
 
 /// Returns `None` if there is no memory for another connection of a listener that has `open` ones.
 pub fn reserve_connection(open: usize) -> Option<Reservation> {
@@ -30,7 +33,10 @@ pub fn reserve_connection(open: usize) -> Option<Reservation> {
     if open < GUARANTEED_CONNECTIONS {
         Some(pool.reserve(CONNECTION))
     } else {
-        pool.try_reserve(CONNECTION)
+        // A server stops if it cannot open the next file of its log.
+        let files = usize::try_from(file_limit()).unwrap_or(usize::MAX);
+        let max = files.saturating_sub((files / 16).max(RESERVED_FILES));
+        pool.try_reserve_within(CONNECTION, pool.allowance().min(max.saturating_mul(CONNECTION)))
     }
 }
 

@@ -111,3 +111,8 @@ pub fn raise_file_limit() {
         tracing::debug!(%error, "cannot raise the limit of open files");
     }
 }
+
+/// Returns how many file descriptors this process may have.
+pub fn file_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}

@@ -135,7 +135,7 @@ impl SessionTable {
     }
 
     fn has_large_share(&self) -> bool {
-        self.entries.len() as u64 > socket::descriptor_limit() / SMALL_SHARE_DIVISOR
+        self.entries.len() as u64 > remora_lifecycle::process::file_limit() / SMALL_SHARE_DIVISOR
     }
 
     fn insert(&mut self, route: Route, socket: DatagramSocket) {

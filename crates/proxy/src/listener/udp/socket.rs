@@ -11,7 +11,6 @@ use nix::sys::socket::{
     sockopt,
 };
 use nix::{cmsg_space, libc};
-use rustix::process::{Resource, getrlimit};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
@@ -107,7 +106,7 @@ impl DatagramSocket {
     /// assigns the lowest free one, so the number of a new socket shows that.
     pub(super) fn has_scarce_descriptor(&self) -> bool {
         let descriptor = u64::try_from(self.socket.as_raw_fd()).unwrap_or(0);
-        let limit = descriptor_limit();
+        let limit = remora_lifecycle::process::file_limit();
         descriptor >= limit - limit / 8
     }
 
@@ -205,11 +204,6 @@ impl DatagramSocket {
         };
         Ok(())
     }
-}
-
-/// Returns the maximum number of file descriptors of this process.
-pub(super) fn descriptor_limit() -> u64 {
-    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 /// Returns whether no socket can be opened now for lack of resources.
