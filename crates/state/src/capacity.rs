@@ -132,6 +132,18 @@ impl State {
         self.usage().live() <= max.unwrap_or(capacity.saturating_mul(2))
     }
 
+    /// For a cluster below [`CAPACITY_LEVEL`]: returns the bounds that one server would set, and the
+    /// revision to compact at if history exceeds them.
+    pub fn preview_bounds(
+        &self,
+        server: NodeId,
+        capacity: Capacity,
+    ) -> Option<(Bounds, Option<Revision>)> {
+        let mut state = self.clone();
+        state.put_capacity(server, Some(capacity));
+        Some((state.bounds?, state.compaction_for_capacity(self.usage(), usize::MAX)))
+    }
+
     pub(crate) fn put_capacity(&mut self, server: NodeId, capacity: Option<Capacity>) {
         remora_access::table_diff::put_row(&mut self.capacities, &server, capacity.as_ref());
         let available = self.capacities.values().map(|it| it.available).min().unwrap_or_default();

@@ -31,7 +31,7 @@ pub(super) struct SharedSnapshot {
     pub frames: Vec<Bytes>,
     /// Changes that were published while the snapshot was encoded or sent.
     pub backlog: parking_lot::Mutex<Backlog>,
-    /// Set if it can bring no receiver up to date, and its successor waits for its memory.
+    /// Set if its successor has waited too long for its memory. Its receivers then take that one.
     pub is_revoked: AtomicBool,
     /// Signals that no further receiver can use it.
     outdated: Notify,
@@ -62,8 +62,7 @@ impl SnapshotCache {
             if let Ok(memory) = timeout(REVOKE_AFTER, &mut acquiring).await {
                 break memory;
             }
-            if let Some(known) = last.upgrade().filter(|it| !fits(it, replica, Applied::default()))
-            {
+            if let Some(known) = last.upgrade() {
                 known.is_revoked.store(true, Relaxed);
             }
         };

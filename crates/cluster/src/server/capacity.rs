@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use remora_lifecycle::memory;
+use remora_lifecycle::{Level, StatusBoard, memory};
 use remora_raft::DiskUsage;
 use remora_state::{CAPACITY_LEVEL, Capacity, Command, Outcome};
 
 use super::Server;
 use crate::peer::retry;
 
+const SUBJECT: &str = "cluster/capacity";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// It does not wait until this server has the state: a small server may be able to receive that only
 /// once the others have compacted their history for it.
-pub async fn run(server: Arc<Server>) {
+pub async fn run(server: Arc<Server>, board: StatusBoard) {
     let mut logged = None;
     loop {
         let current = measure(server.raft.disk_usage());
@@ -24,13 +25,42 @@ pub async fn run(server: Arc<Server>) {
         let known = logged.or(state.capacity(server.id()));
         let is_supported = !state.is_bootstrapped() || state.identity().level >= CAPACITY_LEVEL;
         drop(state);
-        if is_supported && known.is_none_or(|known| has_changed(known, current)) {
+        if !is_supported {
+            keep_within(&server, current, &board).await;
+            sleep(CHECK_INTERVAL / 10).await;
+            continue;
+        }
+        board.clear(SUBJECT);
+        if known.is_none_or(|known| has_changed(known, current)) {
             let proposed = retry::propose(&*server, &Command::Capacity(server.id(), current)).await;
             logged = proposed
                 .is_ok_and(|(effect, _)| effect.outcome == Outcome::Done)
                 .then_some(current);
         }
         sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// While an older agent remains, the state machine enforces no bounds. Every release knows
+/// compactions, so history can still shrink.
+async fn keep_within(server: &Server, capacity: Capacity, board: &StatusBoard) {
+    let state = server.replica.snapshot();
+    let Some((bounds, compaction)) = state.preview_bounds(server.id(), capacity) else { return };
+    if state.usage().live() >= bounds.live() / 5 * 4 {
+        let text = format!(
+            "live data is near or above what this server's {} can hold, and is not refused until all \
+             agents are upgraded",
+            bounds.resource
+        );
+        board.set(SUBJECT, Level::Warning, text);
+    } else {
+        board.clear(SUBJECT);
+    }
+    drop(state);
+    if let Some(revision) = compaction
+        && let Err(error) = retry::propose(server, &Command::Compact(revision)).await
+    {
+        tracing::debug!(%error, "cannot compact the history");
     }
 }
 

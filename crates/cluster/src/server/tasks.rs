@@ -75,7 +75,8 @@ impl ServerTasks {
         tasks.spawn("announce", async move {
             stop.or(announce(&announcer, &self.own, &self.join, &board, &stop)).await;
         });
-        context.spawn_until_shutdown("capacity", capacity::run(server.clone()));
+        context
+            .spawn_until_shutdown("capacity", capacity::run(server.clone(), status_board.clone()));
         context.spawn_until_shutdown("disk", watch_disk(server.clone(), status_board.clone()));
         let credentials = self.agent_credentials.clone();
         let files = file_check::run(server.clone(), credentials.clone(), status_board.clone());

@@ -1,6 +1,6 @@
 //! What an agent can still do while the catalog is at its bound.
 
-use remora_model::{Folded, Health, NodeId};
+use remora_model::{CheckDef, CheckKind, Folded, Health, NodeId};
 use remora_state::{Capacity, CatalogOp, Command, RESERVED_OUTPUT};
 
 use super::harness::{Harness, NODE, service, ttl};
@@ -25,6 +25,9 @@ async fn results_drains_and_deregistrations_pass_and_new_instances_do_not() {
     assert!(error.to_string().contains("no space"), "{error}");
     registration.report("service:w1", Health::Warning, "x".repeat(4000)).await.unwrap();
     assert_eq!(harness.check("service:w1"), Some((Health::Warning, "x".repeat(RESERVED_OUTPUT))));
+    set_capacity(&harness, harness.state().usage().live() * 3 / 4).await;
+    let maintenance = CheckDef::new(CheckDef::NODE_MAINTENANCE, "m", CheckKind::Maintenance);
+    registration.register_check(maintenance).await.unwrap();
     registration.drain().await.unwrap();
     registration.deregister("w1").await.unwrap();
     assert!(!harness.has("w1") && !harness.has("w2"));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use remora_access::footprint::Footprint;
-use remora_model::{NodeId, Role, Source};
+use remora_model::{CheckKind, NodeId, Role, Source};
 
 use super::change_set::ChangeSet;
 use super::quota;
@@ -11,7 +11,7 @@ use crate::State;
 use crate::capacity::{Bounds, Capacity};
 use crate::change::Change;
 use crate::command::{Command, CommandRejected, Outcome};
-use crate::footprint::{Usage, reserved_output};
+use crate::footprint::{RESERVED_OUTPUT, Usage, reserved_output};
 use crate::mvcc::quota_usage::STEP;
 use crate::rows::CheckRow;
 use crate::space_effect::SpaceEffect;
@@ -98,6 +98,14 @@ fn adds_client_data(base: &State, row: &Change) -> bool {
         Change::Node(_, Some(row)) => return row.def.agent.is_none(),
         Change::Instance(key, Some(row)) => {
             (row.source, base.instance(&key.node, &key.id).map(Arc::footprint), row.footprint())
+        }
+        // An agent has at most one for its node, and one for each instance.
+        Change::Check(_, Some(row))
+            if row.source == Source::Api
+                && row.def.kind == CheckKind::Maintenance
+                && row.def.notes.len() <= RESERVED_OUTPUT =>
+        {
+            return false;
         }
         Change::Check(key, Some(row)) => {
             (row.source, base.check(&key.node, &key.id).map(Arc::footprint), row.footprint())

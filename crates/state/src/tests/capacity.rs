@@ -222,3 +222,14 @@ fn a_restore_counts_the_data_that_it_replaces() {
     limit(&mut store, memory(MIB));
     assert!(format!("{:?}", restore(&mut store, &file, 4096)).contains("more memory"));
 }
+
+#[test]
+fn without_bounds_a_server_can_compact_for_its_own_capacity() {
+    let mut store = TestStore::founded();
+    (0..300).for_each(|_| _ = run(&mut store, put("same", VALUE)));
+    let compaction = |state: &State| state.preview_bounds(NodeId(1), memory(MIB)).unwrap().1;
+    let revision = compaction(&store.state).unwrap();
+    run(&mut store, Command::Compact(revision));
+    assert!((MIB / 2..MIB).contains(&store.state.usage().total()));
+    assert_eq!(compaction(&store.state), None);
+}
