@@ -41,6 +41,13 @@ groups:
             Enlarge the volume, or delete the directory `lost` in the data directory. Delete nothing else
             there. Writes work again without a restart.
           runbook: docs/guides/troubleshooting.md#fix-a-full-disk
+      - alert: RemoraLogDeleted
+        expr: remora_raft_log_deleted == 1
+        labels: { severity: page }
+        annotations:
+          summary: "Log files of {{ $labels.instance }} were deleted"
+          description: Save a backup before you restart the server. It needs a quorum of other servers to start again.
+          runbook: docs/guides/troubleshooting.md#log-files-were-deleted
       - alert: RemoraSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) > 0.1
         for: 10m

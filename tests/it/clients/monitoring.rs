@@ -18,11 +18,12 @@ use super::prometheus::Prometheus;
 type Series = (&'static str, &'static str, &'static str);
 
 /// Each alert, with the series that make it fire.
-const CONDITIONS: [(&str, &[Series]); 24] = [
+const CONDITIONS: [(&str, &[Series]); 25] = [
     ("RemoraAgentDown", &[("up{job='remora'}", "0x20", "1x20")]),
     ("RemoraNoLeader", &[("etcd_server_has_leader", "0x20", "1x20")]),
     ("RemoraLeaderChanges", &[("etcd_server_leader_changes_seen_total", "0+1x20", "1x20")]),
     ("RemoraDiskFull", &[("remora_raft_disk_full", "1x20", "0x20")]),
+    ("RemoraLogDeleted", &[("remora_raft_log_deleted", "1x20", "0x20")]),
     (
         "RemoraSlowDisk",
         &[

@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
@@ -66,7 +65,7 @@ pub struct Server {
     pub initial_access: Option<InitialAccess>,
     pub contacts: PeerContacts,
     pub probes: Mutex<ServerProbes>,
-    pub is_log_deleted: AtomicBool,
+    pub log_deleted: Gauge,
     /// See [`Cluster::may_be_updating`](crate::Cluster::may_be_updating).
     pub may_be_updating: bool,
     pub read_batcher: ReadBatcher,
@@ -117,7 +116,11 @@ impl Server {
             initial_access: parts.initial_access,
             contacts: PeerContacts::default(),
             probes: Mutex::default(),
-            is_log_deleted: AtomicBool::new(false),
+            log_deleted: metrics.register(
+                "raft_log_deleted",
+                "1 while files of this server's log are missing",
+                Gauge::default(),
+            ),
             may_be_updating: parts.may_be_updating,
             peer_info,
             heard: Mutex::default(),
@@ -176,7 +179,7 @@ impl Server {
 
     pub fn disk_fault(&self) -> Option<ServerFault> {
         let is_hung = self.raft.disk_hung_for().map(|_| ServerFault::DiskHung);
-        let is_deleted = self.is_log_deleted.load(Relaxed).then_some(ServerFault::LogDeleted);
+        let is_deleted = (self.log_deleted.get() > 0).then_some(ServerFault::LogDeleted);
         is_hung.or(self.raft.is_full().then_some(ServerFault::DiskFull)).or(is_deleted)
     }
 

@@ -1,7 +1,6 @@
 //! Finds files that were lost while the server runs. The next start would be too late.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -35,10 +34,8 @@ pub async fn run(server: Arc<Server>, credentials: Arc<AgentCredentials>, board:
 /// Returns what cannot be repaired.
 fn repair(server: &Server, credentials: &AgentCredentials) -> Option<String> {
     let is_log_deleted = server.raft.has_lost_segment();
-    server.is_log_deleted.store(is_log_deleted, Relaxed);
-    // An operator who empties the directory must not find new files in it.
-    let is_emptied = is_log_deleted && matches!(credentials.dir()?.read_identity(), Ok(None));
-    if !is_emptied && let Err(error) = credentials.repair_files() {
+    server.log_deleted.set(is_log_deleted.into());
+    if let Err(error) = credentials.repair_files() {
         return Some(format!("cannot replace a lost file: {error}"));
     }
     is_log_deleted.then(|| LOST_LOG.to_owned())
