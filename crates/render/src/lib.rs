@@ -32,6 +32,7 @@ mod template;
 mod tests;
 mod whitespace;
 mod wrong_engine;
+mod yaml_merges;
 
 pub use dependencies::{Dependency, OWN_DATACENTER};
 pub use error::{Error, Place};

@@ -32,6 +32,7 @@ pub(super) fn yaml(text: &str, scalars: Scalars) -> Result<Value, serde_saphyr::
         non_finite_float_policy: non_finite,
         budget: serde_saphyr::budget! { max_recorded_anchor_events: limits::YAML_ANCHOR_EVENTS },
     };
+    crate::yaml_merges::check(text, &options)?;
     let node = match serde_saphyr::from_str_with_options(text, options.clone())? {
         Node::Literal(value) => return Ok(value),
         node => node,
@@ -271,6 +272,18 @@ mod tests {
         for depth in [64, 100_000] {
             let text = format!("{}{}", "[".repeat(depth), "]".repeat(depth));
             assert_eq!(yaml(&text, Scalars::Typed).is_ok(), depth == 64);
+        }
+    }
+
+    #[test]
+    fn the_copies_of_nested_merges_are_limited() {
+        let map = format!("{{a: [{}]}}", "x,".repeat(limits::YAML_ANCHOR_EVENTS / 2));
+        for (shape, fits) in [
+            ("[{<<: M}, {<<: M}, {<<: M, <<: {b: !tag 1}}]", true),
+            ("{<<: {<<: M}}", false),
+            ("{<<: [{<<: M}], <<: {}}", false),
+        ] {
+            assert_eq!(yaml(&shape.replace('M', &map), Scalars::Typed).is_ok(), fits, "{shape}");
         }
     }
 

@@ -28,6 +28,7 @@ pub(super) fn yaml(text: &str) -> Result<Value, String> {
         with_snippet: false,
         budget: serde_saphyr::budget! { max_recorded_anchor_events: limits::YAML_ANCHOR_EVENTS },
     };
+    crate::yaml_merges::check(text, &options).map_err(|error| error.to_string())?;
     let read: Result<Vec<Document<false>>, _> =
         serde_saphyr::from_multiple_with_options(text, options);
     let documents = read.map_err(|error| error.to_string())?;
