@@ -149,6 +149,26 @@ def check_connections(cluster, head_size):
     require_reads(agent)
 
 
+def check_http2_heads(cluster):
+    """Each client sends most of a header of 60,000 bytes."""
+    raise_descriptor_limit()
+    server = cluster.start_server()
+    replace_keys(server)
+
+    def frame(kind, stream, payload):
+        return len(payload).to_bytes(3) + bytes([kind, 0]) + stream.to_bytes(4) + payload
+
+    start = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, b"")
+    head = frame(1, 1, b"\x00\x01a\x7f\xe1\xd3\x03") + frame(9, 1, b"a" * 14_990) * 4
+    with contextlib.ExitStack() as stack:
+        for _ in range(2000):
+            client = stack.enter_context(contextlib.closing(Connection(server))).socket
+            with contextlib.suppress(ConnectionError):
+                client.sendall(start + head)
+        wait_until("the server refuses them", lambda: "large HTTP headers" in server.log())
+    require_reads(server)
+
+
 def check_descriptors(cluster):
     """Idle clients must leave the log the descriptors for its next segments."""
     raise_descriptor_limit()
@@ -385,6 +405,7 @@ def cells():
         "pools/server": (check_pools, "server"),
         "pools/sidecar": (check_pools, "sidecar"),
         "connections/descriptors": (check_descriptors,),
+        "connections/http2-heads": (check_http2_heads,),
         "connections/idle": (check_connections, 0),
         "connections/large-heads": (check_connections, 60 * KIB),
         "link/large": (check_link, 250, [f"{n:04000}" for n in range(64)]),

@@ -12,7 +12,7 @@ use remora_lifecycle::process::file_limit;
 use super::timeouts::ConnectionTimeouts;
 use crate::response::warn_once;
 
-/// Connections that a listener, and streams that a connection, may have whatever the others hold.
+/// Connections that a listener, and small streams that a connection, may have in any case.
 const GUARANTEED_CONNECTIONS: usize = 16;
 const GUARANTEED_STREAMS: usize = 4;
 /// Descriptors for files, other agents, and connections that are being refused.
@@ -51,7 +51,11 @@ pub fn reserve_stream<B>(request: &Request<B>, open: usize) -> Option<Reservatio
     let target = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
     let bytes = STREAM + target + headers.sum::<usize>();
     let pool = Class::Streams.pool();
-    if open <= GUARANTEED_STREAMS { Some(pool.reserve(bytes)) } else { pool.try_reserve(bytes) }
+    if open <= GUARANTEED_STREAMS && bytes <= 2 * STREAM {
+        Some(pool.reserve(bytes))
+    } else {
+        pool.try_reserve(bytes)
+    }
 }
 
 /// gRPC clients read this status as `UNAVAILABLE`.

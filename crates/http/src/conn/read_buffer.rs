@@ -1,4 +1,4 @@
-//! Counts the read buffer of an HTTP/1 connection in the memory budget. hyper enlarges it for a
+//! Counts the read buffer of a connection in the memory budget. hyper enlarges it for a
 //! large head or a fast body, and keeps it while the connection is idle.
 
 use std::io;
@@ -18,7 +18,7 @@ pub enum Arrival {
     NewHead,
     Head,
     Body,
-    /// HTTP/2 reads into a buffer of constant size.
+    /// HTTP/2, whose buffers grow only with the largest header block.
     Frames,
 }
 
@@ -43,8 +43,7 @@ impl ReadBuffer {
     /// Fails if there is no memory for a head.
     pub fn record(&mut self, bytes: usize, arrival: Arrival) -> io::Result<()> {
         self.head = match arrival {
-            Arrival::Frames => return Ok(()),
-            Arrival::NewHead => bytes,
+            Arrival::Frames | Arrival::NewHead => bytes,
             Arrival::Head => self.head + bytes,
             Arrival::Body => 0,
         };
@@ -54,7 +53,8 @@ impl ReadBuffer {
         }
         self.memory.resize(size * COPIES);
         // The last read may have ended the head, and begun the body.
-        if self.head > bytes + SMALL_READ && self.pool.used() > self.pool.allowance() {
+        let last_read = if arrival == Arrival::Frames { SMALL_READ } else { bytes };
+        if self.head > last_read + SMALL_READ && self.pool.used() > self.pool.allowance() {
             warn_once("large HTTP headers exceed their memory: their connections are closed");
             return Err(io::ErrorKind::OutOfMemory.into());
         }

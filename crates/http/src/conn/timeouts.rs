@@ -236,7 +236,11 @@ impl AsyncRead for TimedStream {
         if buf.filled().len() > before {
             timed.last_read = Instant::now();
             let arrival = timed.timer.arrived(timed.last_read);
-            timed.read_buffer.record(buf.filled().len() - before, arrival)?;
+            let bytes = match arrival {
+                Arrival::Frames => timed.reader.block_sizes.max,
+                _ => buf.filled().len() - before,
+            };
+            timed.read_buffer.record(bytes, arrival)?;
             timed.targets.escape(buf, before, arrival == Arrival::NewHead);
         } else if buf.remaining() > 0 {
             return timed.poll_end(cx);

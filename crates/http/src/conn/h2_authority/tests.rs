@@ -33,7 +33,7 @@ fn plain(text: &[u8]) -> Vec<u8> {
 /// Returns what is passed on if all bytes arrive at once.
 fn at_once(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    let (gone, _) = Frames::new().pass(&mut bytes, &mut Authorities);
+    let (gone, _) = Frames::new().pass(&mut bytes, &mut Authorities, &mut Default::default());
     assert_eq!(gone, bytes.len(), "whole frames go on");
     bytes
 }
@@ -114,7 +114,10 @@ fn a_frame_that_is_too_long_is_not_buffered() {
     let (len, none) = (limits::HTTP2_FRAME + 1, Vec::new());
     let head = u32::try_from(len).unwrap().to_be_bytes();
     let mut sent = [PREFACE, &head[1..], &[1, 4, 0, 0, 0, 1], b"\x41\x15http:", &none].concat();
-    assert_eq!(Frames::new().pass(&mut sent, &mut Authorities).0, sent.len());
+    assert_eq!(
+        Frames::new().pass(&mut sent, &mut Authorities, &mut Default::default()).0,
+        sent.len()
+    );
 }
 
 /// A stream that returns one piece per read.

@@ -4,9 +4,8 @@ use std::borrow::Cow;
 
 use remora_model::limits;
 
-use crate::conn::h2_rewrite::frames::{HEAD, HEADERS, Head, PRIORITY, stream_id};
+use crate::conn::h2_rewrite::frames::{CONTINUATION, HEAD, HEADERS, Head, PRIORITY, stream_id};
 
-const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 0x01;
 const END_HEADERS: u8 = 0x04;
 

@@ -6,6 +6,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Length of a frame's header.
 pub const HEAD: usize = 9;
 pub const HEADERS: u8 = 1;
+pub const CONTINUATION: u8 = 9;
 const PADDED: u8 = 0x08;
 pub const PRIORITY: u8 = 0x20;
 /// Length of the priority in a HEADERS frame.
@@ -66,6 +67,13 @@ pub fn stream_id(bytes: [u8; 4]) -> u32 {
     u32::from_be_bytes(bytes) & (u32::MAX >> 1)
 }
 
+/// The encoded sizes of a connection's header blocks.
+#[derive(Debug, Default)]
+pub struct BlockSizes {
+    last: usize,
+    pub max: usize,
+}
+
 /// State of the frame parser: the kind of bytes that it expects next.
 #[derive(Debug, Clone, Copy)]
 pub enum Frames {
@@ -91,12 +99,13 @@ impl Frames {
         &mut self,
         received: &mut [u8],
         rewrite: &mut impl Rewrite,
+        sizes: &mut BlockSizes,
     ) -> (usize, Option<Replacement>) {
         let mut gone = 0;
         while let Some(rest) = received.get_mut(gone..).filter(|rest| !rest.is_empty()) {
             let passed = match *self {
                 Frames::Preface(seen) => self.preface(seen, rest),
-                Frames::Frame => match frame(rest, rewrite) {
+                Frames::Frame => match frame(rest, rewrite, sizes) {
                     Some(Edit::Pass(len)) => self.inside(len, rest.len()),
                     Some(Edit::Replace(replacement)) => return (gone, Some(replacement)),
                     None => break,
@@ -130,8 +139,14 @@ impl Frames {
 }
 
 /// Returns none if more bytes are needed.
-fn frame(received: &mut [u8], rewrite: &mut impl Rewrite) -> Option<Edit> {
+fn frame(received: &mut [u8], rewrite: &mut impl Rewrite, sizes: &mut BlockSizes) -> Option<Edit> {
     let head = Head::parse(received)?;
+    sizes.last = match head.kind {
+        HEADERS => head.len,
+        CONTINUATION => sizes.last.saturating_add(head.len),
+        _ => 0,
+    };
+    sizes.max = sizes.max.max(sizes.last);
     match head.kind {
         HEADERS => rewrite.rewrite(head, received),
         _ => Some(Edit::Pass(HEAD + head.len)),

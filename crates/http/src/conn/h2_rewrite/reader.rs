@@ -8,13 +8,14 @@ use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio_util::io::poll_read_buf;
 
-use super::frames::{Frames, Replacement, Rewrite};
+use super::frames::{BlockSizes, Frames, Replacement, Rewrite};
 
 /// Reads from a connection, and holds back incomplete frames until they can be rewritten.
 #[derive(Debug)]
 pub struct Reader<R> {
     frames: Frames,
     rewrite: R,
+    pub block_sizes: BlockSizes,
     /// Bytes to pass on first. Usually empty.
     output: BytesMut,
     /// Received bytes that follow them, from the beginning of a frame. Usually empty.
@@ -26,6 +27,7 @@ impl<R: Rewrite + Default> Reader<R> {
         Reader {
             frames: Frames::new(),
             rewrite: R::default(),
+            block_sizes: BlockSizes::default(),
             output: BytesMut::new(),
             kept: BytesMut::new(),
         }
@@ -42,7 +44,8 @@ impl<R: Rewrite + Default> Reader<R> {
                 let before = buf.filled().len();
                 ready!(Pin::new(&mut *stream).poll_read(cx, buf))?;
                 let received = buf.filled_mut().get_mut(before..).unwrap_or_default();
-                let (gone, replacement) = self.frames.pass(received, &mut self.rewrite);
+                let (gone, replacement) =
+                    self.frames.pass(received, &mut self.rewrite, &mut self.block_sizes);
                 if gone == received.len() {
                     return Poll::Ready(Ok(()));
                 }
@@ -53,7 +56,8 @@ impl<R: Rewrite + Default> Reader<R> {
                     return Poll::Ready(Ok(()));
                 }
             } else {
-                let (gone, replacement) = self.frames.pass(&mut self.kept, &mut self.rewrite);
+                let (gone, replacement) =
+                    self.frames.pass(&mut self.kept, &mut self.rewrite, &mut self.block_sizes);
                 if gone > 0 {
                     self.output = self.kept.split_to(gone);
                 }
