@@ -57,6 +57,8 @@ pub const BACKUP_CHUNK: usize = 32 * 1024;
 pub const BACKUP_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of active alarms.
 pub const ALARMS: usize = 1024;
+/// Usage of a bound, in percent, from which the status warns.
+pub const WARNING_PERCENT: u64 = 80;
 /// Minimum TTL of a lease, so that the lease survives a leader election (as in etcd).
 pub const LEASE_TTL_MIN: Duration = Duration::from_secs(2);
 /// Maximum TTL of a lease (etcd's limit).

@@ -2,11 +2,10 @@
 //! it shrinks by itself.
 
 use remora_admin_api::{AgentStatus, Kind, Level, Meter, Problem};
+use remora_model::limits::WARNING_PERCENT;
 use remora_text::shell;
 use remora_text::units::human_bytes;
 
-/// Usage, in percent, from which a warning is reported.
-const WARNING_PERCENT: u64 = 80;
 /// A write is refused if it would pass a bound, so the usage stays just below that.
 const FULL_PERCENT: u64 = 98;
 

@@ -7,13 +7,13 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use remora_lifecycle::{Level, StatusBoard};
+use remora_model::limits::WARNING_PERCENT;
 use remora_model::{NodeId, NodeName};
 use remora_state::State;
 
 use super::messages::ReplicationRequest;
 
 const SUBJECT: &str = "cluster/edges";
-const WARNING_PERCENT: u64 = 80;
 /// Long enough for a refused receiver to ask each server again.
 const EXPIRY: Duration = Duration::from_secs(40);
 const UPDATE_INTERVAL: Duration = Duration::from_secs(2);

@@ -3,7 +3,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -140,9 +139,7 @@ impl<'a> ReplicationSender<'a> {
         let (feed, size) = (replica.feed(), snapshot.size());
         for frame in &snapshot.frames {
             self.check_policies()?;
-            if snapshot.is_revoked.load(Relaxed) {
-                return Err(io::Error::other("the receiver is too slow for the rate of changes"));
-            }
+            snapshot.memory.check_revoked()?;
             let pushing = self.downstream.send_all([frame.clone()]);
             Backlog::gather_shared_during(&snapshot.backlog, feed, size, pushing).await?;
         }

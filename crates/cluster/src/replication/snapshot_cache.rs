@@ -2,9 +2,6 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::pin::pin;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -22,7 +19,6 @@ use super::messages::{CHUNK, ReplicationFrame};
 
 /// How long a snapshot is kept for other receivers after it was sent: many agents start together.
 const KEEP: Duration = Duration::from_secs(5);
-const REVOKE_AFTER: Duration = Duration::from_secs(5);
 
 /// An encoded snapshot, split into frames.
 pub(super) struct SharedSnapshot {
@@ -31,11 +27,9 @@ pub(super) struct SharedSnapshot {
     pub frames: Vec<Bytes>,
     /// Changes that were published while the snapshot was encoded or sent.
     pub backlog: parking_lot::Mutex<Backlog>,
-    /// Set if its successor has waited too long for its memory. Its receivers then take that one.
-    pub is_revoked: AtomicBool,
     /// Signals that no further receiver can use it.
     outdated: Notify,
-    _memory: CopyPermit,
+    pub memory: CopyPermit,
 }
 
 /// The last snapshot, for as long as a stream holds it.
@@ -57,15 +51,7 @@ impl SnapshotCache {
         }
         // The backlog can grow as large as the frames.
         let size = 2 * replica.snapshot().usage().shared();
-        let mut acquiring = pin!(memory::budget().edge_snapshots.acquire(size));
-        let memory = loop {
-            if let Ok(memory) = timeout(REVOKE_AFTER, &mut acquiring).await {
-                break memory;
-            }
-            if let Some(known) = last.upgrade() {
-                known.is_revoked.store(true, Relaxed);
-            }
-        };
+        let memory = memory::budget().edge_snapshots.acquire(size).await;
         let state = replica.snapshot();
         let mut backlog = Backlog::after(state.applied());
         let size = usize::try_from(state.live_size()).unwrap_or(usize::MAX);
@@ -106,7 +92,7 @@ pub(super) fn snapshot_frames(state: &State) -> Vec<Bytes> {
 }
 
 impl SharedSnapshot {
-    fn of(state: &State, _memory: CopyPermit) -> SharedSnapshot {
+    fn of(state: &State, memory: CopyPermit) -> SharedSnapshot {
         let frames = snapshot_frames(state);
         let (applied, lineage) = (state.applied(), state.identity().lineage);
         SharedSnapshot {
@@ -114,9 +100,8 @@ impl SharedSnapshot {
             lineage,
             frames,
             backlog: Backlog::after(applied).into(),
-            is_revoked: AtomicBool::new(false),
             outdated: Notify::new(),
-            _memory,
+            memory,
         }
     }
 

@@ -92,6 +92,7 @@ impl<'a> ViewSender<'a> {
         drop(turn);
         memory.shrink_to(frames.iter().map(|frame| frame.len() as u64).sum());
         for frame in frames {
+            memory.check_revoked()?;
             self.downstream.send_all([frame]).await?;
         }
         self.downstream.send_heartbeat().await?;

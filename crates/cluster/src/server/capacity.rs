@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use remora_lifecycle::{Level, StatusBoard, memory};
+use remora_model::limits::WARNING_PERCENT;
 use remora_raft::DiskUsage;
 use remora_state::{CAPACITY_LEVEL, Capacity, Command, Outcome};
 
@@ -46,7 +47,7 @@ pub async fn run(server: Arc<Server>, board: StatusBoard) {
 async fn keep_within(server: &Server, capacity: Capacity, board: &StatusBoard) {
     let state = server.replica.snapshot();
     let Some((bounds, compaction)) = state.preview_bounds(server.id(), capacity) else { return };
-    if state.usage().live() >= bounds.live() / 5 * 4 {
+    if state.usage().live() >= bounds.live() / 100 * WARNING_PERCENT {
         let text = format!(
             "live data is near or above what this server's {} can hold, and is not refused until all \
              agents are upgraded",
