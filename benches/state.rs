@@ -83,7 +83,7 @@ fn reads(state: &State) {
     let services: Vec<String> = (0..SERVICES).map(|n| format!("service-{n}")).collect();
     measure("healthy instances of a service, endpoints", KEYS, |n| {
         let healthy = state.healthy(&services[n % SERVICES], None);
-        black_box(healthy.filter_map(|view| view.endpoint()).count());
+        black_box(healthy.filter_map(|view| view.endpoint(false)).count());
     });
     measure("clone of the state", KEYS, |_| {
         black_box(state.clone());

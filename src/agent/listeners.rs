@@ -2,12 +2,14 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
 use axum::Extension;
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
+use futures::FutureExt as _;
 use http::StatusCode;
 use tower::Layer as _;
 
@@ -20,10 +22,11 @@ use remora_http::{
     UnixSocketListener, serve,
 };
 use remora_lifecycle::{Gate, TaskContext};
+use remora_net::{ListenAddr, OwnListener, Privilege};
 use remora_telemetry::{Metrics, Tracer};
 use remora_tls::ServerTls;
 
-use super::token_gate::require_token;
+use super::token_gate::{require_token, require_token_of_checks};
 
 /// The name of a listener that serves only metrics and probes.
 pub(super) const METRICS: &str = "metrics";
@@ -48,6 +51,8 @@ struct BoundListener {
     /// The listener's entry in the status.
     listener: ListenerInfo,
     audience: Audience,
+    /// A unix socket has its own entry.
+    own: Option<Arc<OwnListener>>,
 }
 
 /// Who can connect to a listener.
@@ -143,7 +148,7 @@ impl Listeners {
         if let Some(tls) = self.tls {
             context.tasks.spawn("http tls", tls.follow(context.clone()));
         }
-        for BoundListener { socket, audience, listener } in self.bound {
+        for BoundListener { socket, audience, listener, own } in self.bound {
             let loopback = audience == Audience::Loopback;
             let rules = HostRules {
                 loopback,
@@ -167,6 +172,11 @@ impl Listeners {
                     let gate = from_fn_with_state((cluster.clone(), ROUTES), require_token);
                     Handler::new(gate.layer(router), ROUTES)
                 }
+                Audience::Loopback if self.requires_token => {
+                    let gate =
+                        from_fn_with_state((cluster.clone(), ROUTES), require_token_of_checks);
+                    Handler::new(gate.layer(router), ROUTES)
+                }
                 Audience::Control => Handler::new(Extension(ControlSocket).layer(router), ROUTES),
                 Audience::Network | Audience::Loopback | Audience::Group => {
                     Handler::new(router, ROUTES)
@@ -174,7 +184,7 @@ impl Listeners {
             };
             let serving =
                 serve(socket, handler, rules, Limits::default(), audit.clone(), context.clone());
-            context.tasks.spawn("http", serving);
+            context.tasks.spawn("http", serving.map(move |()| drop(own)));
         }
         context.readiness_gates.open(Gate::Listening);
     }
@@ -201,7 +211,9 @@ fn bind_tcp(
         None => (HttpListener::Plain(socket), addr.to_string(), !loopback),
     };
     let audience = if loopback { Audience::Loopback } else { Audience::Network };
-    Ok(BoundListener { socket, listener: ListenerInfo::new("http", address, insecure), audience })
+    let listener = ListenerInfo::new("http", address, insecure);
+    let own = Some(ListenAddr::Tcp(addr).register(Privilege::Api));
+    Ok(BoundListener { socket, listener, audience, own })
 }
 
 fn bind_unix(setting: &str, path: PathBuf, audience: Audience) -> Result<BoundListener> {
@@ -211,5 +223,6 @@ fn bind_unix(setting: &str, path: PathBuf, audience: Audience) -> Result<BoundLi
         socket: HttpListener::Unix(UnixSocketListener::new(socket, path)),
         listener,
         audience,
+        own: None,
     })
 }

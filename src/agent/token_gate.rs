@@ -9,11 +9,11 @@ use axum::response::{IntoResponse as _, Response};
 use http::StatusCode;
 use http::request::Parts;
 
-use remora_access::{ANONYMOUS, Caller, Denied};
+use remora_access::{ANONYMOUS, Caller, Denied, Level, Resource};
 use remora_admin::TokenParam;
 use remora_cluster::{Cluster, Consistency, Credential, ReadError};
 use remora_etcd::Protocol;
-use remora_http::{AuditEntry, Routes};
+use remora_http::{AuditEntry, FromCheck, Routes};
 
 pub(super) async fn require_token(
     State((cluster, routes)): State<(Cluster, Routes)>,
@@ -27,6 +27,21 @@ pub(super) async fn require_token(
         return rejection;
     }
     next.run(Request::from_parts(head, body)).await
+}
+
+/// A client from the network can register a check, which then arrives over loopback. It must not get
+/// the anonymous token's rights there.
+pub(super) async fn require_token_of_checks(
+    State((cluster, routes)): State<(Cluster, Routes)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if request.extensions().get::<FromCheck>().is_some()
+        && cluster.snapshot().has_any_right(&Caller::Nobody, &Resource::ALL, Level::Read)
+    {
+        return require_token(State((cluster, routes)), request, next).await;
+    }
+    next.run(request).await
 }
 
 async fn reject(cluster: &Cluster, request: &Parts) -> Option<Response> {

@@ -279,6 +279,23 @@ impl Authorizer<'_> {
         }
     }
 
+    /// Returns whether the caller has `level` on at least one name of the resource.
+    pub fn may_any(&self, resource: Resource, level: Level) -> bool {
+        match (&self.0, Area::of(resource, level)) {
+            (CallerState::All, _) => true,
+            (CallerState::Token(grants), _) => grants.allows_any(resource, level),
+            (
+                CallerState::Unauthenticated { anonymous_rules, .. }
+                | CallerState::User { anonymous_rules, .. },
+                Area::Catalog,
+            ) => anonymous_rules.as_ref().is_none_or(|grants| grants.allows_any(resource, level)),
+            (CallerState::User { accounts, user, .. }, Area::Keys) => {
+                accounts.has_any_key(user, level == Level::Write)
+            }
+            _ => false,
+        }
+    }
+
     /// Returns whether a key belongs in the caller's result. A token sees the keys that it may
     /// read. A user may read the whole range, or the request was denied before.
     pub fn sees_key(&self, key: &[u8]) -> bool {

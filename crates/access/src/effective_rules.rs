@@ -68,6 +68,12 @@ impl EffectiveRules {
         self.allows(resource, b"", level) && edges.all(|name| self.allows(resource, &name, level))
     }
 
+    /// Returns whether some name of the resource is allowed.
+    pub fn allows_any(&self, resource: Resource, level: Level) -> bool {
+        let mut edges = self.rules.iter().flat_map(|rules| rules.edges(resource));
+        self.allows(resource, b"", level) || edges.any(|name| self.allows(resource, &name, level))
+    }
+
     /// Returns whether these are the rules of requests without a token.
     pub fn is_anonymous(&self) -> bool {
         self.holder.is_none()

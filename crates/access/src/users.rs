@@ -182,6 +182,10 @@ impl UserTable {
         })
     }
 
+    pub(super) fn has_any_key(&self, user: &User, to_write: bool) -> bool {
+        self.permissions(user).any(|permission| !to_write || permission.kind.writes())
+    }
+
     pub(super) fn reads(&self, user: &User, range: &KeyRange) -> bool {
         let granted = self.permissions(user).filter(|permission| permission.kind.reads());
         range_coverage::covers(granted.map(|permission| &permission.range), range)

@@ -11,7 +11,7 @@ use http::header::CACHE_CONTROL;
 use http::{HeaderValue, Method, Response};
 
 use remora_access::{ANONYMOUS, Caller, Denied, Level, RequiredPermission, Resource};
-use remora_cluster::{AuthenticatedCaller, Consistency, Credential, OwnToken};
+use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
 use remora_http::TrustedLocalClient;
 
 use super::cluster::{ApiError, respond};
@@ -96,7 +96,8 @@ async fn admit(
     let Query(token_param) =
         Query::<TokenParam>::try_from_uri(request.uri()).map_err(|why| why.into_response())?;
     let credential = token_param.credential(request.headers(), request.extensions());
-    let requester = authorize(parts, right, credential).await;
+    let default_token = parts.forwarder.default_token(request.extensions());
+    let requester = authorize(parts, right, credential, default_token).await;
     let requester = requester.map_err(|error| respond::<()>(parts, Err(error)))?;
     request.extensions_mut().insert(requester);
     Ok(request)
@@ -106,6 +107,7 @@ async fn authorize(
     parts: &AdminParts,
     right: Right,
     credential: Credential,
+    default_token: Option<Arc<str>>,
 ) -> Result<AuthenticatedCaller, ApiError> {
     let cluster = &parts.cluster;
     // Both fail until the state is synced: rules that have not arrived yet may forbid the request.
@@ -115,7 +117,7 @@ async fn authorize(
         _ => cluster.read(Consistency::Local).await?,
     };
     let takes_default_token = right == Right::Drain && !state.accounts().enabled();
-    let credential = match (credential, cluster.own_token(OwnToken::Default)) {
+    let credential = match (credential, default_token) {
         (Credential::Nothing, Some(token)) if takes_default_token => Credential::Token(token),
         (credential, _) => credential,
     };

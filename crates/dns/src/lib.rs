@@ -44,7 +44,7 @@ use tokio::net::{TcpListener, UdpSocket};
 
 use remora_cluster::Cluster;
 use remora_lifecycle::{Level, TaskContext};
-use remora_net::{BindError, bind_tcp, bind_udp};
+use remora_net::{BindError, ListenAddr, OwnListener, Privilege, bind_tcp, bind_udp};
 use remora_state::State;
 use remora_telemetry::Metrics;
 
@@ -84,6 +84,7 @@ pub struct Handle {
     /// In the order of `Config::listen`, the same for UDP and TCP.
     pub addrs: Vec<SocketAddr>,
     pub answers: ServiceAnswers,
+    _own: Vec<Arc<OwnListener>>,
 }
 
 impl Handle {
@@ -155,7 +156,9 @@ pub async fn start(
     context
         .tasks
         .spawn("dns staleness", staleness::watch(staleness, cluster, counts, context.clone()));
-    Ok(Handle { addrs, answers })
+    let own = addrs.iter().flat_map(|addr| [ListenAddr::Tcp(*addr), ListenAddr::Udp(*addr)]);
+    let _own = own.map(|addr| addr.register(Privilege::Lookups)).collect();
+    Ok(Handle { addrs, answers, _own })
 }
 
 struct Listener {

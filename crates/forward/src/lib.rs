@@ -21,7 +21,7 @@ use http::{Extensions, HeaderName, Request, Response, Uri, Version};
 use tokio::time::Instant;
 
 use remora_cluster::{Cluster, OwnToken, ReadError};
-use remora_http::BodyError;
+use remora_http::{BodyError, FromCheck};
 use remora_lifecycle::TaskContext;
 use remora_model::{CallError, KeyRange, limits};
 
@@ -95,7 +95,8 @@ impl Forwarder {
     /// Returns the token for a request that has none. An edge adds its own default token to what it
     /// forwards, and a server must not add its own.
     pub fn default_token(&self, request: &Extensions) -> Option<Arc<str>> {
-        self.cluster.own_token(OwnToken::Default).filter(|_| request.get::<FromEdge>().is_none())
+        let is_direct = request.get::<FromEdge>().is_none() && request.get::<FromCheck>().is_none();
+        self.cluster.own_token(OwnToken::Default).filter(|_| is_direct)
     }
 
     /// Reads the body of a write. `max` is this agent's own limit; the server's may be higher.

@@ -48,7 +48,7 @@ pub(super) async fn ping(
     with: Option<&TlsTarget>,
 ) -> Result<(), String> {
     let io = dialer.open(address, with, ALPN).await.map_err(|error| error.to_string())?;
-    let (_client, mut connection) = http2_handshake(io).await?;
+    let (_client, mut connection) = http2_handshake(io.stream).await?;
     let mut pinger =
         connection.ping_pong().ok_or("http2: cannot send a PING on this connection")?;
     let pong = while_driven(connection, pinger.ping(Ping::opaque())).await;
@@ -70,7 +70,7 @@ pub(super) async fn grpc(
     let authority = normalize_address(address).map_err(|error| unavailable(error.to_string()))?;
     let io = dialer.open(&authority, with, ALPN).await;
     let io = io.map_err(|error| unavailable(error.to_string()))?;
-    let (mut client, connection) = http2_handshake(io).await.map_err(unavailable)?;
+    let (mut client, connection) = http2_handshake(io.stream).await.map_err(unavailable)?;
     let scheme = if with.is_some() { "https" } else { "http" };
     let request = Request::post(format!("{scheme}://{authority}/grpc.health.v1.Health/Check"))
         .header(header::CONTENT_TYPE, "application/grpc")

@@ -93,8 +93,9 @@ impl Runner {
     }
 
     /// Runs a check from now on. A check that already runs with the same definition isn't
-    /// restarted. `service` is the name of its service, if it has one.
-    pub fn put(&mut self, def: &CheckDef, service: Option<Folded>) {
+    /// restarted. `service` is the name of its service, if it has one. Only a check that
+    /// `is_configured` gets the rights of a local client at this agent's own listeners.
+    pub fn put(&mut self, def: &CheckDef, service: Option<Folded>, is_configured: bool) {
         let Some(probe) = Probe::of(def) else { return self.remove(&def.id) };
         if self
             .running
@@ -114,7 +115,8 @@ impl Runner {
         };
         self.running.insert(def.id.clone(), running);
         self.shared.times.add(&def.id);
-        let (shared, def, start) = (self.shared.clone(), def.clone(), self.starts);
+        let (mut shared, def, start) = (self.shared.clone(), def.clone(), self.starts);
+        shared.dialer.is_configured = is_configured;
         self.shared.tasks.spawn("probe", async move {
             stop.or(watch(shared, def, service, probe, start)).await;
         });

@@ -27,12 +27,14 @@ use remora_model::HttpTarget;
 use remora_net::dial::{DialError, Dialer, with_default_host};
 use remora_text::errors::{find_cause, os_error_text};
 
+use crate::origin_check::FromCheck;
 use crate::url::decode;
 
 /// Kubernetes serves its keys only as the second type, and answers 406 without it.
 pub const ACCEPT_JSON: &str = "application/json, application/jwk-set+json";
 /// Most redirects to follow, as in Go's clients, and so in Consul's.
 const REDIRECTS: usize = 10;
+const HTTP_VERSIONS: &[&[u8]] = &[b"http/1.1", b"h2"];
 
 /// A request got no response. The text has the format of Go's clients.
 #[derive(Debug, thiserror::Error)]
@@ -54,8 +56,9 @@ enum RequestError {
     Method(String),
     #[error("{0:?} is not a valid header name")]
     HeaderName(String),
-    #[error("header {name} cannot have the value {value:?}")]
-    HeaderValue { name: HeaderName, value: String },
+    /// The value may be a credential, and every reader of the check sees its output.
+    #[error("header {0} has an invalid value")]
+    HeaderValue(HeaderName),
     #[error(transparent)]
     Credentials(#[from] header::InvalidHeaderValue),
     #[error(transparent)]
@@ -92,12 +95,17 @@ async fn follow_redirects(
     until: Instant,
 ) -> Result<(StatusCode, String), RequestError> {
     let mut current = ClientRequest::of(target)?;
+    let mut dialer = dialer.clone();
     for _ in 0..=REDIRECTS {
         // Each request has a connection of its own: connecting is part of a health check.
         let with = (current.url.scheme() == "https").then_some(&target.tls);
-        let io = timeout_at(until, dialer.open_http(&current.address(), with)).await;
-        let (io, is_http2) = io.map_err(|_| RequestError::Timeout)??;
-        let (response, connection) = send(io, is_http2, current.request()?).await?;
+        let dialed = timeout_at(until, dialer.open(&current.address(), with, HTTP_VERSIONS)).await;
+        let dialed = dialed.map_err(|_| RequestError::Timeout)??;
+        let mut request = current.request()?;
+        if dialed.is_own_api {
+            request.headers_mut().insert(FromCheck::HEADER, HeaderValue::from_static("1"));
+        }
+        let (response, connection) = send(dialed.stream, dialed.is_http2, request).await?;
         let exchange = async {
             let answer = timeout_at(until, response).await;
             let answer = answer.map_err(|_| RequestError::Timeout)??;
@@ -110,7 +118,11 @@ async fn follow_redirects(
         };
         match while_driven(connection, exchange).await? {
             ControlFlow::Break(answer) => return Ok(answer),
-            ControlFlow::Continue(next) => current = next,
+            ControlFlow::Continue(next) => {
+                // The checked app has chosen this address.
+                dialer.is_configured &= next.address() == current.address();
+                current = next;
+            }
         }
     }
     Err(RequestError::TooManyRedirects)
@@ -314,10 +326,8 @@ fn headers(wanted: &BTreeMap<String, Vec<String>>) -> Result<HeaderMap, RequestE
         let name: HeaderName = name.parse().map_err(|_| RequestError::HeaderName(name.clone()))?;
         headers.remove(&name);
         for value in values {
-            let value = HeaderValue::from_str(value).map_err(|_| RequestError::HeaderValue {
-                name: name.clone(),
-                value: value.clone(),
-            })?;
+            let value = HeaderValue::from_str(value)
+                .map_err(|_| RequestError::HeaderValue(name.clone()))?;
             headers.append(name.clone(), value);
         }
     }

@@ -36,7 +36,7 @@ pub use grpc_status::{GRPC_CODES, GRPC_STATUS, grpc_status};
 pub use handler::Handler;
 pub use listener::{ControlSocket, HttpListener, UnixSocketListener};
 pub use metrics::{HttpMetrics, RequestTotals};
-pub use origin_check::{HostRules, OriginVerdict, TrustedLocalClient};
+pub use origin_check::{FromCheck, HostRules, OriginVerdict, TrustedLocalClient};
 pub use read_ahead::{Buffered, ReadAhead};
 pub use response::encoder::{BodyWriter, encode_body, encode_body_within};
 pub use response::prefetch::{Charge, OverBudget, prefetch};

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use remora_net::{Connection, is_loopback};
+use remora_net::{Connection, ListenAddr, OwnListener, Privilege, is_loopback};
 use remora_tls::{AcceptError, ClientName, ServerTls};
 
 /// A listener of one of three kinds: plain TCP, TLS or a unix socket.
@@ -24,11 +25,13 @@ pub struct ControlSocket;
 pub struct UnixSocketListener {
     listener: UnixListener,
     path: PathBuf,
+    _own: Arc<OwnListener>,
 }
 
 impl UnixSocketListener {
     pub fn new(listener: UnixListener, path: PathBuf) -> UnixSocketListener {
-        UnixSocketListener { listener, path }
+        let _own = ListenAddr::Unix(path.clone()).register(Privilege::Credentials);
+        UnixSocketListener { listener, path, _own }
     }
 
     pub async fn accept(&self) -> io::Result<UnixStream> {

@@ -20,6 +20,16 @@ pub struct HostRules {
 #[derive(Debug, Clone, Copy)]
 pub struct TrustedLocalClient;
 
+/// Marks a request of one of this agent's own health checks. Whoever registered the check wrote the
+/// request and reads the response, so it gets neither the default token nor a local client's trust.
+#[derive(Debug, Clone, Copy)]
+pub struct FromCheck;
+
+impl FromCheck {
+    /// It only takes rights away, so any client may send it.
+    pub(crate) const HEADER: &str = "x-remora-check";
+}
+
 /// The result of checking a request's `Host` and `Origin`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OriginVerdict {

@@ -38,7 +38,9 @@ use crate::conn::timeouts::{
 use crate::conn::work::Work;
 use crate::handler::Handler;
 use crate::listener::{HttpListener, IncomingConnection};
-use crate::origin_check::{HostRules, OriginCheck, OriginVerdict as Origin, TrustedLocalClient};
+use crate::origin_check::{
+    FromCheck, HostRules, OriginCheck, OriginVerdict as Origin, TrustedLocalClient,
+};
 use crate::response::{Backlog, Transport, budgeted};
 use crate::routes::Refusal;
 use crate::tunnel::ClientId;
@@ -200,7 +202,9 @@ async fn handle_connection(
             if let Some(name) = &name {
                 request.extensions_mut().insert(name.clone());
             }
-            if is_trusted && !request.headers().contains_key(ORIGIN) {
+            if request.headers().contains_key(FromCheck::HEADER) {
+                request.extensions_mut().insert(FromCheck);
+            } else if is_trusted && !request.headers().contains_key(ORIGIN) {
                 request.extensions_mut().insert(TrustedLocalClient);
             }
             let refusal = audit.routes.refusal(&request);

@@ -17,12 +17,10 @@ use remora_model::TlsTarget;
 use remora_text::errors::os_error_text;
 use remora_tls::{Trust, client_tls, tls_error_text};
 
-use crate::{ConnectError, Connection, ResolveError, connect, resolve};
+use crate::{ConnectError, Connection, ListenAddr, Privilege, ResolveError, connect, resolve};
 
 pub use address::normalize_address;
 pub use address::with_default_host;
-
-const HTTP_VERSIONS: &[&[u8]] = &[b"http/1.1", b"h2"];
 
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +35,8 @@ pub enum DialError {
     NoSuchHost(String),
     #[error("dial tcp {}: connect: {}", .0.addr, os_error_text(&.0.source))]
     Connect(ConnectError),
+    #[error("dial tcp {0}: it is an upstream of this agent that adds credentials")]
+    OwnUpstream(String),
     #[error(transparent)]
     TlsConfig(rustls::Error),
     #[error("tls: {0:?} is not a valid host name")]
@@ -56,8 +56,13 @@ pub async fn lookup(address: &str) -> Result<Vec<SocketAddr>, DialError> {
     Ok(found)
 }
 
-async fn connect_tcp(address: &str) -> Result<TcpStream, DialError> {
-    connect(&lookup(address).await?).await.map_err(DialError::Connect)
+/// An open connection.
+pub struct Dialed {
+    pub stream: Connection,
+    /// The peer has chosen HTTP/2 in the TLS handshake.
+    pub is_http2: bool,
+    /// The peer is this agent's API, and the request must not get a local client's rights.
+    pub is_own_api: bool,
 }
 
 /// Opens connections. With TLS, it verifies the server with the system's authorities, unless the
@@ -67,12 +72,14 @@ pub struct Dialer {
     /// Made when it is first needed: most agents never have to read the system's authorities.
     verifying: Arc<OnceLock<Result<ClientConfig, rustls::Error>>>,
     unverified: Arc<ClientConfig>,
+    /// The addresses are from the agent's config, so they may use its own listeners.
+    pub is_configured: bool,
 }
 
 impl Dialer {
     pub fn new() -> Result<Dialer, rustls::Error> {
         let unverified = Arc::new(client_tls(Trust::Anything)?);
-        Ok(Dialer { verifying: Arc::default(), unverified })
+        Ok(Dialer { verifying: Arc::default(), unverified, is_configured: false })
     }
 
     /// Returns a dialer with the authorities and the client certificate of `config`.
@@ -84,6 +91,7 @@ impl Dialer {
         Dialer {
             verifying: Arc::new(OnceLock::from(Ok(verifying))),
             unverified: Arc::new(unverified),
+            is_configured: self.is_configured,
         }
     }
 
@@ -93,29 +101,29 @@ impl Dialer {
         address: &str,
         with: Option<&TlsTarget>,
         protocols: &[&[u8]],
-    ) -> Result<Connection, DialError> {
+    ) -> Result<Dialed, DialError> {
         let address = &normalize_address(address)?;
-        Ok(match with {
-            None => Box::new(connect_tcp(address).await?),
-            Some(with) => Box::new(self.connect_tls(address, with, protocols).await?),
-        })
-    }
-
-    /// Like [`Dialer::open`], but offers both versions of HTTP. Returns true if the peer chose HTTP/2.
-    pub async fn open_http(
-        &self,
-        address: &str,
-        with: Option<&TlsTarget>,
-    ) -> Result<(Connection, bool), DialError> {
-        let Some(with) = with else { return Ok((self.open(address, None, &[]).await?, false)) };
-        let stream = self.connect_tls(&normalize_address(address)?, with, HTTP_VERSIONS).await?;
+        let addrs = lookup(address).await?;
+        let privilege = addrs.iter().filter_map(|addr| ListenAddr::Tcp(*addr).privilege()).max();
+        let privilege = privilege.filter(|_| !self.is_configured);
+        // Without a protocol, no request is sent.
+        if privilege == Some(Privilege::Credentials) && !protocols.is_empty() {
+            return Err(DialError::OwnUpstream(address.to_string()));
+        }
+        let is_own_api = privilege == Some(Privilege::Api);
+        let stream = connect(&addrs).await.map_err(DialError::Connect)?;
+        let Some(with) = with else {
+            return Ok(Dialed { stream: Box::new(stream), is_http2: false, is_own_api });
+        };
+        let stream = self.handshake(stream, address, with, protocols).await?;
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-        Ok((Box::new(stream), is_http2))
+        Ok(Dialed { stream: Box::new(stream), is_http2, is_own_api })
     }
 
-    /// Connects and completes the TLS handshake. `protocols` are offered as ALPN.
-    async fn connect_tls(
+    /// Completes the TLS handshake. `protocols` are offered as ALPN.
+    async fn handshake(
         &self,
+        stream: TcpStream,
         address: &str,
         target: &TlsTarget,
         protocols: &[&[u8]],
@@ -131,7 +139,6 @@ impl Dialer {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let name = target.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name.clone()).map_err(|_| DialError::ServerName(name))?;
-        let stream = connect_tcp(address).await?;
         let connector = TlsConnector::from(Arc::new(config));
         let connected = connector.connect(name, stream).await;
         connected.map_err(|error| {

@@ -6,6 +6,7 @@ mod interfaces;
 mod listen;
 mod name_servers;
 mod network;
+mod own_listeners;
 #[cfg(any(test, feature = "test-util"))]
 mod reserved_port;
 mod resolv_conf;
@@ -25,6 +26,7 @@ pub use listen::{
 };
 pub use name_servers::{AskError, NameServers, QueryTimeouts};
 pub use network::{ByteStream, Connection, PeerListener, PeerNetwork, Tcp};
+pub use own_listeners::{ListenAddr, OwnListener, Privilege};
 #[cfg(any(test, feature = "test-util"))]
 pub use reserved_port::reserve_port;
 pub use resolv_conf::{HostDns, is_listener};

@@ -16,7 +16,7 @@ use remora_admin_api::{UpstreamInstance, UpstreamTotal};
 use remora_cluster::Cluster;
 use remora_http::UnixSocketListener;
 use remora_lifecycle::{Shutdown, TaskContext};
-use remora_net::SocketStore;
+use remora_net::{ListenAddr, OwnListener, Privilege, SocketStore};
 use remora_telemetry::{Metrics, Tracer};
 use remora_tls::{ServerTls, TlsConnector};
 
@@ -68,6 +68,8 @@ struct BoundUpstream {
     tls: Option<Arc<TlsConnector>>,
     /// None: the listener is open already.
     socket: Option<OpenSocket>,
+    /// Checks can connect before the upstream runs.
+    _own: Option<Arc<OwnListener>>,
 }
 
 enum OpenSocket {
@@ -91,6 +93,7 @@ struct Running {
     listener: Listener,
     /// Stops the watch of its instances.
     replaced: Shutdown,
+    own: Option<Arc<OwnListener>>,
 }
 
 /// Opens the sockets of all upstreams. Clients may connect from now on, and wait until `start`.
@@ -121,7 +124,8 @@ fn bind_beside(
             if is_open { None } else { Some(open_socket(&setting, listen, &all, shared)?) };
         let tls =
             config.tls.as_ref().map(|tls| TlsConnector::new(tls.files.clone())).transpose()?;
-        Ok(BoundUpstream { tls: tls.map(Arc::new), config, socket })
+        let _own = register_listener(listen, &config);
+        Ok(BoundUpstream { tls: tls.map(Arc::new), config, socket, _own })
     });
     Ok(BoundUpstreams { upstreams: bound.collect::<Result<_, Error>>()?, shared: shared.clone() })
 }
@@ -154,6 +158,17 @@ fn open_socket(
             ListeningSocket::Unix(UnixSocketListener::new(socket, path.clone()))
         }
     }))
+}
+
+/// A listener on the network serves everyone already, and a unix socket has its own entry.
+fn register_listener(listen: &Listen, config: &UpstreamConfig) -> Option<Arc<OwnListener>> {
+    let addr = listen.addr().filter(|addr| remora_net::is_loopback(*addr))?;
+    let transport =
+        if matches!(listen, Listen::Udp(_)) { ListenAddr::Udp } else { ListenAddr::Tcp };
+    let has_certificate = config.tls.as_ref().is_some_and(|tls| tls.files.pair.is_some());
+    let has_credentials = has_certificate || !config.headers.set.is_empty();
+    let privilege = if has_credentials { Privilege::Credentials } else { Privilege::Lookups };
+    Some(transport(addr).register(privilege))
 }
 
 /// Serves the upstreams until the shutdown.
@@ -223,7 +238,7 @@ impl Proxy {
         let mut running = self.running.lock();
         let mut before = std::mem::take(&mut *running);
         let labels: Vec<String> = before.iter().map(Running::label).collect();
-        for BoundUpstream { config, tls, socket } in bound.upstreams {
+        for BoundUpstream { config, tls, socket, _own } in bound.upstreams {
             let same = |one: &Running| socket.is_none() && one.configured() == config.listen;
             let kept = before.iter().position(same).map(|position| before.remove(position));
             match (kept, socket) {
@@ -261,6 +276,7 @@ impl Proxy {
             OpenSocket::Udp(socket) => socket.local_addr().ok().map(Listen::Udp),
         };
         let listen = listen.unwrap_or_else(|| config.listen.clone());
+        let own = register_listener(&listen, &config);
         let context = &self.starter.context;
         let closing = context.shutdown.child();
         let Started { upstream, replaced } =
@@ -277,7 +293,7 @@ impl Proxy {
                 context.tasks.spawn("proxy datagrams", udp::run(listener.clone(), socket));
             }
         }
-        Running { listen, listener, replaced }
+        Running { listen, listener, replaced, own }
     }
 
     fn change(
@@ -295,6 +311,7 @@ impl Proxy {
             return running;
         }
         self.starter.retire(&old, &running.replaced);
+        running.own = register_listener(&running.listen, &config);
         let changes_instances = !config.keeps_instances_of(&old.config);
         // Connections through the old upstream end together with those of the new one, if both have
         // the same instances.

@@ -63,12 +63,8 @@ impl Config {
         };
         let mut local = LocalState::new(node, self.peer_port, self.exec_checks);
         local.node_id = self.node_id;
-        local.edit(Edit::PutCheck(Check {
-            def: presence_check(),
-            source: Source::System,
-            status: Health::Passing,
-            output: PRESENT.to_owned(),
-        }));
+        let presence = Check::new(presence_check(), Source::System);
+        local.edit(Edit::PutCheck(presence.with_result(Health::Passing, PRESENT)));
         for edit in configure(&local, &State::default(), &self.services, &self.checks)? {
             local.edit(edit);
         }

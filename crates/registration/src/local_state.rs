@@ -27,6 +27,9 @@ pub(super) struct Service {
 pub(super) struct Check {
     pub(super) def: CheckDef,
     pub(super) source: Source,
+    /// The definition is that of the config file. `source` does not tell, because a client can
+    /// replace the checks of a configured service.
+    pub(super) is_configured: bool,
     pub(super) status: Health,
     /// The output for the catalog. A newer one may be deferred (`CheckTimers`).
     pub(super) output: String,
@@ -279,9 +282,13 @@ impl Check {
         state.mirrored_health(node, &self.def).filter(|_| has_results)
     }
 
+    pub(super) fn with_result(self, status: Health, output: &str) -> Check {
+        Check { status, output: output.to_owned(), ..self }
+    }
+
     /// Returns a check without a result.
     pub(super) fn new(def: CheckDef, source: Source) -> Check {
-        Check { status: def.initial, output: String::new(), def, source }
+        Check { status: def.initial, output: String::new(), def, source, is_configured: false }
     }
 
     pub(super) fn put(&self, node: &Folded) -> CatalogOp {

@@ -138,7 +138,7 @@ fn renewed(local: &LocalState, def: CheckDef, source: Source) -> Result<Check, R
         Some(old) if old.source == Source::System => {
             Err(RegistrationError::Reserved(def.id.to_string()))
         }
-        Some(old) => Ok(Check { status: old.status, output: old.output.clone(), def, source }),
+        Some(old) => Ok(Check::new(def, source).with_result(old.status, &old.output)),
         None => Ok(Check::new(def, source)),
     }
 }
@@ -201,8 +201,8 @@ fn deregister_check(
 /// belongs to the agent, so it is gone after the next start.
 fn drain(id: &str) -> Edit {
     let def = CheckDef::new(id, "Draining", CheckKind::Maintenance);
-    let output = "The app on this node is being stopped".to_owned();
-    Edit::PutCheck(Check { def, source: Source::System, status: Health::Critical, output })
+    let output = "The app on this node is being stopped";
+    Edit::PutCheck(Check::new(def, Source::System).with_result(Health::Critical, output))
 }
 
 /// Returns whether the node's agent has taken it out of service for the end of its app.
@@ -223,8 +223,8 @@ fn withdraw(local: &LocalState, state: &State) -> Vec<Edit> {
     let mut edits = Vec::new();
     if has_sessions {
         let def = CheckDef::new(STOPPED, "Agent stopped", CheckKind::Static);
-        let (source, status, output) = (Source::System, Health::Critical, LEFT.to_owned());
-        edits.push(Edit::PutCheck(Check { def, source, status, output }));
+        let stopped = Check::new(def, Source::System).with_result(Health::Critical, LEFT);
+        edits.push(Edit::PutCheck(stopped));
     }
     let has_session = |check: &Check| has_dependent_session(state, &local.folded, &check.def.id);
     for check in local.checks().filter(|check| own(check.source)) {

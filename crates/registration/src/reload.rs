@@ -54,7 +54,7 @@ pub(super) fn configure(
             let reason = format!("another check has the id {:?}", def.id);
             return Err(RegistrationError::invalid(field, reason));
         }
-        let new = Check::new(def, Source::Config);
+        let new = Check { is_configured: true, ..Check::new(def, Source::Config) };
         edits.push(Edit::PutCheck(match local.check(&new.def.id) {
             Some(old) => Check { status: old.status, output: old.output.clone(), ..new },
             None => new,

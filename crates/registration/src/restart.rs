@@ -30,12 +30,13 @@ pub enum RestartPhase {
 pub(super) fn edits(phase: RestartPhase) -> Vec<Edit> {
     let remove = |id: &str| Edit::RemoveCheck(id.into());
     match phase {
-        RestartPhase::Announced => vec![Edit::PutCheck(Check {
-            def: CheckDef::new(RESTARTING, "Restarting", CheckKind::Static),
-            source: Source::System,
-            status: Health::Passing,
-            output: "The app on this node is being restarted".to_owned(),
-        })],
+        RestartPhase::Announced => {
+            let def = CheckDef::new(RESTARTING, "Restarting", CheckKind::Static);
+            let output = "The app on this node is being restarted";
+            vec![Edit::PutCheck(
+                Check::new(def, Source::System).with_result(Health::Passing, output),
+            )]
+        }
         RestartPhase::Started => vec![remove(DRAINING)],
         RestartPhase::Finished => vec![remove(DRAINING), remove(RESTARTING)],
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_model::{CheckKind, Health, Source};
+use remora_model::{CheckDef, CheckKind, Health, Source};
 use remora_state::{CatalogOp, CheckRow, CommandRejected, State};
 
 use super::local_state::{Check, Edit, LocalState, Service};
@@ -103,7 +103,7 @@ fn adopt(local: &LocalState, state: &State, scope: &Scope, edits: &mut Vec<Edit>
         let subject = row.def.service_id.as_ref();
         let ours = subject.is_none_or(|id| adopted.contains(id) || local.service(id).is_some());
         if ours && may_run(local, row) && local.check(&row.def.id).is_none() {
-            edits.push(Edit::PutCheck(adopted_check(row, state)));
+            edits.push(Edit::PutCheck(adopted_check(row.def.clone(), row, state)));
         }
     }
 }
@@ -114,19 +114,16 @@ fn may_run(local: &LocalState, row: &CheckRow) -> bool {
 
 /// Returns a check of an earlier run. It is critical until its first result. It keeps its status if
 /// no agent runs it, if a session depends on it, or if it has a TTL, which then starts anew.
-fn adopted_check(row: &CheckRow, state: &State) -> Check {
-    if has_dependent_session(state, &row.node, &row.def.id) {
-        let (status, output) = (row.status, row.output.clone());
-        return Check { def: row.def.clone(), source: row.source, status, output };
+fn adopted_check(def: CheckDef, row: &CheckRow, state: &State) -> Check {
+    let keeps_status = matches!(
+        def.kind,
+        CheckKind::Static | CheckKind::Maintenance | CheckKind::Presence | CheckKind::Ttl { .. }
+    );
+    let check = Check::new(def, row.source);
+    if keeps_status || has_dependent_session(state, &row.node, &row.def.id) {
+        return check.with_result(row.status, &row.output);
     }
-    let (status, output) = match row.def.kind {
-        CheckKind::Static
-        | CheckKind::Maintenance
-        | CheckKind::Presence
-        | CheckKind::Ttl { .. } => (row.status, row.output.clone()),
-        _ => (Health::Critical, NOT_CHECKED_YET.to_owned()),
-    };
-    Check { def: row.def.clone(), source: row.source, status, output }
+    check.with_result(Health::Critical, NOT_CHECKED_YET)
 }
 
 /// Returns the operations that make the catalog match the local state; none if it does.

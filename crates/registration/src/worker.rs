@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use remora_cluster::{Cluster, ProposeError};
 use remora_health::{CheckUpdate, Runner, expired, log_status_change};
 use remora_lifecycle::{Gate, Level, TaskContext};
-use remora_model::{CheckKind, Health, Index, NodeId, Source, limits};
+use remora_model::{CheckKind, Folded, Health, Index, NodeId, Source, limits};
 use remora_replica::Watch;
 use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
 
@@ -576,8 +576,8 @@ impl Worker {
             Some(check) => {
                 self.timers.watch(check, Instant::now());
                 let service = check.def.service_id.as_ref().and_then(|id| self.local.service(id));
-                self.runner
-                    .put(&check.def, service.map(|it| remora_model::Folded::new(&it.def.name)));
+                let service = service.map(|it| Folded::new(&it.def.name));
+                self.runner.put(&check.def, service, check.is_configured);
             }
             None => {
                 self.timers.forget(id);

@@ -58,6 +58,12 @@ impl State {
         self.access_scope().authorize(caller, need)
     }
 
+    /// Returns whether the caller has `level` on anything among these resources.
+    pub fn has_any_right(&self, caller: &Caller, resources: &[Resource], level: Level) -> bool {
+        let Ok(authorizer) = self.authorizer_or_anonymous(caller) else { return false };
+        resources.iter().any(|resource| authorizer.may_any(*resource, level))
+    }
+
     /// Checks that the caller may have this command applied to this state.
     pub fn permits(&self, caller: &Caller, command: &Command) -> Result<(), Denied> {
         if !self.requires_authentication() {

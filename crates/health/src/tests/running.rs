@@ -76,7 +76,7 @@ async fn the_http_status_decides_the_health() {
     ] {
         let app = App::start(vec![answer(status, "so")]).await;
         let mut watched = Harness::new();
-        watched.runner.put(&http(app.url()), None);
+        watched.runner.put(&http(app.url()), None, false);
         let body = if status.starts_with("204") || status.starts_with("304") { "" } else { "so" };
         let output = format!("HTTP GET {}: {status} Output: {body}", app.url());
         assert_eq!(watched.next().await, (health, output));
@@ -93,7 +93,7 @@ async fn the_request_follows_the_check_definition() {
     headers.insert("X-A".to_owned(), vec!["1".to_owned(), "2".to_owned()]);
     headers.insert("Host".to_owned(), vec!["some.host".to_owned()]);
     let mut watched = Harness::new();
-    watched.runner.put(&check, None);
+    watched.runner.put(&check, None, false);
     assert_eq!(watched.next().await.0, Health::Passing);
     let requests = app.requests().remove(0).to_lowercase();
     assert!(requests.starts_with("post /healthz http/1.1\r\n"), "{requests}");
@@ -109,7 +109,7 @@ async fn a_name_is_resolved() {
     let named = format!("localhost:{}", app.addr.port());
     for check in [http(format!("http://{named}/")), tcp(named)] {
         let mut watched = Harness::new();
-        watched.runner.put(&check, None);
+        watched.runner.put(&check, None, false);
         let (health, output) = watched.next().await;
         assert_eq!(health, Health::Passing, "{output}");
     }
@@ -126,14 +126,14 @@ async fn an_app_of_localhost_may_listen_at_either_address() {
             Target::Udp { address: named(taking.local_addr().unwrap()) },
         ] {
             let mut watched = Harness::new();
-            watched.runner.put(&probe(target), None);
+            watched.runner.put(&probe(target), None, false);
             let (health, output) = watched.next().await;
             assert_eq!(health, Health::Passing, "{ip}: {output}");
         }
     }
     let closed = reserve_port().unwrap();
     let mut watched = Harness::new();
-    watched.runner.put(&tcp(named(closed)), None);
+    watched.runner.put(&tcp(named(closed)), None, false);
     let said = format!("dial tcp {closed}: connect: connection refused");
     assert_eq!(watched.next().await, (Health::Critical, said));
 }
@@ -147,7 +147,7 @@ async fn a_redirect_is_followed() {
     );
     let app = App::start(vec![moved]).await;
     let mut watched = Harness::new();
-    watched.runner.put(&http(app.url()), None);
+    watched.runner.put(&http(app.url()), None, false);
     let (health, output) = watched.next().await;
     assert_eq!(health, Health::Passing);
     assert!(output.ends_with("Output: here"), "{output}");
@@ -201,13 +201,13 @@ async fn an_unreachable_target_is_critical_with_the_reason() {
         ),
     ] {
         let mut watched = Harness::new();
-        watched.runner.put(&probe(target), None);
+        watched.runner.put(&probe(target), None, false);
         let (health, output) = watched.next().await;
         assert_eq!(health, Health::Critical);
         assert!(output.starts_with(&said), "{output} is not {said}");
     }
     let mut watched = Harness::new();
-    watched.runner.put(&http(format!("https://{}/", plain.addr)), None);
+    watched.runner.put(&http(format!("https://{}/", plain.addr)), None, false);
     let (health, output) = watched.next().await;
     assert_eq!(health, Health::Critical);
     let said = "tls: first record does not look like a TLS handshake";
@@ -224,7 +224,7 @@ async fn rise_and_fall_are_counted_in_answers() {
     let mut check = http(app.url());
     check.flaps = Flaps { rise: 2, warn: None, fall: 2 };
     let mut watched = Harness::new();
-    watched.runner.put(&check, None);
+    watched.runner.put(&check, None, false);
     // A result that contradicts the status isn't reported. One that confirms it is, if its output
     // is new.
     for (health, body) in [
@@ -247,7 +247,7 @@ async fn a_check_that_fails_warns_before_it_is_critical() {
     let mut check = http(app.url());
     check.flaps = Flaps { rise: 1, warn: Some(2), fall: 4 };
     let mut watched = Harness::new();
-    watched.runner.put(&check, None);
+    watched.runner.put(&check, None, false);
     for (health, body) in [
         (Health::Passing, "1"),
         (Health::Warning, "3"),
@@ -264,7 +264,7 @@ async fn only_status_changes_and_new_outputs_are_reported() {
     let same = || answer("200 OK", "same");
     let app = App::start(vec![same(), same(), same(), answer("200 OK", "new")]).await;
     let mut watched = Harness::new();
-    watched.runner.put(&http(app.url()), None);
+    watched.runner.put(&http(app.url()), None, false);
     assert!(watched.next().await.1.ends_with("same"));
     let (health, output) = watched.next().await;
     assert_eq!(health, Health::Passing);
@@ -277,7 +277,7 @@ async fn a_dead_app_is_detected_in_time() {
     let mut check = tcp(app.addr.to_string());
     check.flaps.fall = 3;
     let mut watched = Harness::new();
-    watched.runner.put(&check, None);
+    watched.runner.put(&check, None, false);
     let output = format!("TCP connect {}: Success", app.addr);
     assert_eq!(watched.next().await, (Health::Passing, output));
     app.die().await;
@@ -296,7 +296,7 @@ async fn an_app_that_starts_after_its_agent_is_found_before_the_interval_is_over
     }
     check.flaps.rise = 2;
     let mut watched = Harness::new();
-    watched.runner.put(&check, None);
+    watched.runner.put(&check, None, false);
     assert_eq!(watched.next().await.0, Health::Critical);
     let _app = TcpListener::bind(closed).await.unwrap();
     assert_eq!(watched.next().await.0, Health::Passing);
@@ -313,7 +313,7 @@ async fn a_hanging_probe_times_out_and_probes_never_overlap() {
     }
     let began = Instant::now();
     let mut watched = Harness::new();
-    watched.runner.put(&check, None);
+    watched.runner.put(&check, None, false);
     let (health, output) = watched.next().await;
     assert_eq!(health, Health::Critical);
     assert!(output.ends_with("no response within the timeout"), "{output}");
@@ -331,7 +331,7 @@ async fn the_status_counts_for_an_endless_body() {
     let begun = "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nwell, so far";
     let app = App::start(vec![begun.to_owned()]).await;
     let mut watched = Harness::new();
-    watched.runner.put(&http(app.url()), None);
+    watched.runner.put(&http(app.url()), None, false);
     let output = format!("HTTP GET {}: 200 OK Output: well, so far", app.url());
     assert_eq!(watched.next().await, (Health::Passing, output));
 }
@@ -340,12 +340,12 @@ async fn the_status_counts_for_an_endless_body() {
 async fn old_results_of_a_redefined_check_are_stale() {
     let old = App::start(vec![answer("200 OK", "old")]).await;
     let mut watched = Harness::new();
-    watched.runner.put(&http(old.url()), None);
+    watched.runner.put(&http(old.url()), None, false);
     let said = watched.findings.recv().await.unwrap();
-    watched.runner.put(&http(old.url()), None);
+    watched.runner.put(&http(old.url()), None, false);
     assert!(watched.runner.is_current(&said), "the same definition goes on undisturbed");
     let new = App::start(vec![answer("200 OK", "new")]).await;
-    watched.runner.put(&http(new.url()), None);
+    watched.runner.put(&http(new.url()), None, false);
     assert!(!watched.runner.is_current(&said));
     assert!(watched.next().await.1.ends_with("new"));
     watched.runner.remove("c");
@@ -360,7 +360,7 @@ async fn a_redirect_is_the_result_if_redirects_are_disabled() {
     let mut check = http(app.url());
     request(&mut check).redirects = false;
     let mut watched = Harness::new();
-    watched.runner.put(&check, None);
+    watched.runner.put(&check, None, false);
     let (health, output) = watched.next().await;
     assert_eq!(health, Health::Critical);
     assert!(output.contains("302 Found"), "{output}");
@@ -380,7 +380,7 @@ async fn a_programs_exit_code_is_the_apps_health() {
         ("kill -9 $$", Health::Critical, ""),
     ] {
         let mut watched = Harness::new();
-        watched.runner.put(&shell(script), None);
+        watched.runner.put(&shell(script), None, false);
         assert_eq!(watched.next().await, (health, said.to_owned()), "{script}");
     }
 }
@@ -391,7 +391,7 @@ async fn a_program_that_does_not_end_is_stopped_with_its_children() {
     let pid = dir.path().join("pid");
     let script = format!("sleep 600 & echo $! > {}; wait", pid.display());
     let mut watched = Harness::new();
-    watched.runner.put(&shell(&script), None);
+    watched.runner.put(&shell(&script), None, false);
     let said = "Timed out (3s) running check".to_owned();
     assert_eq!(watched.next().await, (Health::Critical, said));
     let child = std::fs::read_to_string(&pid).unwrap();
@@ -408,14 +408,14 @@ async fn a_long_output_keeps_its_tail_and_reports_its_length() {
     let mut check = shell("yes 0123456789 | head -1000; echo END");
     check.output_max = 15;
     let mut watched = Harness::new();
-    watched.runner.put(&check, None);
+    watched.runner.put(&check, None, false);
     let (health, output) = watched.next().await;
     assert_eq!(health, Health::Passing);
     assert_eq!(output, "Captured 15 of 11004 bytes\n...\n0123456789\nEND\n");
     let app = App::start(vec![answer("200 OK", &"0123456789".repeat(1000))]).await;
     let mut check = http(app.url());
     check.output_max = 3;
-    watched.runner.put(&check, None);
+    watched.runner.put(&check, None, false);
     assert!(watched.next().await.1.ends_with("200 OK Output: 789"));
 }
 
@@ -424,7 +424,7 @@ async fn a_udp_check_passes_with_or_without_a_reply() {
     let quiet = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = quiet.local_addr().unwrap().to_string();
     let mut watched = Harness::new();
-    watched.runner.put(&probe(Target::Udp { address: address.clone() }), None);
+    watched.runner.put(&probe(Target::Udp { address: address.clone() }), None, false);
     let said = format!("UDP connect {address}: Success");
     assert_eq!(watched.next().await, (Health::Passing, said.clone()));
     let mut sent = [0; 64];
@@ -470,9 +470,11 @@ async fn a_grpc_check_uses_the_health_service() {
         let address = grpc_app(status, framed).await.to_string();
         let said = said.unwrap_or_else(|| format!("gRPC check {address}: success"));
         let mut watched = Harness::new();
-        watched
-            .runner
-            .put(&probe(Target::Grpc { address, service: "a.B".into(), tls: None }), None);
+        watched.runner.put(
+            &probe(Target::Grpc { address, service: "a.B".into(), tls: None }),
+            None,
+            false,
+        );
         assert_eq!(watched.next().await, (health, said));
     }
 }
@@ -492,7 +494,7 @@ async fn every_kind_of_check_takes_consuls_forms_of_an_address() {
             Target::Grpc { address: format!("{host}:{grpc}"), service: String::new(), tls: None },
         ] {
             let mut watched = Harness::new();
-            watched.runner.put(&probe(target), None);
+            watched.runner.put(&probe(target), None, false);
             let (status, output) = watched.next().await;
             assert_eq!(status, Health::Passing, "{output}");
         }
@@ -505,7 +507,7 @@ async fn every_kind_of_check_takes_consuls_forms_of_an_address() {
 async fn an_http2_ping_passes_when_acknowledged() {
     let address = grpc_app("0", &[]).await.to_string();
     let mut watched = Harness::new();
-    watched.runner.put(&probe(Target::H2Ping { address, tls: None }), None);
+    watched.runner.put(&probe(Target::H2Ping { address, tls: None }), None, false);
     let said = "HTTP2 ping was successful".to_owned();
     assert_eq!(watched.next().await, (Health::Passing, said));
 }
@@ -515,7 +517,7 @@ async fn the_times_of_a_check_are_known_while_it_runs() {
     let app = App::start(vec![answer("200 OK", "")]).await;
     let mut watched = Harness::new();
     let times = watched.runner.times();
-    watched.runner.put(&http(app.url()), None);
+    watched.runner.put(&http(app.url()), None, false);
     watched.next().await;
     let [time] = &times.status()[..] else { panic!("one check") };
     assert_eq!(&*time.check, "c");

@@ -56,7 +56,9 @@ impl CopyPermit {
     /// Fails once another copy has waited too long for this one's memory.
     pub fn check_revoked(&self) -> io::Result<()> {
         if Some(self.acquired) <= *self.copies.revoked_before.lock() {
-            return Err(io::Error::other("the receiver is too slow, and others wait for a snapshot"));
+            return Err(io::Error::other(
+                "the receiver is too slow, and others wait for a snapshot",
+            ));
         }
         Ok(())
     }

@@ -196,10 +196,19 @@ async fn the_last_set_stays_when_the_state_is_not_synced() {
     let config = upstream(Protocol::Http);
     let now = harness.cluster.snapshot();
     assert_eq!(
-        healthy_instances(true, &now, &config, None).map(|set| set.endpoints.len()),
+        healthy_instances(true, &now, &config, &remora_model::Folded::new("own"))
+            .map(|set| set.endpoints.len()),
         Some(1)
     );
-    assert_eq!(healthy_instances(false, &State::new(SnapshotScope::Shared), &config, None), None);
+    assert_eq!(
+        healthy_instances(
+            false,
+            &State::new(SnapshotScope::Shared),
+            &config,
+            &remora_model::Folded::new("own")
+        ),
+        None
+    );
 }
 
 /// Returns an upstream whose instances are never updated.
@@ -220,6 +229,7 @@ fn connector() -> connect::Connector {
     connect::Connector {
         timeout: DEADLINE,
         handshake_timeout: DEADLINE,
+        listener: None,
         tls: None,
         server_name: None,
         send_proxy: false,

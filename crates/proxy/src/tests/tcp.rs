@@ -83,6 +83,7 @@ async fn connections_to_instances_have_tcp_keepalive() {
     let connector = connect::Connector {
         timeout: DEADLINE,
         handshake_timeout: DEADLINE,
+        listener: None,
         tls: None,
         server_name: None,
         send_proxy: false,

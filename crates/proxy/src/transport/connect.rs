@@ -15,7 +15,7 @@ use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::{AlertDescription, Error as TlsError};
 
 use remora_model::{Endpoint, limits};
-use remora_net::{connect, resolve};
+use remora_net::{ListenAddr, connect, resolve};
 use remora_text::errors::os_error_text;
 use remora_tls::{HandshakeError, TlsConnector};
 
@@ -39,6 +39,8 @@ pub(crate) struct Connector {
     pub server_name: Option<String>,
     /// Connections begin with the client's address (PROXY protocol, version 2).
     pub send_proxy: bool,
+    /// The upstream's own address. A client that is sent there again gains nothing.
+    pub listener: Option<SocketAddr>,
 }
 
 /// The protocols that are offered to an instance over TLS.
@@ -121,10 +123,16 @@ impl Connector {
         if let Some(path) = &endpoint.socket {
             let mut stream =
                 within(self.handshake_timeout, "connection", connect_unix(path)).await??;
+            if let Some(bound) = stream.peer_addr()?.as_pathname() {
+                refuse_own_listener(&ListenAddr::Unix(bound.to_owned()))?;
+            }
             self.begin(&mut stream, client).await?;
             return Ok(Stream::Unix(stream));
         }
         let addrs = addresses(endpoint).await.map_err(ConnectError::unreachable)?;
+        for addr in addrs.iter().filter(|addr| Some(**addr) != self.listener) {
+            refuse_own_listener(&ListenAddr::Tcp(*addr))?;
+        }
         let connected = within(self.timeout, "connection", connect(&addrs)).await?;
         let mut stream =
             connected.map_err(|error| ConnectError::of_io(&error.source, error.to_string()))?;
@@ -153,6 +161,14 @@ impl Connector {
             stream.write_all(&proxy_header(client)?).await?;
         }
         Ok(())
+    }
+}
+
+/// Whoever registers an instance must not be able to lead the upstream's clients into this agent.
+pub(crate) fn refuse_own_listener(addr: &ListenAddr) -> Result<(), ConnectError> {
+    match addr.privilege() {
+        Some(_) => Err(ConnectError::unreachable("it is a listener of this agent".to_owned())),
+        None => Ok(()),
     }
 }
 

@@ -126,6 +126,7 @@ impl Upstream {
 /// and `duration` for how long.
 pub(crate) fn standing(
     state: &State,
+    own_node: &Folded,
     config: &UpstreamConfig,
     endpoint: &Endpoint,
     (before, duration): (Standing, Duration),
@@ -150,8 +151,11 @@ pub(crate) fn standing(
         return if has_expired { Standing::AgentLost } else { Standing::Left };
     };
     let def = &view.instance.def;
+    let is_local = remote.is_none() && view.instance.node == *own_node;
     let is_member = targets.iter().any(|target| target.contains(def))
-        && view.endpoint().is_some_and(|now| EndpointKey::of(&now) == EndpointKey::of(endpoint));
+        && view
+            .endpoint(is_local)
+            .is_some_and(|now| EndpointKey::of(&now) == EndpointKey::of(endpoint));
     let failing = || view.all_checks().filter(|check| check.status == Health::Critical);
     let is_agent_lost = failing().any(|check| check.def.kind == CheckKind::Presence);
     if is_member && !is_agent_lost && failing().any(|check| &*check.def.id == CheckDef::DRAINING) {

@@ -111,9 +111,8 @@ impl EndpointWatch {
     fn refresh(&mut self) -> bool {
         let synced = self.cluster.cluster_status().synced;
         let state = self.cluster.snapshot();
-        let own = state.node(self.cluster.name().as_str());
-        let own = own.and_then(|node| Locality::of(&node.def.meta));
-        let mut current = healthy_instances(synced, &state, &self.upstream.config, own);
+        let node = self.cluster.name().folded();
+        let mut current = healthy_instances(synced, &state, &self.upstream.config, &node);
         if let Some(instances) = &mut current
             && self.leaving.has_begun()
         {
@@ -130,7 +129,8 @@ impl EndpointWatch {
         }
         if synced {
             let config = &self.upstream.config;
-            self.upstream.review_departures(|gone, before| standing(&state, config, gone, before));
+            self.upstream
+                .review_departures(|gone, before| standing(&state, &node, config, gone, before));
         }
         synced
     }
@@ -150,16 +150,17 @@ impl EndpointWatch {
 }
 
 /// Returns the instances to balance over. Returns none if the agent has not synced; the last set
-/// then stays, so that losing the cluster never empties a set. `own`: where this agent runs.
+/// then stays, so that losing the cluster never empties a set.
 pub(crate) fn healthy_instances(
     synced: bool,
     state: &State,
     upstream: &config::UpstreamConfig,
-    own: Option<Locality<'_>>,
+    own_node: &Folded,
 ) -> Option<Instances> {
     if !synced {
         return None;
     }
+    let own = state.node(own_node.as_str()).and_then(|node| Locality::of(&node.def.meta));
     let targets = upstream.targets();
     let mut instances = Instances::default();
     for (priority, target) in targets.iter().enumerate() {
@@ -180,8 +181,9 @@ pub(crate) fn healthy_instances(
             }
             let tier = Tier { priority, distance: distance(own, view.locality()) };
             *instances.registered.entry(tier).or_default() += 1;
+            let is_local = remote.is_none() && view.instance.node == *own_node;
             if view.health() != Health::Critical
-                && let Some(mut endpoint) = view.endpoint()
+                && let Some(mut endpoint) = view.endpoint(is_local)
             {
                 if remote.is_some() {
                     endpoint.node = format!("{}{suffix}", endpoint.node).into();

@@ -58,6 +58,7 @@ impl Starter {
         let meter = self.meters.upstream(&config.label());
         let via = pseudonym(self.cluster.name().as_str(), listen);
         let connector = Connector {
+            listener: listen.addr(),
             timeout: config.timeouts.connect,
             handshake_timeout: config.timeouts.handshake,
             tls,

@@ -55,9 +55,11 @@ impl<'a> InstanceView<'a> {
     }
 
     /// Returns the endpoint to connect to. `None` if the port is invalid and there is no unix
-    /// socket.
-    pub fn endpoint(&self) -> Option<Endpoint> {
-        let socket = Some(self.instance.def.socket_path()).filter(|path| !path.is_empty());
+    /// socket. A path means something only on the instance's own node, so `is_local` is required
+    /// for one.
+    pub fn endpoint(&self, is_local: bool) -> Option<Endpoint> {
+        let path = self.instance.def.socket_path();
+        let socket = (is_local && !path.is_empty()).then_some(path);
         let port = u16::try_from(self.instance.def.port).ok().filter(|port| *port != 0);
         if port.is_none() && socket.is_none() {
             return None;

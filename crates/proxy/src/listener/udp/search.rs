@@ -3,12 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use remora_net::ListenAddr;
+
 use super::socket::{self, Flow};
 use crate::message::failure::Failure;
 use crate::message::hash_key;
 use crate::message::repeatable::Repeatable;
 use crate::router::retry_state::Attempts;
-use crate::transport::connect::addresses;
+use crate::transport::connect::{addresses, refuse_own_listener};
 use crate::upstream::endpoint::EndpointTarget;
 use crate::upstream::queue::PickedInstance;
 use crate::upstream::{Preference, Upstream};
@@ -92,5 +94,7 @@ async fn resolve(target: &EndpointTarget) -> Result<SocketAddr, String> {
     // show at which. So each error moves on to the next.
     let errors = usize::try_from(target.meter.series.errors()).unwrap_or(0);
     let addr = errors.checked_rem(addrs.len()).and_then(|position| addrs.get(position));
-    addr.copied().ok_or_else(|| "its host has no address".to_owned())
+    let addr = *addr.ok_or("its host has no address")?;
+    refuse_own_listener(&ListenAddr::Udp(addr)).map_err(|error| error.reason)?;
+    Ok(addr)
 }

@@ -1,0 +1,114 @@
+//! The listeners of this process that only this host can reach.
+//!
+//! They serve their clients with the agent's rights. Whoever registers an instance or a check
+//! chooses an address that the agent dials, and must not get those rights that way. The table is a
+//! static, because a process has one set of sockets.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+
+use parking_lot::RwLock;
+
+static LISTENERS: RwLock<Vec<Weak<OwnListener>>> = RwLock::new(Vec::new());
+
+/// What a listener does for its clients with the agent's rights.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Privilege {
+    /// It looks up services.
+    Lookups,
+    /// It serves the API, which has a default token and trusts local clients.
+    Api,
+    /// It adds a client certificate or headers, or its file's permissions authenticate the client.
+    Credentials,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ListenAddr {
+    Tcp(SocketAddr),
+    Udp(SocketAddr),
+    /// The path as it was bound. The peer address of a connection is that one, even through a link.
+    Unix(PathBuf),
+}
+
+/// An entry of the table, which is removed when this is dropped.
+#[derive(Debug)]
+pub struct OwnListener {
+    addr: ListenAddr,
+    privilege: Privilege,
+}
+
+impl ListenAddr {
+    pub fn register(self, privilege: Privilege) -> Arc<OwnListener> {
+        let listener = Arc::new(OwnListener { addr: self, privilege });
+        let mut listeners = LISTENERS.write();
+        listeners.retain(|other| other.strong_count() > 0);
+        listeners.push(Arc::downgrade(&listener));
+        listener
+    }
+
+    /// Returns what a connection from this process to the address would get as a local client.
+    pub fn privilege(&self) -> Option<Privilege> {
+        let listeners = LISTENERS.read();
+        let open = listeners.iter().filter_map(Weak::upgrade);
+        open.filter(|own| self.leads_to(&own.addr)).map(|own| own.privilege).max()
+    }
+
+    fn leads_to(&self, listener: &ListenAddr) -> bool {
+        match (self, listener) {
+            (ListenAddr::Tcp(target), ListenAddr::Tcp(own))
+            | (ListenAddr::Udp(target), ListenAddr::Udp(own)) => {
+                let ip = destination(target.ip());
+                let has_ip = own.ip().is_unspecified() || own.ip().to_canonical() == ip;
+                target.port() == own.port() && ip.is_loopback() && has_ip
+            }
+            _ => self == listener,
+        }
+    }
+}
+
+/// The kernel connects to loopback in place of the unspecified address.
+fn destination(ip: IpAddr) -> IpAddr {
+    match ip.to_canonical() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tcp(addr: &str) -> ListenAddr {
+        ListenAddr::Tcp(addr.parse().unwrap())
+    }
+
+    #[test]
+    fn every_spelling_of_a_local_address_leads_to_its_listener() {
+        for (listener, target, expected) in [
+            ("127.0.0.1:1", "127.0.0.1:1", true),
+            ("127.0.0.1:1", "0.0.0.0:1", true),
+            ("127.0.0.1:1", "[::ffff:127.0.0.1]:1", true),
+            ("127.0.0.1:1", "[::ffff:0.0.0.0]:1", true),
+            ("[::1]:1", "[::]:1", true),
+            ("0.0.0.0:1", "127.9.9.9:1", true),
+            ("[::]:1", "127.0.0.1:1", true),
+            ("127.0.0.1:1", "127.0.0.2:1", false),
+            ("127.0.0.1:1", "127.0.0.1:2", false),
+            ("0.0.0.0:1", "192.0.2.1:1", false),
+        ] {
+            assert_eq!(tcp(target).leads_to(&tcp(listener)), expected, "{target} to {listener}");
+        }
+    }
+
+    #[test]
+    fn an_entry_has_one_transport_and_ends_with_its_listener() {
+        let addr = "127.0.0.1:1".parse().unwrap();
+        let listener = ListenAddr::Tcp(addr).register(Privilege::Api);
+        assert_eq!(ListenAddr::Tcp(addr).privilege(), Some(Privilege::Api));
+        assert_eq!(ListenAddr::Udp(addr).privilege(), None);
+        drop(listener);
+        assert_eq!(ListenAddr::Tcp(addr).privilege(), None);
+    }
+}
