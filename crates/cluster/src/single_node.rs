@@ -163,6 +163,10 @@ impl Operations for SingleNode {
         ready(Err(JwtLoginError::NoMethod)).boxed()
     }
 
+    fn node_secret(&self, name: &NodeName) -> BoxFuture<'_, Option<Zeroizing<String>>> {
+        ready(self.authenticator.node_secret(name)).boxed()
+    }
+
     fn reveal<'a>(
         &'a self,
         accessor: AclId,

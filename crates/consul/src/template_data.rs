@@ -15,7 +15,7 @@ use bytes::Bytes;
 use remora_access::{Denied, Level, RequiredPermission, Resource};
 use remora_admin_api::{TemplateAgent, TemplateData, TemplateKey, TemplateService};
 use remora_forward::Subject;
-use remora_model::{CheckDef, CheckKind, HttpTarget, KeyRange, Target};
+use remora_model::{CheckDef, CheckKind, KeyRange};
 use remora_state::{CheckRow, InstanceKey, NodeDef, NodeRow, State};
 
 use super::blocking::{self, Class};
@@ -194,16 +194,7 @@ fn redact_node(row: &NodeRow) -> NodeRow {
 fn redact_check(row: &CheckRow) -> CheckRow {
     let kind = match &row.def.kind {
         CheckKind::Ttl { .. } => CheckKind::Ttl { ttl: Duration::ZERO },
-        CheckKind::Probe { target, interval, timeout } => CheckKind::Probe {
-            target: Box::new(redact_target(target)),
-            interval: *interval,
-            timeout: *timeout,
-        },
-        CheckKind::Alias { .. } => CheckKind::Alias { node: None, service: None },
-        CheckKind::Presence
-        | CheckKind::Static
-        | CheckKind::Maintenance
-        | CheckKind::Session { .. } => row.def.kind.clone(),
+        kind => kind.without_target(),
     };
     let def = CheckDef {
         notes: row.def.notes.clone(),
@@ -211,16 +202,4 @@ fn redact_check(row: &CheckRow) -> CheckRow {
         ..CheckDef::new(&row.def.id, &row.def.name, kind)
     };
     CheckRow { node: row.node.clone(), def, output: row.output.clone(), ..*row }
-}
-
-fn redact_target(target: &Target) -> Target {
-    let address = String::new();
-    match target {
-        Target::Http(_) => Target::Http(HttpTarget::get("")),
-        Target::Tcp { .. } => Target::Tcp { address, tls: None },
-        Target::Udp { .. } => Target::Udp { address },
-        Target::Grpc { .. } => Target::Grpc { address, service: String::new(), tls: None },
-        Target::H2Ping { .. } => Target::H2Ping { address, tls: None },
-        Target::Exec { .. } => Target::Exec { argv: Vec::new() },
-    }
 }

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Health, limits};
 
-/// The definition of a check. All of it is stored in the catalog, so that an agent without a disk
-/// can restore its checks.
+/// The definition of a check. The catalog has those that were registered by API, with their
+/// credentials encrypted, so that an agent without a disk can restore them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckDef {
     /// Unique on its node.
@@ -134,9 +134,7 @@ impl HttpTarget {
             tls: TlsTarget::default(),
         }
     }
-}
 
-impl HttpTarget {
     /// Returns the URL for readers of the catalog: with the password masked, as Go's clients show
     /// it.
     pub fn shown_url(&self) -> Cow<'_, str> {
@@ -154,9 +152,54 @@ impl HttpTarget {
     }
 }
 
+impl Target {
+    fn to_empty(&self) -> Target {
+        let address = String::new();
+        match self {
+            Target::Http(_) => Target::Http(HttpTarget::get("")),
+            Target::Tcp { .. } => Target::Tcp { address, tls: None },
+            Target::Udp { .. } => Target::Udp { address },
+            Target::Grpc { .. } => Target::Grpc { address, service: String::new(), tls: None },
+            Target::H2Ping { .. } => Target::H2Ping { address, tls: None },
+            Target::Exec { .. } => Target::Exec { argv: Vec::new() },
+        }
+    }
+}
+
 impl CheckKind {
     pub fn probe(target: Target, interval: Duration, timeout: Duration) -> CheckKind {
         CheckKind::Probe { target: Box::new(target), interval, timeout }
+    }
+
+    /// Returns the kind without what it checks, which no API shows for the checks that agents run.
+    pub fn without_target(&self) -> CheckKind {
+        match self {
+            CheckKind::Probe { target, interval, timeout } => {
+                CheckKind::probe(target.to_empty(), *interval, *timeout)
+            }
+            CheckKind::Alias { .. } => CheckKind::Alias { node: None, service: None },
+            CheckKind::Ttl { .. }
+            | CheckKind::Presence
+            | CheckKind::Static
+            | CheckKind::Maintenance
+            | CheckKind::Session { .. } => self.clone(),
+        }
+    }
+
+    /// Returns whether the target may have a secret. Addresses and the rest of a URL are none,
+    /// because the check's output has them.
+    pub fn has_credentials(&self) -> bool {
+        let CheckKind::Probe { target, .. } = self else { return false };
+        match &**target {
+            Target::Http(http) => {
+                !http.headers.is_empty() || !http.body.is_empty() || http.shown_url() != http.url
+            }
+            Target::Exec { argv } => !argv.is_empty(),
+            Target::Tcp { .. }
+            | Target::Udp { .. }
+            | Target::Grpc { .. }
+            | Target::H2Ping { .. } => false,
+        }
     }
 
     /// Returns roughly how many bytes the target takes in the log.

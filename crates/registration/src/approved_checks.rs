@@ -38,6 +38,14 @@ impl ApprovedChecks {
         }
     }
 
+    pub(super) fn latest(&self, id: &str) -> Option<&CheckDef> {
+        self.checks.get(id)?.last()
+    }
+
+    pub(super) fn has_credentials(&self) -> bool {
+        self.checks.values().flatten().any(|def| def.kind.has_credentials())
+    }
+
     /// Removes a check that is in the local state now.
     pub(super) fn registered(&mut self, id: &str) {
         self.checks.remove(id);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use remora_model::{Folded, limits};
+use remora_model::limits;
 use remora_state::{CatalogOp, NodeDef, State};
 
 use super::RegistrationError;
@@ -118,7 +118,7 @@ impl CatalogUpdate {
             }
             self.touched.extend(subjects);
             self.requests.push(pending);
-            self.push_edits(edits, &local.folded, state);
+            self.push_edits(edits, local, state);
             // The same command may register the node, if the agent leaves right after its start.
             let registers = self.ops.iter().any(|op| matches!(op, CatalogOp::PutNode(_)));
             if leaves && (registers || state.node(local.folded.as_str()).is_some()) {
@@ -131,9 +131,9 @@ impl CatalogUpdate {
         }
     }
 
-    fn push_edits(&mut self, edits: Vec<Edit>, node: &Folded, state: &State) {
+    fn push_edits(&mut self, edits: Vec<Edit>, local: &LocalState, state: &State) {
         for edit in edits {
-            let op = edit.op(node);
+            let op = edit.op(local);
             if changes(&op, state) {
                 self.push(op);
             }

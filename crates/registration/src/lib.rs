@@ -16,6 +16,7 @@ mod local_state;
 mod metrics;
 mod persist;
 mod plan;
+mod published_checks;
 mod reload;
 mod restart;
 mod scope;

@@ -1,15 +1,17 @@
 //! The local state: this agent's node, instances and checks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use uuid::Uuid;
 
+use remora_identity::SealingKey;
 use remora_model::{CheckDef, CheckKind, Folded, Health, Index, NodeId, Role, ServiceDef, Source};
 use remora_state::{CatalogOp, NodeDef, State};
 
 use super::approved_checks::ApprovedChecks;
 use super::former_instances::FormerInstances;
+use super::published_checks::publish;
 use super::scope::RowIds;
 
 /// The id and name of the service whose instances are the servers.
@@ -48,6 +50,8 @@ pub(super) struct LocalState {
     /// True if checks that were registered by API may run programs.
     pub(super) exec_checks: bool,
     pub(super) approved_checks: ApprovedChecks,
+    /// Encrypts the credentials of checks. It is fetched when the first one needs it.
+    pub(super) key: Arc<OnceLock<SealingKey>>,
     pub(super) former_instances: FormerInstances,
     /// The rows that may have changed since the last comparison with the catalog.
     pub(super) changed: RowIds,
@@ -78,6 +82,7 @@ impl LocalState {
             node_id: None,
             exec_checks,
             approved_checks: ApprovedChecks::default(),
+            key: Arc::default(),
             former_instances: FormerInstances::default(),
             folded: Folded::new(&node.name),
             node,
@@ -258,14 +263,14 @@ fn encoded_size(def: &impl serde::Serialize) -> isize {
 
 impl Edit {
     /// Returns the catalog operation that makes the same change.
-    pub(super) fn op(&self, node: &Folded) -> CatalogOp {
-        let node = node.clone();
+    pub(super) fn op(&self, local: &LocalState) -> CatalogOp {
+        let node = local.folded.clone();
         match self {
             Edit::PutService(Service { def, source }) => {
                 CatalogOp::PutInstance { node, def: def.clone(), source: *source }
             }
             Edit::RemoveService(id) => CatalogOp::RemoveInstance { node, id: id.clone() },
-            Edit::PutCheck(check) => check.put(&node),
+            Edit::PutCheck(check) => check.put(local),
             Edit::RemoveCheck(id) => CatalogOp::RemoveCheck { node, id: id.clone() },
         }
     }
@@ -291,10 +296,10 @@ impl Check {
         Check { status: def.initial, output: String::new(), def, source, is_configured: false }
     }
 
-    pub(super) fn put(&self, node: &Folded) -> CatalogOp {
+    pub(super) fn put(&self, local: &LocalState) -> CatalogOp {
         CatalogOp::PutCheck {
-            node: node.clone(),
-            def: self.def.clone(),
+            node: local.folded.clone(),
+            def: publish(local, self),
             status: self.status,
             output: self.output.clone(),
             source: self.source,

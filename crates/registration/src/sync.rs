@@ -12,6 +12,7 @@ use remora_state::{CatalogOp, CheckRow, CommandRejected, State};
 
 use super::local_state::{Check, Edit, LocalState, Service};
 use super::plan::{has_dependent_session, runs_program};
+use super::published_checks::{publish, restore};
 use super::scope::Scope;
 
 /// The output of a check without a result since the agent started.
@@ -102,14 +103,20 @@ fn adopt(local: &LocalState, state: &State, scope: &Scope, edits: &mut Vec<Edit>
     for row in scope.check_rows(state, node).into_iter().filter(|row| row.source == Source::Api) {
         let subject = row.def.service_id.as_ref();
         let ours = subject.is_none_or(|id| adopted.contains(id) || local.service(id).is_some());
-        if ours && may_run(local, row) && local.check(&row.def.id).is_none() {
-            edits.push(Edit::PutCheck(adopted_check(row.def.clone(), row, state)));
+        if ours
+            && local.check(&row.def.id).is_none()
+            && let Some(def) = runnable_def(local, row)
+        {
+            edits.push(Edit::PutCheck(adopted_check(def, row, state)));
         }
     }
 }
 
-fn may_run(local: &LocalState, row: &CheckRow) -> bool {
-    (local.exec_checks || !runs_program(&row.def)) && local.approved_checks.allows(&row.def)
+/// Returns the whole definition of a row, if this agent may run it.
+fn runnable_def(local: &LocalState, row: &CheckRow) -> Option<CheckDef> {
+    restore(local, &row.def).filter(|def| {
+        (local.exec_checks || !runs_program(def)) && local.approved_checks.allows(def)
+    })
 }
 
 /// Returns a check of an earlier run. It is critical until its first result. It keeps its status if
@@ -136,27 +143,27 @@ pub(super) fn diff(local: &LocalState, state: &State, scope: &Scope) -> Vec<Cata
     for service in scope.services(local) {
         let row = state.instance(node, &service.def.id);
         if row.is_none_or(|row| row.def != service.def || row.source != service.source) {
-            ops.push(Edit::PutService(service.clone()).op(node));
+            ops.push(Edit::PutService(service.clone()).op(local));
         }
     }
     ops.extend(scope.checks(local).into_iter().filter_map(|check| check_op(local, check, state)));
     for row in scope.instance_rows(state, node).into_iter().filter(|row| is_left_over(row.source)) {
         if local.service(&row.def.id).is_none() {
-            ops.push(Edit::RemoveService(row.def.id.clone()).op(node));
+            ops.push(Edit::RemoveService(row.def.id.clone()).op(local));
         }
     }
     for row in scope.check_rows(state, node).into_iter().filter(|row| is_left_over(row.source)) {
         if local.check(&row.def.id).is_none() {
-            ops.push(Edit::RemoveCheck(row.def.id.clone()).op(node));
+            ops.push(Edit::RemoveCheck(row.def.id.clone()).op(local));
         }
     }
     // No agent runs these checks. They must neither pass for ever nor keep an outdated reason of
     // failure.
     let left = scope.check_rows(state, node).into_iter().filter(|row| {
         let is_reported = row.status == Health::Critical && row.output == NOT_APPROVED;
-        row.source == Source::Api && !is_reported && !may_run(local, row)
+        row.source == Source::Api && !is_reported && local.check(&row.def.id).is_none()
     });
-    ops.extend(left.filter(|row| local.check(&row.def.id).is_none()).map(|row| {
+    ops.extend(left.filter(|row| runnable_def(local, row).is_none()).map(|row| {
         let (node, check) = (node.clone(), row.def.id.clone());
         CatalogOp::Report { node, check, status: Health::Critical, output: NOT_APPROVED.to_owned() }
     }));
@@ -191,11 +198,11 @@ pub(super) fn drop_denied(
 pub(super) fn check_op(local: &LocalState, check: &Check, state: &State) -> Option<CatalogOp> {
     let node = &local.folded;
     match state.check(node, &check.def.id) {
-        Some(row) if row.def == check.def && row.source == check.source => {
+        Some(row) if row.def == publish(local, check) && row.source == check.source => {
             let same = row.status == check.status && row.output == check.output;
             (!same).then(|| check.report(node))
         }
-        _ => Some(check.put(node)),
+        _ => Some(check.put(local)),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The task that updates the catalog: one command at a time.
 
 mod no_space;
+mod node_key;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
@@ -64,6 +65,8 @@ pub(super) struct Worker {
     sync: SyncState,
     /// The catalog has the withdrawal of this agent.
     withdrawn: bool,
+    /// A check that was registered by API has or had credentials.
+    has_credentials: bool,
     metrics: RegistrationMetrics,
 }
 
@@ -87,6 +90,7 @@ impl Worker {
             unsent: UnsentUpdates::default(),
             sync: SyncState::new(Instant::now()),
             withdrawn: false,
+            has_credentials: false,
             metrics,
         };
         let checks: Vec<Arc<str>> =
@@ -164,7 +168,8 @@ impl Worker {
         let own = &self.local.folded;
         let others = self.local.aliases().filter_map(|check| alias_check::subject(&check.def, own));
         let nodes = others.chain([own.clone()]).map(Topic::Node);
-        nodes.chain(self.local.node.agent.map(Topic::Policies)).collect()
+        let level = self.lacks_key().then_some(Topic::Members);
+        nodes.chain(self.local.node.agent.map(Topic::Policies)).chain(level).collect()
     }
 
     fn watch(&self, topics: &BTreeSet<Topic>) -> Watch {
@@ -190,6 +195,7 @@ impl Worker {
     fn handle_request(&mut self, request: Request) {
         match request {
             Request::Local(request, answer) => {
+                self.has_credentials |= node_key::has_credentials(&request);
                 self.queue.push_back(Pending { request, answer: Some(answer) });
             }
             Request::Report { check, status, output, answer } => {
@@ -331,6 +337,9 @@ impl Worker {
             return Some((CatalogUpdate::default(), Box::pin(held)));
         }
         let state = self.cluster.snapshot();
+        if let Some(fetch) = self.fetch_key(&state) {
+            return Some((CatalogUpdate::default(), fetch));
+        }
         self.local.identify(state.identity().cluster, cluster_status.id, cluster_status.role);
         let mut catalog_update = CatalogUpdate::default();
         let unknown = state.node(self.local.folded.as_str()).is_none();
@@ -413,7 +422,7 @@ impl Worker {
         if self.sync.forced {
             ops.insert(0, CatalogOp::PutNode(self.local.node.clone()));
             let alive = self.local.checks().filter(|check| check.source == Source::System);
-            ops.extend(alive.map(|check| check.put(&self.local.folded)));
+            ops.extend(alive.map(|check| check.put(&self.local)));
         }
         catalog_update.repairs = true;
         catalog_update.restores_api_rows = ops.iter().any(no_space::puts_api_row);
@@ -459,7 +468,8 @@ impl Worker {
         result: Result<Outcome, ProposeError>,
     ) {
         let now = Instant::now();
-        let has_waited_for_name = catalog_update.ops.is_empty();
+        // For the name or the key, without which no request can succeed.
+        let has_waited = catalog_update.ops.is_empty();
         self.persisted.command_done();
         let error = match result {
             Ok(Outcome::Refused(refusal)) => self.refused(&mut catalog_update, refusal),
@@ -494,7 +504,7 @@ impl Worker {
         }
         // After an unknown outcome, the queue waits until that write has been cancelled.
         let is_unknown = matches!(error, RegistrationError::Cluster(ProposeError::Unknown(_)));
-        if !self.cluster.holds_name() && (has_waited_for_name || !is_unknown) {
+        if has_waited || (!self.cluster.holds_name() && !is_unknown) {
             self.reject_all(&error);
         }
     }

@@ -123,6 +123,9 @@ pub use view::{StateDiff, View, ViewChanges};
 /// The highest feature level that this build supports. All servers must evaluate a command alike,
 /// so a change to the decisions of `State::apply` takes effect only from a new level on.
 pub const LEVEL: u32 = 7;
+/// From this feature level on, checks have encrypted credentials and restricted aliases, and the
+/// leases of callers without rights are bounded.
+pub const RIGHTS_LEVEL: u32 = 7;
 
 /// The whole state at one position of the log. Rows are private: only `apply_changes` mutates them.
 #[derive(Clone)]

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use remora_access::CatalogRights;
-use remora_model::{AclId, Folded, Member, NodeId, Role, fold};
+use remora_model::{AclId, Folded, Member, NodeId, Role, Source, fold};
 
 use super::State;
 use super::catalog::{Catalog, InstanceEntry};
@@ -80,14 +80,27 @@ impl View {
         part >= NodePart::Catalog || self.rights.service(&row.def.name)
     }
 
-    fn has_check(&self, state: &State, part: NodePart, row: &CheckRow) -> bool {
-        match (part, &row.def.service_id) {
+    /// Returns a check as the view has it. The API shows the target only of those that were
+    /// registered through the catalog.
+    fn select_check(
+        &self,
+        state: &State,
+        part: NodePart,
+        row: &Arc<CheckRow>,
+    ) -> Option<Arc<CheckRow>> {
+        let is_held = match (part, &row.def.service_id) {
             (NodePart::Nothing, _) => false,
             (NodePart::Allowed, Some(id)) => {
                 state.instance(&row.node, id).is_some_and(|row| self.has_instance(part, row))
             }
             _ => true,
+        };
+        let mut row = is_held.then(|| row.clone())?;
+        let kind = row.def.kind.without_target();
+        if part != NodePart::Own && row.source != Source::Catalog && kind != row.def.kind {
+            Arc::make_mut(&mut row).def.kind = kind;
         }
+        Some(row)
     }
 
     /// Returns the state that the agent holds once it has caught up with `state`, without keys.
@@ -141,7 +154,15 @@ impl View {
     fn select_catalog(&self, state: &State, agents: &BTreeSet<Folded>) -> Catalog {
         let all = &state.catalog;
         if self.rights.is_unlimited() {
-            return all.clone();
+            let mut catalog = all.clone();
+            for row in all.checks.iter() {
+                if let Some(held) = self.select_check(state, self.part_of(state, &row.node), row)
+                    && !Arc::ptr_eq(&held, row)
+                {
+                    catalog.load_check(held);
+                }
+            }
+            return catalog;
         }
         let services = all.services.iter().filter(|(name, _)| self.rights.service(name.as_str()));
         let services: Vec<_> = services.collect();
@@ -164,10 +185,8 @@ impl View {
                     catalog.load_instance(row.clone());
                 }
             }
-            for row in all.checks.on(name) {
-                if self.has_check(state, part, row) {
-                    catalog.load_check(row.clone());
-                }
+            for row in all.checks.on(name).filter_map(|row| self.select_check(state, part, row)) {
+                catalog.load_check(row);
             }
         }
         for (name, entry) in services {

@@ -6,7 +6,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use zeroize::Zeroizing;
 
-use remora_model::{AclId, Revision};
+use remora_model::{AclId, NodeName, Revision};
 use remora_state::{Command, Outcome, State};
 
 use crate::edge::Edge;
@@ -58,6 +58,9 @@ pub trait Operations: Send + Sync {
 
     /// Verifies a JWT, and creates a token.
     fn jwt_login(&self, login: JwtLogin) -> BoxFuture<'_, Result<LoggedIn, JwtLoginError>>;
+
+    /// Returns the secret of this agent's node, which has that name.
+    fn node_secret(&self, name: &NodeName) -> BoxFuture<'_, Option<Zeroizing<String>>>;
 
     /// Returns the secret of a token, if the caller may read it.
     fn reveal<'a>(
@@ -130,6 +133,10 @@ impl Operations for Server {
         ready(Server::reveal(self, accessor, &requester.caller)).boxed()
     }
 
+    fn node_secret(&self, name: &NodeName) -> BoxFuture<'_, Option<Zeroizing<String>>> {
+        ready(self.authenticator.node_secret(name)).boxed()
+    }
+
     fn admin_request(&self, request: AdminRequest) -> BoxFuture<'_, Result<(), AdminError>> {
         send_to_leader(self, request).boxed()
     }
@@ -193,6 +200,10 @@ impl Operations for Edge {
         requester: &'a AuthenticatedCaller,
     ) -> BoxFuture<'a, Option<Zeroizing<String>>> {
         Edge::reveal(self, accessor, &requester.sent).boxed()
+    }
+
+    fn node_secret(&self, _: &NodeName) -> BoxFuture<'_, Option<Zeroizing<String>>> {
+        Edge::node_secret(self).boxed()
     }
 
     fn admin_request(&self, _: AdminRequest) -> BoxFuture<'_, Result<(), AdminError>> {

@@ -15,6 +15,7 @@ use remora_telemetry::Tracer;
 use super::handler::PeerService;
 use crate::membership::credentials::AgentCredentials;
 use crate::peer::authorization::{decode_permitted, may_report};
+use crate::peer::messages::auth::Secret;
 use crate::peer::messages::join::AnyJoinRequest;
 use crate::peer::messages::{self, Heartbeat, PeerInfo, PeerRequest, PeerResponse};
 use crate::peer::traced;
@@ -106,6 +107,11 @@ impl RequestAuthorizer {
                 let sent = advance_view(self.replica.clone(), edge, index);
                 sent.map(|sent| Ok(messages::encode(&PeerResponse::Replicated(sent)))).boxed()
             }
+            PeerRequest::ReadNodeSecret => {
+                let secret = self.node_secret(caller);
+                let response = secret.map_or(PeerResponse::NotYet, PeerResponse::NodeSecret);
+                ready(Ok(messages::encode(&response))).boxed()
+            }
             PeerRequest::CompareToken(token) => self.compare_token(caller, token),
             request => self.peer_service.answer(caller.peer.map(|peer| peer.id), request),
         }
@@ -118,6 +124,13 @@ impl RequestAuthorizer {
             Ok(messages::encode(&join_server.respond(&server, caller, &request, mode).await))
         };
         respond.boxed()
+    }
+
+    /// The certificate decides whose secret it is, so no relay can ask for that of an edge.
+    fn node_secret(&self, caller: PeerCaller) -> Option<Secret> {
+        let state = self.replica.snapshot();
+        let member = state.member(caller.peer?.id)?;
+        self.peer_service.server().ok()?.authenticator.node_secret(&member.name).map(Secret)
     }
 
     /// Tells a member whether a join token has its policies and services.

@@ -1,4 +1,4 @@
-//! Asks a server about the credentials of this agent's clients.
+//! Asks a server about the credentials of this agent and its clients.
 
 use std::time::Duration;
 
@@ -64,6 +64,10 @@ impl Edge {
     pub async fn jwt_login(&self, login: JwtLogin) -> Result<LoggedIn, JwtLoginError> {
         let call = calls::jwt_login(login);
         self.call_with_retry(&call, TIMEOUT).await.unwrap_or(Err(JwtLoginError::NoLeader))
+    }
+
+    pub async fn node_secret(&self) -> Option<Zeroizing<String>> {
+        Some(self.call_with_retry(&calls::read_node_secret(), TIMEOUT).await?.0)
     }
 
     /// Returns the secret of a token, if the token that the caller has sent may read it.

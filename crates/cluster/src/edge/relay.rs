@@ -82,6 +82,7 @@ impl Relay {
             | PeerRequest::LoginJoin(_)
             | PeerRequest::CheckJoin(_)
             | PeerRequest::Renew { .. }
+            | PeerRequest::ReadNodeSecret
             | PeerRequest::CompareToken(_)
             | PeerRequest::FollowKeys { .. }
             | PeerRequest::FollowKeyDiff { .. } => {

@@ -8,6 +8,7 @@ use zeroize::Zeroizing;
 
 use remora_access::{Caller, PasswordHash};
 use remora_http::AuditEntry;
+use remora_identity::SealingKey;
 use remora_model::{AclId, Revision, limits};
 use remora_state::{Command, CommandRejected, Outcome};
 
@@ -151,6 +152,13 @@ impl Cluster {
         accessor: AclId,
     ) -> Option<Zeroizing<String>> {
         self.backend_slot.backend()?.reveal(accessor, requester).await
+    }
+
+    /// Returns a key that only this node and the servers can get, and that outlives the agent's
+    /// disk. `None` if no server is reachable.
+    pub async fn node_key(&self) -> Option<SealingKey> {
+        let secret = self.backend_slot.backend()?.node_secret(self.name()).await?;
+        SealingKey::derive(secret.as_bytes()).ok()
     }
 
     /// Hashes a new password.

@@ -153,6 +153,7 @@ fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> 
             RequestKind::FollowKeys
             | RequestKind::FollowKeyDiff
             | RequestKind::AdvanceView
+            | RequestKind::ReadNodeSecret
             | RequestKind::CompareToken,
         ) => {
             matches!(caller, PeerKind::Edge | PeerKind::Relay)
@@ -190,6 +191,7 @@ fn describe(request_kind: RequestKind) -> &'static str {
         RequestKind::WaitReplicated => "a wait for replication",
         RequestKind::FollowKeys | RequestKind::FollowKeyDiff => "a request for keys",
         RequestKind::AdvanceView => "a request for the position of a view",
+        RequestKind::ReadNodeSecret => "a request for the secret of a node",
         RequestKind::CompareToken => "a comparison with a join token",
         RequestKind::ResolveToken
         | RequestKind::Login

@@ -240,6 +240,13 @@ pub fn read_token_secret(accessor: AclId, token: Secret) -> Call<Option<Secret>>
     })
 }
 
+pub fn read_node_secret() -> Call<Secret> {
+    Call::new(PeerRequest::ReadNodeSecret, |response| match response {
+        PeerResponse::NodeSecret(secret) => Some(secret),
+        _ => None,
+    })
+}
+
 pub fn list_unreachable() -> Call<Liveness> {
     Call::new(PeerRequest::ListUnreachable, |response| match response {
         PeerResponse::Unreachable(unreachable, health) => {

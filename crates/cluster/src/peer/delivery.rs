@@ -52,6 +52,7 @@ impl Delivery {
             | PeerRequest::AdvanceView(_) => Delivery(Recipient::Source, Repetition::Safe),
             PeerRequest::FollowKeys { .. }
             | PeerRequest::FollowKeyDiff { .. }
+            | PeerRequest::ReadNodeSecret
             | PeerRequest::CompareToken(_) => Delivery::FROM_SERVER,
             // Only servers send these, or agents that are not members yet.
             PeerRequest::Admin(_)

@@ -114,6 +114,8 @@ pub enum PeerRequest {
     LoginJoin(Box<LoginJoinRequest>),
     /// Verifies the credential of a join request, and changes nothing. On the join channel only.
     CheckJoin(AnyJoinRequest),
+    /// Reads the secret of the caller's node. Valid from `RIGHTS_LEVEL` on.
+    ReadNodeSecret,
 }
 
 /// Discriminant of [`PeerRequest`], with the same order. Every request begins with it on the wire.
@@ -141,6 +143,7 @@ pub enum RequestKind {
     FollowKeyDiff,
     LoginJoin,
     CheckJoin,
+    ReadNodeSecret,
 }
 
 /// Response to a [`PeerRequest`].
@@ -189,6 +192,7 @@ pub enum PeerResponse {
     KeyDiff(u64, KeyDiff),
     /// The credential is valid in this cluster.
     MayJoin(JoinPreview),
+    NodeSecret(Secret),
 }
 
 /// Result of comparing the restrictions of a join token with those of a member.

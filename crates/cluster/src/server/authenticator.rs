@@ -12,7 +12,7 @@ use remora_access::{
 use remora_auth_method::KeySets;
 use remora_identity::{CertificateAuthority, IdentityError, LoginToken, LoginTokenKey, SealingKey};
 use remora_lifecycle::rng;
-use remora_model::{AclId, limits};
+use remora_model::{AclId, NodeName, limits};
 use remora_state::{Command, State};
 
 use crate::membership::login::{AuthenticatedCaller, Credential, caller_of_secret};
@@ -102,7 +102,12 @@ impl Authenticator {
 
     /// Decrypts a secret that a server encrypted.
     pub fn open(&self, sealed: &EncryptedSecret) -> Option<Zeroizing<String>> {
-        self.sealing.open(&sealed.0)
+        let opened = self.sealing.open(&sealed.0)?;
+        Some(Zeroizing::new(std::str::from_utf8(&opened).ok()?.to_owned()))
+    }
+
+    pub fn node_secret(&self, node: &NodeName) -> Option<Zeroizing<String>> {
+        self.sealing.node_secret(&node.folded()).ok()
     }
 
     /// Encrypts the secrets in a command. Servers do this before anything is logged, because only
@@ -127,7 +132,7 @@ impl Authenticator {
     /// authenticates.
     fn sealed(&self, secret: SecretId) -> SecretId {
         let SecretId::Open(text) = &secret else { return secret };
-        let sealed = self.sealing.seal(text, rng::random());
+        let sealed = self.sealing.seal(text.as_bytes(), rng::random());
         let sealed = EncryptedSecret(sealed.unwrap_or_default().into());
         SecretId::Sealed { digest: remora_identity::digest_of_secret(text), sealed }
     }

@@ -311,6 +311,7 @@ impl Server {
             // The authorizer answers these requests, because it knows the caller.
             PeerRequest::FollowKeys { .. }
             | PeerRequest::FollowKeyDiff { .. }
+            | PeerRequest::ReadNodeSecret
             | PeerRequest::CompareToken(_)
             | PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
             PeerRequest::Join(_)

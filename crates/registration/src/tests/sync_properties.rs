@@ -154,7 +154,7 @@ fn apply_all(state: &mut State, outside_changes: Vec<CatalogOp>) {
 
 fn apply_request(local: &mut LocalState, state: &mut State, request: &LocalRequest) {
     let edits = plan(local, state, request).expect("registering is always possible here");
-    let ops = edits.iter().map(|edit| edit.op(&node())).collect();
+    let ops = edits.iter().map(|edit| edit.op(local)).collect();
     assert_eq!(apply(state, Command::Catalog(ops)), Outcome::Done);
     for edit in edits {
         local.edit(edit);
@@ -251,7 +251,7 @@ proptest! {
             match step {
                 Step::Request(request) => {
                     let Ok(edits) = plan(&local, &state, &request) else { continue };
-                    let ops = edits.iter().map(|edit| edit.op(&node())).collect();
+                    let ops = edits.iter().map(|edit| edit.op(&local)).collect();
                     last.hold_catalog(&state, &node());
                     if apply(&mut state, Command::Catalog(ops)) == Outcome::Done {
                         for edit in edits {

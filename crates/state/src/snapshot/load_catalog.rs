@@ -36,9 +36,9 @@ impl Catalog {
         }
         let key = CheckKey { node: row.node.clone(), id: row.def.id.clone() };
         self.attach_check(&key, row.def.service_id.as_ref(), Some(&row));
-        self.tally.replace(None, Some(&row));
-        self.summaries.move_check(&key, None, Some(&row));
-        self.checks.insert(row);
+        let old = self.checks.insert(row.clone());
+        self.tally.replace(old.as_ref(), Some(&row));
+        self.summaries.move_check(&key, old.as_deref(), Some(&row));
     }
 
     pub fn load_node_indexes(&mut self, name: &Folded, indexes: [Index; 2]) {

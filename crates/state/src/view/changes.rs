@@ -134,10 +134,9 @@ impl View {
             rows.extend(differing(instance).map(|row| Change::Instance(key.clone(), row)));
         }
         for key in &node.checks {
-            let check = sides.map(|(state, part)| {
-                state.check(name, &key.id).filter(|row| self.has_check(state, part, row))
-            });
-            rows.extend(differing(check).map(|row| Change::Check(key.clone(), row)));
+            let [old, new] = sides
+                .map(|(state, part)| self.select_check(state, part, state.check(name, &key.id)?));
+            rows.extend((old != new).then(|| Change::Check(key.clone(), new)));
         }
     }
 

@@ -1,0 +1,61 @@
+//! What the catalog gets of a check's definition. Every edge without policies holds that, and so
+//! does every backup.
+//!
+//! A configured check is published without its target. One that was registered by API must survive
+//! the agent's disk, so it has its target, encrypted with the node's key if there are credentials.
+//! The ciphertext takes the place of the body or the arguments, and the URL or the program is empty.
+//! Below `RIGHTS_LEVEL` there is no key, because the agent may still be rolled back.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
+use remora_identity::SealingKey;
+use remora_model::{CheckDef, CheckKind, Source, Target};
+
+use super::local_state::{Check, LocalState};
+
+/// Returns the definition for the catalog. It changes only if the check's definition does.
+pub(super) fn publish(local: &LocalState, check: &Check) -> CheckDef {
+    let kind = &check.def.kind;
+    let kind = match local.key.get() {
+        _ if check.source != Source::Api => kind.without_target(),
+        Some(key) if kind.has_credentials() => seal(key, kind).unwrap_or(kind.without_target()),
+        _ => kind.clone(),
+    };
+    CheckDef { kind, ..check.def.clone() }
+}
+
+/// Returns the definition that was published, if this agent can still tell.
+pub(super) fn restore(local: &LocalState, published: &CheckDef) -> Option<CheckDef> {
+    let Some(sealed) = ciphertext(&published.kind) else { return Some(published.clone()) };
+    match local.key.get().and_then(|key| open(key, sealed)) {
+        Some(kind) => Some(CheckDef { kind, ..published.clone() }),
+        // A backup of another cluster has another key.
+        None => local.approved_checks.latest(&published.id).cloned(),
+    }
+}
+
+fn seal(key: &SealingKey, kind: &CheckKind) -> Option<CheckKind> {
+    let sealed = BASE64.encode(key.seal_deterministic(&postcard::to_stdvec(kind).ok()?).ok()?);
+    let mut kind = kind.without_target();
+    let CheckKind::Probe { target, .. } = &mut kind else { return None };
+    match &mut **target {
+        Target::Http(http) => http.body = sealed,
+        Target::Exec { argv } => *argv = vec![String::new(), sealed],
+        _ => return None,
+    }
+    Some(kind)
+}
+
+fn ciphertext(kind: &CheckKind) -> Option<&String> {
+    let CheckKind::Probe { target, .. } = kind else { return None };
+    match &**target {
+        Target::Http(http) if http.url.is_empty() => Some(&http.body),
+        Target::Exec { argv } if argv.first()?.is_empty() => argv.get(1),
+        _ => None,
+    }
+}
+
+fn open(key: &SealingKey, sealed: &str) -> Option<CheckKind> {
+    postcard::from_bytes(&key.open(&BASE64.decode(sealed).ok()?)?).ok()
+}
