@@ -55,7 +55,7 @@ pub fn check(def: &CheckDef) -> Value {
             probe["Timeout"] = json!(duration(*timeout));
             probe
         }
-        CheckKind::Alias { node, service } => {
+        CheckKind::Alias { node, service } | CheckKind::RestrictedAlias { node, service, .. } => {
             json!({ "AliasNode": node, "AliasService": service })
         }
         CheckKind::Presence

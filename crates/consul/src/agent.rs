@@ -19,10 +19,10 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::{HeaderName, HeaderValue, StatusCode};
 
-use remora_access::{Level, RequiredPermission, Resource};
+use remora_access::{Denied, Level, RequiredPermission, Resource};
 use remora_cluster::Consistency;
-use remora_model::{Folded, Health, Source, limits};
-use remora_registration::{RegistrationError, name_checks};
+use remora_model::{CheckDef, Folded, Health, Source, limits};
+use remora_registration::{RegistrationError, name_checks, restrict_alias};
 use remora_state::{CatalogOp, Command, InstanceRow, State, Topic};
 
 use super::blocking;
@@ -147,12 +147,17 @@ pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let replace = call.params.get("replace-existing-checks");
     let replace = replace.is_some_and(|value| matches!(value, "" | "true"));
     // The ids are needed for authorization: a check may currently belong to another service.
-    let checks = name_checks(&def, checks);
+    let mut checks = name_checks(&def, checks);
     call.may_run(&def, &checks)?;
+    checks.iter_mut().try_for_each(|check| restrict_to_caller(&call, check))?;
     for upstream in dropped_upstreams {
         tracing::warn!("{upstream}");
     }
     done(call.frontend.registration.register(def, checks, replace).await)
+}
+
+fn restrict_to_caller(call: &ConsulRequest<'_>, check: &mut CheckDef) -> Result<(), Denied> {
+    restrict_alias(check, &call.requester.caller, &call.node(), &call.frontend.cluster.snapshot())
 }
 
 /// Deregisters an instance. This works from any agent: if the id is not on this agent, and never
@@ -193,8 +198,9 @@ fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
 
 pub async fn register_check(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
-    let def = definition::check(&body)?;
+    let mut def = definition::check(&body)?;
     call.may_check(&def)?;
+    restrict_to_caller(&call, &mut def)?;
     match call.frontend.registration.register_check(def).await {
         Err(RegistrationError::UnknownService(id)) => {
             let text = format!("ServiceID {id:?} does not exist");

@@ -117,7 +117,7 @@ fn target_size(kind: &CheckKind) -> usize {
     };
     let target = match kind {
         CheckKind::Probe { target, .. } => &**target,
-        CheckKind::Alias { node, service } => {
+        CheckKind::Alias { node, service } | CheckKind::RestrictedAlias { node, service, .. } => {
             return node.iter().chain(service).map(|name| name.len()).sum();
         }
         CheckKind::Session { name } => return name.len(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Health, limits};
+use super::{Digest, Health, limits};
 
 /// The definition of a check. The catalog has those that were registered by API, with their
 /// credentials encrypted, so that an agent without a disk can restore them.
@@ -62,6 +62,14 @@ pub enum CheckKind {
     Maintenance,
     /// Passes while a session with this name exists on its node. From feature level 5 on.
     Session { name: Arc<str> },
+    /// An alias that sees only what the token which registered it may read. From feature level 7
+    /// on.
+    RestrictedAlias {
+        node: Option<Arc<str>>,
+        service: Option<Arc<str>>,
+        /// The digest of its secret. None: the anonymous token.
+        token: Option<Box<Digest>>,
+    },
 }
 
 /// The target of a probe. Addresses are `host:port`.
@@ -177,7 +185,9 @@ impl CheckKind {
             CheckKind::Probe { target, interval, timeout } => {
                 CheckKind::probe(target.to_empty(), *interval, *timeout)
             }
-            CheckKind::Alias { .. } => CheckKind::Alias { node: None, service: None },
+            CheckKind::Alias { .. } | CheckKind::RestrictedAlias { .. } => {
+                CheckKind::Alias { node: None, service: None }
+            }
             CheckKind::Ttl { .. }
             | CheckKind::Presence
             | CheckKind::Static
@@ -265,7 +275,7 @@ impl CheckDef {
                 Target::H2Ping { .. } => "h2ping",
                 Target::Exec { .. } => "script",
             },
-            CheckKind::Alias { .. } => "alias",
+            CheckKind::Alias { .. } | CheckKind::RestrictedAlias { .. } => "alias",
             CheckKind::Maintenance => "maintenance",
             CheckKind::Session { .. } => "session",
             CheckKind::Presence | CheckKind::Static => "",

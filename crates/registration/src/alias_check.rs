@@ -1,51 +1,110 @@
 //! Alias checks: the worst status of an instance's or node's checks. Pure.
+//!
+//! An alias copies the output of other checks, so it reads them with the rights of whoever registered
+//! it. It does so at each evaluation, because rights change, and an id can pass to another service.
 
 use std::sync::Arc;
 
+use remora_access::{Caller, Denied, RequiredPermission, Resource};
 use remora_model::{CheckDef, CheckKind, Folded, Health};
-use remora_state::{CheckRow, State};
+use remora_state::{CheckRow, RIGHTS_LEVEL, State};
+
+/// It is the same for a missing target and a hidden one.
+const OR_HIDDEN: &str = ", or the token that registered this check may not read it";
+
+/// Returns the node and the instance that an alias names; none if the check is no alias.
+fn target(def: &CheckDef) -> Option<[Option<&str>; 2]> {
+    match &def.kind {
+        CheckKind::Alias { node, service } | CheckKind::RestrictedAlias { node, service, .. } => {
+            Some([node.as_deref(), service.as_deref()])
+        }
+        _ => None,
+    }
+}
 
 /// Returns the node that an alias refers to; none if the check is no alias.
 pub(super) fn subject(def: &CheckDef, own: &Folded) -> Option<Folded> {
-    let CheckKind::Alias { node, .. } = &def.kind else { return None };
-    Some(node.as_ref().map_or_else(|| own.clone(), |node| Folded::new(node)))
+    target(def).map(|[node, _]| node.map_or_else(|| own.clone(), Folded::new))
+}
+
+/// Limits an alias to the rights of the caller who registers it. Other checks stay as they are.
+pub fn restrict_alias(
+    def: &mut CheckDef,
+    caller: &Caller,
+    own: &Folded,
+    state: &State,
+) -> Result<(), Denied> {
+    let CheckKind::Alias { node, service } = &def.kind else { return Ok(()) };
+    let rights = state.authorizer_or_anonymous(caller)?;
+    // These callers can give themselves lasting rights.
+    if !state.acl().enabled() || rights.may(RequiredPermission::Root).is_ok() {
+        return Ok(());
+    }
+    if state.identity().level < RIGHTS_LEVEL {
+        // Older agents cannot decode the token, so it is checked only now.
+        let node = node.as_deref().map_or_else(|| own.clone(), Folded::new);
+        let name =
+            service.as_ref().map(|id| state.instance(&node, id).map_or(id, |it| &it.def.name));
+        let sees_node =
+            rights.sees(Resource::Node, node.as_str()) || (node == *own && name.is_some());
+        let sees_service = name.is_none_or(|name| rights.sees(Resource::Service, name));
+        return if sees_node && sees_service { Ok(()) } else { Err(Denied::Permission) };
+    }
+    let token = match caller {
+        Caller::Host(_) => return Ok(()),
+        Caller::TokenHash(digest) => Some(Box::new(*digest)),
+        _ => None,
+    };
+    def.kind = CheckKind::RestrictedAlias { node: node.clone(), service: service.clone(), token };
+    Ok(())
 }
 
 /// Returns the status and output of an alias in this state, in Consul's words. The alias itself
 /// does not count.
 pub(super) fn evaluate(def: &CheckDef, own: &Folded, state: &State) -> (Health, String) {
-    let Some(node) = subject(def, own) else { return (def.initial, String::new()) };
-    let CheckKind::Alias { node: named, service } = &def.kind else {
+    let (Some(node), Some([named, service])) = (subject(def, own), target(def)) else {
         return (def.initial, String::new());
     };
-    let named = named.as_deref().unwrap_or_default();
-    if let Err(why) = state.require_node(node.as_str()) {
+    let named = named.unwrap_or_default();
+    let (caller, or_hidden) = match &def.kind {
+        CheckKind::RestrictedAlias { token, .. } => {
+            (token.as_deref().copied().map_or(Caller::Nobody, Caller::TokenHash), OR_HIDDEN)
+        }
+        _ => (Caller::Host(own.as_str().into()), ""),
+    };
+    let Ok(rights) = state.authorizer_or_anonymous(&caller) else {
+        let output = "The token that registered this check is no longer valid. Register it again";
+        return (Health::Critical, output.to_owned());
+    };
+    let sees_node = rights.sees(Resource::Node, node.as_str());
+    if sees_node && let Err(why) = state.require_node(node.as_str()) {
         return (Health::Critical, why.to_string());
     }
-    if state.node(node.as_str()).is_none() {
-        return (Health::Critical, format!("Node {named} could not be found"));
+    // As in `/v1/agent`, the right to a service is enough for its instances on this node.
+    let is_local_instance = node == *own && service.is_some();
+    if !(sees_node || is_local_instance) || state.node(node.as_str()).is_none() {
+        return (Health::Critical, format!("Node {named} could not be found{or_hidden}"));
     }
     if let Some(id) = service
-        && state.instance(&node, id).is_none()
+        && !state
+            .instance(&node, id)
+            .is_some_and(|row| rights.sees(Resource::Service, &row.def.name))
     {
         let mut output = format!("Service {id} could not be found on node {named}");
         if node != *own && !state.holds_catalog() {
             output.push_str(" among the services that this agent's policies let it read");
         }
-        return (Health::Critical, output);
+        return (Health::Critical, output + or_hidden);
     }
-    let of_service = service.as_ref().map_or(&[][..], |id| state.checks_of(&node, id));
+    let of_service = service.map_or(&[][..], |id| state.checks_of(&node, id));
     // The heartbeat check of this agent's own node is skipped: the agent is evidently alive.
     // Aliases are skipped, too: two on one node that counted each other would stay critical
     // forever.
-    let counts = |row: &&Arc<CheckRow>| match row.def.kind {
-        CheckKind::Presence => !named.is_empty(),
-        CheckKind::Alias { .. } => false,
-        _ => true,
-    };
-    let of_node = state.checks_of(&node, "").iter().filter(counts);
-    let itself = |row: &CheckRow| node == *own && row.def.id == def.id;
-    let of_service = of_service.iter().filter(|row| !itself(row));
+    let of_node = state.checks_of(&node, "").iter().filter(|row| {
+        let is_own_heartbeat = row.def.kind == CheckKind::Presence && named.is_empty();
+        sees_node && !is_own_heartbeat && target(&row.def).is_none()
+    });
+    let of_service = of_service.iter().filter(|row| node != *own || row.def.id != def.id);
     match of_node.chain(of_service).max_by_key(|row| row.status) {
         None => (Health::Passing, "No checks found.".to_owned()),
         Some(worst) if worst.status == Health::Passing => {

@@ -38,6 +38,7 @@ use remora_lifecycle::TaskContext;
 use remora_model::limits;
 use remora_telemetry::Metrics;
 
+pub use alias_check::restrict_alias;
 pub use check_ids::name_checks;
 pub use config::Config;
 pub use error::RegistrationError;

@@ -202,7 +202,9 @@ impl LocalState {
                     self.checks_of.entry(service.clone()).or_default().insert(id.clone());
                 }
                 match check.def.kind {
-                    CheckKind::Alias { .. } => self.aliases.insert(id.clone()),
+                    CheckKind::Alias { .. } | CheckKind::RestrictedAlias { .. } => {
+                        self.aliases.insert(id.clone())
+                    }
                     _ => self.aliases.remove(&id),
                 };
                 self.checks.insert(id.clone(), check);
@@ -282,7 +284,10 @@ impl Check {
     pub(super) fn mirrored_status(&self, node: &Folded, state: &State) -> Option<Health> {
         let has_results = matches!(
             self.def.kind,
-            CheckKind::Probe { .. } | CheckKind::Ttl { .. } | CheckKind::Alias { .. }
+            CheckKind::Probe { .. }
+                | CheckKind::Ttl { .. }
+                | CheckKind::Alias { .. }
+                | CheckKind::RestrictedAlias { .. }
         );
         state.mirrored_health(node, &self.def).filter(|_| has_results)
     }

@@ -74,6 +74,7 @@ pub(super) fn check(def: &CheckDef) -> Result<(), RegistrationError> {
         CheckKind::Probe { interval, timeout, .. } => (*interval, *timeout),
         CheckKind::Ttl { .. }
         | CheckKind::Alias { .. }
+        | CheckKind::RestrictedAlias { .. }
         | CheckKind::Static
         | CheckKind::Session { .. }
         | CheckKind::Maintenance => return Ok(()),

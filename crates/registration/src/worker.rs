@@ -163,13 +163,14 @@ impl Worker {
         }
     }
 
-    /// Returns the agent's own node and service limit, and the nodes of its alias checks.
+    /// Returns the agent's own node and service limit, and what its aliases and its key depend on.
     fn topics_to_watch(&self) -> BTreeSet<Topic> {
         let own = &self.local.folded;
         let others = self.local.aliases().filter_map(|check| alias_check::subject(&check.def, own));
         let nodes = others.chain([own.clone()]).map(Topic::Node);
+        let rights = self.local.aliases().next().map(|_| Topic::Acl);
         let level = self.lacks_key().then_some(Topic::Members);
-        nodes.chain(self.local.node.agent.map(Topic::Policies)).chain(level).collect()
+        nodes.chain(self.local.node.agent.map(Topic::Policies)).chain(level).chain(rights).collect()
     }
 
     fn watch(&self, topics: &BTreeSet<Topic>) -> Watch {

@@ -133,7 +133,8 @@ impl Footprint for CheckRow {
         let def = &self.def;
         let kind = match &def.kind {
             CheckKind::Probe { target, .. } => PROBE + target_footprint(target),
-            CheckKind::Alias { node, service } => {
+            CheckKind::Alias { node, service }
+            | CheckKind::RestrictedAlias { node, service, .. } => {
                 node.iter().chain(service).map(|it| it.len()).sum()
             }
             CheckKind::Session { name } => name.len(),

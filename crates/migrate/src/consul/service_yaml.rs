@@ -45,7 +45,7 @@ fn service_fields(def: &ServiceDef) -> Value {
 pub(super) fn check(def: &CheckDef) -> Value {
     let mut entry = match &def.kind {
         CheckKind::Ttl { ttl } => json!({ "ttl": duration(*ttl) }),
-        CheckKind::Alias { node, service } => {
+        CheckKind::Alias { node, service } | CheckKind::RestrictedAlias { node, service, .. } => {
             let alias = json!({ "node": node, "service": service });
             json!({ "alias": without_defaults(alias, &Value::Null) })
         }
