@@ -17,6 +17,7 @@ pub mod probe;
 mod proposal_metrics;
 pub mod restore;
 mod server_stability;
+pub mod unprivileged;
 
 use std::sync::Arc;
 use std::time::SystemTime;

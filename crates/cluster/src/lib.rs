@@ -37,6 +37,7 @@ pub use handle::etcd_trailer::{TrailerStripper, padding};
 pub use handle::import::{ImportError, ImportOptions};
 pub use handle::probe::ProbeResult;
 pub use handle::restore::{RestoreError, RestoreOptions, Restored};
+pub use handle::unprivileged::TooManyWaiters;
 pub use handle::{Cluster, Consistency, KeepAlive};
 pub use membership::login::{AuthenticatedCaller, Credential};
 pub use peer::config::{Clock, Config, ConfiguredRole, Environment, JoinLogin, RaftTimings};

@@ -14,7 +14,7 @@ use http::header::ALLOW;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use tokio::time::timeout_at;
 
-use remora_access::{Caller, RoutePermission};
+use remora_access::{Caller, Resource, RoutePermission};
 use remora_forward::{ForwardError, FromEdge, NOT_FORWARDED, SentAt};
 use remora_http::{AuditEntry, url};
 use remora_model::limits;
@@ -253,6 +253,11 @@ async fn serve_locally(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         let admitted = call.admit(call.route.permission(call.method)).await;
         admitted.map_err(|failure| call.failed_read(failure))?;
     }
+    let _waiter = if call.params.has("index") || call.params.has("hash") {
+        call.frontend.cluster.admit_waiter(&call.requester.caller, &Resource::ALL, 1)?
+    } else {
+        None
+    };
     match call.route.endpoint {
         Endpoint::Kv => kv::answer(call, body).boxed().await,
         Endpoint::Acl(path) => acl::answer(call, path, body).boxed().await,

@@ -13,6 +13,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Response};
 use tokio::time::Instant;
 
+use remora_access::Resource;
 use remora_go::duration;
 use remora_model::limits;
 
@@ -39,7 +40,10 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let until = until(&call)?;
     let resume_from = resume_position(&call)?;
     let mut subscriptions = subscription::all(&call)?;
-    let permit = cached_query::admit_waiters(subscriptions.len())?;
+    let count = subscriptions.len();
+    let permit =
+        call.frontend.cluster.admit_waiter(&call.requester.caller, &Resource::ALL, count)?;
+    let permit = permit.map_or_else(|| cached_query::admit_waiters(count), Ok)?;
     // Subscribes before reading, so that no change in between is missed.
     let topics = subscriptions.iter().flat_map(|subscription| subscription.entry.topics());
     let watch = call.frontend.cluster.watch(topics);

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use http::{Extensions, HeaderMap};
 
-use remora_access::{Authorizer, Call, CallPermission, RequiredPermission};
+use remora_access::{Authorizer, Call, CallPermission, RequiredPermission, Resource};
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
 use remora_forward::{FromEdge, SentAt};
 use remora_http::AuditEntry;
+use remora_lifecycle::memory::Reservation;
 use remora_state::State;
 use remora_tls::ClientName;
 
@@ -67,6 +68,8 @@ pub(super) struct CallContext {
     pub entry: Option<AuditEntry>,
     pub is_from_edge: bool,
     pub sent_at: Option<SentAt>,
+    /// Counts the stream of a caller without rights.
+    _waiter: Option<Arc<Reservation>>,
 }
 
 impl CallContext {
@@ -82,6 +85,7 @@ impl CallContext {
             entry: request.get().cloned(),
             is_from_edge: request.get::<FromEdge>().is_some(),
             sent_at: request.get().copied(),
+            _waiter: None,
         }
     }
 
@@ -105,7 +109,18 @@ impl CallContext {
         let default_token = default_token(frontend, &credential, request);
         let credential = default_token.map_or(credential, Credential::Token);
         let requester = frontend.cluster.authenticate(&credential).await?;
-        let ctx = CallContext::new(frontend.clone(), requester, request);
+        let mut ctx = CallContext::new(frontend.clone(), requester, request);
+        // Only these streams stay open without a permission.
+        if matches!(call, Call::Watch | Call::LeaseKeepAlive) {
+            let Ok(waiter) =
+                frontend.cluster.admit_waiter(&ctx.requester.caller, &[Resource::Key], 1)
+            else {
+                // A client with an expired token must learn that, so that it logs in again.
+                ctx.authorizer(&frontend.cluster.snapshot())?;
+                return Err(EtcdError::too_many_requests());
+            };
+            ctx._waiter = waiter.map(Arc::new);
+        }
         let need = match call.right() {
             CallPermission::Open | CallPermission::Message => return Ok(ctx),
             CallPermission::User => RequiredPermission::User,

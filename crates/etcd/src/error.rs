@@ -289,6 +289,9 @@ impl From<CommandRejected> for EtcdError {
             CommandRejected::NoSpace | CommandRejected::OverCapacity { .. } => {
                 EtcdError::no_space()
             }
+            CommandRejected::UnprivilegedLimit => {
+                EtcdError::new(Code::ResourceExhausted, format!("etcdserver: {refusal}"))
+            }
             CommandRejected::Corrupt => {
                 EtcdError::new(Code::DataLoss, "etcdserver: corrupt cluster")
             }

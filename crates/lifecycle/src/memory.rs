@@ -47,6 +47,8 @@ pub enum Class {
     ReadBuffers,
     Streams,
     Waiters,
+    /// Those whose callers may read nothing, each with its connection.
+    UnprivilegedWaiters,
     Watches,
     IncompleteBodies,
     Requests,
@@ -65,11 +67,12 @@ pub enum Class {
 }
 
 impl Class {
-    const ALL: [Class; 16] = [
+    const ALL: [Class; 17] = [
         Class::Connections,
         Class::ReadBuffers,
         Class::Streams,
         Class::Waiters,
+        Class::UnprivilegedWaiters,
         Class::Watches,
         Class::IncompleteBodies,
         Class::Requests,
@@ -93,6 +96,9 @@ impl Class {
         match self {
             Class::Connections | Class::Streams => limit / 4,
             Class::Waiters => (limit / 8).min(limits::WAITERS * WAITER),
+            Class::UnprivilegedWaiters => {
+                (limit / 128).min(limits::UNPRIVILEGED_WAITERS * CONNECTION)
+            }
             Class::Watches => (limit / 4).min(limits::WATCHES * WATCH),
             Class::IncompleteBodies => (limit / 4).min(limits::INCOMPLETE_BODIES),
             Class::Requests => limit / limits::REQUEST_MEMORY_DIVISOR * REQUEST_COPIES,

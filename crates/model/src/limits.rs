@@ -63,6 +63,13 @@ pub const WARNING_PERCENT: u64 = 80;
 pub const LEASE_TTL_MIN: Duration = Duration::from_secs(2);
 /// Maximum TTL of a lease (etcd's limit).
 pub const LEASE_TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
+/// Number of leases without keys from which callers that may write no key get no more. At the
+/// smallest quota, these take 3 %.
+pub const UNPRIVILEGED_LEASES: usize = 256;
+/// Number of prepared queries from which callers without rights to queries or sessions get no more.
+pub const UNPRIVILEGED_QUERIES: usize = 64;
+/// Maximum blocking queries and streams on one agent whose callers may read nothing.
+pub const UNPRIVILEGED_WAITERS: usize = 256;
 /// Number of granted etcd locks that an agent remembers, so that their holders can call again
 /// without a write.
 pub const RECENT_LOCK_GRANTS: usize = 4096;

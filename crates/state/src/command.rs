@@ -651,6 +651,10 @@ pub enum CommandRejected {
          delete some, or enlarge the {resource}"
     )]
     OverCapacity { server: String, resource: Resource },
+    #[error(
+        "too many requests: further leases need write access to a key, and further queries to a session"
+    )]
+    UnprivilegedLimit,
 }
 
 impl From<RangeError> for CommandRejected {

@@ -79,7 +79,7 @@ fn authorize_and_evaluate(
 ) -> Result<Outcome, CommandRejected> {
     let (caller, command) = match command {
         Command::OnBehalfOf(delegated) => {
-            change_set.base().permits(&delegated.caller, &delegated.command)?;
+            change_set.base().admits(&delegated.caller, &delegated.command)?;
             (Some(&delegated.caller), &delegated.command)
         }
         command => (None, command),

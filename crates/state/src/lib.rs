@@ -34,6 +34,7 @@ mod topic;
 mod tree;
 mod txn_consul;
 mod txn_etcd;
+mod unprivileged;
 mod view;
 
 #[cfg(test)]

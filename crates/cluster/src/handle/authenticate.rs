@@ -75,7 +75,14 @@ impl Cluster {
         command: Command,
     ) -> Result<(Outcome, Revision), ProposeError> {
         self.audit_command(&command);
-        let applied = self.apply(requester.on_behalf(command)).await?;
+        let refused = self.state_for_dry_run(&requester.caller).await?.and_then(|state| {
+            let refusal = state.admits(&requester.caller, &command).err()?;
+            Some((Outcome::Refused(refusal), state.revision()))
+        });
+        let applied = match refused {
+            Some(refused) => refused,
+            None => self.apply(requester.on_behalf(command)).await?,
+        };
         if matches!(applied.0, Outcome::Refused(CommandRejected::Denied(_))) {
             AuditEntry::record(AuditEntry::deny);
         }

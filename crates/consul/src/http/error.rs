@@ -6,7 +6,7 @@ use axum::body::Body;
 use http::{Response, StatusCode};
 
 use remora_access::{AclError, Denied};
-use remora_cluster::{ProposeError, ReadError};
+use remora_cluster::{ProposeError, ReadError, TooManyWaiters};
 use remora_forward::ForwardError;
 use remora_http::{AuditEntry, BodyError};
 use remora_model::CallError;
@@ -154,6 +154,12 @@ impl From<ProposeError> for ConsulError {
     }
 }
 
+impl From<TooManyWaiters> for ConsulError {
+    fn from(error: TooManyWaiters) -> ConsulError {
+        ConsulError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
+    }
+}
+
 impl From<CommandRejected> for ConsulError {
     fn from(refusal: CommandRejected) -> ConsulError {
         match refusal {
@@ -170,6 +176,9 @@ impl From<CommandRejected> for ConsulError {
             }
             CommandRejected::CheckIsCritical { id, .. } => {
                 ConsulError::internal(format!("Check '{id}' is in critical state"))
+            }
+            CommandRejected::UnprivilegedLimit => {
+                ConsulError::new(StatusCode::TOO_MANY_REQUESTS, refusal.to_string())
             }
             CommandRejected::Denied(denied) => denied.into(),
             CommandRejected::ServiceNotAllowed { .. } => {

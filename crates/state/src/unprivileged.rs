@@ -1,0 +1,39 @@
+//! Bounds what a caller can store without the right to use it.
+//!
+//! etcd lets every user grant leases, and Consul lets everyone who knows a session create queries.
+//! Rows have no owner, so such callers only get the first few of a table.
+
+use remora_access::{Caller, Denied, Level, Resource};
+use remora_model::limits;
+
+use super::command::{Command, CommandRejected};
+use super::{RIGHTS_LEVEL, State};
+
+impl State {
+    /// Checks that the caller has the permissions for a command, and stays within these bounds.
+    pub fn admits(&self, caller: &Caller, command: &Command) -> Result<(), CommandRejected> {
+        self.permits(caller, command)?;
+        let (is_full, rights): (bool, &[Resource]) = match command {
+            _ if self.identity.level < RIGHTS_LEVEL => return Ok(()),
+            Command::LeaseGrant { .. } => {
+                let without_keys = self.leases.len().saturating_sub(self.lease_keys.len());
+                (without_keys >= limits::UNPRIVILEGED_LEASES, &[Resource::Key])
+            }
+            Command::QueryPut { new: true, .. } => {
+                let is_full = self.queries.rows.len() >= limits::UNPRIVILEGED_QUERIES;
+                (is_full, &[Resource::Query, Resource::Session])
+            }
+            // Roles of etcd's users do not mention sessions, and a single one can be large.
+            Command::SessionCreate(_)
+                if !self.has_any_right(caller, &[Resource::Session], Level::Write) =>
+            {
+                return Err(Denied::Permission.into());
+            }
+            _ => return Ok(()),
+        };
+        if is_full && !self.has_any_right(caller, rights, Level::Write) {
+            return Err(CommandRejected::UnprivilegedLimit);
+        }
+        Ok(())
+    }
+}
