@@ -6,11 +6,15 @@ mod ast;
 mod evaluate;
 mod kind;
 mod parse;
+#[cfg(feature = "test-util")]
+mod print;
 mod typecheck;
 
 pub use evaluate::{Datum, Row};
 pub use kind::{Fields, Kind};
 pub use parse::parse;
+#[cfg(feature = "test-util")]
+pub use print::is_name;
 pub use typecheck::{CheckedFilter, typecheck, typecheck_within};
 
-pub use ast::{Expression, Match, Operator, is_name};
+pub use ast::{Expression, Match, Operator};
