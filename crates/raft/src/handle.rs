@@ -1,5 +1,8 @@
 //! The handle to this server's Raft.
 
+#[cfg(test)]
+mod test_util;
+
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,7 +21,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use remora_lifecycle::disk::{Disk, RealDisk};
+use remora_lifecycle::disk::Disk;
 use remora_lifecycle::run_blocking;
 use remora_model::{Applied, ClusterTime, NodeId, limits};
 use remora_replica::Writer;
@@ -28,10 +31,10 @@ use remora_telemetry::Metrics;
 use super::clock::ClusterClock;
 use super::config::Config;
 use super::election_turns::run_elections;
-use super::error::{MembershipError, OpenError, ProposeError, ReadIndexError, TakeSnapshotError};
+use super::error::{MembershipError, OpenError, ProposeError, ReadIndexError};
 use super::feature_level::FeatureLevelGuard;
 use super::leader_lease::LeaderLease;
-use super::maintenance::{Maintenance, take_snapshot};
+use super::maintenance::Maintenance;
 use super::metrics::{RaftMetrics, publish_status};
 use super::network::client::{Network, Transport};
 use super::network::lost_log::AckTracker;
@@ -183,28 +186,6 @@ impl fmt::Debug for RaftHandle {
 }
 
 impl RaftHandle {
-    /// Opens the log in `config.dir` and starts Raft with it. When this returns, the writer has
-    /// applied everything that was known to be committed. Raft runs until `shutdown`.
-    pub async fn open(
-        config: Config,
-        writer: Writer,
-        transport: Arc<dyn Transport>,
-        metrics: &Metrics,
-    ) -> Result<RaftHandle, OpenError> {
-        RaftHandle::open_on(Arc::new(RealDisk), config, writer, transport, metrics).await
-    }
-
-    /// Opens the log like [`RaftHandle::open`], but on the given disk.
-    pub async fn open_on(
-        disk: Arc<dyn Disk>,
-        config: Config,
-        writer: Writer,
-        transport: Arc<dyn Transport>,
-        metrics: &Metrics,
-    ) -> Result<RaftHandle, OpenError> {
-        RaftHandle::prepare(disk, config).await?.run(writer, transport, metrics).await
-    }
-
     /// Opens the files, and checks that they hold everything that this server has acknowledged.
     pub async fn prepare(disk: Arc<dyn Disk>, config: Config) -> Result<PreparedRaft, OpenError> {
         let opening = config.clone();
@@ -479,11 +460,6 @@ impl RaftHandle {
         self.inner.lease.check_exit(server, is_refused).await;
     }
 
-    /// Writes a snapshot of the present state, and purges the log before it except for a tail.
-    pub async fn snapshot_now(&self) -> Result<(), TakeSnapshotError> {
-        take_snapshot(&self.inner.core, self.inner.service.store()).await
-    }
-
     /// Changes this server's state so that it differs from the log.
     #[cfg(feature = "test-util")]
     #[expect(clippy::unwrap_used, reason = "for tests only")]
@@ -524,11 +500,6 @@ impl RaftHandle {
     /// Returns the index of the last entry that is on this server's disk.
     pub fn last_durable(&self) -> u64 {
         self.inner.log.next_durable().saturating_sub(1)
-    }
-
-    /// Returns the index of the oldest entry in the log.
-    pub fn first_entry(&self) -> u64 {
-        self.inner.log.first()
     }
 
     /// Stops Raft on this server. Records that are queued for the disk are still written.

@@ -77,7 +77,8 @@ impl Template {
     }
 
     /// Compiles a Jinja template. `name` is its file, as in errors.
-    pub fn compile(name: &str, source: &str) -> Result<Template, Error> {
+    #[cfg(test)]
+    pub(crate) fn compile(name: &str, source: &str) -> Result<Template, Error> {
         Template::compile_as(name, source.as_bytes(), &Syntax::default())
     }
 

@@ -68,6 +68,7 @@ impl RaftService {
         RaftService { core, lease, store, pressure, log, incarnation, lost, receive_lock, lag }
     }
 
+    #[cfg(test)]
     pub fn store(&self) -> &SnapshotStore {
         &self.store
     }

@@ -222,7 +222,8 @@ impl State {
     /// Returns the revision up to which tombstones were removed. A blocking query on a prefix with
     /// an older index may have missed a deletion, and is answered at once. Queries that were
     /// waiting already were woken by the deletion itself.
-    pub fn deletion_floor(&self) -> Revision {
+    #[cfg(test)]
+    pub(crate) fn deletion_floor(&self) -> Revision {
         self.floor
     }
 

@@ -115,11 +115,6 @@ impl Default for FillLevel {
 const OVERHEAD: u64 = 64;
 
 impl FillLevel {
-    /// Returns true if the disk has no room for more log. Nothing new should be proposed.
-    pub fn is_full(&self) -> bool {
-        self.refuses(0)
-    }
-
     /// Returns true if there is no next segment. The current one may still have room.
     pub fn is_short(&self) -> bool {
         self.short.load(Ordering::Relaxed)

@@ -30,7 +30,7 @@ async fn a_full_disk_is_detected_early_and_waited_out() {
     let pressure = wal.pressure();
     faulty.full.store(true, Ordering::SeqCst);
     let mut index = 0;
-    while !pressure.is_full() {
+    while !pressure.refuses(0) {
         wal.commit(vec![entry(index, 100)]).await.unwrap();
         index += 1;
         assert!(index < 1000, "the log never says that it is full");
@@ -39,7 +39,7 @@ async fn a_full_disk_is_detected_early_and_waited_out() {
     wal.commit(vec![Record::Vote(Bytes::from_static(b"vote"))]).await.unwrap();
     faulty.full.store(false, Ordering::SeqCst);
     let deadline = Instant::now() + Duration::from_secs(10);
-    while pressure.is_full() {
+    while pressure.refuses(0) {
         assert!(Instant::now() < deadline, "the log stays full");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -66,7 +66,7 @@ async fn entries_wait_for_disk_space_and_votes_go_ahead() {
     let (sender, mut large) = tokio::sync::oneshot::channel();
     wal.submit(vec![entry(0, 3 * SEGMENT)], Box::new(move |result| drop(sender.send(result))));
     wal.commit(vec![Record::Vote(Bytes::from_static(b"vote"))]).await.unwrap();
-    assert!(wal.pressure().is_full());
+    assert!(wal.pressure().refuses(0));
     assert!(large.try_recv().is_err(), "neither written nor failed");
     let behind = wal.commit(vec![entry(1, 10)]);
     faulty.full.store(false, Ordering::SeqCst);
@@ -94,7 +94,7 @@ async fn a_full_copy_on_write_disk_is_waited_out() {
     let vote = wal.commit(vec![Record::Vote(Bytes::from_static(b"vote"))]);
     let mut waiting = Box::pin(futures::future::join(wal.commit(vec![entry(1, 10)]), vote));
     let deadline = Instant::now() + Duration::from_secs(10);
-    while !wal.pressure().is_full() {
+    while !wal.pressure().refuses(0) {
         assert!(Instant::now() < deadline, "it never says that it is full");
         let soon = tokio::time::timeout(Duration::from_millis(10), &mut waiting).await;
         assert!(soon.is_err(), "neither written nor failed: {soon:?}");
