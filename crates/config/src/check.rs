@@ -71,13 +71,9 @@ impl TryFrom<RawCheck> for Check {
     type Error = String;
 
     fn try_from(raw: RawCheck) -> Result<Self, Self::Error> {
-        let mut def = CheckDef::new("", "", raw.kind()?);
-        if let Some(id) = &raw.id {
-            def.id = id.as_str().into();
-        }
-        if let Some(name) = &raw.name {
-            def.name = name.as_str().into();
-        }
+        let id = raw.id.as_deref().unwrap_or_default();
+        let name = raw.name.as_deref().unwrap_or_default();
+        let mut def = CheckDef::new(id, name, raw.kind()?);
         def.flaps = raw.flaps()?;
         def.notes = raw.notes.unwrap_or_default();
         def.initial = raw.initial.unwrap_or(Health::Critical);

@@ -48,7 +48,7 @@ pub use ports::check_app_ports;
 pub use resolve::{Flags, resolve};
 pub use resolved::{HttpConfig, Resolved};
 pub use run::RunSection;
-pub use schema::{File, RoleSetting, TemplateSection};
+pub use schema::{File, TemplateSection};
 pub use service::Service;
 pub use traces::{TRACES_PATH, TracesConfig, parse_collector_url};
 pub use upstream::UpstreamSection;

@@ -22,9 +22,7 @@ use super::ports::check_conflicts;
 use super::previous_run::PreviousRun;
 use super::resolved::Resolved;
 use super::run::RunSection;
-use super::schema::{
-    ClusterSection, File, HttpSection, LimitsSection, RoleSetting, TemplateSection,
-};
+use super::schema::{ClusterSection, File, HttpSection, LimitsSection, TemplateSection};
 use super::service::Service;
 use super::token;
 use super::upstream::{UpstreamSection, upstreams};
@@ -45,7 +43,7 @@ pub struct Flags {
     /// `-` is standard input.
     pub token_file: Option<PathBuf>,
     pub login: Option<LoginSection>,
-    pub role: Option<RoleSetting>,
+    pub role: Option<ConfiguredRole>,
     pub bind: Option<Listen>,
     pub advertise: Option<Advertise>,
     /// Replaces `http.listen`.
@@ -287,7 +285,7 @@ fn members(
     let data_dir = flags.data_dir.clone().or(file.data_dir.clone());
     let is_member = previous.is_some_and(PreviousRun::is_member);
     let token = token::find(flags.token_file.as_ref(), section.token_file.as_ref(), is_member)?;
-    let role = flags.role.or(file.role).map_or(ConfiguredRole::Auto, RoleSetting::configured_role);
+    let role = flags.role.or(file.role).unwrap_or_default();
     let login = flags.login.as_ref().or(section.login.as_ref());
     let login =
         login.map(|login| login.resolve(&file.services, role, token.is_some())).transpose()?;

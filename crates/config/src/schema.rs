@@ -44,7 +44,7 @@ pub struct File {
     pub meta: SortedMap<String>,
     /// Where the node runs. Its services run there too, unless they say otherwise.
     pub locality: Option<RawLocality>,
-    pub role: Option<RoleSetting>,
+    pub role: Option<ConfiguredRole>,
     #[serde(deserialize_with = "given")]
     pub cluster: ClusterSection,
     #[serde(deserialize_with = "given")]
@@ -152,27 +152,6 @@ impl File {
             .chain(self.datacenters.paths())
             .chain(self.check_tls.iter_mut().flat_map(CheckTlsSection::paths))
             .collect()
-    }
-}
-
-/// The value of `role`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum RoleSetting {
-    Auto,
-    Server,
-    Edge,
-    Relay,
-}
-
-impl RoleSetting {
-    pub(super) fn configured_role(self) -> ConfiguredRole {
-        match self {
-            RoleSetting::Auto => ConfiguredRole::Auto,
-            RoleSetting::Server => ConfiguredRole::Server,
-            RoleSetting::Edge => ConfiguredRole::Edge,
-            RoleSetting::Relay => ConfiguredRole::Relay,
-        }
     }
 }
 

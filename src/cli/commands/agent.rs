@@ -6,9 +6,9 @@ mod variables;
 use std::io;
 use std::path::PathBuf;
 
-use remora_cluster::ClusterError;
+use remora_cluster::{ClusterError, ConfiguredRole};
 use remora_config::{
-    Advertise, ConfigError, Flags, HttpListen, Listen, LoginSection, Origin, Resolved, RoleSetting,
+    Advertise, ConfigError, Flags, HttpListen, Listen, LoginSection, Origin, Resolved,
 };
 use remora_lifecycle::process;
 use remora_model::NodeName;
@@ -202,10 +202,10 @@ impl Args {
         let named = |flag: &str, error: String| format!("{flag}: {error}");
         let role = match self.role.as_deref() {
             None => None,
-            Some("auto") => Some(RoleSetting::Auto),
-            Some("server") => Some(RoleSetting::Server),
-            Some("edge") => Some(RoleSetting::Edge),
-            Some("relay") => Some(RoleSetting::Relay),
+            Some("auto") => Some(ConfiguredRole::Auto),
+            Some("server") => Some(ConfiguredRole::Server),
+            Some("edge") => Some(ConfiguredRole::Edge),
+            Some("relay") => Some(ConfiguredRole::Relay),
             Some(other) => {
                 return Err(format!("--role: {other:?} is none of auto, server, edge and relay"));
             }

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use serde::Deserialize;
+
 use remora_access::AclCommand;
 use remora_identity::{JoinToken, Lifetimes};
 use remora_lifecycle::disk::{Disk, RealDisk};
@@ -21,7 +23,8 @@ use super::own_tokens::OwnTokens;
 use super::settings_drift::ConfiguredSettings;
 
 /// Role of the agent, as configured.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum ConfiguredRole {
     /// A server if there is a data directory and the cluster needs more servers, else an edge.
     /// Decided once, at startup, so that a role does not change with each member that joins or
