@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use minijinja::value::ValueKind;
-use minijinja::{Error, ErrorKind, Value};
+use minijinja::{Error, Value};
 
 use remora_model::{limits, shell_variable_name};
 
@@ -16,15 +16,6 @@ pub(super) enum Style {
     Env,
     /// `db.host=…`, as `java.util.Properties` reads it.
     Properties,
-}
-
-impl Style {
-    fn filter(self) -> &'static str {
-        match self {
-            Style::Env => "to_env",
-            Style::Properties => "to_properties",
-        }
-    }
 }
 
 /// Writes one line per text or number in a map. Names of nested ones begin with those of the maps
@@ -40,7 +31,10 @@ pub(super) fn write(value: &Value, style: Style) -> Result<String, Error> {
 }
 
 fn fail(style: Style, what: String) -> Error {
-    Error::new(ErrorKind::InvalidOperation, format!("{}: {what}", style.filter()))
+    match style {
+        Style::Env => super::fail("to_env", what),
+        Style::Properties => super::fail("to_properties", what),
+    }
 }
 
 struct FlatWriter {

@@ -7,7 +7,7 @@ use super::machine::{Machine, Stop};
 use super::value::Value;
 
 /// Returns an integer of any type.
-fn integer(value: &Value) -> Option<i128> {
+pub(super) fn integer(value: &Value) -> Option<i128> {
     value.signed().map(i128::from).or_else(|| value.unsigned().map(i128::from))
 }
 
@@ -21,25 +21,14 @@ pub(super) fn compare(a: &Value, b: &Value) -> Result<Option<Ordering>, Stop> {
     }
     match (a, b) {
         (Value::Float(a), Value::Float(b)) => Ok(a.partial_cmp(b)),
-        _ => Err(not_comparable(a, b)),
+        _ => Err(format!("{} and {} can't be compared", a.type_name(), b.type_name()).into()),
     }
-}
-
-fn not_comparable(a: &Value, b: &Value) -> Stop {
-    format!("{} and {} can't be compared", a.type_name(), b.type_name()).into()
 }
 
 /// Returns whether two plain values are equal. Lists and maps can be compared only with nil.
 pub(super) fn is_equal(a: &Value, b: &Value) -> Result<bool, Stop> {
-    if let (Some(a), Some(b)) = (integer(a), integer(b)) {
-        return Ok(a == b);
-    }
-    if let (Some(a), Some(b)) = (a.as_bytes(), b.as_bytes()) {
-        return Ok(a == b);
-    }
     match (a, b) {
         (Value::Bool(a), Value::Bool(b)) => Ok(a == b),
-        (Value::Float(a), Value::Float(b)) => Ok(a == b),
         (Value::Time(a), Value::Time(b)) => Ok(a == b),
         (Value::Record(a), Value::Record(b)) => Ok(Rc::ptr_eq(a, b)),
         (Value::Nil, other) | (other, Value::Nil) => Ok(other.is_nil()),
@@ -48,7 +37,7 @@ pub(super) fn is_equal(a: &Value, b: &Value) -> Result<bool, Stop> {
         {
             Ok(a.is_nil() == b.is_nil())
         }
-        _ => Err(not_comparable(a, b)),
+        _ => Ok(compare(a, b)? == Some(Ordering::Equal)),
     }
 }
 
@@ -94,7 +83,6 @@ pub(super) fn is_same(machine: &mut Machine<'_>, a: &Value, b: &Value) -> Result
             machine.leave();
             Ok(true)
         }
-        (Value::Nil, Value::Nil) => Ok(true),
         _ => is_equal(a, b),
     }
 }

@@ -56,13 +56,9 @@ impl Writer<'_> {
                 return Err(what.into());
             }
             Value::Map(map) => {
-                let entries: Vec<(Option<String>, Value)> = map
-                    .entries
-                    .borrow()
-                    .iter()
-                    .map(|(key, value)| (Some(name_of(key)), value.clone()))
-                    .collect();
-                self.items(['{', '}'], entries.into_iter(), depth)?;
+                let entries = map.entries.borrow();
+                let items = entries.iter().map(|(key, value)| (Some(name_of(key)), value.clone()));
+                self.items(['{', '}'], items, depth)?;
             }
             Value::Record(record) => match record.text() {
                 Some(text) => self.text(&text),

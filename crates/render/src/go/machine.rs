@@ -300,8 +300,7 @@ impl<'t> Machine<'t> {
             }
             Value::Map(map) => {
                 // The loop may change the map.
-                let entries: Vec<(Value, Value)> =
-                    map.entries.borrow().iter().map(|(k, v)| (k.value(), v.clone())).collect();
+                let entries = map.pairs();
                 self.spend(entries.len() * BYTES_PER_FUEL)?;
                 self.iterate(frame, branch, entries.into_iter())?
             }

@@ -316,12 +316,10 @@ struct ParsedTime {
 impl ParsedTime {
     /// Parses the text for one part of the layout, and returns the rest.
     fn part<'a>(&mut self, part: &str, text: &'a str) -> Option<&'a str> {
-        let most = if part == "2006" {
-            4
-        } else if part == "002" {
-            3
-        } else {
-            2
+        let most = match part {
+            "2006" => 4,
+            "002" => 3,
+            _ => 2,
         };
         let padded = text.trim_start_matches(' ');
         let (text, is_padded) = if part.starts_with('_') { (padded, true) } else { (text, false) };

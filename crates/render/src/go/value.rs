@@ -271,6 +271,11 @@ impl Map {
         self.entries.borrow().get(&Key::text(key)).cloned()
     }
 
+    /// Returns a copy of the entries, which stays valid while a template changes the map.
+    pub(super) fn pairs(&self) -> Vec<(Value, Value)> {
+        self.entries.borrow().iter().map(|(key, value)| (key.value(), value.clone())).collect()
+    }
+
     /// The type of the map's values.
     pub(super) fn item_kind(&self) -> Type {
         match self.kind {

@@ -65,7 +65,8 @@ fn write(out: &mut String, value: &Value, place: Place, is_item: bool) -> Result
                 out.push(':');
                 let is_block = match &item {
                     Value::List(list) => !list.items.is_empty(),
-                    Value::Map(_) | Value::Record(_) => !entries_are_empty(&item),
+                    Value::Map(map) => !map.entries.borrow().is_empty(),
+                    Value::Record(record) => !record.fields().is_empty(),
                     _ => false,
                 };
                 // A list stands at the indentation of its key.
@@ -93,14 +94,6 @@ fn new_line(out: &mut String, indent: usize) {
         out.push('\n');
     }
     out.push_str(&" ".repeat(indent));
-}
-
-fn entries_are_empty(value: &Value) -> bool {
-    match value {
-        Value::Map(map) => map.entries.borrow().is_empty(),
-        Value::Record(record) => record.fields().is_empty(),
-        _ => true,
-    }
 }
 
 fn entries(value: &Value) -> Vec<(Value, Value)> {
@@ -147,11 +140,8 @@ fn natural(a: &Key, b: &Key) -> Ordering {
     let (Some(x), Some(y)) = (a_rest.chars().next(), b_rest.chars().next()) else {
         return a.len().cmp(&b.len());
     };
-    match (x.is_alphabetic(), y.is_alphabetic()) {
-        (true, true) => return x.cmp(&y),
-        (true, false) => return Ordering::Greater,
-        (false, true) => return Ordering::Less,
-        (false, false) => {}
+    if x.is_alphabetic() || y.is_alphabetic() {
+        return (x.is_alphabetic(), x).cmp(&(y.is_alphabetic(), y));
     }
     // Digits before the difference belong to the number, if they aren't zeros only.
     let before: Vec<char> = a.chars().take(same).collect();

@@ -6,7 +6,7 @@ use remora_go::quote::is_printable;
 
 use super::{Arguments, Function, function};
 use crate::go::builder::Builder;
-use crate::go::compare::{compare, is_equal};
+use crate::go::compare::{compare, integer, is_equal};
 use crate::go::expression::key_of;
 use crate::go::machine::Stop;
 use crate::go::print::{print, printed};
@@ -75,16 +75,9 @@ fn len(value: &Value) -> Result<Value, Stop> {
 
 /// Returns a position within a list or text of `len` items.
 fn position(value: &Value, len: usize) -> Result<usize, Stop> {
-    let number = match value.unsigned() {
-        Some(number) => usize::try_from(number).ok(),
-        None => {
-            let number = value.signed();
-            let number =
-                number.ok_or_else(|| format!("{} is not a position", value.type_name()))?;
-            usize::try_from(number).ok()
-        }
-    };
-    number.filter(|at| *at <= len).ok_or_else(|| {
+    let number =
+        integer(value).ok_or_else(|| format!("{} is not a position", value.type_name()))?;
+    usize::try_from(number).ok().filter(|at| *at <= len).ok_or_else(|| {
         let shown = value.signed().map_or_else(String::new, |n| format!(" {n}"));
         format!("the position{shown} is out of range: there are {len} items").into()
     })

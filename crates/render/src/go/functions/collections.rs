@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::catalog::{INSTANCES, SNIPPET};
 use super::keys::PAIRS;
-use super::scratch::Scratch;
+use super::records::PlainRecord;
+use super::scratch::SCRATCH;
 use super::{Arguments, Function, function};
 use crate::escape::encode_all;
 use crate::go::builder::Builder;
@@ -15,7 +16,7 @@ use crate::go::types::{ANY, CHANNEL, DICT, LIST, TEXT, TEXTS, Type};
 use crate::go::value::{Key, Map, Record, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    function("scratch", &[], |_, _| Ok(Value::Record(Rc::new(Scratch)))),
+    function("scratch", &[], |_, _| Ok(PlainRecord::value(SCRATCH, &[], Vec::new()))),
     function("byKey", &[PAIRS], |m, a| by_key(m, a.items(0))),
     function("byTag", &[ANY], by_tag),
     function("byPort", &[ANY], by_port),
@@ -33,11 +34,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         };
         explode(m, a.items(0).iter().map(entry))
     }),
-    function("explodeMap", &[DICT], |m, a| {
-        let entries: Vec<(Value, Value)> =
-            a.map(0)?.entries.borrow().iter().map(|(k, v)| (k.value(), v.clone())).collect();
-        explode(m, entries.into_iter())
-    }),
+    function("explodeMap", &[DICT], |m, a| explode(m, a.map(0)?.pairs().into_iter())),
     function("mergeMap", &[DICT, DICT], |m, a| {
         merge(m, a.map(0)?, a.map(1)?, false)?;
         Ok(a.get(0).clone())
@@ -270,8 +267,7 @@ pub(super) fn merge(
     }
     m.will_change(into)?;
     m.enter()?;
-    let entries: Vec<(Key, Value)> =
-        from.entries.borrow().iter().map(|(key, value)| (key.clone(), value.clone())).collect();
+    let entries = from.entries.borrow().clone();
     for (key, value) in entries {
         m.spend(0)?;
         let existing = into.entries.borrow().get(&key).cloned();

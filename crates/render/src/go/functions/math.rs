@@ -1,5 +1,7 @@
 //! Arithmetic of consul-template. The second argument is the first operand, as pipes need it.
 
+use std::cmp::Ordering;
+
 use super::{Arguments, Function, function};
 use crate::go::machine::Stop;
 use crate::go::types::Type;
@@ -22,8 +24,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         }
         calculate(a, i64::checked_rem, u64::checked_rem, |x, _| x)
     }),
-    function("minimum", TWO, |_, a| chosen(a, |first, second| first < second)),
-    function("maximum", TWO, |_, a| chosen(a, |first, second| first > second)),
+    function("minimum", TWO, |_, a| chosen(a, Ordering::Less)),
+    function("maximum", TWO, |_, a| chosen(a, Ordering::Greater)),
 ];
 
 /// Two numbers of a common type.
@@ -72,15 +74,13 @@ fn calculate(
 }
 
 /// Returns the second argument if `wins` holds for it, else the first.
-fn chosen(a: &Arguments, wins: fn(f64, f64) -> bool) -> Result<Value, Stop> {
-    let is_second = match pair(a)? {
-        Pair::Signed(x, y) if x == y => false,
-        Pair::Signed(x, y) => wins(if x > y { 1.0 } else { 0.0 }, 0.5),
-        Pair::Unsigned(x, y) if x == y => false,
-        Pair::Unsigned(x, y) => wins(if x > y { 1.0 } else { 0.0 }, 0.5),
-        Pair::Float(x, y) => wins(x, y),
+fn chosen(a: &Arguments, wins: Ordering) -> Result<Value, Stop> {
+    let order = match pair(a)? {
+        Pair::Signed(x, y) => x.partial_cmp(&y),
+        Pair::Unsigned(x, y) => x.partial_cmp(&y),
+        Pair::Float(x, y) => x.partial_cmp(&y),
     };
-    let value = if is_second { a.get(1) } else { a.get(0) };
+    let value = if order == Some(wins) { a.get(1) } else { a.get(0) };
     // The results have Go's widest types.
     Ok(match value {
         Value::Int(n) => Value::Int64(*n),

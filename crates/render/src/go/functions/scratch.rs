@@ -5,26 +5,9 @@ use std::rc::Rc;
 
 use crate::go::machine::{Machine, Stop};
 use crate::go::types::Type;
-use crate::go::value::{Key, Map, Record, Value};
+use crate::go::value::{Key, Map, Value};
 
 pub(in crate::go) const SCRATCH: Type = Type::Pointer("template.Scratch");
-
-/// The object that `scratch` returns. Its values are stored in the `Machine`.
-pub(super) struct Scratch;
-
-impl Record for Scratch {
-    fn kind(&self) -> Type {
-        SCRATCH
-    }
-
-    fn fields(&self) -> &'static [&'static str] {
-        &[]
-    }
-
-    fn field(&self, _: usize) -> Value {
-        Value::Nil
-    }
-}
 
 /// Calls a method. Returns `None` if there is none of this name.
 pub(in crate::go) fn scratch_method(

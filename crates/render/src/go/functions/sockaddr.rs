@@ -2,6 +2,7 @@
 //! `sockaddr "GetPrivateInterfaces | include \"name\" \"eth0\" | attr \"address\""`.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::records::PlainRecord;
@@ -37,13 +38,10 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("exclude", &[TEXT, TEXT, ADDRESSES], |m, a| selected(m, a, false)),
     function("sort", &[TEXT, ADDRESSES], sort),
     function("unique", &[TEXT, ADDRESSES], |_, a| {
-        let mut kept: Vec<Value> = Vec::new();
+        let mut kept = Vec::new();
+        let mut seen = BTreeSet::new();
         for item in a.items(1) {
-            let attribute = attribute(item, a.text(0))?;
-            let is_known = |other: &Value| {
-                self::attribute(other, a.text(0)).is_ok_and(|other| other == attribute)
-            };
-            if !kept.iter().any(is_known) {
+            if seen.insert(attribute(item, a.text(0))?) {
                 kept.push(item.clone());
             }
         }

@@ -71,23 +71,11 @@ impl Version {
 }
 
 fn compare_parts(a: &str, b: &str) -> Ordering {
-    let (mut a, mut b) = (a.split('.'), b.split('.'));
-    loop {
-        let order = match (a.next(), b.next()) {
-            (None, None) => return Ordering::Equal,
-            (None, _) => Ordering::Less,
-            (_, None) => Ordering::Greater,
-            (Some(a), Some(b)) => match (a.parse::<u64>(), b.parse::<u64>()) {
-                (Ok(a), Ok(b)) => a.cmp(&b),
-                (Ok(_), Err(_)) => Ordering::Less,
-                (Err(_), Ok(_)) => Ordering::Greater,
-                (Err(_), Err(_)) => a.cmp(b),
-            },
-        };
-        if order.is_ne() {
-            return order;
-        }
+    // `Ok` sorts before `Err`, so a number sorts before a word.
+    fn parts(text: &str) -> impl Iterator<Item = Result<u64, &str>> {
+        text.split('.').map(|part| part.parse::<u64>().map_err(|_| part))
     }
+    parts(a).cmp(parts(b))
 }
 
 /// Returns whether a version satisfies all conditions of `>=1.2, <2` or `1.2 - 1.4`.
