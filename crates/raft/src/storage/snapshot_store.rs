@@ -189,9 +189,7 @@ impl SnapshotStore {
         }
         self.disk.create_dir(&self.dir)?;
         let path = self.dir.join(name(last.as_ref()));
-        let mut partial = path.clone().into_os_string();
-        partial.push(PARTIAL);
-        let partial = PathBuf::from(partial);
+        let partial = self.dir.join(name(last.as_ref()) + PARTIAL);
         let written = snapshot_file::write(&*self.disk, &partial, meta, state);
         let sum = written.inspect_err(|_| {
             // The half-written file would only take up room.

@@ -19,9 +19,7 @@ use crate::clock::ClusterClock;
 use crate::feature_level::FeatureLevelGuard;
 use crate::network::messages::SnapshotId;
 use crate::status_signals::{StatusSignal, StatusSignals};
-use crate::types::{
-    Entry, LogId, Membership, Reply, Snapshot, SnapshotMeta, StoredMembership, Types, applied,
-};
+use crate::types::{Entry, LogId, Reply, Snapshot, SnapshotMeta, StoredMembership, Types, applied};
 
 /// A snapshot as openraft passes it around.
 pub enum SnapshotSource {
@@ -137,17 +135,13 @@ impl StateMachine {
             }
             EntryPayload::Membership(membership) => {
                 self.writer.blank(at);
-                self.set_membership(entry.log_id, membership);
+                self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 Reply(None)
             }
         };
         self.last = Some(entry.log_id);
         self.clock.note(at.term, self.writer.state().stamp(), Instant::now());
         Ok(reply)
-    }
-
-    fn set_membership(&mut self, at: LogId, membership: &Membership) {
-        self.membership = StoredMembership::new(Some(at), membership.clone());
     }
 }
 

@@ -5,6 +5,8 @@
 //! neither the remains of the file's earlier use nor a payload that looks like a frame can be
 //! mistaken for one.
 
+use bytes::{Buf, BufMut};
+
 /// Frames begin at multiples of this.
 pub(super) const ALIGN: usize = 16;
 pub(super) const HEADER: usize = 16;
@@ -28,13 +30,10 @@ pub(super) fn seal(bytes: &mut Vec<u8>, salt: u64, number: u64) {
     let payload = bytes.get(HEADER..).unwrap_or_default();
     let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
     let crc = checksum(salt, number, len, payload);
-    let mut header = [0; HEADER];
-    let fields = len.to_le_bytes().into_iter().chain(crc.to_le_bytes());
-    for (to, from) in header.iter_mut().zip(fields.chain(number.to_le_bytes())) {
-        *to = from;
-    }
-    if let Some(room) = bytes.get_mut(..HEADER) {
-        room.copy_from_slice(&header);
+    if let Some(mut header) = bytes.get_mut(..HEADER) {
+        header.put_u32_le(len);
+        header.put_u32_le(crc);
+        header.put_u64_le(number);
     }
     bytes.resize(bytes.len().next_multiple_of(ALIGN), 0);
 }
@@ -68,11 +67,8 @@ pub(super) fn find_later(segment: &[u8], from: usize, salt: u64, above: u64) -> 
 }
 
 fn header(segment: &[u8], at: usize) -> Option<(u32, u32, u64)> {
-    let header = segment.get(at..at.checked_add(HEADER)?)?;
-    let (len, rest) = header.split_first_chunk::<4>()?;
-    let (crc, rest) = rest.split_first_chunk::<4>()?;
-    let (number, _) = rest.split_first_chunk::<8>()?;
-    Some((u32::from_le_bytes(*len), u32::from_le_bytes(*crc), u64::from_le_bytes(*number)))
+    let mut header = segment.get(at..at.checked_add(HEADER)?)?;
+    Some((header.get_u32_le(), header.get_u32_le(), header.get_u64_le()))
 }
 
 fn checksum(salt: u64, number: u64, len: u32, payload: &[u8]) -> u32 {

@@ -9,6 +9,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bytes::{Buf, BufMut};
+
 use remora_lifecycle::disk::{Disk, DiskFile};
 
 use super::error::WalError;
@@ -48,20 +50,14 @@ pub(super) enum HeaderError {
 impl Header {
     /// Encodes the header of a file of `size` bytes.
     pub(super) fn encode(&self, size: usize) -> [u8; HEADER] {
-        let mut body = Vec::with_capacity(HEADER);
-        for number in [self.sequence, self.salt, self.first_frame] {
-            body.extend_from_slice(&number.to_le_bytes());
-        }
-        let mut bytes = Vec::with_capacity(HEADER);
-        bytes.extend_from_slice(MAGIC);
-        bytes.extend_from_slice(&VERSION.to_le_bytes());
-        bytes.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
-        bytes.extend_from_slice(&body);
-        bytes.extend_from_slice(&(size as u64).to_le_bytes());
+        let body = [self.sequence, self.salt, self.first_frame].map(u64::to_le_bytes).concat();
         let mut header = [0; HEADER];
-        for (to, from) in header.iter_mut().zip(bytes) {
-            *to = from;
-        }
+        let mut rest = header.as_mut_slice();
+        rest.put_slice(MAGIC);
+        rest.put_u32_le(VERSION);
+        rest.put_u32_le(crc32fast::hash(&body));
+        rest.put_slice(&body);
+        rest.put_u64_le(size as u64);
         header
     }
 
@@ -73,14 +69,11 @@ impl Header {
             version => return Err(HeaderError::Version(version)),
         }
         let (crc, rest) = rest.split_first_chunk::<4>().ok_or(HeaderError::Checksum)?;
-        let body = rest.first_chunk::<24>().ok_or(HeaderError::Checksum)?;
+        let mut body = rest.get(..24).ok_or(HeaderError::Checksum)?;
         if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
             return Err(HeaderError::Checksum);
         }
-        let mut numbers = body
-            .chunks_exact(8)
-            .map(|chunk| chunk.first_chunk::<8>().map_or(0, |number| u64::from_le_bytes(*number)));
-        let mut next = || numbers.next().unwrap_or_default();
+        let mut next = || body.get_u64_le();
         Ok(Header { sequence: next(), salt: next(), first_frame: next() })
     }
 }

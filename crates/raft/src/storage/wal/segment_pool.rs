@@ -99,19 +99,13 @@ impl SegmentPool {
     /// Collects the result of the background work. Waits for it if `wait` is true.
     fn collect(&mut self, wait: bool) {
         let Some((path, receiver)) = self.creating.take() else { return };
-        let result = if wait {
-            receiver.recv().unwrap_or_else(|_| Err(io::Error::other("its thread has died")))
-        } else {
-            match receiver.try_recv() {
-                Ok(result) => result,
-                Err(TryRecvError::Empty) => {
-                    self.creating = Some((path, receiver));
-                    return;
-                }
-                Err(TryRecvError::Disconnected) => Err(io::Error::other("its thread has died")),
-            }
-        };
-        match result {
+        let received =
+            if wait { receiver.recv().map_err(TryRecvError::from) } else { receiver.try_recv() };
+        if let Err(TryRecvError::Empty) = received {
+            self.creating = Some((path, receiver));
+            return;
+        }
+        match received.unwrap_or_else(|_| Err(io::Error::other("its thread has died"))) {
             Ok(()) => {
                 self.failed = None;
                 self.ready.push_back(path);

@@ -245,7 +245,8 @@ impl Wal {
         let (queue, operations) = unbounded_channel();
         let pressure = Arc::new(FillLevel { reserved: journal.reserved(), ..FillLevel::default() });
         let (shared, reader) = (pressure.clone(), journal.reader());
-        let commits = GroupCommit::new(journal, floors, operations, shared);
+        let (lazy, deferred) = (Arc::default(), VecDeque::new());
+        let commits = GroupCommit { journal, floors, operations, lazy, deferred, pressure: shared };
         let lazy = commits.lazy.clone();
         let worker = Worker::start("wal", commits.run())
             .map_err(WalError::io("start the writer of", dir))?;
@@ -325,16 +326,6 @@ struct GroupCommit {
 }
 
 impl GroupCommit {
-    fn new(
-        journal: SegmentWriter,
-        floors: FloorStore,
-        operations: UnboundedReceiver<Operation>,
-        pressure: Arc<FillLevel>,
-    ) -> GroupCommit {
-        let (lazy, deferred) = (Arc::default(), VecDeque::new());
-        GroupCommit { journal, floors, operations, lazy, deferred, pressure }
-    }
-
     async fn run(mut self) {
         while let Some(mut batch) = self.next_batch().await {
             if let Err(error) = self.commit(&mut batch).await {
