@@ -1,7 +1,7 @@
 //! Builds a message within the client's size limit.
 
 use super::parse::{Edns, Head, OPTION_SUBNET, Query};
-use super::wire::{HEADER, Rcode, class, rtype};
+use super::wire::{HEADER, Rcode, body_head, rtype};
 use super::zone::Soa;
 
 /// Bytes of an OPT record without options.
@@ -149,11 +149,8 @@ impl<'a> Message<'a> {
         // An owner that is written out is the domain itself, at the start of the record.
         let again = if owner.at == 0 { Owner { at: start, ..apex } } else { apex };
         self.push_owner(owner);
-        self.out.extend_from_slice(&rtype::SOA.to_be_bytes());
-        self.out.extend_from_slice(&class::IN.to_be_bytes());
-        self.out.extend_from_slice(&soa.min_ttl.to_be_bytes());
-        let length_at = self.out.len();
-        self.out.extend_from_slice(&[0, 0]);
+        self.out.extend_from_slice(&body_head(rtype::SOA, soa.min_ttl, 0));
+        let length_at = self.out.len() - 2;
         self.out.extend_from_slice(b"\x02ns");
         self.push_owner(again);
         self.out.extend_from_slice(b"\x0ahostmaster");

@@ -219,10 +219,8 @@ impl DataDir {
     /// Stores the identity. It is durable when this returns.
     pub fn store_identity(&self, identity: &Identity) -> Result<(), IdentityError> {
         let path = self.dir.join(IDENTITY);
-        match serde_json::to_vec_pretty(identity) {
-            Ok(text) => self.write(IDENTITY, &checksum::append(text)),
-            Err(error) => Err(IdentityError::Content { path, why: error.to_string() }),
-        }
+        let text = serde_json::to_vec_pretty(identity).map_err(|error| content(&path, error))?;
+        self.write(IDENTITY, &checksum::append(text))
     }
 
     /// Loads the agent's private key, if there is one.
@@ -424,9 +422,7 @@ impl DataDir {
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.disk.create_dir(&self.dir)?;
-        let mut staged = path.as_os_str().to_owned();
-        staged.push(".new");
-        let staged = PathBuf::from(staged);
+        let staged = path.with_added_extension("new");
         // A file that is left from before would keep its mode.
         match self.disk.remove(&staged) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

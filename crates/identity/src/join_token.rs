@@ -88,14 +88,9 @@ impl JoinToken {
     pub fn reveal(&self) -> Zeroizing<String> {
         let role = self.role.as_str();
         let secret = self.secret.reveal();
-        let mut text = Zeroizing::new(String::with_capacity(192));
-        for part in [PREFIX, "-", role, "-", &self.digest.to_string(), "-"] {
-            text.push_str(part);
-        }
-        text.push_str(&self.id.to_string());
-        text.push('-');
-        text.push_str(&secret);
-        text
+        let (digest, id) = (self.digest.to_string(), self.id.to_string());
+        // `join` allocates once, so it leaves no copy of the secret in freed memory.
+        Zeroizing::new([PREFIX, role, digest.as_str(), id.as_str(), secret.as_str()].join("-"))
     }
 
     /// Returns the highest role that an agent can get with this token. A server token also admits

@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair,
@@ -17,6 +16,7 @@ use remora_model::Digest;
 
 use super::IdentityError;
 use super::key_derivation::Secret;
+use super::sha256::Sha256;
 
 /// An ECDSA key on P-256 with SHA-256. The library wipes the private half when the key is dropped.
 pub struct Key {
@@ -96,11 +96,9 @@ pub(super) fn random(bytes: &mut [u8]) -> Result<(), IdentityError> {
 }
 
 pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
-    let mut out = [0; 32];
-    for (to, from) in out.iter_mut().zip(digest(&SHA256, bytes).as_ref()) {
-        *to = *from;
-    }
-    out
+    let mut sum = Sha256::default();
+    sum.update(bytes);
+    sum.finish()
 }
 
 impl PublicKeyData for Key {

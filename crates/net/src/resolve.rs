@@ -181,12 +181,9 @@ fn interleave_families(ips: Vec<IpAddr>) -> Vec<IpAddr> {
     let (v6, v4): (Vec<IpAddr>, Vec<IpAddr>) = near.into_iter().partition(IpAddr::is_ipv6);
     let (mut v6, mut v4) = (v6.into_iter(), v4.into_iter());
     let mut ordered = Vec::new();
-    loop {
-        let pair = [v6.next(), v4.next()];
-        if pair == [None, None] {
-            break;
-        }
-        ordered.extend(pair.into_iter().flatten());
+    for _ in 0..v6.len().max(v4.len()) {
+        ordered.extend(v6.next());
+        ordered.extend(v4.next());
     }
     ordered.extend(far);
     ordered

@@ -14,30 +14,23 @@ const TOO_MANY_ATTEMPTS: &str = "too many tries from this address were denied: w
 pub const OWN_NAME: &str = "give each agent its own `node`";
 
 /// The reason why an agent is not admitted, or its certificate is not renewed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(from = "String", into = "String")]
 pub enum Denial {
     /// Too many requests from the agent's address were denied. This one was not examined, so the
     /// reason for the earlier ones may still apply.
+    #[error("{TOO_MANY_ATTEMPTS}")]
     TooManyAttempts,
     /// The agent's name is in use, as the text describes.
+    #[error("{0}; {OWN_NAME}")]
     NameConflict(String),
+    #[error("{0}")]
     Other(String),
 }
 
 impl Denial {
     pub fn other(why: impl fmt::Display) -> Denial {
         Denial::Other(why.to_string())
-    }
-}
-
-impl fmt::Display for Denial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Denial::TooManyAttempts => f.write_str(TOO_MANY_ATTEMPTS),
-            Denial::NameConflict(conflict) => write!(f, "{conflict}; {OWN_NAME}"),
-            Denial::Other(why) => f.write_str(why),
-        }
     }
 }
 
