@@ -140,6 +140,7 @@ fn natural(a: &Key, b: &Key) -> Ordering {
     let (Some(x), Some(y)) = (a_rest.chars().next(), b_rest.chars().next()) else {
         return a.len().cmp(&b.len());
     };
+    // Letters sort after all other characters.
     if x.is_alphabetic() || y.is_alphabetic() {
         return (x.is_alphabetic(), x).cmp(&(y.is_alphabetic(), y));
     }

@@ -73,7 +73,7 @@ fn calculate(
     result.ok_or_else(|| "division by zero, or a result that is too large".into())
 }
 
-/// Returns the second argument if `wins` holds for it, else the first.
+/// Returns the second argument if it compares to the first as `wins`, else the first.
 fn chosen(a: &Arguments, wins: Ordering) -> Result<Value, Stop> {
     let order = match pair(a)? {
         Pair::Signed(x, y) => x.partial_cmp(&y),

@@ -7,6 +7,7 @@ use crate::go::machine::{Machine, Stop};
 use crate::go::types::Type;
 use crate::go::value::{Key, Map, Value};
 
+/// The type of the object that `scratch` returns. Its values are stored in the `Machine`.
 pub(in crate::go) const SCRATCH: Type = Type::Pointer("template.Scratch");
 
 /// Calls a method. Returns `None` if there is none of this name.
