@@ -6,7 +6,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use remora_cluster::Cluster;
-use remora_model::{CheckDef, CheckKind, Folded, Health, NodeName, Source, Target};
+use remora_model::{CheckDef, CheckKind, Folded, Health, HttpTarget, NodeName, Source, Target};
 use remora_state::{CatalogOp, Command};
 
 use super::harness::{Harness, NODE, config, service, ttl};
@@ -71,6 +71,31 @@ fn tcp(id: &str, port: u16) -> CheckDef {
 
 fn not_approved() -> Option<(Health, String)> {
     Some((Health::Critical, NOT_APPROVED.to_owned()))
+}
+
+/// An earlier release has published the check in clear text, and another cluster with its own key.
+#[tokio::test(start_paused = true)]
+async fn credentials_are_encrypted_again_after_an_upgrade_or_a_restore() {
+    let http = |target| {
+        let second = Duration::from_secs(1);
+        CheckDef::new("c", "c", CheckKind::probe(Target::Http(target), second, second))
+    };
+    let published =
+        |harness: &Harness| harness.state().check(&Folded::new(NODE), "c").unwrap().def.clone();
+    let clear = http(HttpTarget::get("http://user:password@127.0.0.1:1/"));
+    let foreign = http(HttpTarget { body: "AAAA".repeat(20), ..HttpTarget::get("") });
+    let dir = tempfile::tempdir().unwrap();
+    let mut harness =
+        start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    harness.registration.register_check(clear.clone()).await.unwrap();
+    let sealed = published(&harness);
+    assert!(!format!("{sealed:?}").contains("password"));
+    for def in [clear, foreign] {
+        let (status, output, source) = (Health::Passing, String::new(), Source::Api);
+        let put = CatalogOp::PutCheck { node: Folded::new(NODE), def, status, output, source };
+        harness = restart_after(harness, dir.path(), put).await;
+        harness.until("it is encrypted", |harness| published(harness) == sealed).await;
+    }
 }
 
 /// Other agents can write a check to the catalog as if it were this agent's.

@@ -228,3 +228,24 @@ fn a_restore_brings_back_users_and_invalidates_login_tokens() {
     assert!(matches!(restore(&mut closed, &open, 4096), Outcome::Restored { .. }));
     assert!(!closed.state.accounts().enabled() && closed.state.accounts().user("root").is_none());
 }
+
+#[test]
+fn a_user_without_roles_gets_few_leases_and_no_session() {
+    let mut store = TestStore::closed();
+    store.change(C::UserAdd { name: "guest".into(), hash: None });
+    let (guest, bob) = (store.caller("guest"), store.caller("bob"));
+    let ttl = std::time::Duration::from_secs(60);
+    let grant = |id| Command::LeaseGrant { id: LeaseId(id), ttl };
+    let session = Command::SessionCreate(super::sessions::session(1, "n1", &[]).into());
+    // Servers of earlier releases apply the same log.
+    for id in 1000..2000 {
+        assert_eq!(store.by(&guest, grant(id)), Outcome::Done);
+    }
+    assert_eq!(store.state.admits(&guest, &session), Ok(()));
+
+    store.state.identity.level = crate::RIGHTS_LEVEL;
+    assert_eq!(store.by(&guest, grant(1)), Outcome::Refused(CommandRejected::UnprivilegedLimit));
+    assert_eq!(store.by(&bob, grant(1)), Outcome::Done);
+    assert_eq!(store.state.admits(&guest, &session), Err(Denied::Permission.into()));
+    assert_eq!(store.state.admits(&bob, &session), Ok(()));
+}

@@ -1,13 +1,17 @@
 //! Views under random commands: exact, complete for what they allow, and the same through a relay.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::sample::select;
 
 use remora_access::{AclChange, AclCommand, AclPolicy, DefaultPolicy};
-use remora_model::{AclId, Applied, ClusterTime, Folded, Member, NodeId, NodeName, Role};
+use remora_model::{
+    AclId, Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, HttpTarget, Member, NodeId,
+    NodeName, Role, Source, Target,
+};
 
 use super::TestStore;
 use super::commands::{NODES, SERVICES, catalog_op, command};
@@ -225,4 +229,47 @@ fn a_relay_serves_the_edges_whose_policies_it_has() {
     let served = [EDGE, other, NodeId(1)].map(|id| state.can_serve(relay.as_ref(), id));
     assert_eq!(served, [true, false, false]);
     assert!(first_state(&state, EDGE).member(other).is_none());
+}
+
+/// Agents of earlier releases publish whole definitions.
+#[test]
+fn a_view_has_the_targets_only_of_its_own_checks_and_of_those_that_the_api_shows() {
+    let target = Target::Http(HttpTarget::get("http://user:password@db/"));
+    let kind = CheckKind::probe(target, Duration::from_secs(1), Duration::from_secs(1));
+    let cases = [
+        ("other", Source::Api, false),
+        ("other", Source::Config, false),
+        ("other", Source::Catalog, true),
+        ("edge", Source::Api, true),
+    ];
+    for default in [DefaultPolicy::Deny, DefaultPolicy::Allow] {
+        for (name, source, is_held) in cases {
+            let mut store = cluster(default, "edge", [&rule("node:other", "read"), ""]);
+            let old = store.state.clone();
+            let node = Folded::new(name);
+            let put_node = CatalogOp::PutNode(crate::NodeDef {
+                name: name.into(),
+                agent: None,
+                uuid: String::new(),
+                address: "192.0.2.1".into(),
+                tagged_addresses: Default::default(),
+                meta: Default::default(),
+                presence_ttl: Duration::ZERO,
+            });
+            let put_check = CatalogOp::PutCheck {
+                node: node.clone(),
+                def: CheckDef::new("c", "c", kind.clone()),
+                status: Health::Passing,
+                output: String::new(),
+                source,
+            };
+            store.apply(ClusterTime(0), Command::Catalog(vec![put_node, put_check]));
+            let mut followed = first_state(&old, EDGE);
+            follow(&mut followed, &old, &store.state);
+            let expected = if is_held { kind.clone() } else { kind.without_target() };
+            for edge in [followed, first_state(&store.state, EDGE)] {
+                assert_eq!(edge.check(&node, "c").unwrap().def.kind, expected, "{name} {source:?}");
+            }
+        }
+    }
 }
