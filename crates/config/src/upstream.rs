@@ -33,9 +33,9 @@ pub struct UpstreamSection {
     fallback: Vec<FallbackSection>,
     pub listen: HttpListen,
     #[serde(default, deserialize_with = "given")]
-    pub protocol: ProtocolSetting,
+    pub protocol: Protocol,
     #[serde(default, deserialize_with = "given")]
-    pub balance: BalanceSetting,
+    pub balance: Policy,
     pub hash_on: Option<String>,
     pub timeout: Option<Period>,
     pub try_timeout: Option<Period>,
@@ -74,27 +74,6 @@ struct FallbackSection {
     service: Option<String>,
     tag: Option<String>,
     datacenter: Option<String>,
-}
-
-/// The value of an upstream's `protocol`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ProtocolSetting {
-    Http,
-    #[default]
-    Tcp,
-    Udp,
-}
-
-/// The value of an upstream's `balance`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BalanceSetting {
-    #[default]
-    P2c,
-    LeastRequest,
-    RoundRobin,
-    RingHash,
 }
 
 /// TLS to the instances. All keys are optional: `tls: {}` verifies the instances by the system's
@@ -136,7 +115,7 @@ impl UpstreamSection {
         let headers = requests::header_rules(&self).map_err(invalid)?;
         let retry_on =
             self.retry_on.as_ref().map(RetrySection::resolve).transpose().map_err(invalid)?;
-        let protocol = self.protocol();
+        let protocol = self.protocol;
         let hash_on = self.hash_on().ok_or_else(|| {
             let message = "write source; or, with `protocol: http`, header:NAME or cookie:NAME";
             ConfigError::setting(format!("upstreams[{i}].hash_on"), message)
@@ -179,7 +158,7 @@ impl UpstreamSection {
             fallback,
             headers,
             retry_on: retry_on.unwrap_or_default(),
-            balance: self.balance.policy(),
+            balance: self.balance,
             hash_on,
             insecure: self.insecure,
             tls,
@@ -197,20 +176,12 @@ impl UpstreamSection {
         })
     }
 
-    fn protocol(&self) -> Protocol {
-        match self.protocol {
-            ProtocolSetting::Http => Protocol::Http,
-            ProtocolSetting::Tcp => Protocol::Tcp,
-            ProtocolSetting::Udp => Protocol::Udp,
-        }
-    }
-
     /// Returns the key of a setting that does not fit to the others, and why.
     fn check(&self) -> Result<(), Invalid> {
         let error = |key, message: &str| Err((key, message.to_owned()));
-        let is_http = self.protocol == ProtocolSetting::Http;
+        let is_http = self.protocol == Protocol::Http;
         let is_for_every_service = self.service == EVERY_SERVICE;
-        let is_udp = self.protocol == ProtocolSetting::Udp;
+        let is_udp = self.protocol == Protocol::Udp;
         let http_settings = [
             ("try_timeout", self.try_timeout.is_some()),
             ("access_log", self.access_log),
@@ -248,7 +219,7 @@ impl UpstreamSection {
             () if is_for_every_service && self.tag.is_some() => {
                 error("tag", "a request names the tag itself, as in v2.web.service.remora")
             }
-            () if self.hash_on.is_some() && self.balance != BalanceSetting::RingHash => {
+            () if self.hash_on.is_some() && self.balance != Policy::RingHash => {
                 error("hash_on", "needs `balance: ring_hash`")
             }
             () if self.retries.is_some_and(|retries| retries > limits::PROXY_RETRIES) => {
@@ -309,21 +280,10 @@ impl UpstreamSection {
         let (kind, name) = text.split_once(':')?;
         let name = Some(name.trim().to_owned()).filter(|name| !name.is_empty())?;
         match kind {
-            _ if self.protocol != ProtocolSetting::Http => None,
+            _ if self.protocol != Protocol::Http => None,
             "header" => Some(HashOn::Header(name)),
             "cookie" => Some(HashOn::Cookie(name)),
             _ => None,
-        }
-    }
-}
-
-impl BalanceSetting {
-    fn policy(self) -> Policy {
-        match self {
-            BalanceSetting::P2c => Policy::P2c,
-            BalanceSetting::LeastRequest => Policy::LeastRequest,
-            BalanceSetting::RoundRobin => Policy::RoundRobin,
-            BalanceSetting::RingHash => Policy::RingHash,
         }
     }
 }

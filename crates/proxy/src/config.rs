@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde::Deserialize;
+
 use remora_model::{Folded, ServiceDef, limits};
 use remora_tls::ClientFiles;
 
@@ -230,12 +232,13 @@ impl UpstreamConfig {
 }
 
 /// The protocol that an upstream forwards.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Protocol {
-    #[default]
-    Tcp,
     /// HTTP/1, HTTP/2 and gRPC.
     Http,
+    #[default]
+    Tcp,
     Udp,
 }
 

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rand::{Rng, RngExt};
+use serde::Deserialize;
 
 use super::PeakEwma;
 use super::hash_ring::HashRing;
@@ -24,7 +25,8 @@ const RIVAL_WARMTH: f64 = 0.9;
 const SPILL_DRAWS: u8 = 8;
 
 /// How an endpoint is chosen.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Policy {
     /// Of two random endpoints, the one with the lower latency and queue (Mitzenmacher's "power of
     /// two choices" over a peak-sensitive moving average).
