@@ -14,13 +14,13 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
-use tonic::{Code as RpcCode, Status};
+use tonic::Status;
 
 use remora_access::Call;
 
 use super::EtcdContext;
 use super::auth_interceptor::{CallContext, credential_of_rpc};
-use super::error::{Code, EtcdError, Transport};
+use super::error::{Code, EtcdError, Transport, http_status};
 use super::require_leader::LeaderRequirement;
 use request_body::{RequestMessages, check_txn};
 use services::{Handler, Messages};
@@ -100,19 +100,19 @@ fn counted<T>(frontend: &EtcdContext, response: Result<T, EtcdError>) -> Result<
 
 impl From<EtcdError> for Status {
     fn from(error: EtcdError) -> Status {
-        Status::new(rpc_code(error.code), error.message)
+        Status::new(error.code, error.message)
     }
 }
 
 impl From<Status> for EtcdError {
     fn from(status: Status) -> EtcdError {
-        let code = Code::ALL.into_iter().find(|code| rpc_code(*code) == status.code());
-        EtcdError::new(code.unwrap_or(Code::Unknown), status.message())
+        let code = match status.code() {
+            // No error of this API has these codes.
+            Code::Ok | Code::Cancelled | Code::AlreadyExists | Code::Aborted => Code::Unknown,
+            code => code,
+        };
+        EtcdError::new(code, status.message())
     }
-}
-
-fn rpc_code(code: Code) -> RpcCode {
-    RpcCode::from_i32(code as i32)
 }
 
 /// Returns the HTTP status for the metrics: that of a gRPC response itself is always 200.
@@ -121,6 +121,6 @@ fn http_of(code: Code) -> StatusCode {
         Code::DeadlineExceeded | Code::ResourceExhausted | Code::Unimplemented => {
             StatusCode::INTERNAL_SERVER_ERROR
         }
-        _ => code.http(),
+        _ => http_status(code),
     }
 }

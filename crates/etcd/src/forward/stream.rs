@@ -264,7 +264,7 @@ async fn next_message<M: Message + Default>(body: &mut Body) -> Result<Option<M>
 
 fn check_status(headers: &HeaderMap) -> Result<(), EtcdError> {
     match Status::from_header_map(headers) {
-        Some(status) if status.code() != tonic::Code::Ok => Err(status.into()),
+        Some(status) if status.code() != Code::Ok => Err(status.into()),
         _ => Ok(()),
     }
 }

@@ -168,7 +168,7 @@ mod tests {
         }
         let status =
             Status::from_header_map(next().await.unwrap().trailers_ref().unwrap()).unwrap();
-        assert_eq!((status.code(), status.message()), (tonic::Code::Unavailable, "gone"));
+        assert_eq!((status.code(), status.message()), (Code::Unavailable, "gone"));
         assert!(next().await.is_none());
     }
 }
