@@ -103,14 +103,24 @@ fn tag(text: String) -> Result<String, DecodeError> {
     }
 }
 
-/// The status of a server, as far as this agent knows it.
+/// The status of a server, as far as this agent knows it. It is encoded as the fields that `health`
+/// and `state` share.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
 struct Server<'a> {
-    member: &'a Member,
+    #[serde(rename = "ID")]
     id: String,
+    name: &'a str,
+    address: String,
+    version: &'a str,
+    #[serde(skip)]
     alive: bool,
+    #[serde(skip)]
     leader: bool,
+    #[serde(skip)]
     voter: bool,
-    last_contact: Duration,
+    last_contact: String,
+    last_term: u64,
     last_index: u64,
     healthy: bool,
     /// The time since which this agent has observed the server as stable.
@@ -133,14 +143,17 @@ async fn all<'a>(
         let last_contact = if own { cluster_status.last_contact } else { Duration::ZERO };
         Server {
             id: id(state, member),
+            name: member.name.as_str(),
+            address: member.peer_addr.to_string(),
+            version: &member.version,
             alive,
             leader: cluster_status.leader == Some(member.id),
             voter: cluster_status.voters.contains(&member.id),
-            last_contact,
+            last_contact: duration::format(last_contact),
+            last_term: cluster_status.term,
             last_index: if own { state.applied().index } else { cluster_status.committed },
             healthy: works && (contact_threshold.is_zero() || last_contact <= contact_threshold),
             stable_since: format_rfc3339_seconds(cluster.stable_since(member.id)).to_string(),
-            member,
         }
     };
     servers(state).map(server).collect()
@@ -157,19 +170,11 @@ fn verdict(servers: &[Server<'_>], cluster_status: &ClusterStatus) -> (bool, usi
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct ServerHealth<'a> {
-    #[serde(rename = "ID")]
-    id: &'a str,
-    name: &'a str,
-    address: String,
+    #[serde(flatten)]
+    server: &'a Server<'a>,
     serf_status: &'static str,
-    version: &'a str,
     leader: bool,
-    last_contact: String,
-    last_term: u64,
-    last_index: u64,
-    healthy: bool,
     voter: bool,
-    stable_since: &'a str,
 }
 
 pub(super) async fn health(call: &ConsulRequest<'_>) -> HttpResult {
@@ -180,18 +185,10 @@ pub(super) async fn health(call: &ConsulRequest<'_>) -> HttpResult {
     let rows: Vec<ServerHealth<'_>> = servers
         .iter()
         .map(|server| ServerHealth {
-            id: &server.id,
-            name: server.member.name.as_str(),
-            address: server.member.peer_addr.to_string(),
+            server,
             serf_status: status(server),
-            version: &server.member.version,
             leader: server.leader,
-            last_contact: duration::format(server.last_contact),
-            last_term: cluster_status.term,
-            last_index: server.last_index,
-            healthy: server.healthy,
             voter: server.voter,
-            stable_since: &server.stable_since,
         })
         .collect();
     let shown = json!({ "Healthy": healthy, "FailureTolerance": tolerance, "Servers": rows });
@@ -209,17 +206,9 @@ fn status(server: &Server<'_>) -> &'static str {
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct ServerState<'a> {
-    #[serde(rename = "ID")]
-    id: &'a str,
-    name: &'a str,
-    address: String,
+    #[serde(flatten)]
+    server: &'a Server<'a>,
     node_status: &'static str,
-    version: &'a str,
-    last_contact: String,
-    last_term: u64,
-    last_index: u64,
-    healthy: bool,
-    stable_since: &'a str,
     read_replica: bool,
     status: &'static str,
     meta: SortedMap<String>,
@@ -237,18 +226,10 @@ pub(super) async fn state(call: &ConsulRequest<'_>) -> HttpResult {
             (false, true) => ("voter", "voter"),
             (false, false) => ("non-voter", "read-replica"),
         };
-        let node = state.node(server.member.name.as_str());
+        let node = state.node(server.name);
         json!(ServerState {
-            id: &server.id,
-            name: server.member.name.as_str(),
-            address: server.member.peer_addr.to_string(),
+            server,
             node_status: self::status(server),
-            version: &server.member.version,
-            last_contact: duration::format(server.last_contact),
-            last_term: cluster_status.term,
-            last_index: server.last_index,
-            healthy: server.healthy,
-            stable_since: &server.stable_since,
             read_replica: false,
             status,
             meta: node.map(|row| row.def.meta.clone()).unwrap_or_default(),
