@@ -41,6 +41,7 @@ mod watch;
 
 use clap::Subcommand;
 
+use super::connection::ApiArgs;
 use super::console::output;
 use super::{Exit, Result, block_on};
 
@@ -59,9 +60,9 @@ pub(super) enum Command {
     /// Exit with 0 if the agent is ready, for probes and scripts
     Ready(ready::Args),
     /// Take the agent's instances out of service until it stops
-    Drain(drain::Args),
+    Drain(output::CommonArgs),
     /// Make the agent leave the cluster and shut down
-    Leave(leave::Args),
+    Leave(ApiArgs),
     /// List the agents of the cluster
     Members(members::Args),
     /// Show the health of the cluster and this agent, with problems
@@ -75,7 +76,7 @@ pub(super) enum Command {
     /// Enable and disable ACLs, and manage tokens, policies and roles
     Acl(acl::Args),
     /// Print the CA certificate of the servers' API, for clients
-    Ca(ca::Args),
+    Ca(ApiArgs),
     /// Remove an agent from the cluster and revoke its certificate
     Revoke(revoke::Args),
     /// Remove a failed agent
@@ -97,7 +98,7 @@ pub(super) enum Command {
     /// Enable or disable maintenance mode for a node or an instance
     Maint(maint::Args),
     /// Make the agent reload its config file
-    Reload(reload::Args),
+    Reload(ApiArgs),
     /// Stream the agent's log
     Monitor(monitor::Args),
     /// Read, write and watch keys

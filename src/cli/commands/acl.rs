@@ -44,10 +44,7 @@ enum Command {
         common: CommonArgs,
     },
     /// Stop requiring tokens; tokens and policies are kept
-    Disable {
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Disable(CommonArgs),
     /// Create another management token, on the machine of a server, if the first one is lost
     Reset {
         /// Data directory of the server at --http-addr
@@ -57,10 +54,7 @@ enum Command {
         common: CommonArgs,
     },
     /// Create the first management token; works only once
-    Bootstrap {
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Bootstrap(CommonArgs),
     /// List, read, create, update and delete ACL tokens
     Token(token::Args),
     /// List, read, create, update and delete policies: what a token may do
@@ -75,10 +69,10 @@ pub(super) async fn run(args: &Args) -> Result {
         Some(Command::Enable { default_policy, key_list_policy, common }) => {
             enable(common, default_policy, *key_list_policy).await
         }
-        Some(Command::Disable { common }) => {
+        Some(Command::Disable(common)) => {
             set_mode(common, false, DefaultPolicyParam::Deny, None).await
         }
-        Some(Command::Bootstrap { common }) => {
+        Some(Command::Bootstrap(common)) => {
             print_token(common, &common.api.open()?.bootstrap_acls(None).await?)
         }
         Some(Command::Reset { data_dir, common }) => reset(common, data_dir).await,

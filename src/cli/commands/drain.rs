@@ -5,16 +5,10 @@ use remora_text::units::count;
 use crate::cli::console::output::{self, CommonArgs};
 use crate::cli::{Result, local_catalog};
 
-#[derive(clap::Args)]
-pub(in crate::cli) struct Args {
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
-pub(super) async fn run(args: &Args) -> Result {
-    let api = args.common.api.open()?;
+pub(super) async fn run(args: &CommonArgs) -> Result {
+    let api = args.api.open()?;
     let drained = api.drain().await?;
-    if args.common.output.json {
+    if args.output.json {
         return output::print_json(&drained);
     }
     // An unreachable server is no failure of this hook: the catalog has the change.

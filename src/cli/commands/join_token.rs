@@ -45,10 +45,7 @@ pub(in crate::cli) struct Args {
 #[derive(clap::Subcommand)]
 enum Command {
     /// List the tokens without their secrets
-    List {
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    List(CommonArgs),
     /// Retire a token: no agent can join with it any more
     Retire {
         /// ID of the token: its fourth part
@@ -60,7 +57,7 @@ enum Command {
 
 pub(super) async fn run(args: &Args) -> Result {
     match &args.command {
-        Some(Command::List { common }) => list(common).await,
+        Some(Command::List(common)) => list(common).await,
         Some(Command::Retire { id, common }) => retire(common, id).await,
         None if args.offline => offline(args),
         None => create(args).await,

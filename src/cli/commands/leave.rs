@@ -6,14 +6,8 @@ use crate::cli::connection::ApiArgs;
 use crate::cli::console::output;
 use crate::cli::{Result, local_catalog};
 
-#[derive(clap::Args)]
-pub(in crate::cli) struct Args {
-    #[command(flatten)]
-    api: ApiArgs,
-}
-
-pub(super) async fn run(args: &Args) -> Result {
-    let api = args.api.open()?;
+pub(super) async fn run(args: &ApiArgs) -> Result {
+    let api = args.open()?;
     let instances = local_catalog::instances(&api)
         .await
         .map_or_else(|| "its instances".to_owned(), |instances| count(instances.len(), "instance"));

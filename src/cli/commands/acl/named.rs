@@ -28,10 +28,7 @@ pub(super) struct Args<F: Fields> {
 #[derive(clap::Subcommand)]
 enum Command<F: Fields> {
     #[command(about = format!("List the {}", F::KIND.plural()))]
-    List {
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    List(CommonArgs),
     #[command(about = F::READ_HELP)]
     Read {
         #[command(flatten)]
@@ -91,7 +88,7 @@ impl NameArgs {
 
 pub(super) async fn run<F: Fields>(args: &Args<F>) -> Result {
     match &args.command {
-        Command::List { common } => F::KIND.list(common).await,
+        Command::List(common) => F::KIND.list(common).await,
         Command::Read { name, common } => F::KIND.read(common, &name.name()).await,
         Command::Delete { name, common } => F::KIND.delete(common, &name.name()).await,
         Command::Create { name, fields } => {

@@ -21,10 +21,7 @@ pub(super) struct Args {
 #[derive(clap::Subcommand)]
 enum Command {
     /// List the tokens, without their secrets
-    List {
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    List(CommonArgs),
     /// Show a token with its secret
     Read {
         #[command(flatten)]
@@ -105,7 +102,7 @@ struct TokenArgs {
 
 pub(super) async fn run(args: &Args) -> Result {
     match &args.command {
-        Command::List { common } => TOKEN.list(common).await,
+        Command::List(common) => TOKEN.list(common).await,
         Command::Read { token, common } => {
             // Without an ID, `--self` was given.
             let id = token.accessor_id.as_deref();
