@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow};
 use http::StatusCode;
-use serde::Serialize;
+use serde_json::json;
 
 use remora_admin_api::{ImportParams, RestoreResponse};
 use remora_client::{Client, Probe};
@@ -285,49 +285,29 @@ fn is_rejection<T>(result: &remora_client::Result<T>, status: StatusCode, start:
     result.as_ref().is_err_and(|it| it.has_status(status) && it.message().starts_with(start))
 }
 
-#[derive(Serialize)]
-struct BackupSummary<'a> {
-    file: &'a Path,
-    /// 32 hexadecimal digits.
-    cluster: String,
-    /// 16 hexadecimal digits.
-    lineage: String,
-    release: &'a str,
-    level: u32,
-    index: u64,
-    revision: i64,
-    members: u64,
-    keys: u64,
-    leases: u64,
-    nodes: u64,
-    instances: u64,
-    checks: u64,
-    checksum: &'static str,
-}
-
 fn inspect(file: &Path, output: OutputArgs) -> Result {
     let mut source = Source::open(file)?;
     if has_magic(&source.start) {
         return print_summary(&etcd::summarize(file, &etcd::read(&source)?), output);
     }
     let head = source.read(None)?;
-    let summary = BackupSummary {
-        file,
-        cluster: format!("{:032x}", head.cluster),
-        lineage: format!("{:016x}", head.lineage),
-        release: &head.release,
-        level: head.level,
-        index: head.index,
-        revision: head.revision,
-        members: head.members,
-        keys: head.keys,
-        leases: head.leases,
-        nodes: head.nodes,
-        instances: head.instances,
-        checks: head.checks,
-        checksum: "ok",
-    };
-    print_summary(&serde_json::to_value(&summary)?, output)
+    let summary = json!({
+        "file": serde_json::to_value(file)?,
+        "cluster": format!("{:032x}", head.cluster),
+        "lineage": format!("{:016x}", head.lineage),
+        "release": head.release,
+        "level": head.level,
+        "index": head.index,
+        "revision": head.revision,
+        "members": head.members,
+        "keys": head.keys,
+        "leases": head.leases,
+        "nodes": head.nodes,
+        "instances": head.instances,
+        "checks": head.checks,
+        "checksum": "ok",
+    });
+    print_summary(&summary, output)
 }
 
 fn print_summary(value: &serde_json::Value, output: OutputArgs) -> Result {
