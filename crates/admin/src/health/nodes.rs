@@ -15,7 +15,7 @@ use super::instances::{AgentState, Check, checks_status, instance_status, instan
 use super::listing::{Row, SortPart, meta_text, number_key, text_key};
 use crate::status::{cluster_port, raft_role};
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct Node<'a> {
     name: &'a str,
     status: Status,
@@ -105,21 +105,7 @@ impl<'a> NodeSources<'a> {
 
 impl<'a> Node<'a> {
     fn external(name: &'a str) -> Self {
-        Node {
-            name,
-            status: Status::Passing,
-            role: "external",
-            raft: None,
-            id: None,
-            agent: None,
-            version: None,
-            address: String::new(),
-            cluster_address: None,
-            registered: false,
-            meta: BTreeMap::new(),
-            instances: InstanceCounts::default(),
-            checks: Vec::new(),
-        }
+        Node { name, status: Status::Passing, role: "external", ..Node::default() }
     }
 }
 

@@ -23,38 +23,56 @@ impl fmt::Display for Attempt {
 }
 
 /// Why the proxy responds itself instead of forwarding a request or connection.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
     /// The agent has never received the state, so it does not know the service's instances.
+    #[error("this agent has not synced with the cluster yet")]
     NotSynced,
     /// The service is outside the view of this agent, which has policies.
+    #[error("the policies of this agent's join token do not let it read the service")]
     NotHeld,
     /// The catalog of a target in another datacenter is unreadable, and no other has an instance.
+    #[error("no path to the datacenter: see `remora status`")]
     NoPath,
     /// All instances are critical, or there are none.
+    #[error("no healthy instance")]
     NoInstance,
     /// All instances are at their limit of concurrent requests.
+    #[error("all instances are at their request limit")]
     Busy,
     /// The request names no service of the catalog.
+    #[error(
+        "{0:?} is not a service: use a host such as web.service.remora, and list other hosts \
+         in no_proxy"
+    )]
     UnknownService(String),
     /// No connection could be made. Nothing was sent.
+    #[error("no instance could be reached: {}", list_attempts(.0))]
     Unreachable(Vec<Attempt>),
     /// The connection broke before a response. The instance may have processed the request.
+    #[error("no response from {0}")]
     NoResponse(Attempt),
     /// No response came in time. The instance may have processed the request.
+    #[error("no response from {address} within {after:?}")]
     Slow { address: String, after: Duration },
     /// The client has stopped in the middle of its request.
+    #[error("the rest of the request did not come within `idle`")]
     ClientIdle,
     /// The request is invalid, and cannot be forwarded.
+    #[error("{0}")]
     Malformed(&'static str),
     /// The proxy or the instance's version of HTTP cannot carry the request.
+    #[error("{0}")]
     Unsupported(&'static str),
     /// The request's head exceeds the limit.
+    #[error("the request's head is too large")]
     TooLarge,
     /// The request has passed this listener too often.
+    #[error("request loop: an instance has this listener's address, or keeps calling it")]
     Loop,
     /// `Max-Forwards` is 0, so this proxy responds itself. That is no failure. A TRACE request is
     /// returned to the client.
+    #[error("the request ends here, as Max-Forwards says")]
     LastHop(Vec<u8>),
 }
 
@@ -144,42 +162,6 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Failure::NotSynced => f.write_str("this agent has not synced with the cluster yet"),
-            Failure::NotHeld => f.write_str(
-                "the policies of this agent's join token do not let it read the service",
-            ),
-            Failure::NoPath => f.write_str("no path to the datacenter: see `remora status`"),
-            Failure::NoInstance => f.write_str("no healthy instance"),
-            Failure::Busy => f.write_str("all instances are at their request limit"),
-            Failure::UnknownService(host) => write!(
-                f,
-                "{host:?} is not a service: use a host such as web.service.remora, and list other hosts \
-                 in no_proxy"
-            ),
-            Failure::Unreachable(attempts) => {
-                f.write_str("no instance could be reached: ")?;
-                for (position, attempt) in attempts.iter().enumerate() {
-                    let comma = if position == 0 { "" } else { ", " };
-                    write!(f, "{comma}{attempt}")?;
-                }
-                Ok(())
-            }
-            Failure::NoResponse(attempt) => write!(f, "no response from {attempt}"),
-            Failure::Slow { address, after } => {
-                write!(f, "no response from {address} within {after:?}")
-            }
-            Failure::Malformed(why) | Failure::Unsupported(why) => f.write_str(why),
-            Failure::ClientIdle => {
-                f.write_str("the rest of the request did not come within `idle`")
-            }
-            Failure::TooLarge => f.write_str("the request's head is too large"),
-            Failure::Loop => f.write_str(
-                "request loop: an instance has this listener's address, or keeps calling it",
-            ),
-            Failure::LastHop(_) => f.write_str("the request ends here, as Max-Forwards says"),
-        }
-    }
+fn list_attempts(attempts: &[Attempt]) -> String {
+    attempts.iter().map(Attempt::to_string).collect::<Vec<_>>().join(", ")
 }
