@@ -60,7 +60,7 @@ pub async fn restore(
     let mut query = request.uri().query().unwrap_or_default().split('&');
     let allow_open = query.any(|pair| matches!(pair, "allow_open" | "allow_open=true"));
     let pieces = unpack_upload(pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT));
-    match parts.cluster.restore_with(&requester, RestoreOptions { allow_open }, pieces).await {
+    match parts.cluster.restore(&requester, RestoreOptions { allow_open }, pieces).await {
         Ok(Ok(Restored { revision, keys })) => json(&parts, &RestoreResponse { revision, keys }),
         Ok(Err(error)) => failed(&parts, &error),
         Err(UploadError::Body(error @ BodyError::Slow(_))) => {

@@ -94,7 +94,7 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let options = RestoreOptions {
         allow_open: call.params.all("allow_open").any(|value| matches!(value, "" | "true")),
     };
-    cluster.restore_with(&call.requester, options, pieces).await?.map_err(restore_failure)?;
+    cluster.restore(&call.requester, options, pieces).await?.map_err(restore_failure)?;
     Ok(response::empty(StatusCode::OK))
 }
 

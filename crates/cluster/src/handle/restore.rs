@@ -89,15 +89,6 @@ impl Cluster {
     pub async fn restore<E>(
         &self,
         requester: &AuthenticatedCaller,
-        pieces: impl Stream<Item = Result<Bytes, E>>,
-    ) -> Result<Result<Restored, RestoreError>, E> {
-        self.restore_with(requester, RestoreOptions::default(), pieces).await
-    }
-
-    /// Like [`Cluster::restore`], with options.
-    pub async fn restore_with<E>(
-        &self,
-        requester: &AuthenticatedCaller,
         options: RestoreOptions,
         pieces: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<Result<Restored, RestoreError>, E> {

@@ -13,7 +13,8 @@ use remora_state::{BackupError, CommandRejected, Outcome, Topic};
 use super::authenticator::with_root;
 use super::world::{Agent, World, until};
 use crate::{
-    AuthenticatedCaller, Cluster, Consistency, Credential, ForceRecovery, RestoreError, Restored,
+    AuthenticatedCaller, Cluster, Consistency, Credential, ForceRecovery, RestoreError,
+    RestoreOptions, Restored,
 };
 
 fn backup(agent: &Agent) -> Vec<u8> {
@@ -34,7 +35,8 @@ async fn restore_for(
     size: usize,
 ) -> Result<Restored, RestoreError> {
     let pieces = bytes.chunks(size).map(|piece| Ok::<_, Infallible>(Bytes::copy_from_slice(piece)));
-    let restored = cluster.restore(requester, stream::iter(pieces)).await;
+    let restored =
+        cluster.restore(requester, RestoreOptions::default(), stream::iter(pieces)).await;
     restored.unwrap_or_else(|never| match never {})
 }
 
@@ -120,7 +122,10 @@ async fn a_damaged_or_interrupted_restore_leaves_the_old_state() {
 
     let half = Bytes::copy_from_slice(&bytes[..bytes.len() / 2]);
     let pieces = [Ok(half), Err("it hung up")];
-    let broken = server.cluster.restore(&AuthenticatedCaller::nobody(), stream::iter(pieces)).await;
+    let broken = server
+        .cluster
+        .restore(&AuthenticatedCaller::nobody(), RestoreOptions::default(), stream::iter(pieces))
+        .await;
     assert_eq!(broken, Err("it hung up"));
     assert!(server.has("new") && server.has("old"));
     assert_eq!(server.cluster.snapshot().identity().lineage, lineage);
