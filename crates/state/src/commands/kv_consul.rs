@@ -11,20 +11,7 @@ use super::kv_etcd::{Content, valid, written};
 use crate::change::Change;
 use crate::command::{CommandRejected, KvCommand, Outcome};
 use crate::rows::{Key, KeyRow, Lock, unshared};
-
-/// Why an operation on a key has no effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum UnmetCondition {
-    /// The key is at another revision.
-    Stale,
-    NoSession(SessionId),
-    /// A lock delay is in effect for the key.
-    Delayed,
-    /// Another session holds the lock.
-    Held,
-    /// The session doesn't hold the lock.
-    NotHeld,
-}
+use crate::txn_consul::OpError;
 
 pub(super) fn kv(
     change_set: &mut ChangeSet<'_>,
@@ -56,13 +43,13 @@ pub(super) fn kv(
             if change_set.state().key(key).is_some_and(|row| row.acquisition() == *acquisition) {
                 release(change_set, key, value, *flags, *session)
             } else {
-                Err(UnmetCondition::NotHeld)
+                Err(OpError::NotHeld)
             }
         }
     };
     match done {
         Ok(()) => Ok(Outcome::Kv(true)),
-        Err(UnmetCondition::NoSession(id)) => Err(CommandRejected::SessionNotFound(id)),
+        Err(OpError::NoSession(id)) => Err(CommandRejected::SessionNotFound(id)),
         Err(_) => Ok(Outcome::Kv(false)),
     }
 }
@@ -74,10 +61,10 @@ pub(super) fn set(
     value: &Bytes,
     flags: u64,
     cas: Option<Revision>,
-) -> Result<(), UnmetCondition> {
+) -> Result<(), OpError> {
     let old = change_set.state().key(key).cloned();
     if cas.is_some_and(|cas| cas != old.as_ref().map_or(0, |old| old.modified)) {
-        return Err(UnmetCondition::Stale);
+        return Err(OpError::Stale);
     }
     let lock = old.as_ref().and_then(|old| old.lock.clone());
     put(change_set, key, old.as_ref(), content(value, flags, lock));
@@ -91,18 +78,18 @@ pub(super) fn acquire(
     value: &Bytes,
     flags: u64,
     session: SessionId,
-) -> Result<(), UnmetCondition> {
+) -> Result<(), OpError> {
     let state = change_set.state();
     if state.lock_delay(key).is_some() {
-        return Err(UnmetCondition::Delayed);
+        return Err(OpError::Delayed);
     }
     if state.session(session).is_none() {
-        return Err(UnmetCondition::NoSession(session));
+        return Err(OpError::NoSession(session));
     }
     let old = state.key(key).cloned();
     let lock = match old.as_ref().and_then(|old| old.lock.clone()) {
         Some(lock) if lock.holder == Some(session) => lock,
-        Some(lock) if lock.holder.is_some() => return Err(UnmetCondition::Held),
+        Some(lock) if lock.holder.is_some() => return Err(OpError::Held),
         freed => {
             let index = freed.map_or(0, |lock| lock.index) + 1;
             Arc::new(Lock { holder: Some(session), index })
@@ -119,10 +106,10 @@ pub(super) fn release(
     value: &Bytes,
     flags: u64,
     session: SessionId,
-) -> Result<(), UnmetCondition> {
+) -> Result<(), OpError> {
     let old = change_set.state().key(key).cloned();
     let held = old.as_ref().filter(|old| old.holder() == Some(session));
-    let held = held.ok_or(UnmetCondition::NotHeld)?;
+    let held = held.ok_or(OpError::NotHeld)?;
     put(change_set, key, old.as_ref(), content(value, flags, free(held)));
     Ok(())
 }
@@ -137,10 +124,10 @@ pub(super) fn delete(
     change_set: &mut ChangeSet<'_>,
     key: &Key,
     cas: Option<Revision>,
-) -> Result<(), UnmetCondition> {
+) -> Result<(), OpError> {
     let Some(old) = change_set.state().key(key) else { return Ok(()) };
     if cas.is_some_and(|cas| cas != old.modified) {
-        return Err(UnmetCondition::Stale);
+        return Err(OpError::Stale);
     }
     change_set.push(Change::Key(key.clone(), None));
     Ok(())

@@ -9,7 +9,7 @@ use remora_access::{Authorizer, Caller, Denied, RequiredPermission, Resource};
 use remora_model::{Index, KeyRange, LeaseId, Source};
 
 use super::change_set::ChangeSet;
-use super::kv_consul::{self, UnmetCondition};
+use super::kv_consul;
 use super::response_budget::ResponseBudget;
 use super::{catalog, kv_etcd, sessions};
 use crate::State;
@@ -335,18 +335,6 @@ fn check(row: Option<&Arc<KeyRow>>, op: &KeyOp) -> Result<(), OpError> {
             Err(OpError::HeldBy(row.holder()))
         }
         (_, Some(_)) => Ok(()),
-    }
-}
-
-impl From<UnmetCondition> for OpError {
-    fn from(unmet: UnmetCondition) -> OpError {
-        match unmet {
-            UnmetCondition::Stale => OpError::Stale,
-            UnmetCondition::NoSession(id) => OpError::NoSession(id),
-            UnmetCondition::Delayed => OpError::Delayed,
-            UnmetCondition::Held => OpError::Held,
-            UnmetCondition::NotHeld => OpError::NotHeld,
-        }
     }
 }
 
