@@ -1,14 +1,14 @@
 //! The `acl` and `etcd` sections of the config.
 
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use uuid::fmt::Hyphenated;
 use zeroize::Zeroizing;
 
 use remora_access::{AclCommand, DefaultPolicy};
 use remora_cluster::{ConfiguredAccess, OwnToken, OwnTokens};
-use remora_model::{limits, without_line_end};
+use remora_model::{limits, unix_nanos, without_line_end};
 
 use super::error::ConfigError;
 use super::schema::{AclSection, DefaultSetting, File};
@@ -19,8 +19,7 @@ use super::token::{TokenSource, read, read_token};
 pub(super) fn enable_command(section: &AclSection) -> Option<AclCommand> {
     let default = default_policy(section);
     // For display only. It is never compared.
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let created = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+    let created = unix_nanos(SystemTime::now());
     section.enabled.then_some(AclCommand::Enable { default, created })
 }
 

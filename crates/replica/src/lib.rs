@@ -15,7 +15,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use remora_access::WallClock;
 use remora_lifecycle::memory;
-use remora_model::{Applied, KeyRange};
+use remora_model::{Applied, KeyRange, unix_nanos};
 use remora_state::{Changes, KeyDiff, Outcome, Proposal, SnapshotScope, State, Topic, ViewChanges};
 
 use subscriptions::Subscriptions;
@@ -95,8 +95,7 @@ pub fn new(part: SnapshotScope) -> (Writer, Replica) {
 
 /// Returns the wall clock's time in nanoseconds since 1970.
 fn wall_time() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
+    unix_nanos(SystemTime::now())
 }
 
 impl Replica {

@@ -1,7 +1,7 @@
 //! `/admin/acl`: shows, enables and disables ACLs in the whole cluster.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use axum::body::Body;
 use axum::extract::State;
@@ -10,6 +10,7 @@ use http::Response;
 use remora_access::{AclCommand, DefaultPolicy};
 use remora_admin_api::{AclRequest, AclSettings, DefaultPolicyParam};
 use remora_cluster::Consistency;
+use remora_model::unix_nanos;
 use remora_state::Command;
 
 use super::{ApiError, parse, respond};
@@ -64,6 +65,5 @@ pub(super) async fn switch(
 
 pub(crate) fn enable_acls(default: DefaultPolicy) -> AclCommand {
     // Shown to operators only; nothing compares it.
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    AclCommand::Enable { default, created: u64::try_from(now.as_nanos()).unwrap_or(u64::MAX) }
+    AclCommand::Enable { default, created: unix_nanos(SystemTime::now()) }
 }

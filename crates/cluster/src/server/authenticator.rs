@@ -1,7 +1,7 @@
 //! What only a server can do with credentials, because only servers have the keys and the hashes.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use uuid::Builder;
 use zeroize::Zeroizing;
@@ -12,7 +12,7 @@ use remora_access::{
 use remora_auth_method::KeySets;
 use remora_identity::{CertificateAuthority, IdentityError, LoginToken, LoginTokenKey, SealingKey};
 use remora_lifecycle::rng;
-use remora_model::{AclId, NodeName, limits};
+use remora_model::{AclId, NodeName, limits, unix_nanos};
 use remora_state::{Command, State};
 
 use crate::membership::login::{AuthenticatedCaller, Credential, caller_of_secret};
@@ -83,10 +83,9 @@ impl Authenticator {
 
     fn management_token(&self, secret: &str) -> AclTokenPut {
         let accessor = AclId(Builder::from_random_bytes(rng::random()).into_uuid().as_u128());
-        let now = self.now().duration_since(UNIX_EPOCH).unwrap_or_default();
         AclTokenPut {
             description: "Initial Management Token".to_owned(),
-            created: u64::try_from(now.as_nanos()).unwrap_or(u64::MAX),
+            created: unix_nanos(self.now()),
             ..AclTokenPut::new(accessor, Some(self.sealed(SecretId::Open(secret.into()))))
         }
     }

@@ -1,7 +1,7 @@
 //! Logs programs in by JWT: a server verifies it, and creates a token or admits an edge.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use uuid::Builder;
 use zeroize::Zeroizing;
@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use remora_access::{AclCommand, AclRow, AclTokenPut, AuthMethod, AuthMethodCommand, SecretId};
 use remora_auth_method::{Binding, Claims, Config, JwtRejected, RawClaims, bind, grant_join};
 use remora_lifecycle::rng;
-use remora_model::{AclId, Role};
+use remora_model::{AclId, Role, unix_nanos};
 use remora_state::names::{JoinGrant, LOGIN_JOIN_LEVEL};
 use remora_state::{Command, Outcome};
 
@@ -59,13 +59,12 @@ impl Server {
         let Binding { links, roles } = binding.ok_or(JwtLoginError::Denied)?;
         let id = || AclId(Builder::from_random_bytes(rng::random()).into_uuid().as_u128());
         let secret = id().to_string();
-        let created = self.authenticator.now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let token = AclTokenPut {
             description: login.description.clone(),
             links,
             roles,
             local: method.locality != "global",
-            created: nanoseconds(created),
+            created: unix_nanos(self.authenticator.now()),
             ttl: method.token_ttl,
             ..AclTokenPut::new(id(), Some(SecretId::Open(secret.as_str().into())))
         };
@@ -115,8 +114,4 @@ impl Server {
         let binding = bind(state.acl(), &method.name, &config, &mapped, &login.datacenter);
         Ok(Verified { binding: binding.map_err(JwtLoginError::Wrong)?, method, claims })
     }
-}
-
-fn nanoseconds(since: Duration) -> u64 {
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }

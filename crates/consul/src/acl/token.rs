@@ -12,7 +12,7 @@ use remora_access::{
     Level, Links, RequiredPermission, Resource, SecretId,
 };
 use remora_go::duration;
-use remora_model::{AclId, limits};
+use remora_model::{AclId, limits, unix_nanos};
 use remora_state::{Outcome, State};
 
 use super::json::{Bootstrapped, Expanded, TokenJson, ends};
@@ -168,7 +168,7 @@ pub(super) fn decode_put(
             return Err(ConsulError::bad(why));
         }
     };
-    let created = now();
+    let created = unix_nanos(SystemTime::now());
     let is_copy = write.path.is_none() && write.is_import;
     let (secret, ttl) = match write.path {
         None if is_copy => {
@@ -219,7 +219,7 @@ async fn clone(call: &ConsulRequest<'_>, original: &str, body: Body) -> HttpResu
         return Err(ConsulError::internal("Cannot clone the anonymous token"));
     }
     let secret = own_secret("")?;
-    let created = now();
+    let created = unix_nanos(SystemTime::now());
     let put = AclTokenPut {
         accessor: draw(),
         secret: Some(SecretId::Open(secret.clone())),
@@ -251,7 +251,7 @@ pub(super) async fn bootstrap(call: &ConsulRequest<'_>, body: Body) -> HttpResul
     let secret = own_secret(&given)?;
     let put = AclTokenPut {
         description: "Bootstrap Token (Global Management)".to_owned(),
-        created: now(),
+        created: unix_nanos(SystemTime::now()),
         ..AclTokenPut::new(draw(), Some(SecretId::Open(secret.clone())))
     };
     let token = match call.frontend.cluster.bootstrap(&call.requester, put).await? {
@@ -307,11 +307,6 @@ fn remaining_ttl(time: &str, created: u64) -> Result<Option<Duration>, ConsulErr
     }
     let created = UNIX_EPOCH + Duration::from_nanos(created);
     Ok(Some(date(time)?.duration_since(created).unwrap_or_default()))
-}
-
-fn now() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
 }
 
 fn wanted(write: &Write<'_>, mut fields: Fields) -> Result<TokenRequest, ConsulError> {

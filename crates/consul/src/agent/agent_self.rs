@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use axum::response::Response;
 use serde::Serialize;
@@ -10,7 +9,7 @@ use serde_json::{Value, json};
 
 use remora_cluster::{ClusterStatus, Consistency, RaftRole};
 use remora_go::duration;
-use remora_model::{CheckKind, Health, Role, SortedMap};
+use remora_model::{CheckKind, Health, Role, SortedMap, nanos};
 use remora_state::State;
 
 use super::is_registered;
@@ -77,7 +76,7 @@ pub async fn itself(call: ConsulRequest<'_>) -> HttpResult {
             server: cluster_status.role == Role::Server,
             version: CONSUL_VERSION,
             build_date: BUILD_DATE,
-            session_ttl_min: nanoseconds(call.frontend.config.session_ttl_min),
+            session_ttl_min: nanos(call.frontend.config.session_ttl_min),
         },
         debug_config: debug_config(&call, &state, &cluster_status),
         coord: json!({ "Vec": vec, "Error": error, "Adjustment": adjustment, "Height": height }),
@@ -94,10 +93,6 @@ pub async fn itself(call: ConsulRequest<'_>) -> HttpResult {
         }),
     };
     Ok(response::json(&itself, call.pretty()))
-}
-
-fn nanoseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Returns those of Consul's many settings that clients read, with this agent's values.

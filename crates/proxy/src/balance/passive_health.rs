@@ -4,6 +4,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use remora_model::nanos;
+
 /// Error responses in a row after which an endpoint is ejected.
 const CONSECUTIVE_ERRORS: u32 = 5;
 /// The duration of the first ejection. Each further ejection lasts twice as long.
@@ -130,10 +132,6 @@ pub fn most_ejected(all: usize) -> usize {
 /// Returns the duration of the nth consecutive ejection.
 fn ejection(nth: u32) -> Duration {
     (BASE_EJECTION * 2_u32.saturating_pow(nth.saturating_sub(1).min(16))).min(MAX_EJECTION)
-}
-
-fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use remora_model::nanos;
+
 /// How fast an observation decays: after this time it counts a third. It is short, because one slow
 /// response of an endpoint with few requests must not keep traffic from it for long.
 const DECAY: Duration = Duration::from_secs(1);
@@ -153,10 +155,6 @@ fn decay_factor(age: Duration) -> f64 {
         return 1.0;
     }
     (-age.as_secs_f64() / DECAY.as_secs_f64()).exp()
-}
-
-fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// A request or connection in flight, counted until dropped.
