@@ -6,14 +6,12 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::State;
 use bytes::Bytes;
-use futures::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
+use futures::future::{FutureExt as _, TryFutureExt as _};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
-use prost::Message;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use remora_access::Call;
@@ -27,12 +25,10 @@ use super::forward::{self, ForwardedCall};
 use super::gateway_body::GatewayBody;
 use super::gateway_routes::{GatewayRoute, route_of};
 use super::require_leader::LeaderRequirement;
-use super::{
-    EtcdContext, auth, election, grpc_timeout, json, kv, lease, lock, maintenance, members, watch,
-};
+use super::unary::{self, Encoded, Reply};
+use super::{EtcdContext, election, grpc_timeout, json, lease, maintenance, watch};
 
 type Answers<A> = BoxStream<'static, Result<A, EtcdError>>;
-type Reply = BoxFuture<'static, Result<Response<Body>, EtcdError>>;
 
 const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
@@ -194,7 +190,7 @@ fn call_at(path: &str) -> Option<Call> {
     ROUTES.get(route).map(|(_, call)| *call)
 }
 
-/// Starts a call. Each future is boxed, so that a put doesn't move as many bytes as the largest one.
+/// Starts a call.
 fn dispatch(
     ctx: CallContext,
     call: Call,
@@ -204,60 +200,16 @@ fn dispatch(
     let most = ctx.frontend.config.message_limit();
     let body = &input.whole;
     match call {
-        Call::Range => unary(ctx, body, kv::range),
-        // This call has no path in the gateway, as in etcd.
-        Call::RangeStream => Err(EtcdError::new(Code::NotFound, "Not Found")),
-        Call::Put => unary(ctx, body, kv::put),
-        Call::DeleteRange => unary(ctx, body, kv::delete_range),
-        Call::Txn => unary(ctx, body, kv::txn),
-        Call::Compact => unary(ctx, body, kv::compact),
-        Call::LeaseGrant => unary(ctx, body, lease::grant),
-        Call::LeaseRevoke => unary(ctx, body, lease::revoke),
         Call::LeaseKeepAlive => Ok(streamed(leader, lease::answers(ctx, input.requests(most)))),
-        Call::LeaseTimeToLive => unary(ctx, body, lease::time_to_live),
-        Call::LeaseLeases => unary(ctx, body, lease::leases),
         Call::Watch => Ok(streamed(leader, watch::answers(ctx, input.requests(most)))),
-        Call::Lock => unary(ctx, body, lock::lock),
-        Call::Unlock => unary(ctx, body, lock::unlock),
-        Call::Campaign => unary(ctx, body, election::campaign),
-        Call::Proclaim => unary(ctx, body, election::proclaim),
-        Call::Leader => unary(ctx, body, election::leader),
-        Call::Resign => unary(ctx, body, election::resign),
         Call::Observe => Ok(streamed(leader, election::observe(ctx, json::read(body, most)?))),
-        Call::MemberList => unary(ctx, body, members::list),
-        Call::MemberAdd => unary(ctx, body, members::add),
-        Call::MemberRemove => unary(ctx, body, members::remove),
-        Call::MemberUpdate => unary(ctx, body, members::update),
-        Call::MemberPromote => unary(ctx, body, members::promote),
-        Call::Alarm => unary(ctx, body, maintenance::alarm),
-        Call::Status => unary(ctx, body, maintenance::status),
-        Call::Defragment => unary(ctx, body, maintenance::defragment),
-        Call::Hash => unary(ctx, body, maintenance::hash),
-        Call::HashKv => unary(ctx, body, maintenance::hash_kv),
         Call::Snapshot => Ok(streamed(leader, maintenance::snapshot(ctx, json::read(body, most)?))),
-        Call::MoveLeader => unary(ctx, body, maintenance::move_leader),
         Call::Downgrade => {
-            let reply =
-                unary(ctx, body, maintenance::downgrade).map_err(maintenance::without_action)?;
+            let reply = unary::start(ctx, call, Encoded::Json(body))
+                .map_err(maintenance::without_action)?;
             Ok(reply.map_err(maintenance::without_action).boxed())
         }
-        Call::AuthEnable => unary(ctx, body, auth::enable),
-        Call::AuthDisable => unary(ctx, body, auth::disable),
-        Call::AuthStatus => unary(ctx, body, auth::status),
-        Call::Authenticate => unary(ctx, body, auth::authenticate),
-        Call::UserAdd => unary(ctx, body, auth::add_user),
-        Call::UserGet => unary(ctx, body, auth::user),
-        Call::UserList => unary(ctx, body, auth::users),
-        Call::UserDelete => unary(ctx, body, auth::delete_user),
-        Call::UserChangePassword => unary(ctx, body, auth::change_password),
-        Call::UserGrantRole => unary(ctx, body, auth::grant_role),
-        Call::UserRevokeRole => unary(ctx, body, auth::revoke_role),
-        Call::RoleAdd => unary(ctx, body, auth::add_role),
-        Call::RoleGet => unary(ctx, body, auth::role),
-        Call::RoleList => unary(ctx, body, auth::roles),
-        Call::RoleDelete => unary(ctx, body, auth::delete_role),
-        Call::RoleGrantPermission => unary(ctx, body, auth::grant_permission),
-        Call::RoleRevokePermission => unary(ctx, body, auth::revoke_permission),
+        _ => unary::start(ctx, call, Encoded::Json(body)),
     }
 }
 
@@ -274,20 +226,9 @@ fn is_stream(call: Call) -> bool {
     matches!(call, Call::Watch | Call::LeaseKeepAlive | Call::Observe | Call::Snapshot)
 }
 
-/// Handles a call with one request and one response.
-fn unary<Q, A, F>(
-    ctx: CallContext,
-    body: &[u8],
-    handler: impl FnOnce(CallContext, Q) -> F,
-) -> Result<Reply, EtcdError>
-where
-    Q: Message + DeserializeOwned + Default,
-    A: Serialize + 'static,
-    F: Future<Output = Result<A, EtcdError>> + Send + 'static,
-{
-    let request = json::read(body, ctx.frontend.config.message_limit())?;
-    let respond = |answer: A| json_response(Body::from(encode(&answer, b"")));
-    Ok(handler(ctx, request).map_ok(respond).boxed())
+/// Returns the response of a unary call.
+pub(super) fn single<A: Serialize>(answer: &A) -> Response<Body> {
+    json_response(Body::from(encode(answer, b"")))
 }
 
 /// Writes the responses, one per line. The headers are sent with the first one, which may be an

@@ -31,6 +31,7 @@ mod route_rules;
 mod rpc;
 mod server_metrics;
 mod txn;
+mod unary;
 mod version_health;
 mod watch;
 

@@ -25,7 +25,8 @@ use super::require_leader::LeaderRequirement;
 use request_body::{RequestMessages, check_txn};
 use services::{Handler, Messages};
 
-pub(super) use response_body::{encode, encode_into};
+pub(super) use request_body::decode;
+pub(super) use response_body::{encode, encode_into, single};
 pub use router::{GrpcRouter, Rpc};
 pub(super) use router::{SERVICES, is_rpc};
 
@@ -49,7 +50,8 @@ async fn serve(
             }
             drop(requests);
             let begun = Instant::now();
-            let response = async { handler(begin(frontend, call, &head).await?, request)?.await };
+            let response =
+                async { handler(begin(frontend, call, &head).await?, call, request)?.await };
             let response = response.await;
             if !waits_for_others {
                 frontend.requests.time("grpc", begun);

@@ -25,7 +25,7 @@ const FAILURE: u32 = 3;
 /// The field number of a nested transaction in `RequestOp`.
 const REQUEST_TXN: u32 = 4;
 
-pub(super) fn decode<M: Message + Default>(message: impl Buf) -> Result<M, EtcdError> {
+pub(crate) fn decode<M: Message + Default>(message: impl Buf) -> Result<M, EtcdError> {
     M::decode(message).map_err(|error| malformed(error.to_string()))
 }
 

@@ -53,7 +53,7 @@ pub(super) fn append_prefix(bytes: &mut Vec<u8>, len: usize) -> Result<(), EtcdE
 }
 
 /// Returns the response with one encoded message.
-pub(super) fn single(message: Bytes) -> Response<Body> {
+pub(crate) fn single(message: Bytes) -> Response<Body> {
     response(ResponseBody { ready: Some(message), rest: Rest::Status(None) })
 }
 
