@@ -9,9 +9,8 @@ use remora_access::{Authorizer, Caller, Denied, RequiredPermission, Resource};
 use remora_model::{Index, KeyRange, LeaseId, Source};
 
 use super::change_set::ChangeSet;
-use super::kv_consul;
 use super::response_budget::ResponseBudget;
-use super::{catalog, kv_etcd, sessions};
+use super::{catalog, kv_consul, kv_etcd, sessions};
 use crate::State;
 use crate::authorize_catalog::CatalogAuthorizer;
 use crate::change::Change;
