@@ -196,17 +196,11 @@ async fn the_last_set_stays_when_the_state_is_not_synced() {
     let config = upstream(Protocol::Http);
     let now = harness.cluster.snapshot();
     assert_eq!(
-        healthy_instances(true, &now, &config, &remora_model::Folded::new("own"))
-            .map(|set| set.endpoints.len()),
+        healthy_instances(true, &now, &config, &Folded::new("own")).map(|set| set.endpoints.len()),
         Some(1)
     );
     assert_eq!(
-        healthy_instances(
-            false,
-            &State::new(SnapshotScope::Shared),
-            &config,
-            &remora_model::Folded::new("own")
-        ),
+        healthy_instances(false, &State::new(SnapshotScope::Shared), &config, &Folded::new("own")),
         None
     );
 }

@@ -236,7 +236,7 @@ fn a_user_without_roles_gets_few_leases_and_no_session() {
     let (guest, bob) = (store.caller("guest"), store.caller("bob"));
     let ttl = std::time::Duration::from_secs(60);
     let grant = |id| Command::LeaseGrant { id: LeaseId(id), ttl };
-    let session = Command::SessionCreate(super::sessions::session(1, "n1", &[]).into());
+    let session = Command::SessionCreate(super::sessions::session(1, "n1", &[]));
     // Servers of earlier releases apply the same log.
     for id in 1000..2000 {
         assert_eq!(store.by(&guest, grant(id)), Outcome::Done);
