@@ -1,10 +1,11 @@
-//! The agent's log: the targets of its lines, and filters that select them.
+//! The agent's log: the targets of its lines, filters that select them, and text of clients.
 
+use std::fs;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use remora_testkit::{Agent, AgentSpec, eventually};
+use remora_testkit::{Agent, AgentSpec, eventually, run_ok};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -43,4 +44,34 @@ fn a_filter_of_an_earlier_release_selects_the_crate() {
 fn a_filter_selects_the_targets_that_the_log_shows() {
     assert_selects("remora_cluster=info", "remora_cluster::");
     assert_selects("remora::agent=info", "remora::agent");
+}
+
+#[test]
+fn no_log_or_command_passes_on_the_control_characters_of_a_client() {
+    const CONTROLS: [char; 6] = ['\r', '\x1b', '\x7f', '\u{9b}', '\u{2028}', '\u{202e}'];
+    let text = format!("marker{}\nforged", String::from_iter(CONTROLS));
+    let dir = tempfile::tempdir().unwrap();
+    let audit = dir.path().join("audit.log");
+    let mut spec = AgentSpec::server("escaped").with_args(&["--log", "debug"]);
+    spec.http = format!("listen: [\"{}\"], audit_log: {}", spec.loopback.http(), audit.display());
+    let mut agent = Agent::start(spec);
+    let check = json!({"Name": text, "TTL": "10m"});
+    let service = json!({"Name": "web", "ID": text, "Tags": [text], "Check": check});
+    let key = json!([{"KV": {"Verb": "set", "Key": text}}]);
+    for (path, body) in [("/v1/agent/service/register", service), ("/v1/txn", key)] {
+        let response = agent.client().put(path, body.to_string()).unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+    }
+    let mut outputs = Vec::new();
+    for command in ["services", "services web", "checks", "top", "kv ls", "kv tree"] {
+        outputs.push((command, run_ok(&agent, &format!("remora {command}"))));
+        outputs.push((command, run_ok(&agent, &format!("remora {command} --json"))));
+    }
+    assert!(agent.stop().success());
+    outputs.push(("the log", agent.log()));
+    outputs.push(("the audit log", fs::read_to_string(audit).unwrap()));
+    for (name, output) in outputs {
+        assert!(output.contains("marker"), "{name}: {output:?}");
+        assert!(!output.contains(CONTROLS) && !output.contains("\nforged"), "{name}: {output:?}");
+    }
 }

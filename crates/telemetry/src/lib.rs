@@ -1,5 +1,6 @@
 //! Logging, metrics and traces.
 
+mod escape;
 mod excerpt;
 mod exposition;
 mod log_stream;
@@ -10,6 +11,7 @@ mod output;
 mod redactor;
 mod tracer;
 
+pub use escape::escape_line;
 pub use excerpt::{excerpt, truncate};
 pub use exposition::{Format, Kind, Sample, prometheus, samples};
 pub use log_stream::{LogLine, LogWatch, Logs, RECENT_LOG_LINES, Verbosity};

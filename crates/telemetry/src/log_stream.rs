@@ -16,6 +16,7 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use remora_model::limits;
 
+use super::escape::escape_line;
 use super::logging::QUIET;
 use super::output::dropped_output;
 
@@ -77,7 +78,7 @@ impl LogLine {
             // Writing into a String cannot fail.
             let _ = write!(text, "{}{name}={value}", if i == 0 { ": " } else { " " });
         }
-        text
+        escape_line(&text)
     }
 
     pub fn json(&self) -> String {
@@ -90,7 +91,7 @@ impl LogLine {
         for (name, value) in &self.fields {
             members.insert((*name).to_owned(), value.as_str().into());
         }
-        Value::Object(members).to_string()
+        escape_line(&Value::Object(members).to_string())
     }
 }
 
@@ -365,6 +366,21 @@ mod tests {
         for watch in [&mut all, &mut warnings] {
             assert_eq!(watch.next().await.unwrap().message, "old");
             assert_eq!(watch.next().await.unwrap().message, "new");
+        }
+    }
+
+    #[test]
+    fn both_formats_escape_the_message_and_the_fields() {
+        let text = "a\n\x1b\u{9b}\u{2028}b";
+        let line = LogLine {
+            verbosity: Verbosity::Info,
+            at: SystemTime::UNIX_EPOCH,
+            module: "agent".to_owned(),
+            message: text.to_owned(),
+            fields: vec![("id", text.to_owned())],
+        };
+        for output in [line.text(), line.json()] {
+            assert_eq!(output.matches(r"a\n\u001b\u009b\u2028b").count(), 2, "{output:?}");
         }
     }
 

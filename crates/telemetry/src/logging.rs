@@ -4,12 +4,15 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write};
 use std::panic::{self, PanicHookInfo};
 use std::sync::OnceLock;
-use std::thread;
+use std::{fmt, thread};
 
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry};
 
+use super::escape::escape_line;
 use super::output::Output;
 use super::{log_stream, log_target};
 
@@ -45,12 +48,14 @@ pub fn init_logging(config: &LogConfig) -> Result<(), String> {
     let filter = EnvFilter::try_new(format!("{QUIET},{}", log_target::upgrade_filter(wanted)))
         .map_err(|error| format!("log filter {wanted:?}: {error}"))?;
     let stderr = start_stderr().map_err(|error| format!("cannot start logging: {error}"))?;
+    let format = config.format;
     let stderr_layer = tracing_subscriber::fmt::layer()
-        .with_writer(move || StandardError(stderr.clone()))
+        .fmt_fields(EscapedFields)
+        .with_writer(move || StandardError(stderr.clone(), format))
         .with_ansi(io::stderr().is_terminal());
     let (tap, logs) = log_stream::tap();
     let watched = Registry::default().with(tap);
-    let first = match config.format {
+    let first = match format {
         LogFormat::Text => watched.with(stderr_layer.with_filter(filter)).try_init(),
         LogFormat::Json => watched.with(stderr_layer.json().with_filter(filter)).try_init(),
     };
@@ -83,7 +88,8 @@ fn start_stderr() -> io::Result<Output> {
 
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
-    print_error(&format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>")));
+    let name = thread.name().unwrap_or("<unnamed>");
+    print_error(&escape_line(&format!("thread '{name}' {panic}")));
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
         print_error(&backtrace.to_string());
@@ -94,12 +100,30 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
     }
 }
 
+/// Escapes the message and the fields of the text format, including those of spans. The whole line
+/// cannot be escaped, because the rest of it has colours on a terminal.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut out: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        out.write_str(&escape_line(&text))
+    }
+}
+
 /// A writer to standard error that never blocks. It gets each log line in one call.
-struct StandardError(Output);
+struct StandardError(Output, LogFormat);
 
 impl Write for StandardError {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.push(line.to_vec());
+        self.0.push(match self.1 {
+            LogFormat::Text => line.to_vec(),
+            // This format serializes the fields itself, without `EscapedFields`.
+            LogFormat::Json => {
+                (escape_line(String::from_utf8_lossy(line).trim_end()) + "\n").into_bytes()
+            }
+        });
         Ok(line.len())
     }
 
@@ -131,5 +155,35 @@ mod tests {
         let stderr = String::from_utf8(child.output().unwrap().stderr).unwrap();
         let (before, _) = stderr.split_once("on purpose").expect(&stderr);
         assert_eq!(before.matches("queued number=").count(), 1000);
+    }
+
+    /// Runs itself as a child process for each format.
+    #[test]
+    fn every_kind_of_value_stays_within_its_line() {
+        if let Ok(name) = env::var(IS_CHILD) {
+            let format = if name == "json" { LogFormat::Json } else { LogFormat::Text };
+            init_logging(&LogConfig { format, ..LogConfig::default() }).unwrap();
+            let text = "first\r\n\x1b[2J\x7f\u{9b}\u{2028}\u{202e}last";
+            let error: Box<dyn std::error::Error> = text.into();
+            tracing::info!("{text}");
+            tracing::info!(text);
+            tracing::info!(%text);
+            tracing::info!(?text);
+            tracing::info!(error = &*error);
+            tracing::info_span!("span", %text).in_scope(|| tracing::info!("inside"));
+            let _ = panic::catch_unwind(|| panic!("{text}"));
+            process::exit(1);
+        }
+        for name in ["text", "json"] {
+            let mut child = Command::new(env::current_exe().unwrap());
+            child.arg("every_kind_of_value_stays_within_its_line").env(IS_CHILD, name);
+            let stderr = String::from_utf8(child.output().unwrap().stderr).unwrap();
+            let lines: Vec<_> = stderr.lines().filter(|line| line.contains("first")).collect();
+            assert_eq!(lines.len(), 7, "{stderr:?}");
+            for line in lines {
+                assert!(line.contains("last"), "{line:?}");
+                assert!(!line.contains(remora_text::is_unprintable), "{line:?}");
+            }
+        }
     }
 }

@@ -6,11 +6,14 @@ pub mod errors;
 pub mod shell;
 pub mod units;
 
-/// Escapes control characters and bidirectional overrides, so that the text is one line and safe for a terminal.
+/// Returns whether a character can end a line, control a terminal, or reorder the text around it.
+pub fn is_unprintable(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes unprintable characters, so that the text is one line and safe for a terminal.
 pub fn printable(text: &str) -> String {
-    let escaped = |c: char| {
-        let reorders = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if c.is_control() || reorders { c.escape_default().to_string() } else { c.to_string() }
-    };
+    let escaped =
+        |c: char| if is_unprintable(c) { c.escape_default().to_string() } else { c.to_string() };
     text.chars().map(escaped).collect()
 }

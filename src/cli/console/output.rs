@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
+use remora_telemetry::escape_line;
 use remora_text::printable;
 
 use crate::cli::Result;
@@ -50,9 +51,11 @@ pub(in crate::cli) fn print_json(value: &impl Serialize) -> Result {
     print(&serde_json::to_string_pretty(value)?)
 }
 
-/// Prints the text and a newline.
+/// Prints the text and a newline. Line breaks are the only control characters that pass, so a caller
+/// needs [`printable`] to keep a value within one line.
 pub(in crate::cli) fn print(text: &str) -> Result {
-    print_bytes(format!("{text}\n").as_bytes())
+    let lines: String = text.split('\n').map(|line| escape_line(line) + "\n").collect();
+    print_bytes(lines.as_bytes())
 }
 
 pub(in crate::cli) fn print_bytes(bytes: &[u8]) -> Result {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use remora_model::{KeyRange, limits};
-use remora_telemetry::{Redactor, truncate};
+use remora_telemetry::{Redactor, escape_line, truncate};
 
 use super::AuditLog;
 use super::entry::{Facts, Progress, RequestHead};
@@ -111,9 +111,7 @@ impl PendingLine {
             allowed: !facts.is_denied,
             facts,
         };
-        let mut json = serde_json::to_vec(&line).unwrap_or_default();
-        json.push(b'\n');
-        json
+        (escape_line(&serde_json::to_string(&line).unwrap_or_default()) + "\n").into_bytes()
     }
 }
 
