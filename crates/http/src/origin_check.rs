@@ -34,8 +34,6 @@ impl FromCheck {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OriginVerdict {
     Allowed,
-    /// HTTP/1.1 without a `Host` (RFC 9112, section 3.2).
-    NoHost,
     /// Sent to a name that the listener does not accept (RFC 9110, section 15.5.20).
     Misdirected,
     /// A write from a web page of another origin.
@@ -47,8 +45,6 @@ pub enum OriginVerdict {
 pub struct OriginCheck<'a> {
     pub host: Option<&'a str>,
     pub origin: Option<&'a str>,
-    /// The protocol requires a host.
-    pub host_needed: bool,
     pub writes: bool,
 }
 
@@ -62,12 +58,8 @@ impl HostRules {
     }
 
     pub fn verdict(&self, asked: OriginCheck<'_>) -> OriginVerdict {
-        match asked.host {
-            None if asked.host_needed => return OriginVerdict::NoHost,
-            Some(host) if self.loopback && !self.is_ours(host) => {
-                return OriginVerdict::Misdirected;
-            }
-            _ => {}
+        if self.loopback && asked.host.is_some_and(|host| !self.is_ours(host)) {
+            return OriginVerdict::Misdirected;
         }
         match asked.origin {
             Some(origin) if asked.writes && !may_write(origin, asked.host) => {
@@ -117,7 +109,7 @@ mod tests {
     }
 
     fn asked<'a>(host: Option<&'a str>, origin: Option<&'a str>, writes: bool) -> OriginCheck<'a> {
-        OriginCheck { host, origin, host_needed: true, writes }
+        OriginCheck { host, origin, writes }
     }
 
     #[test]
@@ -132,7 +124,6 @@ mod tests {
             let verdict = rules().verdict(asked(Some(host), None, false));
             assert_eq!(verdict, OriginVerdict::Misdirected, "{host}");
         }
-        assert_eq!(rules().verdict(asked(None, None, false)), OriginVerdict::NoHost);
     }
 
     #[test]

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::response::IntoResponse as _;
 use futures::future::{BoxFuture, Either, OptionFuture, ready};
 use futures::{FutureExt as _, TryFutureExt as _};
-use http::header::{CONNECTION, CONTENT_TYPE, EXPECT, HOST, ORIGIN};
+use http::header::{CONNECTION, EXPECT, HOST, ORIGIN, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::ext::ReasonPhrase;
@@ -375,11 +376,14 @@ fn answer(
     request: Request<Incoming>,
     is_admitted: bool,
 ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
-    let verdict = origin(&server.rules, &request);
+    let refusal = match framing_error(&request) {
+        None if is_admitted => rejection(origin(&server.rules, &request)),
+        None => Some(admission::no_memory()),
+        error => error,
+    };
     let (head, body) = request.into_parts();
     let expects_continue = head.headers.contains_key(EXPECT);
     let (body, rest) = if expects_continue { not_drainable(body) } else { drainable(body) };
-    let refusal = if is_admitted { rejection(verdict) } else { Some(admission::no_memory()) };
     let answering = match refusal {
         None => {
             let request = Request::from_parts(head, body);
@@ -401,7 +405,6 @@ fn answer(
 fn rejection(verdict: Origin) -> Option<Response<Body>> {
     let (status, text) = match verdict {
         Origin::Allowed => return None,
-        Origin::NoHost => return Some(missing_host()),
         Origin::Misdirected => (
             StatusCode::MISDIRECTED_REQUEST,
             "this listener answers to IP addresses, localhost and the names in http.hosts only: use \
@@ -413,25 +416,43 @@ fn rejection(verdict: Origin) -> Option<Response<Body>> {
         }
     };
     AuditEntry::record(AuditEntry::deny);
-    let mut response = Response::new(Body::from(text));
-    *response.status_mut() = status;
-    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
-    response.headers_mut().insert(CONTENT_TYPE, plain);
+    Some((status, text).into_response())
+}
+
+/// Rejects an HTTP/1 request whose `Host` or `Transfer-Encoding` is invalid although hyper accepts it
+/// (RFC 9112, sections 3.2 and 6.1). A proxy in front may have read such a request differently, so the
+/// connection is closed. The responses are those of Go's servers.
+fn framing_error(request: &Request<Incoming>) -> Option<Response<Body>> {
+    if request.version() == Version::HTTP_2 {
+        return None;
+    }
+    let mut hosts = request.headers().get_all(HOST).iter();
+    let mut codings = request.headers().get_all(TRANSFER_ENCODING).iter();
+    let is_decoded = codings.next().is_none_or(|it| it.as_bytes().eq_ignore_ascii_case(b"chunked"));
+    let (status, text) = match hosts.next() {
+        _ if hosts.next().is_some() => (StatusCode::BAD_REQUEST, "400 Bad Request"),
+        _ if !is_decoded || codings.next().is_some() => {
+            (StatusCode::NOT_IMPLEMENTED, "Unsupported transfer encoding")
+        }
+        None if request.version() == Version::HTTP_11 => {
+            (StatusCode::BAD_REQUEST, "400 Bad Request: missing required Host header")
+        }
+        Some(host) if !host.as_bytes().iter().all(is_host_byte) => {
+            (StatusCode::BAD_REQUEST, "400 Bad Request: malformed Host header")
+        }
+        _ => return None,
+    };
+    let mut response = (status, text).into_response();
+    if let Some(reason) = text.strip_prefix("400 ") {
+        response.extensions_mut().insert(ReasonPhrase::from_static(reason.as_bytes()));
+    }
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     Some(response)
 }
 
-/// Responds as Go's servers do, which then close the connection.
-fn missing_host() -> Response<Body> {
-    let text = "400 Bad Request: missing required Host header";
-    let mut response = Response::new(Body::from(text));
-    *response.status_mut() = StatusCode::BAD_REQUEST;
-    let reason = ReasonPhrase::from_static(b"Bad Request: missing required Host header");
-    response.extensions_mut().insert(reason);
-    let headers = response.headers_mut();
-    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
-    headers.insert(CONTENT_TYPE, plain);
-    headers.insert(CONNECTION, HeaderValue::from_static("close"));
-    response
+/// Returns whether a byte can occur in a host or its port (RFC 3986, section 3.2.2).
+fn is_host_byte(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(byte)
 }
 
 fn origin(rules: &HostRules, request: &Request<Incoming>) -> Origin {
@@ -442,7 +463,6 @@ fn origin(rules: &HostRules, request: &Request<Incoming>) -> Origin {
     rules.verdict(OriginCheck {
         host: authority.or_else(|| header(HOST)),
         origin: header(ORIGIN),
-        host_needed: request.version() == Version::HTTP_11,
         writes: !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
     })
 }

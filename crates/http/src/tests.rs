@@ -107,6 +107,65 @@ async fn old_and_new_clients_are_answered_and_foreign_hosts_rejected() {
     }
 }
 
+/// Sends a request, and another one behind it. Asserts the status line, and that the second request
+/// is served only if the first one is.
+async fn assert_framing(addr: SocketAddr, request: &str, status: &str) {
+    let next = "GET /next HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+    let response = round_trip(addr, &format!("{request}{next}")).await;
+    let first_line = response.lines().next().unwrap_or_default();
+    assert!(first_line.ends_with(status), "{request:?}: {response}");
+    assert_eq!(response.ends_with("/next"), status == "200 OK", "{request:?}: {response}");
+}
+
+#[tokio::test]
+async fn a_request_needs_exactly_one_valid_host() {
+    let (addr, _context) = serving(Limits::default()).await;
+    let malformed = "400 Bad Request: malformed Host header";
+    for (fields, status) in [
+        ("Host: localhost:1\r\n", "200 OK"),
+        ("Host: [::1]:1\r\n", "200 OK"),
+        ("", "400 Bad Request: missing required Host header"),
+        ("Host: localhost\r\nHost: localhost\r\n", "400 Bad Request"),
+        ("Host: localhost\r\nhost: other.example\r\n", "400 Bad Request"),
+        ("Host: localhost\r\nHost:\r\n", "400 Bad Request"),
+        ("Host: localhost, other.example\r\n", malformed),
+        ("Host: localhost/a\r\n", malformed),
+        ("Host: user@localhost\r\n", malformed),
+        ("Host: é\r\n", malformed),
+    ] {
+        for line in ["/ HTTP/1.1", "http://localhost/ HTTP/1.1", "/ HTTP/1.0"] {
+            let status = if fields.is_empty() && line.ends_with("1.0") { "200 OK" } else { status };
+            let request = format!("GET {line}\r\nConnection: keep-alive\r\n{fields}\r\n");
+            assert_framing(addr, &request, status).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_only_transfer_coding_is_chunked() {
+    let (addr, _context) = serving(Limits::default()).await;
+    for (version, coding, status) in [
+        ("1.1", "chunked", "200 OK"),
+        ("1.1", "Chunked ", "200 OK"),
+        ("1.1", "gzip, chunked", "501 Not Implemented"),
+        ("1.1", "identity, chunked", "501 Not Implemented"),
+        ("1.1", "chunked, chunked", "501 Not Implemented"),
+        ("1.1", ",chunked", "501 Not Implemented"),
+        ("1.1", "gzip\r\nTransfer-Encoding: chunked", "501 Not Implemented"),
+        ("1.1", "chunked\r\nTransfer-Encoding: chunked", "501 Not Implemented"),
+        // The end of these bodies is unknown (RFC 9112, section 6.3).
+        ("1.1", "", "400 Bad Request"),
+        ("1.1", "identity", "400 Bad Request"),
+        ("1.1", "chunked, gzip", "400 Bad Request"),
+        ("1.1", "chunked;a=b", "400 Bad Request"),
+        ("1.0", "chunked", "400 Bad Request"),
+    ] {
+        let head =
+            format!("PUT / HTTP/{version}\r\nHost: localhost\r\nTransfer-Encoding: {coding}");
+        assert_framing(addr, &format!("{head}\r\n\r\n1\r\na\r\n0\r\n\r\n"), status).await;
+    }
+}
+
 #[tokio::test]
 async fn a_client_that_half_closes_gets_its_response() {
     let (addr, _context) = serving(Limits::default()).await;
