@@ -96,6 +96,67 @@ fn list_commands_report_a_missing_or_unknown_token() {
 }
 
 #[test]
+fn list_commands_warn_if_acls_hide_rows() {
+    let server = Agent::start(AgentSpec::server("filtered"));
+    for (path, body) in [
+        ("/v1/agent/service/register", r#"{"Name": "web", "Port": 1}"#),
+        ("/v1/agent/service/register", r#"{"Name": "db", "Port": 2}"#),
+        ("/v1/agent/service/maintenance/db?enable=true", ""),
+        (
+            "/v1/catalog/register",
+            r#"{"Node": "far", "Address": "::1", "Service": {"Service": "web"}}"#,
+        ),
+        ("/v1/kv/open", "1"),
+        ("/v1/kv/secret", "1"),
+    ] {
+        assert_eq!(server.client().put(path, body).unwrap().status, 200, "{path}");
+    }
+    let rules = r#"service "db" { policy = "deny" } node "far" { policy = "deny" }
+        key "secret" { policy = "deny" }"#;
+    fs::write(server.path("rules"), rules).unwrap();
+    run_ok(
+        &server,
+        "set -e; remora acl enable --default-policy allow; remora acl bootstrap > root
+         export REMORA_TOKEN_FILE=root
+         remora acl policy create --name limited --rules @rules
+         remora acl token create --policy-name limited > limited
+         remora acl token update --id 00000000-0000-0000-0000-000000000002 --policy-name limited",
+    );
+    let stderr = |command: &str, caller: &str| {
+        run_ok(&server, &format!("REMORA_TOKEN_FILE={caller} remora {command} 2>&1 > out || true"))
+    };
+    // The flag says whether the command also detects the anonymous token's rules.
+    for (command, warns_anonymous) in [
+        ("maint", true),
+        ("maint --json", true),
+        ("maint --service db", true),
+        ("services", true),
+        ("services --json", true),
+        ("services web", true),
+        ("services db", true),
+        ("lookup web", true),
+        ("checks", true),
+        ("checks web", true),
+        ("members", true),
+        ("status --json", true),
+        ("watch service web -- false", false),
+        ("kv ls", false),
+        ("kv tree", false),
+        ("kv export", false),
+        ("kv get --recurse", false),
+    ] {
+        let output = stderr(command, "limited");
+        assert_eq!(output.matches("lacks permission").count(), 1, "{command}: {output}");
+        let output = stderr(command, "root");
+        assert!(!output.contains("lacks permission"), "{command}: {output}");
+        let output = stderr(command, "");
+        assert_eq!(output.contains("no token was given"), warns_anonymous, "{command}: {output}");
+    }
+    assert_eq!(run_ok(&server, "remora maint --token-file limited"), "no maintenance is visible\n");
+    assert_eq!(stderr("maint --service web", "limited"), "");
+}
+
+#[test]
 fn a_backup_is_saved_and_restored_through_pipes() {
     let server = Agent::start(AgentSpec::server("piped"));
     run_ok(&server, "remora kv put stock 7; remora snapshot save - | gzip > backup.gz");

@@ -38,9 +38,6 @@ async fn show(args: &Args) -> Result<Verdict> {
     let checks: Vec<&Check> = failing.iter().map(|check| &check.value).collect();
     let verdict = Verdict { level: worst_level(&checks), is_complete: visibility.why().is_none() };
     args.common.output.print(&failing, &page(checks))?;
-    if let Some(why) = visibility.why() {
-        note!("remora: there may be more failing checks: {why}");
-    }
     Ok(verdict)
 }
 
@@ -67,11 +64,17 @@ type Failing = (Vec<Document<Check>>, Visibility);
 /// Returns the failing checks of the whole cluster. Fails if the list is empty and ACLs may have
 /// filtered it.
 async fn failing_in_cluster(api: &Client) -> Result<Failing> {
-    let Listing { items, visibility, .. } = visibility::note_age(api, api.failing_checks().await?);
-    match visibility.why() {
-        Some(why) if items.is_empty() => Err(anyhow!("no checks are shown: {why}").into()),
-        _ => Ok((items, visibility)),
+    let Listing { items, mut visibility, .. } =
+        visibility::note_age(api, api.failing_checks().await?);
+    // Rights alone do not prove the list complete: an edge with policies holds only a part of it.
+    if visibility == Visibility::Complete {
+        visibility = visibility::of_catalog(api, visibility).await;
     }
+    if let Some(why) = visibility.why().filter(|_| items.is_empty()) {
+        return Err(anyhow!("no checks are shown: {why}").into());
+    }
+    visibility::warn("failing checks", visibility);
+    Ok((items, visibility))
 }
 
 async fn failing_of_service(api: &Client, service: &str) -> Result<Failing> {

@@ -5,12 +5,13 @@ use http::StatusCode;
 use serde::Serialize;
 
 use remora_admin_api::AgentStatus;
-use remora_client::{Check, Client, Consistency, is_maintenance};
+use remora_client::{Check, Client, Consistency, Visibility, is_maintenance};
 use remora_model::CheckDef;
 use remora_text::printable;
 
 use crate::cli::console::advice::AgentFlags;
 use crate::cli::console::output::{self, CommonArgs};
+use crate::cli::console::visibility;
 use crate::cli::local_catalog::{self, Location};
 use crate::cli::{CliError, Result};
 
@@ -44,17 +45,26 @@ struct MaintenanceEntry {
 pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
     let AgentStatus { node, members, .. } = api.status().await?.value;
-    if args.enable || args.disable {
+    let reads_node = members.iter().any(|member| member.name == node);
+    let is_switch = args.enable || args.disable;
+    let state = if args.enable { "enabled" } else { "disabled" };
+    if is_switch {
         switch(&api, &node, args).await?;
-        let state = if args.enable { "enabled" } else { "disabled" };
         match &args.service {
             Some(id) => note!("maintenance is {state} for the instance {id:?}"),
             None => note!("maintenance is {state} for the node {node:?}"),
         }
-    } else if let Some(id) = &args.service {
+    }
+    let (mut maintained, reported) = maintained(&api, &node).await?;
+    let visibility = match &args.service {
+        // Whatever is hidden concerns other instances.
+        Some(id) if reads_node && api.local_instance(id).await.is_ok() => Visibility::Complete,
+        _ => visibility::of_catalog(&api, reported).await,
+    };
+    visibility::warn("instances", visibility);
+    if let Some(id) = args.service.as_ref().filter(|_| !is_switch) {
         check_exists(&api, id).await?;
     }
-    let mut maintained = maintained(&api, &node).await?;
     let is_node_maintained = maintained.iter().any(|entry| entry.service_id.is_empty());
     if let Some(id) = &args.service {
         maintained.retain(|entry| entry.service_id == *id);
@@ -71,16 +81,16 @@ pub(super) async fn run(args: &Args) -> Result {
         let rows = maintained.into_iter().map(row).collect();
         return output::print(&output::table(["NODE", "INSTANCE", "REASON"], rows));
     }
-    if members.iter().any(|member| member.name == node) {
+    if reads_node {
         return output::print(&match &args.service {
             Some(id) if is_node_maintained => format!("{id:?} is in maintenance through its node"),
+            _ if visibility != Visibility::Complete => "no maintenance is visible".to_owned(),
             Some(id) => format!("{id:?} is not in maintenance"),
             None => "nothing is in maintenance here".to_owned(),
         });
     }
     let denial = format!("cannot list maintenance: the token lacks node:read on {node}");
-    if args.enable || args.disable {
-        let state = if args.enable { "enabled" } else { "disabled" };
+    if is_switch {
         return output::print(&format!("maintenance is {state}; {denial}"));
     }
     Err(anyhow!(denial).into())
@@ -113,7 +123,7 @@ async fn switch(api: &Client, node: &str, args: &Args) -> Result {
         return Err(error.into());
     };
     // The agent does not know an instance that was put on its node through the catalog.
-    if args.disable && maintained(api, node).await?.iter().any(|entry| entry.service_id == *id) {
+    if args.disable && maintained(api, node).await?.0.iter().any(|entry| entry.service_id == *id) {
         let check = format!("{}{id}", CheckDef::SERVICE_MAINTENANCE);
         return Ok(api.deregister_check(node, &check).await?);
     }
@@ -125,11 +135,11 @@ async fn switch(api: &Client, node: &str, args: &Args) -> Result {
 
 /// Returns the node and its instances that are in maintenance. It reads the catalog, because the
 /// agent's own list lacks what other agents have set.
-async fn maintained(api: &Client, node: &str) -> Result<Vec<MaintenanceEntry>> {
-    let checks = api.node_checks(node, Consistency::Stale).await?.items.into_iter();
-    let entries = checks.filter(|check| is_maintenance(&check.id)).map(|check| {
+async fn maintained(api: &Client, node: &str) -> Result<(Vec<MaintenanceEntry>, Visibility)> {
+    let checks = api.node_checks(node, Consistency::Stale).await?;
+    let entries = checks.items.into_iter().filter(|check| is_maintenance(&check.id)).map(|check| {
         let Check { node, service_id, notes, .. } = check.value;
         MaintenanceEntry { node, service_id, reason: notes }
     });
-    Ok(entries.collect())
+    Ok((entries.collect(), checks.visibility))
 }

@@ -22,6 +22,7 @@ pub(super) async fn run(args: &Args) -> Result {
     if status.members.is_empty() {
         return visibility::explain_empty_list(&api).await;
     }
+    visibility::warn_by_rights(&api, "members", &["node"]).await;
     let rows = status.members.iter().cloned().map(row).collect();
     args.common.output.print(&status.json()["members"], &output::table(TITLES, rows))
 }

@@ -35,6 +35,7 @@ async fn list_services(api: &Client, form: OutputArgs) -> Result {
         if services.is_empty() {
             return visibility::explain_empty_list(api).await;
         }
+        visibility::warn_by_rights(api, "services", &["service"]).await;
         if form.json {
             return output::print_json(&services);
         }
@@ -48,6 +49,7 @@ async fn list_services(api: &Client, form: OutputArgs) -> Result {
     if services.is_empty() {
         return visibility::explain_empty_list(api).await;
     }
+    visibility::warn_by_rights(api, "services or instances", visibility::CATALOG).await;
     output::print(&table(&services, SystemTime::now()))
 }
 

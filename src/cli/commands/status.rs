@@ -14,6 +14,7 @@ use crate::cli::console::output::{self, CommonArgs};
 use crate::cli::console::problems::{self, Printer};
 use crate::cli::console::terminal::{self, Size, rows_of};
 use crate::cli::console::verdict::{CheckArgs, Verdict};
+use crate::cli::console::visibility;
 
 /// Rows of the screen that are left for the command line and the next prompt.
 const PROMPT_ROWS: usize = 2;
@@ -33,7 +34,10 @@ pub(in crate::cli) struct Args {
 
 pub(super) async fn run(args: &Args) -> Result {
     if args.common.output.json && !args.check.check {
-        return output::print_json(&args.common.api.open()?.status().await?);
+        let api = args.common.api.open()?;
+        let status = api.status().await?;
+        visibility::warn_by_rights(&api, "members", &["node"]).await;
+        return output::print_json(&status);
     }
     args.check.exit(show(args).await)
 }

@@ -6,7 +6,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use remora_client::{Consistency, Document, ServiceEntry, Visibility};
+use remora_client::{Consistency, Document, ServiceEntry};
 use remora_lifecycle::Backoff;
 use remora_model::Health;
 use remora_text::printable;
@@ -72,15 +72,12 @@ pub(super) async fn run(args: &Args) -> Result {
         // Once per outage, when the query next returns.
         let is_new_outage = !std::mem::replace(&mut was_stale, listing.age.is_some());
         let listing = if is_new_outage { visibility::note_age(&api, listing) } else { listing };
-        let is_filtered = listing.visibility == Visibility::Filtered;
         // A handler would take an empty list for an outage.
-        visibility::check_instances(&api, &args.name, &listing).await?;
+        let visibility = visibility::check_instances(&api, &args.name, &listing).await?;
         let instances = usable_instances(listing.items);
         // The query also returns when only the output of a check has changed.
         if reported.as_ref() != Some(&instances) {
-            if is_filtered {
-                note!("remora: there may be more instances: the token may not read all of them");
-            }
+            visibility::warn("instances", visibility);
             report(args, &instances)?;
             reported = Some(instances);
         }

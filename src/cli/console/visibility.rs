@@ -12,6 +12,39 @@ use crate::cli::Result;
 
 pub(in crate::cli) type Instances = Listing<Vec<Document<ServiceEntry>>>;
 
+/// The resources that decide which instances and checks a caller sees.
+pub(in crate::cli) const CATALOG: &[&str] = &["node", "service"];
+
+/// Warns if ACLs may have hidden some of the `rows`, such as "keys".
+pub(in crate::cli) fn warn(rows: &str, visibility: Visibility) {
+    if let Some(why) = visibility.why() {
+        note!("remora: there may be more {rows}: {why}");
+    }
+}
+
+/// Like [`warn`], for rows from `/status`, whose responses do not say whether they are filtered.
+pub(in crate::cli) async fn warn_by_rights(api: &Client, rows: &str, resources: &[&str]) {
+    warn(rows, of_rights(api, resources).await.unwrap_or(Visibility::Complete));
+}
+
+/// Returns the visibility of a list from the catalog. Without a token, the headers report only the
+/// default policy, which the anonymous token's rules and the control socket override.
+pub(in crate::cli) async fn of_catalog(api: &Client, reported: Visibility) -> Visibility {
+    if api.has_credentials() { reported } else { of_rights(api, CATALOG).await.unwrap_or(reported) }
+}
+
+/// Returns whether the caller may read all of the resources; none if the agent does not report it.
+async fn of_rights(api: &Client, resources: &[&str]) -> Option<Visibility> {
+    let reads_all = api.caller().await.ok()?.reads_all;
+    let limited = if api.has_credentials() { Visibility::Filtered } else { Visibility::Unknown };
+    for resource in resources {
+        if !reads_all.get(*resource)? {
+            return Some(limited);
+        }
+    }
+    Some(Visibility::Complete)
+}
+
 /// Warns if ACLs may have filtered a list of keys. If such a list is empty, fails instead.
 pub(in crate::cli) async fn check_keys<T>(
     api: &Client,
@@ -20,7 +53,7 @@ pub(in crate::cli) async fn check_keys<T>(
 ) -> Result {
     let Some(why) = keys.visibility.why() else { return Ok(()) };
     if !keys.items.is_empty() || keys.omitted > 0 {
-        note!("remora: there may be more keys: {why}");
+        warn("keys", keys.visibility);
         return Ok(());
     }
     if keys.visibility == Visibility::Unknown {
@@ -33,14 +66,16 @@ pub(in crate::cli) async fn check_keys<T>(
     Err(anyhow!("no keys are shown: {why}").into())
 }
 
-/// Fetches all instances of a service, and applies [`check_instances`].
+/// Fetches all instances of a service, and applies [`check_instances`] and [`warn`].
 pub(in crate::cli) async fn instances(
     api: &Client,
     service: &str,
     tag: Option<&str>,
 ) -> Result<Instances> {
-    let instances = api.instances(service, tag, Consistency::Default).await?;
-    check_instances(api, service, &instances).await?;
+    let mut instances = api.instances(service, tag, Consistency::Default).await?;
+    instances.visibility = of_catalog(api, instances.visibility).await;
+    instances.visibility = check_instances(api, service, &instances).await?;
+    warn("instances", instances.visibility);
     Ok(note_age(api, instances))
 }
 
@@ -56,17 +91,17 @@ pub(in crate::cli) fn staleness(datacenter: &str, age: Duration) -> String {
     format!("this may be stale: no contact with {datacenter} for {} s", age.as_secs())
 }
 
-/// Fails if a service's list of instances is empty, and ACLs may be the cause.
+/// Returns the visibility of a service's instances. Fails if there are none, and ACLs may be the cause.
 pub(in crate::cli) async fn check_instances(
     api: &Client,
     service: &str,
     instances: &Instances,
-) -> Result {
-    let why = instances.visibility.why().filter(|_| instances.items.is_empty());
-    let Some(why) = why else { return Ok(()) };
+) -> Result<Visibility> {
     if instances.visibility == Visibility::Unknown && reads_instances(api, service).await {
-        return Ok(());
+        return Ok(Visibility::Complete);
     }
+    let why = instances.visibility.why().filter(|_| instances.items.is_empty());
+    let Some(why) = why else { return Ok(instances.visibility) };
     Err(anyhow!("no instance of {service:?} is shown: {why}").into())
 }
 
@@ -74,13 +109,14 @@ pub(in crate::cli) async fn check_instances(
 async fn reads_instances(api: &Client, service: &str) -> bool {
     let read =
         Permission { resource: "service".into(), name: service.into(), level: "read".into() };
-    api.caller().await.is_ok_and(|caller| caller.reads_all.get("node") == Some(&true))
+    of_rights(api, &["node"]).await == Some(Visibility::Complete)
         && api.has_permission(read).await.unwrap_or(false)
 }
 
 /// Returns an error that explains an empty list of services or members, which normally has entries.
 pub(in crate::cli) async fn explain_empty_list(api: &Client) -> Result {
     let services = api.services(Consistency::Default).await?;
-    let why = services.visibility.why().unwrap_or("the agent has nothing to show yet");
+    let rights = of_rights(api, CATALOG).await.and_then(Visibility::why);
+    let why = services.visibility.why().or(rights).unwrap_or("the agent has nothing to show yet");
     Err(anyhow!("nothing is shown: {why}").into())
 }
