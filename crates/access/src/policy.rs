@@ -250,6 +250,19 @@ mod tests {
         }
     }
 
+    /// An agent of another release applies the same log, and must come to the same result.
+    #[test]
+    fn the_documented_spellings_of_consul_stay_refused() {
+        let key = |name: &str| format!(r#"key "{name}" {{ policy = "write" }}"#);
+        assert!(parse(&key(r"\u0041")).is_ok());
+        for escape in [r"\x41", r"\101", r"\U00000041", r"\a", r"\b", r"\f", r"\v"] {
+            assert!(matches!(parse(&key(escape)), Err(RulesError::Syntax(_))), "{escape}");
+        }
+        for text in [r#"key "a" { policy = "Write" }"#, r#"operator = """#] {
+            assert!(matches!(parse(text), Err(RulesError::Level { .. })), "{text}");
+        }
+    }
+
     #[test]
     fn misspelt_resources_are_distinguished_from_unknown_ones() {
         for (written, expected) in [
