@@ -120,7 +120,7 @@ fn list_commands_warn_if_acls_hide_rows() {
          export REMORA_TOKEN_FILE=root
          remora acl policy create --name limited --rules @rules
          remora acl token create --policy-name limited > limited
-         remora acl token update --id 00000000-0000-0000-0000-000000000002 --policy-name limited",
+         remora acl token update --accessor-id 00000000-0000-0000-0000-000000000002 --policy-name limited",
     );
     let stderr = |command: &str, caller: &str| {
         run_ok(&server, &format!("REMORA_TOKEN_FILE={caller} remora {command} 2>&1 > out || true"))
@@ -138,6 +138,7 @@ fn list_commands_warn_if_acls_hide_rows() {
         ("checks", true),
         ("checks web", true),
         ("members", true),
+        ("upstreams", true),
         ("status --json", true),
         ("watch service web -- false", false),
         ("kv ls", false),

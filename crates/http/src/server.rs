@@ -11,7 +11,7 @@ use axum::response::IntoResponse as _;
 use futures::future::{BoxFuture, Either, OptionFuture, ready};
 use futures::{FutureExt as _, TryFutureExt as _};
 use http::header::{CONNECTION, EXPECT, HOST, ORIGIN, TRANSFER_ENCODING};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::ext::ReasonPhrase;
 use hyper::server::conn::{http1, http2};
@@ -423,13 +423,13 @@ fn rejection(verdict: Origin) -> Option<Response<Body>> {
 /// (RFC 9112, sections 3.2 and 6.1). A proxy in front may have read such a request differently, so the
 /// connection is closed. The responses are those of Go's servers.
 fn framing_error(request: &Request<Incoming>) -> Option<Response<Body>> {
-    if request.version() == Version::HTTP_2 {
-        return None;
-    }
     let mut hosts = request.headers().get_all(HOST).iter();
     let mut codings = request.headers().get_all(TRANSFER_ENCODING).iter();
     let is_decoded = codings.next().is_none_or(|it| it.as_bytes().eq_ignore_ascii_case(b"chunked"));
+    // The characters of a host and its port (RFC 3986, section 3.2.2).
+    let is_host_byte = |c: &u8| c.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(c);
     let (status, text) = match hosts.next() {
+        _ if request.version() == Version::HTTP_2 => return None,
         _ if hosts.next().is_some() => (StatusCode::BAD_REQUEST, "400 Bad Request"),
         _ if !is_decoded || codings.next().is_some() => {
             (StatusCode::NOT_IMPLEMENTED, "Unsupported transfer encoding")
@@ -450,13 +450,9 @@ fn framing_error(request: &Request<Incoming>) -> Option<Response<Body>> {
     Some(response)
 }
 
-/// Returns whether a byte can occur in a host or its port (RFC 3986, section 3.2.2).
-fn is_host_byte(byte: &u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(byte)
-}
-
 fn origin(rules: &HostRules, request: &Request<Incoming>) -> Origin {
-    let header = |name| text(request.headers(), name);
+    // A value that is not text becomes empty, which matches no rule.
+    let header = |name: HeaderName| Some(request.headers().get(name)?.to_str().unwrap_or_default());
     let authority = request.uri().authority().map(|authority| authority.as_str());
     // No web page can have sent a replaced authority, so it is not checked.
     let authority = authority.filter(|authority| !is_placeholder(authority));
@@ -465,9 +461,4 @@ fn origin(rules: &HostRules, request: &Request<Incoming>) -> Origin {
         origin: header(ORIGIN),
         writes: !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
     })
-}
-
-/// Returns the header's text. A value that is not text becomes empty, which matches no rule.
-fn text(headers: &HeaderMap, name: http::HeaderName) -> Option<&str> {
-    headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }

@@ -281,8 +281,7 @@ impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let mut text = format!("{value:?}");
         if text.len() > limits::MONITOR_TEXT {
-            let end = (0..=limits::MONITOR_TEXT).rev().find(|end| text.is_char_boundary(*end));
-            text.truncate(end.unwrap_or(0));
+            text.truncate(text.floor_char_boundary(limits::MONITOR_TEXT));
             text.push('…');
         }
         match field.name() {

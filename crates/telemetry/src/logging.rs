@@ -117,13 +117,12 @@ struct StandardError(Output, LogFormat);
 
 impl Write for StandardError {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.push(match self.1 {
-            LogFormat::Text => line.to_vec(),
-            // This format serializes the fields itself, without `EscapedFields`.
-            LogFormat::Json => {
-                (escape_line(String::from_utf8_lossy(line).trim_end()) + "\n").into_bytes()
-            }
-        });
+        let mut text = String::from_utf8_lossy(line).into_owned();
+        // This format serializes the fields itself, without `EscapedFields`.
+        if self.1 == LogFormat::Json {
+            text = escape_line(text.trim_end()) + "\n";
+        }
+        self.0.push(text.into_bytes());
         Ok(line.len())
     }
 

@@ -13,7 +13,6 @@ pub fn is_unprintable(c: char) -> bool {
 
 /// Escapes unprintable characters, so that the text is one line and safe for a terminal.
 pub fn printable(text: &str) -> String {
-    let escaped =
-        |c: char| if is_unprintable(c) { c.escape_default().to_string() } else { c.to_string() };
-    text.chars().map(escaped).collect()
+    let escape = |c| if is_unprintable(c) { c.escape_default().to_string() } else { c.to_string() };
+    text.chars().map(escape).collect()
 }

@@ -64,17 +64,16 @@ type Failing = (Vec<Document<Check>>, Visibility);
 /// Returns the failing checks of the whole cluster. Fails if the list is empty and ACLs may have
 /// filtered it.
 async fn failing_in_cluster(api: &Client) -> Result<Failing> {
-    let Listing { items, mut visibility, .. } =
-        visibility::note_age(api, api.failing_checks().await?);
+    let mut checks = visibility::note_age(api, api.failing_checks().await?);
     // Rights alone do not prove the list complete: an edge with policies holds only a part of it.
-    if visibility == Visibility::Complete {
-        visibility = visibility::of_catalog(api, visibility).await;
+    if checks.visibility == Visibility::Complete {
+        checks.visibility = visibility::of_catalog(api, checks.visibility).await;
     }
-    if let Some(why) = visibility.why().filter(|_| items.is_empty()) {
+    if let Some(why) = checks.visibility.why().filter(|_| checks.items.is_empty()) {
         return Err(anyhow!("no checks are shown: {why}").into());
     }
-    visibility::warn("failing checks", visibility);
-    Ok((items, visibility))
+    visibility::warn("failing checks", checks.visibility);
+    Ok((checks.items, checks.visibility))
 }
 
 async fn failing_of_service(api: &Client, service: &str) -> Result<Failing> {

@@ -36,7 +36,7 @@ pub(super) async fn run(args: &Args) -> Result {
     if args.common.output.json && !args.check.check {
         let api = args.common.api.open()?;
         let status = api.status().await?;
-        visibility::warn_by_rights(&api, "members", &["node"]).await;
+        visibility::warn_by_rights(&api, "members or instances", visibility::CATALOG).await;
         return output::print_json(&status);
     }
     args.check.exit(show(args).await)

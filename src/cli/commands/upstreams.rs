@@ -38,6 +38,7 @@ pub(super) async fn run(args: &Args) -> Result {
     }
     let status = api.status().await?;
     let Some(all) = &status.upstreams else { return visibility::explain_empty_list(&api).await };
+    visibility::warn_by_rights(&api, "upstreams or instances", visibility::CATALOG).await;
     let json = status.json();
     let selected = all
         .iter()

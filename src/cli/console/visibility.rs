@@ -37,12 +37,8 @@ pub(in crate::cli) async fn of_catalog(api: &Client, reported: Visibility) -> Vi
 async fn of_rights(api: &Client, resources: &[&str]) -> Option<Visibility> {
     let reads_all = api.caller().await.ok()?.reads_all;
     let limited = if api.has_credentials() { Visibility::Filtered } else { Visibility::Unknown };
-    for resource in resources {
-        if !reads_all.get(*resource)? {
-            return Some(limited);
-        }
-    }
-    Some(Visibility::Complete)
+    let rights: Option<Vec<_>> = resources.iter().map(|it| reads_all.get(*it).copied()).collect();
+    Some(if rights?.contains(&false) { limited } else { Visibility::Complete })
 }
 
 /// Warns if ACLs may have filtered a list of keys. If such a list is empty, fails instead.
@@ -116,7 +112,6 @@ async fn reads_instances(api: &Client, service: &str) -> bool {
 /// Returns an error that explains an empty list of services or members, which normally has entries.
 pub(in crate::cli) async fn explain_empty_list(api: &Client) -> Result {
     let services = api.services(Consistency::Default).await?;
-    let rights = of_rights(api, CATALOG).await.and_then(Visibility::why);
-    let why = services.visibility.why().or(rights).unwrap_or("the agent has nothing to show yet");
+    let why = services.visibility.why().unwrap_or("ACLs hide it, or the agent has no data yet");
     Err(anyhow!("nothing is shown: {why}").into())
 }
