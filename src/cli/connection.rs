@@ -89,7 +89,33 @@ type NamedFile = (String, PathBuf);
 
 impl ApiArgs {
     pub(in crate::cli) fn open(&self) -> Result<Client> {
+        let [ours, theirs] = ["REMORA_HTTP_ADDR", "CONSUL_HTTP_ADDR"]
+            .map(|name| env_var(name).map(|address| parse_endpoint(&address, false)));
+        // With two addresses, as during a migration, Consul's token belongs to the other one.
+        if ours.zip(theirs).is_some_and(|(ours, theirs)| ours != theirs) {
+            return self.open_in(|name| env_var(name).filter(|_| !name.contains("HTTP_TOKEN")));
+        }
         self.open_in(env_var)
+    }
+
+    /// Returns the credential that a variable yields for the source of an import, unless it is one
+    /// of Remora's. Remora's clients use Consul's and etcd's variables too, so only the value tells.
+    pub(in crate::cli) fn unless_own(&self, variable: &str, value: String) -> Option<String> {
+        // Also the tokens that another one overrides.
+        let files = [self.token_file.clone(), env_var("REMORA_TOKEN_FILE").map(PathBuf::from)];
+        let in_files = files.map(|file| read_token_file("", &file?).ok());
+        let as_user = env_var("ETCDCTL_USER").and_then(|user| match user.as_str() {
+            "token" => env_var("ETCDCTL_PASSWORD"),
+            login => login.strip_prefix("token:").map(str::to_owned),
+        });
+        let own =
+            [self.token.clone(), env_var("REMORA_TOKEN"), as_user].into_iter().chain(in_files);
+        let password = value.split_once(':').map_or(value.as_str(), |(_, password)| password);
+        if own.flatten().any(|token| [bare(&value), bare(password)].contains(&bare(&token))) {
+            note!("ignoring {variable}, which has Remora's token: if both share it, use a flag");
+            return None;
+        }
+        Some(value)
     }
 
     /// Ignores the `CONSUL_*` variables, for a command in which they describe a real Consul.

@@ -20,8 +20,10 @@ pub(super) fn explain(agent: &str, server: &Referral, arguments: &[String]) -> S
     let (flags, operands) = arguments.split_at(separator);
     let flags = without_flag(flags, "--http-addr");
     // Error messages end up in logs, so no secret is repeated.
-    let mut words = without_flag(&flags, "--token");
-    let token = if words.len() < flags.len() { ", with your --token added" } else { "" };
+    let secret = ["--token", "--from-token", "--from-auth", "--user", "--password"];
+    let mut words = secret.iter().fold(flags.clone(), |words, flag| without_flag(&words, flag));
+    let given = secret.into_iter().filter(|flag| without_flag(&flags, flag) != flags);
+    let token = given.flat_map(|flag| [", with your ", flag, " added"]).collect::<String>();
     words.extend(["--http-addr", url.as_deref().unwrap_or("unix:PATH")].map(str::to_owned));
     words.extend_from_slice(operands);
     let words: Vec<String> = words.into_iter().map(without_join_secret).collect();
@@ -85,6 +87,14 @@ mod tests {
         ] {
             let text = advice(url, arguments);
             assert!(text.ends_with(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_credentials_of_an_imports_source_are_not_repeated() {
+        for flag in ["--from-token", "--from-auth", "--user", "--password"] {
+            let text = advice(None, &["import", flag, "secret"]);
+            assert!(text.contains(flag) && !text.contains("secret"), "{text}");
         }
     }
 

@@ -1,5 +1,6 @@
 //! `remora import consul` against the real Consul, with TLS and default-deny ACLs.
 
+mod credentials;
 mod verdict;
 
 use std::time::Duration;

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, Method};
+use reqwest::redirect::{Action, Attempt, Policy};
 use reqwest::{RequestBuilder, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -70,6 +71,12 @@ pub fn retry_delays() -> impl Iterator<Item = Duration> {
     (0..8).map(|attempt| Duration::from_millis(100 << attempt))
 }
 
+/// A redirect repeats the body, which may hold a password or the secret of a token.
+fn follow_within_agent(attempt: Attempt<'_>) -> Action {
+    let stays = attempt.previous().iter().all(|url| url.origin() == attempt.url().origin());
+    if stays { Policy::default().redirect(attempt) } else { attempt.stop() }
+}
+
 pub struct Config {
     pub endpoint: Endpoint,
     pub tls: rustls::ClientConfig,
@@ -100,6 +107,7 @@ impl Client {
         let mut builder = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .default_headers(headers)
+            .redirect(Policy::custom(follow_within_agent))
             .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_keepalive(KEEPALIVE)

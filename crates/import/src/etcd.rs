@@ -65,7 +65,7 @@ pub async fn import(
     // have happened in an earlier run.
     let login = connection.login.as_ref().filter(|_| snapshot.auth_enabled);
     if !api.has_credentials() {
-        use_login(&mut api, login);
+        use_login(&mut api, login).await;
     }
     let baseline = Baseline::of(&snapshot);
     let is_etcd_open = !snapshot.auth_enabled;
@@ -91,9 +91,7 @@ pub async fn import(
     if !params.dry_run {
         console.note("imported; comparing both sides");
         // The import keeps a root password from the server's config, which may not be etcd's.
-        if api.call(&AuthUserListRequest {}).await.is_err() {
-            use_login(&mut api, login);
-        }
+        use_login(&mut api, login).await;
         // etcd's token may have expired during a large upload.
         let compared = async {
             member.log_in(login).await?;
@@ -116,8 +114,11 @@ async fn stays_open(api: &Client) -> Result<bool> {
         || api.service_summaries().await?.iter().any(|service| &*service.name != "consul"))
 }
 
-fn use_login(api: &mut Client, login: Option<&Login>) {
-    if let Some(Login { name, password }) = login.cloned() {
+/// Sends etcd's password to Remora only if that refuses the current credentials.
+async fn use_login(api: &mut Client, login: Option<&Login>) {
+    if let Some(Login { name, password }) = login.cloned()
+        && api.call(&AuthUserListRequest {}).await.is_err()
+    {
         api.use_login(UserLogin::new(name, password));
     }
 }

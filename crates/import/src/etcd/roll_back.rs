@@ -35,7 +35,7 @@ pub async fn roll_back(
 ) -> Result<Report> {
     let (mut member, snapshot) = fetch_snapshot(connection, console).await?;
     if !api.has_credentials() {
-        use_login(&mut api, connection.login.as_ref());
+        use_login(&mut api, connection.login.as_ref()).await;
     }
     let ours = read(&api).await?;
     let AgentStatus { revision, imported_revision, imported_source, .. } =

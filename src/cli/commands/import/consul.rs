@@ -53,7 +53,7 @@ pub(super) async fn run(args: &Args, console: &dyn Console) -> Result {
         let text = if lines.is_empty() { "Nothing is mirrored." } else { &lines.join("\n") };
         return common.output.print(&json!({ "removed": names }), text);
     }
-    let source = args.source.open()?;
+    let source = args.source.open(&common.api)?;
     let target = Target::connect(common.api.open_beside_consul()?, console).await?;
     let Args { prune, no_acls, only_acls, follow, ref state, .. } = *args;
     let options = Options { dry_run, force, prune, no_acls, only_acls, follow, state };

@@ -12,6 +12,7 @@ use remora_import::etcd::{self, Connection, Login};
 use remora_tls::ClientFiles;
 
 use super::ImportArgs;
+use crate::cli::connection::ApiArgs;
 use crate::cli::{CliError, Result};
 
 #[derive(clap::Args)]
@@ -24,7 +25,7 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args, console: &dyn Console) -> Result {
-    let connection = args.etcd.resolve().map_err(CliError::usage)?;
+    let connection = args.etcd.resolve(&args.import.common.api).map_err(CliError::usage)?;
     let ImportArgs { force, dry_run, roll_back, ref common, .. } = args.import;
     let params = ImportParams { force, dry_run, ..ImportParams::default() };
     let mut api = common.api.open()?;
@@ -65,7 +66,7 @@ struct ConnectionArgs {
 }
 
 impl ConnectionArgs {
-    fn resolve(&self) -> anyhow::Result<Connection> {
+    fn resolve(&self, target: &ApiArgs) -> anyhow::Result<Connection> {
         let file =
             |flag, given| setting(flag, given).map(|(name, path)| (name, PathBuf::from(path)));
         let pair = match (file("cert", &self.cert), file("key", &self.key)) {
@@ -78,8 +79,8 @@ impl ConnectionArgs {
         let files = ClientFiles { ca: file("cacert", &self.cacert), pair, skip_verify };
         let has_tls = files.ca.is_some() || files.pair.is_some() || skip_verify;
         let endpoints = self.from.iter().map(|text| parse_endpoint(text.trim(), has_tls));
-        let password = setting("password", &self.password).map(|(_, password)| password);
-        let login = setting("user", &self.user).map(|(_, user)| parse_login(&user, password));
+        let password = credential(target, "password", &self.password);
+        let login = credential(target, "user", &self.user).map(|user| parse_login(&user, password));
         Ok(Connection {
             endpoints: endpoints.collect::<anyhow::Result<_>>()?,
             files,
@@ -94,6 +95,11 @@ fn setting(flag: &str, given: &Option<String>) -> Option<(String, String)> {
     let found = given.clone().map(|value| (format!("--{flag}"), value));
     let found = found.or_else(|| std::env::var(&variable).ok().map(|value| (variable, value)));
     found.filter(|(_, value)| !value.is_empty())
+}
+
+fn credential(target: &ApiArgs, flag: &str, given: &Option<String>) -> Option<String> {
+    let (origin, value) = setting(flag, given)?;
+    if given.is_some() { Some(value) } else { target.unless_own(&origin, value) }
 }
 
 /// As in etcdctl, an address without a scheme uses TLS if a TLS flag is set.

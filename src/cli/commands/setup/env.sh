@@ -11,7 +11,8 @@ remora_admin=@DIRECTORY@
 
 # These would take precedence.
 unset REMORA_TOKEN CONSUL_HTTP_TOKEN ETCDCTL_PASSWORD
-export REMORA_HTTP_ADDR="https://${REMORA_SERVER:-${remora_servers%% *}}:8501"
+remora_selected=${REMORA_SERVER:-${remora_servers%% *}}
+export REMORA_HTTP_ADDR="https://$remora_selected:8501"
 export REMORA_CACERT="$remora_admin/ca.crt" REMORA_TOKEN_FILE="$remora_admin/management-token"
 export CONSUL_HTTP_ADDR="$REMORA_HTTP_ADDR" CONSUL_CACERT="$REMORA_CACERT" CONSUL_HTTP_TOKEN_FILE="$REMORA_TOKEN_FILE"
 ETCDCTL_USER="token:$(cat "$REMORA_TOKEN_FILE")"
@@ -19,13 +20,36 @@ export ETCDCTL_USER ETCDCTL_ENDPOINTS="$REMORA_HTTP_ADDR" ETCDCTL_CACERT="$REMOR
 
 unalias consul etcdctl curl 2>/dev/null || true
 
+# usage: remora_reaches_cluster FLAG DEFAULT ARGUMENT...
+# Succeeds if every address that a call uses is one of the servers. No other gets the token.
+remora_reaches_cluster() (
+    remora_flag=$1 remora_default=$2 remora_rest='' remora_option=''
+    shift 2
+    for remora_value; do
+        case $remora_option in -"$remora_flag" | --"$remora_flag") remora_rest="$remora_rest$remora_value," ;; esac
+        case $remora_value in -"$remora_flag"=* | --"$remora_flag"=*) remora_rest="$remora_rest${remora_value#*=}," ;; esac
+        remora_option=$remora_value
+    done
+    remora_rest=${remora_rest:-$remora_default,}
+    while [ -n "$remora_rest" ]; do
+        remora_host=${remora_rest%%,*}
+        remora_host=${remora_host#https://}
+        remora_host=${remora_host%/}
+        case " $remora_servers $remora_selected |$remora_host" in *" ${remora_host%:8501} "*:8501) ;; *) return 1 ;; esac
+        remora_rest=${remora_rest#*,}
+    done
+)
+
 # consul would prefer the token file to the token that a call specifies.
-consul() {
-    CONSUL_HTTP_TOKEN=${CONSUL_HTTP_TOKEN:-$(cat "$CONSUL_HTTP_TOKEN_FILE")} CONSUL_HTTP_TOKEN_FILE='' command consul "$@"
-}
+consul() (
+    remora_file=${CONSUL_HTTP_TOKEN_FILE:-}
+    [ "$remora_file" != "$remora_admin/management-token" ] || remora_reaches_cluster http-addr "${CONSUL_HTTP_ADDR:-}" "$@" || remora_file=''
+    CONSUL_HTTP_TOKEN=${CONSUL_HTTP_TOKEN:-$(cat "${remora_file:-/dev/null}")} CONSUL_HTTP_TOKEN_FILE='' command consul "$@"
+)
 
 # etcdctl rejects a flag whose variable is set.
 etcdctl() (
+    case ${ETCDCTL_USER:-} in token:*) remora_reaches_cluster endpoints "${ETCDCTL_ENDPOINTS:-}" "$@" || unset ETCDCTL_USER ;; esac
     for remora_argument; do
         case $remora_argument in
         --user*) unset ETCDCTL_USER ;;

@@ -9,7 +9,7 @@ use remora_client::parse_endpoint;
 use remora_import::consul::{Connection, Consul};
 use remora_tls::ClientFiles;
 
-use crate::cli::connection::{env_var, is_true, read_token_file};
+use crate::cli::connection::{ApiArgs, env_var, is_true, read_token_file};
 use crate::cli::{CliError, Result};
 
 /// The flags that select the Consul agent and authenticate to it.
@@ -44,7 +44,7 @@ pub(super) struct SourceArgs {
 }
 
 impl SourceArgs {
-    pub(super) fn open(&self) -> Result<Consul> {
+    pub(super) fn open(&self, target: &ApiArgs) -> Result<Consul> {
         let address = self.from.clone().or_else(|| env_var("CONSUL_HTTP_ADDR"));
         let address = address.ok_or_else(|| usage("specify Consul's address with --from"))?;
         let ssl = env_var("CONSUL_HTTP_SSL").is_some_and(|value| is_true(&value));
@@ -53,23 +53,26 @@ impl SourceArgs {
         Ok(Consul::new(Connection {
             endpoint: parse_endpoint(&address, ssl).map_err(usage)?,
             tls,
-            token: self.token_header()?,
+            token: self.token_header(target)?,
             server_name: self
                 .from_server_name
                 .clone()
                 .or_else(|| env_var("CONSUL_TLS_SERVER_NAME")),
-            basic_auth: self.from_auth.clone().or_else(|| env_var("CONSUL_HTTP_AUTH")),
+            basic_auth: self.from_auth.clone().or_else(|| credential(target, "CONSUL_HTTP_AUTH")),
         })?)
     }
 
     /// As in Consul's commands, flags take precedence, and the variable of a file over a token.
-    fn token_header(&self) -> Result<Option<HeaderValue>> {
+    fn token_header(&self, target: &ApiArgs) -> Result<Option<HeaderValue>> {
         let file = named_file("--from-token-file", &self.from_token_file, "CONSUL_HTTP_TOKEN_FILE");
         let token = match (&self.from_token, file) {
             (Some(token), _) => Some(token.clone()),
-            (None, Some((name, file))) => Some(read_token_file(&name, &file)?),
-            (None, None) => env_var("CONSUL_HTTP_TOKEN"),
+            (None, Some((name, file))) if self.from_token_file.is_none() => {
+                target.unless_own(&name, read_token_file(&name, &file)?)
+            }
+            (None, file) => file.map(|(name, file)| read_token_file(&name, &file)).transpose()?,
         };
+        let token = token.or_else(|| credential(target, "CONSUL_HTTP_TOKEN"));
         let Some(token) = token else { return Ok(None) };
         let mut value = HeaderValue::from_str(&token)
             .map_err(|_| usage("Consul's token contains a control character"))?;
@@ -94,6 +97,10 @@ impl SourceArgs {
             .is_some_and(|value| ["0", "f", "false"].contains(&&*value.to_ascii_lowercase()));
         Ok((ClientFiles { ca, pair, skip_verify }, bundle))
     }
+}
+
+fn credential(target: &ApiArgs, variable: &str) -> Option<String> {
+    target.unless_own(variable, env_var(variable)?)
 }
 
 fn usage(message: impl Into<String>) -> CliError {
