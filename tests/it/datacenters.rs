@@ -244,6 +244,36 @@ fn the_remote_policy_and_the_local_ones_limit_what_is_shared() {
 }
 
 #[test]
+fn a_local_token_crosses_a_link_only_if_it_is_declared_as_shared() {
+    // Without ACLs, the other side accepts whatever arrives.
+    let remote = remote_server();
+    let link = link_to(remote.spec.loopback, "");
+    let cluster =
+        RestrictedCluster::start_with(|spec| if spec.server { spec.with(&link) } else { spec });
+    let (manager, own) = (cluster.manager(), &cluster.manager);
+    let [shared, elsewhere] = ["dc2", "dc3"].map(|name| {
+        put(&manager, "/v1/acl/policy", json!({ "Name": name, "Datacenters": ["dc1", name] }));
+        let token = put(&manager, "/v1/acl/token", json!({ "Policies": [{ "Name": name }] }));
+        token["SecretID"].as_str().unwrap().to_owned()
+    });
+    for client in [cluster.server.client(), cluster.edge.client()] {
+        wait_until("the link", || client.put("/v1/kv/a?dc=dc2", "1").unwrap().status == 200);
+        for (header, query, status) in [
+            ("foreign", String::new(), 200),
+            (shared.as_str(), String::new(), 200),
+            (elsewhere.as_str(), String::new(), 403),
+            (own.as_str(), String::new(), 403),
+            (own.as_str(), "&token=foreign".to_owned(), 403),
+            ("foreign", format!("&token={own}"), 403),
+            ("foreign", format!("&token=foreign&token={own}"), 400),
+        ] {
+            let response = client.with_token(header).get(&format!("/v1/kv/a?dc=dc2{query}"));
+            assert_eq!(response.unwrap().status, status, "{header} {query}");
+        }
+    }
+}
+
+#[test]
 fn a_link_to_the_wrong_datacenter_or_with_an_unknown_certificate_replicates_nothing() {
     let consul = Setup::new();
     let _process = consul.start_consul();

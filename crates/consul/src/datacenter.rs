@@ -7,6 +7,8 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
 use tokio::time::{sleep, timeout};
 
+use remora_access::{Acl, AclToken, Caller};
+use remora_cluster::Credential;
 use remora_forward::{REPEAT_PAUSE, ServerStopping};
 use remora_link::{ForwardError, Forwarded, VIA_LINK};
 use remora_model::{CallError, Role};
@@ -20,6 +22,9 @@ use crate::routes::{Endpoint as E, Operator};
 
 /// The time in which a stopping server ends a forwarded blocking query with the current result.
 const LAST_READ_TIMEOUT: Duration = Duration::from_millis(800);
+
+const LOCAL_TOKEN: &str = "Permission denied: a token of this datacenter is sent to another \
+                           only if one of its policies lists that in `Datacenters`";
 
 /// The datacenter that serves a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,12 +90,13 @@ fn is_lookup(endpoint: E) -> bool {
 }
 
 /// Forwards a request, through a server if this agent is none. Only the other datacenter knows the
-/// caller's token, so the request is neither authenticated here, nor given a default token.
+/// caller's token, so the request is neither authorized here, nor given a default token.
 pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> HttpResult {
     let frontend = call.frontend;
     if frontend.cluster.cluster_status().role != Role::Server {
         return forward_through_server(call, body).await;
     }
+    keep_local_tokens(call, datacenter).await?;
     let is_read = call.method == Method::GET;
     let body = if is_read { Bytes::new() } else { whole(body, frontend.config.max_body()).await? };
     let blocking = Options::of_agent(&call.params).ok().filter(|it| is_read && it.index > 0);
@@ -110,6 +116,40 @@ pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> 
     request.uri = with_first_params(call.uri, "index=0&");
     let last = timeout(LAST_READ_TIMEOUT, frontend.links.forward(datacenter, &request)).await;
     Ok(last.map_err(|_| stopping())??)
+}
+
+/// Refuses a request with a token that the other datacenter could use here. Without its token, the
+/// request would succeed with the filtered results of an anonymous caller.
+async fn keep_local_tokens(call: &ConsulRequest<'_>, datacenter: &str) -> Result<(), ConsulError> {
+    let cluster = &call.frontend.cluster;
+    // Each unknown token costs a round trip to the leader.
+    if call.params.all("token").count() > 1 {
+        return Err(ConsulError::bad("a request for another datacenter may have only one ?token"));
+    }
+    // The link passes on both the query and the header, whichever takes precedence.
+    for token in call.params.get("token").into_iter().chain(remora_http::token(call.headers)) {
+        let caller = cluster.authenticate(&Credential::Token(token.into())).await?.caller;
+        let state = cluster.snapshot();
+        let is_local = match caller {
+            Caller::TokenHash(digest) => {
+                let held = state.acl().held(&digest, state.stamp());
+                held.is_some_and(|token| !is_shared(state.acl(), token, datacenter))
+            }
+            other => matches!(other, Caller::User { .. }),
+        };
+        if is_local {
+            remora_http::AuditEntry::record(remora_http::AuditEntry::deny);
+            return Err(ConsulError::new(StatusCode::FORBIDDEN, LOCAL_TOKEN));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether an operator has stated that the datacenter has the token too, as after an import.
+fn is_shared(acl: &Acl, token: &AclToken, datacenter: &str) -> bool {
+    let roles = token.roles.iter().filter_map(|id| acl.role(*id));
+    let ids = roles.flat_map(|role| &role.links.policies).chain(&token.links.policies);
+    ids.filter_map(|id| acl.policy(*id)).flat_map(|it| &it.datacenters).any(|it| it == datacenter)
 }
 
 /// A read that a stopping server has ended continues at another one.
