@@ -81,7 +81,7 @@ pub async fn roll_back(args: &Options<'_>, consul: &Consul, target: &Target<'_>)
         ));
     }
     let mut report = Report::default();
-    acl::report_not_rolled_back(consul, target, &scope, &mut report).await?;
+    acl::report_not_rolled_back(consul, target, &scope, &origins, &mut report).await?;
     keys::roll_back(consul, target, args, &mut origins, &mut report).await?;
     report.note("The catalog is not copied: register what has no Consul agent again.");
     Ok(report)

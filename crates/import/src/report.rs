@@ -136,8 +136,9 @@ impl Report {
         self.differences.entry(reason.into()).or_default().push(name.into());
     }
 
+    /// Adds a note, once: the plan and the comparison find the same things.
     pub(super) fn note(&mut self, text: impl Into<String>) {
-        self.notes.push(text.into());
+        self.notes.extend(Some(text.into()).filter(|text| !self.notes.contains(text)));
     }
 
     /// Records that the cluster could not be read for the comparison, and why.

@@ -66,6 +66,58 @@ fn a_token_that_would_gain_is_in_the_verdict_of_every_run() {
 }
 
 #[test]
+fn an_auth_method_exists_only_while_its_logins_gain_nothing() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let key =
+        run_ok(&setup.server, "openssl ecparam -genkey -name prime256v1 | openssl pkey -pubout");
+    let config = json!({ "JWTValidationPubKeys": [key], "ClaimMappings": { "team": "team" } });
+    put(consul, "/v1/acl/auth-method", json!({ "Name": "ci", "Type": "jwt", "Config": config }));
+    let mut rule = Value::Null;
+    for (name, rules) in [("all", reads("")), ("guard", reads("secret/").replace("read", "deny"))] {
+        setup.create_policy(name, &rules);
+        put(consul, "/v1/acl/role", json!({ "Name": name, "Policies": [{ "Name": name }] }));
+        let fields = json!({ "AuthMethod": "ci", "BindType": "role", "BindName": name });
+        rule = put(consul, "/v1/acl/binding-rule", fields);
+    }
+    let mut guard_if = |selector: &str| {
+        rule["Selector"] = selector.into();
+        put(consul, &format!("/v1/acl/binding-rule/{}", rule["ID"].as_str().unwrap()), &rule);
+        // A change of tokens wakes the follower.
+        create_token(&setup, json!({}));
+    };
+    let rules = || super::get(remora, "/v1/acl/binding-rules").as_array().map_or(0, Vec::len);
+    let verdict = ["auth method ci", r#"a login would gain key:read on "secret/""#];
+
+    guard_if("value.team != ops");
+    assert_has(&import(&setup, &[]).unwrap_err(), &verdict);
+    assert_eq!(rules(), 0);
+    let follower = setup.follow(TOKEN);
+    for _ in 0..2 {
+        guard_if("team not in value or value.team != ops");
+        wait_until("the method is copied", || rules() == 2);
+        guard_if("value.team != ops");
+        wait_until("the method is deleted", || rules() == 0);
+    }
+    assert_has(&follower.stop().unwrap_err(), &verdict);
+}
+
+#[test]
+fn a_token_that_loses_a_right_is_copied_and_reported() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    setup.create_policy(
+        "p",
+        r#"service "web" { policy = "write" } service "Web" { policy = "deny" }"#,
+    );
+    let token = put(&setup.consul, "/v1/acl/token", json!({ "Policies": [{ "Name": "p" }] }));
+    let loss = format!(r#"{} loses service:write on "web""#, token["AccessorID"].as_str().unwrap());
+    assert_eq!(import(&setup, &[]).unwrap().matches(&loss).count(), 1);
+    super::get(&setup.remora, &path_of(&token));
+}
+
+#[test]
 fn a_follower_copies_revocations_and_undoes_none() {
     let setup = Setup::new();
     let _consul = setup.start_consul();

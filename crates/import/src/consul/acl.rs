@@ -2,6 +2,7 @@
 
 mod extra;
 mod gains;
+mod logins;
 mod names;
 mod plan;
 mod read;
@@ -41,8 +42,6 @@ const GONE: &str = "it came from Consul, where it is deleted or can no longer be
 const LINKED: &str = "it came from Consul, where it is deleted or can no longer be copied, and it \
                       may deny something: `remora import consul --only-acls --force --prune` \
                       deletes it only once no token or role links it";
-const CASE: &str =
-    "Remora ignores case in the names of nodes and services, and has the rule `backup`";
 
 /// What is copied, and from which datacenter.
 #[derive(Default)]
@@ -78,6 +77,7 @@ async fn read_both(
     consul: &Consul,
     target: &Target<'_>,
     scope: &Scope,
+    origins: &Origins,
 ) -> Result<(Selection, Vec<Item>)> {
     // Remora first: a token that expires between both reads is then missing from neither.
     let present = Side::Remora(target).read(&scope.kinds).await?;
@@ -90,18 +90,28 @@ async fn read_both(
         let candidates = std::mem::take(&mut selection.copied);
         let policies = gains::Policies::new(builtin.chain(&candidates));
         let allows = [scope.allows_by_default, target.allows_by_default];
-        let mut known = BTreeMap::new();
+        let translation = gains::Translation { names: &names, allows };
+        let mut local = extra::only_in_remora(&present, &candidates);
+        local.retain(|item| !origins.has(item));
+        let (mut known, mut methods) = (BTreeMap::new(), BTreeMap::<&str, String>::new());
         for item in &candidates {
-            let texts = (item.kind == Kind::Token).then(|| policies.of(item));
-            match texts.and_then(|texts| {
-                known
-                    .entry(texts)
-                    .or_insert_with_key(|texts| gains::by_translation(texts, &names, allows))
-                    .clone()
-            }) {
-                Some(right) => selection
-                    .left_out
-                    .push((item.clone(), format!("it would gain {right}: {CASE}"))),
+            if item.kind == Kind::Method {
+                let gain = logins::find_gain(item, &candidates, &local, &policies, &translation);
+                methods.extend(gain.map(|reason| (item.id.as_str(), reason)));
+            }
+            // The binding rules and tokens of an auth method follow it, and cannot exist without it.
+            let method = item.text(if item.kind == Kind::Method { "Name" } else { "AuthMethod" });
+            let mut reason = methods.get(method).cloned();
+            if item.kind == Kind::Token && reason.is_none() {
+                let entry = known.entry(policies.of(item));
+                let [gain, loss] = entry.or_insert_with_key(|it| translation.compare(it)).clone();
+                reason = gain.map(|right| format!("it would gain {right}"));
+                selection
+                    .losses
+                    .extend(loss.map(|right| format!("{} loses {right}.", item.label())));
+            }
+            match reason {
+                Some(reason) => selection.left_out.push((item.clone(), reason)),
                 None => selection.copied.push(item.clone()),
             }
         }
@@ -110,6 +120,7 @@ async fn read_both(
 }
 
 fn report_omissions(selection: &Selection, report: &mut Report) {
+    selection.losses.iter().for_each(|loss| report.note(loss));
     for (item, reason) in selection.left_out.iter().filter(|(_, reason)| reason != INEFFECTIVE) {
         let kind = if item.kind == Kind::Query { omitted::QUERIES } else { omitted::ACLS };
         report.omit(kind, item.label(), reason);
@@ -177,8 +188,9 @@ pub(super) async fn apply(
             })
             .await?;
     }
-    // First, because a revoked token must not get the new rights of its policies.
+    // First, because a revoked token or login must not get the new rights of its policies.
     prune(target, plan, Kind::Token).await?;
+    prune(target, plan, Kind::Method).await?;
     let mut rejections = Rejections::new();
     for kind in Kind::ACLS.into_iter().chain([Kind::Query]) {
         let writes = plan.writes.iter().filter(|(item, _)| item.kind == kind);
@@ -202,7 +214,7 @@ pub(super) async fn apply(
         }
     }
     // Last, because a policy may deny something to a token that was not yet updated.
-    for kind in [Kind::Query, Kind::Rule, Kind::Method, Kind::Role, Kind::Policy] {
+    for kind in [Kind::Query, Kind::Rule, Kind::Role, Kind::Policy] {
         prune(target, plan, kind).await?;
     }
     origins.save()?;
@@ -260,7 +272,7 @@ pub(super) async fn compare(
     origins: &Origins,
     report: &mut Report,
 ) -> Result<()> {
-    let (selection, items) = read_both(consul, target, scope).await?;
+    let (selection, items) = read_both(consul, target, scope, origins).await?;
     let present = Present::new(&items);
     report_omissions(&selection, report);
     if scope.lacks_key_list_policy(consul, target).await? {
@@ -289,9 +301,10 @@ pub(super) async fn report_not_rolled_back(
     consul: &Consul,
     target: &Target<'_>,
     scope: &Scope,
+    origins: &Origins,
     report: &mut Report,
 ) -> Result<()> {
-    let (selection, items) = read_both(consul, target, scope).await?;
+    let (selection, items) = read_both(consul, target, scope, origins).await?;
     let present = Present::new(&items);
     let own = target.api.caller().await?.accessor;
     let changed =

@@ -5,9 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use remora_access::{Grants, Resource, Template};
 
 use super::super::items::{Action, Item, Kind, Present, text_at};
+use super::logins::may_bind;
+
+const CASE: &str =
+    "Remora ignores case in the names of nodes and services, and has the rule `backup`";
 
 /// The texts of all rules of a token.
-type Texts = BTreeSet<String>;
+pub(super) type Texts = BTreeSet<String>;
 
 /// Policies and roles, by name and by id.
 #[derive(Clone)]
@@ -23,12 +27,19 @@ impl<'a> Policies<'a> {
         )
     }
 
+    /// Returns the roles or policies that a binding rule can give to a login.
+    pub(super) fn bound_by(&self, rule: &Item) -> Vec<&'a Item> {
+        let by_name = self.0.iter().filter(|((_, key), item)| *key != item.id);
+        by_name.filter(|((kind, name), _)| may_bind(rule, *kind, name)).map(|(_, it)| *it).collect()
+    }
+
+    /// Returns the rules of a token, role or policy. A binding rule has those of all that it can link.
     pub(super) fn of(&self, holder: &Item) -> Texts {
-        let mut texts = Texts::new();
-        texts.extend(
-            self.linked(holder, "Policies", Kind::Policy)
-                .map(|policy| policy.text("Rules").to_owned()),
-        );
+        let mut texts = match holder.kind {
+            Kind::Policy => Texts::from([holder.text("Rules").to_owned()]),
+            Kind::Rule => self.bound_by(holder).into_iter().flat_map(|it| self.of(it)).collect(),
+            _ => self.linked(holder, "Policies", Kind::Policy).flat_map(|it| self.of(it)).collect(),
+        };
         texts.extend(self.linked(holder, "Roles", Kind::Role).flat_map(|role| self.of(role)));
         for (list, fixed, variable) in [
             ("ServiceIdentities", Some("builtin/service"), "/ServiceName"),
@@ -57,20 +68,29 @@ impl<'a> Policies<'a> {
     }
 }
 
-/// Returns a right that the same rules grant in Remora and not in Consul. `names` are those of the
-/// data, and `allows` is the default policy of Consul, then of Remora.
-pub(super) fn by_translation(
-    texts: &Texts,
-    names: &BTreeSet<(Resource, Vec<u8>)>,
-    allows: [bool; 2],
-) -> Option<String> {
-    let source = [Grants::in_consul(texts, allows[0])];
-    let mentioned = source.iter().flat_map(Grants::names).chain(names.iter().cloned());
-    Grants::in_remora(texts, allows[1]).excess(&source, mentioned)
+/// Evaluates rules as Consul and as Remora do.
+pub(super) struct Translation<'a> {
+    /// The names in Consul's catalog.
+    pub(super) names: &'a BTreeSet<(Resource, Vec<u8>)>,
+    /// The default policy of Consul, then of Remora.
+    pub(super) allows: [bool; 2],
+}
+
+impl Translation<'_> {
+    /// Returns a right that the rules grant only in Remora, and one that they grant only in Consul,
+    /// each with the cause.
+    pub(super) fn compare(&self, texts: &Texts) -> [Option<String>; 2] {
+        let source = [Grants::in_consul(texts, self.allows[0])];
+        let names = || source[0].names().chain(self.names.iter().cloned());
+        let gain = Grants::in_remora(texts, self.allows[1]).excess(&source, names());
+        // A stricter default policy is reported once, not for each token.
+        let loss = source[0].excess(&[Grants::in_remora(texts, self.allows[0])], names());
+        [gain, loss].map(|right| Some(format!("{}: {CASE}", right?)))
+    }
 }
 
 /// Returns Remora's tokens that get a right, while policies and then roles are written, which they
-/// have neither now nor in Consul.
+/// have neither now nor in Consul. A binding rule that Consul lacks stands for its logins.
 pub(super) fn by_update<'a>(
     items: &'a [Item],
     copied: &[Item],
@@ -89,7 +109,10 @@ pub(super) fn by_update<'a>(
                 present.find(item).into_iter().chain([*item]).map(|named| named.text("Name"));
             stage.0.extend(names.map(|name| ((kind, name), *item)));
         }
-        for token in items.iter().filter(|item| item.kind == Kind::Token) {
+        for token in items.iter().filter(|item| match item.kind {
+            Kind::Rule => in_consul.find(item).is_none() && !before.of(item).is_empty(),
+            other => other == Kind::Token,
+        }) {
             let texts = stage.of(token);
             let bounds: Vec<Texts> = in_consul
                 .find(token)
@@ -120,13 +143,11 @@ pub(super) fn narrows(
 ) -> bool {
     let Some(old) = present.find(item) else { return false };
     let policies = Policies::new(items);
-    let [new, old] = match item.kind {
-        Kind::Policy if item.list("Datacenters") == old.list("Datacenters") => {
-            [item, old].map(|policy| Texts::from([policy.text("Rules").to_owned()]))
-        }
-        Kind::Role | Kind::Token => [item, old].map(|holder| policies.of(holder)),
-        _ => return false,
-    };
+    let has_rules = matches!(item.kind, Kind::Policy | Kind::Role | Kind::Token);
+    if !has_rules || item.list("Datacenters") != old.list("Datacenters") {
+        return false;
+    }
+    let [new, old] = [item, old].map(|holder| policies.of(holder));
     let has_link = |link: &&Item| present.namesake(link).is_some_and(|own| own.id == link.id);
     let (new, old) = (Grants::in_remora(&new, allows), [Grants::in_remora(&old, allows)]);
     item.linked(copied).iter().all(has_link)

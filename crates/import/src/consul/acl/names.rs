@@ -58,7 +58,7 @@ mod tests {
                 ("other ids", vec![item("3", "a"), item("4", "c"), token("c")], None, 1),
             ] {
                 let left_out = Vec::from_iter(left_out.map(|item| (item, String::new())));
-                let found = refusals(&items, &Selection { copied, left_out });
+                let found = refusals(&items, &Selection { copied, left_out, losses: Vec::new() });
                 assert_eq!(found.len(), expected, "{case}: {found:?}");
             }
         }

@@ -79,7 +79,7 @@ pub(in crate::consul) async fn plan(
 ) -> Result<Plan> {
     let history = target.identity().await?.history;
     let enables_key_list_policy = scope.lacks_key_list_policy(consul, target).await?;
-    let (selection, items) = read_both(consul, target, scope).await?;
+    let (selection, items) = read_both(consul, target, scope, origins).await?;
     let has_tokens = scope.kinds.contains(&Kind::Token);
     let own = if has_tokens { Side::Remora(target).own_token().await? } else { None };
     let planner = Planner {
@@ -94,7 +94,7 @@ pub(in crate::consul) async fn plan(
 
     obstacles.refusals.extend(names::refusals(&items, &selection));
     let deletions = planner.plan_deletions(origins, report);
-    planner.check_left_out(&deletions, obstacles, report);
+    planner.check_left_out(&deletions, origins, obstacles, report);
     report_omissions(&selection, report);
     if has_tokens
         && !target.allows_by_default
@@ -179,19 +179,26 @@ impl Planner<'_> {
         deleted.into_iter().cloned().collect()
     }
 
-    /// Refuses to leave an outdated version of a token that cannot be copied.
-    fn check_left_out(&self, deletions: &[Item], obstacles: &mut Obstacles, report: &mut Report) {
+    /// Refuses to leave an outdated version of a token or auth method that cannot be copied.
+    fn check_left_out(
+        &self,
+        deletions: &[Item],
+        origins: &Origins,
+        obstacles: &mut Obstacles,
+        report: &mut Report,
+    ) {
         let is_deleted =
             |old: &Item| deletions.iter().any(|it| it.kind == old.kind && it.id == old.id);
         for (item, reason) in &self.selection.left_out {
-            let (label, is_token) = (item.label(), item.kind == Kind::Token);
+            let label = item.label();
+            let admits = item.kind == Kind::Token || item.kind == Kind::Method && origins.has(item);
             if item.is_anonymous() {
                 obstacles.refusals.push(format!("the anonymous token cannot be copied: {reason}"));
-            } else if is_token && self.present.find(item).is_some_and(|old| !is_deleted(old)) {
+            } else if admits && self.present.find(item).is_some_and(|old| !is_deleted(old)) {
                 let why = format!("delete {label} in Remora: it is outdated, and {reason}");
                 obstacles.refusals.push(why);
             }
-            if self.mode.follows() && is_token && is_deleted(item) {
+            if self.mode.follows() && admits && is_deleted(item) {
                 self.note(&format!("deleting {label} in Remora: {reason}"));
             }
             if reason == INEFFECTIVE {
@@ -295,8 +302,13 @@ impl Planner<'_> {
     /// Reduces a refused plan to what a follower still copies, so that nothing delays a revocation.
     fn keep_independent(&self, mut plan: Plan) -> Plan {
         let (copied, allows) = (&self.selection.copied, self.target.allows_by_default);
-        plan.deletions
-            .retain(|item| item.kind == Kind::Token && self.in_consul.find(item).is_none());
+        let methods = plan.deletions.iter().filter(|item| item.kind == Kind::Method);
+        let methods: Vec<_> = methods.map(|method| method.id.clone()).collect();
+        plan.deletions.retain(|item| match item.kind {
+            Kind::Token | Kind::Method => self.in_consul.find(item).is_none(),
+            // Binding rules go with their method, and must be recorded as deleted to return with it.
+            _ => methods.iter().any(|name| name == item.text("AuthMethod")),
+        });
         let wanted = plan.writes.into_iter().map(|(item, _)| item).filter(|item| {
             self.present.find(item).is_none_or(|old| old.id == item.id && !self.is_own(&old.id))
         });

@@ -81,7 +81,8 @@ pub(in crate::consul) async fn check_access(
     }
     report.note(
         "Unlike Consul, Remora keeps a history of keys (`limits.history`). Through etcd's API, a \
-         token that may read a key can also read its recently overwritten and deleted values.",
+         token that may read a key can also read its recently overwritten and deleted values. \
+         Every token can grant leases, and `operator:read` reads the agents' logs.",
     );
     scope.kinds.splice(..0, Kind::ACLS);
     Ok(scope)

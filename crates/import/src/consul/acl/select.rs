@@ -11,6 +11,7 @@ use remora_consul::Rehearsal;
 
 use super::super::items::{Item, Kind, text_at};
 use super::super::target::field;
+use super::logins::may_bind;
 
 /// The one reason to leave an item out that takes no right from anybody.
 pub(super) const INEFFECTIVE: &str = "it applies only in other datacenters";
@@ -20,6 +21,8 @@ pub(super) struct Selection {
     pub(super) copied: Vec<Item>,
     /// Each with the reason.
     pub(super) left_out: Vec<(Item, String)>,
+    /// A sentence for each token that loses a right.
+    pub(super) losses: Vec<String>,
 }
 
 /// Where a policy or identity has an effect.
@@ -171,18 +174,8 @@ impl Selector<'_> {
 
     /// Fails if a login could be bound to a role or policy that is not copied.
     fn check_binding(&self, rule: &Item) -> Result<(), String> {
-        let kind = match rule.text("BindType") {
-            "role" => Kind::Role,
-            "policy" => Kind::Policy,
-            _ => return Ok(()),
-        };
-        let pattern = rule.text("BindName");
-        let matches = |name: &str| match pattern.split_once("${") {
-            Some((prefix, _)) => name.starts_with(prefix),
-            None => name == pattern,
-        };
-        let mut bound = self.blocked.iter().filter(|(of, name)| *of == kind && matches(name));
-        bound.try_for_each(|(_, name)| self.require(kind, name))
+        let mut bound = self.blocked.iter().filter(|(kind, name)| may_bind(rule, *kind, name));
+        bound.try_for_each(|(kind, name)| self.require(*kind, name))
     }
 }
 
