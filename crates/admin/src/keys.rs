@@ -125,7 +125,15 @@ pub async fn list(
         selection.validate().map_err(KeysError::Invalid)?;
         if let Some(marker) = wait {
             parts.cluster.snapshot().authorizer(&caller)?;
-            wait_for_change(&parts, &target, marker).await?;
+            // A listing is filtered, and needs no permission.
+            let key = matches!(target, Target::Key(_)).then(|| target.range());
+            let denied = parts.cluster.until_denied(&caller, move |rights| {
+                key.as_ref().map_or(Ok(()), |key| rights.may(RequiredPermission::Read(key)))
+            });
+            tokio::select! {
+                waited = wait_for_change(&parts, &target, marker) => waited?,
+                _ = denied => {}
+            }
         }
         let state = parts.cluster.snapshot();
         scan(move || read_page(&state, &caller, &target, &selection)).await?

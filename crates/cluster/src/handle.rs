@@ -16,6 +16,7 @@ mod own_tokens;
 pub mod probe;
 mod proposal_metrics;
 pub mod restore;
+mod revocation;
 mod server_stability;
 pub mod unprivileged;
 

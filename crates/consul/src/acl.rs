@@ -26,7 +26,6 @@ use super::blocking::{self, Class, QueryIndex, View};
 use super::http::auth::AclFilter;
 use super::http::decode::{self, DecodeError, Fields};
 use super::http::error::{ConsulError, plain};
-use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
 use super::routes::Endpoint;
@@ -180,7 +179,8 @@ async fn listed(
     let make =
         || -> Result<Box<dyn CacheableQuery>, ConsulError> { Ok(Box::new(ListQuery { rows })) };
     let cached = cached_query::read(call, Class::Keys, &options, call.key(""), make).await?;
-    admit_again(call, &options).await?;
+    // The caller may have lost its permission while the query waited.
+    call.admit(call.route.permission(call.method)).await?;
     let Some(mut response) = response::content(&cached.evaluated.content) else {
         return Err(ConsulError::internal("the ACL query returned no rows"));
     };
@@ -197,17 +197,10 @@ async fn read(call: &ConsulRequest<'_>) -> Result<View, ConsulError> {
     let topics = || vec![Topic::Acl];
     let view = blocking::read(call.frontend, Class::Keys, &options, topics, mark).await?;
     if call.route.endpoint != Endpoint::Acl(AclPath::TokenSelf) {
-        admit_again(call, &options).await?;
+        // The caller may have lost its permission while the query waited.
+        call.admit(call.route.permission(call.method)).await?;
     }
     Ok(view)
-}
-
-/// Checks the permission again after a blocking query: the caller may have lost it while waiting.
-async fn admit_again(call: &ConsulRequest<'_>, options: &Options) -> Result<(), ConsulError> {
-    match options.index {
-        0 => Ok(()),
-        _ => call.admit(call.route.permission(call.method)).await,
-    }
 }
 
 /// Returns Consul's response for a missing token.

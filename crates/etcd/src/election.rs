@@ -95,7 +95,7 @@ pub(super) fn observe(
     request: LeaderRequest,
 ) -> BoxStream<'static, Result<LeaderResponse, EtcdError>> {
     let prefix = queue_prefix(&request.name);
-    let watch = ctx.frontend.cluster.watch([Topic::Prefix(prefix.clone())]);
+    let watch = ctx.frontend.cluster.watch([Topic::Prefix(prefix.clone()), Topic::Acl]);
     let last_sent: Option<(Key, Revision)> = None;
     let begin = Some((ctx, prefix, watch, last_sent));
     let leaders = stream::unfold(begin, |rest| async move {

@@ -102,20 +102,25 @@ async fn keep_alive(
 
 /// Responds to keep-alives in order. Those that arrive together are sent to the leader together, as
 /// etcd's clients renew all their leases on one stream. The first error ends the stream, and so
-/// does a shutdown.
+/// does a shutdown or the end of the token.
 pub(super) fn answers(
     ctx: CallContext,
     asked: BoxStream<'static, Result<LeaseKeepAliveRequest, EtcdError>>,
 ) -> BoxStream<'static, Result<LeaseKeepAliveResponse, EtcdError>> {
     let shutdown = ctx.frontend.context.shutdown.clone();
-    let asked = stream::unfold((asked, shutdown), async |(mut asked, shutdown)| {
+    let caller = &ctx.requester.caller;
+    let denied = ctx.frontend.cluster.until_denied(caller, |it| it.may(RequiredPermission::User));
+    // The first renewal is refused by itself, so that the audit log has its lease.
+    let sources = (asked, shutdown, denied, false);
+    let asked = stream::unfold(sources, async |(mut asked, shutdown, mut denied, has_begun)| {
         let request = tokio::select! {
             // Renewals that have arrived are answered first.
             biased;
             request = asked.next() => request?,
             () = shutdown.begun() => Err(EtcdError::stopped()),
+            why = &mut denied, if has_begun => Err(EtcdError::from(why)),
         };
-        Some((request, (asked, shutdown)))
+        Some((request, (asked, shutdown, denied, true)))
     });
     let answers = asked.map(move |asked| {
         let ctx = ctx.clone();

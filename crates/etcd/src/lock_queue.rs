@@ -21,7 +21,7 @@ use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use remora_access::RequiredPermission;
+use remora_access::{Authorizer, RequiredPermission};
 use remora_cluster::{Consistency, KeepAlive, TtlStatus};
 use remora_etcd_proto::LeaseGrantRequest;
 use remora_http::AuditEntry;
@@ -168,13 +168,13 @@ pub(super) async fn queue(
     let key = Key::from(lock_key(name, lease));
     let mut state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
     let (own, queue) = (KeyRange::one(key.clone()), KeyRange::prefix(&prefix));
-    for need in [
-        RequiredPermission::Write(&own),
-        RequiredPermission::Read(&own),
-        RequiredPermission::Read(&queue),
-    ] {
-        ctx.authorizer(&state)?.may(need)?;
-    }
+    let may_queue = move |rights: &Authorizer<'_>| {
+        rights.may(RequiredPermission::Write(&own))?;
+        rights.may(RequiredPermission::Read(&own))?;
+        rights.may(RequiredPermission::Read(&queue))
+    };
+    may_queue(&ctx.authorizer(&state)?)?;
+    let denied = ctx.frontend.cluster.until_denied(&ctx.requester.caller, may_queue);
     let own_lease = owns_lease.then_some(lease);
     let mut waiter =
         WaiterGuard { ctx: ctx.clone(), prefix: prefix.clone(), own_lease, write: None };
@@ -199,6 +199,9 @@ pub(super) async fn queue(
     // The wait may be long, and an old state holds on to replaced rows.
     drop(state);
     tokio::select! {
+        // A caller that has lost a permission must not get the lock.
+        biased;
+        why = denied => return Err(why.into()),
         reached = wait_for_turn(ctx, &prefix, &turn, owns_lease) => reached?,
         () = ctx.frontend.context.shutdown.begun() => {
             return Err(EtcdError::stopped());

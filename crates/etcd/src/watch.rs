@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use remora_access::RequiredPermission;
+use remora_access::{Denied, RequiredPermission};
 use remora_cluster::Cluster;
 use remora_etcd_proto::event::Event;
 use remora_etcd_proto::watch_request::RequestUnion;
@@ -208,6 +208,7 @@ impl WatchStream {
                 }
                 () = sleep_until(notify) => {
                     notify = Instant::now() + progress_interval();
+                    self.authorize_again().await?;
                     self.notify().await?;
                 }
                 () = self.out.closed() => return Err(End::Gone),
@@ -381,6 +382,31 @@ impl WatchStream {
         }
     }
 
+    /// Cancels the idle watches that the caller may no longer read, and ends the stream with its
+    /// token. It runs on a timer: otherwise every login would check every watch of the agent.
+    async fn authorize_again(&mut self) -> Result<(), End> {
+        let ids: Vec<GroupId> = self.groups.watchers().map(|(id, _)| id).collect();
+        for id in ids {
+            self.cancel_if_denied(id).await?;
+        }
+        match self.ctx.frontend.cluster.snapshot().authorizer(&self.ctx.requester.caller) {
+            Err(Denied::Token) => Err(End::Failed(Denied::Token.into())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes a group and cancels its watches if the caller may no longer read their keys.
+    async fn cancel_if_denied(&mut self, id: GroupId) -> Result<(), End> {
+        let Some(Group { watcher, watch_ids, .. }) = self.groups.get_mut(id) else { return Ok(()) };
+        let caller = &self.ctx.requester.caller;
+        let allowed = watcher.check_permission(caller, &self.ctx.frontend.cluster.snapshot());
+        let Err(refused) = allowed else { return Ok(()) };
+        let range = watcher.query().range;
+        self.ctx.audit(|entry| watch_ids.iter().for_each(|_| audit_watch(entry, &range, false)));
+        let (watch_ids, cancel_reason) = (self.groups.remove(id), refused.reason());
+        self.send(WatchResponse { canceled: true, cancel_reason, ..self.now() }, &watch_ids).await
+    }
+
     /// Sends the events in one response, or in fragments if the client can join them.
     async fn send_events(
         &mut self,
@@ -388,20 +414,10 @@ impl WatchStream {
         events: &[HistoryEvent],
         revision: Revision,
     ) -> Result<(), End> {
-        let (frontend, state) = (&self.ctx.frontend, self.ctx.frontend.cluster.snapshot());
+        self.cancel_if_denied(id).await?;
         let Some(Group { watcher, watch_ids, .. }) = self.groups.get_mut(id) else { return Ok(()) };
-        // Permissions may be revoked while the watch is open.
-        let allowed = watcher.check_permission(&self.ctx.requester.caller, &state);
-        let header = Some(header_at(frontend, &state, revision));
-        drop(state);
-        if let Err(refused) = allowed {
-            let range = watcher.query().range;
-            self.ctx
-                .audit(|entry| watch_ids.iter().for_each(|_| audit_watch(entry, &range, false)));
-            let (watch_ids, cancel_reason) = (self.groups.remove(id), refused.reason());
-            let canceled = WatchResponse { canceled: true, cancel_reason, ..self.now() };
-            return self.send(canceled, &watch_ids).await;
-        }
+        let frontend = &self.ctx.frontend;
+        let header = Some(header_at(frontend, &frontend.cluster.snapshot(), revision));
         let events = events.iter().map(|past| frontend.events.of(past)).collect();
         let pieces = match watcher.fragment {
             true => fragments(events, frontend.config.message_limit()),

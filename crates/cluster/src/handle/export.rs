@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt as _;
+
+use remora_access::RequiredPermission;
 use remora_model::Revision;
 use remora_state::{KeyHash, State};
 
@@ -43,18 +46,21 @@ impl Cluster {
     }
 
     /// Like [`Cluster::back_up`], but a server can also export its local state without asking other
-    /// servers. An agent that keeps no history asks a server in any case.
+    /// servers. An agent that keeps no history asks a server in any case. The backup is interrupted
+    /// if the caller loses its permission.
     pub async fn back_up_at(
         &self,
         consistency: Consistency,
         requester: &AuthenticatedCaller,
     ) -> Result<Backup, ExportError> {
-        if let Some(edge) = self.backend_slot.edge() {
-            let request = self.request(requester, ExportKind::Backup);
-            return export_client::back_up(&edge, &request).await;
-        }
-        self.read(consistency).await?;
-        self.peer_service.scans.back_up(&self.replica).await
+        let Backup { len, pieces } = if let Some(edge) = self.backend_slot.edge() {
+            export_client::back_up(&edge, &self.request(requester, ExportKind::Backup)).await?
+        } else {
+            self.read(consistency).await?;
+            self.peer_service.scans.back_up(&self.replica).await?
+        };
+        let denied = self.until_denied(&requester.caller, |it| it.may(RequiredPermission::Backup));
+        Ok(Backup { len, pieces: pieces.take_until(denied).boxed() })
     }
 
     fn request(&self, requester: &AuthenticatedCaller, kind: ExportKind) -> Request {

@@ -5,13 +5,14 @@ use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::stream;
+use futures::stream::{self, StreamExt as _};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
+use remora_access::{Level, RequiredPermission, Resource};
 use remora_telemetry::{Kind, Sample, prometheus, samples};
 
 use crate::ConsulContext;
@@ -60,7 +61,8 @@ pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     Ok(with_metrics(call.frontend, |metrics| response::json(metrics, call.pretty())))
 }
 
-/// Handles `metrics/stream`: sends metrics until the client disconnects or the agent stops.
+/// Handles `metrics/stream`: sends metrics until the client disconnects or loses its permission, or
+/// the agent stops.
 pub fn stream(call: &ConsulRequest<'_>) -> HttpResult {
     let frontend = call.frontend.clone();
     let permit = cached_query::admit_waiters(1)?;
@@ -71,7 +73,11 @@ pub fn stream(call: &ConsulRequest<'_>) -> HttpResult {
         });
         Some((Ok::<_, Infallible>(Bytes::from(line.ok()?)), (frontend, permit)))
     });
-    let mut response = Response::new(Body::from_stream(lines));
+    let agent = call.frontend.cluster.name().to_string();
+    let denied = call.frontend.cluster.until_denied(&call.requester.caller, move |rights| {
+        rights.may(RequiredPermission::Rule(Resource::Agent, &agent, Level::Read))
+    });
+    let mut response = Response::new(Body::from_stream(lines.take_until(denied)));
     response::add_vary(response.headers_mut());
     Ok(response)
 }

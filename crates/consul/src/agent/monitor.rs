@@ -4,11 +4,11 @@ use std::convert::Infallible;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::stream;
+use futures::stream::{self, StreamExt as _};
 use http::{Response, StatusCode};
 
 use remora_access::{Level, RequiredPermission, Resource};
-use remora_telemetry::{LogLine, LogWatch, Verbosity};
+use remora_telemetry::{LogLine, Verbosity};
 
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
@@ -26,7 +26,7 @@ fn verbosity(word: &str) -> Option<Verbosity> {
     })
 }
 
-/// Streams the log until the client disconnects or the agent stops.
+/// Streams the log until the client disconnects or loses its permission, or the agent stops.
 pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     let asked = call.params.get("loglevel").unwrap_or_default();
     let wanted = verbosity(asked)
@@ -39,21 +39,14 @@ pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
         ConsulError::new(StatusCode::TOO_MANY_REQUESTS, "Too many clients watch this agent's log")
     })?;
     let shutdown = call.frontend.shutdown.clone();
-    let cluster = call.frontend.cluster.clone();
-    let caller = call.requester.caller.clone();
-    let next = async move |mut watch: LogWatch| {
+    let lines = stream::unfold((watch, shutdown), move |(mut watch, shutdown)| async move {
         let line = shutdown.or(watch.next()).await.flatten()?;
-        // The token may expire, or lose the permission, while the stream is open.
-        let required = RequiredPermission::Rule(Resource::Operator, "", Level::Read);
-        cluster.snapshot().authorizer_or_anonymous(&caller).ok()?.may(required).ok()?;
-        let line = Bytes::from(write(&line) + "\n");
-        Some((Ok::<_, Infallible>(line), watch))
-    };
-    let lines = stream::unfold(watch, move |watch| {
-        let next = next.clone();
-        async move { next(watch).await }
+        Some((Ok::<_, Infallible>(Bytes::from(write(&line) + "\n")), (watch, shutdown)))
     });
-    let mut response = Response::new(Body::from_stream(lines));
+    let denied = call.frontend.cluster.until_denied(&call.requester.caller, |rights| {
+        rights.may(RequiredPermission::Rule(Resource::Operator, "", Level::Read))
+    });
+    let mut response = Response::new(Body::from_stream(lines.take_until(denied)));
     response::add_vary(response.headers_mut());
     Ok(response)
 }
