@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use serde_json::Value;
 
+use remora_access::{Resource, Visibility};
 use remora_admin_api::{InstanceName, UpstreamInstance, UpstreamTotal};
 use remora_dns::QueryTotals;
 use remora_files::Renders;
@@ -56,20 +57,28 @@ impl remora_admin::Frontends for Frontends {
         self.upstreams.readmit(parts(instance)).map_err(|error| error.to_string())
     }
 
-    fn files(&self) -> Value {
-        json(self.renders.status())
+    fn files(&self, is_visible: &dyn Fn(Resource, &str) -> bool) -> Value {
+        let mut files = self.renders.status();
+        for file in &mut files {
+            file.keys.retain(|key| is_visible(Resource::Key, key));
+            file.prefixes.retain(|prefix| is_visible(Resource::Key, prefix));
+            file.services.retain(|service| is_visible(Resource::Service, service));
+        }
+        json(files)
     }
 
     fn render(&self, file: &str) -> bool {
         self.renders.render(file)
     }
 
-    fn checks(&self) -> Value {
-        json(self.registration.probe_times())
+    fn checks(&self, is_visible: &dyn Fn(&str) -> bool) -> Value {
+        let mut times = self.registration.probe_times();
+        times.retain(|time| is_visible(&time.check));
+        json(times)
     }
 
-    fn dns(&self, service: &str) -> Vec<String> {
-        self.dns.answers.records(service)
+    fn dns(&self, service: &str, reader: Visibility) -> Vec<String> {
+        self.dns.answers.records(service, reader)
     }
 
     fn drain(&self) -> BoxFuture<'_, Result<bool, String>> {

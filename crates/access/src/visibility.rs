@@ -26,6 +26,8 @@ pub struct Visibility {
     cache_key: CacheKey,
     /// None: everything is visible, or nothing if the token is invalid.
     grants: Option<EffectiveRules>,
+    /// A second visibility, which must include a row as well.
+    limit: Option<Box<Visibility>>,
 }
 
 impl fmt::Debug for Visibility {
@@ -37,7 +39,12 @@ impl fmt::Debug for Visibility {
 impl Visibility {
     /// Returns whether everything is visible.
     pub fn is_open(&self) -> bool {
-        self.cache_key == CacheKey::Open
+        self.cache_key == CacheKey::Open && self.limit.is_none()
+    }
+
+    /// Also hides what `other` hides, in place of an earlier limit.
+    pub fn limit_to(&mut self, other: Visibility) {
+        self.limit = Some(Box::new(other));
     }
 
     pub fn service(&self, name: &str) -> bool {
@@ -54,8 +61,9 @@ impl Visibility {
 
     fn sees(&self, resource: Resource, name: &str) -> bool {
         match &self.grants {
+            _ if self.limit.as_ref().is_some_and(|limit| !limit.sees(resource, name)) => false,
             Some(grants) => grants.allows(resource, name.as_bytes(), Level::Read),
-            None => self.is_open(),
+            None => self.cache_key == CacheKey::Open,
         }
     }
 }
@@ -87,6 +95,6 @@ impl Scope<'_> {
         let by_token = matches!(cache_key, CacheKey::Token(..));
         let grants =
             || self.acl.effective_rules(token.map(|token| &**token), self.accounts.enabled());
-        Some(Visibility { cache_key, grants: by_token.then(grants) })
+        Some(Visibility { cache_key, grants: by_token.then(grants), limit: None })
     }
 }

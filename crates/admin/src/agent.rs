@@ -7,17 +7,17 @@ pub(super) mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use serde::Deserialize;
 use serde_json::Value;
 
-use remora_access::{Level, RequiredPermission, Resource, Visibility};
+use remora_access::{Caller, Level, RequiredPermission, Resource, Visibility};
 use remora_admin_api::{EjectRequest, InstanceName, UpstreamInstance, UpstreamTotal};
 use remora_dns::QueryTotals;
 use remora_proxy::Traffic;
@@ -49,14 +49,14 @@ pub trait Frontends: Send + Sync {
     fn eject(&self, instance: &InstanceName, period: Duration) -> Result<(), String>;
     /// Ends the ejection of an instance.
     fn readmit(&self, instance: &InstanceName) -> Result<(), String>;
-    /// Returns the dependencies of each written file.
-    fn files(&self) -> Value;
+    /// Returns the dependencies of each written file, as far as `is_visible` accepts their names.
+    fn files(&self, is_visible: &dyn Fn(Resource, &str) -> bool) -> Value;
     /// Renders a file now. Returns false if this agent does not write it.
     fn render(&self, file: &str) -> bool;
-    /// Returns the times of the last and the next run of each of this agent's checks.
-    fn checks(&self) -> Value;
-    /// Returns the SRV records with which DNS answers for a service.
-    fn dns(&self, service: &str) -> Vec<String>;
+    /// Returns the times of the last and the next run of this agent's checks with a visible id.
+    fn checks(&self, is_visible: &dyn Fn(&str) -> bool) -> Value;
+    /// Returns the SRV records with which DNS answers for a service, as far as `reader` sees them.
+    fn dns(&self, service: &str, reader: Visibility) -> Vec<String>;
     /// Takes this agent's instances out of service until it stops. Returns whether all agents have
     /// confirmed that.
     fn drain(&self) -> BoxFuture<'_, Result<bool, String>>;
@@ -75,14 +75,15 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
         .route("/status/dns/{service}", get(dns))
 }
 
-/// Requires `agent:read` on this agent.
+/// Requires `agent:read` on this agent. The handler finds the caller in the request's extensions.
 async fn authorize_read(
     State(parts): State<Arc<AdminParts>>,
     reader: Reader,
-    request: Request<Body>,
+    mut request: Request<Body>,
     next: Next,
 ) -> Response<Body> {
     let caller = parts.caller(&reader.credential).await;
+    request.extensions_mut().insert(caller.clone());
     let need =
         RequiredPermission::Rule(Resource::Agent, parts.cluster.name().as_str(), Level::Read);
     match parts.cluster.snapshot().authorize(&caller, need) {
@@ -91,25 +92,30 @@ async fn authorize_read(
     }
 }
 
-async fn files(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
-    json(&parts, &parts.frontends.files())
+async fn files(State(parts): State<Arc<AdminParts>>, caller: Extension<Caller>) -> Response<Body> {
+    let state = parts.cluster.snapshot();
+    let rights = state.authorizer_or_anonymous(&caller.0).map_err(ApiError::from);
+    respond(&parts, rights.map(|it| parts.frontends.files(&|kind, name| it.sees(kind, name))))
 }
 
-async fn checks(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
-    json(&parts, &parts.frontends.checks())
+async fn checks(State(parts): State<Arc<AdminParts>>, caller: Extension<Caller>) -> Response<Body> {
+    let state = parts.cluster.snapshot();
+    let rights = state.authorizer_or_anonymous(&caller.0).ok();
+    let rows = parts.frontends.checks(&|id| {
+        let row = state.check(&parts.cluster.name().folded(), id);
+        rights.as_ref().zip(row).is_some_and(|(it, row)| state.is_own_check_visible(it, row))
+    });
+    json(&parts, &rows)
 }
 
-/// Responds with the service's SRV records, if the caller may see the service.
+/// Responds with the SRV records of the service's instances that the caller may see.
 async fn dns(
     State(parts): State<Arc<AdminParts>>,
     Path(service): Path<String>,
     reader: Reader,
 ) -> Response<Body> {
-    let caller = parts.caller(&reader.credential).await;
-    let state = parts.cluster.snapshot();
-    let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
-    let is_visible = visibility.service(&service);
-    json(&parts, &if is_visible { parts.frontends.dns(&service) } else { Vec::new() })
+    let visibility = reader.visibility(&parts, &parts.cluster.snapshot()).await;
+    json(&parts, &parts.frontends.dns(&service, visibility))
 }
 
 async fn eject(State(parts): State<Arc<AdminParts>>, body: RequestBody) -> Response<Body> {

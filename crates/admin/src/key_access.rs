@@ -6,7 +6,7 @@ use http::{HeaderValue, Request, Response, StatusCode};
 
 use remora_access::{Authorizer, Caller, RequiredPermission};
 use remora_cluster::Credential;
-use remora_forward::{Lifetime, Subject};
+use remora_forward::{Lifetime, NEEDS_TOKEN, Subject};
 use remora_model::KeyRange;
 use remora_state::Key;
 
@@ -39,8 +39,13 @@ pub async fn admit(
     let unavailable = |why: String| {
         Admission::Answered(build_response(parts, StatusCode::SERVICE_UNAVAILABLE, TEXT, why))
     };
+    let is_protected = parts.cluster.snapshot().requires_authentication();
     match parts.forwarder.is_needed(&Subject::Keys).await {
         Ok(false) => Admission::Local(parts.caller(&credential).await),
+        // A server would answer for the anonymous token, as if there were no keys.
+        Ok(true) if is_protected && credential == Credential::Host => {
+            Admission::Answered(build_response(parts, StatusCode::FORBIDDEN, TEXT, NEEDS_TOKEN))
+        }
         Ok(true) => {
             let request = || Request::from_parts(head.clone(), Body::empty());
             match parts.forwarder.read(request, lifetime).await {

@@ -25,10 +25,9 @@ pub async fn show(
     Extension(changes): Extension<HealthChanges>,
     reader: Reader,
 ) -> Response<Body> {
-    let credential = reader.credential;
+    let caller = parts.caller(&reader.credential).await;
     // Reading the page itself keeps one place that decides what of it a caller may see.
-    let status = status::read(&parts, &credential).await;
-    let caller = parts.caller(&credential).await;
+    let status = status::read(&parts, &caller).await;
     let state = parts.cluster.snapshot();
     let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
     let catalog = read_catalog(&state, &visibility, &changes);

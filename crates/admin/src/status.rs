@@ -7,30 +7,29 @@ use axum::body::Body;
 use axum::extract::State;
 use http::Response;
 
-use remora_access::{RequiredPermission, Resource, Visibility};
+use remora_access::{Caller, RequiredPermission, Resource, Visibility};
 use remora_admin_api::{AgentStatus, BoardEntry, LinkStatus, ListenerInfo, Member};
-use remora_cluster::{ClusterStatus, Credential, Liveness, RaftRole};
+use remora_cluster::{ClusterStatus, Liveness, RaftRole};
 use remora_lifecycle::{Gate, Level};
-use remora_model::{NodeId, Role};
+use remora_model::{Folded, NodeId, Role};
 
 use super::credentials::Reader;
 use super::{AdminParts, CLUSTER, json, storage};
 
 /// Responds even before the state is synced. ACLs restrict the page once the state defines them.
 pub async fn show(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Response<Body> {
-    json(&parts, &read(&parts, &reader.credential).await)
+    json(&parts, &read(&parts, &parts.caller(&reader.credential).await).await)
 }
 
 /// Returns the current status, as far as the caller may see it.
-pub(super) async fn read(parts: &AdminParts, credential: &Credential) -> AgentStatus {
+pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
     let cluster = &parts.cluster;
-    let caller = parts.caller(credential).await;
     let liveness = cluster.liveness().await;
     let state = cluster.snapshot();
-    let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
+    let visibility = state.visibility(caller, &Visibility::default()).unwrap_or_default();
     let node = cluster.name().as_str();
     let read = RequiredPermission::Rule(Resource::Agent, node, remora_access::Level::Read);
-    let may_read_agent = state.authorize(&caller, read).is_ok();
+    let may_read_agent = state.authorize(caller, read).is_ok();
     let members = state.members().filter(|member| visibility.node(member.name.as_str()));
     let status = cluster.cluster_status();
     let policies = state.policies_of(status.id).into_iter().flat_map(|policies| policies.iter());
@@ -38,6 +37,16 @@ pub(super) async fn read(parts: &AdminParts, credential: &Credential) -> AgentSt
     let clocks = cluster.wrong_clocks();
     let members = members.map(|member| {
         describe(&state, &status, &liveness, member, clocks.get(&member.id).copied())
+    });
+    let mut upstreams = if may_read_agent { parts.frontends.upstreams() } else { Vec::new() };
+    let sees_all =
+        state.authorizer_or_anonymous(caller).is_ok_and(|it| it.sees_all(Resource::Service));
+    upstreams.retain(|row| {
+        let Some(instance) = &row.instance else { return true };
+        // The row has only the upstream's label. Outside the catalog, it may be of any service.
+        let known = state.instance(&Folded::new(&instance.node), &instance.id);
+        visibility.node(&instance.node)
+            && known.map_or(sees_all, |it| visibility.service(&it.def.name))
     });
     let gates = &parts.context.readiness_gates;
     AgentStatus {
@@ -75,7 +84,7 @@ pub(super) async fn read(parts: &AdminParts, credential: &Credential) -> AgentSt
         allowed_services: state.member_services(status.id).cloned(),
         gates: Gate::ALL.map(|gate| (gate.name().to_owned(), gates.is_open(gate))).into(),
         listeners: may_read_agent.then(|| listeners(parts, &status)),
-        upstreams: may_read_agent.then(|| parts.frontends.upstreams()),
+        upstreams: may_read_agent.then_some(upstreams),
         upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),
         links: if may_read_agent { links(&state) } else { Vec::new() },
         members: members.collect(),

@@ -13,6 +13,7 @@ use http::{HeaderName, HeaderValue, Response, StatusCode};
 use serde_json::{Map, Value};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
+use remora_access::Denied;
 use remora_cluster::Credential;
 
 use super::credentials::Reader;
@@ -25,21 +26,25 @@ const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 struct StatusStream {
     parts: Arc<AdminParts>,
     credential: Credential,
+    /// A stream that begins with an invalid token has only the public fields, and continues: the
+    /// web UI follows it while it shows its login.
+    was_valid: bool,
     ticks: Interval,
     /// The status as last sent to the client.
     sent: Map<String, Value>,
 }
 
-/// Streams until the client disconnects or the agent stops.
+/// Streams until the client disconnects, its token becomes invalid, or the agent stops.
 pub async fn stream(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Response<Body> {
     let mut ticks = interval(INTERVAL);
     // A client that reads slowly gets fewer lines, not all of them at once.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let credential = reader.credential;
-    let status = StatusStream { parts: parts.clone(), credential, ticks, sent: Map::new() };
+    let sent = Map::new();
+    let status = StatusStream { parts: parts.clone(), credential, was_valid: false, ticks, sent };
     let lines = stream::unfold(status, |mut status| async move {
         let shutdown = status.parts.context.shutdown.clone();
-        let line = shutdown.or(status.next()).await?;
+        let line = shutdown.or(status.next()).await??;
         Some((Ok::<_, Infallible>(line), status))
     });
     let kind = HeaderValue::from_static("application/x-ndjson");
@@ -50,16 +55,21 @@ pub async fn stream(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Res
 }
 
 impl StatusStream {
-    async fn next(&mut self) -> Bytes {
+    async fn next(&mut self) -> Option<Bytes> {
         self.ticks.tick().await;
-        let status = status::read(&self.parts, &self.credential).await;
+        let caller = self.parts.caller(&self.credential).await;
+        match self.parts.cluster.snapshot().authorizer(&caller) {
+            Err(Denied::Token) if self.was_valid => return None,
+            verdict => self.was_valid |= verdict.is_ok(),
+        }
+        let status = status::read(&self.parts, &caller).await;
         let page = match serde_json::to_value(status).unwrap_or_default() {
             Value::Object(page) => page,
             _ => Map::new(),
         };
         let line = Value::Object(difference(&self.sent, &page));
         self.sent = page;
-        Bytes::from(format!("{line}\n"))
+        Some(Bytes::from(format!("{line}\n")))
     }
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use serde::Serialize;
 
+use remora_access::Resource;
 use remora_model::{Folded, limits};
 use remora_state::{Command, InstanceRow, InstanceView, NodeRow, State, Topic};
 
@@ -122,10 +123,11 @@ impl Services {
         let datacenter = &*self.datacenter;
         self.filter.apply(|filter| {
             let mut selected: Vec<&InstanceRow> = Vec::new();
-            for (name, node) in state.nodes().filter(|(_, node)| matches_meta(node, &self.meta)) {
+            for (name, node) in state.nodes() {
                 for instance in state.instances_on_node(name) {
-                    // Rows that the caller may not read cost no matching.
-                    if acl_filter.service(&instance.def.name)
+                    // A match would reveal the fields of a hidden instance or node.
+                    if acl_filter.instance(instance)
+                        && matches_meta(node, &self.meta)
                         && filter.keeps(&ServiceNode { instance, node, datacenter })
                     {
                         selected.push(instance);
@@ -299,8 +301,10 @@ impl CacheableQuery for NodeServicesQuery {
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
-        let seen = look_up(acl_filter.state, &self.asked)
-            .filter(|(name, _)| acl_filter.node(name.as_str()));
+        // Only a node's name sets the header for hidden rows, which would confirm a guess of its id.
+        let is_named = acl_filter.state.node(&self.asked).is_some() && acl_filter.node(&self.asked);
+        let is_visible = |name: &str| is_named || acl_filter.authorizer.sees(Resource::Node, name);
+        let seen = look_up(acl_filter.state, &self.asked).filter(|it| is_visible(it.0.as_str()));
         let Some((folded, row)) = seen else {
             return Ok(match self.listed {
                 true => {

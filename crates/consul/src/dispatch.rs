@@ -15,7 +15,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use tokio::time::timeout_at;
 
 use remora_access::{Caller, Resource, RoutePermission};
-use remora_forward::{ForwardError, FromEdge, NOT_FORWARDED, SentAt};
+use remora_forward::{ForwardError, FromEdge, NEEDS_TOKEN, NOT_FORWARDED, SentAt};
 use remora_http::{AuditEntry, url};
 use remora_model::limits;
 use remora_state::{NotHeld, Topic};
@@ -172,6 +172,15 @@ fn is_blocked(blocked: &[String], raw: &str) -> bool {
 /// Serves a client of the control socket. It has no token to forward, so an edge with policies
 /// replicates the requested keys for as long as the request takes, as it would for a template.
 async fn serve_host(call: ConsulRequest<'_>, body: Body) -> HttpResult {
+    // These handlers would take what the agent does not hold for nonexistent. The others fail.
+    let needs_all = matches!(call.route.class, "session" | "operator")
+        || matches!(call.route.endpoint, Endpoint::Txn | Endpoint::AgentMembers);
+    if needs_all
+        && let Placement::Holder(subject) = placement(&call)
+        && call.frontend.forwarder.is_needed(&subject).await?
+    {
+        return Err(ConsulError::new(StatusCode::FORBIDDEN, NEEDS_TOKEN));
+    }
     let cluster = &call.frontend.cluster;
     let ranges = key_ranges(&call).unwrap_or_default();
     let mut keys = cluster.watch(ranges.iter().map(|range| {

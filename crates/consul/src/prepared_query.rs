@@ -274,6 +274,8 @@ fn visible_instances<'a>(
     target: &QueryTarget,
     acl_filter: &AclFilter<'_>,
 ) -> Vec<InstanceView<'a>> {
+    // Records hidden instances, whether or not the query selects them.
+    let _ = state.instances(&target.service).all(|view| acl_filter.instance(view.instance));
     let mut instances = state.execute(target);
     instances.retain(|view| acl_filter.instance(view.instance));
     instances

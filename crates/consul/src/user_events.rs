@@ -95,26 +95,29 @@ fn check(event: &EventDef) -> Result<(), ConsulError> {
 }
 
 /// Lists the events for this agent, oldest first. The index is not a counter: it changes whenever
-/// the newest event does.
+/// the newest visible event does.
 pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options()?;
     let name = call.params.get("name").filter(|name| !name.is_empty());
-    let matching_events = |state: &State| {
+    let matching_events = |state: &State| -> Result<Vec<NumberedEvent>, ConsulError> {
         call.frontend.user_events.collect_new(state, call.frontend.cluster.name());
-        call.frontend.user_events.named(name)
+        let acl_filter = call.acl_filter(state)?;
+        let mut events = call.frontend.user_events.all();
+        events.retain(|(_, event)| acl_filter.named(Resource::Event, &event.name));
+        events.retain(|(_, event)| name.is_none_or(|name| event.name == name));
+        Ok(events)
     };
     let mut state = call.frontend.cluster.read(Consistency::Local).await?;
     if options.index != 0 {
-        let changed = |state: &State| index(&matching_events(state)) != options.index;
+        let changed =
+            |state: &State| !matching_events(state).is_ok_and(|it| index(&it) == options.index);
         let topics = || vec![Topic::Events];
         if let Some(later) = blocking::until(&call, &options, topics, changed).await? {
             state = later;
         }
     }
-    let mut events = matching_events(&state);
+    let events = matching_events(&state)?;
     let index = index(&events);
-    let acl_filter = call.acl_filter(&state)?;
-    events.retain(|(_, event)| acl_filter.named(Resource::Event, &event.name));
     let rows: Vec<EventJson<'_>> =
         events.iter().map(|(number, event)| EventJson::new(event, *number)).collect();
     let mut response = response::json(&rows, call.pretty());

@@ -89,7 +89,7 @@ pub enum ResponseKind {
 pub struct Responder {
     zone: Arc<Zone>,
     cache: AnswerCache,
-    visibility: Visibility,
+    pub(super) visibility: Visibility,
 }
 
 /// A query that is being answered.

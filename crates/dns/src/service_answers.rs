@@ -8,6 +8,7 @@ use hickory_proto::serialize::binary::BinDecodable as _;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
+use remora_access::Visibility;
 use remora_cluster::OwnToken;
 
 use super::DnsContext;
@@ -25,13 +26,14 @@ impl fmt::Debug for ServiceAnswers {
 
 impl ServiceAnswers {
     /// Returns the SRV records as `dig +short` prints them. Empty: there are none, or the name is
-    /// too long.
-    pub fn records(&self, service: &str) -> Vec<String> {
+    /// too long. Instances that `reader` hides are left out.
+    pub fn records(&self, service: &str, reader: Visibility) -> Vec<String> {
         let Some(packet) = self.query(service) else { return Vec::new() };
         let ServiceAnswers(context) = self;
         let state = context.cluster.snapshot();
         let mut responder = Responder::new(context.zone.clone());
         responder.set_caller(&state, || context.cluster.own_token_caller(OwnToken::Dns));
+        responder.visibility.limit_to(reader);
         let (mut rng, mut answer) = (SmallRng::seed_from_u64(rand::random()), Vec::new());
         let age = context.state_age(&state);
         responder.answer(&packet, age, Channel::Tcp, &mut rng, &mut answer);

@@ -33,6 +33,9 @@ pub use sent_at::SentAt;
 pub use server::{FromEdge, NOT_FORWARDED, serve_edges};
 pub use subject::Subject;
 
+/// The error for a request at the control socket that only a server could answer.
+pub const NEEDS_TOKEN: &str = "this agent has policies, and needs a token to ask a server";
+
 /// Maximum attempts of a read. A server that stops or fails aborts its requests.
 const READ_ATTEMPTS: usize = 3;
 /// How long a stale read waits for a server. Switching to another server takes less.

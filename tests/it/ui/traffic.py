@@ -244,7 +244,9 @@ def permissions(browser, address):
     shows(browser, "Not permitted to see every service", within=".tiles")
     lacks(browser, "requests/s")
 
-    policy = {"Name": "observer", "Rules": 'agent_prefix "" { policy = "read" }'}
+    readable = ('agent_prefix ""', 'node_prefix ""', 'service "pair"')
+    rules = "\n".join(f'{subject} {{ policy = "read" }}' for subject in readable)
+    policy = {"Name": "observer", "Rules": rules}
     api(address, "PUT", "/v1/acl/policy", policy, root)
     token = api(address, "PUT", "/v1/acl/token", {"Policies": [{"Name": "observer"}]}, root)
     use_token(browser, json.loads(token)["SecretID"])

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
+use remora_access::{Resource, Visibility};
 use remora_admin_api::{InstanceName, UpstreamInstance, UpstreamTotal};
 
 use super::Frontends;
@@ -57,7 +58,7 @@ impl Frontends for Recorder {
         self.record(instance, "readmit")
     }
 
-    fn files(&self) -> Value {
+    fn files(&self, _: &dyn Fn(Resource, &str) -> bool) -> Value {
         json!([{ "file": "/f" }])
     }
 
@@ -65,11 +66,11 @@ impl Frontends for Recorder {
         file == "/f"
     }
 
-    fn checks(&self) -> Value {
+    fn checks(&self, _: &dyn Fn(&str) -> bool) -> Value {
         json!([])
     }
 
-    fn dns(&self, service: &str) -> Vec<String> {
+    fn dns(&self, service: &str, _: Visibility) -> Vec<String> {
         vec![format!("1 1 80 {service}.")]
     }
 

@@ -163,8 +163,10 @@ fn report<'a>(
     state: &'a State,
     row: &'a InstanceRow,
 ) -> (Condition, Report<'a>) {
-    let rows = checks(state, row);
+    let mut rows = checks(state, row);
     let condition = Condition::of(&rows);
+    // The node's checks count in any case, because load balancers act on the status.
+    rows.retain(|row| call.acl_filter(state).is_ok_and(|filter| filter.own_check(row)));
     let registration = &call.frontend.registration;
     let checks = rows.into_iter().map(|row| AgentCheckJson::new(state, row, registration));
     let report = Report {

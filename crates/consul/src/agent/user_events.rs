@@ -50,11 +50,9 @@ impl UserEvents {
         ring.events.drain(..surplus);
     }
 
-    /// Returns the events with that name, or all of them, oldest first.
-    pub fn named(&self, name: Option<&str>) -> Vec<NumberedEvent> {
-        let ring = self.0.lock();
-        let wanted = |event: &EventDef| name.is_none_or(|name| event.name == name);
-        ring.events.iter().filter(|(_, event)| wanted(event)).cloned().collect()
+    /// Returns the events, oldest first.
+    pub fn all(&self) -> Vec<NumberedEvent> {
+        self.0.lock().events.iter().cloned().collect()
     }
 
     /// Collects events as they are fired, even if no client lists them.

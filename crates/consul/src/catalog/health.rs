@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use remora_access::Resource;
 use remora_go::strconv::parse_bool;
 use remora_model::{Folded, Health};
 use remora_state::{CheckRow, State, Topic};
@@ -245,6 +246,11 @@ impl CacheableQuery for StateChecksQuery {
             self.which.meta.is_empty()
                 || node.is_some_and(|node| matches_meta(node, &self.which.meta))
         };
+        // Records hidden checks, whatever their status and their node's metadata.
+        if ![Resource::Node, Resource::Service].iter().all(|it| acl_filter.authorizer.sees_all(*it))
+        {
+            let _ = acl_filter.state.checks().all(|row| acl_filter.check(row));
+        }
         let checks = match self.wanted {
             None => Vec::new(),
             Some(None) => acl_filter.state.checks().collect(),

@@ -48,9 +48,9 @@ impl ServiceSelector {
     ) -> impl Iterator<Item = InstanceView<'a>> {
         let has_tags =
             |view: &InstanceView<'_>| self.tags.iter().all(|tag| view.instance.def.has_tag(tag));
-        let instances = acl_filter.state.instances(&self.name).filter(has_tags);
-        let instances = instances.filter(|view| matches_meta(view.node, &self.meta));
-        instances.filter(|view| acl_filter.instance(view.instance))
+        let instances = acl_filter.state.instances(&self.name);
+        let visible = instances.filter(|view| acl_filter.instance(view.instance));
+        visible.filter(has_tags).filter(|view| matches_meta(view.node, &self.meta))
     }
 
     /// Encodes the instances in Consul's order, by node and id. Clients compare responses, and

@@ -78,7 +78,9 @@ impl RequestAuth {
     /// Adds a header if rows were hidden and the request has a token. It tells the client that
     /// another token would show more.
     pub fn note(&self, hidden: &AtomicBool, response: &mut Response<Body>) {
-        if self.has_token && hidden.load(Ordering::Relaxed) {
+        // The secret of the anonymous token is public.
+        let is_known = self.has_token && self.requester.caller != Caller::Nobody;
+        if is_known && hidden.load(Ordering::Relaxed) {
             response.headers_mut().insert(FILTERED, HeaderValue::from_static("true"));
         }
     }
@@ -250,9 +252,13 @@ impl ConsulRequest<'_> {
 }
 
 /// Filters rows by the permissions of one caller.
+///
+/// Apply it before any parameter that selects rows. Otherwise the header [`FILTERED`] confirms
+/// guesses of what hidden rows contain.
 pub struct AclFilter<'a> {
     pub state: &'a State,
-    authorizer: Authorizer<'a>,
+    /// Decides without recording that a row was hidden.
+    pub authorizer: Authorizer<'a>,
     hidden: &'a AtomicBool,
 }
 

@@ -213,13 +213,13 @@ async fn a_burst_is_answered_whole() {
 async fn operators_see_what_is_answered() {
     let fixture = Fixture::new(&Config::default()).await;
     let (handle, context, _) = started(&fixture, Config::default()).await;
-    let records = handle.answers.records("web");
+    let records = handle.answers.records("web", Default::default());
     let message = over_udp(handle.addrs[0], &query("web.service.remora.", SRV, None)).await;
     let mut sent: Vec<String> =
         message.answers.iter().map(|record| record.data.to_string()).collect();
     sent.sort();
     assert!(records.len() == 2 && records == sent, "{records:?}, not {sent:?}");
-    assert!(handle.answers.records("nothing").is_empty());
-    assert!(handle.answers.records("").is_empty());
+    assert!(handle.answers.records("nothing", Default::default()).is_empty());
+    assert!(handle.answers.records("", Default::default()).is_empty());
     context.shutdown.begin();
 }
