@@ -18,7 +18,7 @@ from fnmatch import fnmatch
 from .allowed import ALLOWED
 from .cluster import Failure, die_with_parent
 
-MATRICES = ("files", "clocks", "memory")
+MATRICES = ("files", "clocks", "memory", "rights")
 
 
 def parse_arguments():

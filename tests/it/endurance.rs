@@ -33,3 +33,15 @@ fn wrong_clocks_are_reported_and_survived() {
 fn legal_requests_do_not_exhaust_memory() {
     run_sample("memory");
 }
+
+#[test]
+fn rows_are_filtered_by_their_caller() {
+    run_sample("rights/rows");
+}
+
+/// The cells `expired` wait a minute for the shortest TTL, and are left to `scripts/endurance`.
+#[test]
+fn streams_end_with_their_token_or_permission() {
+    run_sample("rights/streams/*/deleted");
+    run_sample("rights/streams/*/policy-narrowed");
+}
