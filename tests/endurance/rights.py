@@ -13,13 +13,14 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from urllib.parse import quote
 
+from . import rights_bounds, rights_lending
 from . import rights_routes as routes
 from .cluster import DEADLINE, Cluster, Refused, require, wait_until
 from .memory_load import encode
 from .rights_routes import expand
 
-# A sample of `rights/rows` has all of its cells.
-SAMPLE_SIZE = 6
+# A sample of `rights/fields`, the largest part that CI runs, has all of its cells.
+SAMPLE_SIZE = 20
 JOBS = 3
 ROLES = ("server", "edge", "limited-edge")
 ENDS = ("deleted", "expired", "logged-out", "policy-narrowed", "role-narrowed")
@@ -344,4 +345,4 @@ def cells():
         api = expand(request)[1].split("/")[1]
         for end in ("deleted", "policy-narrowed"):
             table[f"rights/streams/backup-{api}/{end}"] = partial(check_backup, request, end)
-    return table
+    return table | rights_lending.cells() | rights_bounds.cells()

@@ -45,3 +45,13 @@ fn streams_end_with_their_token_or_permission() {
     run_sample("rights/streams/*/deleted");
     run_sample("rights/streams/*/policy-narrowed");
 }
+
+#[test]
+fn no_field_of_a_registration_gets_the_agents_rights() {
+    run_sample("rights/fields");
+}
+
+#[test]
+fn callers_without_rights_use_up_nothing() {
+    run_sample("rights/bounds");
+}
