@@ -102,7 +102,8 @@ pub struct Client {
 impl Client {
     pub fn new(config: Config) -> reqwest::Result<Client> {
         let Config { endpoint, tls, authorization, user, datacenter, explain_referral } = config;
-        let has_token = authorization.is_some();
+        // Agents treat the anonymous token as none, and do not tell it about hidden rows.
+        let has_token = authorization.as_ref().is_some_and(|value| value != "Bearer anonymous");
         let headers = HeaderMap::from_iter(authorization.map(|value| (AUTHORIZATION, value)));
         let mut builder = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
