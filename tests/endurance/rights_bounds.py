@@ -49,10 +49,12 @@ def write_to_log(agent, token):
 def hold_requests(method, path, body, agent, token):
     connections = [agent.connect() for _ in range(ATTEMPTS)]
     for connection in connections:
-        # The body never ends, so neither does etcd's stream.
-        length = {"Content-Length": 4096} if body else {}
-        headers = {"Authorization": f"Bearer {token}"} | length
-        connection.request(method, path, body and json.dumps(body) + "\n", headers)
+        headers = {"Authorization": f"Bearer {token}"}
+        if body:
+            # The body never ends, so neither does etcd's stream.
+            headers["Transfer-Encoding"] = "chunked"
+            line = json.dumps(body) + "\n"
+        connection.request(method, path, body and f"{len(line):x}\r\n{line}\r\n", headers)
     # This route is served where the others are.
     short = "/v1/session/list?index=999999&wait=1ms"
     wait_until("it is refused", lambda: agent.call("GET", short, token=token).status == 429)

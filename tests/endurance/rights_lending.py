@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from . import rights_fields as fields
-from .cluster import DEADLINE, DNS_PORT, HTTP_PORT, Cluster, require, wait_until
+from .cluster import DEADLINE, DNS_PORT, HTTP_PORT, Cluster, Refused, require, wait_until
 from .memory_load import Mock
 
 SECRET = "sesame"
@@ -72,6 +72,12 @@ def start_edge(cluster, server_config=None, datacenter=None):
     return edge
 
 
+def expect(text, output):
+    if text not in output:
+        raise Refused(output)
+    return True
+
+
 def wait_for_upstream(text):
     def probe():
         client = http.client.HTTPConnection("127.0.0.1", DB_PORT, DEADLINE)
@@ -79,7 +85,7 @@ def wait_for_upstream(text):
             client.request("GET", SECRET_PATH)
             body = client.getresponse().read().decode()
         require(SECRET not in body, "the upstream's client got the secret")
-        return text in body
+        return expect(text, body)
 
     wait_until(f"the upstream responds with {text!r}", probe)
 
@@ -91,7 +97,7 @@ def check_upstream(field):
         directory = cluster.directory
         os.symlink(directory / "control.sock", directory / "symlink.sock")
         os.link(directory / "control.sock", directory / "link.sock")
-        hosts = ("127.0.0.1", "localhost", "0.0.0.0", "::ffff:127.0.0.1", "http://127.0.0.1", "")
+        hosts = ("127.0.0.1", "localhost", "0.0.0.0:1", "::ffff:127.0.0.1", "http://127.0.0.1", "")
         sockets = ("control", "./control", "symlink", "link", "api", "vault")
         cases = {
             "Address": [{"Address": host, "Port": HTTP_PORT} for host in hosts],
@@ -132,7 +138,7 @@ def wait_for_output(agent, check, text, secret=SECRET):
     def probe():
         output = agent.must("GET", "/v1/agent/checks").json()[check]["Output"]
         require(text == secret or secret not in output, f"{check} shows the secret: {output}")
-        return text in output
+        return expect(text, output)
 
     wait_until(f"the output of {check} has {text!r}", probe)
 
