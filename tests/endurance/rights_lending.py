@@ -6,6 +6,7 @@ import http.server
 import json
 import os
 import shutil
+import socket
 import socketserver
 import threading
 import uuid
@@ -13,7 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from . import rights_fields as fields
-from .cluster import DEADLINE, DNS_PORT, HTTP_PORT, Cluster, Refused, require, wait_until
+from .cluster import DEADLINE, DNS_PORT, HTTP_PORT, PEER_PORT, Cluster, Refused, require, run, wait_until
 from .memory_load import Mock
 
 SECRET = "sesame"
@@ -125,7 +126,7 @@ def check_upstream(field):
 
 def check_linked_upstream():
     with Cluster(acl=True) as cluster:
-        service = {"ID": "db", "Service": "db", "Port": HTTP_PORT}
+        service = {"ID": "db", "Service": "db", "Address": "", "Port": HTTP_PORT}
         service["SocketPath"] = serve(f"{cluster.directory}/db.sock").server_address
         catalog = [{"Node": "e1", "Address": "127.0.0.1", "Services": [service], "Checks": []}]
         remote = Mock(json.dumps(catalog).encode(), {"X-Consul-Index": "7"})
@@ -171,7 +172,7 @@ def check_probe(field):
         probe({"HTTP": api + SECRET_PATH}, "403")
         probe({"HTTP": redirect + api + SECRET_PATH}, "403")
         probe({"HTTP": f"{api}/v3/kv/range"} | read, "403")
-        probe({"HTTP": f"{api}/admin/drain", "Method": "POST"}, "403")
+        probe({"HTTP": f"{api}/admin/agent/drain", "Method": "POST"}, "403")
         probe({"HTTP": f"{api}/v1/status/leader"}, "200 OK")
         probe({"HTTP": api + SECRET_PATH, "Header": {"X-Consul-Token": [cluster.token]}}, SECRET)
         anonymous = "/v1/acl/token/00000000-0000-0000-0000-000000000002"
@@ -233,6 +234,24 @@ def check_copies(owner_kind):
         wait_until(f"the program is {expected}", lambda: read().json()["Args"]["Status"] == expected)
 
 
+def check_unreachable_key():
+    """A middlebox accepts the edge's connections to the server, so no relay passes them on."""
+    with Cluster() as cluster:
+        cluster.add_servers(1)
+        (server,) = cluster.start_servers()
+        relay = cluster.add_edge("relay", role="relay").start().wait_ready()
+        edge = cluster.add_edge("e1", sources=[relay]).start().wait_ready()
+        app = serve(("127.0.0.1", 0))
+        port = app.server_address[1]
+        middlebox = socket.create_server(("127.0.0.1", 0))
+        redirect = f"tcp dport {PEER_PORT} redirect to :{middlebox.getsockname()[1]}"
+        chain = f"type nat hook output priority 0; ip daddr {server.ip} {redirect};"
+        run("nft", f"table ip middlebox {{ chain output {{ {chain} }}; }}")
+        check = {"CheckID": "c", "HTTP": f"http://user:password@127.0.0.1:{port}", "Interval": "1s"}
+        edge.must("PUT", REGISTER, {"Name": "db", "Check": check})
+        wait_for_output(edge, "c", "200 OK")
+
+
 def check_alias(field):
     with Cluster(acl=True) as cluster:
         cluster.add_servers(1)
@@ -284,6 +303,7 @@ def cells():
     }
     return {
         "rights/fields/classified": fields.check_classified,
+        "rights/fields/copies/unreachable-key": check_unreachable_key,
         "rights/fields/upstreams/link": check_linked_upstream,
     } | {
         f"rights/fields/{table}/{case}": partial(check, case)

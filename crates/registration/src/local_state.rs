@@ -1,8 +1,9 @@
 //! The local state: this agent's node, instances and checks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
+use tokio::sync::SetOnce;
 use uuid::Uuid;
 
 use remora_identity::SealingKey;
@@ -50,8 +51,8 @@ pub(super) struct LocalState {
     /// True if checks that were registered by API may run programs.
     pub(super) exec_checks: bool,
     pub(super) approved_checks: ApprovedChecks,
-    /// Encrypts the credentials of checks. It is fetched when the first one needs it.
-    pub(super) key: Arc<OnceLock<SealingKey>>,
+    /// Encrypts the credentials of checks. None until it is requested.
+    pub(super) key: Option<Arc<SetOnce<SealingKey>>>,
     pub(super) former_instances: FormerInstances,
     /// The rows that may have changed since the last comparison with the catalog.
     pub(super) changed: RowIds,
@@ -82,7 +83,7 @@ impl LocalState {
             node_id: None,
             exec_checks,
             approved_checks: ApprovedChecks::default(),
-            key: Arc::default(),
+            key: None,
             former_instances: FormerInstances::default(),
             folded: Folded::new(&node.name),
             node,

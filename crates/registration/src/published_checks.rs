@@ -17,9 +17,11 @@ use super::local_state::{Check, LocalState};
 /// Returns the definition for the catalog. It changes only if the check's definition does.
 pub(super) fn publish(local: &LocalState, check: &Check) -> CheckDef {
     let kind = &check.def.kind;
-    let kind = match local.key.get() {
+    let kind = match &local.key {
         _ if check.source != Source::Api => kind.without_target(),
-        Some(key) if kind.has_credentials() => seal(key, kind).unwrap_or(kind.without_target()),
+        Some(key) if kind.has_credentials() => {
+            key.get().and_then(|key| seal(key, kind)).unwrap_or(kind.without_target())
+        }
         _ => kind.clone(),
     };
     CheckDef { kind, ..check.def.clone() }
@@ -28,9 +30,9 @@ pub(super) fn publish(local: &LocalState, check: &Check) -> CheckDef {
 /// Returns the definition that was published, if this agent can still tell.
 pub(super) fn restore(local: &LocalState, published: &CheckDef) -> Option<CheckDef> {
     let Some(sealed) = ciphertext(&published.kind) else { return Some(published.clone()) };
-    match local.key.get().and_then(|key| open(key, sealed)) {
+    match local.key.as_ref().and_then(|key| open(key.get()?, sealed)) {
         Some(kind) => Some(CheckDef { kind, ..published.clone() }),
-        // A backup of another cluster has another key.
+        // The key has not arrived, or the row is from the backup of another cluster.
         None => local.approved_checks.latest(&published.id).cloned(),
     }
 }
@@ -47,11 +49,13 @@ fn seal(key: &SealingKey, kind: &CheckKind) -> Option<CheckKind> {
     Some(kind)
 }
 
-fn ciphertext(kind: &CheckKind) -> Option<&String> {
+fn ciphertext(kind: &CheckKind) -> Option<&str> {
     let CheckKind::Probe { target, .. } = kind else { return None };
     match &**target {
         Target::Http(http) if http.url.is_empty() => Some(&http.body),
-        Target::Exec { argv } if argv.first()?.is_empty() => argv.get(1),
+        Target::Exec { argv } if argv.first().is_none_or(String::is_empty) => {
+            Some(argv.get(1).map_or("", String::as_str))
+        }
         _ => None,
     }
 }

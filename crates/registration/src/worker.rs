@@ -4,12 +4,12 @@ mod no_space;
 mod node_key;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use remora_cluster::{Cluster, ProposeError};
 use remora_health::{CheckUpdate, Runner, expired, log_status_change};
@@ -40,7 +40,7 @@ const PAUSE_PER_ROW: Duration = Duration::from_micros(20);
 /// one.
 const MAX_BATCH: usize = 512;
 
-type PendingProposal = Pin<Box<dyn Future<Output = Result<Outcome, ProposeError>> + Send>>;
+type PendingProposal = BoxFuture<'static, Result<Outcome, ProposeError>>;
 
 /// The channels that the worker reads.
 pub(super) struct Inputs {
@@ -67,6 +67,7 @@ pub(super) struct Worker {
     withdrawn: bool,
     /// A check that was registered by API has or had credentials.
     has_credentials: bool,
+    key_fetch: Option<BoxFuture<'static, ()>>,
     metrics: RegistrationMetrics,
 }
 
@@ -91,6 +92,7 @@ impl Worker {
             sync: SyncState::new(Instant::now()),
             withdrawn: false,
             has_credentials: false,
+            key_fetch: None,
             metrics,
         };
         let checks: Vec<Arc<str>> =
@@ -137,7 +139,7 @@ impl Worker {
             let next_timer = self.next_timer(in_flight.is_some());
             tokio::select! {
                 () = shutdown.begun() => return,
-                result = wait_for_outcome(&mut in_flight) => {
+                Some(result) = OptionFuture::from(in_flight.as_mut().map(|it| &mut it.1)) => {
                     let Some((catalog_update, _)) = in_flight.take() else { continue };
                     self.handle_outcome(catalog_update, result);
                 }
@@ -158,7 +160,8 @@ impl Worker {
                     self.sync.is_dirty = true;
                     self.sync.forced = true;
                 }
-                () = wait_until(next_timer) => self.tick(Instant::now()),
+                Some(()) = OptionFuture::from(self.key_fetch.as_mut()) => self.handle_key(),
+                Some(()) = OptionFuture::from(next_timer.map(sleep_until)) => self.tick(Instant::now()),
             }
         }
     }
@@ -469,8 +472,7 @@ impl Worker {
         result: Result<Outcome, ProposeError>,
     ) {
         let now = Instant::now();
-        // For the name or the key, without which no request can succeed.
-        let has_waited = catalog_update.ops.is_empty();
+        let has_waited_for_name = catalog_update.ops.is_empty();
         self.persisted.command_done();
         let error = match result {
             Ok(Outcome::Refused(refusal)) => self.refused(&mut catalog_update, refusal),
@@ -505,7 +507,7 @@ impl Worker {
         }
         // After an unknown outcome, the queue waits until that write has been cancelled.
         let is_unknown = matches!(error, RegistrationError::Cluster(ProposeError::Unknown(_)));
-        if has_waited || (!self.cluster.holds_name() && !is_unknown) {
+        if !self.cluster.holds_name() && (has_waited_for_name || !is_unknown) {
             self.reject_all(&error);
         }
     }
@@ -616,21 +618,5 @@ impl Worker {
 
     fn back_off(&mut self, now: Instant) {
         self.sync.retry_after = now + self.sync.backoff.next_delay();
-    }
-}
-
-async fn wait_for_outcome(
-    in_flight: &mut Option<(CatalogUpdate, PendingProposal)>,
-) -> Result<Outcome, ProposeError> {
-    match in_flight {
-        Some((_, proposal)) => proposal.await,
-        None => std::future::pending().await,
-    }
-}
-
-async fn wait_until(next_timer: Option<Instant>) {
-    match next_timer {
-        Some(next_timer) => tokio::time::sleep_until(next_timer).await,
-        None => std::future::pending().await,
     }
 }

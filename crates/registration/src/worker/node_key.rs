@@ -1,12 +1,22 @@
 //! Fetches the key for the credentials of checks. Most agents never need it.
 
-use remora_cluster::ProposeError;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::SetOnce;
+use tokio::time::{sleep, timeout};
+
+use remora_cluster::Cluster;
+use remora_identity::SealingKey;
 use remora_model::Source;
 use remora_state::{Outcome, RIGHTS_LEVEL, State};
 
 use super::{PendingProposal, Worker};
 use crate::plan::LocalRequest;
 use crate::scope::LastComparison;
+
+/// How long updates wait for the key, once. They need only a relay, while the key needs a server.
+const MAX_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) fn has_credentials(request: &LocalRequest) -> bool {
     match request {
@@ -18,10 +28,10 @@ pub(super) fn has_credentials(request: &LocalRequest) -> bool {
 
 impl Worker {
     pub(super) fn lacks_key(&self) -> bool {
-        self.has_credentials && self.local.key.get().is_none()
+        self.has_credentials && self.local.key.is_none()
     }
 
-    /// Returns the request for the key, if the next update must wait for it.
+    /// Requests the key if it is needed now, and returns what the next update must wait for.
     pub(super) fn fetch_key(&mut self, state: &State) -> Option<PendingProposal> {
         if !self.sync.compared {
             let mut rows = state.checks_on_node(&self.local.folded);
@@ -31,14 +41,27 @@ impl Worker {
         if !self.lacks_key() || state.identity().level < RIGHTS_LEVEL {
             return None;
         }
-        // Checks from before an upgrade are published again.
-        self.sync.last = LastComparison::default();
-        self.sync.is_dirty = true;
-        let (cluster, key) = (self.cluster.clone(), self.local.key.clone());
+        let key = self.local.key.insert(Arc::default()).clone();
+        self.key_fetch = Some(Box::pin(fetch(self.cluster.clone(), key.clone())));
         Some(Box::pin(async move {
-            let fetched = cluster.node_key().await.ok_or(ProposeError::NoLeader)?;
-            key.get_or_init(|| fetched);
+            let _ = timeout(MAX_WAIT, key.wait()).await;
             Ok(Outcome::Done)
         }))
+    }
+
+    /// Publishes the checks again that were registered before the key, or before an upgrade.
+    pub(super) fn handle_key(&mut self) {
+        self.key_fetch = None;
+        self.sync.last = LastComparison::default();
+        self.sync.is_dirty = true;
+    }
+}
+
+async fn fetch(cluster: Cluster, key: Arc<SetOnce<SealingKey>>) {
+    loop {
+        match cluster.node_key().await {
+            Some(fetched) => return drop(key.set(fetched)),
+            None => sleep(MAX_WAIT).await,
+        }
     }
 }
