@@ -332,9 +332,38 @@ def check_backup(request, end):
             require(len(download.response.read()) < count * size, "the download has continued")
 
 
+def check_guessed_names():
+    with Cluster(acl=True) as cluster:
+        server, _ = start(cluster, "server")
+        token = cluster.add_policy("reader", grant("read", 'key_prefix "app/"'))
+        service = {"Service": MARKER, "ID": "known"}
+        requests = [
+            ("GET", "/v1/kv/known?keys"),
+            ("GET", "/v1/kv/known?recurse"),
+            ("GET", "/status/keys?prefix=known"),
+            ("PUT", "/v1/agent/service/deregister/known"),
+        ]
+        server.must("PUT", "/v1/catalog/register", {"Node": "n", "Address": "a", "Service": service})
+        for key in ("known/a", "later"):
+            server.must("PUT", f"/v1/kv/{key}", MARKER)
+
+        def observe(method, path, name):
+            response = server.call(method, path.replace("known", name), token=token)
+            headers = [response.headers.get(it) for it in (FILTERED, "x-consul-index")]
+            return str(response).replace(f'"{name}"', ""), headers
+
+        for request in requests:
+            right, wrong = (observe(*request, name) for name in ("known", "other"))
+            require(right == wrong, f"{request} confirms a guess: {right} and {wrong}")
+        server.must("POST", "/v3/lease/grant", {"TTL": 3600})
+        leases = server.must("POST", "/v3/lease/leases", {}, token=token).json()
+        require("leases" not in leases, f"a reader can revoke {leases}")
+
+
 def cells():
     table = {
         "rights/rows/classified": routes.check_classification,
+        "rights/rows/guessed-names": check_guessed_names,
         "rights/rows/control-socket": check_control_socket,
     }
     for role in ROLES:

@@ -71,6 +71,7 @@ LOADS = {
     "log": write_to_log,
     "blocking": partial(hold_requests, "GET", "/v1/catalog/nodes?index=999999", None),
     "watch": partial(hold_requests, "GET", "/v1/watch?service=db", None),
+    "keys": partial(hold_requests, "GET", "/status/keys?prefix=a&wait=0", None),
     "etcd-watch": partial(hold_requests, "POST", "/v3/watch", {"progress_request": {}}),
     "keep-alive": partial(hold_requests, "POST", "/v3/lease/keepalive", {"ID": 1}),
 }

@@ -13,6 +13,7 @@ DIALED_BY_UPSTREAMS = {"Address", "Port", "Ports", "SocketPath", "Meta"}
 SENT_BY_CHECKS = {"HTTP", "GRPC", "H2PING"}
 CREDENTIALS = {"HTTP", "Header", "Body", "Args", "ScriptArgs"}
 READ_BY_ALIASES = {"AliasNode", "AliasService"}
+READ_FROM_SESSIONS = {"SessionName"}
 HARMLESS = {
     "only shows whether a port is open": "TCP UDP",
     "shapes a request whose target is classified": """
@@ -25,7 +26,6 @@ HARMLESS = {
         Default DeregisterCriticalServiceAfter DeregisterCriticalServiceAfterDuration
         EnableTagOverride FailuresBeforeCritical FailuresBeforeWarning SuccessBeforePassing Interval
         IntervalDuration Timeout TimeoutDuration TTL OutputMaxSize Passing Warning Region Zone""",
-    "shows whether its node has a session of that name, as in Consul": "SessionName",
     "contains other fields": "Check Checks Definition Locality Weights",
     "is refused": "Docker DockerContainerID OSService",
 }
@@ -42,7 +42,7 @@ def read_fields():
 
 def check_classified():
     classified = DIALED_BY_UPSTREAMS | SENT_BY_CHECKS | CREDENTIALS | READ_BY_ALIASES
-    classified |= set(" ".join(HARMLESS.values()).split())
+    classified |= READ_FROM_SESSIONS | set(" ".join(HARMLESS.values()).split())
     fields = read_fields()
     require(not fields - classified, f"classify these fields: {sorted(fields - classified)}")
     require(not classified - fields, f"no decoder reads: {sorted(classified - fields)}")

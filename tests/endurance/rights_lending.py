@@ -294,11 +294,24 @@ def check_alias(field):
         wait_for_output(edge, "alias", "no longer valid")
 
 
+def check_session(field):
+    with Cluster(acl=True) as cluster:
+        cluster.add_servers(1)
+        (server,) = cluster.start_servers()
+        check = {"Name": "c", "ServiceID": "db", "Type": "session", "Definition": {field: "lock"}}
+        request = {"Node": "s1", "SkipNodeUpdate": True, "Service": {"Service": "db"}, "Check": check}
+        for level, status in (("deny", 403), ("read", 200)):
+            token = cluster.add_policy(level, f'{WRITE_DB} session "s1" {{ policy = "{level}" }}')
+            response = server.call("PUT", "/v1/catalog/register", request, token=token)
+            require(response.status == status, f"with session:{level}: {response}")
+
+
 def cells():
     tables = {
         "upstreams": (check_upstream, fields.DIALED_BY_UPSTREAMS),
         "checks": (check_probe, fields.SENT_BY_CHECKS),
         "copies": (check_copies, ("disk", "no-disk", "lost-disk")),
+        "sessions": (check_session, fields.READ_FROM_SESSIONS),
         "aliases": (check_alias, fields.READ_BY_ALIASES),
     }
     return {

@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use remora_access::{Authorizer, Caller, Denied, RequiredPermission};
+use remora_access::{Authorizer, Caller, Denied, RequiredPermission, Resource};
+use remora_cluster::TooManyWaiters;
 use remora_forward::Lifetime;
 use remora_http::url;
 use remora_lifecycle::run_blocking;
@@ -50,6 +51,8 @@ enum KeysError {
     Invalid(String),
     #[error(transparent)]
     Denied(#[from] Denied),
+    #[error(transparent)]
+    Busy(#[from] TooManyWaiters),
     #[error("the keys could not be listed: {0}")]
     Interrupted(#[from] std::io::Error),
 }
@@ -131,7 +134,7 @@ pub async fn list(
                 key.as_ref().map_or(Ok(()), |key| rights.may(RequiredPermission::Read(key)))
             });
             tokio::select! {
-                waited = wait_for_change(&parts, &target, marker) => waited?,
+                waited = wait_for_change(&parts, caller.clone(), target.clone(), marker) => waited?,
                 _ = denied => {}
             }
         }
@@ -144,6 +147,7 @@ pub async fn list(
             let status = match error {
                 KeysError::Invalid(_) => StatusCode::BAD_REQUEST,
                 KeysError::Denied(_) => StatusCode::FORBIDDEN,
+                KeysError::Busy(_) => StatusCode::TOO_MANY_REQUESTS,
                 KeysError::Interrupted(_) => StatusCode::INTERNAL_SERVER_ERROR,
             };
             build_response(&parts, status, TEXT, error.to_string())
@@ -167,13 +171,15 @@ async fn scan<T: Send + 'static>(
 /// Returns when the target's marker is not `known`, after `MAX_WAIT`, or when the agent stops.
 async fn wait_for_change(
     parts: &AdminParts,
-    target: &Target,
+    caller: Caller,
+    target: Target,
     known: Revision,
 ) -> Result<(), KeysError> {
-    let mut watch = parts.cluster.watch([target.topic()]);
+    let _waiter = parts.cluster.admit_waiter(&caller, &[Resource::Key], 1)?;
+    let is_hidden = parts.cluster.snapshot().hides_range(&caller, &target.range());
+    let mut watch = parts.cluster.watch([if is_hidden { Topic::Acl } else { target.topic() }]);
     let state = parts.cluster.snapshot();
-    let target = target.clone();
-    if scan(move || target.marker(&state)).await? == known {
+    if scan(move || target.marker(&state, &caller)).await? == known {
         parts.context.shutdown.or(timeout(MAX_WAIT, watch.changed())).await;
     }
     Ok(())
@@ -214,8 +220,9 @@ impl Target {
         }
     }
 
-    fn marker(&self, state: &remora_state::State) -> Revision {
+    fn marker(&self, state: &remora_state::State, caller: &Caller) -> Revision {
         match self {
+            _ if state.hides_range(caller, &self.range()) => 0,
             Target::Key(key) => state.key_changed(key),
             Target::Prefix(prefix) => state.prefix_changed(prefix),
         }
@@ -243,7 +250,7 @@ fn read_page(
         || may_write(&authorizer, target.name())
         || readable.iter().any(|part| may_write(&authorizer, &part.key));
     Ok(Page {
-        marker: target.marker(state),
+        marker: target.marker(state, caller),
         complete,
         writable,
         partly_writable,

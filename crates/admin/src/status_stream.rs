@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::State;
+use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use futures::stream;
 use http::header::CACHE_CONTROL;
@@ -13,8 +14,8 @@ use http::{HeaderName, HeaderValue, Response, StatusCode};
 use serde_json::{Map, Value};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use remora_access::Denied;
-use remora_cluster::Credential;
+use remora_access::{Denied, Resource};
+use remora_cluster::{Credential, TooManyWaiters};
 
 use super::credentials::Reader;
 use super::{AdminParts, build_response, status};
@@ -36,16 +37,20 @@ struct StatusStream {
 
 /// Streams until the client disconnects, its token becomes invalid, or the agent stops.
 pub async fn stream(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Response<Body> {
+    let caller = parts.caller(&reader.credential).await;
+    let Ok(waiter) = parts.cluster.admit_waiter(&caller, &Resource::ALL, 1) else {
+        return (StatusCode::TOO_MANY_REQUESTS, TooManyWaiters.to_string()).into_response();
+    };
     let mut ticks = interval(INTERVAL);
     // A client that reads slowly gets fewer lines, not all of them at once.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let credential = reader.credential;
     let sent = Map::new();
     let status = StatusStream { parts: parts.clone(), credential, was_valid: false, ticks, sent };
-    let lines = stream::unfold(status, |mut status| async move {
+    let lines = stream::unfold((status, waiter), |(mut status, waiter)| async move {
         let shutdown = status.parts.context.shutdown.clone();
         let line = shutdown.or(status.next()).await??;
-        Some((Ok::<_, Infallible>(line), status))
+        Some((Ok::<_, Infallible>(line), (status, waiter)))
     });
     let kind = HeaderValue::from_static("application/x-ndjson");
     let mut response = build_response(&parts, StatusCode::OK, kind, Body::from_stream(lines));

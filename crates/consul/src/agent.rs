@@ -179,16 +179,18 @@ pub async fn deregister(call: ConsulRequest<'_>) -> HttpResult {
     // An agent that holds only part of the catalog cannot tell whether the id is unique.
     state.require_catalog()?;
     let unknown = || done(Err(RegistrationError::UnknownService(id.to_string())));
-    let with_id = state.nodes().filter(|(node, _)| state.instance(node, &id).is_some());
-    match only(with_id) {
-        None => unknown(),
-        Some((node, _)) => {
-            let (node, id) = (node.clone(), Arc::from(&*id));
-            let op = CatalogOp::RemoveInstance { node, id };
-            call.propose(Command::Catalog(vec![op])).await?;
-            Ok(response::empty(StatusCode::OK))
-        }
+    let with_id = state.nodes().filter_map(|(node, _)| state.instance(node, &id));
+    let Some(row) = only(with_id) else { return unknown() };
+    let ops = vec![CatalogOp::RemoveInstance { node: row.node.clone(), id: row.def.id.clone() }];
+    let rights = call.authorizer(&state)?;
+    // A denial would name the service.
+    if !rights.sees(Resource::Service, &row.def.name)
+        && state.permits_catalog(&rights, &ops).is_err()
+    {
+        return unknown();
     }
+    call.propose(Command::Catalog(ops)).await?;
+    Ok(response::empty(StatusCode::OK))
 }
 
 fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {

@@ -6,7 +6,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 
-use remora_access::RequiredPermission;
+use remora_access::{Caller, RequiredPermission};
 use remora_cluster::Consistency;
 use remora_http::url;
 use remora_model::{KeyRange, Revision, SessionId};
@@ -155,7 +155,8 @@ async fn prefix(
     let range = KeyRange::prefix(&prefix);
     let separator = call.params.get("separator").or_else(|| call.params.get("seperator"));
     let separator = lists.then(|| separator.unwrap_or_default().as_bytes().to_vec());
-    let query = Keys { prefix: prefix.clone(), range, separator, pretty: call.pretty() };
+    let caller = call.requester.caller.clone();
+    let query = Keys { caller, prefix: prefix.clone(), range, separator, pretty: call.pretty() };
     query.admit(&call.acl_filter(&call.frontend.cluster.snapshot())?)?;
     let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> { Ok(Box::new(query)) };
     let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
@@ -164,6 +165,7 @@ async fn prefix(
 
 /// A query for the keys with a prefix.
 pub struct Keys {
+    pub caller: Caller,
     pub prefix: Key,
     pub range: KeyRange,
     /// If set, only names are returned, cut after this separator.
@@ -177,6 +179,9 @@ impl CacheableQuery for Keys {
     }
 
     fn mark(&self, state: &State) -> QueryIndex {
+        if state.hides_range(&self.caller, &self.range) {
+            return QueryIndex { index: index(state.revision()), found: false };
+        }
         QueryIndex {
             index: index(state.prefix_index(&self.prefix)),
             found: state.keys_with_prefix(&self.prefix).next().is_some(),

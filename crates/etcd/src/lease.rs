@@ -6,7 +6,7 @@ use futures::future::ready;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use rand::RngExt as _;
 
-use remora_access::RequiredPermission;
+use remora_access::{Level, RequiredPermission, Resource};
 use remora_cluster::{Consistency, KeepAlive, TtlStatus};
 use remora_lifecycle::rng::Rng;
 use remora_model::{LeaseId, limits};
@@ -176,6 +176,10 @@ pub(super) async fn leases(
     }
     // In the order in which they were granted, as their ids are random.
     let mut leases: Vec<_> = state.leases().collect();
+    // Whoever knows a lease without keys can revoke it, before its owner has used it.
+    if rights.uses_acl_rules() && !rights.may_any(Resource::Key, Level::Write) {
+        leases.retain(|lease| state.lease_keys(lease.id).next().is_some());
+    }
     leases.sort_by_key(|lease| lease.index);
     let leases = leases.iter().map(|lease| LeaseStatus { id: lease.id.0 }).collect();
     let header = Some(header(&ctx.frontend, &state));

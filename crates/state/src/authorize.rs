@@ -64,6 +64,16 @@ impl State {
         resources.iter().any(|resource| authorizer.may_any(*resource, level))
     }
 
+    /// Returns whether the caller's rules hide every key that the range could have. A response must
+    /// then not depend on those keys, or it would let the caller spell out their names.
+    pub fn hides_range(&self, caller: &Caller, range: &KeyRange) -> bool {
+        let Ok(rights) = self.authorizer(caller) else { return true };
+        let is_denied = |part: &KeyRange| {
+            rights.may(RequiredPermission::Read(&KeyRange::one(part.key.clone()))).is_err()
+        };
+        is_denied(range) && rights.split_keys(range).iter().all(is_denied)
+    }
+
     /// Checks that the caller may have this command applied to this state.
     pub fn permits(&self, caller: &Caller, command: &Command) -> Result<(), Denied> {
         if !self.requires_authentication() {

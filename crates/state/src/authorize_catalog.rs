@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use remora_access::{Authorizer, Denied, Level, RequiredPermission, Resource};
-use remora_model::{CheckDef, Folded, ServiceDef};
+use remora_model::{CheckDef, CheckKind, Folded, ServiceDef};
 
-use super::State;
 use super::catalog::agent_health::PRESENCE_CHECK;
 use super::command::CatalogOp;
 use super::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef};
+use super::{RIGHTS_LEVEL, State};
 
 /// The feature level from which tokens need as much for a transaction as in Consul.
 const STRICT_LEVEL: u32 = 5;
@@ -106,6 +106,17 @@ impl<'a> CatalogAuthorizer<'a> {
 
     fn may_put_check(&self, node: &Folded, def: &CheckDef) -> Result<(), Denied> {
         self.may_write_check(node, def)?;
+        // Its output has the id of a session.
+        if matches!(def.kind, CheckKind::Session { .. })
+            && self.state.identity.level >= RIGHTS_LEVEL
+            && self.authorizer.uses_acl_rules()
+        {
+            self.authorizer.may(RequiredPermission::Rule(
+                Resource::Session,
+                node.as_str(),
+                Level::Read,
+            ))?;
+        }
         match self.state.check(node, &def.id) {
             Some(old) if old.def.service_id != def.service_id => {
                 self.may_write_check(node, &old.def)

@@ -341,6 +341,8 @@ impl<'a> AclFilter<'a> {
             self.note(is_visible || self.state.keys_in(part).next().is_none());
             is_visible
         });
+        // Whether a wholly hidden range has keys is hidden too.
+        self.note(!parts.is_empty());
         parts
     }
 }

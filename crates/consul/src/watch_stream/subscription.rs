@@ -152,7 +152,8 @@ fn query(
         }
         SubscriptionKind::Prefix => {
             let range = KeyRange::prefix(&bytes);
-            Box::new(Keys { prefix: bytes, range, separator: None, pretty: false })
+            let caller = call.requester.caller.clone();
+            Box::new(Keys { caller, prefix: bytes, range, separator: None, pretty: false })
         }
     }
 }
