@@ -1,6 +1,7 @@
 """Part of the matrix `rights`: a caller without rights is refused long before others are."""
 
 import json
+import uuid
 from functools import partial
 
 from .cluster import Cluster, require, wait_until
@@ -40,24 +41,38 @@ def write_to_log(agent, token):
         for caller in (token, ""):
             response = agent.call(method, path, body, token=caller)
             require(response.status in (403, 409), f"{path}: {response}")
+    query = {"Session": str(uuid.uuid4()), "Service": {"Service": value}}
+    require(agent.call("POST", "/v1/query", query, token=token).status == 500, "it has no session")
+    agent.call("PUT", "/v1/catalog/register", {"Node": value, "SkipNodeUpdate": True}, token=token)
     agent.must("PUT", "/v1/kv/a", "allowed-value")
     log = b"".join(it.read_bytes() for it in agent.cluster.servers[0].data_dir.rglob("wal/*"))
     require(b"allowed-value" in log, "the search finds nothing in the log")
     require(value.encode() not in log, "a denied write is in the log")
 
 
+def open_request(method, path, body, agent, token):
+    headers = {"Authorization": f"Bearer {token}"}
+    if body:
+        # The body never ends, so neither does etcd's stream.
+        headers["Transfer-Encoding"] = "chunked"
+        line = json.dumps(body) + "\n"
+        body = f"{len(line):x}\r\n{line}\r\n"
+    connection = agent.connect()
+    connection.request(method, path, body, headers)
+    return connection
+
+
 def hold_requests(method, path, body, agent, token):
-    connections = [agent.connect() for _ in range(ATTEMPTS)]
-    for connection in connections:
-        headers = {"Authorization": f"Bearer {token}"}
-        if body:
-            # The body never ends, so neither does etcd's stream.
-            headers["Transfer-Encoding"] = "chunked"
-            line = json.dumps(body) + "\n"
-        connection.request(method, path, body and f"{len(line):x}\r\n{line}\r\n", headers)
+    connections = [open_request(method, path, body, agent, token) for _ in range(ATTEMPTS)]
     # This route is served where the others are.
     short = "/v1/session/list?index=999999&wait=1ms"
-    wait_until("it is refused", lambda: agent.call("GET", short, token=token).status == 429)
+
+    def is_refused():
+        # The last probe may have held a place while the others arrived.
+        connections.append(open_request(method, path, body, agent, token))
+        return agent.call("GET", short, token=token).status == 429
+
+    wait_until("it is refused", is_refused)
     agent.must("GET", short)
     agent.must("GET", "/v1/acl/token/self", token=token)
     for connection in connections:

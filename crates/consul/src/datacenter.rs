@@ -14,6 +14,7 @@ use remora_link::{ForwardError, Forwarded, VIA_LINK};
 use remora_model::{CallError, Role};
 
 use crate::ConsulContext;
+use crate::http::auth::request_token;
 use crate::http::error::ConsulError;
 use crate::http::forward::{ForwardedRequest, with_first_params};
 use crate::http::params::{self, Options, Params};
@@ -104,7 +105,9 @@ pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> 
     let endpoint = call.route.endpoint;
     let has_addresses = is_read && (is_lookup(endpoint) || endpoint == E::Query);
     let (method, uri, headers) = (call.method, call.uri.clone(), call.headers);
-    let mut request = Forwarded { method, uri, headers, body, wait, has_addresses };
+    let token = request_token(&call.params, call.headers).filter(|token| *token != "anonymous");
+    let is_anonymous = token.is_none() && frontend.cluster.snapshot().acl().enabled();
+    let mut request = Forwarded { method, uri, headers, body, wait, has_addresses, is_anonymous };
     tokio::select! {
         response = frontend.links.forward(datacenter, &request) => return Ok(response?),
         () = frontend.shutdown.begun(), if wait.is_some() => {}

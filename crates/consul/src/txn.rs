@@ -45,11 +45,6 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         let done = dry_run(&call, &state, &wanted)?;
         return Ok(respond(&call, &state, done, None));
     };
-    if let Some(state) = call.frontend.cluster.state_for_dry_run(&call.requester.caller).await?
-        && let Err(errors) = dry_run(&call, &state, &wanted)?
-    {
-        return Ok(respond(&call, &state, Err(errors), None));
-    }
     let done = match call.propose(Command::ConsulTxn(ops)).await? {
         Outcome::Sequence(done) => done.map_err(|failures| op_errors(&wanted, failures)),
         other => return Err(ConsulError::internal(format!("unexpected outcome {other:?}"))),

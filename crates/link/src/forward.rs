@@ -32,6 +32,8 @@ pub struct Forwarded<'a> {
     pub wait: Option<Duration>,
     /// Whether the response is JSON with the addresses of nodes or instances.
     pub has_addresses: bool,
+    /// It has no token, although this cluster uses them. Such requests get half of the permits.
+    pub is_anonymous: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -73,6 +75,9 @@ impl Links {
             Some(_) => (&link.waiters, limits::LINK_WAITERS),
             None => (&link.requests, limits::LINK_REQUESTS),
         };
+        if request.is_anonymous && permits.available_permits() <= max / 2 {
+            return Err(ForwardError::Busy(max / 2));
+        }
         let permit = permits.clone().try_acquire_owned().map_err(|_| ForwardError::Busy(max))?;
         // Servers add up to a sixteenth to a wait.
         let timeout = TIMEOUT + request.wait.map_or(Duration::ZERO, |wait| wait + wait / 16);

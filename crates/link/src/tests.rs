@@ -297,7 +297,7 @@ fn a_reload_interrupts_only_after_a_change_and_keeps_the_working_address() {
 
 fn forwarded<'a>(method: &'a Method, headers: &'a HeaderMap) -> Forwarded<'a> {
     let (uri, body) = ("/v1/any?dc=dc2".parse().unwrap(), Bytes::new());
-    Forwarded { method, uri, headers, body, wait: None, has_addresses: true }
+    Forwarded { method, uri, headers, body, wait: None, has_addresses: true, is_anonymous: false }
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use super::{RIGHTS_LEVEL, State};
 
 impl State {
     /// Checks that the caller has the permissions for a command, and stays within these bounds.
-    pub fn admits(&self, caller: &Caller, command: &Command) -> Result<(), CommandRejected> {
+    pub(crate) fn admits(&self, caller: &Caller, command: &Command) -> Result<(), CommandRejected> {
         self.permits(caller, command)?;
         let (is_full, rights): (bool, &[Resource]) = match command {
             _ if self.identity.level < RIGHTS_LEVEL => return Ok(()),

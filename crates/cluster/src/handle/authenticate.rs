@@ -75,12 +75,8 @@ impl Cluster {
         command: Command,
     ) -> Result<(Outcome, Revision), ProposeError> {
         self.audit_command(&command);
-        let refused = self.state_for_dry_run(&requester.caller).await?.and_then(|state| {
-            let refusal = state.admits(&requester.caller, &command).err()?;
-            Some((Outcome::Refused(refusal), state.revision()))
-        });
-        let applied = match refused {
-            Some(refused) => refused,
+        let applied = match self.dry_run(&requester.caller, &command).await? {
+            Some(unchanged) => unchanged,
             None => self.apply(requester.on_behalf(command)).await?,
         };
         if matches!(applied.0, Outcome::Refused(CommandRejected::Denied(_))) {

@@ -1,12 +1,11 @@
 //! Keeps callers without rights from using up the log, or the memory for waiting requests.
 
-use std::sync::Arc;
-
 use futures::FutureExt as _;
 
-use remora_access::{Caller, Level, Resource};
+use remora_access::{AclError, Caller, Level, Resource};
 use remora_lifecycle::memory::{CONNECTION, Class, Reservation};
-use remora_state::State;
+use remora_model::Revision;
+use remora_state::{Command, CommandRejected, Outcome, Proposal};
 
 use super::{Cluster, Consistency};
 use crate::peer::error::ProposeError;
@@ -31,16 +30,28 @@ impl Cluster {
         pool.try_reserve(subjects * CONNECTION).map(Some).ok_or(TooManyWaiters)
     }
 
-    /// Returns the newest state if the caller may write nothing. Its command should
-    /// be tried on that state first: in the log, a denied one costs as much as any other.
-    pub async fn state_for_dry_run(
+    /// Returns the outcome of a command that would change nothing, if its caller may write nothing.
+    /// In the log, such a command costs as much as any other.
+    pub(super) async fn dry_run(
         &self,
         caller: &Caller,
-    ) -> Result<Option<Arc<State>>, ProposeError> {
+        command: &Command,
+    ) -> Result<Option<(Outcome, Revision)>, ProposeError> {
         if self.snapshot().has_any_right(caller, &Resource::ALL, Level::Write) {
             return Ok(None);
         }
         let state = self.read(Consistency::Linearizable).boxed().await;
-        state.map(Some).map_err(|_| ProposeError::NoLeader)
+        let state = state.map_err(|_| ProposeError::NoLeader)?;
+        let proposal =
+            Proposal { stamp: state.stamp(), command: command.clone().by(caller.clone()) };
+        let (outcome, changes) = state.apply(state.applied(), &proposal);
+        let is_final = match &outcome {
+            // The secret of a first bootstrap is encrypted only on its way into the log.
+            Outcome::Refused(CommandRejected::Acl(why)) => *why != AclError::Unsealed,
+            Outcome::Refused(CommandRejected::Denied(_)) => true,
+            // A view may lack the rows that the command changes.
+            _ => changes.rows.is_empty() && state.view().is_none(),
+        };
+        Ok(is_final.then_some((outcome, state.revision())))
     }
 }
