@@ -6,8 +6,8 @@
 use axum::extract::{Query, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use http::StatusCode;
 use http::request::Parts;
+use http::{StatusCode, Uri};
 
 use remora_access::{ANONYMOUS, Caller, Denied, Level, Resource};
 use remora_admin::TokenParam;
@@ -30,18 +30,24 @@ pub(super) async fn require_token(
 }
 
 /// A client from the network can register a check, which then arrives over loopback. It must not get
-/// the anonymous token's rights there.
+/// the anonymous token's rights there, or those in a linked datacenter.
 pub(super) async fn require_token_of_checks(
     State((cluster, routes)): State<(Cluster, Routes)>,
     request: Request,
     next: Next,
 ) -> Response {
     if request.extensions().get::<FromCheck>().is_some()
-        && cluster.snapshot().has_any_right(&Caller::Nobody, &Resource::ALL, Level::Read)
+        && (names_datacenter(request.uri())
+            || cluster.snapshot().has_any_right(&Caller::Nobody, &Resource::ALL, Level::Read))
     {
         return require_token(State((cluster, routes)), request, next).await;
     }
     next.run(request).await
+}
+
+fn names_datacenter(uri: &Uri) -> bool {
+    let params = Query::<Vec<(String, String)>>::try_from_uri(uri).unwrap_or_default();
+    params.iter().any(|(name, _)| name == "dc" || name == "datacenter")
 }
 
 async fn reject(cluster: &Cluster, request: &Parts) -> Option<Response> {

@@ -111,7 +111,14 @@ impl ApiArgs {
         let own =
             [self.token.clone(), env_var("REMORA_TOKEN"), as_user].into_iter().chain(in_files);
         let password = value.split_once(':').map_or(value.as_str(), |(_, password)| password);
-        if own.flatten().any(|token| [bare(&value), bare(password)].contains(&bare(&token))) {
+        // Without Remora's own variables, Consul's may describe the target.
+        let is_of_target = variable.starts_with("CONSUL_")
+            && env_var("REMORA_HTTP_ADDR").is_none()
+            && self.http_addr.is_some()
+            && self.http_addr == env_var("CONSUL_HTTP_ADDR");
+        if is_of_target
+            || own.flatten().any(|token| [bare(&value), bare(password)].contains(&bare(&token)))
+        {
             note!("ignoring {variable}, which has Remora's token: if both share it, use a flag");
             return None;
         }

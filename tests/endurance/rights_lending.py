@@ -175,6 +175,10 @@ def check_probe(field):
         probe({"HTTP": f"{api}/admin/agent/drain", "Method": "POST"}, "403")
         probe({"HTTP": f"{api}/v1/status/leader"}, "200 OK")
         probe({"HTTP": api + SECRET_PATH, "Header": {"X-Consul-Token": [cluster.token]}}, SECRET)
+        header = {"Header": {"X-Consul-Token": [cluster.token]}}
+        probe({"HTTP": redirect + api + SECRET_PATH} | header, "403")
+        probe({"HTTP": f"{api}/v1/kv/a?dc=dc2"}, "requires a token")
+        probe({"HTTP": f"http://user:a/{SECRET}@127.0.0.1/"}, "invalid port")
         anonymous = "/v1/acl/token/00000000-0000-0000-0000-000000000002"
         edge.must("PUT", anonymous, {"Policies": [{"Name": "edge"}]})
         probe({"HTTP": api + SECRET_PATH}, "requires a token")

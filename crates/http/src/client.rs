@@ -83,7 +83,11 @@ pub async fn fetch(
 ) -> Result<(StatusCode, String), FetchError> {
     follow_redirects(dialer, target, keep, until).await.map_err(|cause| FetchError {
         method: capitalize_method(target),
-        url: target.shown_url().into_owned(),
+        url: match (&cause, target.url.rsplit_once('@')) {
+            // A slash in a password makes the URL invalid, and the password a part of its path.
+            (RequestError::Url(_), Some((_, host))) => format!("***@{host}"),
+            _ => target.shown_url().into_owned(),
+        },
         cause: Box::new(cause),
     })
 }
@@ -256,7 +260,7 @@ impl ClientRequest {
         next.url = self.url.join(to).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
         if next.address() != self.address() {
             // These headers were meant for the first host.
-            for name in [header::HOST, header::AUTHORIZATION, header::COOKIE] {
+            for name in ["host", "authorization", "cookie", "x-consul-token"] {
                 next.headers.remove(name);
             }
         }

@@ -149,13 +149,15 @@ impl HttpTarget {
         let start = self.url.find("://").map_or(0, |at| at + 3);
         let (scheme, rest) = self.url.split_at(start);
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        let parts = authority.rsplit_once('@').and_then(|(user, host)| {
-            let (user, _) = user.split_once(':')?;
-            Some((user, host))
-        });
-        match parts {
-            Some((user, host)) => format!("{scheme}{user}:***@{host}{path}").into(),
-            None => self.url.as_str().into(),
+        let Some((login, host)) = authority.rsplit_once('@') else {
+            return self.url.as_str().into();
+        };
+        match login.split_once(':') {
+            Some((user, password)) if !password.is_empty() => {
+                format!("{scheme}{user}:***@{host}{path}").into()
+            }
+            // A user name without a password is an API key.
+            _ => format!("{scheme}***@{host}{path}").into(),
         }
     }
 }
@@ -202,7 +204,7 @@ impl CheckKind {
         let CheckKind::Probe { target, .. } = self else { return false };
         match &**target {
             Target::Http(http) => {
-                !http.headers.is_empty() || !http.body.is_empty() || http.shown_url() != http.url
+                !http.headers.is_empty() || !http.body.is_empty() || http.url.contains('@')
             }
             Target::Exec { argv } => !argv.is_empty(),
             Target::Tcp { .. }
@@ -292,7 +294,8 @@ mod tests {
         for (url, shown) in [
             ("http://monitor:hunter2@h:80/a@b:c", "http://monitor:***@h:80/a@b:c"),
             ("https://u:p@ss@h?x", "https://u:***@h?x"),
-            ("http://user@h/", "http://user@h/"),
+            ("http://key@h/", "http://***@h/"),
+            ("http://key:@h/", "http://***@h/"),
             ("http://h:80/a:b@c", "http://h:80/a:b@c"),
             ("nonsense", "nonsense"),
         ] {
