@@ -11,14 +11,16 @@ from .memory_load import encode
 ATTEMPTS = 300
 
 
-def fill_table(agent, token, path, body):
-    statuses = [agent.call("POST", path, body, token=token).status for _ in range(ATTEMPTS)]
+def fill_table(agent, token, path, body, attempts=ATTEMPTS):
+    statuses = [agent.call("POST", path, body, token=token).status for _ in range(attempts)]
     require((statuses[0], statuses[-1]) == (200, 429), f"{path} responds with {set(statuses)}")
     agent.must("POST", path, body)
 
 
 def grant_leases(agent, token):
     fill_table(agent, token, "/v3/lease/grant", {"TTL": 9_000_000_000})
+    reader = agent.cluster.add_policy("reader", 'key "a" { policy = "read" }')
+    fill_table(agent, reader, "/v3/lease/grant", {"TTL": 9_000_000_000}, 3 * ATTEMPTS)
     writer = agent.cluster.add_policy("writer", 'key "a" { policy = "write" }')
     agent.must("POST", "/v3/lease/grant", {"TTL": 60}, token=writer)
 
@@ -64,8 +66,9 @@ def open_request(method, path, body, agent, token):
 
 def hold_requests(method, path, body, agent, token):
     connections = [open_request(method, path, body, agent, token) for _ in range(ATTEMPTS)]
-    # This route is served where the others are.
-    short = "/v1/session/list?index=999999&wait=1ms"
+    # An edge with policies forwards the probe if it forwards the others.
+    route = "event" if path == "/status/stream" else "session"
+    short = f"/v1/{route}/list?index=999999&wait=1ms"
 
     def is_refused():
         # The last probe may have held a place while the others arrived.
@@ -86,6 +89,7 @@ LOADS = {
     "log": write_to_log,
     "blocking": partial(hold_requests, "GET", "/v1/catalog/nodes?index=999999", None),
     "watch": partial(hold_requests, "GET", "/v1/watch?service=db", None),
+    "status": partial(hold_requests, "GET", "/status/stream", None),
     "keys": partial(hold_requests, "GET", "/status/keys?prefix=a&wait=0", None),
     "etcd-watch": partial(hold_requests, "POST", "/v3/watch", {"progress_request": {}}),
     "keep-alive": partial(hold_requests, "POST", "/v3/lease/keepalive", {"ID": 1}),

@@ -338,6 +338,21 @@ async fn the_response_to_a_write_arrives_whole_beyond_the_buffer() {
 }
 
 #[tokio::test]
+async fn anonymous_requests_leave_permits_for_others() {
+    let (links, headers, method) = (Links::default(), HeaderMap::new(), Method::GET);
+    links.configure(vec![config(&[&server(|| Ok(Response::new(Body::from("[]"))))])]);
+    let mut unread = Vec::new();
+    for (is_anonymous, max) in [(true, limits::LINK_REQUESTS / 2), (false, limits::LINK_REQUESTS)] {
+        let request =
+            Forwarded { is_anonymous, has_addresses: false, ..forwarded(&method, &headers) };
+        for _ in 0..limits::LINK_REQUESTS {
+            unread.extend(links.forward("dc2", &request).await);
+        }
+        assert_eq!(unread.len(), max);
+    }
+}
+
+#[tokio::test]
 async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
     let refuses: Script = || Err(CallError::NotSent("refused".into()));
     let drops: Script = || Err(CallError::Lost("closed".into()));

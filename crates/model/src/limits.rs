@@ -63,9 +63,11 @@ pub const WARNING_PERCENT: u64 = 80;
 pub const LEASE_TTL_MIN: Duration = Duration::from_secs(2);
 /// Maximum TTL of a lease (etcd's limit).
 pub const LEASE_TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
-/// Number of leases without keys from which callers that may write no key get no more. At the
+/// Number of leases without keys from which callers that may read no key get no more. At the
 /// smallest quota, these take 3 %.
 pub const UNPRIVILEGED_LEASES: usize = 256;
+/// The same for callers that may only read keys, within an eighth of the quota.
+pub const READER_LEASES: usize = 4096;
 /// Number of prepared queries from which callers without rights to queries or sessions get no more.
 pub const UNPRIVILEGED_QUERIES: usize = 64;
 /// Maximum blocking queries and streams on one agent whose callers may read nothing.

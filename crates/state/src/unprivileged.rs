@@ -7,9 +7,16 @@ use remora_access::{Caller, Denied, Level, Resource};
 use remora_model::limits;
 
 use super::command::{Command, CommandRejected};
+use super::mvcc::quota_usage::LEASE;
 use super::{RIGHTS_LEVEL, State};
 
 impl State {
+    /// Returns whether a command is that of a caller who may write nothing.
+    pub fn is_unprivileged(&self, command: &Command) -> bool {
+        let Command::OnBehalfOf(delegated) = command else { return false };
+        !self.has_any_right(&delegated.caller, &Resource::ALL, Level::Write)
+    }
+
     /// Checks that the caller has the permissions for a command, and stays within these bounds.
     pub(crate) fn admits(&self, caller: &Caller, command: &Command) -> Result<(), CommandRejected> {
         self.permits(caller, command)?;
@@ -17,7 +24,13 @@ impl State {
             _ if self.identity.level < RIGHTS_LEVEL => return Ok(()),
             Command::LeaseGrant { .. } => {
                 let without_keys = self.leases.len().saturating_sub(self.lease_keys.len());
-                (without_keys >= limits::UNPRIVILEGED_LEASES, &[Resource::Key])
+                // Readers need leases to observe elections, so callers without rights get fewer.
+                let max = if self.has_any_right(caller, &[Resource::Key], Level::Read) {
+                    limits::READER_LEASES.min((self.identity.settings.quota / 8 / LEASE) as usize)
+                } else {
+                    limits::UNPRIVILEGED_LEASES
+                };
+                (without_keys >= max, &[Resource::Key])
             }
             Command::QueryPut { new: true, .. } => {
                 let is_full = self.queries.rows.len() >= limits::UNPRIVILEGED_QUERIES;

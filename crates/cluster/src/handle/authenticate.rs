@@ -75,10 +75,7 @@ impl Cluster {
         command: Command,
     ) -> Result<(Outcome, Revision), ProposeError> {
         self.audit_command(&command);
-        let applied = match self.dry_run(&requester.caller, &command).await? {
-            Some(unchanged) => unchanged,
-            None => self.apply(requester.on_behalf(command)).await?,
-        };
+        let applied = self.apply(requester.on_behalf(command)).await?;
         if matches!(applied.0, Outcome::Refused(CommandRejected::Denied(_))) {
             AuditEntry::record(AuditEntry::deny);
         }

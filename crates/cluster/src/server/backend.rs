@@ -19,7 +19,7 @@ use remora_model::{NodeId, Role, ServerFault};
 use remora_raft::RaftHandle;
 use remora_replica::Replica;
 use remora_rpc::{ConnectionPool, NotHandled};
-use remora_state::{Command, CommandRejected};
+use remora_state::{Command, CommandRejected, Proposal};
 use remora_telemetry::{Metrics, Reading, Value};
 
 use super::authenticator::Authenticator;
@@ -331,6 +331,17 @@ impl Server {
         if command.min_level() > current {
             let refusal = CommandRejected::Level { asked: command.min_level(), current };
             return ProposeAttempt::Failed(ProposeError::Outdated(refusal.to_string()));
+        }
+        // In the log, a command that changes nothing costs as much as any other.
+        if self.replica.snapshot().is_unprivileged(command) {
+            let Ok(state) = self.read_batcher.read().boxed().await else {
+                return ProposeAttempt::NotYet;
+            };
+            let proposal = Proposal { stamp: state.stamp(), command: command.clone() };
+            let (outcome, changes) = state.apply(state.applied(), &proposal);
+            if changes.rows.is_empty() {
+                return ProposeAttempt::Done(outcome.into(), state.applied().index);
+            }
         }
         match self.raft.propose(command).await {
             Ok((effect, at)) => ProposeAttempt::Done(effect, at.index),
