@@ -238,6 +238,20 @@ def check_copies(owner_kind):
         wait_until(f"the program is {expected}", lambda: read().json()["Args"]["Status"] == expected)
 
 
+def check_taken_name():
+    with Cluster(acl=True) as cluster:
+        cluster.add_servers(1)
+        cluster.start_servers()
+        for name in ("db", "web"):
+            cluster.add_policy(name, f'service "{name}" {{ policy = "write" }}')
+        owner = cluster.add_edge("owner", policies=["db"]).start().wait_ready()
+        check = {"Name": "c", "HTTP": "http://user:password@127.0.0.1:1/", "Interval": "1s"}
+        owner.must("PUT", "/v1/agent/check/register", check)
+        owner.stop()
+        other = cluster.add_edge("other", {"node": "owner"}, policies=["web"]).start().wait_ready()
+        wait_for_output(other, "c", "Register it again")
+
+
 def check_unreachable_key():
     """A middlebox accepts the edge's connections to the server, so no relay passes them on."""
     with Cluster() as cluster:
@@ -248,7 +262,7 @@ def check_unreachable_key():
         app = serve(("127.0.0.1", 0))
         port = app.server_address[1]
         middlebox = socket.create_server(("127.0.0.1", 0))
-        redirect = f"tcp dport {PEER_PORT} redirect to :{middlebox.getsockname()[1]}"
+        redirect = f"tcp dport {PEER_PORT} tcp flags == syn redirect to :{middlebox.getsockname()[1]}"
         chain = f"type nat hook output priority 0; ip daddr {server.ip} {redirect};"
         run("nft", f"table ip middlebox {{ chain output {{ {chain} }}; }}")
         check = {"CheckID": "c", "HTTP": f"http://user:password@127.0.0.1:{port}", "Interval": "1s"}
@@ -321,6 +335,7 @@ def cells():
     return {
         "rights/fields/classified": fields.check_classified,
         "rights/fields/copies/unreachable-key": check_unreachable_key,
+        "rights/fields/copies/taken-name": check_taken_name,
         "rights/fields/upstreams/link": check_linked_upstream,
     } | {
         f"rights/fields/{table}/{case}": partial(check, case)

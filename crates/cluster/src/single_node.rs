@@ -163,8 +163,9 @@ impl Operations for SingleNode {
         ready(Err(JwtLoginError::NoMethod)).boxed()
     }
 
-    fn node_secret(&self, name: &NodeName) -> BoxFuture<'_, Option<Zeroizing<String>>> {
-        ready(self.authenticator.node_secret(name)).boxed()
+    fn node_secret(&self) -> BoxFuture<'_, Option<Zeroizing<String>>> {
+        ready(self.authenticator.node_secret(&self.replica.snapshot(), self.cluster_status().id))
+            .boxed()
     }
 
     fn reveal<'a>(

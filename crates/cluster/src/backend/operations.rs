@@ -6,7 +6,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use zeroize::Zeroizing;
 
-use remora_model::{AclId, NodeName, Revision};
+use remora_model::{AclId, Revision};
 use remora_state::{Command, Outcome, State};
 
 use crate::edge::Edge;
@@ -59,8 +59,8 @@ pub trait Operations: Send + Sync {
     /// Verifies a JWT, and creates a token.
     fn jwt_login(&self, login: JwtLogin) -> BoxFuture<'_, Result<LoggedIn, JwtLoginError>>;
 
-    /// Returns the secret of this agent's node, which has that name.
-    fn node_secret(&self, name: &NodeName) -> BoxFuture<'_, Option<Zeroizing<String>>>;
+    /// Returns the secret of this agent's node.
+    fn node_secret(&self) -> BoxFuture<'_, Option<Zeroizing<String>>>;
 
     /// Returns the secret of a token, if the caller may read it.
     fn reveal<'a>(
@@ -133,8 +133,8 @@ impl Operations for Server {
         ready(Server::reveal(self, accessor, &requester.caller)).boxed()
     }
 
-    fn node_secret(&self, name: &NodeName) -> BoxFuture<'_, Option<Zeroizing<String>>> {
-        ready(self.authenticator.node_secret(name)).boxed()
+    fn node_secret(&self) -> BoxFuture<'_, Option<Zeroizing<String>>> {
+        ready(self.authenticator.node_secret(&self.replica.snapshot(), self.id())).boxed()
     }
 
     fn admin_request(&self, request: AdminRequest) -> BoxFuture<'_, Result<(), AdminError>> {
@@ -202,7 +202,7 @@ impl Operations for Edge {
         Edge::reveal(self, accessor, &requester.sent).boxed()
     }
 
-    fn node_secret(&self, _: &NodeName) -> BoxFuture<'_, Option<Zeroizing<String>>> {
+    fn node_secret(&self) -> BoxFuture<'_, Option<Zeroizing<String>>> {
         Edge::node_secret(self).boxed()
     }
 

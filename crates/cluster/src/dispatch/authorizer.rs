@@ -128,9 +128,8 @@ impl RequestAuthorizer {
 
     /// The certificate decides whose secret it is, so no relay can ask for that of an edge.
     fn node_secret(&self, caller: PeerCaller) -> Option<Secret> {
-        let state = self.replica.snapshot();
-        let member = state.member(caller.peer?.id)?;
-        self.peer_service.server().ok()?.authenticator.node_secret(&member.name).map(Secret)
+        let server = self.peer_service.server().ok()?;
+        server.authenticator.node_secret(&self.replica.snapshot(), caller.peer?.id).map(Secret)
     }
 
     /// Tells a member whether a join token has its policies and services.

@@ -133,6 +133,7 @@ impl PeerService {
             PeerRequest::Join(_)
                 | PeerRequest::LoginJoin(_)
                 | PeerRequest::CheckJoin(_)
+                | PeerRequest::ReadNodeSecret
                 | PeerRequest::CompareToken(_)
                 | PeerRequest::FollowKeys { .. }
                 | PeerRequest::FollowKeyDiff { .. }

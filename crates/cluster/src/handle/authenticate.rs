@@ -157,7 +157,7 @@ impl Cluster {
     /// Returns a key that only this node and the servers can get, and that outlives the agent's
     /// disk. `None` if no server is reachable.
     pub async fn node_key(&self) -> Option<SealingKey> {
-        let secret = self.backend_slot.backend()?.node_secret(self.name()).await?;
+        let secret = self.backend_slot.backend()?.node_secret().await?;
         SealingKey::derive(secret.as_bytes()).ok()
     }
 

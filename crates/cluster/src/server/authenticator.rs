@@ -12,7 +12,7 @@ use remora_access::{
 use remora_auth_method::KeySets;
 use remora_identity::{CertificateAuthority, IdentityError, LoginToken, LoginTokenKey, SealingKey};
 use remora_lifecycle::rng;
-use remora_model::{AclId, NodeName, limits, unix_nanos};
+use remora_model::{AclId, NodeId, limits, unix_nanos};
 use remora_state::{Command, State};
 
 use crate::membership::login::{AuthenticatedCaller, Credential, caller_of_secret};
@@ -105,8 +105,13 @@ impl Authenticator {
         Some(Zeroizing::new(std::str::from_utf8(&opened).ok()?.to_owned()))
     }
 
-    pub fn node_secret(&self, node: &NodeName) -> Option<Zeroizing<String>> {
-        self.sealing.node_secret(&node.folded()).ok()
+    /// A free name goes to any agent with a join token, so the secret also depends on that token's
+    /// rights. The id would not do: an agent without a disk may get another.
+    pub fn node_secret(&self, state: &State, id: NodeId) -> Option<Zeroizing<String>> {
+        let member = state.member(id)?;
+        let node =
+            (member.name.folded(), member.role, state.policies_of(id), state.member_services(id));
+        self.sealing.node_secret(&postcard::to_stdvec(&node).ok()?).ok()
     }
 
     /// Encrypts the secrets in a command. Servers do this before anything is logged, because only
