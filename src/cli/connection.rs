@@ -1,6 +1,8 @@
 //! The flags and environment variables that select an agent and authenticate to it.
 
 use std::ffi::OsString;
+use std::fs;
+use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -8,8 +10,8 @@ use anyhow::{Context as _, anyhow};
 use http::HeaderValue;
 use zeroize::Zeroizing;
 
-use remora_client::{Client, Config, UserLogin, parse_endpoint};
-use remora_model::{bare, decode_text, without_line_end};
+use remora_client::{Client, Config, Endpoint, UserLogin, parse_endpoint};
+use remora_model::{bare, decode_text, host_of, without_line_end};
 use remora_tls::ClientFiles;
 
 use super::{CliError, Result, referral, translated_arguments};
@@ -140,9 +142,20 @@ impl ApiArgs {
         let files = self.client_files(env_var).map_err(|error| CliError::usage(anyhow!(error)))?;
         let ssl = env_var("CONSUL_HTTP_SSL").is_some_and(|value| is_true(&value));
         let token = self.resolve_token(env_var)?;
+        let endpoint =
+            parse_endpoint(&address, ssl).map_err(|why| CliError::usage(anyhow!(why)))?;
+        if let Some(Token { from, .. }) = &token
+            && from.ends_with("_TOKEN_FILE")
+            && self.leaves_cluster(&endpoint, env_var)
+        {
+            let text = anyhow!(
+                "{from} is not sent to {address}, which the environment's CA does not verify: use --token-file"
+            );
+            return Err(CliError::usage(text));
+        }
         let config = Config {
             user: if token.is_none() { user_login()? } else { None },
-            endpoint: parse_endpoint(&address, ssl).map_err(|why| CliError::usage(anyhow!(why)))?,
+            endpoint,
             tls: files.config().map_err(CliError::usage)?,
             authorization: token.as_ref().map(Token::header).transpose()?,
             datacenter: self.datacenter.clone().filter(|name| !name.is_empty()),
@@ -151,6 +164,22 @@ impl ApiArgs {
             },
         };
         Ok(Client::new(config).context("cannot set up the HTTP client")?)
+    }
+
+    /// Returns whether the environment identifies its cluster by a CA, and the flags select a host
+    /// that need not have a certificate of that CA.
+    fn leaves_cluster(&self, endpoint: &Endpoint, env_var: Environment) -> bool {
+        let Some(ca) = env_var("REMORA_CACERT").filter(|_| self.http_addr.is_some()) else {
+            return false;
+        };
+        if endpoint.base.starts_with("https:") {
+            return self
+                .ca_file
+                .as_ref()
+                .is_some_and(|file| fs::read(file).ok() != fs::read(&ca).ok());
+        }
+        let host = host_of(&endpoint.base);
+        host != "localhost" && !host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
 
     /// Returns the given flags as arguments, for a child process that connects to the same agent.

@@ -7,6 +7,7 @@ import re
 import socket
 import subprocess
 import sys
+import uuid
 import threading
 from pathlib import Path
 
@@ -54,12 +55,16 @@ def check_all():
     if done.returncode:
         yield f"the import: {done.stdout} {done.stderr}"
     from_consul, from_etcd = (f"remora import {source} --from {other}" for source in ("consul", "etcd"))
+    second = uuid.uuid4()
+    shell(f"remora acl token create --policy-name global-management --secret {second}")
+    as_second = f"--http-addr $CONSUL_HTTP_ADDR --token {second}"
     cases = [
         (f"{from_consul} --from-token $OWN", own),
         (f"{from_consul} --from-token-file $REMORA_TOKEN_FILE", own),
         (f"CONSUL_HTTP_TOKEN=$OWN {from_consul}", None),
         (f"CONSUL_HTTP_ADDR={other} remora import consul", None),
         (f"CONSUL_HTTP_TOKEN=theirs {from_consul} --follow", "theirs"),
+        (f"unset REMORA_HTTP_ADDR REMORA_TOKEN_FILE ETCDCTL_USER; {from_consul} {as_second}", None),
         (f"{from_etcd} --user token:$OWN", own),
         (f"REMORA_TOKEN_FILE= REMORA_TOKEN=second {from_etcd}", None),
         (f"ETCDCTL_USER=root:$OWN {from_etcd}", None),
@@ -80,6 +85,12 @@ def check_all():
     done = shell(f"remora kv put moved secret --token theirs --http-addr {other}")
     if "does not respond like" not in done.stderr:
         yield f"a redirect to another port was followed: {done.stderr}"
+
+    shell(f"mkdir second && cd second && remora init s1={ip}")
+    # The unspecified address is none of loopback, but leads there.
+    for flags in ("0.0.0.0:1", f"https://{other.split('/')[-1]} --ca-file second/cluster/admin/ca.crt"):
+        if "is not sent" not in (done := shell(f"remora kv get a --http-addr {flags}")).stderr:
+            yield f"{flags}: {done.stderr}"
 
     Path("stubs").mkdir()
     for program, flag, variable in (("consul", "-http-addr", "CONSUL_HTTP_TOKEN"), ("etcdctl", "--endpoints", "ETCDCTL_USER")):
