@@ -452,11 +452,10 @@ impl ListenerStatus {
 
 /// Adds this agent's listen addresses to the config, because Consul clients can query them.
 fn with_addresses(
-    config: remora_consul::Config,
+    mut config: remora_consul::Config,
     http: &Listeners,
     dns: &remora_dns::Handle,
 ) -> remora_consul::Config {
-    let mut config = config;
     let apis = http.infos().filter(|listener| listener.name != METRICS);
     config.agent_settings.http = apis.map(|listener| listener.address).collect();
     config.agent_settings.dns.clone_from(&dns.addrs);

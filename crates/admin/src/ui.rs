@@ -10,15 +10,16 @@ use std::sync::LazyLock;
 
 use axum::Router;
 use axum::body::Body;
+use axum::response::{IntoResponse as _, Redirect};
 use axum::routing::get;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::header::{
     ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE,
-    LOCATION, REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS,
+    REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS,
 };
-use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Response};
 
 use remora_http::HttpMetrics;
 
@@ -123,7 +124,8 @@ pub fn router(requests: &HttpMetrics) -> Router {
         }
     }
     let requests = requests.clone();
-    router.route("/ui", get(async move || counted(&requests, redirect_to_index())))
+    let index = get(async move || counted(&requests, Redirect::temporary("/ui/").into_response()));
+    router.route("/ui", index)
 }
 
 fn file(at: usize, headers: &HeaderMap) -> Response<Body> {
@@ -146,13 +148,6 @@ fn file(at: usize, headers: &HeaderMap) -> Response<Body> {
     if compressed.is_some() {
         headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
-    response
-}
-
-fn redirect_to_index() -> Response<Body> {
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-    response.headers_mut().insert(LOCATION, HeaderValue::from_static("/ui/"));
     response
 }
 

@@ -174,13 +174,9 @@ impl Client {
     }
 
     async fn exchange(&self, request: RequestBuilder) -> Result<Reply> {
-        self.exchange_within(request, limits::CLI_RESPONSE).await
-    }
-
-    async fn exchange_within(&self, request: RequestBuilder, max: usize) -> Result<Reply> {
         for delay in retry_delays().filter(|_| self.retries) {
             let Some(attempt) = request.try_clone() else { break };
-            let reply = self.read(self.start(attempt).await?, max).await?;
+            let reply = self.read(self.start(attempt).await?, limits::CLI_RESPONSE).await?;
             // Consul's API also has the status 500 for invalid input.
             let is_election = ["No cluster leader", "rpc error"]
                 .iter()
@@ -192,7 +188,7 @@ impl Client {
             }
             tokio::time::sleep(delay).await;
         }
-        self.read(self.start(request).await?, max).await
+        self.read(self.start(request).await?, limits::CLI_RESPONSE).await
     }
 
     async fn start(&self, request: RequestBuilder) -> Result<Response> {

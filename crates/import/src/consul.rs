@@ -106,21 +106,14 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
         }
         return Ok(report);
     }
-    let force = args.force;
+    let mode = acl::Mode::Import(args);
     // This copy accepts Consul as it is now, also after a restore.
     origins.acl_index = 0;
     if args.only_acls {
-        let acls = acl::plan(
-            consul,
-            target,
-            &scope,
-            acl::Mode::Import(args),
-            &mut origins,
-            &mut obstacles,
-            &mut report,
-        )
-        .await?;
-        obstacles.check(force)?;
+        let acls =
+            acl::plan(consul, target, &scope, mode, &mut origins, &mut obstacles, &mut report)
+                .await?;
+        obstacles.check(args.force)?;
         if !args.dry_run {
             let rejections = acl::apply(target, &acls, &mut origins).await?;
             acl::compare(consul, target, &scope, &rejections, &origins, &mut report).await?;
@@ -130,20 +123,12 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
     }
     let keys =
         keys::plan(consul, target, args.prune, &mut origins, &mut obstacles, &mut report).await?;
-    let acls = acl::plan(
-        consul,
-        target,
-        &scope,
-        acl::Mode::Import(args),
-        &mut origins,
-        &mut obstacles,
-        &mut report,
-    )
-    .await?;
+    let acls =
+        acl::plan(consul, target, &scope, mode, &mut origins, &mut obstacles, &mut report).await?;
     let mirrors = follower.is_some();
     let nodes = catalog::plan(consul, target, mirrors, &mut obstacles, &mut report).await?;
     left_out::list(consul, &agent, &mut report).await?;
-    obstacles.check(force)?;
+    obstacles.check(args.force)?;
     if args.dry_run {
         return Ok(report);
     }

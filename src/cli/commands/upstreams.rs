@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use remora_admin_api::{EjectRequest, InstanceDetails, InstanceName, UpstreamInstance};
+use remora_admin_api::{EjectRequest, InstanceName, UpstreamInstance};
 use remora_text::printable;
 use remora_text::units::count;
 
@@ -105,18 +105,7 @@ fn unserved_notes(instances: &[UpstreamInstance]) -> String {
 fn cells(row: UpstreamInstance) -> [String; 12] {
     let UpstreamInstance { service, listen, state, errors, unreadable, instance, .. } = row;
     let errors = errors.map_or_else(|| "-".to_owned(), |errors| errors.to_string());
-    let Some(InstanceDetails {
-        node,
-        id,
-        address,
-        active,
-        latency_ms,
-        ejections,
-        refusals,
-        reason,
-        ..
-    }) = instance
-    else {
+    let Some(instance) = instance else {
         let cells = [
             service.as_str(),
             &listen,
@@ -134,21 +123,19 @@ fn cells(row: UpstreamInstance) -> [String; 12] {
         return cells.map(str::to_owned);
     };
     // The agent keeps the reason of the last ejection.
-    let reason = if state == "ejected" { reason } else { String::new() };
-    let latency = format!("{latency_ms:.1} ms");
-    let active = active.to_string();
+    let reason = if state == "ejected" { instance.reason } else { String::new() };
     [
         service,
         listen,
         state,
-        node,
-        id,
-        address,
-        active,
-        latency,
+        instance.node,
+        instance.id,
+        instance.address,
+        instance.active.to_string(),
+        format!("{:.1} ms", instance.latency_ms),
         errors,
-        ejections.to_string(),
-        refusals.to_string(),
+        instance.ejections.to_string(),
+        instance.refusals.to_string(),
         reason,
     ]
 }

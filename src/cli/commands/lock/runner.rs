@@ -129,22 +129,15 @@ pub(super) async fn run(request: &LockRequest<'_>) -> Result {
 
 async fn hold(attempt: &mut LockAttempt<'_>, request: &LockRequest<'_>) -> Result {
     let mut signals = Signals::listen()?;
-    let max_wait = request.max_wait().filter(|max_wait| !max_wait.is_zero());
+    let max_wait = request.max_wait().unwrap_or_default();
     let acquired = tokio::select! {
         lock = attempt.acquire() => Some(lock?),
         signal = signals.next() => return Err(interrupted(signal, &format!("waiting for {request}"))),
-        () = wait_timeout(max_wait) => None,
+        () = tokio::time::sleep(max_wait), if !max_wait.is_zero() => None,
     };
     match acquired {
         Some(lock) => run_command(&lock, request.args, signals).await,
         None => Err(request.not_acquired(attempt.blocker())),
-    }
-}
-
-async fn wait_timeout(time: Option<Duration>) {
-    match time {
-        Some(time) => tokio::time::sleep(time).await,
-        None => std::future::pending().await,
     }
 }
 
