@@ -232,12 +232,9 @@ pub fn freshness(
 
 /// Checks that there is a leader, unless the client accepts stale data.
 pub async fn led(frontend: &ConsulContext, options: &Options) -> Result<(), ConsulError> {
-    match options.mode {
-        Mode::Stale => drop(frontend.cluster.read(Consistency::Local).await?),
-        Mode::Default | Mode::Consistent => {
-            drop(frontend.cluster.read(Consistency::Linearizable).await?)
-        }
-    }
+    let consistency =
+        if options.mode == Mode::Stale { Consistency::Local } else { Consistency::Linearizable };
+    frontend.cluster.read(consistency).await?;
     Ok(())
 }
 

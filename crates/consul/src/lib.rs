@@ -185,22 +185,9 @@ pub fn route_table() -> impl Iterator<Item = (&'static str, &'static str)> {
 }
 
 fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
-    let Handles {
-        cluster,
-        forwarder,
-        links,
-        registration,
-        requests,
-        metrics,
-        logs,
-        agent_control,
-        context,
-    } = handles;
+    let Handles { cluster, metrics, logs, context, .. } = handles;
     let cache = ResponseCache::new(cluster.clone(), &metrics);
-    context.spawn_until_shutdown("response cache", {
-        let cache = cache.clone();
-        async move { cache.clear_on_permission_change().await }
-    });
+    context.spawn_until_shutdown("response cache", cache.clone().clear_on_permission_change());
     let help = "Open streams of /v1/watch";
     let streams = metrics.register("consul_streams", help, Gauge::default());
     let user_events = Arc::new(UserEvents::default());
@@ -217,12 +204,12 @@ fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
     Arc::new(ConsulContext {
         config,
         cluster,
-        forwarder,
-        links,
-        registration,
-        requests,
+        forwarder: handles.forwarder,
+        links: handles.links,
+        registration: handles.registration,
+        requests: handles.requests,
         telemetry: Telemetry { metrics, logs, started: SystemTime::now() },
-        agent_control,
+        agent_control: handles.agent_control,
         shutdown: context.shutdown,
         limits: RequestLimits { restores: Semaphore::new(limits::RESTORES), streams, leader_loss },
         user_events,

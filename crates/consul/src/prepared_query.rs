@@ -11,7 +11,7 @@ use rand::seq::SliceRandom as _;
 
 use remora_access::{Level, RequiredPermission, Resource};
 use remora_go::strconv::{atoi, parse_bool};
-use remora_model::{Folded, QueryId, limits};
+use remora_model::{Folded, QueryId, limits, nanos};
 use remora_state::{
     Command, CommandRejected, InstanceView, Outcome, QueryRejected, QueryRow, QueryTarget, State,
     Topic,
@@ -105,10 +105,8 @@ async fn show(call: &ConsulRequest<'_>, name: &str) -> HttpResult {
 
 /// Returns one query, or all of them.
 async fn shown(call: &ConsulRequest<'_>, one: Option<QueryId>) -> HttpResult {
-    let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> {
-        Ok(Box::new(Queries { one, pretty: call.pretty() }))
-    };
-    cached_query::of_catalog_or(call, "", not_found, make).await
+    let query = Queries { one, pretty: call.pretty() };
+    cached_query::of_catalog_or(call, "", not_found, || Ok(Box::new(query))).await
 }
 
 struct Queries {
@@ -199,7 +197,7 @@ async fn read_state(call: &ConsulRequest<'_>) -> Result<View, ConsulError> {
 fn inline(freshness: &QueryMeta) -> BodyMeta {
     BodyMeta {
         index: 0,
-        last_contact: u64::try_from(freshness.last_contact.as_nanos()).unwrap_or(u64::MAX),
+        last_contact: nanos(freshness.last_contact),
         known_leader: freshness.known_leader,
         consistency_level: freshness.effective.unwrap_or("leader"),
         not_modified: false,

@@ -96,22 +96,7 @@ pub enum Methods {
 
 impl Methods {
     pub fn allows(self, method: &Method) -> bool {
-        match self {
-            Methods::Get => method == Method::GET,
-            Methods::Put => method == Method::PUT,
-            Methods::Post => method == Method::POST,
-            Methods::Delete => method == Method::DELETE,
-            Methods::GetPut => matches!(*method, Method::GET | Method::PUT),
-            Methods::PutPost => matches!(*method, Method::PUT | Method::POST),
-            Methods::GetPost => matches!(*method, Method::GET | Method::POST),
-            Methods::GetDelete => matches!(*method, Method::GET | Method::DELETE),
-            Methods::GetPutDelete => {
-                matches!(*method, Method::GET | Method::PUT | Method::DELETE)
-            }
-            Methods::Every => {
-                matches!(*method, Method::GET | Method::PUT | Method::POST | Method::DELETE)
-            }
-        }
+        method != Method::OPTIONS && self.allow().split(',').any(|name| name == method.as_str())
     }
 
     /// Returns the value of the `Allow` header.

@@ -3,15 +3,13 @@
 mod body;
 mod json;
 
-use std::sync::Arc;
-
 use axum::body::Body;
 use http::StatusCode;
 use uuid::Uuid;
 
 use remora_cluster::{Consistency, KeepAlive, TtlStatus};
 use remora_model::{Folded, SessionId, limits};
-use remora_state::{Command, CommandRejected, Outcome, SessionRow, State, Topic};
+use remora_state::{Command, CommandRejected, Outcome, State, Topic};
 
 use super::blocking::Class;
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
@@ -128,18 +126,6 @@ struct Sessions {
     pretty: bool,
 }
 
-impl Sessions {
-    fn shown<'a>(
-        &self,
-        acl_filter: &AclFilter<'_>,
-        rows: impl Iterator<Item = &'a Arc<SessionRow>>,
-    ) -> CachedBody {
-        let seen = rows.filter(|row| acl_filter.session(row));
-        let rows: Vec<SessionJson<'_>> = seen.map(|row| SessionJson::new(row)).collect();
-        CachedBody::json(&rows, self.pretty)
-    }
-}
-
 impl CacheableQuery for Sessions {
     fn topics(&self) -> Vec<Topic> {
         vec![Topic::Sessions]
@@ -152,10 +138,13 @@ impl CacheableQuery for Sessions {
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
         let state = acl_filter.state;
-        Ok(match &self.which {
-            SessionSelector::All => self.shown(acl_filter, state.sessions()),
-            SessionSelector::On(node) => self.shown(acl_filter, state.sessions_on(node)),
-            SessionSelector::One(id) => self.shown(acl_filter, state.session(*id).into_iter()),
-        })
+        let sessions: Vec<_> = match &self.which {
+            SessionSelector::All => state.sessions().collect(),
+            SessionSelector::On(node) => state.sessions_on(node).collect(),
+            SessionSelector::One(id) => state.session(*id).into_iter().collect(),
+        };
+        let visible = sessions.into_iter().filter(|row| acl_filter.session(row));
+        let rows: Vec<_> = visible.map(|row| SessionJson::new(row)).collect();
+        Ok(CachedBody::json(&rows, self.pretty))
     }
 }

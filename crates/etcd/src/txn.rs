@@ -83,27 +83,17 @@ fn operation(op: &RequestOp, left: usize) -> Result<TxnOp, EtcdError> {
 /// unset.
 fn compare(compare: &proto::Compare) -> Result<Compare, EtcdError> {
     let given = compare.target_union.as_ref();
-    let target = match compare.target {
-        1 => Target::Create(match given {
-            Some(TargetUnion::CreateRevision(revision)) => *revision,
-            _ => 0,
-        }),
-        2 => Target::Modified(match given {
-            Some(TargetUnion::ModRevision(revision)) => *revision,
-            _ => 0,
-        }),
-        3 => Target::Value(match given {
-            Some(TargetUnion::Value(value)) => value.clone(),
-            _ => Key::new(),
-        }),
-        4 => Target::Lease(LeaseId(match given {
-            Some(TargetUnion::Lease(lease)) => *lease,
-            _ => 0,
-        })),
-        _ => Target::Version(match given {
-            Some(TargetUnion::Version(version)) => *version,
-            _ => 0,
-        }),
+    let target = match (compare.target, given) {
+        (1, Some(TargetUnion::CreateRevision(revision))) => Target::Create(*revision),
+        (1, _) => Target::Create(0),
+        (2, Some(TargetUnion::ModRevision(revision))) => Target::Modified(*revision),
+        (2, _) => Target::Modified(0),
+        (3, Some(TargetUnion::Value(value))) => Target::Value(value.clone()),
+        (3, _) => Target::Value(Key::new()),
+        (4, Some(TargetUnion::Lease(lease))) => Target::Lease(LeaseId(*lease)),
+        (4, _) => Target::Lease(LeaseId(0)),
+        (_, Some(TargetUnion::Version(version))) => Target::Version(*version),
+        _ => Target::Version(0),
     };
     let relation = match compare.result {
         0 => Relation::Equal,

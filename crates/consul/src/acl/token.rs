@@ -311,32 +311,25 @@ fn remaining_ttl(time: &str, created: u64) -> Result<Option<Duration>, ConsulErr
 
 fn wanted(write: &Write<'_>, mut fields: Fields) -> Result<TokenRequest, ConsulError> {
     let wrong = |error: DecodeError| undecoded(KIND, &error);
-    let accessor = fields.string(&["AccessorID"]).map_err(wrong)?;
-    let secret = fields.string(&["SecretID"]).map_err(wrong)?;
-    let description = fields.string_if_given(&["Description"]).map_err(wrong)?;
-    let name = fields.string(&["Name"]).map_err(wrong)?;
-    let local = fields.boolean(&["Local"]).map_err(wrong)?;
-    let ttl = fields.nanoseconds(&["ExpirationTTL"]).map_err(wrong)?;
-    let ends = fields.string(&["ExpirationTime"]).map_err(wrong)?;
+    let mut request = TokenRequest {
+        accessor: fields.string(&["AccessorID"]).map_err(wrong)?,
+        secret: fields.string(&["SecretID"]).map_err(wrong)?,
+        description: fields.string_if_given(&["Description"]).map_err(wrong)?,
+        name: fields.string(&["Name"]).map_err(wrong)?,
+        local: fields.boolean(&["Local"]).map_err(wrong)?,
+        ttl: fields.nanoseconds(&["ExpirationTTL"]).map_err(wrong)?,
+        ends: fields.string(&["ExpirationTime"]).map_err(wrong)?,
+        links: links::take(&mut fields, write, KIND)?,
+        roles: links::roles(&mut fields, write.acl)?,
+        auth_method: fields.string(&["AuthMethod"]).map_err(wrong)?,
+    };
     // Go's clients send the zero time for a field that is not set.
-    let ends = if ends == "0001-01-01T00:00:00Z" { String::new() } else { ends };
-    let links = links::take(&mut fields, write, KIND)?;
-    let roles = links::roles(&mut fields, write.acl)?;
-    let auth_method = fields.string(&["AuthMethod"]).map_err(wrong)?;
+    if request.ends == "0001-01-01T00:00:00Z" {
+        request.ends.clear();
+    }
     fields.skip(&["CreateTime", "Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish().map_err(wrong)?;
-    Ok(TokenRequest {
-        accessor,
-        secret,
-        name,
-        description,
-        links,
-        roles,
-        local,
-        ttl,
-        ends,
-        auth_method,
-    })
+    Ok(request)
 }
 
 impl TokenRequest {

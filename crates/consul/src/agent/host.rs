@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use serde_json::{Value, json};
 
@@ -44,13 +44,12 @@ fn collect(proc: &Path, release: &Path, data: &Path) -> Value {
             Value::Null
         }
     };
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     json!({
         "Memory": memory,
         "CPU": processors,
         "Host": host,
         "Disk": disk,
-        "CollectionTime": u64::try_from(now.as_nanos()).unwrap_or(u64::MAX),
+        "CollectionTime": remora_model::unix_nanos(SystemTime::now()),
         "Errors": if errors.is_empty() { Value::Null } else { json!(errors) },
     })
 }

@@ -79,18 +79,13 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
         .members()
         .filter(|row| !wan || row.role == Role::Server)
         .filter(|row| acl_filter.node(row.name.as_str()))
-        .map(|row| match wan {
-            false => member(&state, &silent, row, datacenter),
-            true => with_wan_name(member(&state, &silent, row, datacenter), datacenter),
-        })
+        .map(|row| member(&state, &silent, row, datacenter))
         .collect();
+    if wan {
+        rows.iter_mut().for_each(|row| row.name = format!("{}.{datacenter}", row.name).into());
+    }
     filter.apply(|filter| rows.retain(|row| filter.keeps(row)))?;
     Ok(response::json(&rows, call.pretty()))
-}
-
-/// Returns a member with its WAN name, `<node>.<datacenter>`.
-fn with_wan_name<'a>(member: MemberJson<'a>, datacenter: &str) -> MemberJson<'a> {
-    MemberJson { name: format!("{}.{datacenter}", member.name).into(), ..member }
 }
 
 /// Converts a member. `silent`: the members that do not respond at the moment.

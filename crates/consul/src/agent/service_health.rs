@@ -105,7 +105,12 @@ impl<'a> AgentCheckJson<'a> {
             service_name: instance.map_or("", |def| &def.name),
             service_tags: instance.map(|def| &*def.tags).filter(|tags| !tags.is_empty()),
             r#type: "",
-            definition: EmptyDefinition::default(),
+            definition: EmptyDefinition {
+                interval: "0s",
+                timeout: "0s",
+                deregister_critical_service_after: "0s",
+                ..EmptyDefinition::default()
+            },
             create_index: 0,
             modify_index: 0,
         }
@@ -113,7 +118,7 @@ impl<'a> AgentCheckJson<'a> {
 }
 
 /// The empty definition of a check, as Go encodes it.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct EmptyDefinition {
     interval: &'static str,
@@ -128,23 +133,6 @@ struct EmptyDefinition {
     tls_skip_verify: bool,
     #[serde(rename = "TCP")]
     tcp: &'static str,
-}
-
-impl Default for EmptyDefinition {
-    fn default() -> Self {
-        let never = "0s";
-        EmptyDefinition {
-            interval: never,
-            timeout: never,
-            deregister_critical_service_after: never,
-            http: "",
-            header: None,
-            method: "",
-            body: "",
-            tls_skip_verify: false,
-            tcp: "",
-        }
-    }
 }
 
 /// Returns the checks that determine an instance's health: its own and those of the node. Those for

@@ -79,11 +79,7 @@ pub fn objects(body: &[u8], of: &'static str, whole: &str) -> Result<Vec<Fields>
             .into_iter()
             .map(|item| Fields::of(item, of, String::new(), &target)?.check_scope())
             .collect(),
-        other => {
-            let text =
-                format!("json: cannot unmarshal {} into Go value of type {whole}", kind(&other));
-            Err(DecodeError::new(text))
-        }
+        other => Err(unmarshal_error(&other, &format!("value of type {whole}"))),
     }
 }
 
@@ -118,6 +114,11 @@ fn syntax(body: &[u8], error: &serde_json::Error) -> DecodeError {
         format!("json: {error}")
     };
     DecodeError::new(text)
+}
+
+/// Returns Go's error for a value whose type does not fit `target`.
+fn unmarshal_error(value: &Value, target: &str) -> DecodeError {
+    DecodeError::new(format!("json: cannot unmarshal {} into Go {target}", kind(value)))
 }
 
 /// The members of an object. They are taken one by one, and those left at the end are unknown.
@@ -173,10 +174,7 @@ impl Fields {
         let members = match value {
             Value::Object(members) => members,
             Value::Null => Map::new(),
-            other => {
-                let text = format!("json: cannot unmarshal {} into Go {target}", kind(&other));
-                return Err(DecodeError::new(text));
-            }
+            other => return Err(unmarshal_error(&other, target)),
         };
         let owner = of.split_once('.').map_or(of, |(_, name)| name);
         Ok(Fields { members: members.into_iter().collect(), owner, path, ..Fields::default() })
@@ -306,28 +304,22 @@ impl Fields {
 
     /// Returns whether a boolean is given and false.
     pub fn is_false(&mut self, names: &[&str]) -> Result<bool> {
-        match self.take_as(names, Shape::Bool) {
-            None => Ok(false),
-            Some(Value::Bool(value)) => Ok(!value),
-            Some(other) => Err(self.mismatch(&other, first(names), "bool")),
-        }
+        Ok(self.boolean_if_given(names)? == Some(false))
     }
 
     pub fn boolean(&mut self, names: &[&str]) -> Result<bool> {
-        match self.take_as(names, Shape::Bool) {
-            None => Ok(false),
-            Some(Value::Bool(value)) => Ok(value),
-            Some(other) => Err(self.mismatch(&other, first(names), "bool")),
-        }
+        Ok(self.boolean_if_given(names)?.unwrap_or_default())
+    }
+
+    fn boolean_if_given(&mut self, names: &[&str]) -> Result<Option<bool>> {
+        let Some(value) = self.take_as(names, Shape::Bool) else { return Ok(None) };
+        value.as_bool().map(Some).ok_or_else(|| self.mismatch(&value, first(names), "bool"))
     }
 
     /// Returns `None` if the field is missing.
     pub fn integer(&mut self, names: &[&str]) -> Result<Option<i64>> {
         let Some(value) = self.take_as(names, Shape::Number) else { return Ok(None) };
-        match value.as_i64() {
-            Some(number) => Ok(Some(number)),
-            None => Err(self.mismatch(&value, first(names), "int")),
-        }
+        value.as_i64().map(Some).ok_or_else(|| self.mismatch(&value, first(names), "int"))
     }
 
     /// Returns zero if the field is missing.
@@ -338,11 +330,7 @@ impl Fields {
 
     /// Takes a text and decodes it from base64.
     pub fn bytes(&mut self, names: &[&str]) -> Result<Vec<u8>> {
-        let text = match self.take(names) {
-            None => return Ok(Vec::new()),
-            Some(Value::String(text)) => text,
-            Some(other) => return Err(self.mismatch(&other, first(names), "[]uint8")),
-        };
+        let text = self.text_of(names, "[]uint8")?;
         STANDARD.decode(&text).map_err(|error| DecodeError::new(error.to_string()))
     }
 

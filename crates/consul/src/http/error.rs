@@ -71,10 +71,7 @@ impl ConsulError {
 
     pub fn into_response(self) -> Response<Body> {
         let has_text = !self.text.is_empty();
-        let mut response = Response::new(match self.text {
-            Cow::Borrowed(text) => Body::from(text),
-            Cow::Owned(text) => Body::from(text),
-        });
+        let mut response = Response::new(Body::from(self.text));
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
         response::add_vary(headers);
