@@ -12,22 +12,19 @@ use remora_state::{Command, State};
 use remora_etcd_proto::*;
 
 use super::auth_interceptor::CallContext;
-use super::error::EtcdError;
+use super::error::{EtcdError, Result};
 use super::kv::{header, header_now, write};
 
 /// Has the leader apply a change of users, roles or permissions.
-async fn change(ctx: &CallContext, command: UserCommand) -> Result<ResponseHeader, EtcdError> {
+async fn change(ctx: &CallContext, command: UserCommand) -> Result<ResponseHeader> {
     Ok(write(ctx, Command::Account(command)).await?.1)
 }
 
-async fn read(ctx: &CallContext) -> Result<Arc<State>, EtcdError> {
+async fn read(ctx: &CallContext) -> Result<Arc<State>> {
     Ok(ctx.frontend.cluster.read(Consistency::Linearizable).await?)
 }
 
-pub(super) async fn enable(
-    ctx: CallContext,
-    _: AuthEnableRequest,
-) -> Result<AuthEnableResponse, EtcdError> {
+pub(super) async fn enable(ctx: CallContext, _: AuthEnableRequest) -> Result<AuthEnableResponse> {
     let header = change(&ctx, UserCommand::Enable).await?;
     Ok(AuthEnableResponse { header: Some(header) })
 }
@@ -35,15 +32,12 @@ pub(super) async fn enable(
 pub(super) async fn disable(
     ctx: CallContext,
     _: AuthDisableRequest,
-) -> Result<AuthDisableResponse, EtcdError> {
+) -> Result<AuthDisableResponse> {
     let header = change(&ctx, UserCommand::Disable).await?;
     Ok(AuthDisableResponse { header: Some(header) })
 }
 
-pub(super) async fn status(
-    ctx: CallContext,
-    _: AuthStatusRequest,
-) -> Result<AuthStatusResponse, EtcdError> {
+pub(super) async fn status(ctx: CallContext, _: AuthStatusRequest) -> Result<AuthStatusResponse> {
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::User)?;
     let accounts = state.accounts();
@@ -58,7 +52,7 @@ pub(super) async fn status(
 pub(super) async fn authenticate(
     ctx: CallContext,
     request: AuthenticateRequest,
-) -> Result<AuthenticateResponse, EtcdError> {
+) -> Result<AuthenticateResponse> {
     let password = Zeroizing::new(request.password);
     let token = ctx.frontend.cluster.login(&request.name, password).await?;
     Ok(AuthenticateResponse { header: Some(header_now(&ctx.frontend)), token })
@@ -68,7 +62,7 @@ pub(super) async fn authenticate(
 pub(super) async fn add_user(
     ctx: CallContext,
     request: AuthUserAddRequest,
-) -> Result<AuthUserAddResponse, EtcdError> {
+) -> Result<AuthUserAddResponse> {
     let has_none = request.options.is_some_and(|options| options.no_password);
     let hash = match has_none {
         true => None,
@@ -85,7 +79,7 @@ pub(super) async fn add_user(
 pub(super) async fn delete_user(
     ctx: CallContext,
     request: AuthUserDeleteRequest,
-) -> Result<AuthUserDeleteResponse, EtcdError> {
+) -> Result<AuthUserDeleteResponse> {
     let header = change(&ctx, UserCommand::UserDelete(request.name.into())).await?;
     Ok(AuthUserDeleteResponse { header: Some(header) })
 }
@@ -93,7 +87,7 @@ pub(super) async fn delete_user(
 pub(super) async fn change_password(
     ctx: CallContext,
     request: AuthUserChangePasswordRequest,
-) -> Result<AuthUserChangePasswordResponse, EtcdError> {
+) -> Result<AuthUserChangePasswordResponse> {
     let password = Zeroizing::new(request.password);
     let hash = ctx.frontend.cluster.hash_password(password).await?;
     let command = UserCommand::ChangePassword { name: request.name.into(), hash };
@@ -104,7 +98,7 @@ pub(super) async fn change_password(
 pub(super) async fn grant_role(
     ctx: CallContext,
     request: AuthUserGrantRoleRequest,
-) -> Result<AuthUserGrantRoleResponse, EtcdError> {
+) -> Result<AuthUserGrantRoleResponse> {
     let (user, role) = (request.user.into(), request.role.into());
     let header = change(&ctx, UserCommand::GrantRole { user, role }).await?;
     Ok(AuthUserGrantRoleResponse { header: Some(header) })
@@ -113,7 +107,7 @@ pub(super) async fn grant_role(
 pub(super) async fn revoke_role(
     ctx: CallContext,
     request: AuthUserRevokeRoleRequest,
-) -> Result<AuthUserRevokeRoleResponse, EtcdError> {
+) -> Result<AuthUserRevokeRoleResponse> {
     let (user, role) = (request.name.into(), request.role.into());
     let header = change(&ctx, UserCommand::RevokeRole { user, role }).await?;
     Ok(AuthUserRevokeRoleResponse { header: Some(header) })
@@ -123,7 +117,7 @@ pub(super) async fn revoke_role(
 pub(super) async fn user(
     ctx: CallContext,
     request: AuthUserGetRequest,
-) -> Result<AuthUserGetResponse, EtcdError> {
+) -> Result<AuthUserGetResponse> {
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::Oneself(&request.name))?;
     let user = state.accounts().user(&request.name);
@@ -135,7 +129,7 @@ pub(super) async fn user(
 pub(super) async fn users(
     ctx: CallContext,
     _: AuthUserListRequest,
-) -> Result<AuthUserListResponse, EtcdError> {
+) -> Result<AuthUserListResponse> {
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::Root)?;
     let users = state.accounts().users().map(|(name, _)| name.to_string()).collect();
@@ -145,7 +139,7 @@ pub(super) async fn users(
 pub(super) async fn add_role(
     ctx: CallContext,
     request: AuthRoleAddRequest,
-) -> Result<AuthRoleAddResponse, EtcdError> {
+) -> Result<AuthRoleAddResponse> {
     let header = change(&ctx, UserCommand::RoleAdd(request.name.into())).await?;
     Ok(AuthRoleAddResponse { header: Some(header) })
 }
@@ -153,7 +147,7 @@ pub(super) async fn add_role(
 pub(super) async fn delete_role(
     ctx: CallContext,
     request: AuthRoleDeleteRequest,
-) -> Result<AuthRoleDeleteResponse, EtcdError> {
+) -> Result<AuthRoleDeleteResponse> {
     let header = change(&ctx, UserCommand::RoleDelete(request.role.into())).await?;
     Ok(AuthRoleDeleteResponse { header: Some(header) })
 }
@@ -162,7 +156,7 @@ pub(super) async fn delete_role(
 pub(super) async fn role(
     ctx: CallContext,
     request: AuthRoleGetRequest,
-) -> Result<AuthRoleGetResponse, EtcdError> {
+) -> Result<AuthRoleGetResponse> {
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::RoleOf(&request.role))?;
     let role = state.accounts().role(&request.role);
@@ -183,7 +177,7 @@ pub(super) async fn role(
 pub(super) async fn roles(
     ctx: CallContext,
     _: AuthRoleListRequest,
-) -> Result<AuthRoleListResponse, EtcdError> {
+) -> Result<AuthRoleListResponse> {
     let state = read(&ctx).await?;
     ctx.may(&state, RequiredPermission::Root)?;
     let roles = state.accounts().roles().map(|(name, _)| name.to_string()).collect();
@@ -193,7 +187,7 @@ pub(super) async fn roles(
 pub(super) async fn grant_permission(
     ctx: CallContext,
     request: AuthRoleGrantPermissionRequest,
-) -> Result<AuthRoleGrantPermissionResponse, EtcdError> {
+) -> Result<AuthRoleGrantPermissionResponse> {
     let Some(perm) = request.perm else {
         return Err(EtcdError::invalid("etcdserver: permission not given"));
     };
@@ -212,7 +206,7 @@ pub(super) async fn grant_permission(
 pub(super) async fn revoke_permission(
     ctx: CallContext,
     request: AuthRoleRevokePermissionRequest,
-) -> Result<AuthRoleRevokePermissionResponse, EtcdError> {
+) -> Result<AuthRoleRevokePermissionResponse> {
     let range = KeyRange { key: request.key, end: request.range_end };
     let command = UserCommand::RevokePermission { role: request.role.into(), range };
     let header = change(&ctx, command).await?;

@@ -13,7 +13,7 @@ use remora_state::State;
 use remora_tls::ClientName;
 
 use super::EtcdContext;
-use super::error::EtcdError;
+use super::error::{EtcdError, Result};
 
 /// Returns the credential of a gRPC call: metadata `token`, else `authorization`, else the name in
 /// the client's certificate.
@@ -101,7 +101,7 @@ impl CallContext {
         call: Call,
         credential: Credential,
         request: &Extensions,
-    ) -> Result<CallContext, EtcdError> {
+    ) -> Result<CallContext> {
         let credential = match credential {
             Credential::Name(_) if !frontend.config.certificate_login => Credential::Nothing,
             credential => credential,
@@ -134,12 +134,12 @@ impl CallContext {
     }
 
     /// Returns the caller's permissions in the state from which the call is answered.
-    pub fn authorizer<'a>(&'a self, state: &'a State) -> Result<Authorizer<'a>, EtcdError> {
+    pub fn authorizer<'a>(&'a self, state: &'a State) -> Result<Authorizer<'a>> {
         Ok(state.authorizer(&self.requester.caller)?)
     }
 
     /// Returns an error if the caller lacks the permission.
-    pub fn may(&self, state: &State, need: RequiredPermission<'_>) -> Result<(), EtcdError> {
+    pub fn may(&self, state: &State, need: RequiredPermission<'_>) -> Result<()> {
         if let RequiredPermission::Read(range) | RequiredPermission::Write(range) = need {
             self.audit(|entry| entry.add_range(range));
         }

@@ -13,7 +13,7 @@ use remora_etcd_proto::{
 };
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Result};
 use super::kv::{header, header_at, key_value, range_of, unexpected, write};
 use super::lock_queue::{
     self, created_at, grant_lease, leave, queue, queue_holder, queue_prefix, without_code,
@@ -23,7 +23,7 @@ use super::lock_queue::{
 pub(super) async fn campaign(
     ctx: CallContext,
     request: CampaignRequest,
-) -> Result<CampaignResponse, EtcdError> {
+) -> Result<CampaignResponse> {
     let turn = queue(&ctx, &request.name, request.lease, &request.value).await;
     let turn = turn.map_err(without_code)?;
     let (name, rev) = (request.name, turn.created);
@@ -37,7 +37,7 @@ pub(super) async fn campaign(
 pub(super) async fn proclaim(
     ctx: CallContext,
     request: ProclaimRequest,
-) -> Result<ProclaimResponse, EtcdError> {
+) -> Result<ProclaimResponse> {
     let leader = known(request.leader)?;
     let lease = match leader.lease {
         0 => grant_lease(&ctx).await.map_err(without_code)?,
@@ -57,10 +57,7 @@ pub(super) async fn proclaim(
     }
 }
 
-pub(super) async fn leader(
-    ctx: CallContext,
-    request: LeaderRequest,
-) -> Result<LeaderResponse, EtcdError> {
+pub(super) async fn leader(ctx: CallContext, request: LeaderRequest) -> Result<LeaderResponse> {
     let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
     let prefix = queue_prefix(&request.name);
     ctx.may(&state, RequiredPermission::Read(&KeyRange::prefix(&prefix))).map_err(without_code)?;
@@ -72,16 +69,13 @@ pub(super) async fn leader(
 }
 
 /// Resigns. A caller that is no longer the leader gets the same response.
-pub(super) async fn resign(
-    ctx: CallContext,
-    request: ResignRequest,
-) -> Result<ResignResponse, EtcdError> {
+pub(super) async fn resign(ctx: CallContext, request: ResignRequest) -> Result<ResignResponse> {
     let leader = known(request.leader)?;
     let left = write(&ctx, leave(&leader.key, leader.rev)).await.map_err(without_code)?;
     Ok(ResignResponse { header: Some(left.1) })
 }
 
-fn known(leader: Option<LeaderKey>) -> Result<LeaderKey, EtcdError> {
+fn known(leader: Option<LeaderKey>) -> Result<LeaderKey> {
     let leader =
         leader.ok_or_else(|| EtcdError::new(Code::Unknown, "\"leader\" field must be provided"))?;
     range_of(&leader.key, &Key::new()).map_err(without_code)?;
@@ -93,7 +87,7 @@ fn known(leader: Option<LeaderKey>) -> Result<LeaderKey, EtcdError> {
 pub(super) fn observe(
     ctx: CallContext,
     request: LeaderRequest,
-) -> BoxStream<'static, Result<LeaderResponse, EtcdError>> {
+) -> BoxStream<'static, Result<LeaderResponse>> {
     let prefix = queue_prefix(&request.name);
     let watch = ctx.frontend.cluster.watch([Topic::Prefix(prefix.clone()), Topic::Acl]);
     let last_sent: Option<(Key, Revision)> = None;

@@ -49,6 +49,9 @@ pub struct EtcdError {
     pub message: String,
 }
 
+/// A result whose error is sent to the client, unless another error type is given.
+pub type Result<T, E = EtcdError> = std::result::Result<T, E>;
+
 impl EtcdError {
     pub fn new(code: Code, message: impl Into<String>) -> EtcdError {
         EtcdError { code, message: message.into() }

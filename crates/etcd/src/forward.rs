@@ -28,7 +28,7 @@ use remora_http::AuditEntry;
 use remora_model::CallError;
 
 use super::auth_interceptor::default_token;
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Result};
 use super::{EtcdContext, kv};
 
 /// Returns how long a call that depends on keys stays open, or `None` if every agent serves the
@@ -59,7 +59,7 @@ fn placement(call: Call) -> Option<Lifetime> {
 }
 
 /// Rejects a call that an edge has forwarded although it should have served it itself.
-pub(super) fn check_origin(call: Option<Call>, extensions: &Extensions) -> Result<(), EtcdError> {
+pub(super) fn check_origin(call: Option<Call>, extensions: &Extensions) -> Result<()> {
     if extensions.get::<FromEdge>().is_some() && call.and_then(placement).is_none() {
         return Err(EtcdError::new(Code::PermissionDenied, NOT_FORWARDED));
     }
@@ -83,7 +83,7 @@ impl<'a> ForwardedCall<'a> {
         call: Call,
         head: &Parts,
         credential: &Credential,
-    ) -> Result<Option<ForwardedCall<'a>>, EtcdError> {
+    ) -> Result<Option<ForwardedCall<'a>>> {
         let Some(lifetime) = placement(call) else { return Ok(None) };
         if !frontend.forwarder.is_needed(&Subject::Keys).await? {
             return Ok(None);
@@ -110,7 +110,7 @@ impl<'a> ForwardedCall<'a> {
     /// Forwards a call with its encoded `body`. A stopping server ends the calls that wait for a
     /// lock or an election, which then wait at another one. That is safe, because calls with one
     /// lease share one entry.
-    pub async fn send(self, body: ForwardedBody) -> Result<Response<Body>, EtcdError> {
+    pub async fn send(self, body: ForwardedBody) -> Result<Response<Body>> {
         let is_waiter = matches!(self.call, Call::Lock | Call::Campaign);
         loop {
             let request = || body.attach(Request::from_parts(self.head.clone(), ()));
@@ -133,7 +133,7 @@ impl<'a> ForwardedCall<'a> {
         self,
         request: &RangeRequest,
         body: &Bytes,
-    ) -> Result<Option<Response<Body>>, EtcdError> {
+    ) -> Result<Option<Response<Body>>> {
         let forwarder = &self.frontend.forwarder;
         let build = || Request::from_parts(self.head.clone(), Body::from(body.clone()));
         match kv::query(request) {

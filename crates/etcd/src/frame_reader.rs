@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::stream::{Fuse, StreamExt as _};
 use http_body::Frame;
 
-use super::error::EtcdError;
+use super::error::{EtcdError, Result};
 
 pub(super) struct FrameReader {
     frames: Fuse<BodyDataStream>,
@@ -23,7 +23,7 @@ impl FrameReader {
 
     /// Waits until there are unread bytes, and returns false if the body has ended instead. It has
     /// no timeout: a stream may be idle between messages for any time.
-    pub async fn fill(&mut self) -> Result<bool, EtcdError> {
+    pub async fn fill(&mut self) -> Result<bool> {
         while self.unread.is_empty() {
             let Some(frame) = self.frames.next().await else { return Ok(false) };
             self.unread = frame.map_err(|error| EtcdError::cut(&error.to_string()))?;

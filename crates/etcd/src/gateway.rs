@@ -20,7 +20,7 @@ use remora_http::encode_body;
 use remora_telemetry::set_route;
 
 use super::auth_interceptor::{CallContext, credential_of_gateway};
-use super::error::{Code, EtcdError, Transport};
+use super::error::{Code, EtcdError, Result, Transport};
 use super::forward::{self, ForwardedCall};
 use super::gateway_body::GatewayBody;
 use super::gateway_routes::{GatewayRoute, route_of};
@@ -28,7 +28,7 @@ use super::require_leader::LeaderRequirement;
 use super::unary::{self, Encoded, Reply};
 use super::{EtcdContext, election, grpc_timeout, json, lease, maintenance, watch};
 
-type Answers<A> = BoxStream<'static, Result<A, EtcdError>>;
+type Answers<A> = BoxStream<'static, Result<A>>;
 
 const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
@@ -44,10 +44,7 @@ pub async fn answer(
     response
 }
 
-async fn serve(
-    frontend: &Arc<EtcdContext>,
-    request: Request<Body>,
-) -> Result<Response<Body>, EtcdError> {
+async fn serve(frontend: &Arc<EtcdContext>, request: Request<Body>) -> Result<Response<Body>> {
     if request.method() == Method::OPTIONS {
         return Ok(Response::new(Body::empty()));
     }
@@ -100,7 +97,7 @@ async fn try_forward(
     head: &Parts,
     credential: &Credential,
     body: &mut GatewayBody,
-) -> Result<Option<Response<Body>>, EtcdError> {
+) -> Result<Option<Response<Body>>> {
     let Some(forwarded) = ForwardedCall::of(frontend, call, head, credential).await? else {
         return Ok(None);
     };
@@ -126,7 +123,7 @@ async fn try_forward(
 }
 
 /// Returns the stream, or one that has only the error.
-fn or_error<A: Send + 'static>(answers: Result<Answers<A>, EtcdError>) -> Answers<A> {
+fn or_error<A: Send + 'static>(answers: Result<Answers<A>>) -> Answers<A> {
     answers.unwrap_or_else(|error| stream::iter([Err(error)]).boxed())
 }
 
@@ -196,7 +193,7 @@ fn dispatch(
     call: Call,
     leader: LeaderRequirement,
     input: &mut GatewayBody,
-) -> Result<Reply, EtcdError> {
+) -> Result<Reply> {
     let most = ctx.frontend.config.message_limit();
     let body = &input.whole;
     match call {
@@ -233,9 +230,7 @@ pub(super) fn single<A: Serialize>(answer: &A) -> Response<Body> {
 
 /// Writes the responses, one per line. The headers are sent with the first one, which may be an
 /// error.
-async fn lines<A: Serialize + Send + 'static>(
-    mut answers: Answers<A>,
-) -> Result<Response<Body>, EtcdError> {
+async fn lines<A: Serialize + Send + 'static>(mut answers: Answers<A>) -> Result<Response<Body>> {
     let first = match answers.next().await {
         None => {
             let nothing = stream::empty::<Result<Bytes, Infallible>>();

@@ -11,7 +11,7 @@ use remora_access::Call;
 use remora_http::collect;
 use remora_model::{check_json_size, limits};
 
-use super::error::{EtcdError, Transport};
+use super::error::{EtcdError, Result, Transport};
 use super::frame_reader::FrameReader;
 use super::json::{self, ObjectScanner};
 
@@ -26,7 +26,7 @@ pub(super) struct GatewayBody {
 impl GatewayBody {
     /// Waits for the whole body, unless it is a stream of requests without a length. A client that
     /// announces a length may read no response until it has sent everything.
-    pub async fn read(call: Call, body: Body, max: usize) -> Result<GatewayBody, EtcdError> {
+    pub async fn read(call: Call, body: Body, max: usize) -> Result<GatewayBody> {
         let has_many_requests = matches!(call, Call::Watch | Call::LeaseKeepAlive);
         if has_many_requests && body.size_hint().exact().is_none() {
             return Ok(GatewayBody { whole: Bytes::new(), open: Some(body), call });
@@ -39,7 +39,7 @@ impl GatewayBody {
     pub fn requests<Q: Message + DeserializeOwned + 'static>(
         &mut self,
         max: usize,
-    ) -> BoxStream<'static, Result<Q, EtcdError>> {
+    ) -> BoxStream<'static, Result<Q>> {
         let outlives_requests = self.call == Call::Watch;
         let body = self.open.take().unwrap_or_else(|| Body::from(self.whole.clone()));
         let reader = FrameReader::new(body);
@@ -58,7 +58,7 @@ impl GatewayBody {
     }
 }
 
-async fn collect_json<B>(body: B, max: usize) -> Result<Bytes, EtcdError>
+async fn collect_json<B>(body: B, max: usize) -> Result<Bytes>
 where
     B: http_body::Body<Data = Bytes, Error = axum::Error> + Unpin,
 {
@@ -70,7 +70,7 @@ where
 }
 
 /// Returns the next JSON object, or none if the body ends or continues with something else.
-async fn next_object(reader: &mut FrameReader, max: usize) -> Result<Option<Bytes>, EtcdError> {
+async fn next_object(reader: &mut FrameReader, max: usize) -> Result<Option<Bytes>> {
     while reader.fill().await? {
         reader.unread.advance(reader.unread.len() - reader.unread.trim_ascii_start().len());
         if !reader.unread.is_empty() {

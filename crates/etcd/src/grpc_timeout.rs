@@ -8,12 +8,12 @@ use http::{HeaderMap, Response};
 use http_body::Body as _;
 use tokio::time::{Instant, timeout_at};
 
-use super::error::EtcdError;
+use super::error::{EtcdError, Result};
 
 const HEADER: &str = "grpc-timeout";
 
 /// Returns the deadline of a call; none if the client didn't set one.
-pub(super) fn of(headers: &HeaderMap, now: Instant) -> Result<Option<Instant>, EtcdError> {
+pub(super) fn of(headers: &HeaderMap, now: Instant) -> Result<Option<Instant>> {
     let Some(value) = headers.get(HEADER) else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());
     match duration(&text) {
@@ -43,8 +43,8 @@ fn duration(text: &str) -> Option<Duration> {
 /// Returns the response, or an error once the deadline has passed. A stream ends with that error.
 pub(super) async fn within(
     deadline: Option<Instant>,
-    answer: impl Future<Output = Result<Response<Body>, EtcdError>>,
-) -> Result<Response<Body>, EtcdError> {
+    answer: impl Future<Output = Result<Response<Body>>>,
+) -> Result<Response<Body>> {
     let Some(at) = deadline else { return answer.await };
     let response =
         timeout_at(at, answer).await.unwrap_or_else(|_| Err(EtcdError::deadline_exceeded()))?;

@@ -17,7 +17,7 @@ use remora_state::{
 };
 
 use super::EtcdContext;
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Result};
 use super::event::memory_of;
 
 /// Memory of a row besides its key and value.
@@ -36,7 +36,7 @@ impl FetchLimits {
         FetchLimits { turns: Semaphore::new(limits::PAST_RANGES) }
     }
 
-    async fn turn(&self, cluster: &Cluster) -> Result<Option<SemaphorePermit<'_>>, EtcdError> {
+    async fn turn(&self, cluster: &Cluster) -> Result<Option<SemaphorePermit<'_>>> {
         let queued = Instant::now();
         let turn = self.turns.acquire().await.ok();
         // Otherwise the requests would wait for a server one after the other.
@@ -48,7 +48,7 @@ impl FetchLimits {
     }
 
     /// Takes memory for rows that a range keeps while it fetches further ones.
-    fn reserve(bytes: usize) -> Result<Reservation, EtcdError> {
+    fn reserve(bytes: usize) -> Result<Reservation> {
         Class::PastRanges.pool().try_reserve(bytes).ok_or_else(|| {
             let why = "etcdserver: this agent has no memory left for ranges of the past: \
                        set a limit, try again, or ask a server";
@@ -64,7 +64,7 @@ pub(super) async fn range(
     query: &RangeQuery,
     keys_only: bool,
     enough: usize,
-) -> Result<RangeResult, EtcdError> {
+) -> Result<RangeResult> {
     let _turn = frontend.fetches.turn(&frontend.cluster).await?;
     let (mut kept, mut after, mut bytes) = (RangeResult::default(), None, 0);
     while !query.count_only
@@ -115,16 +115,12 @@ pub(super) async fn page(
     frontend: &EtcdContext,
     query: &RangeQuery,
     after: Option<Key>,
-) -> Result<(Rows, bool), EtcdError> {
+) -> Result<(Rows, bool)> {
     let _turn = frontend.fetches.turn(&frontend.cluster).await?;
     fetch(&frontend.cluster, query, after).await
 }
 
-async fn fetch(
-    cluster: &Cluster,
-    query: &RangeQuery,
-    after: Option<Key>,
-) -> Result<(Rows, bool), EtcdError> {
+async fn fetch(cluster: &Cluster, query: &RangeQuery, after: Option<Key>) -> Result<(Rows, bool)> {
     let (range, revision) = (query.range.clone(), query.revision);
     match cluster.read_history(&HistoryQuery::Rows { range, revision, after }).await? {
         HistoryPage::Rows(rows, more) => {
@@ -152,7 +148,7 @@ pub(super) async fn events(
     frontend: Arc<EtcdContext>,
     share: StreamShare,
     query: EventsQuery,
-) -> Result<HistoryPage, EtcdError> {
+) -> Result<HistoryPage> {
     let fetch = async move {
         let share = share.0.acquire_owned().await;
         let _turn = frontend.fetches.turn(&frontend.cluster).await?;
@@ -167,10 +163,7 @@ pub(super) async fn events(
 
 /// A revision with more events than fit into one response arrives in parts, which are joined: a
 /// watch gets a revision as a whole. One that is too large for that counts as compacted.
-pub(super) async fn fetch_events(
-    cluster: &Cluster,
-    events: &EventsQuery,
-) -> Result<HistoryPage, EtcdError> {
+pub(super) async fn fetch_events(cluster: &Cluster, events: &EventsQuery) -> Result<HistoryPage> {
     let (mut query, mut received) = (HistoryQuery::Events(events.clone()), Vec::new());
     let mut memory = 0;
     loop {
@@ -200,12 +193,12 @@ pub(super) async fn fetch_events(
 }
 
 /// Returns the number of keys at the revision, without their rows.
-pub(super) async fn count(frontend: &EtcdContext, query: &RangeQuery) -> Result<u64, EtcdError> {
+pub(super) async fn count(frontend: &EtcdContext, query: &RangeQuery) -> Result<u64> {
     let _turn = frontend.fetches.turn(&frontend.cluster).await?;
     fetch_count(&frontend.cluster, query).await
 }
 
-async fn fetch_count(cluster: &Cluster, query: &RangeQuery) -> Result<u64, EtcdError> {
+async fn fetch_count(cluster: &Cluster, query: &RangeQuery) -> Result<u64> {
     let query = RangeQuery { count_only: true, ..query.clone() };
     let alone = Txn { success: vec![TxnOp::Range(query)], ..Txn::default() };
     match fetch_txn(cluster, alone).await?.answers.pop() {
@@ -215,12 +208,12 @@ async fn fetch_count(cluster: &Cluster, query: &RangeQuery) -> Result<u64, EtcdE
 }
 
 /// Has a server execute a read-only transaction.
-pub(super) async fn txn(frontend: &EtcdContext, txn: Txn) -> Result<TxnDone, EtcdError> {
+pub(super) async fn txn(frontend: &EtcdContext, txn: Txn) -> Result<TxnDone> {
     let _turn = frontend.fetches.turn(&frontend.cluster).await?;
     fetch_txn(&frontend.cluster, txn).await
 }
 
-async fn fetch_txn(cluster: &Cluster, txn: Txn) -> Result<TxnDone, EtcdError> {
+async fn fetch_txn(cluster: &Cluster, txn: Txn) -> Result<TxnDone> {
     match cluster.read_history(&HistoryQuery::Txn(txn)).await? {
         HistoryPage::Txn(done) => Ok(done),
         other => Err(unexpected(other)),

@@ -6,14 +6,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Deserializer, Map, Value};
 use serde_path_to_error::Track;
 
-use super::error::EtcdError;
+use super::error::{EtcdError, Result};
 
 /// Most unknown enum names in a message. The message is parsed again for each of them.
 const UNKNOWN_NAMES: usize = 8;
 
 /// Parses the first object of a body; an empty body is an empty message. `most` limits its size in
 /// protobuf encoding.
-pub(super) fn read<M>(body: &[u8], most: usize) -> Result<M, EtcdError>
+pub(super) fn read<M>(body: &[u8], most: usize) -> Result<M>
 where
     M: Message + DeserializeOwned + Default,
 {
@@ -24,7 +24,7 @@ where
 }
 
 /// Returns the message, unless its protobuf encoding has more than `most` bytes.
-pub(super) fn within_limit<M: Message>(message: M, most: usize) -> Result<M, EtcdError> {
+pub(super) fn within_limit<M: Message>(message: M, most: usize) -> Result<M> {
     let len = message.encoded_len();
     if len > most { Err(EtcdError::message_too_long(len as u64, most)) } else { Ok(message) }
 }
@@ -62,7 +62,7 @@ impl ObjectScanner {
 /// Parses a message. JSON in etcd's own form is parsed directly. Other forms are normalized and
 /// parsed a second time, with an erased deserializer: each further type of deserializer would add a
 /// copy of the code of all messages to the binary.
-pub(super) fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M, EtcdError> {
+pub(super) fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M> {
     let mut stream = Deserializer::from_slice(body);
     let strict = match M::deserialize(&mut stream) {
         Ok(message) => return Ok(message),

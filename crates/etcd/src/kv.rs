@@ -18,7 +18,7 @@ use remora_state::{
 };
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Result};
 use super::{EtcdContext, history, members, txn};
 
 /// Bytes that etcd's log adds to a request.
@@ -75,7 +75,7 @@ pub(super) fn count(number: u64) -> i64 {
 }
 
 /// Returns the query for a request.
-pub(super) fn query(request: &RangeRequest) -> Result<RangeQuery, EtcdError> {
+pub(super) fn query(request: &RangeRequest) -> Result<RangeQuery> {
     let sort_by = match request.sort_target {
         0 => SortBy::Key,
         1 => SortBy::Version,
@@ -100,14 +100,14 @@ pub(super) fn query(request: &RangeRequest) -> Result<RangeQuery, EtcdError> {
     })
 }
 
-pub(super) fn range_of(key: &Key, end: &Key) -> Result<KeyRange, EtcdError> {
+pub(super) fn range_of(key: &Key, end: &Key) -> Result<KeyRange> {
     if key.is_empty() {
         return Err(EtcdError::empty_key());
     }
     Ok(KeyRange { key: key.clone(), end: end.clone() })
 }
 
-pub(super) fn put_of(request: &PutRequest) -> Result<Put, EtcdError> {
+pub(super) fn put_of(request: &PutRequest) -> Result<Put> {
     if request.key.is_empty() {
         return Err(EtcdError::empty_key());
     }
@@ -127,13 +127,13 @@ pub(super) fn put_of(request: &PutRequest) -> Result<Put, EtcdError> {
     })
 }
 
-pub(super) fn deletion_of(request: &DeleteRangeRequest) -> Result<DeleteRange, EtcdError> {
+pub(super) fn deletion_of(request: &DeleteRangeRequest) -> Result<DeleteRange> {
     let range = range_of(&request.key, &request.range_end)?;
     Ok(DeleteRange { range, prev_kv: request.prev_kv })
 }
 
 /// Rejects a request that is too large for the log. `len` is its protobuf size.
-fn fits(frontend: &EtcdContext, len: usize) -> Result<(), EtcdError> {
+fn fits(frontend: &EtcdContext, len: usize) -> Result<()> {
     match len {
         len if len > frontend.config.message_limit() => {
             Err(EtcdError::message_too_long(len as u64, frontend.config.message_limit()))
@@ -146,11 +146,7 @@ fn fits(frontend: &EtcdContext, len: usize) -> Result<(), EtcdError> {
 /// Returns a state to read from: linearizable, or this agent's own if the client sets
 /// `serializable`. A client may have learned a later revision from another agent: then the read is
 /// linearizable, too.
-async fn read(
-    ctx: &CallContext,
-    serializable: bool,
-    latest: Revision,
-) -> Result<Arc<State>, EtcdError> {
+async fn read(ctx: &CallContext, serializable: bool, latest: Revision) -> Result<Arc<State>> {
     let cluster = &ctx.frontend.cluster;
     if serializable {
         let state = cluster.read(Consistency::Local).await?;
@@ -161,10 +157,7 @@ async fn read(
     Ok(cluster.read(Consistency::Linearizable).await?)
 }
 
-pub(super) async fn range(
-    ctx: CallContext,
-    request: RangeRequest,
-) -> Result<RangeResponse, EtcdError> {
+pub(super) async fn range(ctx: CallContext, request: RangeRequest) -> Result<RangeResponse> {
     let (found, header) = find_range(&ctx, &request).await?;
     page(&request, &found.read(&ctx, &request).await?, header)
 }
@@ -190,7 +183,7 @@ pub(super) fn page(
     request: &RangeRequest,
     result: &RangeResult,
     header: ResponseHeader,
-) -> Result<RangeResponse, EtcdError> {
+) -> Result<RangeResponse> {
     let mut response = range_response(result, request.keys_only, header);
     let (size, max) = (response.encoded_len(), max_response_size());
     // Only a client that pages by key can continue after the last one.
@@ -227,11 +220,7 @@ pub(super) enum Found {
 
 impl Found {
     /// Returns the range, or at least as much of it as one page may have.
-    pub async fn read(
-        self,
-        ctx: &CallContext,
-        request: &RangeRequest,
-    ) -> Result<RangeResult, EtcdError> {
+    pub async fn read(self, ctx: &CallContext, request: &RangeRequest) -> Result<RangeResult> {
         match self {
             Found::Here(result) => Ok(result),
             Found::OnServers(query) => {
@@ -246,7 +235,7 @@ impl Found {
 pub(super) async fn find_range(
     ctx: &CallContext,
     request: &RangeRequest,
-) -> Result<(Found, ResponseHeader), EtcdError> {
+) -> Result<(Found, ResponseHeader)> {
     let query = query(request)?;
     ctx.audit(|entry| entry.add_range(&query.range));
     let state = read(ctx, request.serializable, query.revision).await?;
@@ -265,11 +254,7 @@ pub(super) async fn find_range(
 
 /// Reads a range on an agent whose policies restrict its keys. The agent answers itself only while
 /// no server is reachable, and only from the keys that it holds.
-fn held_range(
-    state: &State,
-    serializable: bool,
-    query: &RangeQuery,
-) -> Result<RangeResult, EtcdError> {
+fn held_range(state: &State, serializable: bool, query: &RangeQuery) -> Result<RangeResult> {
     if !serializable || query.revision > 0 {
         return Err(EtcdError::no_leader());
     }
@@ -292,7 +277,7 @@ pub(super) fn range_response(
 }
 
 /// Has the leader apply a command. A rejected command is an error.
-pub(super) async fn propose(ctx: &CallContext, command: Command) -> Result<Outcome, EtcdError> {
+pub(super) async fn propose(ctx: &CallContext, command: Command) -> Result<Outcome> {
     Ok(write(ctx, command).await?.0)
 }
 
@@ -301,7 +286,7 @@ pub(super) async fn propose(ctx: &CallContext, command: Command) -> Result<Outco
 pub(super) async fn write(
     ctx: &CallContext,
     command: Command,
-) -> Result<(Outcome, ResponseHeader), EtcdError> {
+) -> Result<(Outcome, ResponseHeader)> {
     let cluster = &ctx.frontend.cluster;
     match cluster.apply_for(&ctx.requester, command).await? {
         (Outcome::Refused(refusal), _) => Err(refusal.into()),
@@ -311,7 +296,7 @@ pub(super) async fn write(
     }
 }
 
-pub(super) async fn put(ctx: CallContext, request: PutRequest) -> Result<PutResponse, EtcdError> {
+pub(super) async fn put(ctx: CallContext, request: PutRequest) -> Result<PutResponse> {
     let put = put_of(&request)?;
     ctx.audit(|entry| entry.add_key(&put.key));
     fits(&ctx.frontend, request.encoded_len())?;
@@ -328,7 +313,7 @@ pub(super) async fn put(ctx: CallContext, request: PutRequest) -> Result<PutResp
 pub(super) async fn delete_range(
     ctx: CallContext,
     request: DeleteRangeRequest,
-) -> Result<DeleteRangeResponse, EtcdError> {
+) -> Result<DeleteRangeResponse> {
     let deletion = deletion_of(&request)?;
     // The response of a transaction is bounded. If the deleted rows exceed the limit, none is
     // deleted.
@@ -356,7 +341,7 @@ pub(super) async fn delete_range(
 
 /// Executes a transaction. One that writes nothing is read like a range: it may be stale only if
 /// all of its ranges may be.
-pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
+pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResponse> {
     fits(&ctx.frontend, request.encoded_len())?;
     let asked = txn::checked(&request, ctx.frontend.config.txn_ops)?;
     ctx.audit(|entry| entry.add_etcd_txn(&asked));
@@ -384,7 +369,7 @@ pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResp
 
 /// Has a server execute a read-only transaction. Its result may be newer than the caller's
 /// permissions here, so they are checked again in a state that is at least as new.
-pub(super) async fn read_on_server(ctx: &CallContext, txn: &Txn) -> Result<TxnDone, EtcdError> {
+pub(super) async fn read_on_server(ctx: &CallContext, txn: &Txn) -> Result<TxnDone> {
     let done = history::txn(&ctx.frontend, txn.clone()).await?;
     let state = read(ctx, true, done.revision().unwrap_or(Revision::MAX)).await?;
     state.permits_reading(&ctx.requester.caller, txn)?;
@@ -396,7 +381,7 @@ pub(super) async fn read_on_server(ctx: &CallContext, txn: &Txn) -> Result<TxnDo
 pub(super) async fn compact(
     ctx: CallContext,
     request: CompactionRequest,
-) -> Result<CompactionResponse, EtcdError> {
+) -> Result<CompactionResponse> {
     let (cluster, wanted) = (&ctx.frontend.cluster, request.revision);
     // The state must be current to tell whether the revision is in the future. Then nothing is
     // compacted.

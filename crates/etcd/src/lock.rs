@@ -6,15 +6,12 @@ use remora_etcd_proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse
 use remora_state::{Command, DeleteRange};
 
 use super::auth_interceptor::CallContext;
-use super::error::EtcdError;
+use super::error::Result;
 use super::kv::{header_now, range_of, write};
 use super::lock_queue::{leave, queue, without_code};
 
 /// Returns once the lock is held. The caller holds it while the lease lives, or until it unlocks.
-pub(super) async fn lock(
-    ctx: CallContext,
-    request: LockRequest,
-) -> Result<LockResponse, EtcdError> {
+pub(super) async fn lock(ctx: CallContext, request: LockRequest) -> Result<LockResponse> {
     let turn = queue(&ctx, &request.name, request.lease, &Default::default()).await;
     let turn = turn.map_err(without_code)?;
     Ok(LockResponse { header: Some(header_now(&ctx.frontend)), key: turn.key })
@@ -22,10 +19,7 @@ pub(super) async fn lock(
 
 /// Releases a lock. Releasing one that isn't held is no error. An entry that is newer than the
 /// request stays: see [`remora_forward::SentAt`].
-pub(super) async fn unlock(
-    ctx: CallContext,
-    request: UnlockRequest,
-) -> Result<UnlockResponse, EtcdError> {
+pub(super) async fn unlock(ctx: CallContext, request: UnlockRequest) -> Result<UnlockResponse> {
     let range = range_of(&request.key, &Default::default()).map_err(without_code)?;
     let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
     let entry = state.key(&request.key).map(|row| row.create);

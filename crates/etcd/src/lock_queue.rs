@@ -32,7 +32,7 @@ use remora_state::{
 };
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Result};
 use super::kv::{propose, unexpected};
 use super::lease;
 
@@ -144,7 +144,7 @@ fn queue_keys<'a>(
 }
 
 /// Grants a new lease to a caller without one.
-pub(super) async fn grant_lease(ctx: &CallContext) -> Result<LeaseId, EtcdError> {
+pub(super) async fn grant_lease(ctx: &CallContext) -> Result<LeaseId> {
     let ttl = i64::try_from(LEASE.as_secs()).unwrap_or(i64::MAX);
     let granted = lease::grant(ctx.clone(), LeaseGrantRequest { ttl, id: 0 }).await?;
     Ok(LeaseId(granted.id))
@@ -158,7 +158,7 @@ pub(super) async fn queue(
     name: &Bytes,
     lease: i64,
     value: &Bytes,
-) -> Result<QueueEntry, EtcdError> {
+) -> Result<QueueEntry> {
     let prefix = queue_prefix(name);
     ctx.audit(|entry| entry.add_range(&KeyRange::prefix(&prefix)));
     let (lease, owns_lease) = match lease {
@@ -224,7 +224,7 @@ async fn enter(
     value: Bytes,
     lease: LeaseId,
     found: Option<Arc<KeyRow>>,
-) -> Result<Option<QueueEntry>, EtcdError> {
+) -> Result<Option<QueueEntry>> {
     let txn = Txn {
         compare: vec![modified_at(&key, found.as_ref().map_or(0, |row| row.modified))],
         success: vec![put(&key, &value, lease)],
@@ -247,7 +247,7 @@ async fn wait_for_turn(
     prefix: &Key,
     turn: &QueueEntry,
     owns_lease: bool,
-) -> Result<(), EtcdError> {
+) -> Result<()> {
     let frontend = &ctx.frontend;
     let mut renewal = Instant::now() + LEASE / 3;
     loop {
@@ -281,7 +281,7 @@ async fn wait_for_turn(
 }
 
 /// Returns the key right before this one in the queue.
-fn predecessor(state: &State, prefix: &Key, turn: &QueueEntry) -> Result<Option<Key>, EtcdError> {
+fn predecessor(state: &State, prefix: &Key, turn: &QueueEntry) -> Result<Option<Key>> {
     if state.key(&turn.key).is_none_or(|row| row.create != turn.created) {
         return Err(expired());
     }
@@ -294,7 +294,7 @@ fn expired() -> EtcdError {
 }
 
 /// A call's write of its entry, which may still be in flight.
-type EntryWrite = Shared<BoxFuture<'static, Result<Option<QueueEntry>, EtcdError>>>;
+type EntryWrite = Shared<BoxFuture<'static, Result<Option<QueueEntry>>>>;
 
 /// A waiter in the queue. It leaves the queue if it is dropped before it is granted its entry.
 struct WaiterGuard {

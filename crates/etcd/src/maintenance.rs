@@ -15,7 +15,7 @@ use remora_etcd_proto::{
 };
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Result};
 use super::kv::{count, header, header_at, header_now, unexpected, write};
 use super::members::{id_of, member_of};
 use super::{ETCD_VERSION, EtcdContext};
@@ -23,7 +23,7 @@ use super::{ETCD_VERSION, EtcdContext};
 pub(super) use downgrade::{downgrade, without_action};
 pub(super) use snapshot::snapshot;
 
-fn kind(alarm: i32) -> Result<Option<AlarmKind>, EtcdError> {
+fn kind(alarm: i32) -> Result<Option<AlarmKind>> {
     match AlarmType::try_from(alarm) {
         Ok(AlarmType::None) => Ok(None),
         Ok(AlarmType::Nospace) => Ok(Some(AlarmKind::NoSpace)),
@@ -42,10 +42,7 @@ fn alarm_member(state: &State, alarm: Alarm) -> AlarmMember {
 
 /// Lists, raises or clears alarms. The member of an alarm need not exist. The response lists the
 /// alarms that were raised or cleared.
-pub(super) async fn alarm(
-    ctx: CallContext,
-    request: AlarmRequest,
-) -> Result<AlarmResponse, EtcdError> {
+pub(super) async fn alarm(ctx: CallContext, request: AlarmRequest) -> Result<AlarmResponse> {
     let frontend = &ctx.frontend;
     let kind = kind(request.alarm)?;
     let on = match AlarmAction::try_from(request.action) {
@@ -85,10 +82,7 @@ pub(super) fn needs_server(error: AdminError) -> EtcdError {
 }
 
 /// Returns the status of this agent only, also on an edge.
-pub(super) async fn status(
-    ctx: CallContext,
-    _: StatusRequest,
-) -> Result<StatusResponse, EtcdError> {
+pub(super) async fn status(ctx: CallContext, _: StatusRequest) -> Result<StatusResponse> {
     let frontend = &ctx.frontend;
     let state = frontend.cluster.read(Consistency::Local).await?;
     Ok(status_response(frontend, &state, &frontend.cluster.cluster_status()))
@@ -130,13 +124,13 @@ fn status_response(
 pub(super) async fn defragment(
     ctx: CallContext,
     _: DefragmentRequest,
-) -> Result<DefragmentResponse, EtcdError> {
+) -> Result<DefragmentResponse> {
     ctx.frontend.cluster.read(Consistency::Local).await?;
     Ok(DefragmentResponse { header: None })
 }
 
 /// Returns the checksum of this agent's whole state at its applied index.
-pub(super) async fn hash(ctx: CallContext, _: HashRequest) -> Result<HashResponse, EtcdError> {
+pub(super) async fn hash(ctx: CallContext, _: HashRequest) -> Result<HashResponse> {
     let frontend = &ctx.frontend;
     let state = frontend.cluster.read(Consistency::Local).await?;
     let part =
@@ -146,10 +140,7 @@ pub(super) async fn hash(ctx: CallContext, _: HashRequest) -> Result<HashRespons
 }
 
 /// Returns the checksum of the keys at a revision, which is the same on all servers.
-pub(super) async fn hash_kv(
-    ctx: CallContext,
-    request: HashKvRequest,
-) -> Result<HashKvResponse, EtcdError> {
+pub(super) async fn hash_kv(ctx: CallContext, request: HashKvRequest) -> Result<HashKvResponse> {
     let frontend = &ctx.frontend;
     let hash = frontend.cluster.key_hash(&ctx.requester, request.revision).await?;
     let state = frontend.cluster.snapshot();
@@ -168,7 +159,7 @@ pub(super) async fn hash_kv(
 pub(super) async fn move_leader(
     ctx: CallContext,
     request: MoveLeaderRequest,
-) -> Result<MoveLeaderResponse, EtcdError> {
+) -> Result<MoveLeaderResponse> {
     let failed_precondition = |text| EtcdError::new(Code::FailedPrecondition, text);
     let cluster = &ctx.frontend.cluster;
     let to = member_of(&cluster.snapshot(), request.target_id);

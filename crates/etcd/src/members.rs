@@ -22,7 +22,7 @@ use remora_etcd_proto::{
 
 use super::EtcdContext;
 use super::auth_interceptor::{CallContext, LoopbackUrl};
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Result};
 use super::kv::header_at;
 use super::maintenance::needs_server;
 
@@ -47,7 +47,7 @@ fn id_mask(state: &State) -> u64 {
 pub(super) async fn list(
     ctx: CallContext,
     request: MemberListRequest,
-) -> Result<MemberListResponse, EtcdError> {
+) -> Result<MemberListResponse> {
     let frontend = &ctx.frontend;
     let how = if request.linearizable { Consistency::Linearizable } else { Consistency::Local };
     let state = frontend.cluster.read(how).await?;
@@ -120,7 +120,7 @@ fn check_peer_urls<'a>(
     state: &State,
     urls: &'a [String],
     owner: Option<NodeId>,
-) -> Result<(&'a str, u16), EtcdError> {
+) -> Result<(&'a str, u16)> {
     let invalid = || EtcdError::invalid("etcdserver: given member URLs are invalid");
     let addresses: Option<Vec<&str>> = urls.iter().map(|url| address(url)).collect();
     let addresses = addresses.ok_or_else(invalid)?;
@@ -140,10 +140,7 @@ fn address(url: &str) -> Option<&str> {
 }
 
 /// Returns the members and the new one, from which etcdctl prints the new server's variables.
-pub(super) async fn add(
-    ctx: CallContext,
-    request: MemberAddRequest,
-) -> Result<MemberAddResponse, EtcdError> {
+pub(super) async fn add(ctx: CallContext, request: MemberAddRequest) -> Result<MemberAddResponse> {
     let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
     let (host, port) = check_peer_urls(&state, &request.peer_ur_ls, None)?;
     tracing::info!(
@@ -167,7 +164,7 @@ pub(super) async fn add(
 pub(super) async fn remove(
     ctx: CallContext,
     request: MemberRemoveRequest,
-) -> Result<MemberRemoveResponse, EtcdError> {
+) -> Result<MemberRemoveResponse> {
     let frontend = &ctx.frontend;
     let state = frontend.cluster.read(Consistency::Linearizable).await?;
     let id = find_server(&state, request.id).ok_or_else(not_found)?;
@@ -185,7 +182,7 @@ async fn admin_request(
     frontend: &EtcdContext,
     operation: AdminRequest,
     refusal: impl FnOnce() -> EtcdError,
-) -> Result<(), EtcdError> {
+) -> Result<()> {
     let done = frontend.cluster.admin_request(operation).await;
     done.map_err(|error| match error {
         AdminError::NotServer(_) => needs_server(error),
@@ -206,7 +203,7 @@ async fn admin_request(
 pub(super) async fn update(
     ctx: CallContext,
     request: MemberUpdateRequest,
-) -> Result<MemberUpdateResponse, EtcdError> {
+) -> Result<MemberUpdateResponse> {
     let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
     let id = find_server(&state, request.id).ok_or_else(not_found)?;
     let (host, port) = check_peer_urls(&state, &request.peer_ur_ls, Some(id))?;
@@ -222,7 +219,7 @@ pub(super) async fn update(
 pub(super) async fn promote(
     ctx: CallContext,
     request: MemberPromoteRequest,
-) -> Result<MemberPromoteResponse, EtcdError> {
+) -> Result<MemberPromoteResponse> {
     let frontend = &ctx.frontend;
     let not_in_sync = || {
         let text = "etcdserver: can only promote a learner member which is in sync with leader";

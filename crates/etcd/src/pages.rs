@@ -12,7 +12,7 @@ use remora_state::{Key, KeyRow, RangeQuery, SortBy};
 use remora_etcd_proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Result};
 use super::history::{self, Rows};
 use super::kv::{Found, count, find_range, key_value, key_values};
 
@@ -20,7 +20,7 @@ use super::kv::{Found, count, find_range, key_value, key_values};
 /// no memory of the budgets for responses.
 const PIECE: usize = limits::RESPONSE_SMALL / 2;
 
-type Answers = BoxStream<'static, Result<RangeStreamResponse, EtcdError>>;
+type Answers = BoxStream<'static, Result<RangeStreamResponse>>;
 
 /// Streams a range in pieces, all of the same revision. Only the last one has the header and the
 /// counts.
@@ -28,7 +28,7 @@ pub(super) fn range_stream(ctx: CallContext, request: RangeRequest) -> Answers {
     stream::once(begin(ctx, request)).try_flatten().boxed()
 }
 
-async fn begin(ctx: CallContext, request: RangeRequest) -> Result<Answers, EtcdError> {
+async fn begin(ctx: CallContext, request: RangeRequest) -> Result<Answers> {
     supported(&request)?;
     let (found, header) = find_range(&ctx, &request).await?;
     let last = |more, total| RangeResponse {
@@ -80,7 +80,7 @@ fn fetched_pieces(
 
 /// Returns an error for a range that is sorted or filtered. etcd doesn't stream such a range
 /// either, and its clients then call `Range`.
-fn supported(request: &RangeRequest) -> Result<(), EtcdError> {
+fn supported(request: &RangeRequest) -> Result<()> {
     let bounds = [
         request.min_mod_revision,
         request.max_mod_revision,

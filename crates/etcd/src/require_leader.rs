@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use remora_cluster::Cluster;
 
-use crate::error::{EtcdError, Transport};
+use crate::error::{EtcdError, Result, Transport};
 
 pub(super) const GRPC_HEADER: &str = "hasleader";
 
@@ -30,7 +30,7 @@ impl LeaderRequirement {
         LeaderRequirement(is_required.then(|| cluster.clone()))
     }
 
-    pub fn check(&self) -> Result<(), EtcdError> {
+    pub fn check(&self) -> Result<()> {
         match &self.0 {
             Some(cluster) if cluster.cluster_status().leader.is_none() => {
                 Err(EtcdError::no_leader())
@@ -42,8 +42,8 @@ impl LeaderRequirement {
     /// Returns the same stream, which ends once the requirement has failed for a while.
     pub fn enforce<A: Send + 'static>(
         self,
-        answers: BoxStream<'static, Result<A, EtcdError>>,
-    ) -> BoxStream<'static, Result<A, EtcdError>> {
+        answers: BoxStream<'static, Result<A>>,
+    ) -> BoxStream<'static, Result<A>> {
         if self.0.is_none() {
             return answers;
         }
@@ -60,9 +60,9 @@ async fn lost(is_there: impl Fn() -> bool) {
 }
 
 fn until<A: Send + 'static>(
-    answers: BoxStream<'static, Result<A, EtcdError>>,
+    answers: BoxStream<'static, Result<A>>,
     lost: impl Future<Output = ()> + Send + 'static,
-) -> impl futures::Stream<Item = Result<A, EtcdError>> + Send {
+) -> impl futures::Stream<Item = Result<A>> + Send {
     stream::unfold(Some((answers, Box::pin(lost))), async |rest| {
         let (mut answers, mut lost) = rest?;
         tokio::select! {

@@ -20,7 +20,7 @@ use remora_access::Call;
 
 use super::EtcdContext;
 use super::auth_interceptor::{CallContext, credential_of_rpc};
-use super::error::{Code, EtcdError, Transport, http_status};
+use super::error::{Code, EtcdError, Result, Transport, http_status};
 use super::require_leader::LeaderRequirement;
 use request_body::{RequestMessages, check_txn};
 use services::{Handler, Messages};
@@ -35,7 +35,7 @@ async fn serve(
     frontend: &Arc<EtcdContext>,
     call: Call,
     request: Request<Body>,
-) -> Result<Response<Body>, EtcdError> {
+) -> Result<Response<Body>> {
     let (head, body) = request.into_parts();
     let mut requests = RequestMessages::new(body, frontend.config.message_limit());
     let responses = match services::handler(call) {
@@ -70,11 +70,7 @@ async fn serve(
     counted(frontend, stream(frontend, call, &head, responses))
 }
 
-async fn begin(
-    frontend: &Arc<EtcdContext>,
-    call: Call,
-    head: &Parts,
-) -> Result<CallContext, EtcdError> {
+async fn begin(frontend: &Arc<EtcdContext>, call: Call, head: &Parts) -> Result<CallContext> {
     LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc).check()?;
     let credential = credential_of_rpc(&head.headers, &head.extensions);
     CallContext::begin(frontend, call, credential, &head.extensions).await
@@ -85,8 +81,8 @@ fn stream(
     frontend: &Arc<EtcdContext>,
     call: Call,
     head: &Parts,
-    responses: Result<Messages<Bytes>, EtcdError>,
-) -> Result<Response<Body>, EtcdError> {
+    responses: Result<Messages<Bytes>>,
+) -> Result<Response<Body>> {
     let handled = &frontend.counts.handled;
     let responses = responses.inspect_err(|error| handled.ended(call, Some(error.code)))?;
     let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc);
@@ -94,7 +90,7 @@ fn stream(
 }
 
 /// Counts a response in the metrics of HTTP requests.
-fn counted<T>(frontend: &EtcdContext, response: Result<T, EtcdError>) -> Result<T, EtcdError> {
+fn counted<T>(frontend: &EtcdContext, response: Result<T>) -> Result<T> {
     let status = response.as_ref().map_or_else(|error| http_of(error.code), |_| StatusCode::OK);
     frontend.requests.count("grpc", status);
     response

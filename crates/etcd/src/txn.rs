@@ -13,12 +13,12 @@ use remora_etcd_proto::{
     ResponseOp, TxnRequest, TxnResponse,
 };
 
-use super::error::EtcdError;
+use super::error::{EtcdError, Result};
 use super::kv;
 
 /// Returns the requested transaction after checks of both branches. It may have at most `most`
 /// operations.
-pub(super) fn checked(request: &TxnRequest, most: usize) -> Result<Txn, EtcdError> {
+pub(super) fn checked(request: &TxnRequest, most: usize) -> Result<Txn> {
     check_total(request, 1, &mut 0)?;
     let txn = within(request, most)?;
     distinct(&request.success)?;
@@ -27,7 +27,7 @@ pub(super) fn checked(request: &TxnRequest, most: usize) -> Result<Txn, EtcdErro
 }
 
 /// Checks the depth and the total size. etcd's own limit allows their product to reach millions.
-fn check_total(request: &TxnRequest, depth: usize, total: &mut usize) -> Result<(), EtcdError> {
+fn check_total(request: &TxnRequest, depth: usize, total: &mut usize) -> Result<()> {
     if depth > limits::TXN_NESTING {
         return Err(too_deep());
     }
@@ -54,12 +54,12 @@ pub(super) fn too_many_in_total() -> EtcdError {
 }
 
 /// Converts a transaction. A nested one may use only what the outer one left of the limit.
-fn within(request: &TxnRequest, most: usize) -> Result<Txn, EtcdError> {
+fn within(request: &TxnRequest, most: usize) -> Result<Txn> {
     let size = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = most
         .checked_sub(size)
         .ok_or_else(|| EtcdError::invalid("etcdserver: too many operations in txn request"))?;
-    let ops = |ops: &[RequestOp]| -> Result<Vec<TxnOp>, EtcdError> {
+    let ops = |ops: &[RequestOp]| -> Result<Vec<TxnOp>> {
         ops.iter().map(|op| operation(op, left)).collect()
     };
     Ok(Txn {
@@ -69,7 +69,7 @@ fn within(request: &TxnRequest, most: usize) -> Result<Txn, EtcdError> {
     })
 }
 
-fn operation(op: &RequestOp, left: usize) -> Result<TxnOp, EtcdError> {
+fn operation(op: &RequestOp, left: usize) -> Result<TxnOp> {
     match &op.request {
         Some(Request::RequestRange(range)) => Ok(TxnOp::Range(kv::query(range)?)),
         Some(Request::RequestPut(put)) => Ok(TxnOp::Put(kv::put_of(put)?)),
@@ -81,7 +81,7 @@ fn operation(op: &RequestOp, left: usize) -> Result<TxnOp, EtcdError> {
 
 /// Converts a comparison. `target` selects what is compared: a value for another target counts as
 /// unset.
-fn compare(compare: &proto::Compare) -> Result<Compare, EtcdError> {
+fn compare(compare: &proto::Compare) -> Result<Compare> {
     let given = compare.target_union.as_ref();
     let target = match (compare.target, given) {
         (1, Some(TargetUnion::CreateRevision(revision))) => Target::Create(*revision),
@@ -116,7 +116,7 @@ struct Writes {
 
 /// Returns an error if a key is put twice, or put and deleted. etcd allows one exception: a nested
 /// transaction may delete what an earlier one puts.
-fn distinct(ops: &[RequestOp]) -> Result<Writes, EtcdError> {
+fn distinct(ops: &[RequestOp]) -> Result<Writes> {
     let mut all = Writes::default();
     for op in ops {
         if let Some(Request::RequestDeleteRange(delete)) = &op.request {
@@ -144,7 +144,7 @@ fn distinct(ops: &[RequestOp]) -> Result<Writes, EtcdError> {
 
 impl Writes {
     /// Returns an error if one of the keys is put or deleted.
-    fn are_free<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Result<(), EtcdError> {
+    fn are_free<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Result<()> {
         let mut keys = keys.into_iter();
         let taken = keys.any(|key| self.puts.contains(key) || self.is_deleted(key));
         if taken { Err(duplicate()) } else { Ok(()) }

@@ -11,11 +11,11 @@ use serde::de::DeserializeOwned;
 use remora_access::Call;
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Result};
 use super::{auth, election, gateway, json, kv, lease, lock, maintenance, members, rpc};
 
 /// It is boxed, so that a put doesn't move as many bytes as the largest future has.
-pub(super) type Reply = BoxFuture<'static, Result<Response<Body>, EtcdError>>;
+pub(super) type Reply = BoxFuture<'static, Result<Response<Body>>>;
 
 /// A request as it has arrived. Its response gets the same encoding.
 pub(super) enum Encoded<'a> {
@@ -24,7 +24,7 @@ pub(super) enum Encoded<'a> {
 }
 
 /// Decodes the request and starts its handler.
-pub(super) fn start(ctx: CallContext, call: Call, body: Encoded<'_>) -> Result<Reply, EtcdError> {
+pub(super) fn start(ctx: CallContext, call: Call, body: Encoded<'_>) -> Result<Reply> {
     match call {
         Call::Range => handle(ctx, body, kv::range),
         Call::Put => handle(ctx, body, kv::put),
@@ -81,11 +81,11 @@ fn handle<Q, A, F>(
     ctx: CallContext,
     body: Encoded<'_>,
     handler: impl FnOnce(CallContext, Q) -> F,
-) -> Result<Reply, EtcdError>
+) -> Result<Reply>
 where
     Q: Message + DeserializeOwned + Default,
     A: Message + Serialize + 'static,
-    F: Future<Output = Result<A, EtcdError>> + Send + 'static,
+    F: Future<Output = Result<A>> + Send + 'static,
 {
     match body {
         Encoded::Protobuf(body) => {

@@ -38,7 +38,7 @@ use remora_state::{CommandRejected, EventsQuery, HistoryEvent, HistoryPage, Stat
 
 use super::EtcdContext;
 use super::auth_interceptor::CallContext;
-use super::error::EtcdError;
+use super::error::{EtcdError, Result};
 use super::event::memory_of;
 use super::history::{self, StreamShare};
 use super::kv::{header, header_at, header_now};
@@ -69,9 +69,9 @@ pub(super) const NO_WATCH: i64 = -1;
 pub(super) const RESUMED: i32 = -1;
 
 /// The client's side of a watch stream.
-pub(super) type Requests = BoxStream<'static, Result<WatchRequest, EtcdError>>;
+pub(super) type Requests = BoxStream<'static, Result<WatchRequest>>;
 /// The agent's side of a watch stream.
-pub(super) type Answers = BoxStream<'static, Result<WatchResponse, EtcdError>>;
+pub(super) type Answers = BoxStream<'static, Result<WatchResponse>>;
 
 /// Like [`broadcasts`], with a response for each watch.
 pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
@@ -83,7 +83,7 @@ pub(super) fn answers(ctx: CallContext, requests: Requests) -> Answers {
 pub(super) fn broadcasts(
     ctx: CallContext,
     requests: Requests,
-) -> BoxStream<'static, Result<Broadcast, EtcdError>> {
+) -> BoxStream<'static, Result<Broadcast>> {
     let (out, answers) = mpsc::channel(RESPONSE_BUFFER);
     let work = async move {
         let ending = ctx.frontend.context.shutdown.clone();
@@ -127,7 +127,7 @@ enum End {
 
 struct WatchStream {
     ctx: CallContext,
-    out: mpsc::Sender<Result<Broadcast, EtcdError>>,
+    out: mpsc::Sender<Result<Broadcast>>,
     groups: Groups,
     /// A progress request is pending. It waits for past events from a server, or until this agent
     /// has reached the revision at which a watch begins.
@@ -176,7 +176,7 @@ async fn fetch_history(
 }
 
 impl WatchStream {
-    fn new(ctx: CallContext, out: mpsc::Sender<Result<Broadcast, EtcdError>>) -> WatchStream {
+    fn new(ctx: CallContext, out: mpsc::Sender<Result<Broadcast>>) -> WatchStream {
         let counted = GaugeGuard::new(&ctx.frontend.counts.watchers, 0);
         WatchStream {
             ctx,

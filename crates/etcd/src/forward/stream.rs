@@ -33,7 +33,7 @@ use remora_model::{KeyRange, LeaseId, limits};
 
 use super::resume::{KeepAlives, Observer, Resumable, Verdict, Watches};
 use super::{ForwardedCall, REPEAT_PAUSE, connection_lost, etcd_error};
-use crate::error::{Code, EtcdError};
+use crate::error::{Code, EtcdError, Result};
 use crate::lock_queue::queue_prefix;
 use crate::rpc::encode;
 use crate::{EtcdContext, require_leader, watch};
@@ -42,13 +42,10 @@ use crate::{EtcdContext, require_leader, watch};
 /// otherwise displace each other for good.
 const MAX_RESUME_PAUSE: Duration = Duration::from_secs(10);
 
-type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
+type Messages<M> = BoxStream<'static, Result<M>>;
 
 impl ForwardedCall<'_> {
-    pub async fn watch(
-        self,
-        requests: Messages<WatchRequest>,
-    ) -> Result<Messages<WatchResponse>, EtcdError> {
+    pub async fn watch(self, requests: Messages<WatchRequest>) -> Result<Messages<WatchResponse>> {
         let audit_read = self.read_auditor();
         let requests = requests.inspect(move |request| {
             if let Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(it)) }) =
@@ -63,7 +60,7 @@ impl ForwardedCall<'_> {
     pub async fn keep_alive(
         self,
         requests: Messages<LeaseKeepAliveRequest>,
-    ) -> Result<Messages<LeaseKeepAliveResponse>, EtcdError> {
+    ) -> Result<Messages<LeaseKeepAliveResponse>> {
         let audit = self.audit.clone();
         let requests = requests.inspect(move |request| {
             if let (Some((entry, _)), Ok(request)) = (&audit, request) {
@@ -73,10 +70,7 @@ impl ForwardedCall<'_> {
         self.stream(KeepAlives::default(), Some(requests.boxed())).await
     }
 
-    pub async fn observe(
-        self,
-        request: LeaderRequest,
-    ) -> Result<Messages<LeaderResponse>, EtcdError> {
+    pub async fn observe(self, request: LeaderRequest) -> Result<Messages<LeaderResponse>> {
         self.read_auditor()(&KeyRange::prefix(&queue_prefix(&request.name)));
         self.stream(Observer::new(request), None).await
     }
@@ -97,7 +91,7 @@ impl ForwardedCall<'_> {
         self,
         state: S,
         requests: Option<Messages<S::Request>>,
-    ) -> Result<Messages<S::Response>, EtcdError> {
+    ) -> Result<Messages<S::Response>> {
         let ForwardedCall { frontend, call, lifetime, mut head, audit } = self;
         if head.uri.path() != S::PATH {
             gateway_to_grpc(&mut head, S::PATH);
@@ -169,7 +163,7 @@ struct Upstream<Q> {
 }
 
 impl<S: Resumable> ForwardedStream<S> {
-    async fn open(&mut self) -> Result<(), EtcdError> {
+    async fn open(&mut self) -> Result<()> {
         let has_requests = self.requests.is_some();
         let mut sender = None;
         let request = || {
@@ -197,7 +191,7 @@ impl<S: Resumable> ForwardedStream<S> {
     /// Opens the stream again if `cause` means that its server is gone, or that this agent has
     /// given up unread events. Otherwise, and if that fails, returns `cause`: the client then resumes
     /// the stream itself, with a new token.
-    async fn resume(&mut self, cause: EtcdError) -> Result<(), EtcdError> {
+    async fn resume(&mut self, cause: EtcdError) -> Result<()> {
         if self.upstream.take().is_some_and(|it| it.opened.elapsed() > MAX_RESUME_PAUSE) {
             self.backoff.reset();
         }
@@ -216,7 +210,7 @@ impl<S: Resumable> ForwardedStream<S> {
     }
 
     /// Passes requests on until there is a response for the client.
-    async fn next(&mut self) -> Result<Option<S::Response>, EtcdError> {
+    async fn next(&mut self) -> Result<Option<S::Response>> {
         while let Some(upstream) = &mut self.upstream {
             let has_room = self.state.unanswered() < limits::FORWARDED_UNANSWERED;
             let (state, requests) = (&mut self.state, &mut self.requests);
@@ -252,7 +246,7 @@ impl<S: Resumable> ForwardedStream<S> {
 }
 
 /// Returns the next message of a response from a tunnel, which delivers each as one frame.
-async fn next_message<M: Message + Default>(body: &mut Body) -> Result<Option<M>, EtcdError> {
+async fn next_message<M: Message + Default>(body: &mut Body) -> Result<Option<M>> {
     let Some(Ok(frame)) = body.frame().await else { return Err(connection_lost()) };
     if let Some(trailers) = frame.trailers_ref() {
         return check_status(trailers).map(|()| None);
@@ -262,7 +256,7 @@ async fn next_message<M: Message + Default>(body: &mut Body) -> Result<Option<M>
     M::decode(message).map(Some).map_err(|error| EtcdError::new(Code::Internal, format!("{error}")))
 }
 
-fn check_status(headers: &HeaderMap) -> Result<(), EtcdError> {
+fn check_status(headers: &HeaderMap) -> Result<()> {
     match Status::from_header_map(headers) {
         Some(status) if status.code() != Code::Ok => Err(status.into()),
         _ => Ok(()),

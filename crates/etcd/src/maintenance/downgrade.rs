@@ -4,12 +4,12 @@ use remora_etcd_proto::downgrade_request::DowngradeAction;
 use remora_etcd_proto::{DowngradeRequest, DowngradeResponse};
 
 use crate::auth_interceptor::CallContext;
-use crate::error::{Code, EtcdError};
+use crate::error::{Code, EtcdError, Result};
 
 pub(crate) async fn downgrade(
     _: CallContext,
     request: DowngradeRequest,
-) -> Result<DowngradeResponse, EtcdError> {
+) -> Result<DowngradeResponse> {
     Err(refused(&request))
 }
 

@@ -8,16 +8,16 @@ use remora_etcd_proto::{SnapshotRequest, SnapshotResponse};
 use remora_identity::Sha256;
 
 use crate::auth_interceptor::CallContext;
-use crate::error::{Code, EtcdError};
+use crate::error::{Code, EtcdError, Result};
 
-type Answers = BoxStream<'static, Result<SnapshotResponse, EtcdError>>;
+type Answers = BoxStream<'static, Result<SnapshotResponse>>;
 
 /// Streams a backup with everything that was acknowledged before the call.
 pub(crate) fn snapshot(ctx: CallContext, _: SnapshotRequest) -> Answers {
     stream::once(begin(ctx)).try_flatten().boxed()
 }
 
-async fn begin(ctx: CallContext) -> Result<Answers, EtcdError> {
+async fn begin(ctx: CallContext) -> Result<Answers> {
     let Backup { len, pieces } = ctx.frontend.cluster.back_up(&ctx.requester).await?;
     let (zeros, mut left) = (padding(len), len);
     // The padding has no message of its own, as in etcd.
@@ -47,7 +47,7 @@ fn chunks(pieces: BoxStream<'static, Result<Bytes, ExportError>>, len: u64) -> A
     chunks.boxed()
 }
 
-fn last(left: u64, sum: Sha256) -> Result<SnapshotResponse, EtcdError> {
+fn last(left: u64, sum: Sha256) -> Result<SnapshotResponse> {
     if left > 0 {
         return Err(EtcdError::new(
             Code::Unknown,

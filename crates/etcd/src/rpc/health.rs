@@ -16,7 +16,7 @@ use super::request_body::{RequestMessages, decode};
 use super::response_body::{encode, single, streamed};
 use super::{counted, services};
 use crate::EtcdContext;
-use crate::error::{Code, EtcdError};
+use crate::error::{Code, EtcdError, Result};
 
 pub(super) const SERVICE: &str = "grpc.health.v1.Health";
 
@@ -39,12 +39,12 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
-async fn service_of(frontend: &EtcdContext, body: Body) -> Result<String, EtcdError> {
+async fn service_of(frontend: &EtcdContext, body: Body) -> Result<String> {
     let request = RequestMessages::new(body, frontend.config.message_limit()).single().await?;
     Ok(decode::<HealthCheckRequest>(request)?.service)
 }
 
-pub(super) async fn check(frontend: &EtcdContext, body: Body) -> Result<Response<Body>, EtcdError> {
+pub(super) async fn check(frontend: &EtcdContext, body: Body) -> Result<Response<Body>> {
     let checked = match serving(frontend, &service_of(frontend, body).await?).await {
         ServingStatus::ServiceUnknown => Err(EtcdError::new(Code::NotFound, "unknown service")),
         status => encode(&response(status)).map(single),
@@ -53,10 +53,7 @@ pub(super) async fn check(frontend: &EtcdContext, body: Body) -> Result<Response
 }
 
 /// Streams the current status and then every change.
-pub(super) async fn watch(
-    frontend: &Arc<EtcdContext>,
-    body: Body,
-) -> Result<Response<Body>, EtcdError> {
+pub(super) async fn watch(frontend: &Arc<EtcdContext>, body: Body) -> Result<Response<Body>> {
     let start = (frontend.clone(), service_of(frontend, body).await?, None);
     let changes = stream::unfold(start, async |(frontend, service, last)| {
         let status = changed(&frontend, &service, last).await?;

@@ -16,17 +16,14 @@ use remora_state::KeyRow;
 
 use super::response_body::{self, append_prefix, encode};
 use crate::auth_interceptor::CallContext;
-use crate::error::{Code, EtcdError};
+use crate::error::{Code, EtcdError, Result};
 use crate::kv::{self, Found};
 
 /// The numbers of the fields `RangeResponse.kvs` and `KeyValue.value`.
 const KVS: u32 = 2;
 const VALUE: u32 = 5;
 
-pub(super) async fn respond(
-    ctx: CallContext,
-    request: RangeRequest,
-) -> Result<Response<Body>, EtcdError> {
+pub(super) async fn respond(ctx: CallContext, request: RangeRequest) -> Result<Response<Body>> {
     let (found, header) = kv::find_range(&ctx, &request).await?;
     let is_stored = matches!(found, Found::Here(_));
     let result = found.read(&ctx, &request).await?;
@@ -45,7 +42,7 @@ pub(super) async fn respond(
 }
 
 /// Returns the beginning of the message that has `page` and this key. The value comes last.
-fn before_value(page: &RangeResponse, mut kv: KeyValue) -> Result<Bytes, EtcdError> {
+fn before_value(page: &RangeResponse, mut kv: KeyValue) -> Result<Bytes> {
     let value_len = std::mem::take(&mut kv.value).len();
     let mut kv = kv.encode_to_vec();
     encode_key(VALUE, WireType::LengthDelimited, &mut kv);
@@ -59,7 +56,7 @@ fn before_value(page: &RangeResponse, mut kv: KeyValue) -> Result<Bytes, EtcdErr
 }
 
 /// Copies the value piece by piece, so that a stalled client keeps no compacted value in memory.
-fn chunks(row: Weak<KeyRow>, len: usize) -> impl Iterator<Item = Result<Bytes, EtcdError>> {
+fn chunks(row: Weak<KeyRow>, len: usize) -> impl Iterator<Item = Result<Bytes>> {
     (0..len).step_by(limits::RESPONSE_CHUNK).map(move |start| {
         let why = "etcdserver: the version was removed while it was being sent";
         let row = row.upgrade().ok_or_else(|| EtcdError::new(Code::Unavailable, why))?;

@@ -15,7 +15,7 @@ use remora_http::grpc_framing::{PREFIX, message_len};
 use remora_model::limits;
 
 use super::services::Messages;
-use crate::error::{Code, EtcdError, Transport};
+use crate::error::{Code, EtcdError, Result, Transport};
 use crate::frame_reader::FrameReader;
 use crate::txn;
 
@@ -25,7 +25,7 @@ const FAILURE: u32 = 3;
 /// The field number of a nested transaction in `RequestOp`.
 const REQUEST_TXN: u32 = 4;
 
-pub(crate) fn decode<M: Message + Default>(message: impl Buf) -> Result<M, EtcdError> {
+pub(crate) fn decode<M: Message + Default>(message: impl Buf) -> Result<M> {
     M::decode(message).map_err(|error| malformed(error.to_string()))
 }
 
@@ -46,7 +46,7 @@ impl RequestMessages {
     }
 
     /// Returns the message of a call that has one, once the request has ended.
-    pub(super) async fn single(&mut self) -> Result<Bytes, EtcdError> {
+    pub(super) async fn single(&mut self) -> Result<Bytes> {
         let message = self.next().await?.ok_or_else(|| malformed("Missing request message."))?;
         while self.next().await?.is_some() {}
         Ok(message)
@@ -64,7 +64,7 @@ impl RequestMessages {
             .boxed()
     }
 
-    async fn next(&mut self) -> Result<Option<Bytes>, EtcdError> {
+    async fn next(&mut self) -> Result<Option<Bytes>> {
         if !self.reader.fill().await? {
             return Ok(None);
         }
@@ -78,7 +78,7 @@ impl RequestMessages {
         }
     }
 
-    async fn read(&mut self, len: usize) -> Result<Bytes, EtcdError> {
+    async fn read(&mut self, len: usize) -> Result<Bytes> {
         // Small messages that have arrived count against no limit.
         if len <= self.reader.unread.len().min(limits::REQUEST_SMALL) {
             return Ok(self.reader.unread.split_to(len));
@@ -97,11 +97,11 @@ impl RequestMessages {
 
 /// Checks the depth and the total size of an encoded `TxnRequest`. Decoded, each operation of two
 /// bytes takes more than a hundred.
-pub(super) fn check_txn(message: &[u8]) -> Result<(), EtcdError> {
+pub(super) fn check_txn(message: &[u8]) -> Result<()> {
     check_nested(message, 1, &mut 0)
 }
 
-fn check_nested(message: &[u8], depth: usize, total: &mut usize) -> Result<(), EtcdError> {
+fn check_nested(message: &[u8], depth: usize, total: &mut usize) -> Result<()> {
     if depth > limits::TXN_NESTING {
         return Err(txn::too_deep());
     }

@@ -16,13 +16,13 @@ use tonic::Status;
 use remora_http::grpc_framing::PREFIX;
 
 use super::services::Messages;
-use crate::error::{Code, EtcdError};
+use crate::error::{Code, EtcdError, Result};
 
 /// Messages of a stream that are ready together are sent in one frame, until it has this size.
 const COALESCED: usize = 32 * 1024;
 
 /// Returns a message with its prefix.
-pub(crate) fn encode(message: &impl Message) -> Result<Bytes, EtcdError> {
+pub(crate) fn encode(message: &impl Message) -> Result<Bytes> {
     let mut bytes = Vec::new();
     encode_into(&mut bytes, message, &[])?;
     Ok(bytes.into())
@@ -33,7 +33,7 @@ pub(crate) fn encode_into(
     bytes: &mut Vec<u8>,
     message: &impl Message,
     fields: &[u8],
-) -> Result<(), EtcdError> {
+) -> Result<()> {
     let len = message.encoded_len() + fields.len();
     bytes.reserve_exact(PREFIX + len);
     append_prefix(bytes, len)?;
@@ -42,7 +42,7 @@ pub(crate) fn encode_into(
     Ok(())
 }
 
-pub(super) fn append_prefix(bytes: &mut Vec<u8>, len: usize) -> Result<(), EtcdError> {
+pub(super) fn append_prefix(bytes: &mut Vec<u8>, len: usize) -> Result<()> {
     let Ok(announced) = u32::try_from(len) else {
         let why = format!("grpc: message too large ({len} bytes)");
         return Err(EtcdError::new(Code::ResourceExhausted, why));

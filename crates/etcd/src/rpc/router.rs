@@ -28,7 +28,7 @@ use super::request_body::{RequestMessages, decode};
 use super::services::encoded;
 use super::{health, response_body, serve};
 use crate::auth_interceptor::{LoopbackUrl, credential_of_rpc};
-use crate::error::{Code, EtcdError, Transport};
+use crate::error::{Code, EtcdError, Result, Transport};
 use crate::forward::{self, ForwardedCall};
 use crate::require_leader::LeaderRequirement;
 use crate::{EtcdContext, grpc_metrics, grpc_timeout};
@@ -117,7 +117,7 @@ impl Rpc {
     }
 
     /// Decides about a call at either end of a tunnel: forwards it, keeps it, or rejects it.
-    async fn place(&self, call: Option<Call>, request: Request<Body>) -> Result<Placed, EtcdError> {
+    async fn place(&self, call: Option<Call>, request: Request<Body>) -> Result<Placed> {
         let frontend = &self.frontend;
         let (head, mut body) = request.into_parts();
         forward::check_origin(call, &head.extensions)?;
@@ -147,7 +147,7 @@ async fn send(
     forwarded: ForwardedCall<'_>,
     leader: LeaderRequirement,
     body: Body,
-) -> Result<Response<Body>, EtcdError> {
+) -> Result<Response<Body>> {
     let max = frontend.config.message_limit();
     let messages = |body| RequestMessages::new(body, max);
     let responses = match call {
@@ -191,10 +191,7 @@ fn refuse_compression(headers: &HeaderMap) -> Option<Response<Body>> {
 
 /// Reads the body of a range call, and decodes it as the service does. An invalid message counts as
 /// an empty one, so that a server reports the error.
-async fn read_range_request(
-    frontend: &EtcdContext,
-    body: Body,
-) -> Result<(RangeRequest, Bytes), EtcdError> {
+async fn read_range_request(frontend: &EtcdContext, body: Body) -> Result<(RangeRequest, Bytes)> {
     let max = frontend.config.message_limit();
     let encoded = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await;
     let encoded = encoded.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))?;

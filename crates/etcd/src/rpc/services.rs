@@ -11,17 +11,17 @@ use super::range;
 use super::request_body::{RequestMessages, decode};
 use super::response_body::encode;
 use crate::auth_interceptor::CallContext;
-use crate::error::EtcdError;
+use crate::error::Result;
 use crate::unary::{self, Encoded, Reply};
 use crate::{election, lease, maintenance, pages, watch};
 
-pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
+pub(super) type Messages<M> = BoxStream<'static, Result<M>>;
 
 /// A handler, by the number of its requests and responses. Only decoding and encoding are compiled
 /// for each method; everything around them exists once.
 pub(super) enum Handler {
-    Unary(fn(CallContext, Call, Bytes) -> Result<Reply, EtcdError>),
-    ServerStream(fn(CallContext, Bytes) -> Result<Messages<Bytes>, EtcdError>),
+    Unary(fn(CallContext, Call, Bytes) -> Result<Reply>),
+    ServerStream(fn(CallContext, Bytes) -> Result<Messages<Bytes>>),
     Bidirectional(fn(CallContext, RequestMessages) -> Messages<Bytes>),
 }
 

@@ -5,7 +5,7 @@ use prost::Message as _;
 
 use remora_etcd_proto::WatchResponse;
 
-use crate::error::EtcdError;
+use crate::error::Result;
 use crate::rpc::{encode, encode_into};
 
 /// The size of all messages of a broadcast together, unless it has only one. No memory budget
@@ -42,7 +42,7 @@ impl Broadcast {
     }
 
     /// Returns the gRPC messages of all watches.
-    pub(crate) fn encode(mut self) -> Result<Bytes, EtcdError> {
+    pub(crate) fn encode(mut self) -> Result<Bytes> {
         if let [only] = self.watch_ids[..] {
             self.response.watch_id = only;
             return encode(&self.response);
