@@ -25,7 +25,7 @@ use super::blocking::cached_query::{self, CacheableQuery, CachedBody};
 use super::blocking::{self, Class, QueryIndex, View};
 use super::http::auth::AclFilter;
 use super::http::decode::{self, DecodeError, Fields};
-use super::http::error::{ConsulError, plain};
+use super::http::error::{ConsulError, Result, plain};
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
 use super::routes::Endpoint;
@@ -96,7 +96,7 @@ pub fn disabled() -> ConsulError {
 }
 
 /// Rejects a field that the state would reject for its length, before the field is parsed.
-fn check_length(what: &str, len: usize, max: usize) -> Result<(), ConsulError> {
+fn check_length(what: &str, len: usize, max: usize) -> Result<()> {
     if len <= max {
         return Ok(());
     }
@@ -104,7 +104,7 @@ fn check_length(what: &str, len: usize, max: usize) -> Result<(), ConsulError> {
 }
 
 /// Decodes a body that must be an object. The error has Consul's text.
-async fn fields(body: Body, kind: &'static str) -> Result<Fields, ConsulError> {
+async fn fields(body: Body, kind: &'static str) -> Result<Fields> {
     let body = whole(body, limits::HTTP_BODY).await?;
     decode::object(&body, "").map_err(|error| undecoded(kind, &error))
 }
@@ -114,7 +114,7 @@ fn undecoded(kind: &str, error: &DecodeError) -> ConsulError {
 }
 
 /// Parses the id of an item of that kind. The error has Consul's text.
-fn id(text: &str, kind: &str) -> Result<AclId, ConsulError> {
+fn id(text: &str, kind: &str) -> Result<AclId> {
     let wrong = |why: &str| ConsulError::internal(format!("failed acl {kind} lookup: {why}"));
     if text.len() != 36 {
         return Err(wrong("index error: UUID must be 36 characters"));
@@ -125,7 +125,7 @@ fn id(text: &str, kind: &str) -> Result<AclId, ConsulError> {
 
 /// Returns the id of the item to write: a new one, or on an update the id in the path, which the
 /// body may repeat. An imported item keeps its id.
-fn id_of(write: &Write<'_>, given: &str, kind: &str) -> Result<AclId, ConsulError> {
+fn id_of(write: &Write<'_>, given: &str, kind: &str) -> Result<AclId> {
     let lower = kind.to_ascii_lowercase();
     match write.path {
         None if given.is_empty() => Ok(draw()),
@@ -166,7 +166,7 @@ impl<F: Fn(&Acl) -> CachedBody + Send + Sync> CacheableQuery for ListQuery<F> {
         mark(state)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         Ok((self.rows)(acl_filter.state.acl()))
     }
 }
@@ -176,8 +176,7 @@ async fn listed(
     rows: impl Fn(&Acl) -> CachedBody + Send + Sync + 'static,
 ) -> HttpResult {
     let options = call.options()?;
-    let make =
-        || -> Result<Box<dyn CacheableQuery>, ConsulError> { Ok(Box::new(ListQuery { rows })) };
+    let make = || -> Result<Box<dyn CacheableQuery>> { Ok(Box::new(ListQuery { rows })) };
     let cached = cached_query::read(call, Class::Keys, &options, call.key(""), make).await?;
     // The caller may have lost its permission while the query waited.
     call.admit(call.route.permission(call.method)).await?;
@@ -192,7 +191,7 @@ fn mark(state: &State) -> QueryIndex {
     QueryIndex { index: state.acl().switch().index, found: true }
 }
 
-async fn read(call: &ConsulRequest<'_>) -> Result<View, ConsulError> {
+async fn read(call: &ConsulRequest<'_>) -> Result<View> {
     let options = call.options()?;
     let topics = || vec![Topic::Acl];
     let view = blocking::read(call.frontend, Class::Keys, &options, topics, mark).await?;
@@ -211,7 +210,7 @@ fn missing(view: &View) -> HttpResult {
 }
 
 /// Proposes a change and returns the item as it is stored now.
-async fn change(call: &ConsulRequest<'_>, command: AclCommand) -> Result<AclRow, ConsulError> {
+async fn change(call: &ConsulRequest<'_>, command: AclCommand) -> Result<AclRow> {
     check_level(&command, call.frontend.cluster.snapshot().identity().level)?;
     match call.propose(Command::Acl(command)).await? {
         Outcome::Acl(row) => Ok(row),
@@ -219,7 +218,7 @@ async fn change(call: &ConsulRequest<'_>, command: AclCommand) -> Result<AclRow,
     }
 }
 
-fn check_level(command: &AclCommand, level: u32) -> Result<(), ConsulError> {
+fn check_level(command: &AclCommand, level: u32) -> Result<()> {
     if level < command.level() {
         let why = "token names, templated policies and auth methods need every agent of the cluster upgraded to this release";
         return Err(ConsulError::internal(why));

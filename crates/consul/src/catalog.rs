@@ -20,7 +20,7 @@ use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex
 use super::filter::rows::{Node, Service, ServiceNode};
 use super::filter::{Filter, schema};
 use super::http::auth::AclFilter;
-use super::http::error::ConsulError;
+use super::http::error::Result;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::{params, response};
 use json::{NodeJson, ServiceJson, ServiceNodeJson};
@@ -65,11 +65,11 @@ impl CacheableQuery for Nodes {
         QueryIndex { index: state.nodes_index(), found: true }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         Ok(acl_filter.state.require_catalog()?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         let datacenter = &*self.datacenter;
         let rows = acl_filter.state.nodes().filter(|(name, _)| acl_filter.node(name.as_str()));
         let mut rows: Vec<(&Folded, &Arc<NodeRow>)> = self.filter.apply(|filter| {
@@ -115,10 +115,7 @@ impl Services {
     }
 
     /// Returns the instances that the parameters select and the caller may read.
-    fn select<'a>(
-        &self,
-        acl_filter: &'a AclFilter<'_>,
-    ) -> Result<Vec<&'a InstanceRow>, ConsulError> {
+    fn select<'a>(&self, acl_filter: &'a AclFilter<'_>) -> Result<Vec<&'a InstanceRow>> {
         let state = acl_filter.state;
         let datacenter = &*self.datacenter;
         self.filter.apply(|filter| {
@@ -155,11 +152,11 @@ impl CacheableQuery for Services {
         QueryIndex { index, found: true }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         Ok(acl_filter.state.require_catalog()?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         let mut services: BTreeMap<Arc<str>, Vec<Arc<str>>> = match self.is_unrestricted() {
             true => acl_filter.state.services().into_iter().collect(),
             false => services_of(&self.select(acl_filter)?),
@@ -168,7 +165,7 @@ impl CacheableQuery for Services {
         Ok(CachedBody::json(&services, self.pretty))
     }
 
-    fn signal(&self, acl_filter: &AclFilter<'_>) -> Result<u64, ConsulError> {
+    fn signal(&self, acl_filter: &AclFilter<'_>) -> Result<u64> {
         if self.is_unrestricted() {
             return Ok(acl_filter.state.registrations_index());
         }
@@ -212,11 +209,11 @@ impl CacheableQuery for ServiceInstancesQuery {
         QueryIndex { index: state.service_catalog_index(name), found: state.has_service(name) }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         Ok(acl_filter.state.require_service(&self.wanted.name)?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         let datacenter = &*self.wanted.datacenter;
         let mut instances: Vec<_> = self.wanted.chosen(acl_filter).collect();
         self.filter.apply(|filter| {
@@ -296,11 +293,11 @@ impl CacheableQuery for NodeServicesQuery {
         [state.node_catalog_index(self.folded.as_str()), state.nodes_index()]
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         Ok(acl_filter.state.require_catalog()?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         // Only a node's name sets the header for hidden rows, which would confirm a guess of its id.
         let is_named = acl_filter.state.node(&self.asked).is_some() && acl_filter.node(&self.asked);
         let is_visible = |name: &str| is_named || acl_filter.authorizer.sees(Resource::Node, name);

@@ -11,7 +11,7 @@ use remora_filter::{CheckedFilter, Fields, Row, parse, typecheck_within};
 use remora_go::regexp::PatternBudget;
 use remora_model::limits;
 
-use super::http::error::ConsulError;
+use super::http::error::{ConsulError, Result};
 use super::http::params::Params;
 
 const ERROR_PREFIX: &str = "Failed to create boolean expression evaluator: ";
@@ -31,13 +31,13 @@ pub struct Matcher(Option<CheckedFilter>);
 
 impl Filter {
     /// Parses the first `filter` of a request, for rows with these fields.
-    pub fn of(params: &Params<'_>, fields: Fields) -> Result<Filter, ConsulError> {
+    pub fn of(params: &Params<'_>, fields: Fields) -> Result<Filter> {
         Ok(Filter::new(params, fields)?)
     }
 
     /// Like [`Filter::of`], but the error has no prefix if the expression can be parsed and does
     /// not fit the rows.
-    pub fn bare(params: &Params<'_>, fields: Fields) -> Result<Filter, ConsulError> {
+    pub fn bare(params: &Params<'_>, fields: Fields) -> Result<Filter> {
         Filter::new(params, fields).map_err(|error| match error {
             FilterError::Mismatch(why) => ConsulError::internal(why),
             other => other.into(),
@@ -69,7 +69,7 @@ impl Filter {
 
     /// Compiles the filter and calls `select`, which tests the rows. Fails if the regular
     /// expressions take too many steps.
-    pub fn apply<T>(&self, select: impl FnOnce(&Matcher) -> T) -> Result<T, ConsulError> {
+    pub fn apply<T>(&self, select: impl FnOnce(&Matcher) -> T) -> Result<T> {
         let max = limits::PATTERN_STEPS;
         let mut budget = PatternBudget::new(limits::PATTERN_BUDGET, max);
         let selected = select(&self.compile(&mut budget)?);

@@ -22,7 +22,7 @@ use super::blocking::cached_query::{self, CacheableQuery, CachedBody};
 use super::blocking::{self, Class, QueryIndex, View};
 use super::catalog::json::HealthJson;
 use super::http::auth::AclFilter;
-use super::http::error::ConsulError;
+use super::http::error::{ConsulError, Result};
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response::{self, Created, QueryMeta};
 use crate::routes::{EXECUTE, EXPLAIN};
@@ -124,7 +124,7 @@ impl CacheableQuery for Queries {
         QueryIndex { index: state.queries_index(), found: true }
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         let state = acl_filter.state;
         if let Some(id) = self.one {
             return Ok(match state.query(id) {
@@ -164,7 +164,7 @@ async fn delete(call: &ConsulRequest<'_>, name: &str) -> HttpResult {
     Ok(response::empty(StatusCode::OK))
 }
 
-fn known(name: &str) -> Result<QueryId, ConsulError> {
+fn known(name: &str) -> Result<QueryId> {
     let lookup = || ConsulError::internal(format!("Prepared Query lookup failed: {NO_UUID}"));
     QueryId::parse(name).ok_or_else(lookup)
 }
@@ -174,7 +174,7 @@ fn not_found() -> ConsulError {
 }
 
 /// Checks that the caller may read a query. For one without a name, knowing its id is sufficient.
-fn may_read(acl_filter: &AclFilter<'_>, row: &QueryRow) -> Result<(), ConsulError> {
+fn may_read(acl_filter: &AclFilter<'_>, row: &QueryRow) -> Result<()> {
     match row.def.is_named() && !acl_filter.manages() {
         true => {
             acl_filter.may(RequiredPermission::Rule(Resource::Query, &row.def.name, Level::Read))
@@ -185,7 +185,7 @@ fn may_read(acl_filter: &AclFilter<'_>, row: &QueryRow) -> Result<(), ConsulErro
 
 /// Reads the state without waiting for an index, because clients cannot wait for another result of
 /// a query.
-async fn read_state(call: &ConsulRequest<'_>) -> Result<View, ConsulError> {
+async fn read_state(call: &ConsulRequest<'_>) -> Result<View> {
     let mut options = call.options().map_err(ConsulError::with_index)?;
     options.index = 0;
     let mark = |_: &State| QueryIndex { index: 1, found: true };
@@ -204,7 +204,7 @@ fn inline(freshness: &QueryMeta) -> BodyMeta {
     }
 }
 
-fn found(state: &State, asked: &str) -> Result<Arc<QueryRow>, ConsulError> {
+fn found(state: &State, asked: &str) -> Result<Arc<QueryRow>> {
     state.find_query(asked).ok_or_else(|| match QueryId::parse(asked) {
         Some(id) if state.query(id).is_some() => ConsulError::internal(BY_ID).with_index(),
         _ if asked.len() > limits::QUERY_NAME => ConsulError::bad(format!(
@@ -280,7 +280,7 @@ fn visible_instances<'a>(
 }
 
 /// Returns whether only instances in a service mesh are requested, of which there are none.
-fn wants_mesh(call: &ConsulRequest<'_>) -> Result<bool, ConsulError> {
+fn wants_mesh(call: &ConsulRequest<'_>) -> Result<bool> {
     match call.params.get("connect").filter(|text| !text.is_empty()) {
         None => Ok(false),
         Some(text) => parse_bool(text)
@@ -295,7 +295,7 @@ fn near(call: &ConsulRequest<'_>, wanted: &str) -> Option<Folded> {
 }
 
 /// Parses the limit. A number that is not above zero means no limit.
-fn limit(call: &ConsulRequest<'_>) -> Result<usize, ConsulError> {
+fn limit(call: &ConsulRequest<'_>) -> Result<usize> {
     let Some(text) = call.params.get("limit").filter(|text| !text.is_empty()) else {
         return Ok(usize::MAX);
     };

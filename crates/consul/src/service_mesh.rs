@@ -10,7 +10,7 @@ use remora_state::State;
 use super::blocking::{self, Class, QueryIndex};
 use super::filter::Filter;
 use super::http::decode;
-use super::http::error::ConsulError;
+use super::http::error::{ConsulError, Result};
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response::{self, QueryMeta};
 use crate::routes::Mesh;
@@ -94,7 +94,7 @@ pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResu
 }
 
 /// Waits for the whole wait time of a blocking query, because the response never changes.
-async fn nothing(call: &ConsulRequest<'_>) -> Result<QueryMeta, ConsulError> {
+async fn nothing(call: &ConsulRequest<'_>) -> Result<QueryMeta> {
     let options = call.options()?;
     let mark = |_: &State| QueryIndex { index: 1, found: false };
     let view = blocking::read(call.frontend, Class::Catalog, &options, Vec::new, mark)

@@ -14,7 +14,7 @@ use remora_state::{Command, CommandRejected, Outcome, State, Topic};
 use super::blocking::Class;
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use super::http::auth::AclFilter;
-use super::http::error::ConsulError;
+use super::http::error::{ConsulError, Result};
 use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response::{self, Created};
@@ -100,13 +100,13 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
 
 const MISSING: &str = "Missing session";
 
-fn named(call: &ConsulRequest<'_>) -> Result<SessionId, ConsulError> {
+fn named(call: &ConsulRequest<'_>) -> Result<SessionId> {
     id(&call.required(MISSING)?).map_err(ConsulError::internal)
 }
 
 async fn read(call: &ConsulRequest<'_>, options: &Options, which: SessionSelector) -> HttpResult {
     let query = Sessions { which, pretty: call.pretty() };
-    let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> { Ok(Box::new(query)) };
+    let make = || -> Result<Box<dyn CacheableQuery>> { Ok(Box::new(query)) };
     let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
     let Some(mut response) = response::content(&cached.evaluated.content) else {
         return Err(ConsulError::internal("the session query returned no rows"));
@@ -136,7 +136,7 @@ impl CacheableQuery for Sessions {
         QueryIndex { index: state.sessions_index(), found: true }
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         let state = acl_filter.state;
         let sessions: Vec<_> = match &self.which {
             SessionSelector::All => state.sessions().collect(),

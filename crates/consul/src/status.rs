@@ -1,12 +1,12 @@
 //! `/v1/status`: the leader and the voters.
 
-use super::http::error::ConsulError;
+use super::http::error::Result;
 use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult};
 use super::http::response;
 
 /// Validates the options of a read. Namespaces are ignored.
-fn check_options(call: &ConsulRequest<'_>) -> Result<(), ConsulError> {
+fn check_options(call: &ConsulRequest<'_>) -> Result<()> {
     Options::parse(&call.params, call.cache_control(), &call.frontend.config.datacenter)?;
     Ok(())
 }

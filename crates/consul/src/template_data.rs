@@ -20,7 +20,7 @@ use remora_state::{CheckRow, InstanceKey, NodeDef, NodeRow, State};
 
 use super::blocking::{self, Class};
 use super::http::auth::AclFilter;
-use super::http::error::ConsulError;
+use super::http::error::{ConsulError, Result};
 use super::http::params::Params;
 use super::http::request::{ConsulRequest, HttpResult};
 use super::http::response;
@@ -101,11 +101,7 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     Ok(response)
 }
 
-fn get_key(
-    call: &ConsulRequest<'_>,
-    state: &State,
-    key: &Bytes,
-) -> Result<TemplateData, ConsulError> {
+fn get_key(call: &ConsulRequest<'_>, state: &State, key: &Bytes) -> Result<TemplateData> {
     let range = KeyRange::one(key.clone());
     call.may(state, RequiredPermission::Read(&range))?;
     state.holds_range(&range)?;
@@ -114,11 +110,7 @@ fn get_key(
 }
 
 /// Returns all keys with a prefix or none, because a part of them would render to another text.
-fn list_keys(
-    call: &ConsulRequest<'_>,
-    state: &State,
-    prefix: &Bytes,
-) -> Result<TemplateData, ConsulError> {
+fn list_keys(call: &ConsulRequest<'_>, state: &State, prefix: &Bytes) -> Result<TemplateData> {
     let range = KeyRange::prefix(prefix);
     state.holds_range(&range)?;
     let authorizer = call.authorizer(state)?;
@@ -138,11 +130,7 @@ fn list_keys(
 }
 
 /// Returns all instances of a service with their nodes and checks, or none.
-fn get_service(
-    call: &ConsulRequest<'_>,
-    state: &State,
-    name: &str,
-) -> Result<TemplateData, ConsulError> {
+fn get_service(call: &ConsulRequest<'_>, state: &State, name: &str) -> Result<TemplateData> {
     state.require_service(name)?;
     let authorizer = call.authorizer(state)?;
     authorizer.may(RequiredPermission::Rule(Resource::Service, name, Level::Read))?;

@@ -14,7 +14,7 @@ use remora_state::{Command, CommandRejected, EventDef, Outcome, State, Topic};
 
 use super::agent::user_events::NumberedEvent;
 use super::blocking;
-use super::http::error::ConsulError;
+use super::http::error::{ConsulError, Result};
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
 
@@ -80,7 +80,7 @@ pub async fn fire(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     }
 }
 
-fn check(event: &EventDef) -> Result<(), ConsulError> {
+fn check(event: &EventDef) -> Result<()> {
     if event.service.is_empty() && !event.tag.is_empty() {
         return Err(ConsulError::internal("Cannot provide tag filter without service filter"));
     }
@@ -99,7 +99,7 @@ fn check(event: &EventDef) -> Result<(), ConsulError> {
 pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options()?;
     let name = call.params.get("name").filter(|name| !name.is_empty());
-    let matching_events = |state: &State| -> Result<Vec<NumberedEvent>, ConsulError> {
+    let matching_events = |state: &State| -> Result<Vec<NumberedEvent>> {
         call.frontend.user_events.collect_new(state, call.frontend.cluster.name());
         let acl_filter = call.acl_filter(state)?;
         let mut events = call.frontend.user_events.all();

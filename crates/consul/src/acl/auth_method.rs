@@ -18,7 +18,7 @@ use remora_model::{Index, limits};
 use super::{change, check_length, delete, fields, listed, read, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
@@ -99,10 +99,7 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 /// Returns the auth method that a write is about. This agent's own state may lack a new one.
-async fn find(
-    call: &ConsulRequest<'_>,
-    name: &str,
-) -> Result<Option<Arc<AuthMethod>>, ConsulError> {
+async fn find(call: &ConsulRequest<'_>, name: &str) -> Result<Option<Arc<AuthMethod>>> {
     let state = call.frontend.cluster.read(Consistency::Linearizable).await?;
     Ok(state.acl().auth_methods().find_method(name).cloned())
 }
@@ -138,7 +135,7 @@ pub(super) fn requested(
     name: &str,
     mut fields: Fields,
     old: Option<&Arc<AuthMethod>>,
-) -> Result<AuthMethodPut, ConsulError> {
+) -> Result<AuthMethodPut> {
     let wrong = |error: DecodeError| undecoded(KIND, &error);
     let kind = fields.string(&["Type"]).map_err(wrong)?;
     let display_name = fields.string(&["DisplayName"]).map_err(wrong)?;
@@ -191,7 +188,7 @@ pub(super) fn requested(
 }
 
 /// Checks `MaxTokenTTL`. Only 0 stands for tokens that never expire, a negative value does not.
-fn check_ttl(nanoseconds: i64) -> Result<Option<Duration>, ConsulError> {
+fn check_ttl(nanoseconds: i64) -> Result<Option<Duration>> {
     let (min, max) = limits::ACL_TTL;
     let (word, bound) = match duration::positive(nanoseconds) {
         None if nanoseconds == 0 => return Ok(None),

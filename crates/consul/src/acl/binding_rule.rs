@@ -16,7 +16,7 @@ use super::{
 };
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
@@ -105,7 +105,7 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
     }
 }
 
-pub(super) fn decode_put(write: &Write<'_>, mut fields: Fields) -> Result<AclCommand, ConsulError> {
+pub(super) fn decode_put(write: &Write<'_>, mut fields: Fields) -> Result<AclCommand> {
     let wrong = |error: DecodeError| undecoded(KIND, &error);
     let given = fields.string(&["ID"]).map_err(wrong)?;
     let method = fields.string(&["AuthMethod"]).map_err(wrong)?;

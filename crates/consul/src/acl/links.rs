@@ -8,15 +8,11 @@ use remora_model::AclId;
 
 use super::{Write, id, templated, undecoded};
 use crate::http::decode::{DecodeError, Fields};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 
 /// Reads the policies and identities that the body of a token or role links to. Only tokens link to
 /// roles, which [`roles`] reads.
-pub(super) fn take(
-    fields: &mut Fields,
-    write: &Write<'_>,
-    kind: &'static str,
-) -> Result<Links, ConsulError> {
+pub(super) fn take(fields: &mut Fields, write: &Write<'_>, kind: &'static str) -> Result<Links> {
     let wrong = |error: DecodeError| undecoded(kind, &error);
     let policies = named(fields, "Policies", kind)?;
     let policies = resolve(policies, "policy", |name| Some(write.acl.policy_named(name)?.id))?;
@@ -68,7 +64,7 @@ pub(super) fn take(
     Ok(Links { policies, services, nodes })
 }
 
-pub(super) fn roles(fields: &mut Fields, acl: &Acl) -> Result<Vec<AclId>, ConsulError> {
+pub(super) fn roles(fields: &mut Fields, acl: &Acl) -> Result<Vec<AclId>> {
     let roles = named(fields, "Roles", "Token")?;
     resolve(roles, "role", |name| Some(acl.role_named(name)?.id))
 }
@@ -79,7 +75,7 @@ fn resolve(
     links: Vec<(String, String)>,
     kind: &str,
     find_name: impl Fn(&str) -> Option<AclId>,
-) -> Result<Vec<AclId>, ConsulError> {
+) -> Result<Vec<AclId>> {
     let mut ids = Vec::new();
     for (link, name) in links {
         let unknown = || ConsulError::internal(format!("No such ACL {kind} with name {name:?}"));
@@ -98,7 +94,7 @@ fn named(
     fields: &mut Fields,
     list: &'static str,
     kind: &'static str,
-) -> Result<Vec<(String, String)>, ConsulError> {
+) -> Result<Vec<(String, String)>> {
     let wrong = |error: DecodeError| undecoded(kind, &error);
     let mut links = Vec::new();
     for mut item in fields.objects(&[list], "structs.ACLLink").map_err(wrong)? {
@@ -109,7 +105,7 @@ fn named(
     Ok(links)
 }
 
-fn looked_up(text: &str, kind: &str) -> Result<AclId, ConsulError> {
+fn looked_up(text: &str, kind: &str) -> Result<AclId> {
     id(text, kind).map_err(|failure| {
         ConsulError::internal(format!("Error looking up {kind} for id {text:?}: {}", failure.text))
     })
@@ -117,10 +113,7 @@ fn looked_up(text: &str, kind: &str) -> Result<AclId, ConsulError> {
 
 /// Rejects a link that is restricted to other datacenters: it would have no effect, because a
 /// cluster is one datacenter. An empty list means all datacenters.
-pub(super) fn check_datacenters(
-    write: &Write<'_>,
-    datacenters: &[String],
-) -> Result<(), ConsulError> {
+pub(super) fn check_datacenters(write: &Write<'_>, datacenters: &[String]) -> Result<()> {
     let ours = write.datacenter;
     if datacenters.is_empty() || datacenters.iter().any(|name| name == ours) {
         return Ok(());

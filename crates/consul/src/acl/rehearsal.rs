@@ -7,7 +7,7 @@ use remora_model::ClusterTime;
 
 use super::{Write, auth_method, binding_rule, check_level, policy, role, token, undecoded};
 use crate::http::decode;
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::{prepared_query, txn};
 
 /// ACL tables that start empty, and take writes through the decoders and the decisions of real ones.
@@ -40,7 +40,7 @@ impl Rehearsal {
             .map_err(|error| error.text.to_string())
     }
 
-    fn write(&mut self, route: &str, id: &str, body: &[u8]) -> Result<(), ConsulError> {
+    fn write(&mut self, route: &str, id: &str, body: &[u8]) -> Result<()> {
         let mut fields = decode::object(body, "").map_err(|error| undecoded("Request", &error))?;
         let path = Some(id).filter(|id| *id == ANONYMOUS.to_string());
         let write = Write { acl: &self.acl, datacenter: &self.datacenter, path, is_import: true };
@@ -60,7 +60,7 @@ impl Rehearsal {
         self.apply(command)
     }
 
-    fn apply(&mut self, mut command: AclCommand) -> Result<(), ConsulError> {
+    fn apply(&mut self, mut command: AclCommand) -> Result<()> {
         check_level(&command, self.level)?;
         if let Some(token) = command.token_mut()
             && let Some(SecretId::Open(secret)) = &token.secret

@@ -9,7 +9,7 @@ use super::json::RoleJson;
 use super::{Write, change, delete, fields, id, id_of, links, listed, read, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
@@ -70,7 +70,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     Ok(response::json(&RoleJson::new(state.acl(), &role), call.pretty()))
 }
 
-pub(super) fn decode_put(write: &Write<'_>, mut fields: Fields) -> Result<AclCommand, ConsulError> {
+pub(super) fn decode_put(write: &Write<'_>, mut fields: Fields) -> Result<AclCommand> {
     let wrong = |error: DecodeError| undecoded(KIND, &error);
     let given = fields.string(&["ID"]).map_err(wrong)?;
     let name = fields.string(&["Name"]).map_err(wrong)?.into();

@@ -8,7 +8,7 @@ use remora_model::AclId;
 
 use super::{fields, undecoded};
 use crate::http::decode::{DecodeError, Fields};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
@@ -40,12 +40,12 @@ fn describe(template: &Template) -> Value {
     json!({ "TemplateName": template.name, "Schema": schema, "Template": template.text("{{.Name}}") })
 }
 
-pub(super) fn find(name: &str) -> Result<&'static Template, ConsulError> {
+pub(super) fn find(name: &str) -> Result<&'static Template> {
     Template::named(name)
         .ok_or_else(|| ConsulError::bad(format!("Invalid templated policy Name: {name}")))
 }
 
-pub(super) fn checked(name: &str, variable: &str) -> Result<&'static Template, ConsulError> {
+pub(super) fn checked(name: &str, variable: &str) -> Result<&'static Template> {
     Some(find(name)?).filter(|template| template.accepts(variable)).ok_or_else(|| {
         ConsulError::bad(format!("validation error for templated policy {name:?}: it needs a name of lowercase letters, digits, '-' and '_'"))
     })

@@ -18,7 +18,7 @@ use remora_state::{Outcome, State};
 use super::json::{Bootstrapped, Expanded, TokenJson, ends};
 use super::{Write, change, delete, draw, fields, id, links, missing, read, undecoded};
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::http::request::{ConsulRequest, HttpResult, whole};
 use crate::http::response;
 
@@ -155,7 +155,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
 pub(super) fn decode_put(
     write: &Write<'_>,
     fields: Fields,
-) -> Result<(AclCommand, Option<Arc<str>>), ConsulError> {
+) -> Result<(AclCommand, Option<Arc<str>>)> {
     let wanted = wanted(write, fields)?;
     let accessor = match write.path {
         None if wanted.accessor.is_empty() => draw(),
@@ -283,7 +283,7 @@ async fn respond(
 
 /// Returns the secret that the client chose, or a random one. A chosen secret must be a UUID, like
 /// the random ones.
-fn own_secret(given: &str) -> Result<Arc<str>, ConsulError> {
+fn own_secret(given: &str) -> Result<Arc<str>> {
     match given {
         "" => Ok(draw().to_string().into()),
         given if given.len() == 36 && uuid::Uuid::try_parse(given).is_ok() => Ok(given.into()),
@@ -293,7 +293,7 @@ fn own_secret(given: &str) -> Result<Arc<str>, ConsulError> {
 
 /// Returns the secret of an imported token. Consul takes any text for legacy tokens and for the
 /// management token in its config.
-fn imported_secret(given: &str) -> Result<Arc<str>, ConsulError> {
+fn imported_secret(given: &str) -> Result<Arc<str>> {
     if ["", HIDDEN, ANONYMOUS_SECRET].contains(&given) || given.len() > limits::ACCESS_TOKEN {
         return Err(ConsulError::bad("Bad request: Invalid Token: SecretID cannot be imported"));
     }
@@ -301,7 +301,7 @@ fn imported_secret(given: &str) -> Result<Arc<str>, ConsulError> {
 }
 
 /// Returns the time until an imported token expires. The bounds for new tokens do not apply.
-fn remaining_ttl(time: &str, created: u64) -> Result<Option<Duration>, ConsulError> {
+fn remaining_ttl(time: &str, created: u64) -> Result<Option<Duration>> {
     if time.is_empty() {
         return Ok(None);
     }
@@ -309,7 +309,7 @@ fn remaining_ttl(time: &str, created: u64) -> Result<Option<Duration>, ConsulErr
     Ok(Some(date(time)?.duration_since(created).unwrap_or_default()))
 }
 
-fn wanted(write: &Write<'_>, mut fields: Fields) -> Result<TokenRequest, ConsulError> {
+fn wanted(write: &Write<'_>, mut fields: Fields) -> Result<TokenRequest> {
     let wrong = |error: DecodeError| undecoded(KIND, &error);
     let mut request = TokenRequest {
         accessor: fields.string(&["AccessorID"]).map_err(wrong)?,
@@ -335,7 +335,7 @@ fn wanted(write: &Write<'_>, mut fields: Fields) -> Result<TokenRequest, ConsulE
 impl TokenRequest {
     /// Checks that an update does not change what is fixed when a token is created. Clients may
     /// send back the values that they read, but no TTL, because it would count from now.
-    fn check_immutable(&self, token: &AclToken) -> Result<(), ConsulError> {
+    fn check_immutable(&self, token: &AclToken) -> Result<()> {
         let id = token.accessor;
         let same = match &*self.secret {
             "" | HIDDEN => true,
@@ -357,7 +357,7 @@ impl TokenRequest {
 }
 
 /// Parses an RFC 3339 time. Consul prints times with the offset of its time zone.
-fn date(text: &str) -> Result<SystemTime, ConsulError> {
+fn date(text: &str) -> Result<SystemTime> {
     parse_rfc3339(text).ok_or_else(|| {
         let why = format!("Token decoding failed: parsing time {text:?} as a date");
         ConsulError::bad(format!("Bad request: {why}"))
@@ -379,7 +379,7 @@ pub fn parse_rfc3339(text: &str) -> Option<SystemTime> {
 
 /// Returns the requested TTL, which is given as a duration or as an expiration time. It counts from
 /// `created`, in nanoseconds since 1970.
-fn requested_ttl(ttl: i64, time: &str, created: u64) -> Result<Option<Duration>, ConsulError> {
+fn requested_ttl(ttl: i64, time: &str, created: u64) -> Result<Option<Duration>> {
     let created = UNIX_EPOCH + Duration::from_nanos(created);
     let ttl = match (ttl, time) {
         (0, "") => return Ok(None),

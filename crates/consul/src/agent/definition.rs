@@ -12,7 +12,7 @@ use super::check_target::CheckRequest;
 use crate::attributes::Attributes;
 use crate::catalog::register::service_def;
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::mesh_upstreams::{self, DroppedUpstream};
 
 /// The shortest interval of a check.
@@ -108,7 +108,7 @@ fn read_service(
     Ok((def, weights, checks))
 }
 
-fn check_meta(meta: &SortedMap<String>) -> Result<(), ConsulError> {
+fn check_meta(meta: &SortedMap<String>) -> Result<()> {
     let bad = |text: String| Err(ConsulError::bad(format!("Invalid Service Meta: {text}")));
     if meta.len() > limits::META_PAIRS {
         let most = limits::META_PAIRS;
@@ -134,7 +134,7 @@ fn check_meta(meta: &SortedMap<String>) -> Result<(), ConsulError> {
     Ok(())
 }
 
-fn parse_weights(passing: i64, warning: i64) -> Result<Weights, ConsulError> {
+fn parse_weights(passing: i64, warning: i64) -> Result<Weights> {
     if passing < 1 {
         return Err(ConsulError::bad("Invalid Weights: Passing must be greater than 0"));
     }
@@ -145,7 +145,7 @@ fn parse_weights(passing: i64, warning: i64) -> Result<Weights, ConsulError> {
 }
 
 /// Checks that tagged addresses whose names imply an address family belong to it.
-fn check_tagged(def: &ServiceDef) -> Result<(), ConsulError> {
+fn check_tagged(def: &ServiceDef) -> Result<()> {
     for (name, tagged) in &def.tagged_addresses {
         let ip = tagged.address.parse::<IpAddr>().ok();
         let family = match &**name {
@@ -195,7 +195,7 @@ pub fn check_of(fields: Fields) -> DefinitionResult<CheckDef> {
 }
 
 /// Decodes the body of `agent/check/update`.
-pub fn update(body: &[u8]) -> Result<(Health, String), ConsulError> {
+pub fn update(body: &[u8]) -> Result<(Health, String)> {
     let mut fields = decode::object(body, "agent.checkUpdate").map_err(undecodable)?;
     let status = fields.string(&["Status"]).map_err(undecodable)?;
     let output = fields.string(&["Output"]).map_err(undecodable)?;
@@ -254,7 +254,7 @@ impl RawCheck {
 
     /// Validates the check and returns its definition. `bad_status` is the error for an unknown
     /// status.
-    fn verify(self, bad_status: &'static str) -> Result<CheckDef, ConsulError> {
+    fn verify(self, bad_status: &'static str) -> Result<CheckDef> {
         self.reconcile()?;
         let invalid = |text: &str| Err(ConsulError::bad(format!("Invalid check: {text}")));
         let initial = match &*self.status {
@@ -285,7 +285,7 @@ impl RawCheck {
     }
 
     /// Returns an error if the fields contradict each other.
-    fn reconcile(&self) -> Result<(), ConsulError> {
+    fn reconcile(&self) -> Result<()> {
         let invalid = |text: &str| Err(ConsulError::bad(format!("Invalid check: {text}")));
         if self.ttl > 0 && self.interval > 0 {
             return invalid("Interval and TTL cannot both be specified");

@@ -8,7 +8,7 @@ use remora_registration::RegistrationError;
 use remora_state::CheckRow;
 
 use super::{done, own};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
@@ -36,7 +36,7 @@ pub async fn of_node(call: ConsulRequest<'_>) -> HttpResult {
     set(&call, &node, enable, def).await
 }
 
-fn enable(call: &ConsulRequest<'_>) -> Result<bool, ConsulError> {
+fn enable(call: &ConsulRequest<'_>) -> Result<bool> {
     let text =
         call.params.get("enable").ok_or_else(|| ConsulError::bad("Missing value for enable"))?;
     parse_bool(text).map_err(|_| ConsulError::bad(format!("Invalid value for enable: {text:?}")))

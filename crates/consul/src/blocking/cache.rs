@@ -18,7 +18,7 @@ use remora_telemetry::Metrics;
 use super::cache_entry::WaiterGuard;
 use super::cached_body::CachedBody;
 use super::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};
-use crate::http::error::ConsulError;
+use crate::http::error::Result;
 
 /// Returns the bytes up to which a shard keeps more than its newest response.
 fn shard_capacity() -> usize {
@@ -75,8 +75,8 @@ impl ResponseCache {
     pub fn entry(
         &self,
         key: CacheKey,
-        make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, ConsulError>,
-    ) -> Result<Arc<CacheEntry>, ConsulError> {
+        make: impl FnOnce() -> Result<Box<dyn CacheableQuery>>,
+    ) -> Result<Arc<CacheEntry>> {
         if let Some(stored) = self.shard(&key).entries.get(&key) {
             return Ok(stored.entry.clone());
         }
@@ -100,11 +100,7 @@ impl ResponseCache {
     }
 
     /// Returns the response to a query in this state or a newer one.
-    pub fn current(
-        &self,
-        entry: &CacheEntry,
-        state: &State,
-    ) -> Result<Arc<QueryResult>, ConsulError> {
+    pub fn current(&self, entry: &CacheEntry, state: &State) -> Result<Arc<QueryResult>> {
         let evaluated = self.get_or_evaluate(entry, state)?;
         if let CachedBody::TooLarge(error) = evaluated.content {
             return Err(error.into());
@@ -112,11 +108,7 @@ impl ResponseCache {
         Ok(evaluated)
     }
 
-    fn get_or_evaluate(
-        &self,
-        entry: &CacheEntry,
-        state: &State,
-    ) -> Result<Arc<QueryResult>, ConsulError> {
+    fn get_or_evaluate(&self, entry: &CacheEntry, state: &State) -> Result<Arc<QueryResult>> {
         if let Some(cached) = entry.valid_response(state)? {
             self.0.hits.inc();
             return Ok(cached);
@@ -135,7 +127,7 @@ impl ResponseCache {
         Ok(evaluated)
     }
 
-    pub fn newest(&self, entry: &CacheEntry) -> Result<Arc<QueryResult>, ConsulError> {
+    pub fn newest(&self, entry: &CacheEntry) -> Result<Arc<QueryResult>> {
         let state = self.0.cluster.snapshot();
         self.current(entry, &state)
     }

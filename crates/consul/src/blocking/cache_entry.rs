@@ -12,7 +12,7 @@ use remora_state::{State, Topic};
 
 use super::cached_query::{CacheKey, CacheableQuery, CachedBody, QueryIndex};
 use crate::http::auth::AclFilter;
-use crate::http::error::ConsulError;
+use crate::http::error::Result;
 
 /// The response to a query in one state.
 #[derive(Debug)]
@@ -137,13 +137,13 @@ impl CacheEntry {
     }
 
     /// Checks that the caller may make the query, according to this state.
-    pub fn admit(&self, state: &State) -> Result<(), ConsulError> {
+    pub fn admit(&self, state: &State) -> Result<()> {
         let hidden = AtomicBool::new(false);
         self.query.admit(&AclFilter::new(state, self.key.caller(), &hidden)?)
     }
 
     /// Returns the cached response if it is valid for this state.
-    pub fn valid_response(&self, state: &State) -> Result<Option<Arc<QueryResult>>, ConsulError> {
+    pub fn valid_response(&self, state: &State) -> Result<Option<Arc<QueryResult>>> {
         self.used.store(true, Ordering::Relaxed);
         if state.requires_authentication() {
             // A token expires without a change of the state.
@@ -175,7 +175,7 @@ impl CacheEntry {
         &self,
         state: &State,
         digest: impl Fn(&CachedBody) -> u64,
-    ) -> Result<Arc<QueryResult>, ConsulError> {
+    ) -> Result<Arc<QueryResult>> {
         let hidden = AtomicBool::new(false);
         let mark = self.query.mark(state);
         let (content, signal) = AclFilter::new(state, self.key.caller(), &hidden)

@@ -11,7 +11,7 @@ use super::linked_query::LinkedQuery;
 use super::rights::RightsWatch;
 use super::{Class, End, wait_for_change};
 use crate::ConsulContext;
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::http::params::Options;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response::{self, QueryMeta};
@@ -34,7 +34,7 @@ pub struct CachedResponse {
 pub async fn of_catalog(
     call: &ConsulRequest<'_>,
     about: &str,
-    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, ConsulError>,
+    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>>,
 ) -> HttpResult {
     let rowless = || ConsulError::internal("the catalog query returned no rows");
     of_catalog_or(call, about, rowless, make).await
@@ -45,7 +45,7 @@ pub async fn of_catalog_or(
     call: &ConsulRequest<'_>,
     about: &str,
     missing: impl FnOnce() -> ConsulError,
-    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, ConsulError>,
+    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>>,
 ) -> HttpResult {
     let cached = async {
         let options = call.options()?;
@@ -53,7 +53,7 @@ pub async fn of_catalog_or(
         let Some(datacenter) = call.linked() else {
             return read(call, Class::Catalog, &options, key, make).await;
         };
-        let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> {
+        let make = || -> Result<Box<dyn CacheableQuery>> {
             Ok(Box::new(LinkedQuery { datacenter: datacenter.to_owned(), query: make()? }))
         };
         let mut cached = read(call, Class::Catalog, &options, key, make).await?;
@@ -82,8 +82,8 @@ pub async fn read(
     class: Class,
     options: &Options,
     key: CacheKey,
-    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>, ConsulError>,
-) -> Result<CachedResponse, ConsulError> {
+    make: impl FnOnce() -> Result<Box<dyn CacheableQuery>>,
+) -> Result<CachedResponse> {
     let frontend = call.frontend;
     let entry = frontend.cache.entry(key, make)?;
     let mut cache_hit = call.params.has("cached") && entry.is_cache_hit();
@@ -119,7 +119,7 @@ pub async fn wait(
     seen: ResponseVersion,
     asked: Index,
     end: End,
-) -> Result<(), ConsulError> {
+) -> Result<()> {
     let _permit = admit_waiters(1)?;
     let Some(seen) = catch_up(frontend, entry, seen, asked, end).await? else { return Ok(()) };
     // Subscribes before reading again, so that no change in between is missed.
@@ -163,7 +163,7 @@ async fn catch_up(
     seen: ResponseVersion,
     asked: Index,
     end: End,
-) -> Result<Option<ResponseVersion>, ConsulError> {
+) -> Result<Option<ResponseVersion>> {
     // An index of 0 is sent as 1.
     if seen.mark.index.max(1) >= asked {
         return Ok(Some(seen));
@@ -181,7 +181,7 @@ async fn catch_up(
 }
 
 /// Takes memory for blocking queries that wait, or for the subjects of a stream.
-pub fn admit_waiters(count: usize) -> Result<Reservation, ConsulError> {
+pub fn admit_waiters(count: usize) -> Result<Reservation> {
     memory::Class::Waiters.pool().try_reserve(count * WAITER).ok_or_else(|| {
         let text = "Too many blocking queries are waiting on this agent";
         ConsulError::new(StatusCode::TOO_MANY_REQUESTS, text)

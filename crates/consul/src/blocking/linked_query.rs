@@ -5,7 +5,7 @@ use remora_state::{State, Topic};
 
 use super::cached_query::{CacheableQuery, CachedBody, QueryIndex};
 use crate::http::auth::AclFilter;
-use crate::http::error::ConsulError;
+use crate::http::error::Result;
 
 pub struct LinkedQuery {
     pub datacenter: String,
@@ -16,8 +16,8 @@ impl LinkedQuery {
     fn evaluate<T>(
         &self,
         acl_filter: &AclFilter<'_>,
-        step: impl FnOnce(&AclFilter<'_>) -> Result<T, ConsulError>,
-    ) -> Result<T, ConsulError> {
+        step: impl FnOnce(&AclFilter<'_>) -> Result<T>,
+    ) -> Result<T> {
         step(&acl_filter.for_state(&acl_filter.state.in_datacenter(&self.datacenter)?))
     }
 }
@@ -40,15 +40,15 @@ impl CacheableQuery for LinkedQuery {
         state.in_datacenter(&self.datacenter).map_or([Index::MAX; 2], |it| self.query.stamp(&it))
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         self.evaluate(acl_filter, |remote| self.query.admit(remote))
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         self.evaluate(acl_filter, |remote| self.query.answer(remote))
     }
 
-    fn signal(&self, acl_filter: &AclFilter<'_>) -> Result<u64, ConsulError> {
+    fn signal(&self, acl_filter: &AclFilter<'_>) -> Result<u64> {
         self.evaluate(acl_filter, |remote| self.query.signal(remote))
     }
 }

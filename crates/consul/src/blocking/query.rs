@@ -5,7 +5,7 @@ use remora_state::{State, Topic};
 
 use super::cached_query::CachedBody;
 use crate::http::auth::AclFilter;
-use crate::http::error::ConsulError;
+use crate::http::error::Result;
 
 /// The index of a response. Clients wait for an index above it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,16 +29,16 @@ pub trait CacheableQuery: Send + Sync {
     }
 
     /// Returns an error if the caller may not even wait for the response.
-    fn admit(&self, _: &AclFilter<'_>) -> Result<(), ConsulError> {
+    fn admit(&self, _: &AclFilter<'_>) -> Result<()> {
         Ok(())
     }
 
     /// Encodes the rows that the caller may see. [`Self::admit`] has succeeded before.
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError>;
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody>;
 
     /// Returns a number whose change wakes the waiters even if the response is the same. Clients
     /// watch some queries only to learn when to read others.
-    fn signal(&self, _acl_filter: &AclFilter<'_>) -> Result<u64, ConsulError> {
+    fn signal(&self, _acl_filter: &AclFilter<'_>) -> Result<u64> {
         Ok(0)
     }
 }

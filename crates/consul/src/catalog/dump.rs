@@ -7,7 +7,7 @@ use remora_state::{State, Topic};
 use super::json::{CheckJson, NodeJson, ServiceJson};
 use crate::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use crate::http::auth::AclFilter;
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::http::request::{ConsulRequest, HttpResult};
 
 #[derive(Serialize)]
@@ -44,11 +44,11 @@ impl CacheableQuery for Dump {
         QueryIndex { index, found: true }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         Ok(acl_filter.state.require_catalog()?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         let state = acl_filter.state;
         let nodes = state.nodes().filter(|(name, _)| acl_filter.node(name.as_str()));
         let rows = nodes.map(|(name, row)| {

@@ -13,7 +13,7 @@ use crate::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex
 use crate::filter::rows::{Check, Instance};
 use crate::filter::{Filter, schema};
 use crate::http::auth::AclFilter;
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::http::params;
 use crate::http::request::{ConsulRequest, HttpResult};
 
@@ -46,11 +46,11 @@ impl CacheableQuery for ServiceHealthQuery {
         QueryIndex { index: state.service_health_index(name), found: state.has_service(name) }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         Ok(acl_filter.state.require_service(&self.wanted.name)?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         let datacenter = &*self.wanted.datacenter;
         let mut instances: Vec<_> = self.wanted.chosen(acl_filter).collect();
         instances.retain(|view| !self.passing || view.health() == Health::Passing);
@@ -62,7 +62,7 @@ impl CacheableQuery for ServiceHealthQuery {
 }
 
 /// Parses a boolean in Go's spellings. The parameter without a value is true.
-fn passing(call: &ConsulRequest<'_>) -> Result<bool, ConsulError> {
+fn passing(call: &ConsulRequest<'_>) -> Result<bool> {
     match call.params.get("passing") {
         None => Ok(false),
         Some("") => Ok(true),
@@ -87,7 +87,7 @@ struct CheckSelector {
 }
 
 impl CheckSelector {
-    fn of(call: &ConsulRequest<'_>) -> Result<CheckSelector, ConsulError> {
+    fn of(call: &ConsulRequest<'_>) -> Result<CheckSelector> {
         Ok(CheckSelector {
             filter: Filter::of(&call.params, schema::CHECK)?,
             meta: params::node_meta(&call.params),
@@ -100,7 +100,7 @@ impl CheckSelector {
         &self,
         acl_filter: &'a AclFilter<'_>,
         checks: impl Iterator<Item = &'a Arc<CheckRow>>,
-    ) -> Result<CachedBody, ConsulError> {
+    ) -> Result<CachedBody> {
         let state = acl_filter.state;
         let rows: Vec<CheckJson<'_>> = self.filter.apply(|filter| {
             let kept = |row: &&Arc<CheckRow>| {
@@ -138,11 +138,11 @@ impl CacheableQuery for ServiceChecksQuery {
         [state.service_checks_index(name), state.service_catalog_index(name)]
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         Ok(acl_filter.state.require_service(&self.wanted.name)?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         let mut rows: Vec<CheckJson<'_>> = Vec::new();
         self.which.filter.apply(|filter| {
             for instance in self.wanted.chosen(acl_filter) {
@@ -189,11 +189,11 @@ impl CacheableQuery for NodeChecksQuery {
         }
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         if self.is_own { Ok(()) } else { Ok(acl_filter.state.require_catalog()?) }
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         self.which.content(acl_filter, acl_filter.state.checks_on_node(&self.node))
     }
 }
@@ -236,11 +236,11 @@ impl CacheableQuery for StateChecksQuery {
         [state.checks_index().max(state.registrations_index()), state.nodes_index()]
     }
 
-    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<(), ConsulError> {
+    fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         Ok(acl_filter.state.require_catalog()?)
     }
 
-    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
+    fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         let of_node = |row: &CheckRow| {
             let node = acl_filter.state.node(row.node.as_str());
             self.which.meta.is_empty()
@@ -259,7 +259,7 @@ impl CacheableQuery for StateChecksQuery {
         self.which.content(acl_filter, checks.into_iter().filter(|row| of_node(row)))
     }
 
-    fn signal(&self, acl_filter: &AclFilter<'_>) -> Result<u64, ConsulError> {
+    fn signal(&self, acl_filter: &AclFilter<'_>) -> Result<u64> {
         let is_unrestricted =
             self.wanted == Some(None) && self.which.meta.is_empty() && !self.which.filter.is_any();
         Ok(if is_unrestricted { acl_filter.state.registrations_index() } else { 0 })

@@ -16,7 +16,7 @@ use remora_state::{CatalogOp, NodeDef, State};
 use crate::agent::check_target::CheckRequest;
 use crate::attributes::{Attributes, RawLocality};
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::http::params;
 
 /// The feature level from which servers compare a client's node without its agent.
@@ -43,11 +43,7 @@ pub fn check_node_limits(def: &NodeDef) -> Result<(), LimitError> {
 }
 
 /// Returns the operations that register a node, its instance and its checks, as one change.
-pub fn register(
-    body: &[u8],
-    datacenter: &str,
-    state: &State,
-) -> Result<Vec<CatalogOp>, ConsulError> {
+pub fn register(body: &[u8], datacenter: &str, state: &State) -> Result<Vec<CatalogOp>> {
     let entry = Entry::decode(body).map_err(undecodable)?;
     entry.check(datacenter)?;
     let node = Folded::new(&entry.node.name);
@@ -125,7 +121,7 @@ impl Entry {
         Ok(entry)
     }
 
-    fn check(&self, datacenter: &str) -> Result<(), ConsulError> {
+    fn check(&self, datacenter: &str) -> Result<()> {
         if !self.datacenter.is_empty() && self.datacenter != datacenter {
             return Err(params::no_path());
         }
@@ -291,7 +287,7 @@ fn definition_of(def: &mut CheckDef, mut fields: Fields) -> Result<(), DecodeErr
 
 /// Decodes a deregistration, which removes one item: the instance if it is given, else the check,
 /// else the whole node.
-pub fn deregister(body: &[u8], datacenter: &str) -> Result<CatalogOp, ConsulError> {
+pub fn deregister(body: &[u8], datacenter: &str) -> Result<CatalogOp> {
     let mut fields =
         decode::object_of_type(body, "", "structs.DeregisterRequest").map_err(undecodable)?;
     let mut text = |names: &[&str]| fields.string(names).map_err(undecodable);

@@ -5,7 +5,7 @@ use remora_state::{InstanceView, NodeRow};
 
 use crate::blocking::cached_query::CachedBody;
 use crate::http::auth::AclFilter;
-use crate::http::error::ConsulError;
+use crate::http::error::Result;
 use crate::http::params;
 use crate::http::request::ConsulRequest;
 
@@ -21,7 +21,7 @@ pub struct ServiceSelector {
 }
 
 impl ServiceSelector {
-    pub fn of(call: &ConsulRequest<'_>) -> Result<ServiceSelector, ConsulError> {
+    pub fn of(call: &ConsulRequest<'_>) -> Result<ServiceSelector> {
         let name = call.required("Missing service name")?.into_owned();
         Ok(ServiceSelector {
             folded: Folded::new(&name),

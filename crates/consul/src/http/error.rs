@@ -27,6 +27,9 @@ pub struct ConsulError {
     pub not_held: bool,
 }
 
+/// A result whose error is sent to the client, unless another error type is given.
+pub type Result<T, E = ConsulError> = std::result::Result<T, E>;
+
 impl ConsulError {
     pub fn new(status: StatusCode, text: impl Into<Cow<'static, str>>) -> ConsulError {
         ConsulError { status, text: text.into(), with_index: false, not_held: false }

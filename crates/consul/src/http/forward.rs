@@ -12,7 +12,7 @@ use remora_http::Streamed;
 use remora_state::is_near_agent;
 
 use super::auth::{FILTERED, request_token};
-use super::error::ConsulError;
+use super::error::Result;
 use super::params::Options;
 use super::request::ConsulRequest;
 use crate::routes::{EXECUTE, Endpoint};
@@ -65,19 +65,19 @@ impl ForwardedRequest {
     }
 
     /// Sends the request to a server. A GET has no body.
-    pub async fn send(&self, body: Body) -> Result<Response<Body>, ConsulError> {
+    pub async fn send(&self, body: Body) -> Result<Response<Body>> {
         if self.method == Method::GET {
             return Ok(self.finish(self.forwarder.read(|| self.build(), self.lifetime()).await?));
         }
         self.write(self.read_body(body).await?).await
     }
 
-    pub async fn read_body(&self, body: Body) -> Result<ForwardedBody, ConsulError> {
+    pub async fn read_body(&self, body: Body) -> Result<ForwardedBody> {
         Ok(self.forwarder.read_body(body, self.max_buffered).await?)
     }
 
     /// Sends the request to a server, where it runs at most once.
-    pub async fn write(&self, body: ForwardedBody) -> Result<Response<Body>, ConsulError> {
+    pub async fn write(&self, body: ForwardedBody) -> Result<Response<Body>> {
         Ok(self.finish(self.forwarder.send(|| body.attach(self.build()), Lifetime::Short).await?))
     }
 

@@ -7,7 +7,7 @@ use remora_go::{duration, strconv};
 use remora_http::url::{self, BadEscape};
 use remora_model::limits;
 
-use super::error::ConsulError;
+use super::error::{ConsulError, Result};
 
 /// Name and value of every parameter in order. Invalid UTF-8 is replaced.
 #[derive(Debug, Clone, Default)]
@@ -55,7 +55,7 @@ impl<'a> Params<'a> {
 
     /// Parses a number of 64 bits. The error has Go's text. Returns `None` if the parameter is
     /// missing.
-    pub fn number(&self, name: &str) -> Result<Option<u64>, ConsulError> {
+    pub fn number(&self, name: &str) -> Result<Option<u64>> {
         let Some(text) = self.get(name) else { return Ok(None) };
         strconv::parse_uint(text)
             .map(Some)
@@ -97,7 +97,7 @@ impl Options {
         params: &Params<'_>,
         cache_control: Option<&str>,
         datacenter: &str,
-    ) -> Result<Options, ConsulError> {
+    ) -> Result<Options> {
         // Repeated parameters such as `tag` are compared with every row.
         let count = params.0.len();
         if count > limits::QUERY_PARAMETERS {
@@ -114,13 +114,13 @@ impl Options {
 
     /// Parses the options of reads that use only this agent's data. They have no datacenter and no
     /// consistency mode.
-    pub fn of_agent(params: &Params<'_>) -> Result<Options, ConsulError> {
+    pub fn of_agent(params: &Params<'_>) -> Result<Options> {
         let (index, wait) = waiting(params)?;
         Ok(Options { mode: Mode::Default, max_stale: None, index, wait })
     }
 }
 
-pub fn consistency(params: &Params<'_>) -> Result<(Mode, Option<Duration>), ConsulError> {
+pub fn consistency(params: &Params<'_>) -> Result<(Mode, Option<Duration>)> {
     let max_stale = match params.get("max_stale").filter(|text| !text.is_empty()) {
         None => None,
         Some(text) => match duration::parse(text) {
@@ -152,7 +152,7 @@ pub fn no_path() -> ConsulError {
 }
 
 /// Rejects any datacenter other than the cluster's own.
-pub fn same_datacenter(params: &Params<'_>, own: &str) -> Result<(), ConsulError> {
+pub fn same_datacenter(params: &Params<'_>, own: &str) -> Result<()> {
     match datacenter(params) {
         Some(requested) if requested != own => Err(no_path()),
         _ => Ok(()),
@@ -161,7 +161,7 @@ pub fn same_datacenter(params: &Params<'_>, own: &str) -> Result<(), ConsulError
 
 /// Validates the header. A valid one has no effect, because responses are made from the state in
 /// memory.
-fn check_cache_control(header: Option<&str>) -> Result<(), ConsulError> {
+fn check_cache_control(header: Option<&str>) -> Result<()> {
     let directives = header.into_iter().flat_map(|header| header.split(','));
     for directive in directives {
         if let Some((name, value)) = directive.trim().split_once('=')
@@ -174,7 +174,7 @@ fn check_cache_control(header: Option<&str>) -> Result<(), ConsulError> {
     Ok(())
 }
 
-fn waiting(params: &Params<'_>) -> Result<(u64, Duration), ConsulError> {
+fn waiting(params: &Params<'_>) -> Result<(u64, Duration)> {
     let wait = match params.get("wait").filter(|text| !text.is_empty()) {
         None => WAIT_DEFAULT,
         Some(text) => match duration::parse(text).ok().or_else(|| seconds(text)) {

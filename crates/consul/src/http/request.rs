@@ -16,7 +16,7 @@ use remora_http::{BodyError, collect, url};
 use remora_model::{NodeId, limits};
 use remora_state::{Command, Outcome, State};
 
-use super::error::ConsulError;
+use super::error::{ConsulError, Result};
 use super::params::{self, Options, Params};
 use crate::ConsulContext;
 use crate::blocking::cached_query::CacheKey;
@@ -24,7 +24,7 @@ use crate::datacenter::Destination;
 use crate::routes::Route;
 
 /// The result of a handler.
-pub type HttpResult = Result<Response<Body>, ConsulError>;
+pub type HttpResult = Result<Response<Body>>;
 
 /// A request whose endpoint has been found.
 #[derive(Clone)]
@@ -51,7 +51,7 @@ pub struct ConsulRequest<'a> {
 }
 
 impl ConsulRequest<'_> {
-    pub fn options(&self) -> Result<Options, ConsulError> {
+    pub fn options(&self) -> Result<Options> {
         let options = Options::parse(&self.params, self.cache_control(), self.datacenter())?;
         super::scope::check_options(&self.params)?;
         Ok(options)
@@ -71,7 +71,7 @@ impl ConsulRequest<'_> {
     }
 
     /// Returns the state with the catalog that the request reads.
-    pub fn catalog_of(&self, state: Arc<State>) -> Result<Arc<State>, ConsulError> {
+    pub fn catalog_of(&self, state: Arc<State>) -> Result<Arc<State>> {
         match self.linked() {
             Some(name) => Ok(Arc::new(state.in_datacenter(name)?)),
             None => Ok(state),
@@ -79,7 +79,7 @@ impl ConsulRequest<'_> {
     }
 
     /// Rejects another datacenter, for requests that have no query options.
-    pub fn check_scope(&self) -> Result<(), ConsulError> {
+    pub fn check_scope(&self) -> Result<()> {
         params::same_datacenter(&self.params, &self.frontend.config.datacenter)
     }
 
@@ -97,7 +97,7 @@ impl ConsulRequest<'_> {
     }
 
     /// Returns the name in the path, or an error with the text `missing` if there is none.
-    pub fn required(&self, missing: &'static str) -> Result<Cow<'_, str>, ConsulError> {
+    pub fn required(&self, missing: &'static str) -> Result<Cow<'_, str>> {
         if self.rest.is_empty() { Err(ConsulError::bad(missing)) } else { Ok(self.name()) }
     }
 
@@ -109,7 +109,7 @@ impl ConsulRequest<'_> {
     }
 
     /// Checks that the caller has a permission in this state.
-    pub fn may(&self, state: &State, need: RequiredPermission<'_>) -> Result<(), ConsulError> {
+    pub fn may(&self, state: &State, need: RequiredPermission<'_>) -> Result<()> {
         Ok(state.authorize(&self.requester.caller, need)?)
     }
 
@@ -119,7 +119,7 @@ impl ConsulRequest<'_> {
     }
 
     /// Proposes a command on behalf of the caller.
-    pub async fn propose(&self, command: Command) -> Result<Outcome, ConsulError> {
+    pub async fn propose(&self, command: Command) -> Result<Outcome> {
         if self.frontend.cluster.snapshot().has_unsupported_check(&command) {
             return Err(ConsulError::internal(
                 "session checks need every agent upgraded to this release",

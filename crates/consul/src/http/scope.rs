@@ -5,7 +5,7 @@ use http::HeaderMap;
 use serde_json::Value;
 
 use super::decode::DecodeError;
-use super::error::ConsulError;
+use super::error::{ConsulError, Result};
 use super::params::Params;
 
 struct Scope {
@@ -48,7 +48,7 @@ impl Scope {
     }
 }
 
-pub fn check_request(params: &Params<'_>, headers: &HeaderMap) -> Result<(), ConsulError> {
+pub fn check_request(params: &Params<'_>, headers: &HeaderMap) -> Result<()> {
     for scope @ Scope { why, .. } in &SCOPES {
         if let Some(name) =
             scope.params.iter().find(|name| params.all(name).any(|value| scope.is_foreign(value)))
@@ -66,7 +66,7 @@ pub fn check_request(params: &Params<'_>, headers: &HeaderMap) -> Result<(), Con
 }
 
 /// Among query options, Consul's free edition refuses even the namespace `default`.
-pub fn check_options(params: &Params<'_>) -> Result<(), ConsulError> {
+pub fn check_options(params: &Params<'_>) -> Result<()> {
     match params.get("ns") {
         None | Some("") => Ok(()),
         Some(_) => Err(invalid_param("ns", NAMESPACES)),

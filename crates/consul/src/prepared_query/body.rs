@@ -6,7 +6,7 @@ use remora_state::{QueryDef, QueryTarget, QueryTemplate};
 
 use crate::acl::HIDDEN;
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 
 /// A decoded query that has not been validated yet.
 pub struct RawQuery {
@@ -17,7 +17,7 @@ pub struct RawQuery {
     template: String,
 }
 
-pub fn read(body: &[u8]) -> Result<RawQuery, ConsulError> {
+pub fn read(body: &[u8]) -> Result<RawQuery> {
     decode::object(body, "structs.PreparedQuery")
         .and_then(fields)
         .map_err(|error| ConsulError::bad(format!("Request decode failed: {error}")))
@@ -25,7 +25,7 @@ pub fn read(body: &[u8]) -> Result<RawQuery, ConsulError> {
 
 impl RawQuery {
     /// Validates the query and returns its definition. `level` is the cluster's feature level.
-    pub fn check(self, level: u32) -> Result<QueryDef, ConsulError> {
+    pub fn check(self, level: u32) -> Result<QueryDef> {
         let RawQuery { mut def, session, template, .. } = self;
         let invalid = |why: String| ConsulError::internal(format!("Invalid prepared query: {why}"));
         if session.is_empty() && def.name.is_empty() && def.token.is_empty() && template.is_empty()
@@ -84,7 +84,7 @@ fn template_failure(why: &str) -> ConsulError {
     ConsulError::internal(format!("failed compiling template: {why}"))
 }
 
-fn session_of(text: &str) -> Result<Option<SessionId>, ConsulError> {
+fn session_of(text: &str) -> Result<Option<SessionId>> {
     match QueryId::parse(text) {
         Some(QueryId(number)) => Ok(Some(SessionId(number))),
         None if text.is_empty() => Ok(None),

@@ -10,7 +10,7 @@ use remora_model::{SessionId, limits};
 use remora_state::{Behavior, PRESENCE_CHECK, ServiceCheck, SessionDef};
 
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 
 const LOCK_DELAY: i64 = 15_000_000_000;
 /// A lock-delay below this number of nanoseconds is in seconds, whatever its unit.
@@ -20,7 +20,7 @@ const TYPE: &str = "struct { LockDelay interface {}; *structs.Alias }";
 
 /// Decodes a session, which has no id yet. The defaults are this agent's node, its presence check,
 /// a lock-delay of 15 s, and no TTL. Unknown fields are ignored, as in Consul.
-pub fn decode(body: &[u8], node: &str, ttl_min: Duration) -> Result<SessionDef, ConsulError> {
+pub fn decode(body: &[u8], node: &str, ttl_min: Duration) -> Result<SessionDef> {
     // Only this endpoint accepts an empty body as an empty object.
     let body = if body.is_empty() { b"{}" } else { body };
     let undecodable =
@@ -106,7 +106,7 @@ fn lock_delay(given: Option<Value>) -> Result<i64, DecodeError> {
 }
 
 /// Returns `None` if the session does not expire.
-fn ttl(text: &str, least: Duration) -> Result<Option<Duration>, ConsulError> {
+fn ttl(text: &str, least: Duration) -> Result<Option<Duration>> {
     if text.is_empty() {
         return Ok(None);
     }

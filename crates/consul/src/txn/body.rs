@@ -9,7 +9,7 @@ use remora_state::{CheckKey, CheckPut, ConsulTxnOp, InstanceKey, KeyOp, KeyPut, 
 
 use crate::catalog::register;
 use crate::http::decode::{self, DecodeError, Fields};
-use crate::http::error::ConsulError;
+use crate::http::error::{ConsulError, Result};
 use crate::session;
 
 /// A decoded operation, or the reason why it is invalid.
@@ -44,7 +44,7 @@ impl InvalidOp {
 
 /// Decodes at most `most` operations, with values of at most `value_limit` bytes. Objects without
 /// an operation are skipped. If an object has several, the first kind counts.
-pub fn decode(body: &[u8], most: usize, value_limit: usize) -> Result<Vec<DecodedOp>, ConsulError> {
+pub fn decode(body: &[u8], most: usize, value_limit: usize) -> Result<Vec<DecodedOp>> {
     let unread = |error: DecodeError| ConsulError::bad(format!("Failed to parse body: {error}"));
     let mut wanted = Vec::new();
     let objects = decode::objects(body, "api.TxnOp", "api.TxnOps").map_err(unread)?;
