@@ -102,7 +102,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
         },
         etcd,
         dns,
-        proxy: remora_proxy::Config { upstreams: upstreams(file.upstreams, &datacenter)? },
+        proxy: proxy(upstreams(file.upstreams, &datacenter)?, &file.services),
         files: remora_files::Config {
             data_dir: data_dir.cloned(),
             datacenter: Some(datacenter.clone()),
@@ -121,6 +121,16 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     }
     check_conflicts(&resolved)?;
     Ok(resolved)
+}
+
+fn proxy(
+    mut upstreams: Vec<remora_proxy::UpstreamConfig>,
+    services: &[Service],
+) -> remora_proxy::Config {
+    for upstream in &mut upstreams {
+        services.iter().for_each(|service| upstream.add_configured(&service.def));
+    }
+    remora_proxy::Config { upstreams }
 }
 
 /// Adds the entries of flags to those of the file, whose positions stay the same for errors.

@@ -379,7 +379,7 @@ mod tests {
             (HttpTarget::get("http://127.0.0.1:x/"), "Get", "invalid port number"),
             (HttpTarget { method: "a B".to_owned(), ..get() }, "A b", r#"invalid method "a B""#),
             (with_header("a b", "c"), "Get", r#""a b" is not a valid header name"#),
-            (with_header("A", "\n"), "Get", r#"header a cannot have the value "\n""#),
+            (with_header("A", "\n"), "Get", "header a has an invalid value"),
         ];
         let dialer = Dialer::new().unwrap();
         for (target, method, cause) in cases {

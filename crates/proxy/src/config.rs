@@ -1,13 +1,13 @@
 //! Configuration of upstreams.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
 
-use remora_model::{Folded, ServiceDef, limits};
+use remora_model::{Folded, ServiceDef, host_of, limits};
 use remora_tls::ClientFiles;
 
 use crate::balance::Policy;
@@ -58,6 +58,9 @@ pub struct UpstreamConfig {
     pub close_on_failed_check: bool,
     /// Every request is logged.
     pub access_log: bool,
+    /// The ports at which the agent's own config has these services on this host. The operator has
+    /// chosen them, so they may be listeners of the agent.
+    pub configured_ports: Vec<(Folded, u16)>,
     pub timeouts: Timeouts,
 }
 
@@ -174,6 +177,25 @@ pub struct InstanceTls {
 }
 
 impl UpstreamConfig {
+    /// Records a service of the agent's config, if this upstream can reach it over loopback.
+    pub fn add_configured(&mut self, service: &ServiceDef) {
+        let host = host_of(&service.address);
+        let is_local = matches!(host, "" | "localhost")
+            || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let name = Folded::new(&service.name);
+        if is_local
+            && self.serves(&name)
+            && let Ok(port) = u16::try_from(service.port)
+        {
+            self.configured_ports.push((name, port));
+        }
+    }
+
+    pub(crate) fn serves(&self, service: &Folded) -> bool {
+        self.service == EVERY_SERVICE
+            || self.targets().iter().any(|it| Folded::new(&it.service) == *service)
+    }
+
     pub fn new(service: &str, listen: Listen, protocol: Protocol) -> UpstreamConfig {
         UpstreamConfig {
             service: service.to_owned(),
@@ -197,6 +219,7 @@ impl UpstreamConfig {
             slow_start: Duration::ZERO,
             close_on_failed_check: false,
             access_log: false,
+            configured_ports: Vec::new(),
             timeouts: Timeouts::default(),
         }
     }

@@ -10,7 +10,11 @@ const OTHER_SECTIONS: [&str; 6] =
     ["TLS", "Upstreams", "Templates and files", "Cluster", "Backups", "Logs"];
 
 /// The limits that have no case, by the reason.
-const WITHOUT_CASE: [(&str, &str); 8] = [
+const WITHOUT_CASE: [(&str, &str); 9] = [
+    (
+        "the matrix `rights` has it",
+        "UNPRIVILEGED_LEASES READER_LEASES UNPRIVILEGED_QUERIES UNPRIVILEGED_WAITERS",
+    ),
     ("the unit tests of `/status/syntax` have it", "JSON_TREE YAML_NODES YAML_ANCHOR_EVENTS"),
     ("needs a signed request; the unit tests of logins have it", "JWT"),
     (

@@ -334,7 +334,7 @@ impl Server {
         }
         // In the log, a command that changes nothing costs as much as any other.
         if self.replica.snapshot().is_unprivileged(command) {
-            let Ok(state) = self.read_batcher.read().boxed().await else {
+            let Ok(state) = Box::pin(self.read_batcher.read()).await else {
                 return ProposeAttempt::NotYet;
             };
             let proposal = Proposal { stamp: state.stamp(), command: command.clone() };

@@ -224,6 +224,7 @@ fn connector() -> connect::Connector {
         timeout: DEADLINE,
         handshake_timeout: DEADLINE,
         listener: None,
+        configured_ports: Vec::new(),
         tls: None,
         server_name: None,
         send_proxy: false,

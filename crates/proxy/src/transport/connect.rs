@@ -41,6 +41,7 @@ pub(crate) struct Connector {
     pub send_proxy: bool,
     /// The upstream's own address. A client that is sent there again gains nothing.
     pub listener: Option<SocketAddr>,
+    pub configured_ports: Vec<u16>,
 }
 
 /// The protocols that are offered to an instance over TLS.
@@ -113,6 +114,11 @@ impl From<io::Error> for ConnectError {
 }
 
 impl Connector {
+    /// Returns whether the address may be one of this agent's listeners.
+    pub(crate) fn is_trusted(&self, addr: SocketAddr) -> bool {
+        Some(addr) == self.listener || self.configured_ports.contains(&addr.port())
+    }
+
     /// Connects to an instance.
     pub(crate) async fn connect(
         &self,
@@ -130,7 +136,7 @@ impl Connector {
             return Ok(Stream::Unix(stream));
         }
         let addrs = addresses(endpoint).await.map_err(ConnectError::unreachable)?;
-        for addr in addrs.iter().filter(|addr| Some(**addr) != self.listener) {
+        for addr in addrs.iter().filter(|addr| !self.is_trusted(**addr)) {
             refuse_own_listener(&ListenAddr::Tcp(*addr))?;
         }
         let connected = within(self.timeout, "connection", connect(&addrs)).await?;

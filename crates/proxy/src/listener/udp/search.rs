@@ -56,7 +56,7 @@ impl Search {
     pub(super) async fn run(mut self) -> Result<Route, SearchError> {
         loop {
             let picked = self.pick().await?;
-            match resolve(&picked.target).await {
+            match resolve(&self.upstream, &picked.target).await {
                 Ok(addr) => return Ok(Route { search: self, picked, addr }),
                 Err(_) if socket::is_out_of_sockets() => return Err(SearchError::NoSocket),
                 Err(reason) => self.attempts.unreachable(&picked.target, reason),
@@ -85,7 +85,7 @@ impl Search {
 }
 
 /// Returns the address to send to. The error is a text for users.
-async fn resolve(target: &EndpointTarget) -> Result<SocketAddr, String> {
+async fn resolve(upstream: &Upstream, target: &EndpointTarget) -> Result<SocketAddr, String> {
     if target.endpoint.socket.is_some() {
         return Err("it listens on a unix socket, which takes no datagrams".to_owned());
     }
@@ -95,6 +95,8 @@ async fn resolve(target: &EndpointTarget) -> Result<SocketAddr, String> {
     let errors = usize::try_from(target.meter.series.errors()).unwrap_or(0);
     let addr = errors.checked_rem(addrs.len()).and_then(|position| addrs.get(position));
     let addr = *addr.ok_or("its host has no address")?;
-    refuse_own_listener(&ListenAddr::Udp(addr)).map_err(|error| error.reason)?;
+    if !upstream.connector.is_trusted(addr) {
+        refuse_own_listener(&ListenAddr::Udp(addr)).map_err(|error| error.reason)?;
+    }
     Ok(addr)
 }
