@@ -63,7 +63,7 @@ fn secret_in(text: &str) -> &str {
 
 /// Reads the token in a file. `from` is the flag or variable that has the path.
 pub(in crate::cli) fn read_token_file(from: &str, file: &Path) -> Result<String> {
-    let bytes = std::fs::read(file);
+    let bytes = fs::read(file);
     let bytes = bytes.with_context(|| format!("{from}: cannot read {}", file.display()));
     let bytes = bytes.map_err(CliError::usage)?;
     let text = decode_text(&bytes);

@@ -14,7 +14,17 @@ from functools import partial
 from pathlib import Path
 
 from . import rights_fields as fields
-from .cluster import DEADLINE, DNS_PORT, HTTP_PORT, PEER_PORT, Cluster, Refused, require, run, wait_until
+from .cluster import (
+    DEADLINE,
+    DNS_PORT,
+    HTTP_PORT,
+    PEER_PORT,
+    Cluster,
+    Refused,
+    require,
+    run,
+    wait_until,
+)
 from .memory_load import Mock
 
 SECRET = "sesame"

@@ -7,8 +7,8 @@ import re
 import socket
 import subprocess
 import sys
-import uuid
 import threading
+import uuid
 from pathlib import Path
 
 ip, consul, consuls_token = sys.argv[1:]
