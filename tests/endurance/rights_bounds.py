@@ -84,9 +84,10 @@ def hold_requests(method, path, body, agent, token):
 
 
 LOADS = {
+    # First, because the next two leave their tables full.
+    "log": write_to_log,
     "leases": grant_leases,
     "queries": create_queries,
-    "log": write_to_log,
     "blocking": partial(hold_requests, "GET", "/v1/catalog/nodes?index=999999", None),
     "watch": partial(hold_requests, "GET", "/v1/watch?service=db", None),
     "status": partial(hold_requests, "GET", "/status/stream", None),
