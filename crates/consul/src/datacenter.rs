@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
 use tokio::time::{sleep, timeout};
 
-use remora_access::{Acl, AclToken, Caller};
+use remora_access::{ANONYMOUS_SECRET, Acl, AclToken, Caller};
 use remora_cluster::Credential;
 use remora_forward::{REPEAT_PAUSE, ServerStopping};
 use remora_link::{ForwardError, Forwarded, VIA_LINK};
@@ -105,7 +105,8 @@ pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> 
     let endpoint = call.route.endpoint;
     let has_addresses = is_read && (is_lookup(endpoint) || endpoint == E::Query);
     let (method, uri, headers) = (call.method, call.uri.clone(), call.headers);
-    let token = request_token(&call.params, call.headers).filter(|token| *token != "anonymous");
+    let token =
+        request_token(&call.params, call.headers).filter(|token| *token != ANONYMOUS_SECRET);
     let is_anonymous = token.is_none() && frontend.cluster.snapshot().acl().enabled();
     let mut request = Forwarded { method, uri, headers, body, wait, has_addresses, is_anonymous };
     tokio::select! {

@@ -10,6 +10,7 @@ use serde::Serialize;
 use remora_access::Denied;
 use remora_cluster::{AuditOps, Consistency};
 use remora_http::AuditEntry;
+use remora_model::nanos;
 use remora_state::{
     Command, CommandRejected, ConsulTxnOp, ConsulTxnRow, OpError, OpFailure, Outcome, State,
 };
@@ -170,7 +171,7 @@ fn respond(
 ) -> Response<Body> {
     let meta = freshness.map(|freshness| Meta {
         index: 0,
-        last_contact: u64::try_from(freshness.last_contact.as_nanos()).unwrap_or(u64::MAX),
+        last_contact: nanos(freshness.last_contact),
         known_leader: freshness.known_leader,
         consistency_level: "",
     });

@@ -238,7 +238,7 @@ impl LocalState {
         match edit {
             Edit::PutCheck(check) if check.source != Source::System => {
                 Edit::PutCheck(match self.checks.get(&check.def.id) {
-                    Some(now) => Check { status: now.status, output: now.output.clone(), ..check },
+                    Some(now) => check.with_result(now.status, &now.output),
                     None => check,
                 })
             }

@@ -239,7 +239,7 @@ fn withdraw(local: &LocalState, state: &State) -> Vec<Edit> {
                 edits.push(Edit::RemoveCheck(check.def.id.clone()));
                 continue;
             }
-            let left = Check { status: Health::Critical, output: LEFT.to_owned(), ..check.clone() };
+            let left = check.clone().with_result(Health::Critical, LEFT);
             edits.push(Edit::PutCheck(left));
         } else if check.def.service_id.is_none() && !has_session(check) {
             edits.push(Edit::RemoveCheck(check.def.id.clone()));

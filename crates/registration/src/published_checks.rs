@@ -20,7 +20,7 @@ pub(super) fn publish(local: &LocalState, check: &Check) -> CheckDef {
     let kind = match &local.key {
         _ if check.source != Source::Api => kind.without_target(),
         Some(key) if kind.has_credentials() => {
-            key.get().and_then(|key| seal(key, kind)).unwrap_or(kind.without_target())
+            key.get().and_then(|key| seal(key, kind)).unwrap_or_else(|| kind.without_target())
         }
         _ => kind.clone(),
     };

@@ -56,7 +56,7 @@ pub(super) fn configure(
         }
         let new = Check { is_configured: true, ..Check::new(def, Source::Config) };
         edits.push(Edit::PutCheck(match local.check(&new.def.id) {
-            Some(old) => Check { status: old.status, output: old.output.clone(), ..new },
+            Some(old) => new.with_result(old.status, &old.output),
             None => new,
         }));
     }

@@ -74,7 +74,7 @@ pub(super) fn restore_statuses(local: &LocalState, state: &State) -> Vec<Edit> {
             return None;
         }
         let row = state.check(node, &check.def.id)?;
-        Some(Check { status: row.status, output: row.output.clone(), ..check.clone() })
+        Some(check.clone().with_result(row.status, &row.output))
     });
     resumed.map(Edit::PutCheck).collect()
 }

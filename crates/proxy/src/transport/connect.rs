@@ -114,9 +114,18 @@ impl From<io::Error> for ConnectError {
 }
 
 impl Connector {
-    /// Returns whether the address may be one of this agent's listeners.
-    pub(crate) fn is_trusted(&self, addr: SocketAddr) -> bool {
-        Some(addr) == self.listener || self.configured_ports.contains(&addr.port())
+    /// Whoever registers an instance must not be able to lead the upstream's clients into this agent.
+    pub(crate) fn refuse_own_listener(&self, target: &ListenAddr) -> Result<(), ConnectError> {
+        let is_allowed = match target {
+            ListenAddr::Tcp(addr) | ListenAddr::Udp(addr) => {
+                Some(*addr) == self.listener || self.configured_ports.contains(&addr.port())
+            }
+            ListenAddr::Unix(_) => false,
+        };
+        if is_allowed || target.privilege().is_none() {
+            return Ok(());
+        }
+        Err(ConnectError::unreachable("it is a listener of this agent".to_owned()))
     }
 
     /// Connects to an instance.
@@ -130,14 +139,14 @@ impl Connector {
             let mut stream =
                 within(self.handshake_timeout, "connection", connect_unix(path)).await??;
             if let Some(bound) = stream.peer_addr()?.as_pathname() {
-                refuse_own_listener(&ListenAddr::Unix(bound.to_owned()))?;
+                self.refuse_own_listener(&ListenAddr::Unix(bound.to_owned()))?;
             }
             self.begin(&mut stream, client).await?;
             return Ok(Stream::Unix(stream));
         }
         let addrs = addresses(endpoint).await.map_err(ConnectError::unreachable)?;
-        for addr in addrs.iter().filter(|addr| !self.is_trusted(**addr)) {
-            refuse_own_listener(&ListenAddr::Tcp(*addr))?;
+        for addr in &addrs {
+            self.refuse_own_listener(&ListenAddr::Tcp(*addr))?;
         }
         let connected = within(self.timeout, "connection", connect(&addrs)).await?;
         let mut stream =
@@ -167,14 +176,6 @@ impl Connector {
             stream.write_all(&proxy_header(client)?).await?;
         }
         Ok(())
-    }
-}
-
-/// Whoever registers an instance must not be able to lead the upstream's clients into this agent.
-pub(crate) fn refuse_own_listener(addr: &ListenAddr) -> Result<(), ConnectError> {
-    match addr.privilege() {
-        Some(_) => Err(ConnectError::unreachable("it is a listener of this agent".to_owned())),
-        None => Ok(()),
     }
 }
 

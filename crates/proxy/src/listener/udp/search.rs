@@ -10,7 +10,7 @@ use crate::message::failure::Failure;
 use crate::message::hash_key;
 use crate::message::repeatable::Repeatable;
 use crate::router::retry_state::Attempts;
-use crate::transport::connect::{addresses, refuse_own_listener};
+use crate::transport::connect::addresses;
 use crate::upstream::endpoint::EndpointTarget;
 use crate::upstream::queue::PickedInstance;
 use crate::upstream::{Preference, Upstream};
@@ -95,8 +95,6 @@ async fn resolve(upstream: &Upstream, target: &EndpointTarget) -> Result<SocketA
     let errors = usize::try_from(target.meter.series.errors()).unwrap_or(0);
     let addr = errors.checked_rem(addrs.len()).and_then(|position| addrs.get(position));
     let addr = *addr.ok_or("its host has no address")?;
-    if !upstream.connector.is_trusted(addr) {
-        refuse_own_listener(&ListenAddr::Udp(addr)).map_err(|error| error.reason)?;
-    }
+    upstream.connector.refuse_own_listener(&ListenAddr::Udp(addr)).map_err(|error| error.reason)?;
     Ok(addr)
 }
