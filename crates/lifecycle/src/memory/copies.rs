@@ -10,8 +10,9 @@ use tokio::time::{Instant, timeout};
 
 /// A semaphore counts in 32 bits.
 const UNIT: u64 = 4096;
-/// How long a copy may keep another from its memory.
+/// How long a copy may keep another from its memory, at first.
 const REVOKE_AFTER: Duration = Duration::from_secs(5);
+const MAX_GRACE: Duration = Duration::from_secs(320);
 
 /// The memory for one kind of copy. Callers wait for it in order.
 pub struct Copies {
@@ -19,6 +20,9 @@ pub struct Copies {
     free: Semaphore,
     /// Copies that were acquired before this time are revoked.
     revoked_before: Mutex<Option<Instant>>,
+    /// How long a copy may keep another waiting now. It doubles until a copy is received whole,
+    /// or slow receivers would revoke each other forever.
+    grace: Mutex<Duration>,
 }
 
 /// The memory of one copy, which is released when this is dropped.
@@ -35,7 +39,8 @@ fn units(bytes: u64) -> u32 {
 impl Copies {
     pub(super) fn new(bytes: u64) -> Copies {
         let units = units(bytes);
-        Copies { units, free: Semaphore::new(units as usize), revoked_before: Mutex::new(None) }
+        let free = Semaphore::new(units as usize);
+        Copies { units, free, revoked_before: Mutex::new(None), grace: Mutex::new(REVOKE_AFTER) }
     }
 
     /// Waits until a copy fits, or is the only one. The caller must hold no state meanwhile.
@@ -43,7 +48,8 @@ impl Copies {
         let mut acquiring = pin!(self.free.acquire_many(units(bytes).min(self.units)));
         loop {
             let waiting_since = Instant::now();
-            if let Ok(units) = timeout(REVOKE_AFTER, &mut acquiring).await {
+            let grace = *self.grace.lock();
+            if let Ok(units) = timeout(grace, &mut acquiring).await {
                 // The semaphore is never closed.
                 return CopyPermit { copies: self, acquired: Instant::now(), units: units.ok() };
             }
@@ -70,6 +76,14 @@ impl CopyPermit {
     }
 }
 
+impl Drop for CopyPermit {
+    fn drop(&mut self) {
+        let mut grace = self.copies.grace.lock();
+        *grace =
+            if self.check_revoked().is_ok() { REVOKE_AFTER } else { MAX_GRACE.min(2 * *grace) };
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::time::sleep;
@@ -88,5 +102,26 @@ mod tests {
         assert!(held.iter().all(|copy| copy.check_revoked().is_err()));
         drop(held);
         waiting.await.unwrap().check_revoked().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_receivers_all_get_their_copy() {
+        async fn receive(copies: &'static Copies) -> io::Result<()> {
+            let copy = copies.acquire(UNIT).await;
+            for _ in 0..30 {
+                copy.check_revoked()?;
+                sleep(Duration::from_secs(1)).await;
+            }
+            Ok(())
+        }
+        for (room, receivers) in [(1, 2), (1, 5), (2, 3), (3, 9)] {
+            let copies = &*Box::leak(Box::new(Copies::new(room * UNIT)));
+            let mut tasks = tokio::task::JoinSet::new();
+            for _ in 0..receivers {
+                tasks.spawn(async { while receive(copies).await.is_err() {} });
+            }
+            timeout(Duration::from_secs(600), tasks.join_all()).await.unwrap();
+            assert_eq!(*copies.grace.lock(), REVOKE_AFTER);
+        }
     }
 }
