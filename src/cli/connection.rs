@@ -1,5 +1,6 @@
 //! The flags and environment variables that select an agent and authenticate to it.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::net::IpAddr;
@@ -8,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
 use http::HeaderValue;
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use remora_client::{Client, Config, Endpoint, UserLogin, parse_endpoint};
@@ -63,9 +65,13 @@ fn secret_in(text: &str) -> &str {
 
 /// Reads the token in a file. `from` is the flag or variable that has the path.
 pub(in crate::cli) fn read_token_file(from: &str, file: &Path) -> Result<String> {
-    let bytes = fs::read(file);
+    // A pipe can be read only once.
+    static READ: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
+    let known = READ.lock().get(file).filter(|_| !file.is_file()).cloned();
+    let bytes = known.map_or_else(|| fs::read(file), Ok);
     let bytes = bytes.with_context(|| format!("{from}: cannot read {}", file.display()));
     let bytes = bytes.map_err(CliError::usage)?;
+    READ.lock().insert(file.to_owned(), bytes.clone());
     let text = decode_text(&bytes);
     let text = text.ok_or_else(|| anyhow!("{from}: {}: the file is not text", file.display()));
     Ok(bare(secret_in(&text.map_err(CliError::usage)?)).to_owned())
@@ -166,12 +172,10 @@ impl ApiArgs {
         Ok(Client::new(config).context("cannot set up the HTTP client")?)
     }
 
-    /// Returns whether the environment identifies its cluster by a CA, and the flags select a host
+    /// Returns whether the environment identifies its cluster by a CA, and the address is a host
     /// that need not have a certificate of that CA.
     fn leaves_cluster(&self, endpoint: &Endpoint, env_var: Environment) -> bool {
-        let Some(ca) = env_var("REMORA_CACERT").filter(|_| self.http_addr.is_some()) else {
-            return false;
-        };
+        let Some(ca) = env_var("REMORA_CACERT") else { return false };
         if endpoint.base.starts_with("https:") {
             return self
                 .ca_file

@@ -50,7 +50,7 @@ def check_all():
     own = Path("cluster/admin/management-token").read_text().strip()
     done = shell(
         f"until remora kv put ready 1; do sleep 0.1; done; CONSUL_HTTP_TOKEN={consuls_token} "
-        f"remora import consul --from {consul} --force && test $(remora kv get a) = 1"
+        f"remora import consul --from {consul} --force --token-file <(echo $OWN) && test $(remora kv get a) = 1"
     )
     if done.returncode:
         yield f"the import: {done.stdout} {done.stderr}"
@@ -88,9 +88,10 @@ def check_all():
 
     shell(f"mkdir second && cd second && remora init s1={ip}")
     # The unspecified address is none of loopback, but leads there.
-    for flags in ("0.0.0.0:1", f"https://{other.split('/')[-1]} --ca-file second/cluster/admin/ca.crt"):
-        if "is not sent" not in (done := shell(f"remora kv get a --http-addr {flags}")).stderr:
-            yield f"{flags}: {done.stderr}"
+    for address, flags in (("0.0.0.0:1", ""), (other.replace("http", "https"), "--ca-file second/cluster/admin/ca.crt")):
+        for line in (f"remora kv get a --http-addr {address}", f"REMORA_HTTP_ADDR={address} remora kv get a"):
+            if "is not sent" not in (done := shell(f"{line} {flags}")).stderr:
+                yield f"{line} {flags}: {done.stderr}"
 
     Path("stubs").mkdir()
     for program, flag, variable in (("consul", "-http-addr", "CONSUL_HTTP_TOKEN"), ("etcdctl", "--endpoints", "ETCDCTL_USER")):
