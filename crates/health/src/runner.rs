@@ -35,13 +35,18 @@ pub struct CheckUpdate {
 /// The running probes, by check id. A check without a probe (TTL, static) is no error.
 pub struct Runner {
     running: BTreeMap<Arc<str>, Running>,
+    /// Keeps the hanging probes of one service from delaying those of the others.
+    service_permits: BTreeMap<Option<Folded>, Arc<Semaphore>>,
     starts: u64,
     shared: Shared,
 }
 
+#[derive(Clone)]
 struct Running {
     def: CheckDef,
     service: Option<Folded>,
+    is_configured: bool,
+    service_permits: Arc<Semaphore>,
     start: u64,
     stop: Shutdown,
 }
@@ -84,7 +89,8 @@ impl Runner {
             ),
             times: ProbeTimes::default(),
         };
-        Ok((Runner { running: BTreeMap::new(), starts: 0, shared }, received))
+        let service_permits = BTreeMap::new();
+        Ok((Runner { running: BTreeMap::new(), service_permits, starts: 0, shared }, received))
     }
 
     /// Returns the times of the last and next run of each check.
@@ -97,28 +103,32 @@ impl Runner {
     /// `is_configured` gets the rights of a local client at this agent's own listeners.
     pub fn put(&mut self, def: &CheckDef, service: Option<Folded>, is_configured: bool) {
         let Some(probe) = Probe::of(def) else { return self.remove(&def.id) };
-        if self
-            .running
-            .get(&def.id)
-            .is_some_and(|running| running.def == *def && running.service == service)
+        if let Some(old) = self.running.get(&def.id)
+            && (&old.def, &old.service, old.is_configured) == (def, &service, is_configured)
         {
             return;
         }
         self.remove(&def.id);
         self.starts += 1;
-        let stop = self.shared.shutdown.child();
+        if self.service_permits.len() > 2 * self.running.len() {
+            self.service_permits.retain(|_, permits| Arc::strong_count(permits) > 1);
+        }
+        let permits = self.service_permits.entry(service.clone());
+        let permits = permits.or_insert_with(|| Semaphore::new(limits::PROBES_PER_SERVICE).into());
         let running = Running {
             def: def.clone(),
-            service: service.clone(),
+            service,
+            is_configured,
+            service_permits: permits.clone(),
             start: self.starts,
-            stop: stop.clone(),
+            stop: self.shared.shutdown.child(),
         };
-        self.running.insert(def.id.clone(), running);
+        self.running.insert(def.id.clone(), running.clone());
         self.shared.times.add(&def.id);
-        let (mut shared, def, start) = (self.shared.clone(), def.clone(), self.starts);
+        let mut shared = self.shared.clone();
         shared.dialer.is_configured = is_configured;
         self.shared.tasks.spawn("probe", async move {
-            stop.or(watch(shared, def, service, probe, start)).await;
+            running.stop.clone().or(watch(shared, running, probe)).await;
         });
     }
 
@@ -157,7 +167,8 @@ fn reason(output: &str) -> String {
 /// probe comes early by a random part of the interval, so that checks that were started together
 /// don't stay in step. Until the check is no longer critical for the first time, probes are more
 /// frequent.
-async fn watch(shared: Shared, def: CheckDef, service: Option<Folded>, probe: Probe, start: u64) {
+async fn watch(shared: Shared, running: Running, probe: Probe) {
+    let Running { def, service, service_permits, start, .. } = running;
     let mut filter = FlapFilter::new(def.flaps);
     // The current status, and the output that was reported with it.
     let mut reported: Option<(Health, String)> = None;
@@ -168,11 +179,12 @@ async fn watch(shared: Shared, def: CheckDef, service: Option<Folded>, probe: Pr
     let mut gap = early;
     loop {
         tokio::time::sleep_until(next).await;
-        let Ok(permit) = shared.permits.acquire().await else { return };
+        // The semaphores are never closed.
+        let permits = (service_permits.acquire().await, shared.permits.acquire().await);
         let probed = Instant::now();
         let dialer = shared.tls.dialer(&shared.dialer, service.as_ref(), &def.id).await;
         let (result, output) = probe.run(&dialer).await;
-        drop(permit);
+        drop(permits);
         shared.probes.inc();
         if result != Health::Passing {
             tracing::debug!(check = %def.id, %output, "probe result: {result}");

@@ -369,6 +369,8 @@ pub const FORMER_INSTANCES: usize = 1024;
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum concurrent health probes of one agent.
 pub const PROBES_IN_FLIGHT: usize = 1024;
+/// Maximum concurrent health probes of one service, or of the node.
+pub const PROBES_PER_SERVICE: usize = 256;
 /// Capacity of the queue of probe results.
 pub const PROBE_RESULTS: usize = 1024;
 /// Capacity of an agent's queue of registrations and check reports from clients.

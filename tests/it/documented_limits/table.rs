@@ -50,6 +50,7 @@ pub fn documented() -> Vec<Limit> {
         CHECK_OUTPUT "Check output"
         CHECK_INTERVAL "Minimum check interval"
         PROBES_IN_FLIGHT "Concurrent checks per agent"
+        PROBES_PER_SERVICE "Concurrent checks per service"
         LEASE_TTL_MIN "Minimum lease TTL"
         LEASE_TTL_MAX "Maximum lease TTL"
         UNPRIVILEGED_LEASES "Leases without keys, for a caller that may read no key"

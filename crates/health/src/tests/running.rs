@@ -7,7 +7,9 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use remora_lifecycle::TaskContext;
-use remora_model::{CheckDef, CheckKind, Flaps, Health, HttpTarget, Target, TlsTarget};
+use remora_model::{
+    CheckDef, CheckKind, Flaps, Folded, Health, HttpTarget, Target, TlsTarget, limits,
+};
 use remora_net::reserve_port;
 use remora_telemetry::Metrics;
 
@@ -524,4 +526,32 @@ async fn the_times_of_a_check_are_known_while_it_runs() {
     assert!(time.last.is_some() && time.last <= time.next, "{time:?}");
     watched.runner.remove("c");
     assert!(times.status().is_empty());
+}
+
+#[tokio::test]
+async fn hanging_probes_of_one_service_delay_no_other() {
+    let stalled = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/", stalled.local_addr().unwrap());
+    let mut watched = Harness::new();
+    for id in 0..limits::PROBES_IN_FLIGHT {
+        let target = Target::Http(HttpTarget::get(&url));
+        let kind = CheckKind::probe(target, INTERVAL, Duration::from_secs(600));
+        let check = CheckDef::new(&id.to_string(), "c", kind);
+        watched.runner.put(&check, Some(Folded::new("stalled")), false);
+    }
+    let app = App::start(vec![answer("200 OK", "")]).await;
+    watched.runner.put(&http(app.url()), Some(Folded::new("web")), false);
+    assert_eq!(watched.next().await.0, Health::Passing);
+}
+
+#[tokio::test]
+async fn a_probe_restarts_when_its_rights_change() {
+    let app = App::start(vec![answer("200 OK", "")]).await;
+    let mut watched = Harness::new();
+    watched.runner.put(&http(app.url()), None, true);
+    let finding = watched.findings.recv().await.unwrap();
+    for is_configured in [true, false] {
+        watched.runner.put(&http(app.url()), None, is_configured);
+        assert_eq!(watched.runner.is_current(&finding), is_configured);
+    }
 }
