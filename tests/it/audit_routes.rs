@@ -47,6 +47,7 @@ const ADMIN: [(&str, &str); 27] = [
     ("POST", "/admin/servers/set"),
     ("DELETE", "/admin/servers/9"),
     ("POST", "/admin/revoke/none"),
+    ("DELETE", "/admin/revoke/none"),
     ("GET", "/admin/acl"),
 ];
 

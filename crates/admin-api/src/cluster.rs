@@ -63,11 +63,17 @@ pub struct TransferResponse {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RemoveResponse {
     pub removed: u64,
+    /// False if it can join again with its token.
+    #[serde(default)]
+    pub excluded: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RevokeResponse {
     pub revoked: u64,
+    /// False if it can join again with its token.
+    #[serde(default)]
+    pub excluded: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

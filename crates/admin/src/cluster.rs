@@ -47,7 +47,7 @@ fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 11] {
         ("/admin/servers/transfer-leader", post(servers::transfer_leader)),
         ("/admin/servers/set", post(servers::set)),
         ("/admin/servers/{id}", delete(servers::remove)),
-        ("/admin/revoke/{node}", post(servers::revoke)),
+        ("/admin/revoke/{node}", post(servers::revoke).delete(servers::undo_revoke)),
         ("/admin/acl", get(acl::show).post(acl::switch)),
     ]
 }

@@ -72,6 +72,11 @@ impl Client {
         self.send(Method::POST, &path, Vec::new()).await?.json()
     }
 
+    pub async fn undo_revoke(&self, name: &str) -> Result {
+        let path = format!("/admin/revoke/{}", escape(name));
+        self.send(Method::DELETE, &path, Vec::new()).await?.check()
+    }
+
     pub async fn drain(&self) -> Result<DrainResponse> {
         self.send(Method::POST, "/admin/agent/drain", Vec::new()).await?.json()
     }

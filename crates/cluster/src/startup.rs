@@ -28,7 +28,7 @@ use crate::edge::passthrough::RelayedNetwork;
 use crate::handle::{Cluster, event_log};
 use crate::membership::bootstrap_expect::{BootstrapDecision, Discovered, advice, decide};
 use crate::membership::cert_renewal::CertRenewal;
-use crate::membership::credentials::AgentCredentials;
+use crate::membership::credentials::{AgentCredentials, NEEDS_OFFLINE_TOKEN};
 use crate::membership::damaged_log::wait_for_quorum;
 use crate::membership::discovery::discover;
 use crate::membership::identity_store::IdentityStore;
@@ -341,7 +341,7 @@ impl Startup {
     ) -> Result<JoinAttempt, ClusterError> {
         let (me, met) = self.discover(identity_store).await?;
         let eligible = identity_store.is_some_and(|identity_store| identity_store.loss().is_none());
-        let advice = advice(me.is_some(), eligible, &met);
+        let advice = advice(me.is_some(), eligible && self.config.expect == 1, &met);
         let why = match (decide(me.as_ref(), met), identity_store) {
             (BootstrapDecision::Bootstrap, Some(identity_store)) => {
                 let me = self.bootstrap(identity_store)?;
@@ -398,15 +398,19 @@ impl Startup {
         identity_store: Option<&IdentityStore>,
     ) -> Result<(Option<BootstrapCandidate>, Vec<Discovered>), ClusterError> {
         let mut names = self.config.join.clone();
-        let (mut me, mut loss) = (None, None);
+        let (mut me, mut obstacle) = (None, None);
         if let Some(identity_store) = identity_store {
             me = identity_store.candidate()?;
             names.extend(identity_store.peers());
-            loss = identity_store.loss();
+            obstacle = identity_store.loss();
+        }
+        if me.is_some() && !self.agent_credentials.may_bootstrap()? {
+            // The token is of a cluster that exists. With an obstacle, the agent can only join.
+            (me, obstacle) = (None, Some(NEEDS_OFFLINE_TOKEN.to_owned()));
         }
         self.peer_service.set_candidate(me.clone());
         let mut met = discover(&self.pool, &names, &self.peer_service.peer_info()).await;
-        met.extend(loss.map(Discovered::Unreachable));
+        met.extend(obstacle.map(Discovered::Unreachable));
         Ok((me, met))
     }
 

@@ -13,6 +13,7 @@ mod credentials;
 mod edge_policies;
 mod edges;
 mod etcd_trailer;
+mod exclusions;
 mod export;
 mod feature_levels;
 mod heartbeat_batching;

@@ -183,7 +183,10 @@ async fn admin_request(
     operation: AdminRequest,
     refusal: impl FnOnce() -> EtcdError,
 ) -> Result<()> {
-    let done = frontend.cluster.admin_request(operation).await;
+    let done = match operation {
+        AdminRequest::RemoveServer(id) => frontend.cluster.remove_server(id).await,
+        _ => frontend.cluster.admin_request(operation).await,
+    };
     done.map_err(|error| match error {
         AdminError::NotServer(_) => needs_server(error),
         AdminError::NoAgent(_) => not_found(),

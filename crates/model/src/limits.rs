@@ -548,6 +548,12 @@ pub const CERTIFICATE: usize = 4 * 1024;
 pub const AUTHORITY: usize = 32 * 1024;
 /// Maximum edges and relays that have timed out, but whose certificates are still accepted.
 pub const LOST_MEMBERS: usize = 4096;
+/// Maximum names of removed agents that are kept from joining again.
+pub const EXCLUDED_NAMES: usize = 4096;
+/// Maximum problems that one edge or relay reports to the servers.
+pub const EDGE_PROBLEMS: usize = 16;
+/// Maximum size of the reports of all edges and relays at one server.
+pub const EDGE_REPORTS: usize = 4 * 1024 * 1024;
 /// Maximum join tokens of a cluster.
 pub const JOIN_TOKENS: usize = 4096;
 /// Maximum key ranges that an edge with policies replicates.

@@ -118,6 +118,7 @@ impl Changes {
                     | Change::Name(NameChange::MemberToken(..))
                     | Change::Name(NameChange::TokenTracked(..))
                     | Change::Name(NameChange::LostAt(..))
+                    | Change::Name(NameChange::Exclusion(..) | NameChange::TokenCreated(..))
             )
         };
         if !self.rows.iter().any(is_secret) {

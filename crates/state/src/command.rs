@@ -23,7 +23,9 @@ use super::import::IMPORT_LEVEL;
 use super::import::summary::{ImportRejected, ImportSummary};
 use super::links::{LINK_LEVEL, LinkUpdate};
 use super::mvcc::range::RangeError;
-use super::names::{FENCED_WRITE_LEVEL, LOGIN_JOIN_LEVEL, NAMES_LEVEL, NameCommand};
+use super::names::{
+    EXCLUSION_LEVEL, FENCED_WRITE_LEVEL, LOGIN_JOIN_LEVEL, NAMES_LEVEL, NameCommand,
+};
 use super::prepared_query::{QueryDef, QueryRejected};
 use super::replacement::{REPLACE_LEVEL, Replacement};
 use super::rows::{Key, KeyRow, NodeDef, NodeRow, SessionDef, Settings};
@@ -233,6 +235,7 @@ impl Command {
             Command::OnBehalfOf(inner) => inner.command.min_level(),
             Command::Name(NameCommand::FencedWrite { .. }) => FENCED_WRITE_LEVEL,
             Command::Name(NameCommand::LoginJoin(..)) => LOGIN_JOIN_LEVEL,
+            Command::Name(NameCommand::Exclude(_) | NameCommand::Readmit(_)) => EXCLUSION_LEVEL,
             Command::Name(_) => NAMES_LEVEL,
             Command::ImportEtcd { .. } => IMPORT_LEVEL,
             Command::Replace(_) => REPLACE_LEVEL,
@@ -655,6 +658,10 @@ pub enum CommandRejected {
         "too many requests: further leases need write access to a key, and further queries to a session"
     )]
     UnprivilegedLimit,
+    #[error(
+        "{0} was removed from the cluster: run `remora revoke --undo {0}`, or use a new join token"
+    )]
+    Excluded(NodeName),
 }
 
 impl From<RangeError> for CommandRejected {

@@ -7,6 +7,7 @@ mod capacity;
 mod catalog;
 mod change_set;
 mod close;
+mod exclusions;
 mod import;
 mod join_tokens;
 mod kv_consul;

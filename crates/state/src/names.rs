@@ -31,6 +31,8 @@ pub const NAMES_LEVEL: u32 = 4;
 pub const FENCED_WRITE_LEVEL: u32 = 5;
 /// The feature level from which on [`NameCommand::LoginJoin`] is valid.
 pub const LOGIN_JOIN_LEVEL: u32 = 5;
+/// The feature level from which on [`NameCommand::Exclude`] and [`NameCommand::Readmit`] are valid.
+pub const EXCLUSION_LEVEL: u32 = 7;
 /// Time in which the holder of a name must answer a challenge. It covers a change of the holder's
 /// upstream, and is what a restart after a crash takes.
 pub const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,6 +62,18 @@ pub enum NameCommand {
     FencedWrite { id: NodeId, run: u128, claimed: Index, ops: Vec<CatalogOp>, releases: bool },
     /// Like `Join`, for an edge whose login a server has verified. Valid from [`LOGIN_JOIN_LEVEL`] on.
     LoginJoin(Admission, JoinGrant),
+    /// Keeps a member from joining again. An edge or relay is also removed.
+    Exclude(NodeId),
+    /// Lets an excluded name join again.
+    Readmit(Folded),
+}
+
+/// The record of an agent that an operator has removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exclusion {
+    pub index: Index,
+    /// Its id, if it was a server.
+    pub server: Option<NodeId>,
 }
 
 /// The rights of an edge that joins without a join token.
@@ -138,6 +152,11 @@ pub enum NameChange {
     /// The index at which a member was lost. The row is deleted with that of the lost member. Servers
     /// only, from feature level 7 on.
     LostAt(NodeId, Index),
+    /// Servers only, from [`EXCLUSION_LEVEL`] on.
+    Exclusion(Folded, Option<Exclusion>),
+    /// The index at which a token was created, if any name was excluded then. The row is deleted
+    /// with `TokenTracked`. Servers only.
+    TokenCreated(TokenId, Index),
 }
 
 /// The version of the claims that a task has last seen. The default has none.
@@ -154,6 +173,8 @@ pub(super) struct Names {
     pub tracked_tokens: OrdSet<TokenId>,
     /// Has only lost members, and none that was lost below feature level 7.
     pub lost_at: OrdMap<NodeId, Index>,
+    pub exclusions: OrdMap<Folded, Exclusion>,
+    pub token_indexes: OrdMap<TokenId, Index>,
 }
 
 impl Names {
@@ -174,7 +195,12 @@ impl Names {
                 put_row(&mut self.member_tokens, id, token.as_ref());
             }
             NameChange::TokenTracked(id, true) => _ = self.tracked_tokens.insert(*id),
-            NameChange::TokenTracked(id, false) => _ = self.tracked_tokens.remove(id),
+            NameChange::TokenTracked(id, false) => {
+                self.tracked_tokens.remove(id);
+                self.token_indexes.remove(id);
+            }
+            NameChange::TokenCreated(id, index) => _ = self.token_indexes.insert(*id, *index),
+            NameChange::Exclusion(name, row) => put_row(&mut self.exclusions, name, row.as_ref()),
             NameChange::LostAt(id, index) => _ = self.lost_at.insert(*id, *index),
         }
     }
@@ -191,6 +217,11 @@ impl State {
     /// Returns true if the cluster's feature level has claims of names.
     pub fn has_claims(&self) -> bool {
         self.identity.level >= NAMES_LEVEL
+    }
+
+    /// Returns true if an operator has removed an agent of this name. Only servers know that.
+    pub fn is_excluded(&self, name: &Folded) -> bool {
+        self.names.exclusions.contains_key(name)
     }
 
     pub fn claim(&self, id: NodeId) -> Option<&Arc<NameClaim>> {

@@ -3,25 +3,42 @@
 use remora_text::printable;
 
 use crate::cli::Result;
-use crate::cli::console::output::CommonArgs;
+use crate::cli::console::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
     /// Name or ID of the agent
     node: String,
+    /// Let a revoked agent or a removed server of this name join again
+    #[arg(long)]
+    undo: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
 
 pub(super) async fn run(args: &Args) -> Result {
-    let response = args.common.api.open()?.revoke(&args.node).await?;
-    let revoked = response.revoked;
+    let api = args.common.api.open()?;
     let node = printable(&args.node);
-    args.common.output.print(
-        &response,
-        &format!(
-            "revoked {node} (id {revoked}); it can rejoin while its join token is valid: see \
-         `remora join-token list`"
-        ),
-    )
+    if args.undo {
+        api.undo_revoke(&args.node).await?;
+        if args.common.output.json {
+            return output::print_json(&serde_json::json!({ "readmitted": args.node }));
+        }
+        return output::print(&format!("{node} may join again"));
+    }
+    let response = api.revoke(&args.node).await?;
+    warn_unless_excluded(response.excluded);
+    let hint =
+        "if its host is compromised, also retire its join token: see `remora join-token list`";
+    args.common
+        .output
+        .print(&response, &format!("revoked {node} (id {}); {hint}", response.revoked))
+}
+
+pub(super) fn warn_unless_excluded(is_excluded: bool) {
+    if !is_excluded {
+        note!(
+            "remora: warning: until all agents are upgraded, it joins again unless you stop it or retire its join token"
+        );
+    }
 }

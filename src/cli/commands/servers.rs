@@ -118,6 +118,7 @@ async fn transfer(common: &CommonArgs, server: Option<&str>) -> Result {
 
 async fn remove(common: &CommonArgs, server: &str) -> Result {
     let response = common.api.open()?.remove_server(server).await?;
+    super::revoke::warn_unless_excluded(response.excluded);
     common.output.print(&response, &format!("removed server {}", printable(server)))
 }
 

@@ -23,6 +23,7 @@ const ENDPOINTS: [(&str, &str, &str); 13] = [
     ("/admin/servers/set", "POST", "{}"),
     ("/admin/servers/{id}", "DELETE", ""),
     ("/admin/revoke/{node}", "POST", ""),
+    ("/admin/revoke/{node}", "DELETE", ""),
     ("/admin/acl", "GET", ""),
     // Both bodies are invalid, so ACLs stay enabled for the requests that follow.
     ("/admin/acl", "POST", "{\"enabled\": \"perhaps\"}"),

@@ -12,7 +12,8 @@ use remora_admin_api::{
     TransferRequest, TransferResponse,
 };
 use remora_cluster::{AdminRequest, Consistency};
-use remora_model::{NodeId, Role, limits};
+use remora_model::{Folded, NodeId, Role, limits};
+use remora_state::names::NameCommand;
 use remora_state::{Command, Settings};
 use remora_text::units::{human_bytes, human_duration};
 
@@ -128,8 +129,8 @@ pub(super) async fn remove(
             Ok(number) => NodeId(number),
             Err(_) => server(&parts, &id)?,
         };
-        parts.cluster.admin_request(AdminRequest::RemoveServer(id)).await?;
-        Ok(RemoveResponse { removed: id.0 })
+        parts.cluster.remove_server(id).await?;
+        Ok(RemoveResponse { removed: id.0, excluded: parts.cluster.excludes_removed() })
     };
     respond(&parts, done.await)
 }
@@ -140,7 +141,23 @@ pub(super) async fn revoke(
 ) -> Response<Body> {
     let done = async {
         let id = parts.cluster.revoke(&node).await?;
-        Ok(RevokeResponse { revoked: id.0 })
+        Ok(RevokeResponse { revoked: id.0, excluded: parts.cluster.excludes_removed() })
+    };
+    respond(&parts, done.await)
+}
+
+pub(super) async fn undo_revoke(
+    State(parts): State<Arc<AdminParts>>,
+    Path(node): Path<String>,
+) -> Response<Body> {
+    let done = async {
+        parts.cluster.require_server()?;
+        let name = Folded::new(&node);
+        if !parts.cluster.read(Consistency::Linearizable).await?.is_excluded(&name) {
+            return Err(ApiError::NotFound(format!("no removed agent is called {node}")));
+        }
+        parts.cluster.decide(Command::Name(NameCommand::Readmit(name))).await?;
+        Ok(())
     };
     respond(&parts, done.await)
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use remora_model::{ClusterTime, Member, NodeId, Role};
+use remora_state::names::{EXCLUSION_LEVEL, NameCommand};
 use remora_state::{Command, Outcome};
 
 use super::Cluster;
@@ -50,8 +51,8 @@ impl Cluster {
         }
     }
 
-    /// Removes an agent from the cluster, by its name or id. Its certificate is rejected from then
-    /// on.
+    /// Removes an agent by its name or id, and keeps it from joining again. Its certificate is
+    /// rejected from then on.
     pub async fn revoke(&self, agent: &str) -> Result<NodeId, AdminError> {
         self.require_server()?;
         let member = match self.agent(agent) {
@@ -59,13 +60,33 @@ impl Cluster {
             // The certificate of an agent that was removed for its silence is still accepted.
             Err(unknown) => self.snapshot().lost_member_named(agent).cloned().ok_or(unknown)?,
         };
-        let id = member.id;
         if member.role == Role::Server {
-            self.admin_request(AdminRequest::RemoveServer(id)).await?;
+            self.remove_server(member.id).await?;
+        } else if self.excludes_removed() {
+            self.decide(Command::Name(NameCommand::Exclude(member.id))).await?;
         } else {
-            self.decide(Command::RemoveMember(id)).await?;
+            self.decide(Command::RemoveMember(member.id)).await?;
         }
-        Ok(id)
+        Ok(member.id)
+    }
+
+    /// Removes a server, and keeps it from joining again.
+    pub async fn remove_server(&self, id: NodeId) -> Result<(), AdminError> {
+        let server = self.snapshot().servers().find(|server| server.id == id).cloned();
+        let removal = self.admin_request(AdminRequest::RemoveServer(id));
+        let Some(server) = server.filter(|_| self.excludes_removed()) else { return removal.await };
+        // First, because this may be the server that is removed.
+        self.decide(Command::Name(NameCommand::Exclude(id))).await?;
+        let removed = removal.await;
+        if matches!(removed, Err(AdminError::Refused(_))) && self.snapshot().member(id).is_some() {
+            self.decide(Command::Name(NameCommand::Readmit(server.name.folded()))).await?;
+        }
+        removed
+    }
+
+    /// Returns false while agents of an older release remain: a removed agent can then join again.
+    pub fn excludes_removed(&self) -> bool {
+        self.snapshot().identity().level >= EXCLUSION_LEVEL
     }
 
     /// Returns the member with this name or id.

@@ -30,6 +30,9 @@ use crate::peer::config::{Clock, Config, JoinLogin};
 use crate::peer::error::ClusterError;
 use follower_store::{FollowerRecord, FollowerStore};
 
+pub const NEEDS_OFFLINE_TOKEN: &str = "servers that bootstrap a cluster together need the server \
+    token made by `remora join-token --offline`, in cluster.token_file";
+
 /// This agent's certificate, key and trust anchors. Also authenticates peers in TLS handshakes.
 pub struct AgentCredentials {
     token: Option<JoinToken>,
@@ -147,17 +150,16 @@ impl AgentCredentials {
                        member prints one, and cluster.token_file specifies its file";
             return Err(ClusterError::Config { key: "cluster.token_file", why: why.to_owned() });
         }
-        if !known && config.expect > 1 && !agent_credentials.may_bootstrap()? {
-            let why = "servers that bootstrap a cluster together need the server token made by \
-                       `remora join-token --offline`, in cluster.token_file";
-            return Err(ClusterError::Config { key: "cluster.expect", why: why.to_owned() });
+        if !known && config.expect > 1 && !agent_credentials.allows_server_role() {
+            let why = NEEDS_OFFLINE_TOKEN.to_owned();
+            return Err(ClusterError::Config { key: "cluster.expect", why });
         }
         Ok(Arc::new(agent_credentials))
     }
 
     /// Returns true if the agent could bootstrap a cluster that other agents recognize by their
     /// join token.
-    fn may_bootstrap(&self) -> Result<bool, IdentityError> {
+    pub fn may_bootstrap(&self) -> Result<bool, IdentityError> {
         match &self.token {
             Some(token) => Ok(token.bootstrap_key()?.is_some()),
             None => Ok(false),
@@ -239,6 +241,11 @@ impl AgentCredentials {
 
     pub fn capacity(&self) -> Option<u64> {
         self.identity_store.as_ref().map(IdentityStore::capacity)
+    }
+
+    /// Returns the id that this agent had as a server, until it joins again.
+    pub fn former_id(&self) -> Option<NodeId> {
+        Some(self.identity_store.as_ref()?.identity()?.lost?.node)
     }
 
     pub fn token(&self) -> Option<&JoinToken> {

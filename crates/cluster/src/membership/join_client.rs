@@ -116,7 +116,8 @@ async fn prepare(
         let connection = connect(pool, addr).await?;
         let proof = prove(&token.key()?, &connection.caller.binding, &spki)?;
         let capacity = credentials.capacity().filter(|_| admission.role == Role::Server);
-        let join = JoinRequest { token: token.id(), request, admission, proof, capacity };
+        let former = credentials.former_id();
+        let join = JoinRequest { token: token.id(), request, admission, proof, capacity, former };
         return Ok((connection, AnyJoinRequest::Token(Box::new(join))));
     }
     let Some(JoinLogin { method, jwt_file, services, .. }) = credentials.login() else {

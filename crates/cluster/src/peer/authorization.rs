@@ -298,6 +298,8 @@ fn permission_for(command: &Command) -> CommandPermission {
         | Command::Name(
             NameCommand::Join(_)
             | NameCommand::LoginJoin(..)
+            | NameCommand::Exclude(_)
+            | NameCommand::Readmit(_)
             | NameCommand::ReportRival { .. }
             | NameCommand::TokenPut { .. },
         )

@@ -137,6 +137,12 @@ impl JoinServer {
         let role = admission.role;
         let nonce = nonce_hash(admission.nonce);
         let admission = Admission { token: join.token(), nonce, ..admission.clone() };
+        if let AnyJoinRequest::Token(join) = join
+            && join.former.is_some()
+        {
+            // The command cannot carry this id, because its format is released.
+            server.replica.snapshot().check_exclusion(&admission, join.former)?;
+        }
         let (id, cluster) = propose(server, &admission, grant, caller.peer).await?;
         let chain = self.issue(&authority, request, Peer { id, role })?;
         let authority = match role {

@@ -159,8 +159,7 @@ const LOST: &str = "this server's log has lost acknowledged entries: the agent s
 const ENDED: &str = "this server's log cannot be written any more: the agent stops, and resumes \
                      from what is on disk when it is started";
 
-const REMOVED: &str = "this server was removed from its cluster: the agent stops, and joins with \
-                         its token as a new server when it is started";
+const REMOVED: &str = "this server was removed from its cluster: the agent stops";
 
 /// Resets the identity file and stops the agent. After the next start the agent belongs to no
 /// cluster until it has joined again.

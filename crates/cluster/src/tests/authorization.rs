@@ -372,6 +372,7 @@ fn each_request_is_permitted_only_to_its_kinds_of_peer_and_channels() {
         admission: admission(),
         proof: Vec::new(),
         capacity: None,
+        former: None,
     };
     let beats = |id| PeerRequest::ReadIndex {
         heartbeats: vec![Heartbeat::Presence(id)],

@@ -488,6 +488,7 @@ fn join_request(token: &JoinToken, binding: &[u8; 32], name: &str, nonce: u128) 
         admission,
         proof,
         capacity: None,
+        former: None,
     }))
 }
 

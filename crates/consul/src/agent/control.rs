@@ -73,7 +73,8 @@ pub async fn force_leave(call: ConsulRequest<'_>) -> HttpResult {
     if member.role == Role::Server {
         cluster.admin_request(AdminRequest::RemoveServer(member.id)).await.map_err(failed)?;
     } else if prune {
-        cluster.revoke(member.name.as_str()).await.map_err(failed)?;
+        // As in Consul, it may join again.
+        cluster.decide(Command::RemoveMember(member.id)).await.map_err(failed)?;
     } else if known {
         let gone = Command::Catalog(vec![CatalogOp::RemoveNode(node)]);
         cluster.decide(gone).await.map_err(failed)?;

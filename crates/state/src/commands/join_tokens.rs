@@ -54,6 +54,10 @@ pub(super) fn put(
     if change_set.base().identity.level >= MEMBER_TOKENS_LEVEL {
         change_set.push(Change::Name(NameChange::TokenTracked(id, true)));
     }
+    if !base.names.exclusions.is_empty() {
+        let index = change_set.index();
+        change_set.push(Change::Name(NameChange::TokenCreated(id, index)));
+    }
     Ok(Outcome::Done)
 }
 

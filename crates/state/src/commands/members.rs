@@ -57,6 +57,9 @@ pub(super) fn add(
         (Some(_), Role::Edge) => {}
         (Some(_), asked) => return Err(CommandRejected::TokenRole { token: Role::Edge, asked }),
     }
+    if known.is_none() {
+        change_set.base().check_exclusion(admission, None)?;
+    }
     free_name(change_set, admission, known.as_ref().map(|known| known.id))?;
     let id = if let Some(known) = known {
         if known.name.folded() != admission.name.folded() {

@@ -7,7 +7,7 @@ use remora_access::Denied;
 use remora_model::{ClusterTime, Folded, Health, Member, NodeId, Source};
 
 use super::change_set::ChangeSet;
-use super::{catalog, members, service_limit};
+use super::{catalog, exclusions, members, service_limit};
 use crate::State;
 use crate::catalog::agent_health::PRESENCE_CHECK;
 use crate::change::Change;
@@ -50,6 +50,8 @@ pub(super) fn evaluate(
             put(change_set, *id, row);
             Ok(Outcome::Done)
         }
+        NameCommand::Exclude(id) => exclusions::exclude(change_set, *id),
+        NameCommand::Readmit(name) => Ok(exclusions::readmit(change_set, name)),
         NameCommand::TokenPut { token, policies, services } => {
             service_limit::put_token(change_set, token, policies.as_ref(), services)
         }

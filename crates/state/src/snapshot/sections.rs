@@ -82,8 +82,10 @@ const IMPORT_OWN_KEYS: u8 = 138;
 /// Both are absent below feature level 5.
 const MEMBER_TOKENS: u8 = 139;
 const TRACKED_TOKENS: u8 = 140;
-/// Absent below feature level 7.
+/// All three are absent below feature level 7.
 const LOST_AT: u8 = 141;
+const EXCLUSIONS: u8 = 142;
+const TOKEN_INDEXES: u8 = 143;
 
 /// Writes every row of a part of the state.
 pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
@@ -140,6 +142,8 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
             state.names.member_tokens.iter().try_for_each(|row| out.row(MEMBER_TOKENS, &row))?;
             state.names.tracked_tokens.iter().try_for_each(|id| out.row(TRACKED_TOKENS, id))?;
             state.names.lost_at.iter().try_for_each(|row| out.row(LOST_AT, &row))?;
+            state.names.exclusions.iter().try_for_each(|row| out.row(EXCLUSIONS, &row))?;
+            state.names.token_indexes.iter().try_for_each(|row| out.row(TOKEN_INDEXES, &row))?;
             if let Some(record) = &state.import {
                 out.row(IMPORT, &record.head)?;
                 record.own_keys.iter().try_for_each(|key| out.row(IMPORT_OWN_KEYS, key))?;
@@ -290,6 +294,12 @@ impl Tables {
             LOST_AT => each(rows, |(id, index): (NodeId, Index)| {
                 self.state.names.lost_at.insert(id, index);
             }),
+            EXCLUSIONS => {
+                each(rows, |(name, row)| _ = self.state.names.exclusions.insert(name, row))
+            }
+            TOKEN_INDEXES => {
+                each(rows, |(id, at)| _ = self.state.names.token_indexes.insert(id, at))
+            }
             IMPORT => each(rows, |head| self.import.get_or_insert_default().head = head),
             IMPORT_OWN_KEYS => each(rows, |key: Key| {
                 self.import.get_or_insert_default().own_keys.insert(key);

@@ -99,7 +99,10 @@ impl Resize<'_> {
                 format!("leadership is moving to {}", name(id))
             }
             Step::Remove(id) => {
-                api.remove_server(&id.to_string()).await?;
+                // Its volume is kept, and the pod returns with it if the StatefulSet grows again.
+                if api.remove_server(&id.to_string()).await?.excluded {
+                    api.undo_revoke(name(id)).await?;
+                }
                 format!("server {} is being removed", name(id))
             }
         };

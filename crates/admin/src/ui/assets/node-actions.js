@@ -58,13 +58,12 @@ function serverRemoval({ id, name, raft }) {
   };
 }
 
-const revocation = ({ name, agent }) => ({
+const revocation = ({ name }) => ({
   title: `Revoke ${name}`,
   text: [
     "The agent's certificate is revoked, its instances leave the catalog, and its sessions end. ",
-    "While its join token is valid, it joins again ",
-    agent === "alive" ? "within seconds. " : "when it returns. ",
-    "To keep it out, retire that token first.",
+    "It cannot join again under this name, once all agents run version 0.3 or later. ",
+    "If its host is compromised, also retire its join token.",
   ],
   details: command(remora("join-token list")),
   verb: "Revoke",

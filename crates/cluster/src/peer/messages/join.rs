@@ -38,6 +38,9 @@ pub struct JoinRequest {
     /// The largest state that a server can hold. Older releases do not know this field.
     #[serde(deserialize_with = "super::if_sent")]
     pub capacity: Option<u64>,
+    /// The server that this agent's data directory has belonged to. Older releases do not send it.
+    #[serde(deserialize_with = "super::if_sent")]
+    pub former: Option<NodeId>,
 }
 
 /// An edge's request to join with a JWT.

@@ -1,0 +1,90 @@
+//! Agents that an operator has removed stay out until an operator lets them return.
+
+use bytes::Bytes;
+
+use remora_identity::JoinToken;
+use remora_model::{Folded, Role};
+use remora_state::names::NameCommand;
+use remora_state::{Command, SnapshotScope, State, TokenDef, TokenPut};
+
+use super::world::{Agent, World, until};
+use crate::{Config, ConfiguredRole};
+
+async fn create_token(server: &Agent, role: Role) -> JoinToken {
+    let root = server.cluster.snapshot().identity().root.unwrap();
+    let token = JoinToken::generate(role, root).unwrap();
+    let public = Bytes::copy_from_slice(token.key().unwrap().public());
+    let put = TokenPut { def: TokenDef { id: token.id(), role, public }, ttl: None, uses: None };
+    server.cluster.decide(Command::TokenPut(put)).await.unwrap();
+    token
+}
+
+async fn until_refused(agent: &Agent) {
+    until("it is refused", || agent.status_board().contains("revoke --undo")).await;
+}
+
+async fn check(kind: &str, way_back: &str) {
+    println!("{kind}, {way_back}");
+    let world = World::new();
+    let mut servers = world.servers(3).await;
+    let join = [servers[1].addr()];
+    let agent = match kind {
+        "founder" => servers.remove(0),
+        "server" | "auto" => servers.remove(2),
+        "edge" => Agent::start(world.edge("e", &join)).await,
+        "edge with disk" => Agent::start(world.edge_with_disk("e", &join)).await,
+        _ => Agent::start(world.relay("e", &join)).await,
+    };
+    agent.synced().await;
+    let (server, name) = (&servers[0], Folded::new(agent.name()));
+    let role = agent.cluster.cluster_status().role;
+    let older = create_token(server, role).await;
+    server.cluster.revoke(name.as_str()).await.unwrap();
+    if role == Role::Server {
+        until("it stops", || agent.context.shutdown.has_begun()).await;
+    } else {
+        until_refused(&agent).await;
+    }
+    let mut config = Config { join: vec![join[0].to_string()], ..agent.stop().await };
+    if kind == "auto" {
+        config.role = ConfiguredRole::Auto;
+    }
+    for token in [config.token.clone(), Some(older)] {
+        let restarted = Agent::start(Config { token, ..config.clone() }).await;
+        until_refused(&restarted).await;
+        restarted.stop().await;
+    }
+    let stored = server.cluster.snapshot().encode(SnapshotScope::Server);
+    assert!(State::decode(SnapshotScope::Server, &stored).unwrap().is_excluded(&name));
+    match way_back {
+        "new token" => config.token = Some(create_token(server, role).await),
+        "empty directory" => config.data_dir = Some(world.path("empty")),
+        _ => drop(server.cluster.decide(Command::Name(NameCommand::Readmit(name))).await.unwrap()),
+    }
+    Agent::start(config).await.synced().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_agent_stays_out_until_it_is_invited() {
+    for kind in ["founder", "server", "auto", "edge", "edge with disk", "relay"] {
+        tokio::join!(Box::pin(check(kind, "undo")), Box::pin(check(kind, "new token")));
+    }
+    Box::pin(check("server", "empty directory")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_removal_excludes_nobody() {
+    let world = World::new();
+    let cluster = &world.servers(1).await[0].cluster;
+    cluster.revoke("s1").await.unwrap_err();
+    assert!(!cluster.snapshot().is_excluded(&Folded::new("s1")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_with_expect_and_a_later_token_joins() {
+    let world = World::new();
+    let server = &world.servers(1).await[0];
+    let token = Some(create_token(server, Role::Server).await);
+    let config = Config { expect: 3, token, ..world.server("s2", &[server.addr()]) };
+    Agent::start(config).await.synced().await;
+}

@@ -1,0 +1,57 @@
+//! Keeps out the agents that an operator has removed. Their supervisor restarts them, with a join
+//! token that other agents still need.
+//!
+//! This guards against accidents. Whoever has a valid token can join under another name.
+
+use remora_model::{Folded, NodeId, Role, limits};
+
+use super::change_set::ChangeSet;
+use super::members;
+use crate::State;
+use crate::change::Change;
+use crate::command::{Admission, CommandRejected, Outcome};
+use crate::names::{Exclusion, NameChange};
+
+type Decision = Result<Outcome, CommandRejected>;
+
+pub(super) fn exclude(change_set: &mut ChangeSet<'_>, id: NodeId) -> Decision {
+    let base = change_set.base();
+    let member = base.agent(id).ok_or(CommandRejected::NoMember(id))?;
+    if base.names.exclusions.len() >= limits::EXCLUDED_NAMES
+        && let Some((oldest, _)) = base.names.exclusions.iter().min_by_key(|(_, row)| row.index)
+    {
+        readmit(change_set, oldest);
+    }
+    let is_server = member.role == Role::Server;
+    let row = Exclusion { index: change_set.index(), server: is_server.then_some(id) };
+    change_set.push(Change::Name(NameChange::Exclusion(member.name.folded(), Some(row))));
+    // A server has to leave Raft first.
+    if is_server { Ok(Outcome::Done) } else { members::remove(change_set, id) }
+}
+
+pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome {
+    if change_set.state().is_excluded(name) {
+        change_set.push(Change::Name(NameChange::Exclusion(name.clone(), None)));
+    }
+    Outcome::Done
+}
+
+impl State {
+    /// Fails if the name is excluded, unless an operator has evidently prepared this join: with a
+    /// token that is newer than the removal, or by giving a server an empty data directory.
+    /// `former` is the server whose data directory the agent has.
+    pub fn check_exclusion(
+        &self,
+        admission: &Admission,
+        former: Option<NodeId>,
+    ) -> Result<(), CommandRejected> {
+        let Some(row) = self.names.exclusions.get(&admission.name.folded()) else { return Ok(()) };
+        let created = admission.token.and_then(|token| self.names.token_indexes.get(&token));
+        let is_new_server =
+            admission.role == Role::Server && row.server.is_some() && row.server != former;
+        if is_new_server || created > Some(&row.index) {
+            return Ok(());
+        }
+        Err(CommandRejected::Excluded(admission.name.clone()))
+    }
+}
