@@ -66,6 +66,7 @@ pub(super) const EXAMPLES: &[&str] = &[
     "remora import etcd --from https://10.0.0.5:2379 --cacert ca.crt --dry-run",
     "remora import consul --from https://10.0.0.5:8501 --follow",
     "remora recover --data-dir /var/lib/remora",
+    "remora recover --data-dir data --backup a.snap --key api-ca.key --node s1",
     "remora kubernetes secrets --server remora-server --edge remora-edge",
     "remora kubernetes login --namespace shop --keys shop/web=web/",
     "remora join-token --role edge --ttl 24h",

@@ -42,7 +42,7 @@ pub use env_names::EnvNames;
 pub use error::ConfigError;
 pub use host::check_host;
 pub use kubernetes::LoginSection;
-pub use listeners::is_host;
+pub use listeners::{is_host, read_backup_key};
 pub use load::{Origin, load, parse};
 pub use ports::check_app_ports;
 pub use resolve::{Flags, resolve};

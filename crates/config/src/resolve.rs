@@ -331,6 +331,8 @@ fn members(
         exec_checks: file.exec_checks,
         data_dir: data_dir.clone(),
     };
+    let ca_key =
+        file.http.tls.as_ref().filter(|tls| tls.auto).and_then(|tls| tls.ca_key.as_deref());
     let cluster = remora_cluster::Config {
         name: node,
         data_dir,
@@ -346,6 +348,7 @@ fn members(
         settings: settings(file)?,
         acl: acl::enable_command(&file.acl),
         access: acl::configured_access(file)?,
+        backup_key: ca_key.map(listeners::read_backup_key).transpose()?.map(Into::into),
         own: acl::own_tokens(file)?,
         configured_settings: remora_cluster::ConfiguredSettings {
             voters: section.voters,

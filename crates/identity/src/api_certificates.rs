@@ -16,7 +16,7 @@ use rustls::sign::CertifiedKey;
 use zeroize::Zeroizing;
 
 use super::ca::{certify, key_params, leaf_params};
-use super::{CertificateAuthority, IdentityError, Key, Lifetimes, Secret, is_due};
+use super::{CertificateAuthority, IdentityError, Key, Lifetimes, SealingKey, Secret, is_due};
 
 /// The authority that clients of the API trust.
 pub struct ApiAuthority {
@@ -40,6 +40,12 @@ impl ApiAuthority {
 
     pub fn certificate_pem(&self) -> &str {
         &self.pem
+    }
+
+    /// Returns the key that encrypts the agents' authority in backups. The operator keeps this
+    /// authority's key outside the cluster, so it outlasts the loss of all servers.
+    pub fn backup_key(&self) -> Result<SealingKey, IdentityError> {
+        SealingKey::derive(&self.key.private()?)
     }
 
     pub fn key_pem(&self) -> Result<Zeroizing<String>, IdentityError> {

@@ -54,8 +54,8 @@ impl BootstrapAuthority {
     }
 }
 
-/// The keys with which a server issues certificates. They never enter the log, a snapshot or a
-/// backup.
+/// The keys with which a server issues certificates. They never enter the log or a snapshot, and a
+/// backup only encrypted.
 pub struct CertificateAuthority {
     cluster: u128,
     root: Key,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use aws_lc_rs::encoding::AsBigEndian as _;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair,
@@ -49,6 +50,13 @@ impl Key {
             .to_pkcs8v1()
             .map_err(|error| IdentityError::crypto("a key cannot be written", error))?;
         Ok(Zeroizing::new(document.as_ref().to_vec()))
+    }
+
+    /// Returns the private half as a big-endian number. Unlike PKCS#8, it has only one encoding.
+    pub(super) fn private(&self) -> Result<Zeroizing<Vec<u8>>, IdentityError> {
+        let number = self.pair.private_key().as_be_bytes();
+        let number = number.map_err(|error| IdentityError::crypto("cannot read a key", error))?;
+        Ok(Zeroizing::new(number.as_ref().to_vec()))
     }
 
     /// Returns the public half: 65 bytes, an uncompressed point.

@@ -15,7 +15,8 @@ const PURPOSE: &[u8] = b"remora: sealed secrets of tokens, version 1";
 const ROOT_PURPOSE: &[u8] = b"remora: root of a sealing key, version 1";
 const KEY: usize = 32;
 
-/// The key that encrypts the secrets of ACL tokens, or the credentials of one node's checks.
+/// The key that encrypts the secrets of ACL tokens, the credentials of one node's checks, or the
+/// authority in a backup.
 #[derive(Debug)]
 pub struct SealingKey {
     cipher: LessSafeKey,

@@ -82,6 +82,25 @@ impl RecoveredLog {
         Ok(RecoveredLog { opened, id: config.id, state, last, voters, uncertain_entries })
     }
 
+    /// Creates an empty log, which is to start with the state of a backup.
+    pub fn create(
+        disk: &Arc<dyn Disk>,
+        config: &Config,
+        state: State,
+    ) -> Result<RecoveredLog, OpenError> {
+        let Applied { index, term } = state.applied();
+        let last = Position { index, term };
+        let opened = open(disk, config)?;
+        Ok(RecoveredLog {
+            opened,
+            id: config.id,
+            state,
+            last,
+            voters: vec![],
+            uncertain_entries: 0,
+        })
+    }
+
     pub fn state(&self) -> &State {
         &self.state
     }

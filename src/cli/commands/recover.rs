@@ -1,13 +1,15 @@
-//! `remora recover`: makes a surviving server the only server, after the quorum was lost.
+//! `remora recover`: makes a surviving server, or one of a backup, the only server.
 
 use std::io::{self, BufRead as _, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
 
 use remora_cluster::ForceRecovery;
+use remora_identity::CertificateAuthority;
 use remora_text::units::count;
 
+use super::snapshot::read_backup;
 use crate::cli::console::output;
 use crate::cli::{CliError, Result, data_dir_owner};
 
@@ -16,19 +18,26 @@ pub(in crate::cli) struct Args {
     /// Data directory of the stopped survivor with the highest term, then the highest entry
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
+    /// After the loss of all servers: backup to fill the empty data directory from
+    #[arg(long, value_name = "FILE", requires_all = ["key", "node"])]
+    backup: Option<PathBuf>,
+    /// The api-ca.key that the servers had when the backup was saved, or a copy of the file
+    /// `authority` from a server's data directory
+    #[arg(long, value_name = "FILE", requires = "backup")]
+    key: Option<PathBuf>,
+    /// Server of the backup that this directory is for
+    #[arg(long, value_name = "NAME", requires = "backup")]
+    node: Option<String>,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
 
 pub(super) async fn run(args: &Args) -> Result {
-    let survivor = ForceRecovery::open(&args.data_dir).map_err(|error| {
-        CliError::from(error).with_hint(data_dir_owner::access_hint(&args.data_dir))
-    })?;
-    output::print(&recovery_warning(&survivor))?;
-    if !args.yes && !confirmed(survivor.name.as_str())? {
-        return Err(CliError::usage(anyhow!("nothing was changed")));
-    }
+    let survivor = match (&args.backup, &args.key, &args.node) {
+        (Some(backup), Some(key), Some(node)) => open_backup(&args.data_dir, backup, key, node)?,
+        _ => open_survivor(args)?,
+    };
     let name = survivor.name.clone();
     let recovered = survivor.recover().await;
     // A recovery that has failed may have written files, too.
@@ -40,8 +49,48 @@ pub(super) async fn run(args: &Args) -> Result {
     })?;
     output::print(&format!(
         "{name} is the only server now. Start its agent. Then move the others' data directories \
-         aside, and start each with a new token from `remora join-token --role server`."
+         aside, and start each with a new token from `remora servers add` or `join-token --role server`."
     ))
+}
+
+fn open_survivor(args: &Args) -> Result<ForceRecovery> {
+    let survivor = ForceRecovery::open(&args.data_dir).map_err(|error| {
+        CliError::from(error).with_hint(data_dir_owner::access_hint(&args.data_dir))
+    })?;
+    output::print(&recovery_warning(&survivor))?;
+    if !args.yes && !confirmed(survivor.name.as_str())? {
+        return Err(CliError::usage(anyhow!("nothing was changed")));
+    }
+    Ok(survivor)
+}
+
+fn open_backup(data_dir: &Path, backup: &Path, key: &Path, node: &str) -> Result<ForceRecovery> {
+    let (head, state) = read_backup(backup)?;
+    let authority = read_authority(key, &head.sealed_authority)
+        .with_context(|| format!("--key {}", key.display()))?;
+    if state.identity().root != Some(authority.root()) {
+        return Err(anyhow!("--key {} is of another cluster than the backup", key.display()).into());
+    }
+    let Some(server) =
+        state.servers().find(|it| it.name.as_str().eq_ignore_ascii_case(node)).cloned()
+    else {
+        let names: Vec<&str> = state.servers().map(|it| it.name.as_str()).collect();
+        return Err(anyhow!("--node {node}: the backup's servers are {}", names.join(", ")).into());
+    };
+    Ok(ForceRecovery::from_backup(data_dir, state, &server, &authority)?)
+}
+
+fn read_authority(key: &Path, sealed: &[u8]) -> anyhow::Result<CertificateAuthority> {
+    if let Ok(authority) = CertificateAuthority::from_bundle(&std::fs::read(key)?) {
+        return Ok(authority);
+    }
+    anyhow::ensure!(
+        !sealed.is_empty(),
+        "the backup lacks the agents' CA, so this must be an intact copy of a server's file `authority`"
+    );
+    let bundle = remora_config::read_backup_key(key)?.open(sealed);
+    let bundle = bundle.context("the server that saved the backup had another key")?;
+    Ok(CertificateAuthority::from_bundle(&bundle)?)
 }
 
 fn recovery_warning(survivor: &ForceRecovery) -> String {

@@ -24,7 +24,7 @@ use remora_cluster::TrailerStripper;
 use remora_consul::Unpacker;
 use remora_import::etcd::{MAGIC_END, Snapshot, has_magic};
 use remora_lifecycle::disk::in_memory;
-use remora_state::{BackupHead, BackupReader, ImportSummary};
+use remora_state::{BackupHead, BackupReader, ImportSummary, State};
 use remora_text::units::{Unit, count};
 
 use crate::agent::Signals;
@@ -188,14 +188,16 @@ async fn restore(args: &RestoreArgs) -> Result {
     // A backup contains no date, and a pipe may have none either.
     let modified = source.file.metadata().and_then(|metadata| metadata.modified());
     let date = modified.unwrap_or_else(|_| SystemTime::now());
-    let upload = match source.check()? {
-        Checked::Backup(_) if args.bump_revision.is_some() => {
+    let (upload, cluster_of_edges) = match source.check()? {
+        Checked::Backup(..) if args.bump_revision.is_some() => {
             let name = &source.name;
             let error = anyhow!("{name} is not a snapshot of etcd: remove --bump-revision");
             return Err(CliError::usage(error));
         }
-        Checked::Backup(body) => Upload { body, etcd: None },
-        Checked::Etcd(snapshot) => etcd::prepare(snapshot, args.bump_revision, &source.name)?,
+        Checked::Backup(body, cluster) => (Upload { body, etcd: None }, cluster),
+        Checked::Etcd(snapshot) => {
+            (etcd::prepare(snapshot, args.bump_revision, &source.name)?, None)
+        }
     };
     let (api, attempt) =
         retry(&args.api, wait, async |api| attempt_restore(api, args, &upload).await).await?;
@@ -211,6 +213,13 @@ async fn restore(args: &RestoreArgs) -> Result {
     };
     if clock::is_behind(revision, date) {
         note!("remora: warning: {}", clock::WARNING);
+    }
+    if let Some(cluster) = cluster_of_edges
+        && api.status().await.is_ok_and(|status| status.cluster_id != format!("{cluster:032x}"))
+    {
+        note!(
+            "remora: warning: the backup's edges cannot join this other cluster. To keep them, use `install --restore` or `remora recover --backup` instead"
+        );
     }
     if let Some(before) = before {
         let after = access::fetch(&api).await;
@@ -285,12 +294,16 @@ fn is_rejection<T>(result: &remora_client::Result<T>, status: StatusCode, start:
     result.as_ref().is_err_and(|it| it.has_status(status) && it.message().starts_with(start))
 }
 
+pub(super) fn read_backup(file: &Path) -> Result<(BackupHead, State)> {
+    Source::open(file)?.read(None)
+}
+
 fn inspect(file: &Path, output: OutputArgs) -> Result {
     let mut source = Source::open(file)?;
     if has_magic(&source.start) {
         return print_summary(&etcd::summarize(file, &etcd::read(&source)?), output);
     }
-    let head = source.read(None)?;
+    let (head, _) = source.read(None)?;
     let summary = json!({
         "file": serde_json::to_value(file)?,
         "cluster": format!("{:032x}", head.cluster),
@@ -305,6 +318,7 @@ fn inspect(file: &Path, output: OutputArgs) -> Result {
         "nodes": head.nodes,
         "instances": head.instances,
         "checks": head.checks,
+        "has_authority": !head.sealed_authority.is_empty(),
         "checksum": "ok",
     });
     print_summary(&summary, output)
@@ -323,7 +337,8 @@ fn print_summary(value: &serde_json::Value, output: OutputArgs) -> Result {
 
 /// A backup that has been verified.
 enum Checked {
-    Backup(File),
+    /// With the id of its cluster, if that had edges or relays.
+    Backup(File, Option<u128>),
     Etcd(Snapshot),
 }
 
@@ -363,12 +378,13 @@ impl Source {
         }
         // A pipe can be read only once, so its content is buffered in memory.
         let mut copy = if self.is_stream { Some(in_memory()?) } else { None };
-        self.read(copy.as_mut())?;
-        Ok(Checked::Backup(copy.map_or_else(|| self.file.try_clone(), Ok)?))
+        let (head, state) = self.read(copy.as_mut())?;
+        let cluster = state.members().any(|it| it.role.follows()).then_some(head.cluster);
+        Ok(Checked::Backup(copy.map_or_else(|| self.file.try_clone(), Ok)?, cluster))
     }
 
     /// Reads and verifies the whole backup. Also copies it into the given file, if any.
-    fn read(&mut self, mut copy: Option<&mut File>) -> Result<BackupHead> {
+    fn read(&mut self, mut copy: Option<&mut File>) -> Result<(BackupHead, State)> {
         let progress = Progress::new("checking", Unit::Bytes, None);
         let (mut stripper, mut reader) = (TrailerStripper::default(), BackupReader::default());
         let mut input = self.start.as_slice().chain(&self.file);
@@ -393,6 +409,6 @@ impl Source {
         reader.push(&stripper.push(&backup)).with_context(|| self.name.clone())?;
         let last = stripper.finish().with_context(|| self.name.clone())?;
         reader.push(&last).with_context(|| self.name.clone())?;
-        Ok(reader.finish().with_context(|| self.name.clone())?.0)
+        Ok(reader.finish().with_context(|| self.name.clone())?)
     }
 }

@@ -57,7 +57,8 @@ impl Cluster {
             export_client::back_up(&edge, &self.request(requester, ExportKind::Backup)).await?
         } else {
             self.read(consistency).await?;
-            self.peer_service.scans.back_up(&self.replica).await?
+            let sealed = self.backend_slot.server().map(|server| server.sealed_authority.clone());
+            self.peer_service.scans.back_up(&self.replica, sealed.unwrap_or_default()).await?
         };
         let denied = self.until_denied(&requester.caller, |it| it.may(RequiredPermission::Backup));
         Ok(Backup { len, pieces: pieces.take_until(denied).boxed() })

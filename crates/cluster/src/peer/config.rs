@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use serde::Deserialize;
 
 use remora_access::AclCommand;
-use remora_identity::{JoinToken, Lifetimes};
+use remora_identity::{JoinToken, Lifetimes, SealingKey};
 use remora_lifecycle::disk::{Disk, RealDisk};
 use remora_model::{Digest, NodeName, Role, limits};
 use remora_net::{PeerNetwork, Tcp};
@@ -69,6 +69,8 @@ pub struct Config {
     pub acl: Option<AclCommand>,
     /// The credentials that this agent, as a server, gives to a cluster that never had them.
     pub access: ConfiguredAccess,
+    /// Encrypts the certificate authority for backups. Without it, they lack the authority.
+    pub backup_key: Option<Arc<SealingKey>>,
     /// Tokens for this agent's own requests, and for requests without a token.
     pub own: OwnTokens,
     /// Cluster settings in the config file. Operators see a warning if those of the cluster differ.
@@ -183,6 +185,7 @@ impl Config {
             lifetimes: Lifetimes::default(),
             settings: Settings::default(),
             acl: None,
+            backup_key: None,
             access: ConfiguredAccess::default(),
             own: OwnTokens::default(),
             configured_settings: ConfiguredSettings::default(),

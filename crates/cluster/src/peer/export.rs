@@ -119,17 +119,21 @@ impl ScanLimiter {
     }
 
     /// Exports the state that is current once there is memory to keep it.
-    pub async fn back_up(&self, replica: &Replica) -> Result<Backup, ExportError> {
+    pub async fn back_up(
+        &self,
+        replica: &Replica,
+        sealed_authority: Bytes,
+    ) -> Result<Backup, ExportError> {
         let permit = acquire(&self.downloads).await?;
         let size = replica.snapshot().usage().total();
         let memory = memory::budget().backups.acquire(size).await;
         let state = replica.snapshot();
         // The length is sent first, so the backup is written twice. The first time, its bytes are
         // only counted.
-        let len = self.run(state.clone(), measure).await?;
+        let len = self.run(state.clone(), measure).await? + sealed_authority.len() as u64;
         let pieces = written(limits::BACKUP_CHUNK, move |out| {
             let _permits = (permit, memory);
-            state.back_up(out)
+            state.back_up_with(&sealed_authority, out)
         });
         let pieces = cut_off_by(until_restore_needs(replica.clone(), size), pieces);
         Ok(Backup { len, pieces: pieces.map(Ok).boxed() })

@@ -63,6 +63,8 @@ pub struct Server {
     pub authenticator: Authenticator,
     /// The credentials in this server's config, if it has any.
     pub initial_access: Option<InitialAccess>,
+    /// The encrypted certificate authority that backups get. Empty without a key for it.
+    pub sealed_authority: Bytes,
     pub contacts: PeerContacts,
     pub probes: Mutex<ServerProbes>,
     pub log_deleted: Gauge,
@@ -90,6 +92,7 @@ pub struct ServerParts {
     pub authenticator: Authenticator,
     pub initial_access: Option<InitialAccess>,
     pub may_be_updating: bool,
+    pub sealed_authority: Bytes,
     pub max_expiry_pause: Duration,
     pub metrics: Metrics,
 }
@@ -114,6 +117,7 @@ impl Server {
             leader_tasks,
             authenticator: parts.authenticator,
             initial_access: parts.initial_access,
+            sealed_authority: parts.sealed_authority,
             contacts: PeerContacts::default(),
             probes: Mutex::default(),
             log_deleted: metrics.register(

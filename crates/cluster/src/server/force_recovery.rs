@@ -1,13 +1,13 @@
-//! `remora recover`: makes the last server a cluster of its own.
+//! `remora recover`: makes the last server, or a server of a backup, a cluster of its own.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use remora_identity::{DataDir, Identity, IdentityError, LocalMember};
+use remora_identity::{CertificateAuthority, DataDir, Identity, IdentityError, LocalMember};
 use remora_lifecycle::disk::{Disk, RealDisk};
 use remora_lifecycle::rng;
-use remora_model::{LogMark, NodeId, NodeName, Role};
+use remora_model::{LogMark, Member, NodeId, NodeName, Role};
 use remora_raft::{RecoveredLog, has_log};
 use remora_state::{Command, Replacement, ReplacementSource, Safeguards, State};
 
@@ -57,6 +57,28 @@ impl ForceRecovery {
         Ok(ForceRecovery { me, name: identity.name.clone(), identity, dir, remains })
     }
 
+    /// Prepares an empty data directory for a server of a backup. The cluster keeps its authority,
+    /// members and join tokens, so its edges return by themselves.
+    pub fn from_backup(
+        data_dir: &Path,
+        state: State,
+        server: &Member,
+        authority: &CertificateAuthority,
+    ) -> Result<ForceRecovery, ClusterError> {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let dir = DataDir::new(disk.clone(), data_dir.to_owned());
+        if has_log(&*disk, data_dir) || dir.has_authority() || dir.identity_path().exists() {
+            return Err(unusable("it has the files of an agent: stop that, and move them away"));
+        }
+        let me = LocalMember { cluster: authority.cluster(), node: server.id, founder: false };
+        let mut identity = Identity::new(server.name.clone(), rng::random());
+        identity.admitted = Some(me);
+        let remains =
+            RecoveredLog::create(&disk, &remora_raft::Config::new(me.node, data_dir), state)?;
+        dir.store_authority(authority)?;
+        Ok(ForceRecovery { me, name: server.name.clone(), identity, dir, remains })
+    }
+
     pub fn id(&self) -> NodeId {
         self.me.node
     }
@@ -78,9 +100,6 @@ impl ForceRecovery {
 
     /// Makes this server the only one, in a new lineage. Safe to repeat after an interruption.
     pub async fn recover(mut self) -> Result<(), ClusterError> {
-        // The server no longer waits for the other servers of `cluster.expect`.
-        self.identity.expects = 0;
-        self.dir.store_identity(&self.identity)?;
         // The directory may be an old copy, and may have been recovered before.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let floor = Safeguards::floor_at(now);
@@ -90,7 +109,10 @@ impl ForceRecovery {
             safeguards: Safeguards { floor, ..Safeguards::default() },
         }));
         self.remains.recover_as_single_voter(command, floor).await?;
-        Ok(())
+        // The server no longer waits for the other servers of `cluster.expect`.
+        self.identity.expects = 0;
+        // Last, so that no agent starts from a backup that was written only in part.
+        Ok(self.dir.store_identity(&self.identity)?)
     }
 }
 

@@ -58,7 +58,12 @@ impl Startup {
         };
         let raft = ready.run(writer, Arc::new(raft_transport), &self.metrics).await?;
         let is_new = !self.replica.snapshot().is_bootstrapped();
+        let sealed_authority = match (&self.config.backup_key, self.agent_credentials.authority()) {
+            (Some(key), Some(authority)) => key.seal_deterministic(&authority.to_bundle()?)?,
+            _ => Vec::new(),
+        };
         let parts = ServerParts {
+            sealed_authority: sealed_authority.into(),
             me,
             raft,
             replica: self.replica.clone(),

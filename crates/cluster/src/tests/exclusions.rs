@@ -55,7 +55,7 @@ async fn check(kind: &str, way_back: &str) {
         restarted.stop().await;
     }
     let stored = server.cluster.snapshot().encode(SnapshotScope::Server);
-    assert!(State::decode(SnapshotScope::Server, &stored).unwrap().is_excluded(&name));
+    assert!(State::decode(&stored, SnapshotScope::Server).unwrap().is_excluded(&name));
     match way_back {
         "new token" => config.token = Some(create_token(server, role).await),
         "empty directory" => config.data_dir = Some(world.path("empty")),

@@ -2,6 +2,7 @@
 //!
 //! `magic 8, version u32, head length u32, head crc32 u32, head (postcard), the state's own
 //! snapshot format in zstd, end 8, crc32 u32 of all that is before it`, numbers little-endian.
+//! The head may end with the encrypted certificate authority, which earlier releases skip.
 
 use std::io::{self, Write};
 
@@ -44,6 +45,9 @@ pub struct BackupHead {
     pub nodes: u64,
     pub instances: u64,
     pub checks: u64,
+    /// The agents' certificate authority, encrypted with a key that no backup has. May be empty.
+    #[serde(skip)]
+    pub sealed_authority: Vec<u8>,
 }
 
 /// Why a backup can't be restored.
@@ -91,6 +95,7 @@ impl BackupHead {
             nodes: catalog.nodes.len() as u64,
             instances: catalog.instances.len() as u64,
             checks: catalog.checks.len() as u64,
+            sealed_authority: Vec::new(),
         }
     }
 }
@@ -98,8 +103,13 @@ impl BackupHead {
 impl State {
     /// Writes a backup of this state. It must be a server's, because an edge has no history.
     pub fn back_up(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.back_up_with(&[], out)
+    }
+
+    /// Like [`State::back_up`], with [`BackupHead::sealed_authority`].
+    pub fn back_up_with(&self, sealed_authority: &[u8], out: &mut dyn Write) -> io::Result<()> {
         let head = match postcard::to_stdvec(&BackupHead::of(self)) {
-            Ok(head) => head,
+            Ok(head) => [&head, sealed_authority].concat(),
             Err(error) => unreachable!("a head is plain data: {error}"),
         };
         let mut out = ChecksumWriter { out, sum: crc32fast::Hasher::new() };
@@ -253,8 +263,8 @@ impl BackupReader {
             SnapshotError::Short(_) => short,
             _ => BackupError::Body(self.read),
         })?;
-        let release = head.release.clone();
-        if (BackupHead { release, ..BackupHead::of(&state) }) != head {
+        let BackupHead { release, sealed_authority, .. } = head.clone();
+        if (BackupHead { release, sealed_authority, ..BackupHead::of(&state) }) != head {
             return Err(BackupError::Counts);
         }
         Ok((head, state))
@@ -293,9 +303,9 @@ fn read_head(bytes: &[u8]) -> Result<Option<(BackupHead, &[u8])>, BackupError> {
     if crc32fast::hash(head) != crc {
         return Err(BackupError::Head("it does not match its checksum".to_owned()));
     }
-    let head = postcard::from_bytes(head)
+    let (head, sealed) = postcard::take_from_bytes(head)
         .map_err(|_| BackupError::Head("this release cannot decode it".to_owned()))?;
-    Ok(Some((head, rest)))
+    Ok(Some((BackupHead { sealed_authority: sealed.to_vec(), ..head }, rest)))
 }
 
 #[cfg(test)]
