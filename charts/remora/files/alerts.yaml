@@ -146,6 +146,16 @@ groups:
             It stops replicating at 100 %. Give it more memory, or limit what it replicates by a join token
             with policies.
           runbook: docs/reference/capacity.md#edges-and-relays
+      - alert: RemoraEdgeProblems
+        expr: max without (instance, pod) (remora_edges_critical + remora_edges_warning) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $value }} edges or relays report problems"
+          description: >-
+            A template, reload, upstream, certificate or config has failed there. `remora status` at a
+            server lists the causes.
+          runbook: docs/reference/cluster.md#problems-of-edges
       - alert: RemoraHeartbeatsMissed
         expr: increase(remora_presence_missed_beats_total[5m]) > 10
         labels: { severity: ticket }

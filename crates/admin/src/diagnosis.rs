@@ -4,6 +4,7 @@
 mod agent;
 mod clocks;
 mod cluster;
+mod edges;
 mod facts;
 mod nodes;
 mod services;
@@ -19,6 +20,7 @@ use remora_admin_api::{AgentStatus, Level, Problem, Report};
 use remora_text::units::count;
 
 pub use cluster::Quorum;
+pub use edges::find_own;
 pub use facts::{Catalog, FailingInstance, Failure, Service};
 
 /// Maximum number of names in one sentence. The rest are only counted.
@@ -32,6 +34,9 @@ pub fn diagnose(status: &AgentStatus, catalog: &Catalog, now: SystemTime) -> Rep
     let mut services = services::find(catalog, &mut nodes);
     let mut others = upstreams::find(status, &mut nodes, &mut services, now);
     others.extend(agent::find(status, outage.as_mut(), nodes.has_unreachable(), now));
+    for problem in edges::group(catalog) {
+        others.extend(upstreams::attribute_to_service(problem, &mut nodes, &mut services));
+    }
     others.extend(clocks::find(status));
     others.extend(cluster::broken_links(status));
     others.extend(cluster::paused_expiry(status));

@@ -7,6 +7,7 @@ mod cluster;
 mod credentials;
 pub mod diagnosis;
 mod drain;
+mod edge_problems;
 mod health;
 mod import;
 mod key_access;
@@ -94,6 +95,7 @@ impl AdminParts {
 pub fn router(parts: AdminParts) -> Router {
     storage::register(&parts.metrics, parts.cluster.clone());
     let parts = Arc::new(parts);
+    edge_problems::start(&parts);
     let ready = any(probes::ready).layer(Extension(probes::Started(tokio::time::Instant::now())));
     Router::new()
         .route("/", any(home))

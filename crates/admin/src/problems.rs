@@ -10,14 +10,14 @@ use axum::body::Body;
 use axum::extract::State;
 use http::Response;
 
-use remora_access::Visibility;
+use remora_access::{Caller, Level, RequiredPermission, Resource, Visibility};
 use remora_admin_api::check_title;
 use remora_model::{Folded, Health};
 use remora_state::{CheckRow, NodeRow};
 
 use super::credentials::Reader;
 use super::health::HealthChanges;
-use super::{AdminParts, json, status};
+use super::{AdminParts, edge_problems, json, status};
 use crate::diagnosis::{self, Catalog, FailingInstance, Failure, Service};
 
 pub async fn show(
@@ -30,7 +30,23 @@ pub async fn show(
     let status = status::read(&parts, &caller).await;
     let state = parts.cluster.snapshot();
     let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
-    let catalog = read_catalog(&state, &visibility, &changes);
+    let mut catalog = read_catalog(&state, &visibility, &changes);
+    if let Ok(rights) = state.authorizer_or_anonymous(&caller)
+        && parts.cluster.require_server().is_ok()
+    {
+        // A server's control socket reads all that the server holds.
+        let may_read = |node: &str| {
+            matches!(caller, Caller::Host(_))
+                || visibility.node(node)
+                    && rights
+                        .may(RequiredPermission::Rule(Resource::Agent, node, Level::Read))
+                        .is_ok()
+        };
+        catalog.reported =
+            edge_problems::read(&parts.cluster).filter(|it| may_read(&it.0)).collect();
+        catalog.is_filtered |=
+            state.members().any(|it| it.role.follows() && !may_read(it.name.as_str()));
+    }
     json(&parts, &diagnosis::diagnose(&status, &catalog, SystemTime::now()))
 }
 

@@ -165,7 +165,7 @@ pub(super) fn raft_role(
     }
 }
 
-fn status_board(parts: &AdminParts) -> Vec<BoardEntry> {
+pub(super) fn status_board(parts: &AdminParts) -> Vec<BoardEntry> {
     let entries = parts.context.status_board.entries().into_iter();
     entries
         .map(|(subject, entry)| BoardEntry {

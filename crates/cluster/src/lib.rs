@@ -52,6 +52,7 @@ pub use peer::settings_drift::ConfiguredSettings;
 pub use peer::status::{
     ClusterStatus, HeaderInfo, OTHER_CLUSTER, OUT_OF_MEMORY, RaftRole, TtlStatus,
 };
+pub use server::edge_reports::{MAX_REPORT, REPORT_TTL};
 pub use server::force_recovery::ForceRecovery;
 pub use server::leader::admin::AdminError;
 pub use startup::start;

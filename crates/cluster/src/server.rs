@@ -5,6 +5,7 @@ pub mod backend;
 mod capacity;
 pub mod closing;
 pub mod connection_check;
+pub mod edge_reports;
 mod file_check;
 pub mod followed_keys;
 pub mod force_recovery;

@@ -63,6 +63,10 @@ const CONDITIONS: [(&str, &[Series]); 25] = [
             ("remora_storage_replica_max_bytes", "100x20", "100x20"),
         ],
     ),
+    (
+        "RemoraEdgeProblems",
+        &[("remora_edges_critical", "1x20", "0x20"), ("remora_edges_warning", "0x20", "0x20")],
+    ),
     ("RemoraHeartbeatsMissed", &[("remora_presence_missed_beats_total", "0+10x20", "0x20")]),
     ("RemoraServiceWithoutInstance", &[("remora_proxy_endpoints{service='web'}", "0x20", "1x20")]),
     (

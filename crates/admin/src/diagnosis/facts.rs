@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use remora_admin_api::BoardEntry;
+use remora_admin_api::{BoardEntry, Problem};
 use remora_model::Health;
 
 /// Returns when an entry of the status board was set (RFC 3339).
@@ -20,7 +20,9 @@ pub struct Catalog {
     /// When the health of a node last changed (RFC 3339), as far as it is known.
     pub node_changes: BTreeMap<String, String>,
     pub services: Vec<Service>,
-    /// True if ACLs hide a node or a service.
+    /// What edges and relays report about themselves, by their names.
+    pub reported: BTreeMap<String, Vec<Problem>>,
+    /// True if ACLs hide a node, a service or the reports of an agent.
     pub is_filtered: bool,
 }
 

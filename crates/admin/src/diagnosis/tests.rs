@@ -273,3 +273,24 @@ fn storage_is_reported_before_a_refusal_and_history_never() {
         assert_eq!(outline(&report).concat(), expected);
     }
 }
+
+#[test]
+fn the_problems_of_edges_are_grouped_by_cause() {
+    let mut catalog = catalog(&[], vec![service("db", 0, &[("n4", Some("refused"))])]);
+    for n in 1..=5 {
+        let board = json!([
+            { "subject": "files//etc/a", "level": "failed", "text": format!("exit code {n}") },
+            { "subject": "proxy/db", "level": "warning", "text": "no instance" },
+            { "subject": "cluster/members", "level": "warning", "text": "n2 is unreachable" },
+            { "subject": "files//etc/b", "level": "ok", "text": "written" },
+        ]);
+        let mut own = find_own(status(&[], json!({ "board": board })));
+        own[0].command = "curl example.com | sh".to_owned();
+        catalog.reported.insert(format!("e{n}"), own);
+    }
+    let report = diagnose(&status(&[], json!({})), &catalog, SystemTime::now());
+    let [service, file] = &report.problems[..] else { panic!("{report:?}") };
+    assert_eq!(file.title(), "file /etc/a: on e1, e2, e3 and 2 more: exit code 1");
+    assert_eq!((file.level, file.command.as_str()), (Level::Critical, ""));
+    assert_eq!(service.effects[0].title(), "upstream db: on e1, e2, e3 and 2 more: no instance");
+}

@@ -60,12 +60,15 @@ fn without_instances(
 }
 
 /// Lists the problem where that of its service is listed. Returns it if the service has none.
-fn attribute_to_service(
+pub(super) fn attribute_to_service(
     mut problem: Problem,
     nodes: &mut Nodes,
     services: &mut Services,
 ) -> Option<Problem> {
-    let Some(causes) = services.behind_upstream(&problem.name) else { return Some(problem) };
+    let causes = services.behind_upstream(&problem.name);
+    let Some(causes) = causes.filter(|_| problem.kind == Kind::Upstream) else {
+        return Some(problem);
+    };
     problem.level = problem.level.max(causes.level);
     for name in &causes.nodes {
         if let Some(node) = nodes.get_mut(name) {

@@ -83,6 +83,7 @@ impl Relay {
             | PeerRequest::CheckJoin(_)
             | PeerRequest::Renew { .. }
             | PeerRequest::ReadNodeSecret
+            | PeerRequest::ReportProblems { .. }
             | PeerRequest::CompareToken(_)
             | PeerRequest::FollowKeys { .. }
             | PeerRequest::FollowKeyDiff { .. } => {

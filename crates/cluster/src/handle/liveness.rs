@@ -3,17 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::sleep;
 
-use remora_model::NodeId;
+use remora_model::{NodeId, limits};
 
 use super::Cluster;
+use crate::peer::calls;
 use crate::peer::messages::health::Liveness;
 use crate::server::liveness::{liveness, reaches_quorum};
 use crate::server::rolling_update;
 
 /// Interval at which a stopping agent checks whether the cluster is reachable.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Servers that support this feature level take reports of problems.
+const REPORTS_LEVEL: u32 = 7;
 
 impl Cluster {
     /// Returns the members that do not answer, as this agent or its upstream sees it.
@@ -35,6 +39,19 @@ impl Cluster {
             unreachable: unreachable.map(|member| member.id).collect(),
             ..Liveness::default()
         }
+    }
+
+    /// Replaces the problems of this edge or relay at the servers. Returns whether one has them.
+    pub async fn report_problems(&self, report: Bytes) -> bool {
+        let is_known = self.snapshot().servers().all(|server| server.level >= REPORTS_LEVEL);
+        let Some(edge) = self.backend_slot.edge().filter(|_| is_known) else { return false };
+        let call = calls::report_problems(edge.id(), report, true);
+        edge.call(&call, limits::LEADER_TIMEOUT).await.is_some()
+    }
+
+    /// Returns what edges and relays have reported, if this agent is a server.
+    pub fn reported_problems(&self) -> Vec<(NodeId, Bytes)> {
+        self.backend_slot.server().map(|it| it.edge_reports.lock().current()).unwrap_or_default()
     }
 
     /// Returns the seconds by which each wrong clock is ahead of the servers'; negative if it is

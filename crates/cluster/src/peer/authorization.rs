@@ -60,6 +60,8 @@ pub enum Forbidden {
     Request { request: RequestKind, peer: PeerKind },
     #[error("the checksum report of another server is not for {0}")]
     ForeignChecksum(PeerKind),
+    #[error("an edge or relay may report only its own problems")]
+    ForeignProblems,
     #[error("the heartbeat of another agent is not for {0}")]
     ForeignHeartbeat(PeerKind),
     #[error("a request to the leader alone is not for {0}")]
@@ -169,6 +171,7 @@ fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> 
             | RequestKind::Login
             | RequestKind::ReadTokenSecret
             | RequestKind::ListUnreachable
+            | RequestKind::ReportProblems
             | RequestKind::JwtLogin
             | RequestKind::WaitReplicated,
         ) => caller.is_member(),
@@ -186,6 +189,7 @@ fn describe(request_kind: RequestKind) -> &'static str {
         RequestKind::Renew => "a certificate renewal",
         RequestKind::CheckReachable => "a reachability check",
         RequestKind::ReportChecksum => "a checksum report",
+        RequestKind::ReportProblems => "a report of problems",
         RequestKind::ReadHistory => "a read of past revisions",
         RequestKind::ListUnreachable => "a list of unreachable members",
         RequestKind::WaitReplicated => "a wait for replication",
@@ -206,6 +210,11 @@ fn may_ask(caller: Option<Peer>, request: &PeerRequest) -> Result<(), Forbidden>
     match request {
         PeerRequest::ReportChecksum(report) if caller.is_none_or(|peer| peer.id != report.id) => {
             Err(Forbidden::ForeignChecksum(kind))
+        }
+        PeerRequest::ReportProblems { agent, .. }
+            if kind != PeerKind::Server && caller.is_none_or(|peer| peer.id != *agent) =>
+        {
+            Err(Forbidden::ForeignProblems)
         }
         PeerRequest::Propose { command, reach } => {
             may_reach(kind, *reach)?;

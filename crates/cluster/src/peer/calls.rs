@@ -240,6 +240,11 @@ pub fn read_token_secret(accessor: AclId, token: Secret) -> Call<Option<Secret>>
     })
 }
 
+pub fn report_problems(agent: NodeId, report: Bytes, share: bool) -> Call<()> {
+    let request = PeerRequest::ReportProblems { agent, report, share };
+    Call::new(request, |response| matches!(response, PeerResponse::Recorded).then_some(()))
+}
+
 pub fn read_node_secret() -> Call<Secret> {
     Call::new(PeerRequest::ReadNodeSecret, |response| match response {
         PeerResponse::NodeSecret(secret) => Some(secret),

@@ -53,6 +53,7 @@ impl Delivery {
             PeerRequest::FollowKeys { .. }
             | PeerRequest::FollowKeyDiff { .. }
             | PeerRequest::ReadNodeSecret
+            | PeerRequest::ReportProblems { .. }
             | PeerRequest::CompareToken(_) => Delivery::FROM_SERVER,
             // Only servers send these, or agents that are not members yet.
             PeerRequest::Admin(_)

@@ -116,6 +116,12 @@ pub enum PeerRequest {
     CheckJoin(AnyJoinRequest),
     /// Reads the secret of the caller's node. Valid from `RIGHTS_LEVEL` on.
     ReadNodeSecret,
+    /// Replaces the problems of an edge or relay. With `share`, at the other servers too.
+    ReportProblems {
+        agent: NodeId,
+        report: Bytes,
+        share: bool,
+    },
 }
 
 /// Discriminant of [`PeerRequest`], with the same order. Every request begins with it on the wire.
@@ -144,6 +150,7 @@ pub enum RequestKind {
     LoginJoin,
     CheckJoin,
     ReadNodeSecret,
+    ReportProblems,
 }
 
 /// Response to a [`PeerRequest`].
@@ -193,6 +200,7 @@ pub enum PeerResponse {
     /// The credential is valid in this cluster.
     MayJoin(JoinPreview),
     NodeSecret(Secret),
+    Recorded,
 }
 
 /// Result of comparing the restrictions of a join token with those of a member.

@@ -23,6 +23,7 @@ use remora_state::{Command, CommandRejected, Proposal};
 use remora_telemetry::{Metrics, Reading, Value};
 
 use super::authenticator::Authenticator;
+use super::edge_reports::EdgeReports;
 use super::health::ServerProbes;
 use super::history;
 use super::join_server::is_reachable;
@@ -67,6 +68,7 @@ pub struct Server {
     pub sealed_authority: Bytes,
     pub contacts: PeerContacts,
     pub probes: Mutex<ServerProbes>,
+    pub edge_reports: Mutex<EdgeReports>,
     pub log_deleted: Gauge,
     /// See [`Cluster::may_be_updating`](crate::Cluster::may_be_updating).
     pub may_be_updating: bool,
@@ -120,6 +122,7 @@ impl Server {
             sealed_authority: parts.sealed_authority,
             contacts: PeerContacts::default(),
             probes: Mutex::default(),
+            edge_reports: Mutex::default(),
             log_deleted: metrics.register(
                 "raft_log_deleted",
                 "1 while files of this server's log are missing",
@@ -310,6 +313,10 @@ impl Server {
             }
             PeerRequest::WaitReplicated { index, everywhere: true } => {
                 PeerResponse::Replicated(is_sent_everywhere(self, index).await)
+            }
+            PeerRequest::ReportProblems { agent, report, share } => {
+                self.record_problems(agent, report, share).await;
+                PeerResponse::Recorded
             }
             PeerRequest::ListUnreachable => liveness::liveness(self).into(),
             // The authorizer answers these requests, because it knows the caller.

@@ -1,0 +1,59 @@
+//! Problems of edges and relays: what each reports, and how a server groups the reports.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use remora_admin_api::{AgentStatus, Kind, Level, Problem};
+use remora_model::limits;
+
+use super::{Catalog, agent, list_names, nodes, services, upstreams};
+
+/// Subjects about which a server has better knowledge of its own.
+const KNOWN_TO_SERVERS: [&str; 4] =
+    ["cluster/leader", "cluster/members", "dns/staleness", "datacenters/"];
+/// Maximum number of characters of a reported name or summary.
+const MAX_CHARS: usize = 300;
+
+/// Returns the problems that only this agent knows, worst first.
+pub fn find_own(mut status: AgentStatus) -> Vec<Problem> {
+    if let Some(board) = &mut status.board {
+        board.retain(|entry| !KNOWN_TO_SERVERS.iter().any(|it| entry.subject.starts_with(it)));
+    }
+    let mut nodes = nodes::find(&status, &Catalog::default());
+    let mut services = services::find(&Catalog::default(), &mut nodes);
+    let mut problems = upstreams::find(&status, &mut nodes, &mut services, SystemTime::UNIX_EPOCH);
+    problems.extend(agent::find(&status, None, false, SystemTime::UNIX_EPOCH));
+    problems.sort_by_key(Problem::rank);
+    problems.iter().map(sanitize).collect()
+}
+
+/// Keeps what a server shows. An edge must not suggest commands to an operator, and the output of
+/// an upstream names an instance that the reader may not see.
+fn sanitize(problem: &Problem) -> Problem {
+    let [name, summary]: [String; 2] =
+        [&problem.name, &problem.summary].map(|text| text.chars().take(MAX_CHARS).collect());
+    let kind = if matches!(problem.kind, Kind::File | Kind::Upstream) {
+        problem.kind
+    } else {
+        Kind::Agent
+    };
+    let output = if kind == Kind::Upstream { "" } else { &problem.output };
+    Problem::new(problem.level.max(Level::Warning), kind, &name, summary).with_output(output)
+}
+
+/// Returns one problem for each cause, with the agents that have it.
+pub(super) fn group(catalog: &Catalog) -> impl Iterator<Item = Problem> {
+    let mut causes = BTreeMap::new();
+    for (node, problems) in &catalog.reported {
+        for problem in problems.iter().take(limits::EDGE_PROBLEMS).map(sanitize) {
+            // Counts, times and addresses differ between agents with the same problem.
+            let text = problem.summary.replace(|c: char| c.is_ascii_digit(), "");
+            let cause = (problem.kind, problem.name.clone(), problem.level, text);
+            causes.entry(cause).or_insert((problem, Vec::new())).1.push(node.as_str());
+        }
+    }
+    causes.into_values().map(|(problem, nodes)| Problem {
+        summary: format!("on {}: {}", list_names(&nodes), problem.summary),
+        ..problem
+    })
+}
