@@ -44,6 +44,9 @@ pub(super) enum Grammar {
     Whole,
 }
 
+/// A comment ends only at LF, so it would hide the rest of a file whose lines end with CR.
+pub(super) const LONE_CR: &str = "a line ends with CR alone: save the file with LF or CRLF";
+
 /// Parses a whole file. A JSON file is one object. As in HCL 1, CRLF is LF, also in a heredoc.
 pub fn document(text: &str) -> Result<Vec<Item>, SyntaxError> {
     read(&text.replace("\r\n", "\n"), Grammar::Whole)
@@ -122,7 +125,11 @@ impl<'a> Parser<'a> {
             self.at += blank;
             let rest = self.rest();
             if rest.starts_with('#') || rest.starts_with("//") {
-                self.at += rest.find('\n').unwrap_or(rest.len());
+                let comment = rest.split('\n').next().unwrap_or(rest);
+                if self.grammar == Grammar::Whole && comment.trim_end().contains('\r') {
+                    return self.syntax_error(LONE_CR, "");
+                }
+                self.at += comment.len();
             } else if rest.starts_with("/*") {
                 match rest.find("*/") {
                     Some(end) => self.at += end + 2,
@@ -466,6 +473,17 @@ mod tests {
         }
         for bad in [r"\x4", r"\x+1", r"\xff", r"\400", r"\08", r"\0", r"\UFFFFFFFF", r"\Users"] {
             assert!(document(&format!("a = \"{bad}\"")).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_comment_does_not_hide_lines_that_end_with_cr() {
+        for (end, is_valid) in [("\r", false), ("\n", true), ("\r\n", true)] {
+            for comment in ["# a", "// a", "operator = \"read\" # a"] {
+                let hcl = format!("{comment}{end}acl = \"read\"{end}");
+                assert_eq!(document(&hcl).is_ok(), is_valid, "{hcl:?}");
+                assert_eq!(crate::check_rules(&hcl).is_ok(), is_valid, "{hcl:?}");
+            }
         }
     }
 

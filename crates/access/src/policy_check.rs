@@ -16,6 +16,9 @@ pub fn check_rules(text: &str) -> Result<(), RulesError> {
         return Err(RulesError::TooLong { len: text.len(), max: limits::ACL_RULES });
     }
     misspelt(text).map_or(Ok(()), Err)?;
+    if let Some(syntax) = hcl::document(text).err().filter(|it| it.what == hcl::LONE_CR) {
+        return Err(error(syntax.line, hcl::LONE_CR));
+    }
     let items = hcl::read(text, Grammar::Policies).unwrap_or_default();
     let writes = items.iter().filter(|item| has_level(&item.value, "write"));
     let writable: BTreeSet<String> = writes.filter_map(resource_of).collect();
