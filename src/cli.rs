@@ -151,7 +151,8 @@ pub fn main() -> ExitCode {
     match parse().and_then(commands::run) {
         Ok(exit) => exit.into(),
         Err(failure) => {
-            print_error(&format!("remora: {}", error_message(&failure.error)));
+            let priority = remora_telemetry::journal_prefix(tracing::Level::ERROR);
+            print_error(&format!("{priority}remora: {}", error_message(&failure.error)));
             failure.exit.into()
         }
     }

@@ -15,7 +15,7 @@ pub use escape::escape_line;
 pub use excerpt::{excerpt, truncate};
 pub use exposition::{Format, Kind, Sample, prometheus, samples};
 pub use log_stream::{LogLine, LogWatch, Logs, RECENT_LOG_LINES, Verbosity};
-pub use logging::{LogConfig, LogFormat, init_logging, print_error};
+pub use logging::{LogConfig, LogFormat, init_logging, journal_prefix, print_error};
 pub use metrics::{Labels, Metrics, Reading, Value, latencies, short_times};
 pub use output::{
     Output, OutputMessage, dropped_output, flush_outputs, register_output_metrics, write_to_fd,

@@ -3,10 +3,12 @@
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write};
 use std::panic::{self, PanicHookInfo};
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 use std::{fmt, thread};
 
+use tracing::{Level, Metadata};
 use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -51,7 +53,7 @@ pub fn init_logging(config: &LogConfig) -> Result<(), String> {
     let format = config.format;
     let stderr_layer = tracing_subscriber::fmt::layer()
         .fmt_fields(EscapedFields)
-        .with_writer(move || StandardError(stderr.clone(), format))
+        .with_writer(StandardError { output: stderr, format, level: Level::INFO })
         .with_ansi(io::stderr().is_terminal());
     let (tap, logs) = log_stream::tap();
     let watched = Registry::default().with(tap);
@@ -89,7 +91,7 @@ fn start_stderr() -> io::Result<Output> {
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let name = thread.name().unwrap_or("<unnamed>");
-    print_error(&escape_line(&format!("thread '{name}' {panic}")));
+    print_error(&escape_line(&format!("{}thread '{name}' {panic}", journal_prefix(Level::ERROR))));
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
         print_error(&backtrace.to_string());
@@ -113,16 +115,52 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
 }
 
 /// A writer to standard error that never blocks. It gets each log line in one call.
-struct StandardError(Output, LogFormat);
+#[derive(Clone)]
+struct StandardError {
+    output: Output,
+    format: LogFormat,
+    level: Level,
+}
+
+impl MakeWriter<'_> for StandardError {
+    type Writer = StandardError;
+
+    fn make_writer(&self) -> StandardError {
+        self.clone()
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> StandardError {
+        StandardError { level: *event.level(), ..self.clone() }
+    }
+}
+
+/// Returns the prefix from which systemd's journal takes a line's priority. It is empty if standard
+/// error is not the journal.
+pub fn journal_prefix(level: Level) -> &'static str {
+    // A child process inherits the variable, even if its output is redirected.
+    static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
+        let stream = std::env::var("JOURNAL_STREAM").unwrap_or_default();
+        rustix::fs::fstat(io::stderr())
+            .is_ok_and(|it| stream == format!("{}:{}", it.st_dev, it.st_ino))
+    });
+    match level {
+        _ if !*IS_JOURNAL => "",
+        Level::ERROR => "<3>",
+        Level::WARN => "<4>",
+        Level::INFO => "<6>",
+        _ => "<7>",
+    }
+}
 
 impl Write for StandardError {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut text = String::from_utf8_lossy(line).into_owned();
         // This format serializes the fields itself, without `EscapedFields`.
-        if self.1 == LogFormat::Json {
+        if self.format == LogFormat::Json {
             text = escape_line(text.trim_end()) + "\n";
         }
-        self.0.push(text.into_bytes());
+        text.insert_str(0, journal_prefix(self.level));
+        self.output.push(text.into_bytes());
         Ok(line.len())
     }
 
