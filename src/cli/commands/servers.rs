@@ -9,6 +9,7 @@ use remora_admin_api::{ClusterSettings, Server, SettingsRequest};
 use remora_text::printable;
 use remora_text::units::{count, human_bytes, human_duration};
 
+use super::setup::add_server;
 use crate::cli::Result;
 use crate::cli::console::output::{self, CommonArgs};
 
@@ -39,6 +40,8 @@ enum Command {
     },
     /// Move the votes to the servers of a StatefulSet whose replicas change
     Resize(resize::Args),
+    /// Prepare the directory of a new or replaced server, for a cluster of `remora init`
+    Add(add_server::Args),
     /// Remove a server from the cluster permanently
     Remove {
         /// Name or ID of the server
@@ -73,6 +76,7 @@ pub(super) async fn run(args: &Args) -> Result {
         Some(Command::TransferLeader { server, common }) => {
             transfer(common, server.as_deref()).await
         }
+        Some(Command::Add(args)) => add_server::run(args).await,
         Some(Command::Resize(args)) => resize::run(args).await,
         Some(Command::Remove { server, common }) => remove(common, server).await,
     }

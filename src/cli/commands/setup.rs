@@ -1,5 +1,6 @@
-//! `remora init` and `remora app`, which write directories that are installed on hosts.
+//! `remora init`, `servers add` and `app`, which write directories that are installed on hosts.
 
+pub(super) mod add_server;
 pub(super) mod app;
 mod app_plan;
 pub(super) mod init;
@@ -20,6 +21,11 @@ const JOIN_TOKEN: &str = "join-token";
 
 fn create_dir(dir: &Path) -> Result<()> {
     create_dir_durably(dir, 0o700).with_context(|| format!("cannot create {}", dir.display()))
+}
+
+fn read(path: &Path) -> Result<String> {
+    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(remora_config::decode(path, &bytes)?)
 }
 
 /// Writes a file that only its owner can read.

@@ -2,6 +2,7 @@
 //!
 //! Each step can be repeated, so a failed run is completed by the next one.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -27,6 +28,16 @@ const DESCRIPTION: &str = "Managed by `remora app`";
 pub(in crate::cli) struct Args {
     #[command(flatten)]
     app: Description,
+    /// YAML file with the keys service, upstream, lookup, keys and template, in place of those
+    /// arguments. Repeat it for apps that share their hosts
+    #[arg(long, short, conflicts_with_all = ["service", "upstream", "lookup", "keys", "template"])]
+    file: Vec<PathBuf>,
+    /// Show how the rights would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Withdraw the rights that the description no longer has
+    #[arg(long)]
+    yes: bool,
     /// Directory for the app's hosts [default: app-SERVICE]
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -38,9 +49,10 @@ pub(in crate::cli) struct Args {
 }
 
 pub(in crate::cli) async fn run(args: &Args) -> Result {
-    let plan = Plan::new(&args.app).map_err(CliError::usage)?;
-    let name = format!("app-{}", plan.name);
-    let dir = args.dir.clone().unwrap_or_else(|| name.clone().into());
+    let plan = read_plan(args).map_err(CliError::usage)?;
+    let services: Vec<String> = plan.rules.keys().cloned().collect();
+    let names: Vec<String> = services.iter().map(|service| format!("app-{service}")).collect();
+    let dir = args.dir.clone().unwrap_or_else(|| format!("app-{}", services.join("+")).into());
     let api = args.api.open()?;
     let acls = api.acl_settings().await?;
     if !acls.enabled || acls.default_policy != "deny" {
@@ -53,17 +65,30 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     }
     let config = plan.config(&api.status().await?.datacenter, &join)?;
     plan.check(&config).map_err(CliError::usage)?;
-    let has_token = has_token(&api, &dir, &name).await?;
+    let has_token = has_token(&api, &dir, &names).await?;
+    let mut changes = Vec::new();
+    for (name, rules) in names.iter().zip(plan.rules.values()) {
+        changes.push(PolicyChange::read(&api, name, rules).await?);
+    }
+    if args.dry_run || !args.yes && changes.iter().any(PolicyChange::withdraws) {
+        changes.iter().try_for_each(|change| change.print("planned"))?;
+        let why = anyhow!(
+            "nothing was changed: running hosts would lose rights at once. Add --yes to withdraw them"
+        );
+        return if args.dry_run { Ok(()) } else { Err(why.into()) };
+    }
     claim_dir(&dir)?;
 
-    put_policy(&api, &name, &plan.rules).await?;
+    for change in &changes {
+        change.apply(&api).await?;
+    }
     if !has_token {
         let request = JoinTokenRequest {
             role: Role::Edge,
             ttl: None,
             uses: None,
-            policies: Some(vec![name]),
-            services: Some(vec![plan.name.clone()]),
+            policies: Some(names),
+            services: Some(services),
         };
         let created = api.create_join_token(&request).await?;
         write(&dir, JOIN_TOKEN, format!("{}\n", created.token))?;
@@ -79,6 +104,19 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         dir.display(),
         install_commands(&dir, "HOST")
     ))
+}
+
+fn read_plan(args: &Args) -> anyhow::Result<Plan> {
+    let mut plan = Plan::default();
+    if args.file.is_empty() {
+        plan.add(&args.app, Path::new(""))?;
+    }
+    for file in &args.file {
+        let app = remora_config::parse_as(file, &super::read(file)?)?;
+        plan.add(&app, file.parent().unwrap_or(file))
+            .with_context(|| file.display().to_string())?;
+    }
+    Ok(plan)
 }
 
 fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
@@ -105,47 +143,67 @@ fn claim_dir(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns whether the directory has the app's join token. Any other token is an error.
-async fn has_token(api: &Client, dir: &Path, policy: &str) -> Result<bool> {
+async fn has_token(api: &Client, dir: &Path, policies: &[String]) -> Result<bool> {
     let path = dir.join(JOIN_TOKEN);
     let Some(text) = read_if_present(&path)? else { return Ok(false) };
     let id = JoinToken::parse(&text).with_context(|| path.display().to_string())?.id().to_string();
-    if api.join_tokens().await?.iter().any(|token| token.id == id && token.policies == [policy]) {
+    let tokens = api.join_tokens().await?;
+    let token = tokens.iter().find(|token| token.id == id);
+    if token.is_some_and(|it| BTreeSet::from_iter(&it.policies) == BTreeSet::from_iter(policies)) {
         return Ok(true);
     }
     Err(anyhow!(
-        "{} is retired, of another cluster, or not limited to the policy {policy}: choose another \
+        "{} is retired, of another cluster, or not limited to the policy {}: choose another \
          --dir, or delete that file to get a new token",
-        path.display()
+        path.display(),
+        policies.join(" and ")
     )
     .into())
 }
 
-/// Creates or updates the policy, and prints how its rules have changed.
-async fn put_policy(api: &Client, name: &str, rules: &str) -> Result {
-    let kind = ObjectKind::Policy;
-    let new = policy(name, DESCRIPTION, rules);
-    let old = api.find_policy(name).await?.unwrap_or_default();
-    let old_rules = old.get("Rules").and_then(|rules| rules.as_str()).unwrap_or_default();
-    let verb = match kind.id_of(&old) {
-        None => api.create_object(kind, &new).await.map(|_| "created")?,
-        Some(_) if old.get("Description") != new.get("Description") => {
-            return Err(anyhow!(
-                "the policy {name} was not created by `remora app`: rename or delete it"
-            )
-            .into());
+/// The stored rules of an app's policy, and the new ones.
+struct PolicyChange<'a> {
+    name: &'a str,
+    id: Option<String>,
+    old: String,
+    new: &'a str,
+}
+
+impl<'a> PolicyChange<'a> {
+    async fn read(api: &Client, name: &'a str, new: &'a str) -> Result<PolicyChange<'a>> {
+        let stored = api.find_policy(name).await?.unwrap_or_default();
+        let id = ObjectKind::Policy.id_of(&stored).map(str::to_owned);
+        if id.is_some() && stored.get("Description").is_none_or(|text| text != DESCRIPTION) {
+            let why =
+                anyhow!("the policy {name} was not created by `remora app`: rename or delete it");
+            return Err(why.into());
         }
-        Some(_) if old_rules == rules => "kept",
-        Some(id) => api.update_object(kind, id, &new).await.map(|_| "updated")?,
-    };
-    output::print(&format!("{verb} policy {name}:"))?;
-    for change in similar::TextDiff::from_lines(old_rules, rules).iter_all_changes() {
-        output::print(&format!(
-            "  {} {}",
-            change.tag(),
-            remora_text::printable(change.value().trim_end())
-        ))?;
+        let old = stored.get("Rules").and_then(|rules| rules.as_str()).unwrap_or_default();
+        Ok(PolicyChange { name, id, old: old.to_owned(), new })
     }
-    Ok(())
+
+    fn withdraws(&self) -> bool {
+        self.old.lines().any(|old| !self.new.lines().any(|new| new == old))
+    }
+
+    async fn apply(&self, api: &Client) -> Result {
+        let new = policy(self.name, DESCRIPTION, self.new);
+        self.print(match &self.id {
+            None => api.create_object(ObjectKind::Policy, &new).await.map(|_| "created")?,
+            Some(_) if self.old == self.new => "kept",
+            Some(id) => api.update_object(ObjectKind::Policy, id, &new).await.map(|_| "updated")?,
+        })
+    }
+
+    fn print(&self, verb: &str) -> Result {
+        output::print(&format!("{verb} policy {}:", self.name))?;
+        for change in similar::TextDiff::from_lines(self.old.as_str(), self.new).iter_all_changes()
+        {
+            let rule = remora_text::printable(change.value().trim_end());
+            output::print(&format!("  {} {rule}", change.tag()))?;
+        }
+        Ok(())
+    }
 }
 
 /// Writes the config, but beside one that a user has edited.

@@ -1,4 +1,4 @@
-//! Turns the description of an app into its policy and its edge's config.
+//! Turns the descriptions of a host's apps into their policies and their edge's config.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -21,11 +21,13 @@ const UNWRITABLE: [&str; 9] =
     ["/usr", "/boot", "/home", "/root", "/tmp", "/var/tmp", "/dev", "/run", "/var/run"];
 
 /// What an app registers, calls and reads.
-#[derive(clap::Args)]
+#[derive(clap::Args, serde::Deserialize, Default)]
+#[serde(default, deny_unknown_fields)]
 pub(super) struct Description {
     /// Service that the app registers: web:8080/healthz has an HTTP check, web:8080 a TCP check, and
     /// web none
-    service: String,
+    #[arg(required_unless_present = "file")]
+    service: Option<String>,
     /// Service that the app calls through a local port, such as db:5432 or api:9000/http; may be
     /// repeated
     #[arg(long, value_name = "SERVICE:PORT")]
@@ -44,8 +46,8 @@ pub(super) struct Description {
 
 #[derive(Default)]
 pub(super) struct Plan {
-    pub name: String,
-    pub rules: String,
+    /// The rules of each app, by the name of its service.
+    pub rules: BTreeMap<String, String>,
     /// The contents of the templates, by file name.
     pub sources: BTreeMap<String, Vec<u8>>,
     /// The directories of the rendered files, each with a line break.
@@ -54,46 +56,61 @@ pub(super) struct Plan {
     entries: BTreeMap<&'static str, Vec<Value>>,
     /// The templates with their sources on this machine.
     templates: Vec<TemplateSection>,
+    app_ports: BTreeSet<i32>,
+    /// Each with the argument that specifies it.
+    upstream_ports: BTreeMap<i32, String>,
 }
 
 impl Plan {
-    pub fn new(app: &Description) -> Result<Plan> {
-        let entry = if app.service.contains(':') {
-            service_json("the service", &app.service).map_err(Error::msg)?
+    /// Adds an app. The sources of its templates are relative to `base`.
+    pub fn add(&mut self, app: &Description, base: &Path) -> Result<()> {
+        let service = app.service.as_ref().context("`service` is missing")?;
+        let entry = if service.contains(':') {
+            service_json("the service", service).map_err(Error::msg)?
         } else {
-            json!({ "name": app.service })
+            json!({ "name": service })
         };
         let service: Service = parse_section("the service", &entry).map_err(Error::msg)?;
-        let mut plan = Plan { name: service.def.name.to_lowercase(), ..Plan::default() };
+        let name = service.def.name.to_lowercase();
         ensure!(
-            plan.name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)),
-            "the service {:?}: use only letters, digits, `-` and `_`",
-            plan.name
+            name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)),
+            "the service {name:?}: use only letters, digits, `-` and `_`"
         );
-        plan.entries.insert("services", vec![entry]);
+        ensure!(!self.rules.contains_key(&name), "the service {name} is described twice");
+        self.entries.entry("services").or_default().push(entry);
         let mut called: BTreeSet<String> = app.lookup.iter().cloned().collect();
+        self.app_ports.insert(service.def.port);
         for text in &app.upstream {
             let entry = upstream_json("--upstream", text).map_err(Error::msg)?;
             let upstream: UpstreamSection =
                 parse_section("--upstream", &entry).map_err(Error::msg)?;
-            let port = upstream.listen.addr().map(|addr| addr.port());
+            self.upstream_ports
+                .extend(upstream.listen.addr().map(|it| (it.port().into(), text.clone())));
+            called.insert(upstream.service);
+            // Apps that call the same service share its upstream.
+            let upstreams = self.entries.entry("upstreams").or_default();
+            if !upstreams.contains(&entry) {
+                upstreams.push(entry);
+            }
+        }
+        for (port, text) in &self.upstream_ports {
             ensure!(
-                port.map(i32::from) != Some(service.def.port),
+                !self.app_ports.contains(port),
                 "--upstream {text}: the app has this local port"
             );
-            called.insert(upstream.service);
-            plan.entries.entry("upstreams").or_default().push(entry);
         }
         for text in &app.template {
-            plan.add_template(text)?;
+            self.add_template(text, base)?;
         }
-        plan.rules = rules(&plan.name, &called, &app.keys)?;
-        Ok(plan)
+        self.rules.insert(name.clone(), rules(&name, &called, &app.keys)?);
+        Ok(())
     }
 
-    fn add_template(&mut self, text: &str) -> Result<()> {
+    fn add_template(&mut self, text: &str, base: &Path) -> Result<()> {
         let mut entry = template_json("--template", text).map_err(Error::msg)?;
-        let template: TemplateSection = parse_section("--template", &entry).map_err(Error::msg)?;
+        let mut template: TemplateSection =
+            parse_section("--template", &entry).map_err(Error::msg)?;
+        template.source = template.source.map(|source| base.join(source));
         let directory = template.destination.parent().filter(|parent| parent.is_absolute());
         let directory = directory.with_context(|| {
             format!("--template {text}: the destination must be an absolute path")

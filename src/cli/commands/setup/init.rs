@@ -20,8 +20,8 @@ use crate::cli::connection::CONTROL_SOCKET;
 use crate::cli::console::output;
 use crate::cli::{CliError, Result};
 
-const ADMIN: &str = "admin";
-const MANAGEMENT_TOKEN: &str = "management-token";
+pub(super) const ADMIN: &str = "admin";
+pub(super) const MANAGEMENT_TOKEN: &str = "management-token";
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
@@ -41,14 +41,14 @@ pub(in crate::cli) struct Args {
 }
 
 #[derive(Clone)]
-struct Server {
+pub(super) struct Server {
     /// The host name, or the IP address if it has none.
-    name: String,
-    ip: Option<IpAddr>,
+    pub name: String,
+    pub ip: Option<IpAddr>,
 }
 
 impl Server {
-    fn parse(text: &str) -> anyhow::Result<Server> {
+    pub(super) fn parse(text: &str) -> anyhow::Result<Server> {
         let (name, ip): (&str, Option<IpAddr>) = match text.split_once('=') {
             Some((name, ip)) => {
                 (name, Some(ip.parse().context("expected an IP address after `=`")?))
@@ -75,12 +75,12 @@ impl Server {
     }
 
     /// Returns the name of the directory. scp would take a colon for the end of a host.
-    fn dir_name(&self) -> String {
+    pub(super) fn dir_name(&self) -> String {
         if self.name.contains(':') { self.slug() } else { self.name.clone() }
     }
 
     /// Returns the host name without its domain, if that is unique.
-    fn node(&self, all: &[Server]) -> String {
+    pub(super) fn node(&self, all: &[Server]) -> String {
         let label = self.name.split('.').next();
         let is_unique =
             all.iter().filter(|other| other.name.split('.').next() == label).count() == 1;
@@ -89,12 +89,12 @@ impl Server {
             .map_or_else(|| self.slug(), str::to_owned)
     }
 
-    fn address(&self) -> String {
+    pub(super) fn address(&self) -> String {
         self.ip.map_or_else(|| self.name.clone(), |ip| ip.to_string())
     }
 
     /// Returns the address as it is written before a port.
-    fn url_host(&self) -> String {
+    pub(super) fn url_host(&self) -> String {
         match self.ip {
             Some(IpAddr::V6(ip)) => format!("[{ip}]"),
             _ => self.address(),
