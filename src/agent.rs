@@ -238,6 +238,7 @@ impl Agent {
             frontends: Box::new(Frontends {
                 upstreams: upstreams.clone(),
                 renders: files.renders(),
+                files: files.progress(),
                 registration: registration.clone(),
                 dns: dns.clone(),
                 listing: listing.clone(),

@@ -1,5 +1,7 @@
 //! The loop of a running agent: stop, leave, and reload of the config.
 
+use std::fs::OpenOptions;
+use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -97,8 +99,7 @@ impl Agent {
                         tracing::info!("stopping");
                         return Ok(Stop::Signal);
                     }
-                    // `reload` has logged the error.
-                    if signals.or(self.reload(source)).await.is_none() {
+                    if signals.or(self.reload_for_signal(source)).await.is_none() {
                         return Ok(Stop::Signal);
                     }
                 }
@@ -161,6 +162,19 @@ impl Agent {
         }
         self.withdraws = !resigned && !follows;
         Ok(())
+    }
+
+    /// A signal has no response. So the packaged unit creates a file before it sends one, and waits
+    /// for the result there.
+    async fn reload_for_signal(&mut self, source: &ConfigSource) {
+        let path = std::env::var_os("RUNTIME_DIRECTORY").map(|dir| Path::new(&dir).join(".reload"));
+        let file = path.and_then(|path| OpenOptions::new().write(true).open(path).ok());
+        // An error is logged, and is on the status board, as are the keys that need a restart.
+        let _ = self.reload(source).await;
+        let result = if self.core.status_board.contains(SUBJECT) { "no\n" } else { "ok\n" };
+        if let Some(Err(error)) = file.map(|mut file| file.write_all(result.as_bytes())) {
+            tracing::warn!(%error, "cannot report the result of the reload");
+        }
     }
 
     /// Applies the settings that a running agent can change. After an error the old ones stay in

@@ -9,7 +9,7 @@ use serde_json::Value;
 use remora_access::{Resource, Visibility};
 use remora_admin_api::{InstanceName, UpstreamInstance, UpstreamTotal};
 use remora_dns::QueryTotals;
-use remora_files::Renders;
+use remora_files::{Progress, Renders};
 use remora_proxy::{Proxy, Traffic};
 use remora_registration::Registration;
 
@@ -19,6 +19,7 @@ use super::app::Listing;
 pub(super) struct Frontends {
     pub(super) upstreams: Proxy,
     pub(super) renders: Renders,
+    pub(super) files: tokio::sync::watch::Receiver<Progress>,
     pub(super) registration: Registration,
     pub(super) dns: remora_dns::Handle,
     pub(super) listing: Listing,
@@ -65,6 +66,11 @@ impl remora_admin::Frontends for Frontends {
             file.services.retain(|service| is_visible(Resource::Service, service));
         }
         json(files)
+    }
+
+    fn has_pending_files(&self) -> bool {
+        let files = self.files.borrow();
+        !files.open_updates.is_empty() || files.finished_reloads < files.requested_reloads
     }
 
     fn render(&self, file: &str) -> bool {

@@ -69,6 +69,8 @@ pub struct AgentStatus {
     pub allowed_services: Option<ServiceNames>,
     /// The readiness conditions, and whether each is met.
     pub gates: BTreeMap<String, bool>,
+    /// True while a file is yet to be rendered, or its reload is yet to finish.
+    pub files_pending: bool,
     /// None if the caller may not read this agent, as are the upstreams and the board.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listeners: Option<Vec<ListenerInfo>>,
@@ -134,6 +136,9 @@ pub struct Member {
     pub cannot_connect_to: Vec<u64>,
     /// If its clock is wrong: the seconds by which it is ahead of the servers', or behind if negative.
     pub clock_offset_s: Option<i64>,
+    /// The IDs of the policies that limit it, if the caller may read ACLs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub policies: Vec<String>,
 }
 
 /// A listener, as `status` shows it.

@@ -51,6 +51,8 @@ pub trait Frontends: Send + Sync {
     fn readmit(&self, instance: &InstanceName) -> Result<(), String>;
     /// Returns the dependencies of each written file, as far as `is_visible` accepts their names.
     fn files(&self, is_visible: &dyn Fn(Resource, &str) -> bool) -> Value;
+    /// Returns whether a file is yet to be rendered, or its reload is yet to finish.
+    fn has_pending_files(&self) -> bool;
     /// Renders a file now. Returns false if this agent does not write it.
     fn render(&self, file: &str) -> bool;
     /// Returns the times of the last and the next run of this agent's checks with a visible id.

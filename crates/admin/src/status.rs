@@ -35,8 +35,14 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
     let policies = state.policies_of(status.id).into_iter().flat_map(|policies| policies.iter());
     let policies = policies.filter_map(|id| state.acl().policy(*id));
     let clocks = cluster.wrong_clocks();
+    let read_acls = RequiredPermission::Rule(Resource::Acl, "", remora_access::Level::Read);
+    let may_read_acls = state.authorize(caller, read_acls).is_ok();
     let members = members.map(|member| {
-        describe(&state, &status, &liveness, member, clocks.get(&member.id).copied())
+        let mut row = describe(&state, &status, &liveness, member, clocks.get(&member.id).copied());
+        if let Some(ids) = state.policies_of(member.id).filter(|_| may_read_acls) {
+            row.policies = ids.iter().map(ToString::to_string).collect();
+        }
+        row
     });
     let mut upstreams = if may_read_agent { parts.frontends.upstreams() } else { Vec::new() };
     let sees_all =
@@ -83,6 +89,7 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
         key_policies: policies.map(|policy| policy.name.to_string()).collect(),
         allowed_services: state.member_services(status.id).cloned(),
         gates: Gate::ALL.map(|gate| (gate.name().to_owned(), gates.is_open(gate))).into(),
+        files_pending: may_read_agent && parts.frontends.has_pending_files(),
         listeners: may_read_agent.then(|| listeners(parts, &status)),
         upstreams: may_read_agent.then_some(upstreams),
         upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),
@@ -144,6 +151,7 @@ fn describe(
         fault: liveness.health.faults.get(&member.id).copied(),
         cannot_connect_to: broken_links.map(|(_, to)| to.0).collect(),
         clock_offset_s,
+        policies: Vec::new(),
     }
 }
 

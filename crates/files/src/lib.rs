@@ -258,7 +258,7 @@ impl Files {
             reload_handle,
             stop: stop.clone(),
             file,
-            update: None,
+            update: Some(progress::OpenUpdate::begin(&self.progress)),
             destinations: Destinations::default(),
         }
     }

@@ -13,7 +13,7 @@ pub struct Progress {
     pub digest: u64,
     /// The files that are not up to date, by path, and the reloads that fail.
     pub outdated: BTreeMap<String, Outdated>,
-    /// The number of updates that have begun. One begins when a file sees a change.
+    /// The number of updates that have begun. One begins when a file is configured or sees a change.
     pub updates: u64,
     /// The numbers of the updates that are still debounced, rendered or checked.
     pub open_updates: BTreeSet<u64>,

@@ -268,6 +268,10 @@ impl ReloadTask {
                 None => attempt.await,
             };
             self.record_failure(ended.as_ref().err());
+            // Whoever waits for the run must find its failure on the status board.
+            if let Err(error) = &ended {
+                self.report(Level::Failed, format!("reload failed: {error}"));
+            }
             self.finish(handled);
             let Err(error) = ended else {
                 backoff.reset();
@@ -276,7 +280,6 @@ impl ReloadTask {
             };
             let delay = backoff.next_delay();
             tracing::warn!(%error, retry_in = ?delay, "reload failed");
-            self.report(Level::Failed, format!("reload failed: {error}"));
             self.reload.changed.lock().extend(changed);
             if timeout(delay, demand.wait_for(|demand| demand.files == 0)).await.is_ok() {
                 // The marks stay, so the next start runs the reload.

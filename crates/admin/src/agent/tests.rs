@@ -62,6 +62,10 @@ impl Frontends for Recorder {
         json!([{ "file": "/f" }])
     }
 
+    fn has_pending_files(&self) -> bool {
+        false
+    }
+
     fn render(&self, file: &str) -> bool {
         file == "/f"
     }

@@ -1,7 +1,7 @@
 // The dialogs that create, edit and delete ACL policies, roles and tokens.
 
 import { rulesEditor } from "./access-rules.js";
-import { idOf, nameOf, pathOf, readLatest, updater } from "./access-store.js";
+import { agentsWith, idOf, nameOf, pathOf, readLatest, updater } from "./access-store.js";
 import { json, request } from "./api.js";
 import { h } from "./dom.js";
 import { list, plural } from "./format.js";
@@ -118,8 +118,10 @@ async function describeDeletion(kind, item) {
     const names = (await json("GET", `/v1/acl/${noun}s?${kind}=${item.ID}`)).map(nameOf);
     return plural(names.length, noun) + (names.length > 0 ? ` (${list(names)})` : "");
   }));
+  const agents = agentsWith(item.ID);
   const edges = kind === "policy" ? " Edges whose join token has it lose it too." : "";
-  return `The ${kind} is deleted, and removed from ${holders.join(" and ")}.${edges}`;
+  const harm = agents.length > 0 ? ` That breaks the upstreams and templates of ${list(agents)}.` : "";
+  return `The ${kind} is deleted, and removed from ${holders.join(" and ")}.${edges}${harm}`;
 }
 
 /** @type {(kind: Kind, item: Object, verb: "Delete" | "Revoke") => Promise<Dialog>} */

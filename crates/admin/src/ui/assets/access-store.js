@@ -1,7 +1,7 @@
 // Reads and writes ACL policies, roles and tokens. An update by Consul's API replaces the whole
 // object and has no compare-and-set, so an edit is merged into what is stored just before the write.
 
-import { json } from "./api.js";
+import { json, status } from "./api.js";
 
 /** @typedef {"policy" | "role" | "token"} Kind */
 
@@ -10,6 +10,10 @@ export const idOf = (item) => item.AccessorID ?? item.ID;
 
 /** @type {(item: Object) => string} */
 export const nameOf = (item) => item.Name || item.Description || item.AccessorID;
+
+/** @type {(policy: string) => string[]} The edges and relays that a policy limits. */
+export const agentsWith = (policy) =>
+  status.members.filter(({ policies }) => policies?.includes(policy)).map(({ name }) => name);
 
 /** @type {(kind: Kind, item: Object) => string} */
 export const pathOf = (kind, item) => ["/v1/acl", kind, idOf(item)].filter(Boolean).join("/");

@@ -1,7 +1,7 @@
 // ACL tokens, policies and roles.
 
 import { createDialog, deleteDialog, editDialog, isOwnToken } from "./access-dialogs.js";
-import { nameOf } from "./access-store.js";
+import { agentsWith, nameOf } from "./access-store.js";
 import { live, status } from "./api.js";
 import { action } from "./dialog.js";
 import { h } from "./dom.js";
@@ -133,6 +133,7 @@ function policyPage(id) {
       card({ title: "Rules" },
         Rules.trim() ? padded(output(Rules.trim(), "Rules")) : empty("This policy has no rules."),
         facts([["Datacenters", Datacenters?.join(", ") || "all"], ["ID", mono(id)]])),
+      agentsWith(id).length > 0 && card({ title: "Edges and relays" }, padded(agentsWith(id).join(", "))),
       card({ title: "Tokens" }, loaded(read("tokens"), (tokens) =>
         tokenTable(tokens.filter((token) => hasPolicy(token, id))))),
     ]),
