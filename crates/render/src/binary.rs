@@ -18,17 +18,16 @@ use minijinja::{Environment, Error, ErrorKind, Value};
 /// A string that is not UTF-8.
 #[derive(Debug, Clone)]
 pub(super) struct Binary {
-    /// The key that it was read from, or the name of another origin.
-    pub(super) key: Bytes,
     pub(super) bytes: Bytes,
-    kind: &'static str,
+    pub(super) origin: Origin,
 }
 
 /// Where a string comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Origin {
     kind: &'static str,
-    name: Bytes,
+    /// The key that it was read from, or the name of another origin.
+    pub(super) name: Bytes,
 }
 
 impl Origin {
@@ -55,16 +54,6 @@ impl Origin {
             return format!("{} is not UTF-8", self.kind);
         }
         format!("{} {:?} is not UTF-8", self.kind, String::from_utf8_lossy(&self.name))
-    }
-}
-
-impl Binary {
-    pub(super) fn new(bytes: Bytes, origin: Origin) -> Binary {
-        Binary { key: origin.name, bytes, kind: origin.kind }
-    }
-
-    pub(super) fn origin(&self) -> Origin {
-        Origin { kind: self.kind, name: self.key.clone() }
     }
 }
 
@@ -111,7 +100,7 @@ pub(super) fn string(bytes: impl Into<Bytes>, origin: impl FnOnce() -> Origin) -
         // The engine would keep a short text on the stack, which is not wiped.
         return Value::from(Arc::<str>::from(text));
     }
-    let binary = Binary::new(bytes, origin());
+    let binary = Binary { bytes, origin: origin() };
     tracker::record_read(&binary);
     Value::from_object(binary)
 }

@@ -8,7 +8,7 @@ use minijinja::{Environment, Template, Value};
 
 use remora_model::limits;
 
-use super::binary::source::{BinaryTag, to_utf8};
+use super::binary::source::to_utf8;
 use super::dependencies::Session;
 use super::error::fail;
 use super::{namespaces, nesting, whitespace};
@@ -70,8 +70,8 @@ pub(super) fn load_from_host(engine: &mut Environment<'static>, session: &Arc<Se
 /// Why the engine must not get a template's file.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SourceError {
-    #[error(transparent)]
-    Binary(#[from] BinaryTag),
+    #[error("a tag or an expression is not UTF-8")]
+    BinaryTag { line: usize },
     #[error(
         "more than {max} levels of operators, filters, brackets, blocks and `elif` branches",
         max = limits::TEMPLATE_SYNTAX_DEPTH
@@ -82,7 +82,7 @@ pub(super) enum SourceError {
 impl SourceError {
     pub(super) fn line(&self) -> usize {
         match self {
-            SourceError::Binary(BinaryTag { line }) | SourceError::TooDeep { line } => *line,
+            SourceError::BinaryTag { line } | SourceError::TooDeep { line } => *line,
         }
     }
 }

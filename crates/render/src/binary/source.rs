@@ -8,17 +8,11 @@ use minijinja::{Environment, State as Engine, Value};
 
 use super::{Origin, string};
 use crate::escape;
+use crate::include::SourceError;
 use crate::whitespace::{Piece, pieces};
 
 /// The function that returns bytes of the template's text, given in base64.
 const FUNCTION: &str = "_bytes";
-
-/// A tag or an expression has bytes that are not UTF-8.
-#[derive(Debug, thiserror::Error)]
-#[error("a tag or an expression is not UTF-8")]
-pub(crate) struct BinaryTag {
-    pub(crate) line: usize,
-}
 
 pub(super) fn install(engine: &mut Environment<'static>) {
     engine.add_function(FUNCTION, |engine: &Engine, encoded: &str| -> Value {
@@ -27,7 +21,7 @@ pub(super) fn install(engine: &mut Environment<'static>) {
 }
 
 /// Returns a template that writes the same bytes. Line numbers do not change.
-pub(crate) fn to_utf8(source: &[u8]) -> Result<Cow<'_, str>, BinaryTag> {
+pub(crate) fn to_utf8(source: &[u8]) -> Result<Cow<'_, str>, SourceError> {
     if let Ok(text) = str::from_utf8(source) {
         return Ok(text.into());
     }
@@ -37,7 +31,7 @@ pub(crate) fn to_utf8(source: &[u8]) -> Result<Cow<'_, str>, BinaryTag> {
             Piece::Text(text) => push_text(&mut out, text, is_raw),
             Piece::Tag(comment) if comment.starts_with("{#") => out.push_str(comment),
             Piece::Tag(code) | Piece::Expression(code) if code.contains(escape::is_escaped) => {
-                return Err(BinaryTag { line: out.matches('\n').count() + 1 });
+                return Err(SourceError::BinaryTag { line: out.matches('\n').count() + 1 });
             }
             Piece::Tag(code) | Piece::Expression(code) => out.push_str(code),
         }

@@ -37,7 +37,7 @@ pub(crate) fn track<T>(render: impl FnOnce() -> T) -> (T, Record) {
 }
 
 pub(super) fn record_read(binary: &Binary) {
-    let origin = binary.origin();
+    let origin = binary.origin.clone();
     RECORD.with_borrow_mut(|record| {
         record.suspects.retain(|known| *known != origin);
         record.suspects.push_front(origin);
@@ -48,7 +48,7 @@ pub(super) fn record_read(binary: &Binary) {
 /// Makes the rendering fail.
 pub(super) fn refuse(binary: &Binary) {
     RECORD.with_borrow_mut(|record| {
-        record.refused.get_or_insert_with(|| binary.origin());
+        record.refused.get_or_insert_with(|| binary.origin.clone());
     });
 }
 

@@ -78,7 +78,7 @@ impl FlatWriter {
     /// escape for bytes.
     fn require_text(&self, value: &Value) -> Result<(), Error> {
         let Some(binary) = value.downcast_object_ref::<Binary>() else { return Ok(()) };
-        let key = String::from_utf8_lossy(&binary.key);
+        let key = String::from_utf8_lossy(&binary.origin.name);
         Err(fail(self.style, format!("the name or the value of key {key:?} is not UTF-8")))
     }
 

@@ -43,7 +43,7 @@ impl Writer<'_> {
             Value::Float(n) => self.float(*n)?,
             Value::Text(text) => self.text(text),
             // Go would write U+FFFD.
-            Value::Binary(binary) => return Err(binary.origin().refusal().into()),
+            Value::Binary(binary) => return Err(binary.origin.refusal().into()),
             Value::Time(time) => self.text(&time.format(RFC3339_NANO)),
             Value::List(list) if list.is_nil => self.out.push_str("null"),
             Value::Map(map) if map.is_nil => self.out.push_str("null"),

@@ -29,7 +29,7 @@ fn write(out: &mut Builder, value: &Value, depth: usize) -> Result<(), Stop> {
         Value::Text(text) => {
             out.push_str(&format!("(len={}) {}", text.len(), quoted(text, '"')));
         }
-        Value::Binary(binary) => return Err(binary.origin().refusal().into()),
+        Value::Binary(binary) => return Err(binary.origin.refusal().into()),
         Value::List(list) if list.is_nil => out.push_str("<nil>"),
         Value::Map(map) if map.is_nil => out.push_str("<nil>"),
         Value::List(list) => {

@@ -101,7 +101,7 @@ fn write_inline(out: &mut String, value: &Value, depth: usize) -> Result<(), Sto
             out.push_str(&format!("{text}{point}"));
         }
         Value::Text(text) => out.push_str(&quoted(text)),
-        Value::Binary(binary) => return Err(binary.origin().refusal().into()),
+        Value::Binary(binary) => return Err(binary.origin.refusal().into()),
         Value::Duration(n) => out.push_str(&quoted(&duration::format_signed(*n))),
         Value::Time(time) => out.push_str(&time.format(RFC3339_NANO)),
         Value::List(list) => {

@@ -92,7 +92,7 @@ impl Value {
         let bytes = bytes.into();
         match str::from_utf8(&bytes) {
             Ok(text) => Value::text(text),
-            Err(_) => Value::Binary(Arc::new(Binary::new(bytes, origin()))),
+            Err(_) => Value::Binary(Arc::new(Binary { bytes, origin: origin() })),
         }
     }
 
@@ -235,7 +235,7 @@ impl Value {
     /// Returns the origin of a string that is not UTF-8.
     pub(super) fn origin(&self) -> Option<Origin> {
         match self {
-            Value::Binary(binary) => Some(binary.origin()),
+            Value::Binary(binary) => Some(binary.origin.clone()),
             _ => None,
         }
     }

@@ -78,7 +78,7 @@ fn write(out: &mut String, value: &Value, place: Place, is_item: bool) -> Result
             }
         }
         Value::Text(text) => write_text(out, text, place),
-        Value::Binary(binary) => return Err(binary.origin().refusal().into()),
+        Value::Binary(binary) => return Err(binary.origin.refusal().into()),
         plain => out.push_str(&scalar(plain)),
     }
     Ok(())
