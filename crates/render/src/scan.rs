@@ -8,7 +8,7 @@ const WEAKER_SIGNS: [char; 6] = ['+', '-', '<', '>', '=', '!'];
 /// None if it is missing: the engine will report that.
 pub(super) fn expression_len(text: &str, closing: &str) -> Option<usize> {
     let ends = |(at, _): &(usize, char)| text.get(*at..).is_some_and(|t| t.starts_with(closing));
-    Outermost::new(text).find(ends).map(|(at, _)| at + 2)
+    outermost_chars(text).find(ends).map(|(at, _)| at + 2)
 }
 
 /// Writes `{{ a ~ b }}` as `{{ a }}{{ b }}`. The text is the same but for `true`, `false` and
@@ -16,7 +16,7 @@ pub(super) fn expression_len(text: &str, closing: &str) -> Option<usize> {
 pub(super) fn push_split(expression: &str, out: &mut String) {
     let inside = expression.len().saturating_sub("}}".len());
     let outermost: Vec<(usize, char)> =
-        Outermost::new(expression).take_while(|(at, _)| *at < inside).collect();
+        outermost_chars(expression).take_while(|(at, _)| *at < inside).collect();
     let bare: String = outermost.iter().map(|(_, c)| *c).collect();
     // A sign at either end controls the white space there.
     let bare = bare.trim_matches(['-', '+']);
@@ -31,38 +31,22 @@ pub(super) fn push_split(expression: &str, out: &mut String) {
     out.push_str(expression.get(from..).unwrap_or_default());
 }
 
-/// The characters of a tag after its opening, without those in strings and brackets.
-struct Outermost<'a> {
-    chars: std::iter::Skip<std::str::CharIndices<'a>>,
-    quote: Option<char>,
-    depth: usize,
-}
-
-impl Outermost<'_> {
-    fn new(text: &str) -> Outermost<'_> {
-        Outermost { chars: text.char_indices().skip(2), quote: None, depth: 0 }
-    }
-}
-
-impl Iterator for Outermost<'_> {
-    type Item = (usize, char);
-
-    fn next(&mut self) -> Option<(usize, char)> {
-        loop {
-            let (at, c) = self.chars.next()?;
-            let is_outermost = self.quote.is_none() && self.depth == 0;
-            match (self.quote, c) {
-                (Some(_), '\\') => drop(self.chars.next()),
-                (Some(open), _) if open == c => self.quote = None,
-                (Some(_), _) => {}
-                (None, '"' | '\'') => self.quote = Some(c),
-                (None, '{' | '[' | '(') => self.depth += 1,
-                (None, '}' | ']' | ')') => self.depth = self.depth.saturating_sub(1),
-                (None, _) => {}
-            }
-            if is_outermost {
-                return Some((at, c));
-            }
+/// Returns the characters of a tag after its opening, without those in strings and brackets.
+fn outermost_chars(text: &str) -> impl Iterator<Item = (usize, char)> {
+    let mut quote: Option<char> = None;
+    let mut is_escaped = false;
+    let mut depth = 0_usize;
+    text.char_indices().skip(2).filter(move |&(_, c)| {
+        let is_outermost = quote.is_none() && depth == 0;
+        match (quote, c) {
+            _ if is_escaped => is_escaped = false,
+            (Some(_), '\\') => is_escaped = true,
+            (Some(open), _) if open == c => quote = None,
+            (None, '"' | '\'') => quote = Some(c),
+            (None, '{' | '[' | '(') => depth += 1,
+            (None, '}' | ']' | ')') => depth = depth.saturating_sub(1),
+            _ => {}
         }
-    }
+        is_outermost
+    })
 }
