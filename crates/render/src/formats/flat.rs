@@ -138,15 +138,8 @@ fn env_value(value: &str) -> Result<String, Unquotable> {
     if value.contains('`') {
         return Err(Unquotable::Backtick);
     }
-    let mut quoted = String::from("\"");
-    for c in value.chars() {
-        if matches!(c, '"' | '\\' | '$') {
-            quoted.push('\\');
-        }
-        quoted.push(c);
-    }
-    quoted.push('"');
-    Ok(quoted)
+    let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('$', "\\$");
+    Ok(format!("\"{escaped}\""))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
