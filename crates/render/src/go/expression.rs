@@ -44,8 +44,6 @@ impl<'t> Machine<'t> {
             Operand::Function(function) => {
                 return self.function(frame, dot, function, &command.arguments, last);
             }
-            Operand::Field(names) => (dot.clone(), names),
-            Operand::Variable(name, names) if !names.is_empty() => (frame.get(name)?, names),
             Operand::Chain(operand, names) => (self.operand(frame, dot, operand)?, names),
             Operand::Nil => return Err("nil is not a value by itself".into()),
             _ if last.is_some() => return Err("only a function can follow `|`".into()),
@@ -73,8 +71,7 @@ impl<'t> Machine<'t> {
             Operand::Number(number) => untyped(number),
             Operand::Text(text) => Ok(Value::Text(text.clone())),
             Operand::Binary(bytes) => Ok(Value::string(bytes.clone(), || TEMPLATE_TEXT)),
-            Operand::Field(names) => self.fields(dot.clone(), names, &[]),
-            Operand::Variable(name, names) => self.fields(frame.get(name)?, names, &[]),
+            Operand::Variable(name) => frame.get(name),
             Operand::Chain(operand, names) => {
                 let receiver = self.operand(frame, dot, operand)?;
                 self.fields(receiver, names, &[])

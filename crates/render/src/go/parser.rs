@@ -402,12 +402,12 @@ impl Parser {
             None => return Ok(None),
             Some(TokenKind::Open) => Operand::Pipeline(Box::new(self.parenthesized(tokens)?)),
             Some(TokenKind::Name(name)) => self.named(&name, tokens.line)?,
-            Some(TokenKind::Field(name)) => Operand::Field(vec![name]),
+            Some(TokenKind::Field(name)) => Operand::Chain(Box::new(Operand::Dot), vec![name]),
             Some(TokenKind::Variable(name)) => {
                 if !self.variables.contains(&name) {
                     return fail(tokens.line, format!("the variable ${name} is not declared"));
                 }
-                Operand::Variable(name, Vec::new())
+                Operand::Variable(name)
             }
             Some(TokenKind::Text(text)) => Operand::Text(text),
             Some(TokenKind::Binary(bytes)) => Operand::Binary(bytes),
@@ -422,10 +422,8 @@ impl Parser {
                 return fail(token.line, "unexpected `.`");
             };
             match &mut operand {
-                Operand::Field(names) | Operand::Variable(_, names) | Operand::Chain(_, names) => {
-                    names.push(name)
-                }
-                Operand::Function(_) | Operand::Pipeline(_) => {
+                Operand::Chain(_, names) => names.push(name),
+                Operand::Variable(_) | Operand::Function(_) | Operand::Pipeline(_) => {
                     operand = Operand::Chain(Box::new(operand), vec![name]);
                 }
                 _ => return fail(token.line, format!("unexpected `.{name}`: this has no fields")),
@@ -469,9 +467,5 @@ impl Parser {
 
 /// Returns whether a value may be a function or a method.
 fn may_take_argument(operand: &Operand) -> bool {
-    match operand {
-        Operand::Field(_) | Operand::Chain(..) | Operand::Function(_) => true,
-        Operand::Variable(_, names) => !names.is_empty(),
-        _ => false,
-    }
+    matches!(operand, Operand::Chain(..) | Operand::Function(_))
 }

@@ -70,11 +70,9 @@ pub(super) enum Operand {
     Text(Arc<str>),
     /// A string that is not UTF-8.
     Binary(Bytes),
-    /// `.A.B`
-    Field(Vec<Arc<str>>),
-    /// `$x.A.B`
-    Variable(Arc<str>, Vec<Arc<str>>),
-    /// `(pipeline).A.B` or `function.A.B`
+    /// `$x`
+    Variable(Arc<str>),
+    /// `.A.B`, `$x.A.B`, `(pipeline).A.B` or `function.A.B`
     Chain(Box<Operand>, Vec<Arc<str>>),
     Function(&'static Function),
     Pipeline(Box<Pipeline>),
