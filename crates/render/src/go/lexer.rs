@@ -65,19 +65,19 @@ pub(super) fn pieces(
     source: &str,
     delimiters: &Delimiters,
 ) -> Result<Vec<(usize, Piece)>, SyntaxError> {
-    let mut lexer = Lexer { source, at: 0, line: 1, delimiters };
+    let mut lexer = Lexer { rest: source, line: 1, delimiters };
     let mut pieces = Vec::new();
     let mut trims_start = false;
     loop {
         let line = lexer.line;
-        let rest = lexer.rest();
+        let rest = lexer.rest;
         let left = rest.find(&delimiters.left);
         let mut text = rest.get(..left.unwrap_or(rest.len())).unwrap_or_default();
         lexer.skip(text.len() + if left.is_some() { delimiters.left.len() } else { 0 });
         if trims_start {
             text = text.trim_start_matches(SPACES);
         }
-        let trims_end = left.is_some() && begins_with_trim(lexer.rest());
+        let trims_end = left.is_some() && begins_with_trim(lexer.rest);
         if trims_end {
             text = text.trim_end_matches(SPACES);
             lexer.skip(2);
@@ -89,7 +89,7 @@ pub(super) fn pieces(
             return Ok(pieces);
         }
         let line = lexer.line;
-        if lexer.rest().starts_with("/*") {
+        if lexer.rest.starts_with("/*") {
             trims_start = lexer.comment()?;
             continue;
         }
@@ -109,21 +109,17 @@ fn is_name_char(c: char) -> bool {
 }
 
 struct Lexer<'a> {
-    source: &'a str,
-    at: usize,
+    /// The source that has not been read yet.
+    rest: &'a str,
     line: usize,
     delimiters: &'a Delimiters,
 }
 
-impl<'a> Lexer<'a> {
-    fn rest(&self) -> &'a str {
-        self.source.get(self.at..).unwrap_or_default()
-    }
-
+impl Lexer<'_> {
     fn skip(&mut self, len: usize) {
-        let skipped = self.rest().get(..len).unwrap_or_default();
+        let (skipped, rest) = self.rest.split_at_checked(len).unwrap_or_default();
         self.line += skipped.matches('\n').count();
-        self.at += len;
+        self.rest = rest;
     }
 
     fn fail<T>(&self, what: impl Into<String>) -> Result<T, SyntaxError> {
@@ -132,7 +128,7 @@ impl<'a> Lexer<'a> {
 
     /// Skips the closing delimiter, if it is next. Returns whether it trims the text after it.
     fn closing(&mut self) -> Option<bool> {
-        let (rest, right) = (self.rest(), self.delimiters.right.as_str());
+        let (rest, right) = (self.rest, self.delimiters.right.as_str());
         let trimming = rest.strip_prefix(SPACES).and_then(|rest| rest.strip_prefix('-'));
         let trims = trimming.is_some_and(|rest| rest.starts_with(right));
         if !trims && !rest.starts_with(right) {
@@ -143,7 +139,7 @@ impl<'a> Lexer<'a> {
     }
 
     fn comment(&mut self) -> Result<bool, SyntaxError> {
-        let Some(end) = self.rest().find("*/") else {
+        let Some(end) = self.rest.find("*/") else {
             return self.fail("unterminated comment: `*/` is missing");
         };
         self.skip(end + 2);
@@ -162,7 +158,7 @@ impl<'a> Lexer<'a> {
             if let Some(trims) = self.closing() {
                 return Ok((tokens, trims));
             }
-            let Some(c) = self.rest().chars().next() else {
+            let Some(c) = self.rest.chars().next() else {
                 let right = &self.delimiters.right;
                 let what = format!("unterminated action: `{right}` is missing");
                 return Err(SyntaxError { line: opened, what });
@@ -180,7 +176,7 @@ impl<'a> Lexer<'a> {
     }
 
     fn word(&mut self, first: char) -> Result<TokenKind, SyntaxError> {
-        let rest = self.rest();
+        let rest = self.rest;
         let second = rest.chars().nth(1);
         let is_digit = |c: Option<char>| c.is_some_and(|c| c.is_ascii_digit());
         let (len, word) = match first {
@@ -212,7 +208,7 @@ impl<'a> Lexer<'a> {
     /// Reads a name after a prefix of `sign` bytes. Only white space or punctuation of the template
     /// language may follow the name.
     fn name(&mut self, sign: usize) -> Result<Arc<str>, SyntaxError> {
-        let rest = self.rest().get(sign..).unwrap_or_default();
+        let rest = self.rest.get(sign..).unwrap_or_default();
         let name = rest.split(|c| !is_name_char(c)).next().unwrap_or_default();
         let behind = rest.get(name.len()..).unwrap_or_default();
         let ends = behind.is_empty()
@@ -227,9 +223,9 @@ impl<'a> Lexer<'a> {
     }
 
     fn quoted(&mut self, quote: char) -> Result<TokenKind, SyntaxError> {
-        let rest = self.rest().get(1..).unwrap_or_default();
+        let rest = self.rest.get(1..).unwrap_or_default();
         let end = if quote == '`' { rest.find('`') } else { literal::end_of_quoted(rest, '"') };
-        let Some(quoted) = end.and_then(|end| self.rest().get(..end + 2)) else {
+        let Some(quoted) = end.and_then(|end| self.rest.get(..end + 2)) else {
             return self.fail(format!("unterminated string: `{quote}` is missing"));
         };
         let bytes = literal::string(quoted).or_else(|what| self.fail(what))?;
@@ -241,7 +237,7 @@ impl<'a> Lexer<'a> {
     }
 
     fn character(&mut self) -> Result<TokenKind, SyntaxError> {
-        let rest = self.rest().get(1..).unwrap_or_default();
+        let rest = self.rest.get(1..).unwrap_or_default();
         let inside = literal::end_of_quoted(rest, '\'').and_then(|end| rest.get(..end));
         let Some((inside, c)) = inside.and_then(|s| Some((s, unquote_char(s)?))) else {
             return self.fail("a character constant needs one character: `'a'`");
@@ -251,7 +247,7 @@ impl<'a> Lexer<'a> {
     }
 
     fn number(&mut self) -> Result<TokenKind, SyntaxError> {
-        let rest = self.rest();
+        let rest = self.rest;
         let len = literal::number_len(rest);
         let text = rest.get(..len).unwrap_or_default();
         if rest.get(len..).is_some_and(|behind| behind.starts_with(is_name_char)) {

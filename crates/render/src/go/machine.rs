@@ -333,33 +333,23 @@ impl<'t> Machine<'t> {
         let mut has_run = false;
         for (key, item) in entries {
             has_run = true;
-            if self.iteration(frame, branch, key, item)? == Flow::Break {
+            self.spend(0)?;
+            match branch.pipeline.variables.as_slice() {
+                [] => {}
+                [name] => frame.set(name, item.clone())?,
+                [first, second, ..] => {
+                    frame.set(first, key)?;
+                    frame.set(second, item.clone())?;
+                }
+            }
+            let declared = frame.variables.len();
+            let flow = self.block(frame, &item, &branch.then)?;
+            frame.variables.truncate(declared);
+            if flow == Flow::Break {
                 break;
             }
         }
         Ok(has_run)
-    }
-
-    fn iteration(
-        &mut self,
-        frame: &mut Frame,
-        branch: &'t Branch,
-        key: Value,
-        item: Value,
-    ) -> Result<Flow, Stop> {
-        self.spend(0)?;
-        match branch.pipeline.variables.as_slice() {
-            [] => {}
-            [name] => frame.set(name, item.clone())?,
-            [first, second, ..] => {
-                frame.set(first, key)?;
-                frame.set(second, item.clone())?;
-            }
-        }
-        let declared = frame.variables.len();
-        let flow = self.block(frame, &item, &branch.then)?;
-        frame.variables.truncate(declared);
-        Ok(flow)
     }
 }
 

@@ -6,7 +6,7 @@ use remora_go::{duration, float};
 use super::builder::Builder;
 use super::machine::{Stop, check_text_len};
 use super::types::Type;
-use super::value::Value;
+use super::value::{List, Map, Value};
 
 /// The context in which a value is printed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -114,8 +114,8 @@ pub(super) fn write_value(
                 write_text(out, value, duration::format_signed(*n).as_bytes(), verb)
             }
             Value::Time(time) => write_text(out, value, time.to_string().as_bytes(), verb),
-            Value::List(list) => return write_list(out, &list.items, list.kind, verb, depth),
-            Value::Map(_) => return write_map(out, value, verb, depth),
+            Value::List(list) => return write_list(out, list, verb, depth),
+            Value::Map(map) => return write_map(out, map, verb, depth),
             Value::Record(_) => return write_record(out, value, verb, depth),
             Value::Bool(_) => wrong_verb(out, value, verb),
         },
@@ -123,19 +123,13 @@ pub(super) fn write_value(
     Ok(())
 }
 
-fn write_list(
-    out: &mut Builder,
-    items: &[Value],
-    kind: Type,
-    verb: &Verb,
-    depth: usize,
-) -> Result<(), Stop> {
+fn write_list(out: &mut Builder, list: &List, verb: &Verb, depth: usize) -> Result<(), Stop> {
     let is_source = verb.sharp && verb.verb == 'v';
     if is_source {
-        out.push_str(&kind.to_string());
+        out.push_str(&list.kind.to_string());
     }
     out.push(if is_source { '{' } else { '[' });
-    for (at, item) in items.iter().enumerate() {
+    for (at, item) in list.items.iter().enumerate() {
         if at > 0 {
             out.push_str(if is_source { ", " } else { " " });
         }
@@ -145,8 +139,7 @@ fn write_list(
     Ok(())
 }
 
-fn write_map(out: &mut Builder, value: &Value, verb: &Verb, depth: usize) -> Result<(), Stop> {
-    let Value::Map(map) = value else { return Ok(()) };
+fn write_map(out: &mut Builder, map: &Map, verb: &Verb, depth: usize) -> Result<(), Stop> {
     let is_source = verb.sharp && verb.verb == 'v';
     out.push_str(&if is_source { format!("{}{{", map.kind) } else { "map[".to_owned() });
     for (at, (key, item)) in map.entries.borrow().iter().enumerate() {
