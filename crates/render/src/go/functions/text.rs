@@ -7,7 +7,7 @@ use remora_go::base64::{CorruptInput, STANDARD, URL};
 use super::{Function, function};
 use crate::binary::Origin;
 use crate::digests;
-use crate::go::letters::{lower, single, upper};
+use crate::go::letters::{lower, upper, upper_letter};
 use crate::go::machine::{Machine, Stop};
 use crate::go::types::{TEXT, TEXT_MAP, Type};
 use crate::go::value::{Key, Value};
@@ -137,10 +137,7 @@ fn titled(text: &str) -> String {
         let joins = is_inside
             && matches!(c, '\'' | '.' | '’' | ':')
             && chars.peek().is_some_and(|next| next.is_alphabetic());
-        match is_word && !is_inside && c.is_alphabetic() {
-            true => out.push(single(c, c.to_uppercase())),
-            false => out.push(c),
-        }
+        out.push(if !is_inside && c.is_alphabetic() { upper_letter(c) } else { c });
         is_inside = (is_inside && (is_word || joins)) || c.is_alphabetic();
     }
     out

@@ -144,10 +144,10 @@ fn cut_bytes(string: &Value, from: i64, to: i64) -> Result<Value, Stop> {
 }
 
 /// Like [`cut_bytes`], but only between characters.
-pub(super) fn cut(text: &str, from: i64, to: i64) -> Result<Value, Stop> {
+pub(super) fn cut(text: &str, from: i64, to: i64) -> Result<&str, Stop> {
     let range = usize::try_from(from).ok().zip(usize::try_from(to).ok());
     let cut = range.and_then(|(from, to)| text.get(from..to));
-    Ok(Value::text(cut.ok_or_else(|| format!("{text:?} can't be cut from {from} to {to}"))?))
+    Ok(cut.ok_or_else(|| format!("{text:?} can't be cut from {from} to {to}"))?)
 }
 
 /// Joins all arguments that have a value, each as a string by `verb` and between two `quote`.

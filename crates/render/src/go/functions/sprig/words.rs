@@ -1,7 +1,7 @@
 //! Changes the case of words, shortens text and breaks its lines.
 
 use super::strings::cut;
-use crate::go::letters::single;
+use crate::go::letters::{lower_letter, upper_letter};
 use crate::go::machine::{Stop, check_text_len};
 use crate::go::value::Value;
 
@@ -10,10 +10,7 @@ pub(super) fn titled(text: &str) -> String {
     let mut before = ' ';
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
-        match before.is_alphanumeric() || before == '_' {
-            false => out.push(single(c, c.to_uppercase())),
-            true => out.push(c),
-        }
+        out.push(if before.is_alphanumeric() || before == '_' { c } else { upper_letter(c) });
         before = c;
     }
     out
@@ -24,24 +21,14 @@ pub(super) fn untitled(text: &str) -> String {
     let mut before = ' ';
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
-        match before.is_whitespace() {
-            true => out.push(single(c, c.to_lowercase())),
-            false => out.push(c),
-        }
+        out.push(if before.is_whitespace() { lower_letter(c) } else { c });
         before = c;
     }
     out
 }
 
 pub(super) fn swapped(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c.is_uppercase() {
-            true => out.push(single(c, c.to_lowercase())),
-            false => out.push(single(c, c.to_uppercase())),
-        }
-    }
-    out
+    text.chars().map(|c| if c.is_uppercase() { lower_letter(c) } else { upper_letter(c) }).collect()
 }
 
 pub(super) fn initials(text: &str) -> String {
@@ -100,7 +87,7 @@ pub(super) fn joined(text: &str, between: char) -> String {
         };
         match Kind::of(*c) {
             Kind::Connector => out.push(between),
-            _ => out.push(single(*c, c.to_lowercase())),
+            _ => out.push(lower_letter(*c)),
         }
     }
     out
@@ -122,10 +109,7 @@ pub(super) fn camel(text: &str) -> String {
             begins = true;
             continue;
         }
-        match begins {
-            true => out.push(single(c, c.to_uppercase())),
-            false => out.push(single(c, c.to_lowercase())),
-        }
+        out.push(if begins { upper_letter(c) } else { lower_letter(c) });
         begins = false;
     }
     out
@@ -138,21 +122,14 @@ pub(super) fn abbreviated(text: &str, from: i64, width: i64) -> Result<Value, St
         return Ok(Value::text(text));
     }
     let from = from.min(len).min(len - (width - 3)).max(0);
-    let part = |from: i64, to: i64| -> Result<String, Stop> {
-        Ok(cut(text, from, to)?.as_text().map_or_else(String::new, |text| text.to_string()))
-    };
     if from <= 4 {
-        return Ok(Value::text(part(0, width - 3)? + "..."));
+        return Ok(Value::text(format!("{}...", cut(text, 0, width - 3)?)));
     }
     if from + width - 3 < len {
-        let rest = len - from;
         // Dots at both ends.
-        return Ok(Value::text(match rest <= width - 3 {
-            true => format!("...{}", part(from, len)?),
-            false => format!("...{}...", part(from, from + width - 6)?),
-        }));
+        return Ok(Value::text(format!("...{}...", cut(text, from, from + width - 6)?)));
     }
-    Ok(Value::text(format!("...{}", part(len - (width - 3), len)?)))
+    Ok(Value::text(format!("...{}", cut(text, len - (width - 3), len)?)))
 }
 
 /// Breaks a line at spaces, so that it has at most `width` bytes.
