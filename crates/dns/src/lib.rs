@@ -39,6 +39,7 @@ mod tests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use tokio::net::{TcpListener, UdpSocket};
 
@@ -48,7 +49,7 @@ use remora_net::{BindError, ListenAddr, OwnListener, Privilege, bind_tcp, bind_u
 use remora_state::State;
 use remora_telemetry::Metrics;
 
-use forward::Forwarder;
+use forward::{ClientQuery, Forwarder};
 use metrics::DnsMetrics;
 use staleness::{Freshness, Staleness};
 
@@ -114,6 +115,18 @@ impl DnsContext {
             Freshness::Stale => StateAge::Stale(state),
             Freshness::Expired => StateAge::Expired,
         }
+    }
+
+    /// Returns the response to a query that needs other servers. `ours` is what the responder
+    /// wrote: a refusal, or an answer that lacks the addresses of outside names.
+    async fn forward(&self, kind: ResponseKind, query: ClientQuery<'_>, ours: Vec<u8>) -> Vec<u8> {
+        let begun = Instant::now();
+        let answer = match kind {
+            ResponseKind::Forward { .. } => self.forwarder.forward(query, ours).await,
+            _ => self.forwarder.complete(query, ours).await,
+        };
+        self.counts.forwards.observe(begun.elapsed().as_secs_f64());
+        answer
     }
 }
 

@@ -149,15 +149,8 @@ impl TcpConnections {
             ResponseKind::Answered { .. } => write(writer, &ours).await?,
             ResponseKind::Forward { .. } | ResponseKind::Outside { .. } => {
                 forwarded.push(Box::pin(async move {
-                    let forwarder = &self.front.forwarder;
                     let asked = ClientQuery { packet: &packet, from, channel: Channel::Tcp };
-                    let begun = Instant::now();
-                    let answer = match kind {
-                        ResponseKind::Forward { .. } => forwarder.forward(asked, ours).await,
-                        _ => forwarder.complete(asked, ours).await,
-                    };
-                    self.front.counts.forwards.observe(begun.elapsed().as_secs_f64());
-                    answer
+                    self.front.forward(kind, asked, ours).await
                 }))
             }
         }

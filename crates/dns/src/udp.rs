@@ -28,7 +28,7 @@ const MAX_REMOTE_PAYLOAD: usize = 1232;
 const BATCHES: usize = 16;
 
 struct Worker {
-    front: DnsContext,
+    front: Arc<DnsContext>,
     socket: Arc<UdpSocket>,
     responder: Responder,
     rng: SmallRng,
@@ -45,7 +45,7 @@ pub async fn serve(front: DnsContext, socket: UdpSocket, context: TaskContext) {
     let mut worker = Worker {
         responder: Responder::new(front.zone.clone()),
         rate_limit: RateLimit::new(front.rate_limit, rand::random()),
-        front,
+        front: Arc::new(front),
         responses: SendBatch::new(&socket),
         socket: Arc::new(socket),
         rng: SmallRng::seed_from_u64(rand::random()),
@@ -53,8 +53,8 @@ pub async fn serve(front: DnsContext, socket: UdpSocket, context: TaskContext) {
     };
     while let Some(ready) = context.shutdown.or(worker.socket.readable()).await {
         match ready.and_then(|()| worker.answer_batches(&mut batch, &context)) {
-            Ok(Backlog::Nothing) => {}
-            Ok(Backlog::MaybePending) => tokio::task::yield_now().await,
+            Ok(()) => tokio::task::yield_now().await,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             // Errors of the socket itself are temporary, such as ICMP errors of an unreachable
             // client.
             Err(error) => tracing::debug!(%error, "dns: cannot receive datagrams"),
@@ -62,30 +62,14 @@ pub async fn serve(front: DnsContext, socket: UdpSocket, context: TaskContext) {
     }
 }
 
-/// The state of the socket's receive queue when a worker stops reading.
-#[derive(PartialEq, Eq)]
-enum Backlog {
-    Nothing,
-    MaybePending,
-}
-
 impl Worker {
-    /// Answers batches until the socket is empty or other tasks should run.
-    fn answer_batches(
-        &mut self,
-        batch: &mut RecvBatch,
-        context: &TaskContext,
-    ) -> io::Result<Backlog> {
+    /// Answers batches until other tasks should run. Returns `WouldBlock` once the socket is empty.
+    fn answer_batches(&mut self, batch: &mut RecvBatch, context: &TaskContext) -> io::Result<()> {
         for _ in 0..BATCHES {
-            match batch.receive(&self.socket) {
-                Ok(count) => self.answer_batch(batch, count, context),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Ok(Backlog::Nothing);
-                }
-                Err(error) => return Err(error),
-            }
+            let count = batch.receive(&self.socket)?;
+            self.answer_batch(batch, count, context);
         }
-        Ok(Backlog::MaybePending)
+        Ok(())
     }
 
     /// Answers a batch of queries from one state.
@@ -125,8 +109,9 @@ impl Worker {
         match kind {
             ResponseKind::Silent => {}
             ResponseKind::Answered { .. } => self.responses.queue(datagram.from, datagram.to),
-            ResponseKind::Forward { .. } => self.forward(packet, datagram, channel, true, context),
-            ResponseKind::Outside { .. } => self.forward(packet, datagram, channel, false, context),
+            ResponseKind::Forward { .. } | ResponseKind::Outside { .. } => {
+                self.forward(packet, datagram, channel, kind, context);
+            }
         }
     }
 
@@ -136,29 +121,17 @@ impl Worker {
         packet: &[u8],
         datagram: ReceivedDatagram,
         channel: Channel,
-        foreign: bool,
+        kind: ResponseKind,
         context: &TaskContext,
     ) {
-        let (forwarder, socket) = (self.front.forwarder.clone(), self.socket.clone());
+        let (front, socket) = (self.front.clone(), self.socket.clone());
         let (packet, shutdown) = (packet.to_vec(), context.shutdown.clone());
-        let (ours, forwards) =
-            (self.responses.buffer().clone(), self.front.counts.forwards.clone());
+        let ours = self.responses.buffer().clone();
         context.tasks.spawn("dns forward", async move {
             let asked = ClientQuery { packet: &packet, from: datagram.from, channel };
-            let answer = async {
-                let begun = Instant::now();
-                let answer = match foreign {
-                    true => forwarder.forward(asked, ours).await,
-                    false => forwarder.complete(asked, ours).await,
-                };
-                forwards.observe(begun.elapsed().as_secs_f64());
-                answer
-            };
-            if let Some(bytes) = shutdown.or(answer).await {
-                udp_send_batch::send(
-                    &socket,
-                    &[&Datagram { to: datagram.from, from: datagram.to, bytes }],
-                );
+            if let Some(bytes) = shutdown.or(front.forward(kind, asked, ours)).await {
+                let response = Datagram { to: datagram.from, from: datagram.to, bytes };
+                udp_send_batch::send(&socket, &[&response]);
             }
         });
     }
