@@ -233,7 +233,7 @@ impl AnswerCache {
         found: Found,
     ) {
         let weight = match &found {
-            Found::Records(answers) if !answers.is_volatile() => answers.weight(),
+            Found::Records(answers) if !answers.is_volatile => answers.weight(),
             Found::Empty | Found::Absent => 0,
             _ => return,
         };

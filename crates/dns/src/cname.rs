@@ -100,12 +100,8 @@ impl<'a> Aliases<'a> {
             let addresses = if ours { resolved.bodies(qtype, ttl) } else { Vec::new() };
             Bodies { addresses, ..Bodies::default() }
         });
-        if ours {
-            answers.mark_volatile();
-        }
-        if resolved.is_outside() {
-            answers.mark_outside();
-        }
+        answers.is_volatile |= ours;
+        answers.is_outside |= resolved.is_outside();
         Some(host)
     }
 

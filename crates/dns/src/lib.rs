@@ -165,10 +165,8 @@ pub async fn start(
         }
     }
     let answers = ServiceAnswers(front.clone());
-    let DnsContext { cluster, counts, staleness, .. } = front;
-    context
-        .tasks
-        .spawn("dns staleness", staleness::watch(staleness, cluster, counts, context.clone()));
+    let watch = staleness::watch(front, context.status_board.clone());
+    context.spawn_until_shutdown("dns staleness", watch);
     let own = addrs.iter().flat_map(|addr| [ListenAddr::Tcp(*addr), ListenAddr::Udp(*addr)]);
     let _own = own.map(|addr| addr.register(Privilege::Lookups)).collect();
     Ok(Handle { addrs, answers, _own })

@@ -1,6 +1,6 @@
 //! Parses a query without allocating.
 
-use super::wire::{HEADER, LABEL, NAME, rtype};
+use super::wire::{LABEL, NAME, rtype};
 
 /// A well-formed query. The answer may still be an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,9 +94,6 @@ impl<'a> Reader<'a> {
 
     /// Reads the header; none if the packet must not be answered.
     fn head(&mut self) -> Option<(Head, Counts)> {
-        if self.packet.len() < HEADER {
-            return None;
-        }
         let id = self.u16()?;
         let flags = self.u16()?;
         if flags & 0x8000 != 0 {

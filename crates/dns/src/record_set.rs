@@ -29,9 +29,9 @@ pub struct RecordSet {
     /// The records of hosts belong to the answer section: they are the target of a CNAME.
     chain: bool,
     /// Depends on more than the queried service, so it isn't cached.
-    volatile: bool,
+    pub is_volatile: bool,
     /// Names hosts whose addresses other servers know.
-    outside: bool,
+    pub is_outside: bool,
     /// Number of records that come before all others.
     first: usize,
     /// The records differ in weight.
@@ -192,24 +192,6 @@ impl RecordSet {
     /// Puts the records added so far before all later ones, whatever their weight.
     pub fn put_first(&mut self) {
         self.first = self.records.len();
-    }
-
-    /// Marks that the answers depend on more than the queried service.
-    pub fn mark_volatile(&mut self) {
-        self.volatile = true;
-    }
-
-    pub fn is_volatile(&self) -> bool {
-        self.volatile
-    }
-
-    /// Marks that other servers have to be asked for the addresses of a host.
-    pub fn mark_outside(&mut self) {
-        self.outside = true;
-    }
-
-    pub fn is_outside(&self) -> bool {
-        self.outside
     }
 
     /// Returns the approximate size in memory, in bytes.

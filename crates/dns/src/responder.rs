@@ -322,7 +322,7 @@ impl ActiveQuery<'_> {
         let mut outside = false;
         let rcode = match found {
             Found::Records(answers) => {
-                outside = self.zone.recursion && answers.is_outside();
+                outside = self.zone.recursion && answers.is_outside;
                 let of_apex = queried.labels.is(queried.domain);
                 let of = if of_apex { owner } else { Owner::QUESTION };
                 let (section, most) = (Section::Answer, self.records());

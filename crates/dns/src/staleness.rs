@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
-use remora_cluster::Cluster;
-use remora_lifecycle::{Level, TaskContext};
+use remora_lifecycle::{Level, StatusBoard};
 use remora_model::limits;
 
-use super::metrics::DnsMetrics;
+use super::DnsContext;
 
 /// How often the last contact is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -79,37 +78,30 @@ impl Staleness {
     }
 }
 
-/// Checks the last contact until shutdown, for the metric, the status board and the answers.
-pub async fn watch(
-    staleness: Staleness,
-    cluster: Cluster,
-    counts: DnsMetrics,
-    context: TaskContext,
-) {
-    let look = async {
-        let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-        loop {
-            ticks.tick().await;
-            let cluster_status = cluster.cluster_status();
-            counts.staleness.set(cluster_status.last_contact.as_secs_f64());
-            match staleness.find(cluster_status.last_contact) {
-                Freshness::Expired => {
-                    let max = staleness.max_stale.unwrap_or_default();
-                    let text = format!(
-                        "no contact with the cluster for longer than dns.max_stale ({max:?}): \
-                         DNS responds with SERVFAIL"
-                    );
-                    context.status_board.set(SUBJECT, Level::Failed, text);
-                }
-                Freshness::Stale => {
-                    let text = "no contact with the cluster: DNS answers may be out of date";
-                    context.status_board.set(SUBJECT, Level::Warning, text);
-                }
-                Freshness::Nothing | Freshness::Current => context.status_board.clear(SUBJECT),
+/// Checks the last contact periodically, for the metric, the status board and the answers.
+pub(super) async fn watch(front: DnsContext, status_board: StatusBoard) {
+    let DnsContext { cluster, counts, staleness, .. } = front;
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
+    loop {
+        ticks.tick().await;
+        let cluster_status = cluster.cluster_status();
+        counts.staleness.set(cluster_status.last_contact.as_secs_f64());
+        match staleness.find(cluster_status.last_contact) {
+            Freshness::Expired => {
+                let max = staleness.max_stale.unwrap_or_default();
+                let text = format!(
+                    "no contact with the cluster for longer than dns.max_stale ({max:?}): \
+                     DNS responds with SERVFAIL"
+                );
+                status_board.set(SUBJECT, Level::Failed, text);
             }
+            Freshness::Stale => {
+                let text = "no contact with the cluster: DNS answers may be out of date";
+                status_board.set(SUBJECT, Level::Warning, text);
+            }
+            Freshness::Nothing | Freshness::Current => status_board.clear(SUBJECT),
         }
-    };
-    let _: Option<()> = context.shutdown.or(look).await;
+    }
 }
 
 #[cfg(test)]

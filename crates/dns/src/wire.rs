@@ -106,10 +106,7 @@ pub const BODY: usize = 10;
 
 /// Returns a record without its owner: type, class IN, TTL, length and data.
 pub fn body(rtype: u16, ttl: u32, data: &[u8]) -> Vec<u8> {
-    let mut body = Vec::with_capacity(BODY + data.len());
-    body.extend_from_slice(&body_head(rtype, ttl, data.len()));
-    body.extend_from_slice(data);
-    body
+    [body_head(rtype, ttl, data.len()).as_slice(), data].concat()
 }
 
 /// Returns the part of such a body before the data.
