@@ -12,6 +12,7 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 use remora_model::limits;
+use remora_net::datagram::socket_addr;
 
 /// Smallest batch. Its size doubles with the datagrams that arrive.
 const MIN_BATCH: usize = 4;
@@ -80,7 +81,7 @@ impl RecvBatch {
                 false => None,
             };
             // A datagram without a source can't be answered: it is counted, but left empty.
-            let from = message.address.as_ref().and_then(address);
+            let from = message.address.as_ref().and_then(socket_addr);
             let len = if from.is_some() { message.bytes } else { 0 };
             let from = from.unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
             self.datagrams.push(ReceivedDatagram { len, from, to });
@@ -104,9 +105,4 @@ fn sent_to(control: ControlMessageOwned) -> Option<IpAddr> {
         ControlMessageOwned::Ipv6PacketInfo(info) => Some(IpAddr::from(info.ipi6_addr.s6_addr)),
         _ => None,
     }
-}
-
-fn address(storage: &SockaddrStorage) -> Option<SocketAddr> {
-    let v4 = storage.as_sockaddr_in().map(|addr| SocketAddr::V4((*addr).into()));
-    v4.or_else(|| storage.as_sockaddr_in6().map(|addr| SocketAddr::V6((*addr).into())))
 }

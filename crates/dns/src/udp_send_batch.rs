@@ -11,6 +11,8 @@ use nix::{cmsg_space, libc};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
+use remora_net::datagram::SourceAddress;
+
 /// Most datagrams that the kernel splits off one buffer (UDP GSO); newer kernels allow more.
 const SEGMENTS: usize = 64;
 /// Most bytes in such a buffer: what an IP packet holds.
@@ -102,10 +104,9 @@ fn send_segmented(socket: &UdpSocket, group: &[Datagram]) -> bool {
     let Ok(len) = u16::try_from(first.bytes.len()) else { return false };
     let slices: Vec<IoSlice<'_>> =
         group.iter().map(|datagram| IoSlice::new(&datagram.bytes)).collect();
-    let (v4, v6) = sources(first);
+    let source = first.from.map(SourceAddress::new);
     let mut controls = vec![ControlMessage::UdpGsoSegments(&len)];
-    controls.extend(v4.iter().map(ControlMessage::Ipv4PacketInfo));
-    controls.extend(v6.iter().map(ControlMessage::Ipv6PacketInfo));
+    controls.extend(source.iter().map(SourceAddress::control));
     let to = SockaddrStorage::from(first.to);
     let flags = MsgFlags::MSG_DONTWAIT;
     let sent = socket.try_io(Interest::WRITABLE, || {
@@ -133,24 +134,13 @@ pub fn send(socket: &UdpSocket, datagrams: &[&Datagram]) {
     }
 }
 
-/// Returns the datagram's local address as the control data of its family.
-fn sources(datagram: &Datagram) -> (Option<libc::in_pktinfo>, Option<libc::in6_pktinfo>) {
-    match datagram.from {
-        Some(IpAddr::V4(ip)) => (Some(from_v4(ip)), None),
-        Some(IpAddr::V6(ip)) => (None, Some(from_v6(ip.octets()))),
-        None => (None, None),
-    }
-}
-
 fn send_some(socket: &UdpSocket, datagrams: &[&Datagram]) -> io::Result<usize> {
     let slices: Vec<[IoSlice<'_>; 1]> =
         datagrams.iter().map(|datagram| [IoSlice::new(&datagram.bytes)]).collect();
     let to: Vec<Option<SockaddrStorage>> =
         datagrams.iter().map(|datagram| Some(datagram.to.into())).collect();
-    let (v4, v6) = datagrams.first().map_or((None, None), |datagram| sources(datagram));
-    let v4 = v4.iter().map(ControlMessage::Ipv4PacketInfo);
-    let controls: Vec<ControlMessage<'_>> =
-        v4.chain(v6.iter().map(ControlMessage::Ipv6PacketInfo)).collect();
+    let source = datagrams.first().and_then(|datagram| datagram.from).map(SourceAddress::new);
+    let controls: Vec<ControlMessage<'_>> = source.iter().map(SourceAddress::control).collect();
     let space = match controls.first() {
         Some(ControlMessage::Ipv4PacketInfo(_)) => Some(cmsg_space!(libc::in_pktinfo)),
         Some(_) => Some(cmsg_space!(libc::in6_pktinfo)),
@@ -160,18 +150,6 @@ fn send_some(socket: &UdpSocket, datagrams: &[&Datagram]) -> io::Result<usize> {
     let flags = MsgFlags::MSG_DONTWAIT;
     let sent = sendmmsg(socket.as_raw_fd(), &mut headers, &slices, to, controls, flags)?;
     Ok(sent.count())
-}
-
-fn from_v4(ip: Ipv4Addr) -> libc::in_pktinfo {
-    libc::in_pktinfo {
-        ipi_ifindex: 0,
-        ipi_spec_dst: libc::in_addr { s_addr: u32::from_ne_bytes(ip.octets()) },
-        ipi_addr: libc::in_addr { s_addr: 0 },
-    }
-}
-
-fn from_v6(octets: [u8; 16]) -> libc::in6_pktinfo {
-    libc::in6_pktinfo { ipi6_addr: libc::in6_addr { s6_addr: octets }, ipi6_ifindex: 0 }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Sockets, name resolution and outgoing connections.
 
 mod connect;
+pub mod datagram;
 pub mod dial;
 mod interfaces;
 mod listen;

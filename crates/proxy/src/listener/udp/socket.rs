@@ -2,13 +2,12 @@
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt,
-    sockopt,
+    ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
 };
 use nix::{cmsg_space, libc};
 use socket2::{Domain, SockRef, Socket, Type};
@@ -16,6 +15,7 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 use remora_model::limits;
+use remora_net::datagram::{SourceAddress, socket_addr};
 
 /// No datagram is larger, in bytes.
 const MAX_DATAGRAM: usize = 65_535;
@@ -193,15 +193,10 @@ impl DatagramSocket {
     pub(super) fn try_reply(&self, flow: Flow, payload: &[u8]) -> io::Result<()> {
         let slices = [IoSlice::new(payload)];
         let client = SockaddrStorage::from(flow.client);
-        let send = |control: &[ControlMessage<'_>]| {
-            let descriptor = self.socket.as_raw_fd();
-            sendmsg(descriptor, &slices, control, MsgFlags::MSG_DONTWAIT, Some(&client))
-        };
-        match flow.local {
-            None => send(&[])?,
-            Some(IpAddr::V4(ip)) => send(&[ControlMessage::Ipv4PacketInfo(&source_v4(ip))])?,
-            Some(IpAddr::V6(ip)) => send(&[ControlMessage::Ipv6PacketInfo(&source_v6(ip))])?,
-        };
+        let source = flow.local.map(SourceAddress::new);
+        let control = source.as_ref().map(SourceAddress::control);
+        let descriptor = self.socket.as_raw_fd();
+        sendmsg(descriptor, &slices, control.as_slice(), MsgFlags::MSG_DONTWAIT, Some(&client))?;
         Ok(())
     }
 }
@@ -250,13 +245,6 @@ fn is_icmp_error(item: &ControlMessageOwned) -> bool {
     }
 }
 
-fn socket_addr(storage: &SockaddrStorage) -> Option<SocketAddr> {
-    if let Some(addr) = storage.as_sockaddr_in() {
-        return Some(SocketAddr::V4((*addr).into()));
-    }
-    storage.as_sockaddr_in6().map(|addr| SocketAddr::V6((*addr).into()))
-}
-
 /// `ipi_spec_dst` is an address of this host even for a broadcast. It is missing in a datagram that
 /// arrived before the option was set.
 fn local_v4(info: libc::in_pktinfo) -> IpAddr {
@@ -267,13 +255,4 @@ fn local_v4(info: libc::in_pktinfo) -> IpAddr {
 fn local_v6(info: libc::in6_pktinfo) -> Option<IpAddr> {
     let ip = IpAddr::from(info.ipi6_addr.s6_addr);
     (!ip.is_multicast()).then_some(ip)
-}
-
-fn source_v4(ip: Ipv4Addr) -> libc::in_pktinfo {
-    let addr = libc::in_addr { s_addr: u32::from_ne_bytes(ip.octets()) };
-    libc::in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: addr, ipi_addr: addr }
-}
-
-fn source_v6(ip: Ipv6Addr) -> libc::in6_pktinfo {
-    libc::in6_pktinfo { ipi6_ifindex: 0, ipi6_addr: libc::in6_addr { s6_addr: ip.octets() } }
 }
