@@ -3,7 +3,6 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
@@ -36,42 +35,32 @@ async fn first<T, F: Future<Output = io::Result<T>>>(
 ) -> Result<T, ConnectError> {
     let mut left = addrs.iter().copied().enumerate();
     let mut tries = FuturesUnordered::new();
-    let mut failure: Option<(usize, ConnectError)> = None;
+    let mut failure = None;
     loop {
         let next = left.next();
         let more = next.is_some();
         if let Some((nth, addr)) = next {
             tries.push(dial(addr).map(move |tried| (nth, addr, tried)));
         }
-        let mut head_start = pin!(sleep(HEAD_START));
-        loop {
-            let tried = tokio::select! {
-                biased;
-                tried = tries.next() => tried,
-                () = &mut head_start, if more => break,
-            };
-            match tried {
-                Some((_, _, Ok(connected))) => return Ok(connected),
-                Some((nth, addr, Err(source))) => {
-                    if failure.as_ref().is_none_or(|(first, _)| nth < *first) {
-                        failure = Some((nth, ConnectError { addr, source }));
-                    }
-                    if more {
-                        break;
-                    }
-                }
-                None => return Err(reason(failure)),
-            }
+        let tried = tokio::select! {
+            biased;
+            tried = tries.next() => tried,
+            () = sleep(HEAD_START), if more => continue,
+        };
+        match tried {
+            Some((_, _, Ok(connected))) => return Ok(connected),
+            Some((0, addr, Err(source))) => failure = Some(ConnectError { addr, source }),
+            Some(_) => {}
+            None => return Err(failure.unwrap_or_else(no_address)),
         }
     }
 }
 
-fn reason(failure: Option<(usize, ConnectError)>) -> ConnectError {
-    let nowhere = || ConnectError {
+fn no_address() -> ConnectError {
+    ConnectError {
         addr: SocketAddr::from(([0, 0, 0, 0], 0)),
         source: io::Error::new(io::ErrorKind::AddrNotAvailable, "there is no address"),
-    };
-    failure.map_or_else(nowhere, |(_, failure)| failure)
+    }
 }
 
 #[cfg(test)]
