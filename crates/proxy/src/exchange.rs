@@ -314,7 +314,7 @@ impl<'x, C: Client> Exchange<'x, C> {
         self.run(attempt, |this, attempt, cx| {
             let is_grpc = this.request.client.is_grpc;
             let next_frame = |cx: &mut Context<'_>| {
-                let frame = ready!(attempt.instance.poll_frame(cx));
+                let frame = ready!(attempt.instance.peer().poll_frame(cx));
                 if is_grpc && let Ok(Frame::Trailers(fields)) = &frame {
                     grpc_status = grpc::status(fields);
                 }
@@ -344,7 +344,7 @@ impl<'x, C: Client> Exchange<'x, C> {
                 }
             }
             if attempt.phase != Phase::Closed {
-                match ready!(attempt.instance.poll_closed(cx)) {
+                match ready!(attempt.instance.peer().poll_closed(cx)) {
                     Break::Closed => ready!(this.client.poll_shutdown(cx)),
                     cause => return Poll::Ready(Err(Stop::Instance(cause))),
                 }
@@ -383,7 +383,7 @@ impl<'x, C: Client> Exchange<'x, C> {
             let next_frame = |cx: &mut Context<'_>| {
                 if is_held && body.is_full() { Poll::Pending } else { body.poll_frame(cx, *client) }
             };
-            let Poll::Ready(result) = attempt.upload.poll(cx, next_frame, &mut attempt.instance)
+            let Poll::Ready(result) = attempt.upload.poll(cx, next_frame, attempt.instance.peer())
             else {
                 return Ok(());
             };

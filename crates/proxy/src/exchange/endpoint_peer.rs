@@ -6,7 +6,7 @@ use super::http1::Http1Peer;
 use super::http2::Http2Peer;
 use crate::message::body::{Body, Framing};
 use crate::message::head::{self, Head, Request, Response, ResponseContext};
-use crate::message::{Break, Frame, Peer};
+use crate::message::{Break, Peer};
 use crate::transport::socket::{HeadError, Socket};
 use crate::transport::stream::Stream;
 
@@ -74,36 +74,11 @@ impl EndpointPeer {
         }
     }
 
-    fn peer(&mut self) -> &mut dyn Peer {
+    /// Returns the operations that both versions of HTTP share.
+    pub(crate) fn peer(&mut self) -> &mut dyn Peer {
         match self {
             EndpointPeer::Http1(peer) => peer,
             EndpointPeer::Http2(peer) => peer,
         }
-    }
-}
-
-impl Peer for EndpointPeer {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, Break>> {
-        self.peer().poll_frame(cx)
-    }
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Break>> {
-        self.peer().poll_ready(cx)
-    }
-
-    fn push(&mut self, frame: Frame) -> Result<(), Break> {
-        self.peer().push(frame)
-    }
-
-    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Break>> {
-        self.peer().poll_flush(cx)
-    }
-
-    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<Break> {
-        self.peer().poll_closed(cx)
-    }
-
-    fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.peer().poll_shutdown(cx)
     }
 }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::endpoint_peer::EndpointPeer;
 use super::{Attempt, Exchange, HALF_CLOSE_DELAY, HalfClose, Phase, Stop};
-use crate::message::{Break, Client, Peer as _};
+use crate::message::{Break, Client};
 use crate::policy::{Fault, Outcome};
 
 /// Nearly all requests end within this time. Only longer ones watch for the end of their instance
@@ -87,7 +87,7 @@ impl<C: Client> Exchange<'_, C> {
             }
             Event::HalfClose if is_http2 => return Poll::Ready(Err(Stop::Client(Break::Closed))),
             Event::HalfClose => {
-                ready!(attempt.instance.poll_shutdown(cx));
+                ready!(attempt.instance.peer().poll_shutdown(cx));
                 self.half_close = HalfClose::Passed;
             }
         }

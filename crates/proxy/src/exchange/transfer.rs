@@ -39,7 +39,7 @@ impl Transfer {
         &mut self,
         cx: &mut Context<'_>,
         next_frame: impl FnMut(&mut Context<'_>) -> Poll<Result<Frame, Break>>,
-        receiver: &mut impl Peer,
+        receiver: &mut (impl Peer + ?Sized),
     ) -> Poll<Result<(), TransferError>> {
         self.waits_for_sender = false;
         self.waits_for_receiver = true;
@@ -52,7 +52,7 @@ impl Transfer {
         &mut self,
         cx: &mut Context<'_>,
         mut next_frame: impl FnMut(&mut Context<'_>) -> Poll<Result<Frame, Break>>,
-        receiver: &mut impl Peer,
+        receiver: &mut (impl Peer + ?Sized),
     ) -> Poll<Result<(), TransferError>> {
         for _ in 0..STEPS_PER_TURN {
             if let Some(end) = &self.end {
