@@ -40,18 +40,10 @@ pub enum Policy {
     RingHash,
 }
 
+#[cfg(test)]
 impl Policy {
     pub const ALL: [Policy; 4] =
         [Policy::P2c, Policy::LeastRequest, Policy::RoundRobin, Policy::RingHash];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Policy::P2c => "p2c",
-            Policy::LeastRequest => "least_request",
-            Policy::RoundRobin => "round_robin",
-            Policy::RingHash => "ring_hash",
-        }
-    }
 }
 
 /// A member of an endpoint set.

@@ -130,15 +130,7 @@ impl Failure {
 
     /// Returns whether the client got no instance at all, so that no instance has the error.
     pub(crate) fn is_unserved(&self) -> bool {
-        matches!(
-            self,
-            Failure::NotSynced
-                | Failure::NotHeld
-                | Failure::NoPath
-                | Failure::NoInstance
-                | Failure::Busy
-                | Failure::UnknownService(_)
-        )
+        matches!(self.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::NOT_FOUND)
     }
 
     /// Returns the response that reports this failure, and its body. `label` names the upstream, and
