@@ -268,7 +268,7 @@ impl Proxy {
     ) -> Running {
         let listen = match &socket {
             OpenSocket::Stream(socket) => {
-                if let ListeningSocket::Tcp(listener) | ListeningSocket::Tls(listener, _) = socket {
+                if let ListeningSocket::Tcp(listener, _) = socket {
                     self.shared.sockets.keep(listener);
                 }
                 socket.listen()

@@ -24,9 +24,8 @@ const LOCAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHO
 
 /// A socket on which an upstream accepts connections.
 pub(crate) enum ListeningSocket {
-    Tcp(TcpListener),
-    /// TLS with the agent's certificate.
-    Tls(TcpListener, ServerTls),
+    /// With TLS if it has the agent's certificate.
+    Tcp(TcpListener, Option<ServerTls>),
     Unix(UnixSocketListener),
 }
 
@@ -45,25 +44,21 @@ impl ListeningSocket {
         // Connections work without these options too, so errors are ignored.
         let _ = socket.set_tcp_nodelay(true);
         let _ = socket.set_tcp_keepalive(&KEEPALIVE);
-        match tls {
-            Some(tls) => ListeningSocket::Tls(listener, tls),
-            None => ListeningSocket::Tcp(listener),
-        }
+        ListeningSocket::Tcp(listener, tls)
     }
 
     /// Returns the local address; none for a unix socket, whose path is in the config.
     pub(crate) fn listen(&self) -> Option<Listen> {
         match self {
-            ListeningSocket::Tcp(listener) => listener.local_addr().ok().map(Listen::Tcp),
-            ListeningSocket::Tls(listener, _) => listener.local_addr().ok().map(Listen::Tls),
+            ListeningSocket::Tcp(listener, None) => listener.local_addr().ok().map(Listen::Tcp),
+            ListeningSocket::Tcp(listener, Some(_)) => listener.local_addr().ok().map(Listen::Tls),
             ListeningSocket::Unix(_) => None,
         }
     }
 
     pub(crate) async fn accept(&self) -> io::Result<Accepted> {
         let (listener, tls) = match self {
-            ListeningSocket::Tcp(listener) => (listener, None),
-            ListeningSocket::Tls(listener, tls) => (listener, Some(tls.clone())),
+            ListeningSocket::Tcp(listener, tls) => (listener, tls.clone()),
             ListeningSocket::Unix(socket) => {
                 let stream = Stream::Unix(socket.accept().await?);
                 let addr = ClientAddr { client: LOCAL, listener: LOCAL };

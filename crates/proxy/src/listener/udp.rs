@@ -23,7 +23,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
 use self::queue::{Datagram, Inbox, WaitingClients};
-use self::search::{Route, Search, SearchError};
+use self::search::{Route, Search};
 use self::session::Session;
 use self::session_table::{AttachError, SessionTable};
 use self::socket::{DatagramSocket, Flow};
@@ -42,7 +42,7 @@ type Wait = BoxFuture<'static, (Flow, Wakeup)>;
 enum Wakeup {
     /// The socket of the client's session has room again.
     Writable,
-    Searched(Result<Box<Route>, SearchError>),
+    Searched(Result<Box<Route>, DropReason>),
 }
 
 enum Event {
@@ -146,12 +146,11 @@ impl Forwarder {
                     return;
                 }
             },
-            Wakeup::Searched(Err(SearchError::NoInstance)) => Some(DropReason::NoInstance),
-            Wakeup::Searched(Err(SearchError::Unreachable)) => Some(DropReason::Unreachable),
-            Wakeup::Searched(Err(SearchError::NoSocket)) => {
+            Wakeup::Searched(Err(DropReason::NoSocket)) => {
                 let has_evicted = self.sessions.evict().await;
                 (!has_evicted).then_some(DropReason::NoSocket)
             }
+            Wakeup::Searched(Err(reason)) => Some(reason),
         };
         let mut queue = self.waiting.take(flow);
         while let Some(datagram) = queue.front_mut() {

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
-use remora_cluster::Cluster;
-use remora_lifecycle::{Level, Shutdown, StatusBoard, TaskContext};
+use remora_lifecycle::{Level, Shutdown, StatusBoard};
 use remora_model::{Endpoint, Folded, Health, Locality};
 use remora_replica::Watch;
 use remora_state::{NotHeld, State, Topic};
@@ -43,10 +42,7 @@ impl RebuildPace {
 /// The task that updates an upstream's endpoint set and prunes its idle connections.
 pub(crate) struct EndpointWatch {
     upstream: Arc<Upstream>,
-    cluster: Cluster,
-    context: TaskContext,
-    /// Begins when the agent stops.
-    leaving: Shutdown,
+    starter: Starter,
     /// Begins when new requests and connections use another upstream.
     replaced: Shutdown,
     watch: Watch,
@@ -59,25 +55,15 @@ impl EndpointWatch {
     /// Creates the watch. The endpoint set is up to date when this returns.
     pub(crate) fn new(
         upstream: Arc<Upstream>,
-        starter: &Starter,
+        starter: Starter,
         replaced: Shutdown,
     ) -> EndpointWatch {
-        let (cluster, context) = (starter.cluster.clone(), starter.context.clone());
-        let leaving = starter.leaving.clone();
         let targets = upstream.config.targets();
-        let watch = cluster.watch(targets.iter().flat_map(|target| {
+        let watch = starter.cluster.watch(targets.iter().flat_map(|target| {
             Topic::Service(Folded::new(&target.service)).in_datacenter(target.datacenter.as_deref())
         }));
-        let mut endpoint_watch = EndpointWatch {
-            upstream,
-            cluster,
-            context,
-            leaving,
-            replaced,
-            watch,
-            last: None,
-            own: None,
-        };
+        let mut endpoint_watch =
+            EndpointWatch { upstream, starter, replaced, watch, last: None, own: None };
         endpoint_watch.refresh();
         endpoint_watch
     }
@@ -93,7 +79,7 @@ impl EndpointWatch {
         loop {
             let synced = self.refresh();
             tokio::select! {
-                () = self.context.shutdown.begun() => return,
+                () = self.starter.context.shutdown.begun() => return,
                 () = self.watch.changed() => pace.wait(self.upstream.len()).await,
                 () = sleep(SYNC_POLL), if !synced => {}
                 _ = prune.tick() => {
@@ -109,12 +95,12 @@ impl EndpointWatch {
 
     /// Updates the endpoint set from the state. Returns false while the agent has not synced.
     fn refresh(&mut self) -> bool {
-        let synced = self.cluster.cluster_status().synced;
-        let state = self.cluster.snapshot();
-        let node = self.cluster.name().folded();
+        let synced = self.starter.cluster.cluster_status().synced;
+        let state = self.starter.cluster.snapshot();
+        let node = self.starter.cluster.name().folded();
         let mut current = healthy_instances(synced, &state, &self.upstream.config, &node);
         if let Some(instances) = &mut current
-            && self.leaving.has_begun()
+            && self.starter.leaving.has_begun()
         {
             self.keep_own(instances);
         }
@@ -123,7 +109,7 @@ impl EndpointWatch {
         {
             self.upstream.replace(&instances);
             if !self.replaced.has_begun() {
-                report(&self.upstream, &instances, &self.context.status_board);
+                report(&self.upstream, &instances, &self.starter.context.status_board);
             }
             self.last = Some(instances);
         }
@@ -139,7 +125,7 @@ impl EndpointWatch {
     /// removes its node from the catalog, but the apps on it may still have to find each other.
     fn keep_own(&mut self, instances: &mut Instances) {
         let own = |(_, endpoint): &(Tier, Endpoint)| {
-            endpoint.node.eq_ignore_ascii_case(self.cluster.name().as_str())
+            endpoint.node.eq_ignore_ascii_case(self.starter.cluster.name().as_str())
         };
         let before = self.last.iter().flat_map(|last| &last.endpoints).filter(|it| own(it));
         let kept = self.own.get_or_insert_with(|| before.cloned().collect());

@@ -78,7 +78,7 @@ impl Starter {
             // It never has instances of its own, and a gauge of 0 would report an outage.
             self.meters.forget(&upstream.label);
         } else {
-            let watch = EndpointWatch::new(upstream.clone(), self, replaced.clone());
+            let watch = EndpointWatch::new(upstream.clone(), self.clone(), replaced.clone());
             self.context.tasks.spawn("proxy endpoints", watch.run());
         }
         Started { upstream, replaced }

@@ -12,6 +12,7 @@ use crate::message::repeatable::Repeatable;
 use crate::router::retry_state::Attempts;
 use crate::transport::connect::addresses;
 use crate::upstream::endpoint::EndpointTarget;
+use crate::upstream::metrics::DropReason;
 use crate::upstream::queue::PickedInstance;
 use crate::upstream::{Preference, Upstream};
 
@@ -31,14 +32,6 @@ pub(super) struct Route {
     pub addr: SocketAddr,
 }
 
-pub(super) enum SearchError {
-    NoInstance,
-    /// No instance that was tried has an address that can be reached.
-    Unreachable,
-    /// There is no socket to resolve a host name with.
-    NoSocket,
-}
-
 /// Returns the attempts of a client that has tried no instance.
 pub(super) fn new_attempts(upstream: &Arc<Upstream>, flow: Flow) -> Attempts {
     let key = Some(hash_key::source(flow.client.ip(), &upstream.via));
@@ -53,18 +46,20 @@ impl Search {
         Search { upstream, flow, attempts, is_continued }
     }
 
-    pub(super) async fn run(mut self) -> Result<Route, SearchError> {
+    /// Fails with `NoInstance`; with `Unreachable` if no instance that was tried has an address
+    /// that can be reached; or with `NoSocket` if there is no socket to resolve a host name with.
+    pub(super) async fn run(mut self) -> Result<Route, DropReason> {
         loop {
             let picked = self.pick().await?;
             match resolve(&self.upstream, &picked.target).await {
                 Ok(addr) => return Ok(Route { search: self, picked, addr }),
-                Err(_) if socket::is_out_of_sockets() => return Err(SearchError::NoSocket),
+                Err(_) if socket::is_out_of_sockets() => return Err(DropReason::NoSocket),
                 Err(reason) => self.attempts.unreachable(&picked.target, reason),
             }
         }
     }
 
-    async fn pick(&mut self) -> Result<PickedInstance, SearchError> {
+    async fn pick(&mut self) -> Result<PickedInstance, DropReason> {
         let mut result = self.attempts.next().await;
         if self.is_continued && matches!(result, Err(Failure::Unreachable(_))) {
             self.is_continued = false;
@@ -77,8 +72,8 @@ impl Search {
             tracing::debug!(%service, %client, %failure, "no instance for a UDP client");
             self.upstream.record_failure(&failure);
             match failure {
-                Failure::Unreachable(_) => SearchError::Unreachable,
-                _ => SearchError::NoInstance,
+                Failure::Unreachable(_) => DropReason::Unreachable,
+                _ => DropReason::NoInstance,
             }
         })
     }
