@@ -17,8 +17,8 @@ mod services;
 mod settings;
 
 use super::output::Migrated;
+use super::settings::Block;
 use config::Config;
-use layout::ConsulFile;
 pub(super) use layout::{configures_agent, is_agent_config, load};
 use settings::Settings;
 
@@ -41,7 +41,7 @@ const TEXTS: [(&str, &str); 7] = [
 ];
 
 /// Translates the files of one agent, given in the order in which Consul reads them.
-pub(super) fn translate(files: Vec<ConsulFile>, migrated: &mut Migrated) {
+pub(super) fn translate(files: Vec<Block>, migrated: &mut Migrated) {
     let mut settings = Settings::new(files);
     let mut config = Config::default();
     node(&mut settings, &mut config);

@@ -43,16 +43,12 @@ pub fn translate(paths: &[PathBuf]) -> anyhow::Result<Migrated> {
             let config = confd_layout::load(path, &mut migrated.notes)?;
             confd::translate(config, &mut migrated);
         } else if has_agent && consul::is_agent_config(path, true) {
-            let mut of_tools = Vec::new();
-            consul_files.extend(consul::load(path, &mut of_tools, &mut migrated.notes)?);
-            for file in of_tools {
-                hcl_files.extend(load_hcl(&file, &mut migrated.notes)?);
-            }
+            consul_files.extend(consul::load(path, &mut hcl_files, &mut migrated.notes)?);
         } else {
             hcl_files.extend(load_hcl(path, &mut migrated.notes)?);
         }
     }
-    if let Some(file) = hcl_files.iter().find(|file| consul::configures_agent(file.items())) {
+    if let Some(file) = hcl_files.iter().find(|file| consul::configures_agent(&file.items)) {
         bail!(
             "{} configures a Consul agent: specify it as a regular file, or its directory if it \
              is a .hcl or .json file",

@@ -15,7 +15,7 @@ use super::note::{Note, Place};
 /// Names match in any case, as in the decoders of all three tools.
 pub(super) struct Block {
     pub(super) place: Place,
-    items: Vec<Item>,
+    pub(super) items: Vec<Item>,
     read: Vec<&'static str>,
     notes: Vec<Note>,
 }
@@ -36,10 +36,6 @@ impl Block {
     pub(super) fn from_toml(file: &Path, text: &str) -> anyhow::Result<Block> {
         let table = toml::from_str(text).with_context(|| file.display().to_string())?;
         Ok(Block::new(Place::of_file(file), convert_table(table, text)))
-    }
-
-    pub(super) fn items(&self) -> &[Item] {
-        &self.items
     }
 
     fn last(&self, name: &str) -> Option<&Item> {

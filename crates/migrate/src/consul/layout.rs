@@ -1,25 +1,20 @@
 //! Recognizes the config files of a Consul agent, and reads them as Consul does.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::{anyhow, bail};
+use anyhow::bail;
 
-use remora_access::hcl::{self, Item, Value};
+use remora_access::hcl::{Item, Value};
 
 use super::reasons;
 use crate::files;
 use crate::note::{Note, Place};
+use crate::settings::Block;
 
 /// Keys that consul-template or envconsul have, and Consul does not.
 const OF_TOOLS: [&str; 7] = ["template", "consul", "vault", "exec", "prefix", "secret", "wait"];
 /// Keys of Consul that those tools have too.
 const SHARED: [&str; 5] = ["log_level", "log_file", "pid_file", "service", "telemetry"];
-
-/// A parsed config file.
-pub(crate) struct ConsulFile {
-    pub(super) place: Place,
-    pub(super) items: Vec<Item>,
-}
 
 /// Returns whether a file, or one in a directory, configures a Consul agent. If `has_agent`,
 /// another path does, so a file with only shared keys belongs to it.
@@ -43,9 +38,9 @@ pub(crate) fn configures_agent(items: &[Item]) -> bool {
 /// consul-template and envconsul are added to `of_tools` instead.
 pub(crate) fn load(
     path: &Path,
-    of_tools: &mut Vec<PathBuf>,
+    of_tools: &mut Vec<Block>,
     notes: &mut Vec<Note>,
-) -> anyhow::Result<Vec<ConsulFile>> {
+) -> anyhow::Result<Vec<Block>> {
     if !path.is_dir() {
         return Ok(vec![parse(path)?]);
     }
@@ -58,7 +53,7 @@ pub(crate) fn load(
         }
         let file = parse(&entry)?;
         if is_of_tool(&file.items) {
-            of_tools.push(entry);
+            of_tools.push(file);
         } else {
             loaded.push(file);
         }
@@ -70,15 +65,12 @@ fn is_loaded(path: &Path) -> bool {
     !path.is_dir() && path.extension().is_some_and(|end| end == "hcl" || end == "json")
 }
 
-fn parse(path: &Path) -> anyhow::Result<ConsulFile> {
+fn parse(path: &Path) -> anyhow::Result<Block> {
     // Reading a pipe here would leave nothing for the second pass.
     if path.exists() && !path.is_file() {
         bail!("{} is not a regular file", path.display());
     }
-    let items = hcl::document(&files::read(path)?).map_err(|error| {
-        anyhow!("{}:{}:{}: {}", path.display(), error.line, error.column, error.what)
-    })?;
-    Ok(ConsulFile { place: Place::of_file(path), items })
+    Block::from_hcl(path, &files::read(path)?)
 }
 
 fn name(item: &Item) -> String {

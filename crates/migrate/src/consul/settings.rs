@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 
 use remora_access::hcl::{Item, Value};
 
-use super::layout::ConsulFile;
 use super::reasons;
 use crate::note::{Note, Place};
-use crate::settings::{parse_duration, strings};
+use crate::settings::{Block, parse_duration, strings};
 
 /// Keys whose blocks are entries of a list, and do not merge.
 const ENTRIES: [&str; 6] =
@@ -34,7 +33,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn new(files: Vec<ConsulFile>) -> Settings {
+    pub(super) fn new(files: Vec<Block>) -> Settings {
         let root = files.first().map(|file| file.place.clone()).unwrap_or_default();
         let mut settings =
             Settings { unread: Vec::new(), places: BTreeMap::new(), notes: Vec::new(), root };
