@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use remora_render::{Engine, Syntax};
+use remora_render::{Delimiters, Engine, Syntax};
 
 use super::attributes;
 use super::command::{self, Command};
@@ -79,12 +79,10 @@ pub(super) const APP_DIFFERENCES: [&str; 2] = [
     "SIGTERM and SIGINT both stop the app with `run.stop_signal`. SIGHUP goes to the app.",
 ];
 
-/// Global defaults for all templates. An empty delimiter is Go's own.
-#[derive(Default)]
+/// Global defaults for all templates.
 struct Defaults {
     wait: Option<Bounds>,
-    left_delimiter: String,
-    right_delimiter: String,
+    delimiters: Delimiters,
 }
 
 /// Translates the config files of one consul-template, given in the order in which it reads them.
@@ -130,11 +128,11 @@ fn defaults(files: &mut [Block], notes: &mut Vec<Note>) -> Defaults {
             notes.extend(block.finish(&[]));
         }
     }
-    Defaults {
-        wait: wait.bounds(),
-        left_delimiter: left.unwrap_or_default(),
-        right_delimiter: right.unwrap_or_default(),
-    }
+    // An empty delimiter is Go's own.
+    let standard = Delimiters::default();
+    let left = left.filter(|text| !text.is_empty()).unwrap_or(standard.left);
+    let right = right.filter(|text| !text.is_empty()).unwrap_or(standard.right);
+    Defaults { wait: wait.bounds(), delimiters: Delimiters { left, right } }
 }
 
 /// Returns the section `run`. `once` is the place of `once = true`.
@@ -180,17 +178,10 @@ fn template(block: &mut Block, defaults: &Defaults, notes: &mut Vec<Note>) -> Op
 }
 
 fn syntax(block: &mut Block, defaults: &Defaults) -> Syntax {
-    let mut syntax = Syntax { engine: Engine::ConsulTemplate, ..Syntax::default() };
-    for (name, default, delimiter) in [
-        ("left_delimiter", &defaults.left_delimiter, &mut syntax.delimiters.left),
-        ("right_delimiter", &defaults.right_delimiter, &mut syntax.delimiters.right),
-    ] {
-        let text = block.text(name).unwrap_or_else(|| default.clone());
-        if !text.is_empty() {
-            *delimiter = text;
-        }
-    }
-    syntax
+    let left = block.text("left_delimiter").unwrap_or_else(|| defaults.delimiters.left.clone());
+    let right = block.text("right_delimiter").unwrap_or_else(|| defaults.delimiters.right.clone());
+    let delimiters = Delimiters { left, right };
+    Syntax { engine: Engine::ConsulTemplate, delimiters, ..Syntax::default() }
 }
 
 fn options(block: &mut Block, defaults: &Defaults, notes: &mut Vec<Note>) -> Map {
