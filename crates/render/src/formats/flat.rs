@@ -78,7 +78,7 @@ impl FlatWriter {
     /// escape for bytes.
     fn require_text(&self, value: &Value) -> Result<(), Error> {
         let Some(binary) = value.downcast_object_ref::<Binary>() else { return Ok(()) };
-        let key = String::from_utf8_lossy(&binary.key);
+        let key = String::from_utf8_lossy(&binary.origin.name);
         Err(fail(self.style, format!("the name or the value of key {key:?} is not UTF-8")))
     }
 
@@ -138,15 +138,8 @@ fn env_value(value: &str) -> Result<String, Unquotable> {
     if value.contains('`') {
         return Err(Unquotable::Backtick);
     }
-    let mut quoted = String::from("\"");
-    for c in value.chars() {
-        if matches!(c, '"' | '\\' | '$') {
-            quoted.push('\\');
-        }
-        quoted.push(c);
-    }
-    quoted.push('"');
-    Ok(quoted)
+    let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('$', "\\$");
+    Ok(format!("\"{escaped}\""))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -101,7 +101,7 @@ fn write_inline(out: &mut String, value: &Value, depth: usize) -> Result<(), Sto
             out.push_str(&format!("{text}{point}"));
         }
         Value::Text(text) => out.push_str(&quoted(text)),
-        Value::Binary(binary) => return Err(binary.origin().refusal().into()),
+        Value::Binary(binary) => return Err(binary.origin.refusal().into()),
         Value::Duration(n) => out.push_str(&quoted(&duration::format_signed(*n))),
         Value::Time(time) => out.push_str(&time.format(RFC3339_NANO)),
         Value::List(list) => {
@@ -134,19 +134,6 @@ fn key(name: &str) -> String {
 }
 
 fn quoted(text: &str) -> String {
-    let mut out = String::from("\"");
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => out.extend(['\\', c]),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            '\u{8}' => out.push_str("\\b"),
-            '\u{c}' => out.push_str("\\f"),
-            c if c < ' ' || c == '\u{7f}' => out.push_str(&format!("\\u{:04x}", u32::from(c))),
-            c => out.push(c),
-        }
-    }
-    out.push('"');
-    out
+    // TOML has the escapes of JSON, but also forbids a literal DEL.
+    serde_json::Value::from(text).to_string().replace('\u{7f}', "\\u007f")
 }
