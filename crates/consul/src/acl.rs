@@ -180,11 +180,7 @@ async fn listed(
     let cached = cached_query::read(call, Class::Keys, &options, call.key(""), make).await?;
     // The caller may have lost its permission while the query waited.
     call.admit(call.route.permission(call.method)).await?;
-    let Some(mut response) = response::content(&cached.evaluated.content) else {
-        return Err(ConsulError::internal("the ACL query returned no rows"));
-    };
-    response::add_freshness(response.headers_mut(), &cached.freshness);
-    Ok(response)
+    cached.respond(|| ConsulError::internal("the ACL query returned no rows"))
 }
 
 fn mark(state: &State) -> QueryIndex {
@@ -204,9 +200,7 @@ async fn read(call: &ConsulRequest<'_>) -> Result<View> {
 
 /// Returns Consul's response for a missing token.
 fn missing(view: &View) -> HttpResult {
-    let mut response = ConsulError::from(Denied::Token).into_response();
-    response::add_freshness(response.headers_mut(), &view.freshness);
-    Ok(response)
+    Ok(response::with_freshness(ConsulError::from(Denied::Token).into_response(), &view.freshness))
 }
 
 /// Proposes a change and returns the item as it is stored now.

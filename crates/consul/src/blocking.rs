@@ -91,9 +91,7 @@ pub struct View {
 impl View {
     /// Returns `value` as JSON, with the headers that report this view's index and freshness.
     pub fn respond<T: Serialize>(&self, call: &ConsulRequest<'_>, value: &T) -> Response<Body> {
-        let mut response = response::json(value, call.pretty());
-        response::add_freshness(response.headers_mut(), &self.freshness);
-        response
+        response::with_freshness(response::json(value, call.pretty()), &self.freshness)
     }
 }
 

@@ -129,7 +129,7 @@ fn shown(
     }
     // A redirect has no freshness headers.
     if response.status() != StatusCode::MOVED_PERMANENTLY {
-        response::add_freshness(response.headers_mut(), freshness);
+        response = response::with_freshness(response, freshness);
     }
     response
 }

@@ -105,9 +105,7 @@ async fn nothing(call: &ConsulRequest<'_>) -> Result<QueryMeta> {
 
 async fn empty(call: &ConsulRequest<'_>, shown: &'static str) -> HttpResult {
     let freshness = nothing(call).await?;
-    let mut response = response::json_body(Body::from(shown));
-    response::add_freshness(response.headers_mut(), &freshness);
-    Ok(response)
+    Ok(response::with_freshness(response::json_body(Body::from(shown)), &freshness))
 }
 
 async fn config(call: ConsulRequest<'_>, body: Body) -> HttpResult {
@@ -122,9 +120,8 @@ async fn config(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         (true, entry) => {
             let freshness = nothing(&call).await?;
             let text = format!("Config entry not found for {kind:?} / {entry:?}");
-            let mut response = ConsulError::new(StatusCode::NOT_FOUND, text).into_response();
-            response::add_freshness(response.headers_mut(), &freshness);
-            Ok(response)
+            let response = ConsulError::new(StatusCode::NOT_FOUND, text).into_response();
+            Ok(response::with_freshness(response, &freshness))
         }
         // Deleting a missing entry succeeds.
         (false, _) if *call.method == http::Method::DELETE => {

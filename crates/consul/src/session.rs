@@ -108,11 +108,7 @@ async fn read(call: &ConsulRequest<'_>, options: &Options, which: SessionSelecto
     let query = Sessions { which, pretty: call.pretty() };
     let make = || -> Result<Box<dyn CacheableQuery>> { Ok(Box::new(query)) };
     let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
-    let Some(mut response) = response::content(&cached.evaluated.content) else {
-        return Err(ConsulError::internal("the session query returned no rows"));
-    };
-    response::add_freshness(response.headers_mut(), &cached.freshness);
-    Ok(response)
+    cached.respond(|| ConsulError::internal("the session query returned no rows"))
 }
 
 enum SessionSelector {

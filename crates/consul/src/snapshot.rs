@@ -9,7 +9,7 @@ mod unpack;
 
 use axum::body::Body;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 
 use remora_cluster::{Consistency, ExportError, RestoreError, RestoreOptions};
 use remora_forward::ForwardedBody;
@@ -57,10 +57,9 @@ async fn save(call: ConsulRequest<'_>) -> HttpResult {
     drop(view.state);
     let backup = call.frontend.cluster.back_up_at(consistency, &call.requester).await;
     let (len, pieces) = archive::pack(backup.map_err(save_failure)?, term, index);
-    let mut response = Response::new(Body::from_stream(pieces));
+    let response = response::with_body(Body::from_stream(pieces));
+    let mut response = response::with_freshness(response, &view.freshness);
     let headers = response.headers_mut();
-    response::add_vary(headers);
-    response::add_freshness(headers, &view.freshness);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-gzip"));
     // With the length, a client detects an incomplete download.
     headers.insert(CONTENT_LENGTH, HeaderValue::from(len));

@@ -96,9 +96,7 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
         Read::Services => list_services(&call.acl_filter(&state)?),
         Read::Nodes => list_nodes(&call.acl_filter(&state)?),
     };
-    let mut response = response::json(&data, call.pretty());
-    response::add_freshness(response.headers_mut(), &freshness);
-    Ok(response)
+    Ok(response::with_freshness(response::json(&data, call.pretty()), &freshness))
 }
 
 fn get_key(call: &ConsulRequest<'_>, state: &State, key: &Bytes) -> Result<TemplateData> {

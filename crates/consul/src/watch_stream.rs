@@ -59,9 +59,8 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let events =
         EventStream::new(frontend, subscriptions, watch, rights, resume_from, until, permit);
     let request = call.frontend.cluster.may_forward().then(|| ForwardedRequest::new(&call));
-    let mut response = Response::new(to_body(events, request));
+    let mut response = response::with_body(to_body(events, request));
     let headers = response.headers_mut();
-    response::add_vary(headers);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.insert(UNBUFFERED, HeaderValue::from_static("no"));

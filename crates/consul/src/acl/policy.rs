@@ -52,9 +52,8 @@ pub(super) async fn named(call: &ConsulRequest<'_>) -> HttpResult {
 
 fn missing(view: &View) -> HttpResult {
     let text = "Requested policy does not exist: ACL not found";
-    let mut response = ConsulError::new(StatusCode::NOT_FOUND, text).into_response();
-    response::add_freshness(response.headers_mut(), &view.freshness);
-    Ok(response)
+    let response = ConsulError::new(StatusCode::NOT_FOUND, text).into_response();
+    Ok(response::with_freshness(response, &view.freshness))
 }
 
 /// Creates or updates a policy. `path`: the id in the URL, on an update.

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use axum::body::Body;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
+use http::HeaderValue;
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Response};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
@@ -53,8 +53,7 @@ struct SampleJson<'a> {
 pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     if call.params.get("format") == Some("prometheus") {
         let text = call.frontend.telemetry.metrics.encode();
-        let mut response = Response::new(Body::from(prometheus(&text)));
-        response::add_vary(response.headers_mut());
+        let mut response = response::with_body(Body::from(prometheus(&text)));
         response.headers_mut().insert(CONTENT_TYPE, PROMETHEUS);
         return Ok(response);
     }
@@ -77,9 +76,7 @@ pub fn stream(call: &ConsulRequest<'_>) -> HttpResult {
     let denied = call.frontend.cluster.until_denied(&call.requester.caller, move |rights| {
         rights.may(RequiredPermission::Rule(Resource::Agent, &agent, Level::Read))
     });
-    let mut response = Response::new(Body::from_stream(lines.take_until(denied)));
-    response::add_vary(response.headers_mut());
-    Ok(response)
+    Ok(response::with_body(Body::from_stream(lines.take_until(denied))))
 }
 
 /// Passes the current metrics to `write`.

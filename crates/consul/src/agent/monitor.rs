@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use axum::body::Body;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
-use http::{Response, StatusCode};
+use http::StatusCode;
 
 use remora_access::{Level, RequiredPermission, Resource};
 use remora_telemetry::{LogLine, Verbosity};
@@ -46,7 +46,5 @@ pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     let denied = call.frontend.cluster.until_denied(&call.requester.caller, |rights| {
         rights.may(RequiredPermission::Rule(Resource::Operator, "", Level::Read))
     });
-    let mut response = Response::new(Body::from_stream(lines.take_until(denied)));
-    response::add_vary(response.headers_mut());
-    Ok(response)
+    Ok(response::with_body(Body::from_stream(lines.take_until(denied))))
 }

@@ -30,6 +30,14 @@ pub struct CachedResponse {
     pub cache_hit: bool,
 }
 
+impl CachedResponse {
+    /// Returns the rows with their freshness, or the error of `missing` if there are none.
+    pub fn respond(&self, missing: impl FnOnce() -> ConsulError) -> HttpResult {
+        let response = response::content(&self.evaluated.content).ok_or_else(missing)?;
+        Ok(response::with_freshness(response, &self.freshness))
+    }
+}
+
 /// Answers a query of the catalog. `about` distinguishes it from other queries with the same text.
 pub async fn of_catalog(
     call: &ConsulRequest<'_>,
@@ -68,8 +76,7 @@ pub async fn of_catalog_or(
         Ok(cached)
     };
     let cached = cached.await.map_err(ConsulError::with_index)?;
-    let mut response = response::content(&cached.evaluated.content).ok_or_else(missing)?;
-    response::add_freshness(response.headers_mut(), &cached.freshness);
+    let mut response = cached.respond(missing)?;
     if cached.cache_hit {
         response::add_cache_hit(response.headers_mut());
     }

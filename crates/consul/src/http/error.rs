@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use axum::body::Body;
+use axum::response::IntoResponse;
 use http::{Response, StatusCode};
 
 use remora_access::{AclError, Denied};
@@ -74,10 +75,9 @@ impl ConsulError {
 
     pub fn into_response(self) -> Response<Body> {
         let has_text = !self.text.is_empty();
-        let mut response = Response::new(Body::from(self.text));
+        let mut response = response::with_body(Body::from(self.text));
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
-        response::add_vary(headers);
         if self.with_index {
             response::add_failed_read(headers);
         }
@@ -258,8 +258,5 @@ impl From<BodyError> for ConsulError {
 
 /// Returns a plain text response that is neither JSON nor a handler's error.
 pub fn plain(status: StatusCode, text: &'static str) -> Response<Body> {
-    let mut response = Response::new(Body::from(text));
-    *response.status_mut() = status;
-    response.headers_mut().insert(http::header::CONTENT_TYPE, response::TEXT);
-    response
+    (status, text).into_response()
 }

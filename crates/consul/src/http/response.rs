@@ -70,10 +70,8 @@ pub fn set_status(response: &mut Response<Body>, status: StatusCode) {
 }
 
 pub fn json_body(body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    let headers = response.headers_mut();
-    add_vary(headers);
-    headers.insert(CONTENT_TYPE, JSON);
+    let mut response = with_body(body);
+    response.headers_mut().insert(CONTENT_TYPE, JSON);
     response
 }
 
@@ -91,25 +89,26 @@ pub fn content(content: &CachedBody) -> Option<Response<Body>> {
 
 /// Returns a response without a body, such as that of a successful registration.
 pub fn empty(status: StatusCode) -> Response<Body> {
-    let mut response = Response::new(Body::empty());
+    let mut response = with_body(Body::empty());
     *response.status_mut() = status;
-    add_vary(response.headers_mut());
     response
 }
 
 /// Returns a key's raw value. The headers keep a browser from executing it.
 pub fn raw(value: bytes::Bytes) -> Response<Body> {
-    let mut response = Response::new(Body::from(value));
+    let mut response = with_body(Body::from(value));
     let headers = response.headers_mut();
-    add_vary(headers);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     headers.insert(http::header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(http::header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
     response
 }
 
-pub fn add_vary(headers: &mut HeaderMap) {
-    headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
+/// Returns a response with the `Vary` header that all of Consul's endpoints send.
+pub fn with_body(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(VARY, HeaderValue::from_static("Accept-Encoding"));
+    response
 }
 
 /// Adds only the index. It is never 0, because clients take that for a missing index.
@@ -117,12 +116,14 @@ pub fn add_index(headers: &mut HeaderMap, index: u64) {
     headers.insert(INDEX, HeaderValue::from(index.max(1)));
 }
 
-pub fn add_freshness(headers: &mut HeaderMap, freshness: &QueryMeta) {
+pub fn with_freshness(mut response: Response<Body>, freshness: &QueryMeta) -> Response<Body> {
+    let headers = response.headers_mut();
     add_index(headers, freshness.index);
     add_contact(headers, freshness);
     if let Some(effective) = freshness.effective {
         headers.insert(EFFECTIVE, HeaderValue::from_static(effective));
     }
+    response
 }
 
 /// Adds the freshness without an index, for responses that clients cannot wait for.
