@@ -105,16 +105,15 @@ pub async fn read(
     mark: impl Fn(&State) -> QueryIndex,
 ) -> Result<View, ConsulError> {
     if options.index == 0 {
-        let (state, known_leader) = fresh(&frontend.cluster, class, options).await?;
-        let mark = mark(&state);
-        return Ok(view(frontend, class, options, state, mark, known_leader));
+        return read_now(frontend, class, options, |state| mark(state).index).await;
     }
     // Subscribes before reading, so that no change in between is missed.
     let mut watch = frontend.cluster.watch(topics());
     let (state, known_leader) = fresh(&frontend.cluster, class, options).await?;
     let first = mark(&state);
     if first.index > options.index {
-        return Ok(view(frontend, class, options, state, first, known_leader));
+        let freshness = freshness(frontend, class, options, first.index, known_leader);
+        return Ok(View { state, freshness });
     }
     drop(state);
     let lineage = frontend.cluster.snapshot().identity().lineage;
@@ -130,9 +129,21 @@ pub async fn read(
         state.identity().lineage != lineage || (now.index > asked && !still_missing)
     };
     let state = wait(frontend, &mut watch, End::new(class, options), done).await?;
-    let mark = mark(&state);
     let known_leader = frontend.cluster.cluster_status().leader.is_some();
-    Ok(view(frontend, class, options, state, mark, known_leader))
+    let freshness = freshness(frontend, class, options, mark(&state).index, known_leader);
+    Ok(View { state, freshness })
+}
+
+/// Like [`read`], but ignores `?index`: it never waits for a change.
+pub async fn read_now(
+    frontend: &ConsulContext,
+    class: Class,
+    options: &Options,
+    index: impl FnOnce(&State) -> Index,
+) -> Result<View, ConsulError> {
+    let (state, known_leader) = fresh(&frontend.cluster, class, options).await?;
+    let freshness = freshness(frontend, class, options, index(&state), known_leader);
+    Ok(View { state, freshness })
 }
 
 /// Waits until `done` holds, the caller's permissions change, the time runs out, or the agent
@@ -192,18 +203,6 @@ pub async fn wait_for_change<T>(
             Err(ReadError::NoLeader.into())
         }
     }
-}
-
-fn view(
-    frontend: &ConsulContext,
-    class: Class,
-    options: &Options,
-    state: Arc<State>,
-    mark: QueryIndex,
-    known_leader: bool,
-) -> View {
-    let freshness = freshness(frontend, class, options, mark.index, known_leader);
-    View { state, freshness }
 }
 
 /// Returns the freshness of a response for its headers.

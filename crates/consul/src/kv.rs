@@ -61,16 +61,13 @@ async fn one(call: &ConsulRequest<'_>, options: &Options, key: Key) -> HttpResul
     query.admit(&call.acl_filter(&call.frontend.cluster.snapshot())?)?;
     if options.index == 0 {
         // Looking up a cached response would take as long as finding the key.
-        let (state, known_leader) =
-            blocking::fresh(&call.frontend.cluster, Class::Keys, options).await?;
-        let acl_filter = call.acl_filter(&state)?;
+        let index = |state: &State| query.mark(state).index;
+        let view = blocking::read_now(call.frontend, Class::Keys, options, index).await?;
+        let acl_filter = call.acl_filter(&view.state)?;
         // The caller may have lost its permission in the meantime.
         query.admit(&acl_filter)?;
         let content = query.answer(&acl_filter)?;
-        let index = query.mark(&state).index;
-        let freshness =
-            blocking::freshness(call.frontend, Class::Keys, options, index, known_leader);
-        return Ok(shown(call, options, &query.key, &content, &freshness));
+        return Ok(shown(call, options, &query.key, &content, &view.freshness));
     }
     let key = query.key.clone();
     let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> { Ok(Box::new(query)) };

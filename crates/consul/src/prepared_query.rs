@@ -186,10 +186,8 @@ fn may_read(acl_filter: &AclFilter<'_>, row: &QueryRow) -> Result<()> {
 /// Reads the state without waiting for an index, because clients cannot wait for another result of
 /// a query.
 async fn read_state(call: &ConsulRequest<'_>) -> Result<View> {
-    let mut options = call.options().map_err(ConsulError::with_index)?;
-    options.index = 0;
-    let mark = |_: &State| QueryIndex { index: 1, found: true };
-    blocking::read(call.frontend, Class::Catalog, &options, Vec::new, mark)
+    let options = call.options().map_err(ConsulError::with_index)?;
+    blocking::read_now(call.frontend, Class::Catalog, &options, |_| 1)
         .await
         .map_err(ConsulError::with_index)
 }

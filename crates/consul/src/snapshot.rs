@@ -17,7 +17,7 @@ use remora_http::pieces;
 use remora_model::limits;
 use remora_state::State;
 
-use super::blocking::{self, Class, QueryIndex};
+use super::blocking::{self, Class};
 use super::http::error::ConsulError;
 use super::http::forward::ForwardedRequest;
 use super::http::params::Mode;
@@ -44,10 +44,8 @@ pub fn is_forwardable(call: &ConsulRequest<'_>) -> bool {
 /// Returns the backup of `remora snapshot save` in Consul's archive. With `stale`, it has the local
 /// state of this server, even if another one leads.
 async fn save(call: ConsulRequest<'_>) -> HttpResult {
-    let mut options = call.options()?;
-    options.index = 0;
-    let mark = |state: &State| QueryIndex { index: state.index(), found: true };
-    let view = blocking::read(call.frontend, Class::Keys, &options, Vec::new, mark).await?;
+    let options = call.options()?;
+    let view = blocking::read_now(call.frontend, Class::Keys, &options, State::index).await?;
     let consistency = match options.mode {
         Mode::Stale => Consistency::Local,
         Mode::Default | Mode::Consistent => Consistency::Linearizable,

@@ -80,10 +80,8 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
         return Ok(response::json(&TemplateAgent { node, datacenter, links }, call.pretty()));
     };
     // Without a leader, the agent's own templates read the local keys, too.
-    let (state, has_leader) =
-        blocking::fresh(&call.frontend.cluster, Class::Catalog, &options).await?;
-    let mut freshness =
-        blocking::freshness(call.frontend, Class::Catalog, &options, state.index(), has_leader);
+    let blocking::View { state, mut freshness } =
+        blocking::read_now(call.frontend, Class::Catalog, &options, State::index).await?;
     freshness.add_age_of(call.linked().and_then(|name| state.link(name)).map(|link| &**link));
     let state = call.catalog_of(state)?;
     let data = match read {

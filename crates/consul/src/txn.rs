@@ -15,7 +15,7 @@ use remora_state::{
     Command, CommandRejected, ConsulTxnOp, ConsulTxnRow, OpError, OpFailure, Outcome, State,
 };
 
-use super::blocking::{self, Class, QueryIndex};
+use super::blocking::{self, Class};
 use super::catalog::json::{CheckJson, KeyJson, NodeJson, ServiceJson};
 use super::http::error::ConsulError;
 use super::http::params::Options;
@@ -55,9 +55,7 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 
 /// Evaluates a transaction that only reads, without the log. It never waits for an index.
 async fn read(call: &ConsulRequest<'_>, options: Options, wanted: &[DecodedOp]) -> HttpResult {
-    let options = Options { index: 0, ..options };
-    let mark = |_: &State| QueryIndex { index: 0, found: true };
-    let view = blocking::read(call.frontend, Class::Keys, &options, Vec::new, mark).await?;
+    let view = blocking::read_now(call.frontend, Class::Keys, &options, |_| 0).await?;
     let done = dry_run(call, &view.state, wanted)?;
     let mut response = respond(call, &view.state, done, Some(&view.freshness));
     response::add_contact(response.headers_mut(), &view.freshness);
