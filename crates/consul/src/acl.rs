@@ -258,10 +258,9 @@ async fn agent_token(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
         }
     };
     let body = whole(body, limits::HTTP_BODY).await?;
-    let wrong = |error: DecodeError| ConsulError::bad(format!("Request decode failed: {error}"));
-    let mut fields = decode::object(&body, "").map_err(wrong)?;
-    let token = fields.string(&["Token"]).map_err(wrong)?;
-    fields.finish().map_err(wrong)?;
+    let mut fields = decode::object(&body, "")?;
+    let token = fields.string(&["Token"])?;
+    fields.finish()?;
     if token.len() > limits::ACCESS_TOKEN {
         return Err(ConsulError::bad("Request decode failed: Token is too long"));
     }

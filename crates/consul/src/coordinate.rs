@@ -9,7 +9,7 @@ use remora_model::limits;
 use remora_state::State;
 
 use super::blocking::{self, Class, QueryIndex};
-use super::http::decode::{self, DecodeError};
+use super::http::decode;
 use super::http::error::ConsulError;
 use super::http::params::{self, Options};
 use super::http::request::{ConsulRequest, HttpResult, whole};
@@ -46,19 +46,16 @@ pub fn node(call: &ConsulRequest<'_>) -> HttpResult {
 /// Validates a client's measurements and discards them.
 pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
-    let undecodable =
-        |error: DecodeError| ConsulError::bad(format!("Request decode failed: {error}"));
-    let mut fields =
-        decode::object(&body, "structs.CoordinateUpdateRequest").map_err(undecodable)?;
-    let datacenter = fields.string(&["Datacenter"]).map_err(undecodable)?;
+    let mut fields = decode::object(&body, "structs.CoordinateUpdateRequest")?;
+    let datacenter = fields.string(&["Datacenter"])?;
     if !datacenter.is_empty() && datacenter != call.frontend.config.datacenter {
         return Err(params::no_path());
     }
-    let node = fields.string(&["Node"]).map_err(undecodable)?;
-    fields.string(&["Segment"]).map_err(undecodable)?;
-    let coordinate = fields.object(&["Coord"], "coordinate.Coordinate").map_err(undecodable)?;
+    let node = fields.string(&["Node"])?;
+    fields.string(&["Segment"])?;
+    let coordinate = fields.object(&["Coord"], "coordinate.Coordinate")?;
     fields.skip(&["Partition", "WriteRequest"]);
-    fields.finish().map_err(undecodable)?;
+    fields.finish()?;
     let Some(mut coordinate) = coordinate else {
         return Err(ConsulError::bad("Missing coordinate"));
     };

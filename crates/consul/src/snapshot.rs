@@ -76,10 +76,7 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     call.check_scope()?;
     let cluster = &call.frontend.cluster;
     let Ok(_permit) = call.frontend.limits.restores.try_acquire() else {
-        return Err(ConsulError::new(
-            StatusCode::TOO_MANY_REQUESTS,
-            "too many snapshots are being restored through this agent",
-        ));
+        return Err(ConsulError::busy("too many snapshots are being restored through this agent"));
     };
     if let Err(error) = cluster.require_server() {
         if !is_forwardable(&call) {

@@ -23,10 +23,6 @@ const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
 /// The fields of a check that are durations.
 const DURATIONS: [&str; 4] = ["Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter"];
 
-fn undecodable(error: DecodeError) -> ConsulError {
-    ConsulError::bad(format!("Request decode failed: {error}"))
-}
-
 /// The reason why a definition is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum DefinitionError {
@@ -39,7 +35,7 @@ pub enum DefinitionError {
 impl From<DefinitionError> for ConsulError {
     fn from(error: DefinitionError) -> ConsulError {
         match error {
-            DefinitionError::Unreadable(error) => undecodable(error),
+            DefinitionError::Unreadable(error) => error.into(),
             DefinitionError::Invalid(failure) => failure,
         }
     }
@@ -196,10 +192,10 @@ pub fn check_of(fields: Fields) -> DefinitionResult<CheckDef> {
 
 /// Decodes the body of `agent/check/update`.
 pub fn update(body: &[u8]) -> Result<(Health, String)> {
-    let mut fields = decode::object(body, "agent.checkUpdate").map_err(undecodable)?;
-    let status = fields.string(&["Status"]).map_err(undecodable)?;
-    let output = fields.string(&["Output"]).map_err(undecodable)?;
-    fields.finish().map_err(undecodable)?;
+    let mut fields = decode::object(body, "agent.checkUpdate")?;
+    let status = fields.string(&["Status"])?;
+    let output = fields.string(&["Output"])?;
+    fields.finish()?;
     match status.parse() {
         Ok(status) => Ok((status, output)),
         Err(_) => Err(ConsulError::bad(format!("Invalid check status: '{status}'"))),

@@ -15,10 +15,7 @@ use crate::http::response;
 /// Handles `agent/service/maintenance/:id`.
 pub async fn of_service(call: ConsulRequest<'_>) -> HttpResult {
     let enable = enable(&call)?;
-    let id = call.name();
-    if id.is_empty() {
-        return Err(ConsulError::bad("Missing service ID"));
-    }
+    let id = call.required("Missing service ID")?;
     let node = call.frontend.cluster.name().folded();
     if own(&call.frontend.cluster.snapshot(), &node, &id).is_none() {
         return done(Err(RegistrationError::UnknownService(id.to_string())));

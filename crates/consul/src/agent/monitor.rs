@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use axum::body::Body;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
-use http::StatusCode;
 
 use remora_access::{Level, RequiredPermission, Resource};
 use remora_telemetry::{LogLine, Verbosity};
@@ -35,9 +34,8 @@ pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     let logs = &call.frontend.telemetry.logs;
     let watch =
         if call.params.has("recent") { logs.watch_with_recent(wanted) } else { logs.watch(wanted) };
-    let watch = watch.ok_or_else(|| {
-        ConsulError::new(StatusCode::TOO_MANY_REQUESTS, "Too many clients watch this agent's log")
-    })?;
+    let watch =
+        watch.ok_or_else(|| ConsulError::busy("Too many clients watch this agent's log"))?;
     let shutdown = call.frontend.shutdown.clone();
     let lines = stream::unfold((watch, shutdown), move |(mut watch, shutdown)| async move {
         let line = shutdown.or(watch.next()).await.flatten()?;

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use http::StatusCode;
-
 use remora_lifecycle::memory::{self, Reservation, WAITER};
 use remora_model::Index;
 
@@ -191,7 +189,7 @@ async fn catch_up(
 pub fn admit_waiters(count: usize) -> Result<Reservation> {
     memory::Class::Waiters.pool().try_reserve(count * WAITER).ok_or_else(|| {
         let text = "Too many blocking queries are waiting on this agent";
-        ConsulError::new(StatusCode::TOO_MANY_REQUESTS, text)
+        ConsulError::busy(text)
     })
 }
 

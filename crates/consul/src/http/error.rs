@@ -14,6 +14,7 @@ use remora_model::CallError;
 use remora_registration::RegistrationError;
 use remora_state::{CommandRejected, NoPath, NotHeld};
 
+use super::decode::DecodeError;
 use super::response;
 
 /// An error response: a status and a plain text.
@@ -42,6 +43,10 @@ impl ConsulError {
 
     pub fn internal(text: impl Into<Cow<'static, str>>) -> ConsulError {
         ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, text)
+    }
+
+    pub fn busy(text: impl Into<Cow<'static, str>>) -> ConsulError {
+        ConsulError::new(StatusCode::TOO_MANY_REQUESTS, text)
     }
 
     /// Converts an error about a body. `option` is the option in Consul's manual that limits its
@@ -103,6 +108,13 @@ impl From<NotHeld> for ConsulError {
     }
 }
 
+/// Consul's usual error for a body that it cannot decode. Some routes word it differently.
+impl From<DecodeError> for ConsulError {
+    fn from(error: DecodeError) -> ConsulError {
+        ConsulError::bad(format!("Request decode failed: {error}"))
+    }
+}
+
 impl From<NoPath> for ConsulError {
     fn from(why: NoPath) -> ConsulError {
         ConsulError::internal(why.to_string())
@@ -116,9 +128,7 @@ impl From<ForwardError> for ConsulError {
             ForwardError::Call(CallError::Lost(_)) => {
                 ConsulError::internal("rpc error making call: EOF")
             }
-            ForwardError::Busy => {
-                ConsulError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
-            }
+            ForwardError::Busy => ConsulError::busy(error.to_string()),
         }
     }
 }
@@ -140,9 +150,7 @@ impl From<ProposeError> for ConsulError {
         match error {
             ProposeError::NoLeader | ProposeError::NoQuorum => ConsulError::internal(NO_LEADER),
             ProposeError::NotSynced => ConsulError::internal(NOT_SYNCED),
-            ProposeError::Busy(_) => {
-                ConsulError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
-            }
+            ProposeError::Busy(_) => ConsulError::busy(error.to_string()),
             ProposeError::TooLarge { .. } => {
                 ConsulError::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string())
             }
@@ -156,7 +164,7 @@ impl From<ProposeError> for ConsulError {
 
 impl From<TooManyWaiters> for ConsulError {
     fn from(error: TooManyWaiters) -> ConsulError {
-        ConsulError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
+        ConsulError::busy(error.to_string())
     }
 }
 
@@ -177,9 +185,7 @@ impl From<CommandRejected> for ConsulError {
             CommandRejected::CheckIsCritical { id, .. } => {
                 ConsulError::internal(format!("Check '{id}' is in critical state"))
             }
-            CommandRejected::UnprivilegedLimit => {
-                ConsulError::new(StatusCode::TOO_MANY_REQUESTS, refusal.to_string())
-            }
+            CommandRejected::UnprivilegedLimit => ConsulError::busy(refusal.to_string()),
             CommandRejected::Denied(denied) => denied.into(),
             CommandRejected::ServiceNotAllowed { .. } => {
                 ConsulError::new(StatusCode::FORBIDDEN, refusal.to_string())
@@ -248,9 +254,7 @@ impl From<BodyError> for ConsulError {
                 format!("Request body({len} bytes) too large, max size: {max} bytes."),
             ),
             BodyError::Slow(_) => ConsulError::new(StatusCode::REQUEST_TIMEOUT, error.to_string()),
-            BodyError::Busy(_) => {
-                ConsulError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
-            }
+            BodyError::Busy(_) => ConsulError::busy(error.to_string()),
             BodyError::Broken(_) => ConsulError::bad(error.to_string()),
         }
     }

@@ -18,9 +18,7 @@ pub struct RawQuery {
 }
 
 pub fn read(body: &[u8]) -> Result<RawQuery> {
-    decode::object(body, "structs.PreparedQuery")
-        .and_then(fields)
-        .map_err(|error| ConsulError::bad(format!("Request decode failed: {error}")))
+    Ok(fields(decode::object(body, "structs.PreparedQuery")?)?)
 }
 
 impl RawQuery {

@@ -23,10 +23,8 @@ const TYPE: &str = "struct { LockDelay interface {}; *structs.Alias }";
 pub fn decode(body: &[u8], node: &str, ttl_min: Duration) -> Result<SessionDef> {
     // Only this endpoint accepts an empty body as an empty object.
     let body = if body.is_empty() { b"{}" } else { body };
-    let undecodable =
-        |error: DecodeError| ConsulError::bad(format!("Request decode failed: {error}"));
-    let mut fields = decode::object_of_type(body, "", TYPE).map_err(undecodable)?;
-    let RawSession { mut def, behavior } = read(&mut fields, node).map_err(undecodable)?;
+    let mut fields = decode::object_of_type(body, "", TYPE)?;
+    let RawSession { mut def, behavior } = read(&mut fields, node)?;
     if def.node.is_empty() {
         return Err(ConsulError::internal("Must provide Node"));
     }
