@@ -5,7 +5,6 @@ mod keyring;
 
 use axum::body::Body;
 use http::{Method, StatusCode};
-use serde::Serialize;
 use serde_json::json;
 
 use remora_cluster::{AdminError, AdminRequest};
@@ -53,34 +52,22 @@ fn servers(state: &State) -> impl Iterator<Item = &Member> {
     state.servers().map(|member| &**member)
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct RaftServer<'a> {
-    #[serde(rename = "ID")]
-    id: String,
-    node: &'a str,
-    address: String,
-    leader: bool,
-    protocol_version: &'static str,
-    voter: bool,
-}
-
 fn configuration(call: &ConsulRequest<'_>) -> HttpResult {
     let (state, cluster_status) =
         (call.frontend.cluster.snapshot(), call.frontend.cluster.cluster_status());
-    let rows = servers(&state).map(|member| RaftServer {
-        id: id(&state, member),
-        node: member.name.as_str(),
-        address: member.peer_addr.to_string(),
-        leader: cluster_status.leader == Some(member.id),
-        protocol_version: "3",
-        voter: cluster_status.voters.contains(&member.id),
+    let rows = servers(&state).map(|member| {
+        json!({
+            "ID": id(&state, member),
+            "Node": member.name.as_str(),
+            "Address": member.peer_addr.to_string(),
+            "Leader": cluster_status.leader == Some(member.id),
+            "ProtocolVersion": "3",
+            "Voter": cluster_status.voters.contains(&member.id),
+        })
     });
-    let rows: Vec<RaftServer<'_>> = rows.collect();
-    Ok(response::json(
-        &json!({ "Servers": rows, "Index": cluster_status.membership }),
-        call.pretty(),
-    ))
+    let rows: Vec<_> = rows.collect();
+    let body = json!({ "Servers": rows, "Index": cluster_status.membership });
+    Ok(response::json(&body, call.pretty()))
 }
 
 /// Finds a server by Consul's id, by its name, or by the cluster's id.

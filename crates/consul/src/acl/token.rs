@@ -239,15 +239,13 @@ async fn clone(call: &ConsulRequest<'_>, original: &str, body: Body) -> HttpResu
 pub(super) async fn bootstrap(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
     let wrong = |error: DecodeError| undecoded("Bootstrap", &error);
-    let given = match body.is_empty() {
-        true => String::new(),
-        false => {
-            let mut fields = decode::object(&body, "").map_err(wrong)?;
-            let given = fields.string(&["BootstrapSecret"]).map_err(wrong)?;
-            fields.finish().map_err(wrong)?;
-            given
-        }
+    let mut fields = if body.is_empty() {
+        Fields::default()
+    } else {
+        decode::object(&body, "").map_err(wrong)?
     };
+    let given = fields.string(&["BootstrapSecret"]).map_err(wrong)?;
+    fields.finish().map_err(wrong)?;
     let secret = own_secret(&given)?;
     let put = AclTokenPut {
         description: "Bootstrap Token (Global Management)".to_owned(),

@@ -46,11 +46,8 @@ pub async fn authenticate(
     parts: &Parts,
 ) -> Result<RequestAuth, ConsulError> {
     if permission == RoutePermission::Open {
-        return Ok(RequestAuth {
-            requester: AuthenticatedCaller::nobody(),
-            secret: None,
-            has_token: false,
-        });
+        let requester = AuthenticatedCaller::nobody();
+        return Ok(RequestAuth { requester, secret: None, has_token: false });
     }
     let credential = request_token(params, &parts.headers);
     let has_token = credential.is_some();
@@ -62,11 +59,8 @@ pub async fn authenticate(
     let credential: Option<Arc<str>> = credential.map(Into::into).or_else(own);
     let secret = credential.as_deref().map(str::to_owned);
     let credential = credential.map_or(Credential::Nothing, Credential::Token);
-    Ok(RequestAuth {
-        requester: frontend.cluster.authenticate(&credential).await?,
-        secret,
-        has_token,
-    })
+    let requester = frontend.cluster.authenticate(&credential).await?;
+    Ok(RequestAuth { requester, secret, has_token })
 }
 
 /// Returns the token of a request. The parameter takes precedence over headers.

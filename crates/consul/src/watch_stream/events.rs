@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::Stream;
+use futures::future::OptionFuture;
 use futures::stream::unfold;
 use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -155,36 +156,24 @@ impl EventStream {
         let name = go_json::to_vec(&subscription.name, false).unwrap_or_default();
         let name = String::from_utf8_lossy(&name);
         let (kind, index, id) = (subscription.kind.word(), evaluated.mark.index, self.sent);
-        let omitted = match &evaluated.content {
-            CachedBody::Nothing { omitted } | CachedBody::Whole { omitted, .. } => *omitted,
-            CachedBody::Raw(_) | CachedBody::TooLarge(_) => 0,
+        let (rows, omitted) = match &evaluated.content {
+            CachedBody::Whole { body, omitted } => (body.clone(), *omitted),
+            CachedBody::Nothing { omitted } => (Bytes::from_static(b"[]"), *omitted),
+            CachedBody::Raw(_) | CachedBody::TooLarge(_) => (Bytes::from_static(b"[]"), 0),
         };
         let omitted = if omitted > 0 { format!("\"Omitted\":{omitted},") } else { String::new() };
         let head = format!(
             "event: {kind}\nid: {id}\ndata: {{\"Name\":{name},\"Index\":{index},{omitted}\"Rows\":"
         );
-        self.chunks.push_back(head.into());
-        match &evaluated.content {
-            CachedBody::Whole { body, .. } => self.chunks.push_back(body.clone()),
-            CachedBody::Nothing { .. } | CachedBody::Raw(_) | CachedBody::TooLarge(_) => {
-                self.chunks.push_back(Bytes::from_static(b"[]"));
-            }
-        }
-        self.chunks.push_back(Bytes::from_static(b"}\n\n"));
+        self.chunks.extend([Bytes::from(head), rows, Bytes::from_static(b"}\n\n")]);
     }
 
     /// Waits for a change, the end of the stream, or the time of the next heartbeat.
     async fn wait(&mut self) -> Result<(), ConsulError> {
-        let ends = async {
-            match self.until {
-                Some(until) => sleep_until(until).await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
             biased;
             () = self.frontend.shutdown.begun() => self.ended = true,
-            () = ends => self.ended = true,
+            Some(()) = OptionFuture::from(self.until.map(sleep_until)) => self.ended = true,
             () = self.rights.changed() => {
                 self.subscriptions.iter_mut().for_each(Subscription::reset);
                 self.begin_round();
