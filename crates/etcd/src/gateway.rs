@@ -182,7 +182,7 @@ pub(super) const ROUTES: [(&str, Call); 51] = [
     ("watch", Call::Watch),
 ];
 
-fn call_at(path: &str) -> Option<Call> {
+pub(super) fn call_at(path: &str) -> Option<Call> {
     let route = ROUTES.binary_search_by(|(route, _)| (*route).cmp(path)).ok()?;
     ROUTES.get(route).map(|(_, call)| *call)
 }

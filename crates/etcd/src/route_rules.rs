@@ -1,8 +1,11 @@
 //! Classifies etcd's routes for the audit log, the response budget and tracing. Pure.
 
+use remora_access::Call;
 use remora_http::{Refusal, RequestKind, RouteRules, url};
 
+use crate::gateway::call_at;
 use crate::gateway_routes::gateway_call;
+use crate::grpc_metrics::call_of;
 
 /// What the HTTP server must know about etcd's routes.
 pub const ROUTE_RULES: RouteRules = RouteRules {
@@ -21,79 +24,42 @@ pub const ROUTE_RULES: RouteRules = RouteRules {
     ..RouteRules::DEFAULT
 };
 
-const GRPC_RANGE: &str = "/etcdserverpb.KV/Range";
-const GRPC_RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
-const GRPC_WATCH: &str = "/etcdserverpb.Watch/Watch";
-const GRPC_OBSERVE: &str = "/v3electionpb.Election/Observe";
-const GATEWAY_RANGE: &str = "kv/range";
-
-/// etcd's calls that change no state, as gRPC methods and as paths of the JSON gateway.
-const READS: [&str; 35] = [
-    "/etcdserverpb.Auth/AuthStatus",
-    "/etcdserverpb.Auth/Authenticate",
-    "/etcdserverpb.Auth/RoleGet",
-    "/etcdserverpb.Auth/RoleList",
-    "/etcdserverpb.Auth/UserGet",
-    "/etcdserverpb.Auth/UserList",
-    "/etcdserverpb.Cluster/MemberList",
-    GRPC_RANGE,
-    "/etcdserverpb.Lease/LeaseLeases",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Maintenance/Hash",
-    "/etcdserverpb.Maintenance/HashKV",
-    "/etcdserverpb.Maintenance/Status",
-    "/grpc.health.v1.Health/Check",
-    "/v3electionpb.Election/Leader",
-    "auth/authenticate",
-    "auth/role/get",
-    "auth/role/list",
-    "auth/status",
-    "auth/user/get",
-    "auth/user/list",
-    "cluster/member/list",
-    "election/leader",
-    "election/observe",
-    "kv/lease/leases",
-    "kv/lease/timetolive",
-    GATEWAY_RANGE,
-    "lease/keepalive",
-    "lease/leases",
-    "lease/timetolive",
-    "maintenance/hash",
-    "maintenance/hashkv",
-    "maintenance/snapshot",
-    "maintenance/status",
-    "watch",
-];
-const STREAMS: [&str; 6] = [
-    GRPC_RANGE_STREAM,
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/etcdserverpb.Maintenance/Snapshot",
-    GRPC_WATCH,
-    "/grpc.health.v1.Health/Watch",
-    GRPC_OBSERVE,
-];
-const LOCKS: [&str; 4] =
-    ["/v3electionpb.Election/Campaign", "/v3lockpb.Lock/Lock", "election/campaign", "lock/lock"];
-
+/// Classifies the calls that are not plain writes, by gRPC method or by path of the JSON gateway.
 fn kind(path: &str) -> Option<RequestKind> {
-    let call = gateway_call(path).unwrap_or(path);
-    let lists: [(&[&str], _); 3] =
-        [(&STREAMS, RequestKind::Stream), (&READS, RequestKind::Read), (&LOCKS, RequestKind::Lock)];
-    lists.into_iter().find_map(|(calls, kind)| calls.contains(&call).then_some(kind))
+    use Call as C;
+    let (call, stream) = match (gateway_call(path), path) {
+        (Some(route), _) => (call_at(route)?, RequestKind::Read),
+        (None, "/grpc.health.v1.Health/Check") => return Some(RequestKind::Read),
+        (None, "/grpc.health.v1.Health/Watch") => return Some(RequestKind::Stream),
+        (None, _) => {
+            let (service, method) = path.strip_prefix('/')?.split_once('/')?;
+            (call_of(service, method)?, RequestKind::Stream)
+        }
+    };
+    Some(match call {
+        C::Range | C::LeaseLeases | C::LeaseTimeToLive | C::Leader => RequestKind::Read,
+        C::AuthStatus | C::Authenticate => RequestKind::Read,
+        C::RoleGet | C::RoleList | C::UserGet | C::UserList => RequestKind::Read,
+        C::MemberList | C::Hash | C::HashKv | C::Status => RequestKind::Read,
+        C::RangeStream | C::LeaseKeepAlive | C::Snapshot | C::Watch | C::Observe => stream,
+        C::Lock | C::Campaign => RequestKind::Lock,
+        _ => return None,
+    })
 }
 
 fn refusal(path: &str) -> Option<Refusal> {
     let Some(call) = gateway_call(path) else {
         return match path {
-            GRPC_RANGE | GRPC_RANGE_STREAM => Some(Refusal::GrpcTrailers),
-            GRPC_WATCH | GRPC_OBSERVE => Some(Refusal::Wait),
+            "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" => {
+                Some(Refusal::GrpcTrailers)
+            }
+            "/etcdserverpb.Watch/Watch" | "/v3electionpb.Election/Observe" => Some(Refusal::Wait),
             _ => None,
         };
     };
     // The JSON gateway is routed by its literal prefix, and decodes the rest of the path.
     match str::from_utf8(&url::decode(call, false).ok()?).ok()? {
-        GATEWAY_RANGE => Some(Refusal::Status),
+        "kv/range" => Some(Refusal::Status),
         "watch" | "election/observe" => Some(Refusal::Wait),
         _ => None,
     }
