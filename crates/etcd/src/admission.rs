@@ -13,9 +13,10 @@ use crate::error::EtcdError;
 use crate::rpc::is_rpc;
 
 /// The protocol of a request to etcd's API.
-#[derive(Clone, Copy)]
+#[derive(Debug, Clone, Copy)]
 pub enum Protocol {
     Grpc,
+    /// As JSON, at `/v3/`.
     Gateway,
 }
 

@@ -14,6 +14,8 @@ use remora_cluster::{ExportError, LoginError, ProposeError, ReadError};
 use remora_http::{AuditEntry, BodyError};
 use remora_state::{CommandRejected, RangeError};
 
+use crate::Protocol;
+
 pub use tonic::Code;
 
 /// Returns the HTTP status with which the gateway reports a code.
@@ -31,14 +33,6 @@ pub fn http_status(code: Code) -> StatusCode {
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
-}
-
-/// How a request has arrived.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Transport {
-    Grpc,
-    /// As JSON, at `/v3/`.
-    Gateway,
 }
 
 /// An error response: a gRPC code and a message.
@@ -77,20 +71,20 @@ impl EtcdError {
     }
 
     /// Returns the error for a request body that cannot be read. `max` is the limit of a message.
-    pub fn from_body(error: &BodyError, transport: Transport, max: usize) -> EtcdError {
-        match (error, transport) {
-            (BodyError::TooLarge { len, .. }, Transport::Grpc) => {
+    pub fn from_body(error: &BodyError, protocol: Protocol, max: usize) -> EtcdError {
+        match (error, protocol) {
+            (BodyError::TooLarge { len, .. }, Protocol::Grpc) => {
                 EtcdError::message_too_long(*len, max)
             }
             // The text has the size of the message, which base64 makes a third longer.
-            (BodyError::TooLarge { len, .. }, Transport::Gateway) => {
+            (BodyError::TooLarge { len, .. }, Protocol::Gateway) => {
                 EtcdError::message_too_long(len / 4 * 3, max)
             }
             (BodyError::Busy(_), _) => EtcdError::new(Code::ResourceExhausted, error.to_string()),
-            (BodyError::Slow(_), _) | (BodyError::Broken(_), Transport::Grpc) => {
+            (BodyError::Slow(_), _) | (BodyError::Broken(_), Protocol::Grpc) => {
                 EtcdError::cut(&error.to_string())
             }
-            (BodyError::Broken(_), Transport::Gateway) => EtcdError::invalid(error.to_string()),
+            (BodyError::Broken(_), Protocol::Gateway) => EtcdError::invalid(error.to_string()),
         }
     }
 
@@ -365,9 +359,9 @@ mod tests {
             (slow, Code::Unavailable, Code::Unavailable),
             (BodyError::Broken("reset".to_owned()), Code::Unavailable, Code::InvalidArgument),
         ] {
-            for (transport, code) in [(Transport::Grpc, grpc), (Transport::Gateway, gateway)] {
+            for (protocol, code) in [(Protocol::Grpc, grpc), (Protocol::Gateway, gateway)] {
                 let expected = EtcdError::new(code, error.to_string());
-                assert_eq!(EtcdError::from_body(&error, transport, 100), expected, "{transport:?}");
+                assert_eq!(EtcdError::from_body(&error, protocol, 100), expected, "{protocol:?}");
             }
         }
     }
@@ -375,10 +369,10 @@ mod tests {
     #[test]
     fn a_body_that_is_too_large_is_reported_with_the_size_of_its_message() {
         let error = BodyError::TooLarge { len: 400, max: 200 };
-        for (transport, len) in [(Transport::Grpc, 400), (Transport::Gateway, 300)] {
+        for (protocol, len) in [(Protocol::Grpc, 400), (Protocol::Gateway, 300)] {
             let text = format!("grpc: received message larger than max ({len} vs. 100)");
             let expected = EtcdError::new(Code::ResourceExhausted, text);
-            assert_eq!(EtcdError::from_body(&error, transport, 100), expected);
+            assert_eq!(EtcdError::from_body(&error, protocol, 100), expected);
         }
     }
 }

@@ -19,8 +19,9 @@ use remora_cluster::Credential;
 use remora_http::encode_body;
 use remora_telemetry::set_route;
 
+use super::Protocol;
 use super::auth_interceptor::{CallContext, credential_of_gateway};
-use super::error::{Code, EtcdError, Result, Transport};
+use super::error::{Code, EtcdError, Result};
 use super::forward::{self, ForwardedCall};
 use super::gateway_body::GatewayBody;
 use super::gateway_routes::{GatewayRoute, route_of};
@@ -62,7 +63,7 @@ async fn serve(frontend: &Arc<EtcdContext>, request: Request<Body>) -> Result<Re
         return Err(EtcdError::new(Code::Unimplemented, "Method Not Allowed"));
     }
     let deadline = grpc_timeout::of(request.headers(), Instant::now())?;
-    let leader = LeaderRequirement::of(&frontend.cluster, request.headers(), Transport::Gateway);
+    let leader = LeaderRequirement::of(&frontend.cluster, request.headers(), Protocol::Gateway);
     let (head, body) = request.into_parts();
     forward::check_origin(Some(call), &head.extensions)?;
     let credential = credential_of_gateway(&head.headers);
@@ -107,7 +108,7 @@ async fn try_forward(
         return forwarded.send_range(&request, &body.whole).await;
     }
     let max = frontend.config.message_limit();
-    let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Gateway);
+    let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Protocol::Gateway);
     let response = match call {
         Call::Watch => streamed(leader, or_error(forwarded.watch(body.requests(max)).await)).await,
         Call::LeaseKeepAlive => {

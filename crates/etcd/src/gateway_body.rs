@@ -11,7 +11,8 @@ use remora_access::Call;
 use remora_http::collect;
 use remora_model::{check_json_size, limits};
 
-use super::error::{EtcdError, Result, Transport};
+use super::Protocol;
+use super::error::{EtcdError, Result};
 use super::frame_reader::FrameReader;
 use super::json::{self, ObjectScanner};
 
@@ -64,7 +65,7 @@ where
 {
     // Base64 is a third longer, and the field names need room too.
     let json = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await;
-    let json = json.map_err(|error| EtcdError::from_body(&error, Transport::Gateway, max))?;
+    let json = json.map_err(|error| EtcdError::from_body(&error, Protocol::Gateway, max))?;
     check_json_size(&json).map_err(|error| EtcdError::invalid(error.to_string()))?;
     Ok(json)
 }

@@ -8,7 +8,8 @@ use tokio::time::sleep;
 
 use remora_cluster::Cluster;
 
-use crate::error::{EtcdError, Result, Transport};
+use crate::Protocol;
+use crate::error::{EtcdError, Result};
 
 pub(super) const GRPC_HEADER: &str = "hasleader";
 
@@ -21,10 +22,10 @@ const MAX_MISSED_CHECKS: u32 = 3;
 pub(super) struct LeaderRequirement(Option<Cluster>);
 
 impl LeaderRequirement {
-    pub fn of(cluster: &Cluster, headers: &HeaderMap, transport: Transport) -> LeaderRequirement {
-        let name = match transport {
-            Transport::Grpc => GRPC_HEADER,
-            Transport::Gateway => "grpc-metadata-hasleader",
+    pub fn of(cluster: &Cluster, headers: &HeaderMap, protocol: Protocol) -> LeaderRequirement {
+        let name = match protocol {
+            Protocol::Grpc => GRPC_HEADER,
+            Protocol::Gateway => "grpc-metadata-hasleader",
         };
         let is_required = headers.get(name).is_some_and(|value| value == "true");
         LeaderRequirement(is_required.then(|| cluster.clone()))

@@ -19,8 +19,9 @@ use tonic::Status;
 use remora_access::Call;
 
 use super::EtcdContext;
+use super::Protocol;
 use super::auth_interceptor::{CallContext, credential_of_rpc};
-use super::error::{Code, EtcdError, Result, Transport, http_status};
+use super::error::{Code, EtcdError, Result, http_status};
 use super::require_leader::LeaderRequirement;
 use request_body::{RequestMessages, check_txn};
 use services::{Handler, Messages};
@@ -71,7 +72,7 @@ async fn serve(
 }
 
 async fn begin(frontend: &Arc<EtcdContext>, call: Call, head: &Parts) -> Result<CallContext> {
-    LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc).check()?;
+    LeaderRequirement::of(&frontend.cluster, &head.headers, Protocol::Grpc).check()?;
     let credential = credential_of_rpc(&head.headers, &head.extensions);
     CallContext::begin(frontend, call, credential, &head.extensions).await
 }
@@ -85,7 +86,7 @@ fn stream(
 ) -> Result<Response<Body>> {
     let handled = &frontend.counts.handled;
     let responses = responses.inspect_err(|error| handled.ended(call, Some(error.code)))?;
-    let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc);
+    let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Protocol::Grpc);
     Ok(response_body::streamed(handled.count_stream(call, leader.enforce(responses))))
 }
 

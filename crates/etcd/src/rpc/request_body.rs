@@ -15,7 +15,8 @@ use remora_http::grpc_framing::{PREFIX, message_len};
 use remora_model::limits;
 
 use super::services::Messages;
-use crate::error::{Code, EtcdError, Result, Transport};
+use crate::Protocol;
+use crate::error::{Code, EtcdError, Result};
 use crate::frame_reader::FrameReader;
 use crate::txn;
 
@@ -90,7 +91,7 @@ impl RequestMessages {
             end
         });
         let read = collect(message, len, limits::HTTP_BODY_TIMEOUT).boxed().await;
-        let read = read.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, self.max))?;
+        let read = read.map_err(|error| EtcdError::from_body(&error, Protocol::Grpc, self.max))?;
         if read.len() == len { Ok(read) } else { Err(malformed("Unexpected EOF decoding stream.")) }
     }
 }

@@ -27,8 +27,9 @@ use remora_model::limits;
 use super::request_body::{RequestMessages, decode};
 use super::services::encoded;
 use super::{health, response_body, serve};
+use crate::Protocol;
 use crate::auth_interceptor::{LoopbackUrl, credential_of_rpc};
-use crate::error::{Code, EtcdError, Result, Transport};
+use crate::error::{Code, EtcdError, Result};
 use crate::forward::{self, ForwardedCall};
 use crate::require_leader::LeaderRequirement;
 use crate::{EtcdContext, grpc_metrics, grpc_timeout};
@@ -125,7 +126,7 @@ impl Rpc {
         if let Some(call) = call
             && let Some(forwarded) = ForwardedCall::of(frontend, call, &head, &credential).await?
         {
-            let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc);
+            let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Protocol::Grpc);
             leader.check()?;
             if call != Call::Range {
                 return send(frontend, call, forwarded, leader, body).await.map(Placed::Forwarded);
@@ -159,7 +160,7 @@ async fn send(
         }
         _ => {
             let body = frontend.forwarder.read_body(body, frontend.config.max_body()).await;
-            let body = body.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))?;
+            let body = body.map_err(|error| EtcdError::from_body(&error, Protocol::Grpc, max))?;
             return forwarded.send(body).await.map(forward::with_final_status);
         }
     };
@@ -194,7 +195,7 @@ fn refuse_compression(headers: &HeaderMap) -> Option<Response<Body>> {
 async fn read_range_request(frontend: &EtcdContext, body: Body) -> Result<(RangeRequest, Bytes)> {
     let max = frontend.config.message_limit();
     let encoded = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await;
-    let encoded = encoded.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))?;
+    let encoded = encoded.map_err(|error| EtcdError::from_body(&error, Protocol::Grpc, max))?;
     let message = RequestMessages::new(Body::from(encoded.clone()), max).single().await;
     Ok((message.and_then(decode).unwrap_or_default(), encoded))
 }
