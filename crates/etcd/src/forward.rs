@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
-use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
+use http::{Extensions, HeaderValue, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyStream, StreamBody};
 use tokio::time::sleep;
@@ -29,6 +29,7 @@ use remora_model::CallError;
 
 use super::auth_interceptor::default_token;
 use super::error::{Code, EtcdError, Result};
+use super::rpc::trailers;
 use super::{EtcdContext, kv};
 
 /// Returns how long a call that depends on keys stays open, or `None` if every agent serves the
@@ -173,12 +174,8 @@ pub(super) fn with_final_status(response: Response<Body>) -> Response<Body> {
         return Response::from_parts(head, Body::empty());
     }
     let frames = BodyStream::new(body).map(|frame| {
-        Ok::<_, Infallible>(frame.unwrap_or_else(|_| {
-            let mut trailers = HeaderMap::new();
-            // A fixed ASCII message always fits into a header.
-            let _ = Status::from(connection_lost()).add_header(&mut trailers);
-            Frame::trailers(trailers)
-        }))
+        let frame = frame.unwrap_or_else(|_| Frame::trailers(trailers(Some(connection_lost()))));
+        Ok::<_, Infallible>(frame)
     });
     Response::from_parts(head, Body::new(StreamBody::new(frames)))
 }

@@ -27,7 +27,7 @@ use request_body::{RequestMessages, check_txn};
 use services::{Handler, Messages};
 
 pub(super) use request_body::decode;
-pub(super) use response_body::{encode, encode_into, single};
+pub(super) use response_body::{encode, encode_into, single, trailers};
 pub use router::{GrpcRouter, Rpc};
 pub(super) use router::{SERVICES, is_rpc};
 

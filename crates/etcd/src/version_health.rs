@@ -4,13 +4,17 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::State;
+use axum::response::IntoResponse;
 use http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderName, Method, Request, Response, StatusCode};
 
 use remora_cluster::Consistency;
 
 use super::error::EtcdError;
 use super::{ETCD_VERSION, EtcdContext};
+
+/// A header that Go's errors have, so that browsers don't interpret the text as a page.
+const NOSNIFF: (HeaderName, &str) = (X_CONTENT_TYPE_OPTIONS, "nosniff");
 
 pub async fn version(
     State(frontend): State<Arc<EtcdContext>>,
@@ -22,7 +26,7 @@ pub async fn version(
             let body = format!(
                 r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{ETCD_VERSION}","storage":"{ETCD_VERSION}"}}"#
             );
-            with(StatusCode::OK, "application/json", body)
+            ([(CONTENT_TYPE, "application/json")], body).into_response()
         }
     };
     frontend.requests.count("etcd", response.status());
@@ -61,13 +65,12 @@ async fn problem(frontend: &EtcdContext, query: &str) -> Option<String> {
 }
 
 fn health_of(why: Option<String>) -> Response<Body> {
-    const TEXT: &str = "text/plain; charset=utf-8";
     match why {
-        None => with(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#.to_owned()),
+        None => r#"{"health":"true","reason":""}"#.into_response(),
         Some(why) => {
             let reason = serde_json::Value::from(why);
             let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
-            nosniff(with(StatusCode::SERVICE_UNAVAILABLE, TEXT, body))
+            (StatusCode::SERVICE_UNAVAILABLE, [NOSNIFF], body).into_response()
         }
     }
 }
@@ -78,11 +81,8 @@ fn method_error(method: &Method) -> Option<Response<Body>> {
         Method::GET => None,
         Method::OPTIONS => Some(Response::new(Body::empty())),
         _ => {
-            let text = "Method Not Allowed\n".to_owned();
-            let plain = "text/plain; charset=utf-8";
-            let mut response = with(StatusCode::METHOD_NOT_ALLOWED, plain, text);
-            response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
-            Some(nosniff(response))
+            let headers = [(ALLOW, "GET"), NOSNIFF];
+            Some((StatusCode::METHOD_NOT_ALLOWED, headers, "Method Not Allowed\n").into_response())
         }
     }
 }
@@ -90,20 +90,5 @@ fn method_error(method: &Method) -> Option<Response<Body>> {
 /// Responds with 404, as etcd does for its old v2 API.
 pub async fn not_found(State(frontend): State<Arc<EtcdContext>>) -> Response<Body> {
     frontend.requests.count("etcd", StatusCode::NOT_FOUND);
-    let plain = "text/plain; charset=utf-8";
-    nosniff(with(StatusCode::NOT_FOUND, plain, "404 page not found\n".to_owned()))
-}
-
-/// Sets a header that Go's errors have, so that browsers don't interpret the text as a page.
-fn nosniff(mut response: Response<Body>) -> Response<Body> {
-    let nosniff = HeaderValue::from_static("nosniff");
-    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, nosniff);
-    response
-}
-
-fn with(status: StatusCode, kind: &'static str, body: String) -> Response<Body> {
-    let mut response = Response::new(Body::from(body));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
+    (StatusCode::NOT_FOUND, [NOSNIFF], "404 page not found\n").into_response()
 }

@@ -113,7 +113,7 @@ impl ResponseBody {
     }
 }
 
-fn trailers(error: Option<EtcdError>) -> HeaderMap {
+pub(crate) fn trailers(error: Option<EtcdError>) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     match error {
         None => _ = trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") }),

@@ -74,15 +74,13 @@ impl Rpc {
     async fn answer(self, request: Request<Body>) -> Response<Body> {
         let uri = request.uri().clone();
         let Some((service, method)) = service_and_method(&uri) else {
-            let path = uri.path();
-            return status_response(Status::unimplemented(format!(
-                "malformed method name: {path:?}"
-            )));
+            let why = format!("malformed method name: {:?}", uri.path());
+            return Status::unimplemented(why).into_http();
         };
         let deadline = match grpc_timeout::of(request.headers(), Instant::now()) {
             Ok(deadline) => deadline,
             // gRPC itself reports this as an internal error.
-            Err(error) => return status_response(Status::internal(error.message)),
+            Err(error) => return Status::internal(error.message).into_http(),
         };
         let (frontend, call) = (&self.frontend, grpc_metrics::call_of(service, method));
         let response = pin!(async {
@@ -112,9 +110,9 @@ impl Rpc {
             if let Some(call) = call {
                 frontend.counts.handled.ended(call, Some(deadline_exceeded.code));
             }
-            return status_response(deadline_exceeded.into());
+            return Status::from(deadline_exceeded).into_http();
         };
-        response.unwrap_or_else(|error| status_response(error.into()))
+        response.unwrap_or_else(|error| Status::from(error).into_http())
     }
 
     /// Decides about a call at either end of a tunnel: forwards it, keeps it, or rejects it.
@@ -185,7 +183,7 @@ fn refuse_compression(headers: &HeaderMap) -> Option<Response<Body>> {
     let encoding = headers.get("grpc-encoding").filter(|encoding| *encoding != "identity")?;
     let encoding = String::from_utf8_lossy(encoding.as_bytes());
     let why = format!("Content is compressed with `{encoding}` which isn't supported");
-    let mut response = status_response(Status::unimplemented(why));
+    let mut response: Response<Body> = Status::unimplemented(why).into_http();
     response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
     Some(response)
 }
@@ -211,10 +209,6 @@ async fn in_time<T>(deadline: Option<Instant>, answer: impl Future<Output = T>) 
         Some(at) => timeout_at(at, answer).await.ok(),
         None => Some(answer.await),
     }
-}
-
-fn status_response(status: Status) -> Response<Body> {
-    status.into_http()
 }
 
 /// Returns whether a request is gRPC: HTTP/2 with a content type of its own.

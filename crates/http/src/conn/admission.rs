@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use http::header::{CONTENT_TYPE, RETRY_AFTER};
-use http::{HeaderValue, Request, Response, StatusCode};
+use axum::response::IntoResponse;
+use http::header::RETRY_AFTER;
+use http::{Request, Response, StatusCode};
 
 use remora_lifecycle::memory::{CONNECTION, Class, Reservation, STREAM};
 use remora_lifecycle::process::file_limit;
@@ -61,10 +62,5 @@ pub fn reserve_stream<B>(request: &Request<B>, open: usize) -> Option<Reservatio
 /// gRPC clients read this status as `UNAVAILABLE`.
 pub fn no_memory() -> Response<Body> {
     warn_once(NO_MEMORY);
-    let mut response = Response::new(Body::from(NO_MEMORY));
-    *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
-    response
+    (StatusCode::TOO_MANY_REQUESTS, [(RETRY_AFTER, "1")], NO_MEMORY).into_response()
 }
