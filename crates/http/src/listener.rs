@@ -55,18 +55,12 @@ pub(crate) enum IncomingConnection {
 
 impl HttpListener {
     pub(crate) async fn accept(&self) -> io::Result<IncomingConnection> {
-        let tcp = match self {
-            HttpListener::Plain(listener) | HttpListener::Secure(listener, _) => {
-                listener.accept().await?.0
-            }
-            HttpListener::Unix(socket) => {
-                return Ok(IncomingConnection::Unix(socket.accept().await?));
-            }
-        };
-        set_options(&tcp);
         Ok(match self {
-            HttpListener::Secure(_, tls) => IncomingConnection::Secure(tcp, tls.clone()),
-            _ => IncomingConnection::Plain(tcp),
+            HttpListener::Plain(listener) => IncomingConnection::Plain(accept_tcp(listener).await?),
+            HttpListener::Secure(listener, tls) => {
+                IncomingConnection::Secure(accept_tcp(listener).await?, tls.clone())
+            }
+            HttpListener::Unix(socket) => IncomingConnection::Unix(socket.accept().await?),
         })
     }
 }
@@ -107,10 +101,12 @@ impl IncomingConnection {
     }
 }
 
-fn set_options(stream: &TcpStream) {
+async fn accept_tcp(listener: &TcpListener) -> io::Result<TcpStream> {
+    let (stream, _) = listener.accept().await?;
     // Responses are small and complete. If this fails the peer is gone, which the first read
     // reports.
     let _ = stream.set_nodelay(true);
     let keepalive = socket2::TcpKeepalive::new().with_time(Duration::from_secs(60));
-    let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
+    let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive);
+    Ok(stream)
 }

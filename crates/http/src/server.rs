@@ -231,14 +231,8 @@ async fn handle_connection(
         DetectedVersion::Http1 => {
             let connection =
                 pin!(server.http1.clone().keep_alive(has_memory).serve_connection(stream, answer));
-            run_connection(
-                InlineConnection::new(connection, None),
-                &timer,
-                timeouts,
-                &work,
-                &server,
-            )
-            .await
+            let both = InlineConnection::new(connection, None);
+            run_connection(both, &timer, timeouts, &work, &server).await
         }
         // Boxed: it is twice as large as the one for HTTP/1.
         DetectedVersion::Http2 => {
@@ -246,14 +240,8 @@ async fn handle_connection(
             let executor = InlineExecutor::default();
             let http2 = http2(&server.limits, executor.clone());
             let mut connection = Box::pin(http2.serve_connection(stream, answer));
-            run_connection(
-                InlineConnection::new(connection.as_mut(), Some(executor)),
-                &timer,
-                timeouts,
-                &work,
-                &server,
-            )
-            .await
+            let both = InlineConnection::new(connection.as_mut(), Some(executor));
+            run_connection(both, &timer, timeouts, &work, &server).await
         }
     };
     // Clients cause resets, timeouts and invalid data, so operators need no warning.
