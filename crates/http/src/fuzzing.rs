@@ -11,7 +11,7 @@ use crate::conn::h2_authority::Reader;
 
 /// Returns what hyper gets of a connection's bytes when it reads `piece` bytes at a time.
 pub fn rewrite_authorities(mut received: &[u8], piece: usize) -> Vec<u8> {
-    let mut reader = Reader::new();
+    let mut reader = Reader::default();
     read_all(piece, |context, buffer| reader.poll_read(&mut received, context, buffer))
 }
 

@@ -34,25 +34,14 @@ pub(super) enum Request {
 /// is `ProposeError::Unknown`: if the change reaches the catalog after all, the agent adopts it.
 #[derive(Debug, Clone)]
 pub struct Registration {
-    requests: mpsc::Sender<Request>,
-    deferred_output: DeferredOutput,
-    probe_times: ProbeTimes,
-    check_tls: TlsTable,
-    readiness_gates: ReadinessGates,
+    pub(super) requests: mpsc::Sender<Request>,
+    pub(super) deferred_output: DeferredOutput,
+    pub(super) probe_times: ProbeTimes,
+    pub(super) check_tls: TlsTable,
+    pub(super) readiness_gates: ReadinessGates,
 }
 
 impl Registration {
-    pub(super) fn new(
-        requests: mpsc::Sender<Request>,
-        deferred_output: DeferredOutput,
-        probe_times: ProbeTimes,
-        check_tls: TlsTable,
-        readiness_gates: &ReadinessGates,
-    ) -> Registration {
-        let readiness_gates = readiness_gates.clone();
-        Registration { requests, deferred_output, probe_times, check_tls, readiness_gates }
-    }
-
     /// Returns the table that the probes use.
     pub fn check_tls(&self) -> &TlsTable {
         &self.check_tls

@@ -89,5 +89,5 @@ pub fn start(
         worker.run(inputs).await;
         stop_heartbeats.begin();
     });
-    Ok(Registration::new(requests, deferred_output, probe_times, check_tls, &readiness_gates))
+    Ok(Registration { requests, deferred_output, probe_times, check_tls, readiness_gates })
 }

@@ -48,6 +48,7 @@ pub(super) struct PersistedServices {
 }
 
 /// Schedules the writes of the registrations file, and holds its content from the previous run.
+#[derive(Default)]
 pub(super) struct PersistedState {
     /// The services of the previous run, until it is known whether they have to be restored.
     previous: Option<PersistedServices>,
@@ -78,13 +79,7 @@ struct Draft {
 
 impl PersistedState {
     pub(super) fn open(dir: Option<PathBuf>, context: &TaskContext) -> PersistedState {
-        let mut persisted = PersistedState {
-            previous: None,
-            due: None,
-            ahead: false,
-            unsaved: RowIds::default(),
-            disk: None,
-        };
+        let mut persisted = PersistedState::default();
         let Some(dir) = dir else { return persisted };
         let dir = DataDir::new(Arc::new(RealDisk), dir);
         persisted.previous = load(&dir, &context.status_board);

@@ -59,7 +59,7 @@ pub struct EscapePaths<S> {
 
 impl<S> EscapePaths<S> {
     pub fn new(stream: S) -> EscapePaths<S> {
-        EscapePaths { stream, reader: Reader::new() }
+        EscapePaths { stream, reader: Reader::default() }
     }
 }
 

@@ -193,7 +193,7 @@ impl TimedStream {
     pub fn new(stream: Connection, timer: ConnectionTimer) -> TimedStream {
         TimedStream {
             stream,
-            reader: Reader::new(),
+            reader: Reader::default(),
             targets: Targets::new(),
             read_buffer: ReadBuffer::new(Class::ReadBuffers.pool()),
             write_buffer: WriteBuffer::default(),

@@ -33,7 +33,7 @@ fn plain(text: &[u8]) -> Vec<u8> {
 /// Returns what is passed on if all bytes arrive at once.
 fn at_once(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    let (gone, _) = Frames::new().pass(&mut bytes, &mut Authorities, &mut Default::default());
+    let (gone, _) = Frames::default().pass(&mut bytes, &mut Authorities, &mut Default::default());
     assert_eq!(gone, bytes.len(), "whole frames go on");
     bytes
 }
@@ -115,7 +115,7 @@ fn a_frame_that_is_too_long_is_not_buffered() {
     let head = u32::try_from(len).unwrap().to_be_bytes();
     let mut sent = [PREFACE, &head[1..], &[1, 4, 0, 0, 0, 1], b"\x41\x15http:", &none].concat();
     assert_eq!(
-        Frames::new().pass(&mut sent, &mut Authorities, &mut Default::default()).0,
+        Frames::default().pass(&mut sent, &mut Authorities, &mut Default::default()).0,
         sent.len()
     );
 }
@@ -142,7 +142,7 @@ impl AsyncRead for Pieces {
 
 /// Returns everything that a reader with buffers of `room` bytes reads.
 fn read(pieces: Vec<Vec<u8>>, room: usize) -> Vec<u8> {
-    let (mut stream, mut reader) = (Pieces(pieces), Reader::new());
+    let (mut stream, mut reader) = (Pieces(pieces), Reader::default());
     let mut cx = Context::from_waker(std::task::Waker::noop());
     let mut all = Vec::new();
     loop {

@@ -87,11 +87,13 @@ pub enum Frames {
     NotHttp2,
 }
 
-impl Frames {
-    pub fn new() -> Frames {
+impl Default for Frames {
+    fn default() -> Frames {
         Frames::Preface(0)
     }
+}
 
+impl Frames {
     /// Rewrites the header blocks in the received bytes. Returns how many bytes may be passed on,
     /// and the replacement for those that follow, if there is one. The caller passes the rest
     /// again, together with what arrives later.

@@ -11,7 +11,7 @@ use tokio_util::io::poll_read_buf;
 use super::frames::{BlockSizes, Frames, Replacement, Rewrite};
 
 /// Reads from a connection, and holds back incomplete frames until they can be rewritten.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Reader<R> {
     frames: Frames,
     rewrite: R,
@@ -22,17 +22,7 @@ pub struct Reader<R> {
     kept: BytesMut,
 }
 
-impl<R: Rewrite + Default> Reader<R> {
-    pub fn new() -> Reader<R> {
-        Reader {
-            frames: Frames::new(),
-            rewrite: R::default(),
-            block_sizes: BlockSizes::default(),
-            output: BytesMut::new(),
-            kept: BytesMut::new(),
-        }
-    }
-
+impl<R: Rewrite> Reader<R> {
     pub fn poll_read<S: AsyncRead + Unpin>(
         &mut self,
         stream: &mut S,
