@@ -10,6 +10,7 @@ use super::RegistrationError;
 use super::handle::Answer;
 use super::local_state::{Edit, LocalState};
 use super::plan::{LocalRequest, changes, plan, weight};
+use super::scope::RowIds;
 
 /// A request in the queue. Requests of the agent itself have no client to answer.
 #[derive(Debug)]
@@ -44,14 +45,7 @@ pub(super) struct CatalogUpdate {
     /// Some of those rows were registered by API.
     pub(super) restores_api_rows: bool,
     pub(super) withdraws: bool,
-    touched: BTreeSet<Subject>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Subject {
-    Service(Arc<str>),
-    Check(Arc<str>),
-    Everything,
+    touched: RowIds,
 }
 
 impl CatalogUpdate {
@@ -99,24 +93,20 @@ impl CatalogUpdate {
                     continue;
                 }
             };
-            let mut subjects = subjects(&edits);
-            let (leaves, stops) = (
-                matches!(pending.request, LocalRequest::Leave),
-                matches!(pending.request, LocalRequest::Withdraw),
-            );
-            if leaves || stops {
-                subjects.insert(Subject::Everything);
-                if !self.touched.is_empty() {
-                    queue.push_front(pending);
-                    return;
-                }
-                self.withdraws = true;
-            }
-            if !subjects.is_disjoint(&self.touched) {
+            let subjects = subjects(&edits);
+            let leaves = matches!(pending.request, LocalRequest::Leave);
+            let stops = matches!(pending.request, LocalRequest::Withdraw);
+            // Leaving and stopping concern every row.
+            let conflicts = ((leaves || stops) && self.touched != RowIds::default())
+                || !subjects.services.is_disjoint(&self.touched.services)
+                || !subjects.checks.is_disjoint(&self.touched.checks);
+            if conflicts {
                 queue.push_front(pending);
                 return;
             }
-            self.touched.extend(subjects);
+            self.withdraws = leaves || stops;
+            self.touched.services.extend(subjects.services);
+            self.touched.checks.extend(subjects.checks);
             self.requests.push(pending);
             self.push_edits(edits, local, state);
             // The same command may register the node, if the agent leaves right after its start.
@@ -142,23 +132,12 @@ impl CatalogUpdate {
     }
 }
 
-fn subjects(edits: &[Edit]) -> BTreeSet<Subject> {
-    let mut subjects = BTreeSet::new();
+fn subjects(edits: &[Edit]) -> RowIds {
+    let mut subjects = RowIds::default();
     for edit in edits {
-        match edit {
-            Edit::PutService(service) => {
-                subjects.insert(Subject::Service(service.def.id.clone()));
-            }
-            Edit::RemoveService(id) => {
-                subjects.insert(Subject::Service(id.clone()));
-            }
-            Edit::PutCheck(check) => {
-                subjects.insert(Subject::Check(check.def.id.clone()));
-                subjects.extend(check.def.service_id.clone().map(Subject::Service));
-            }
-            Edit::RemoveCheck(id) => {
-                subjects.insert(Subject::Check(id.clone()));
-            }
+        subjects.note(edit);
+        if let Edit::PutCheck(check) = edit {
+            subjects.services.extend(check.def.service_id.clone());
         }
     }
     subjects
