@@ -371,15 +371,10 @@ async fn write(
     let mut failed = false;
     let mut stored = None;
     loop {
-        let again = async {
-            match failed {
-                true => tokio::time::sleep(backoff.next_delay()).await,
-                false => std::future::pending().await,
-            }
-        };
+        let again = async { tokio::time::sleep(backoff.next_delay()).await };
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            () = again => {}
+            () = again, if failed => {}
         }
         let draft = changes.borrow_and_update().clone();
         let number = draft.number;

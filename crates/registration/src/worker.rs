@@ -189,10 +189,15 @@ impl Worker {
         };
         let results: Vec<_> = self.local.aliases().map(evaluate).collect();
         for (id, status, output) in results {
-            let Some(check) = self.local.check_mut(&id) else { continue };
-            if self.timers.take(check, status, output, Instant::now()) {
-                self.unsent.checks.insert(id);
-            }
+            self.record_result(id, status, output, Instant::now());
+        }
+    }
+
+    /// Records a result of a check, and queues it for the catalog if it must be written now.
+    fn record_result(&mut self, id: Arc<str>, status: Health, output: String, now: Instant) {
+        let Some(check) = self.local.check_mut(&id) else { return };
+        if self.timers.take(check, status, output, now) {
+            self.unsent.checks.insert(id);
         }
     }
 
@@ -257,12 +262,8 @@ impl Worker {
 
     /// Processes a new status or output of a probe.
     fn handle_finding(&mut self, finding: CheckUpdate) {
-        if !self.runner.is_current(&finding) {
-            return;
-        }
-        let Some(check) = self.local.check_mut(&finding.check) else { return };
-        if self.timers.take(check, finding.status, finding.output, Instant::now()) {
-            self.unsent.checks.insert(finding.check);
+        if self.runner.is_current(&finding) {
+            self.record_result(finding.check, finding.status, finding.output, Instant::now());
         }
     }
 
@@ -290,21 +291,16 @@ impl Worker {
         }
         let due = self.timers.take_due(now);
         for id in due.expired {
-            let Some(check) = self.local.check_mut(&id) else { continue };
+            let Some(check) = self.local.check(&id) else { continue };
             let output = expired(&self.timers.newest(check));
             if check.status != Health::Critical {
                 log_status_change(&id, Some(check.status), Health::Critical, &output);
             }
-            if self.timers.take(check, Health::Critical, output, now) {
-                self.unsent.checks.insert(id);
-            }
+            self.record_result(id, Health::Critical, output, now);
         }
         for (id, output) in due.released_outputs {
-            let Some(check) = self.local.check_mut(&id) else { continue };
-            let status = check.status;
-            if self.timers.take(check, status, output, now) {
-                self.unsent.checks.insert(id);
-            }
+            let Some(status) = self.local.check(&id).map(|check| check.status) else { continue };
+            self.record_result(id, status, output, now);
         }
         for id in due.to_deregister {
             let service = self.local.check(&id).and_then(|check| check.def.service_id.clone());
