@@ -15,20 +15,9 @@ use super::upstream::InstanceTlsSection;
 pub struct CheckTlsSection {
     service: Option<String>,
     check: Option<String>,
-    ca: Option<PathBuf>,
-    cert: Option<PathBuf>,
-    key: Option<PathBuf>,
-}
-
-impl CheckTlsSection {
-    pub(super) fn paths(&mut self) -> impl Iterator<Item = (&'static str, &mut PathBuf)> {
-        let files = [
-            ("check_tls[].ca", &mut self.ca),
-            ("check_tls[].cert", &mut self.cert),
-            ("check_tls[].key", &mut self.key),
-        ];
-        files.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)))
-    }
+    pub(super) ca: Option<PathBuf>,
+    pub(super) cert: Option<PathBuf>,
+    pub(super) key: Option<PathBuf>,
 }
 
 pub(super) fn resolve(sections: &[CheckTlsSection]) -> Result<Vec<CheckTls>, ConfigError> {

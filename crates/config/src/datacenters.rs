@@ -24,20 +24,20 @@ const MAX_LABEL: usize = 63;
 
 /// The links by name, in the order of the file.
 #[derive(Debug, Clone, Default)]
-pub struct DatacentersSection(Vec<(String, LinkSection)>);
+pub struct DatacentersSection(pub(super) Vec<(String, LinkSection)>);
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct LinkSection {
+pub(super) struct LinkSection {
     #[serde(deserialize_with = "texts")]
     http: Vec<String>,
-    ca_file: Option<PathBuf>,
-    cert_file: Option<PathBuf>,
-    key_file: Option<PathBuf>,
+    pub(super) ca_file: Option<PathBuf>,
+    pub(super) cert_file: Option<PathBuf>,
+    pub(super) key_file: Option<PathBuf>,
     server_name: Option<String>,
     #[serde(default, deserialize_with = "given")]
     insecure: bool,
-    token_file: Option<PathBuf>,
+    pub(super) token_file: Option<PathBuf>,
     services: Option<Vec<String>>,
     max_stale: Option<Period>,
     translate_wan_addrs: Option<bool>,
@@ -66,18 +66,6 @@ impl<'de> Deserialize<'de> for DatacentersSection {
 }
 
 impl DatacentersSection {
-    pub(super) fn paths(&mut self) -> impl Iterator<Item = (&'static str, &mut PathBuf)> {
-        let files = self.0.iter_mut().flat_map(|(_, link)| {
-            [
-                ("datacenters.<name>.ca_file", &mut link.ca_file),
-                ("datacenters.<name>.cert_file", &mut link.cert_file),
-                ("datacenters.<name>.key_file", &mut link.key_file),
-                ("datacenters.<name>.token_file", &mut link.token_file),
-            ]
-        });
-        files.filter_map(|(key, path)| Some((key, path.as_mut()?)))
-    }
-
     /// Skips the entry of the `own` datacenter, so that all sites can share one list.
     pub(super) fn resolve(
         &self,

@@ -93,65 +93,57 @@ pub struct File {
 impl File {
     /// Returns every path in the config, with its key.
     pub(super) fn paths(&mut self) -> Vec<(&'static str, &mut PathBuf)> {
-        let http = self.http.tls.iter_mut().flat_map(|tls| {
-            let files = [
-                ("http.tls.cert", &mut tls.cert),
-                ("http.tls.key", &mut tls.key),
-                ("http.tls.ca_key", &mut tls.ca_key),
-                ("http.tls.client_ca", &mut tls.client_ca),
-                ("http.tls.client_crl", &mut tls.client_crl),
-            ];
-            files.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)))
-        });
-        let templates = self.templates.iter_mut().flat_map(|template| {
-            let source = template.source.as_mut().map(|path| ("templates[].source", path));
-            let pid_file = template.reload.as_mut().and_then(ReloadSetting::pid_file);
-            let pid_file = pid_file.map(|path| ("templates[].reload.pid_file", path));
-            let destination = ("templates[].destination", &mut template.destination);
-            source.into_iter().chain([destination]).chain(pid_file)
-        });
-        let files = self.files.iter_mut().flat_map(|files| {
-            let pid_file = files.reload.as_mut().and_then(ReloadSetting::pid_file);
-            let pid_file = pid_file.map(|path| ("files[].reload.pid_file", path));
-            let directory = files.directory.as_mut().map(|path| ("files[].directory", path));
-            let file = files.file.as_mut().map(|path| ("files[].file", path));
-            directory.into_iter().chain(file).chain(pid_file)
-        });
-        let pid_files = self.reloads.values_mut().filter_map(|reload| reload.pid_file.as_mut());
-        let pid_files = pid_files.map(|path| ("reloads.<name>.pid_file", path));
-        let instance_tls = self.upstreams.iter_mut().filter_map(|upstream| upstream.tls.as_mut());
-        let instance_tls = instance_tls.flat_map(|tls| {
-            let files = [
-                ("upstreams[].tls.ca", &mut tls.ca),
-                ("upstreams[].tls.cert", &mut tls.cert),
-                ("upstreams[].tls.key", &mut tls.key),
-            ];
-            files.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)))
-        });
-        let named = [
-            ("data_dir", &mut self.data_dir),
-            ("service_dir", &mut self.service_dir),
-            ("cluster.token_file", &mut self.cluster.token_file),
-            ("acl.token_file", &mut self.acl.token_file),
-            ("acl.management_token_file", &mut self.acl.management_token_file),
-            ("etcd.root_password_file", &mut self.etcd.root_password_file),
-            ("http.audit_log", &mut self.http.audit_log),
-            ("http.control_socket", &mut self.http.control_socket),
-            ("dns.token_file", &mut self.dns.token_file),
+        let mut paths = vec![
+            ("data_dir", self.data_dir.as_mut()),
+            ("service_dir", self.service_dir.as_mut()),
+            ("cluster.token_file", self.cluster.token_file.as_mut()),
+            ("acl.token_file", self.acl.token_file.as_mut()),
+            ("acl.management_token_file", self.acl.management_token_file.as_mut()),
+            ("etcd.root_password_file", self.etcd.root_password_file.as_mut()),
+            ("http.audit_log", self.http.audit_log.as_mut()),
+            ("http.control_socket", self.http.control_socket.as_mut()),
+            ("dns.token_file", self.dns.token_file.as_mut()),
+            ("cluster.login.jwt_file", self.cluster.login.as_mut().map(|it| &mut it.jwt_file)),
         ];
-        let named = named.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)));
-        named
-            .chain(
-                self.cluster.login.as_mut().map(|it| ("cluster.login.jwt_file", &mut it.jwt_file)),
-            )
-            .chain(http)
-            .chain(templates)
-            .chain(files)
-            .chain(pid_files)
-            .chain(instance_tls)
-            .chain(self.datacenters.paths())
-            .chain(self.check_tls.iter_mut().flat_map(CheckTlsSection::paths))
-            .collect()
+        if let Some(tls) = &mut self.http.tls {
+            paths.push(("http.tls.cert", tls.cert.as_mut()));
+            paths.push(("http.tls.key", tls.key.as_mut()));
+            paths.push(("http.tls.ca_key", tls.ca_key.as_mut()));
+            paths.push(("http.tls.client_ca", tls.client_ca.as_mut()));
+            paths.push(("http.tls.client_crl", tls.client_crl.as_mut()));
+        }
+        for template in &mut self.templates {
+            paths.push(("templates[].source", template.source.as_mut()));
+            paths.push(("templates[].destination", Some(&mut template.destination)));
+            let pid_file = template.reload.as_mut().and_then(ReloadSetting::pid_file);
+            paths.push(("templates[].reload.pid_file", pid_file));
+        }
+        for files in &mut self.files {
+            paths.push(("files[].directory", files.directory.as_mut()));
+            paths.push(("files[].file", files.file.as_mut()));
+            let pid_file = files.reload.as_mut().and_then(ReloadSetting::pid_file);
+            paths.push(("files[].reload.pid_file", pid_file));
+        }
+        for reload in self.reloads.values_mut() {
+            paths.push(("reloads.<name>.pid_file", reload.pid_file.as_mut()));
+        }
+        for tls in self.upstreams.iter_mut().filter_map(|upstream| upstream.tls.as_mut()) {
+            paths.push(("upstreams[].tls.ca", tls.ca.as_mut()));
+            paths.push(("upstreams[].tls.cert", tls.cert.as_mut()));
+            paths.push(("upstreams[].tls.key", tls.key.as_mut()));
+        }
+        for (_, link) in &mut self.datacenters.0 {
+            paths.push(("datacenters.<name>.ca_file", link.ca_file.as_mut()));
+            paths.push(("datacenters.<name>.cert_file", link.cert_file.as_mut()));
+            paths.push(("datacenters.<name>.key_file", link.key_file.as_mut()));
+            paths.push(("datacenters.<name>.token_file", link.token_file.as_mut()));
+        }
+        for tls in &mut self.check_tls {
+            paths.push(("check_tls[].ca", tls.ca.as_mut()));
+            paths.push(("check_tls[].cert", tls.cert.as_mut()));
+            paths.push(("check_tls[].key", tls.key.as_mut()));
+        }
+        paths.into_iter().filter_map(|(key, path)| Some((key, path?))).collect()
     }
 }
 
