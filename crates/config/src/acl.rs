@@ -12,7 +12,7 @@ use remora_model::{limits, unix_nanos, without_line_end};
 
 use super::error::ConfigError;
 use super::schema::{AclSection, DefaultSetting, File};
-use super::token::{TokenSource, read, read_token};
+use super::token::{read, read_token};
 
 /// Returns the command that enables ACLs in a cluster that this agent bootstraps. Returns `None` if
 /// ACLs stay disabled.
@@ -60,7 +60,7 @@ fn management_token(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
 
 fn root_password(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
     let key = "etcd.root_password_file";
-    let text = read(&TokenSource { key, path, what: "password" })?;
+    let text = read(key, path, "password")?;
     let password = without_line_end(&text);
     if password.len() > limits::PASSWORD {
         let why = format!("{}: at most {} bytes are allowed", path.display(), limits::PASSWORD);

@@ -21,14 +21,6 @@ const JOIN: &str = "join token";
 /// Means standard input in place of a path.
 const STDIN: &str = "-";
 
-/// A file that may have a token. `-` is standard input.
-pub(super) struct TokenSource<'a> {
-    pub key: &'a str,
-    pub path: &'a Path,
-    /// The kind of token, for errors.
-    pub what: &'static str,
-}
-
 /// Finds the join token, if there is one. `flag` and `file` are paths. A member needs no token to
 /// rejoin, so a missing, unreadable or empty file is no error for it.
 pub(super) fn find(
@@ -53,7 +45,7 @@ fn join_token(
         (None, None, Some(path)) => ("cluster.token_file", path),
         (None, None, None) => return Ok(None),
     };
-    match read(&TokenSource { key, path, what: JOIN }) {
+    match read(key, path, JOIN) {
         Err(ConfigError::Missing { message, .. }) if is_member => {
             tracing::warn!("{key} is missing, but this agent keeps its membership: {message}");
             Ok(None)
@@ -66,20 +58,21 @@ fn parse(key: &str, text: &str) -> Result<JoinToken, ConfigError> {
     JoinToken::parse(text).map_err(|error| ConfigError::setting(key, error.to_string()))
 }
 
-pub(super) fn read(source: &TokenSource<'_>) -> Result<Zeroizing<String>, ConfigError> {
-    let TokenSource { key, path, what } = source;
-    let failed = |why: String| ConfigError::setting(*key, format!("{}: {why}", path.display()));
+/// Reads a file that may have a token. `-` is standard input. `what` is the kind of token, for
+/// errors.
+pub(super) fn read(key: &str, path: &Path, what: &str) -> Result<Zeroizing<String>, ConfigError> {
+    let failed = |why: String| ConfigError::setting(key, format!("{}: {why}", path.display()));
     // The buffer never grows, so no copy of the secret is left in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_SIZE + 1));
     let most = MAX_SIZE as u64 + 1;
-    let taken = if *path == Path::new(STDIN) {
+    let taken = if path == Path::new(STDIN) {
         std::io::stdin().take(most).read_to_end(&mut bytes)
     } else {
         File::open(path).and_then(|file| file.take(most).read_to_end(&mut bytes))
     };
     // Secrets are often mounted late. At the next start the file may exist, and have content.
     let missing = |why: &str| ConfigError::Missing {
-        key: (*key).to_owned(),
+        key: key.to_owned(),
         message: format!("{}: {why}", path.display()),
     };
     taken
@@ -96,7 +89,7 @@ pub(super) fn read(source: &TokenSource<'_>) -> Result<Zeroizing<String>, Config
 
 /// Reads a token of the Consul API.
 pub(super) fn read_token(key: &str, path: &Path) -> Result<String, ConfigError> {
-    let text = read(&TokenSource { key, path, what: "token" })?;
+    let text = read(key, path, "token")?;
     match bare(&text) {
         token if token.len() > limits::ACCESS_TOKEN || token.contains(char::is_whitespace) => {
             Err(ConfigError::setting(key, format!("{}: that is not a token", path.display())))

@@ -48,19 +48,13 @@ impl RetrySection {
             return Err(("retry_on.grpc_statuses", "needs grpc_methods".to_owned()));
         }
         let max_body = self.max_body.map_or(limits::PROXY_REPLAY, |size| size.0);
+        let grpc_paths = self.grpc_methods.iter().map(|it| grpc_path(it));
+        let grpc_statuses = self.grpc_statuses.iter().map(|it| grpc_error(it));
         Ok(RetryOn {
             methods: self.methods.clone(),
             statuses: self.statuses.clone(),
-            grpc_paths: self
-                .grpc_methods
-                .iter()
-                .map(|it| grpc_path(it))
-                .collect::<Result<_, _>>()?,
-            grpc_statuses: self
-                .grpc_statuses
-                .iter()
-                .map(|it| grpc_error(it))
-                .collect::<Result<_, _>>()?,
+            grpc_paths: grpc_paths.collect::<Result<_, _>>()?,
+            grpc_statuses: grpc_statuses.collect::<Result<_, _>>()?,
             max_body,
         })
     }
