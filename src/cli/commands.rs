@@ -64,7 +64,7 @@ pub(super) enum Command {
     /// Make the agent leave the cluster and shut down
     Leave(ApiArgs),
     /// List the agents of the cluster
-    Members(members::Args),
+    Members(output::CommonArgs),
     /// Show the health of the cluster and this agent, with problems
     Status(status::Args),
     /// Watch the services, upstreams and servers live, worst first
@@ -90,7 +90,8 @@ pub(super) enum Command {
     /// Show load, latency, errors and ejections of the upstreams
     Upstreams(upstreams::Args),
     /// Print the changes of a service, or run a command for each
-    Watch(watch::Args),
+    #[command(subcommand)]
+    Watch(watch::Subject),
     /// Register a service with the agent
     Register(register::Args),
     /// Deregister a service of the agent
@@ -102,7 +103,8 @@ pub(super) enum Command {
     /// Stream the agent's log
     Monitor(monitor::Args),
     /// Read, write and watch keys
-    Kv(kv::Args),
+    #[command(subcommand)]
+    Kv(kv::Command),
     /// Run a command while holding a lock
     Lock(lock::Args),
     /// Run a command as the leader of an election
@@ -114,13 +116,15 @@ pub(super) enum Command {
     /// Render a template with the keys of the cluster or of a file
     Render(render::Args),
     /// Copy the data of a running etcd or Consul into the cluster
-    Import(import::Args),
+    #[command(subcommand)]
+    Import(import::Source),
     /// Start a server from etcd's flags and variables
     Etcd(etcd::Args),
     /// Convert a config of Consul, consul-template, confd or envconsul
     Migrate(migrate::Args),
     /// Prepare a cluster on Kubernetes, from inside a pod
-    Kubernetes(kubernetes::Args),
+    #[command(subcommand)]
+    Kubernetes(kubernetes::Command),
     /// Validate a config file
     CheckConfig(check_config::Args),
     /// Print completions for a shell

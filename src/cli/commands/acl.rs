@@ -56,11 +56,14 @@ enum Command {
     /// Create the first management token; works only once
     Bootstrap(CommonArgs),
     /// List, read, create, update and delete ACL tokens
-    Token(token::Args),
+    #[command(subcommand)]
+    Token(token::Command),
     /// List, read, create, update and delete policies: what a token may do
-    Policy(named::Args<policy::PolicyArgs>),
+    #[command(subcommand)]
+    Policy(named::Command<policy::PolicyArgs>),
     /// List, read, create, update and delete roles: named sets of policies
-    Role(named::Args<role::RoleArgs>),
+    #[command(subcommand)]
+    Role(named::Command<role::RoleArgs>),
 }
 
 pub(super) async fn run(args: &Args) -> Result {

@@ -18,14 +18,8 @@ use crate::cli::console::output::{self, CommonArgs};
 use crate::cli::console::progress::Progress;
 use crate::cli::console::signals::interrupted;
 
-#[derive(clap::Args)]
-pub(in crate::cli) struct Args {
-    #[command(subcommand)]
-    source: Source,
-}
-
 #[derive(clap::Subcommand)]
-enum Source {
+pub(in crate::cli) enum Source {
     /// Copy keys, leases, users and roles from etcd, with their revisions
     Etcd(etcd::Args),
     /// Copy keys, ACLs, prepared queries and the catalog from Consul
@@ -52,11 +46,11 @@ struct ImportArgs {
     common: CommonArgs,
 }
 
-pub(super) async fn run(args: &Args) -> Result {
+pub(super) async fn run(source: &Source) -> Result {
     let (abort, mut aborted) = mpsc::unbounded_channel();
     let console = Terminal { abort };
     let import = async {
-        match &args.source {
+        match source {
             Source::Etcd(args) => etcd::run(args, &console).await,
             Source::Consul(args) => consul::run(args, &console).await,
         }

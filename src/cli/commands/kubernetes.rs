@@ -7,22 +7,16 @@ use remora_kubernetes::parse_name;
 
 use crate::cli::Result;
 
-#[derive(clap::Args)]
-pub(in crate::cli) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(clap::Subcommand)]
-enum Command {
+pub(in crate::cli) enum Command {
     /// Create the missing Secrets of a cluster in this pod's namespace; never changes one
     Secrets(secrets::Args),
     /// Set which service accounts may join as sidecars, and which keys they may read
     Login(Box<login::Args>),
 }
 
-pub(super) async fn run(args: &Args) -> Result {
-    match &args.command {
+pub(super) async fn run(command: &Command) -> Result {
+    match command {
         Command::Secrets(args) => secrets::run(args).await,
         Command::Login(args) => login::run(args).await,
     }

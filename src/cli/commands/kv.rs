@@ -20,14 +20,8 @@ use crate::cli::console::output::{self, CommonArgs, OutputArgs};
 use crate::cli::console::visibility;
 use crate::cli::{CliError, Result};
 
-#[derive(clap::Args)]
-pub(in crate::cli) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(clap::Subcommand)]
-enum Command {
+pub(in crate::cli) enum Command {
     /// Print the value of a key, byte for byte
     Get(get::Args),
     /// Write a key
@@ -61,7 +55,7 @@ enum Command {
 }
 
 #[derive(clap::Args)]
-struct PutArgs {
+pub(in crate::cli) struct PutArgs {
     /// Name of the key
     key: String,
     /// Value; `-` reads it from standard input, `@FILE` from a file. A key that ends in `/` needs
@@ -81,8 +75,8 @@ struct PutArgs {
     common: CommonArgs,
 }
 
-pub(super) async fn run(args: &Args) -> Result {
-    match &args.command {
+pub(super) async fn run(command: &Command) -> Result {
+    match command {
         Command::Get(args) => get::run(args).await,
         Command::Put(args) => put(args).await,
         Command::Del(args) => delete::run(args).await,

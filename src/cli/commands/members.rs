@@ -8,23 +8,17 @@ use crate::cli::Result;
 use crate::cli::console::output::{self, CommonArgs};
 use crate::cli::console::visibility;
 
-#[derive(clap::Args)]
-pub(in crate::cli) struct Args {
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
 pub(super) const TITLES: [&str; 6] = ["NODE", "ID", "ADDRESS", "ROLE", "STATUS", "VERSION"];
 
-pub(super) async fn run(args: &Args) -> Result {
-    let api = args.common.api.open()?;
+pub(super) async fn run(args: &CommonArgs) -> Result {
+    let api = args.api.open()?;
     let status = api.status().await?;
     if status.members.is_empty() {
         return visibility::explain_empty_list(&api).await;
     }
     visibility::warn_by_rights(&api, "members", &["node"]).await;
     let rows = status.members.iter().cloned().map(row).collect();
-    args.common.output.print(&status.json()["members"], &output::table(TITLES, rows))
+    args.output.print(&status.json()["members"], &output::table(TITLES, rows))
 }
 
 pub(super) fn row(member: Member) -> [String; 6] {

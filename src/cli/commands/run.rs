@@ -12,23 +12,8 @@ use crate::cli::{Exit, Result};
 pub(in crate::cli) struct Args {
     #[command(flatten)]
     agent: crate::cli::commands::agent::Args,
-    #[command(flatten)]
-    start: StartArgs,
-    #[command(flatten)]
-    changes: ChangeArgs,
-    #[command(flatten)]
-    end: EndArgs,
-    /// Write the files once and exit, without a command
-    #[arg(long, conflicts_with = "command")]
-    once: bool,
-    /// The command and its arguments, after `--` [default: `run.command` of the config]
-    #[arg(last = true, value_name = "COMMAND")]
-    command: Vec<String>,
-}
 
-/// The flags for the steps before the command starts.
-#[derive(clap::Args)]
-struct StartArgs {
+    // The flags for the steps before the command starts.
     /// Set the keys below this prefix as environment variables of the command; may be repeated
     #[arg(long, value_name = "PREFIX")]
     env: Vec<String>,
@@ -55,11 +40,8 @@ struct StartArgs {
     /// Hold this lock of the cluster during the first --before, so that one host at a time runs it
     #[arg(long, value_name = "NAME", requires = "before")]
     lock: Option<String>,
-}
 
-/// The flags for changes while the command runs.
-#[derive(clap::Args)]
-struct ChangeArgs {
+    // The flags for changes while the command runs.
     /// Action when the command's files or variables have changed: nothing, restart, or a signal
     /// such as hup [default: nothing]
     #[arg(long, value_name = "ACTION")]
@@ -68,11 +50,8 @@ struct ChangeArgs {
     /// 0s]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     splay: Option<Span>,
-}
 
-/// The flags for the command's shutdown.
-#[derive(clap::Args)]
-struct EndArgs {
+    // The flags for the command's shutdown.
     /// Run this shell command after the app has exited; may be repeated
     #[arg(long, value_name = "COMMAND")]
     after: Vec<String>,
@@ -88,6 +67,13 @@ struct EndArgs {
     /// How long the command may take to exit after that signal, before it is killed [default: 8s]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     grace: Option<Span>,
+
+    /// Write the files once and exit, without a command
+    #[arg(long, conflicts_with = "command")]
+    once: bool,
+    /// The command and its arguments, after `--` [default: `run.command` of the config]
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<String>,
 }
 
 fn parse_span(text: &str) -> std::result::Result<Span, UnitError> {
@@ -95,30 +81,29 @@ fn parse_span(text: &str) -> std::result::Result<Span, UnitError> {
 }
 
 pub(super) fn run(args: Args) -> Result<Exit> {
-    let Args { agent, start, changes, end, once, command } = args;
     let flags = Flags {
         run: Some(RunSection {
-            command: (!command.is_empty()).then_some(Argv(command)),
-            once: once.then_some(true),
-            env: start.env,
-            env_names: start.env_names,
-            clean_env: start.clean_env.then_some(true),
-            pass_env: start.pass_env,
-            wait_for: start.wait_for,
-            wait_timeout: start.wait_timeout,
-            on_change: changes.on_change,
-            splay: changes.splay,
-            drain: end.drain,
-            stop_signal: end.stop_signal,
-            signal_group: end.signal_group.then_some(true),
-            grace: end.grace,
-            before: steps(&start.before, start.lock),
-            after: steps(&end.after, None),
+            command: (!args.command.is_empty()).then_some(Argv(args.command)),
+            once: args.once.then_some(true),
+            env: args.env,
+            env_names: args.env_names,
+            clean_env: args.clean_env.then_some(true),
+            pass_env: args.pass_env,
+            wait_for: args.wait_for,
+            wait_timeout: args.wait_timeout,
+            on_change: args.on_change,
+            splay: args.splay,
+            drain: args.drain,
+            stop_signal: args.stop_signal,
+            signal_group: args.signal_group.then_some(true),
+            grace: args.grace,
+            before: steps(&args.before, args.lock),
+            after: steps(&args.after, None),
             ..RunSection::default()
         }),
         ..Flags::default()
     };
-    agent.run(flags)
+    args.agent.run(flags)
 }
 
 fn steps(commands: &[String], lock: Option<String>) -> Vec<Step> {

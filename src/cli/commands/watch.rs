@@ -18,21 +18,15 @@ use crate::cli::{Result, handler};
 /// Minimum and maximum backoff before reconnecting to the agent.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-#[derive(clap::Args)]
-pub(in crate::cli) struct Args {
-    #[command(subcommand)]
-    command: Subject,
-}
-
 #[derive(clap::Subcommand)]
-enum Subject {
+pub(in crate::cli) enum Subject {
     /// Print the healthy instances of a service, now and after each change, or run a command each
     /// time
     Service(ServiceArgs),
 }
 
 #[derive(clap::Args)]
-struct ServiceArgs {
+pub(in crate::cli) struct ServiceArgs {
     /// Name of the service
     name: String,
     /// Only instances with this tag
@@ -46,8 +40,8 @@ struct ServiceArgs {
     command: Vec<String>,
 }
 
-pub(super) async fn run(args: &Args) -> Result {
-    let Subject::Service(args) = &args.command;
+pub(super) async fn run(subject: &Subject) -> Result {
+    let Subject::Service(args) = subject;
     let api = args.common.api.open()?;
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let (mut index, mut reported) = (None, None);

@@ -19,14 +19,8 @@ pub(super) trait Fields: clap::Args {
     async fn prepare(&self) -> Result<(Client, Object)>;
 }
 
-#[derive(clap::Args)]
-pub(super) struct Args<F: Fields> {
-    #[command(subcommand)]
-    command: Command<F>,
-}
-
 #[derive(clap::Subcommand)]
-enum Command<F: Fields> {
+pub(super) enum Command<F: Fields> {
     #[command(about = format!("List the {}", F::KIND.plural()))]
     List(CommonArgs),
     #[command(about = F::READ_HELP)]
@@ -64,7 +58,7 @@ enum Command<F: Fields> {
 /// The flags that identify a policy or role. In an update with `--id`, `--name` is the new name.
 #[derive(clap::Args)]
 #[group(required = true, multiple = true)]
-struct NameArgs {
+pub(super) struct NameArgs {
     /// ID, or a prefix of it
     #[arg(long)]
     id: Option<String>,
@@ -86,8 +80,8 @@ impl NameArgs {
     }
 }
 
-pub(super) async fn run<F: Fields>(args: &Args<F>) -> Result {
-    match &args.command {
+pub(super) async fn run<F: Fields>(command: &Command<F>) -> Result {
+    match command {
         Command::List(common) => F::KIND.list(common).await,
         Command::Read { name, common } => F::KIND.read(common, &name.name()).await,
         Command::Delete { name, common } => F::KIND.delete(common, &name.name()).await,

@@ -12,14 +12,8 @@ const TOKEN: Kind = Kind {
     columns: &["AccessorID", "Description", "Policies", "Roles", "ExpirationTime"],
 };
 
-#[derive(clap::Args)]
-pub(super) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(clap::Subcommand)]
-enum Command {
+pub(super) enum Command {
     /// List the tokens, without their secrets
     List(CommonArgs),
     /// Show a token with its secret
@@ -74,7 +68,7 @@ enum Command {
 
 #[derive(clap::Args)]
 #[group(required = true, multiple = false)]
-struct TokenName {
+pub(super) struct TokenName {
     /// Accessor ID of the token, or a prefix of it
     #[arg(long, value_name = "ID")]
     accessor_id: Option<String>,
@@ -84,7 +78,7 @@ struct TokenName {
 }
 
 #[derive(clap::Args)]
-struct TokenArgs {
+pub(super) struct TokenArgs {
     /// Description of the token
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
@@ -100,8 +94,8 @@ struct TokenArgs {
     common: CommonArgs,
 }
 
-pub(super) async fn run(args: &Args) -> Result {
-    match &args.command {
+pub(super) async fn run(command: &Command) -> Result {
+    match command {
         Command::List(common) => TOKEN.list(common).await,
         Command::Read { token, common } => {
             // Without an ID, `--self` was given.

@@ -15,7 +15,7 @@ use crate::cli::Result;
 use source::SourceArgs;
 
 #[derive(clap::Args)]
-pub(super) struct Args {
+pub(in crate::cli) struct Args {
     /// Delete the keys that Consul does not have, and the imported ACLs and queries that it has
     /// deleted
     #[arg(long, requires = "force")]

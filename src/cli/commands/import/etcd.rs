@@ -17,7 +17,7 @@ use crate::cli::{CliError, Result};
 
 #[derive(clap::Args)]
 #[group(skip)]
-pub(super) struct Args {
+pub(in crate::cli) struct Args {
     #[command(flatten)]
     import: ImportArgs,
     #[command(flatten)]

@@ -26,7 +26,7 @@ node_prefix "" { policy = "read" }
 "#;
 
 #[derive(clap::Args)]
-pub(super) struct Args {
+pub(in crate::cli) struct Args {
     /// Namespace in which each service account may look up all services, and register the one with
     /// its own name; may be repeated
     #[arg(long = "namespace", value_name = "NAME", value_parser = parse_name)]

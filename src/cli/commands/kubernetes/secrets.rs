@@ -27,7 +27,7 @@ const PASSWORD_KEY: &str = "password";
 const PASSWORD_LENGTH: usize = 32;
 
 #[derive(clap::Args)]
-pub(super) struct Args {
+pub(in crate::cli) struct Args {
     /// Secret for the servers' join token (key: token)
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     server: String,

@@ -15,7 +15,7 @@ use crate::cli::console::output::{self, CommonArgs};
 use crate::cli::{CliError, Result, hint_if_denied};
 
 #[derive(clap::Args)]
-pub(super) struct Args {
+pub(in crate::cli) struct Args {
     /// Name of the key
     key: String,
     /// Delete only if the key is at this revision

@@ -26,7 +26,7 @@ use crate::cli::{CliError, Result};
 const MAX_CONCURRENT_WRITES: usize = 32;
 
 #[derive(clap::Args)]
-pub(super) struct ExportArgs {
+pub(in crate::cli) struct ExportArgs {
     /// Only keys that start with this
     #[arg(default_value = "")]
     prefix: String,
@@ -35,7 +35,7 @@ pub(super) struct ExportArgs {
 }
 
 #[derive(clap::Args)]
-pub(super) struct ImportArgs {
+pub(in crate::cli) struct ImportArgs {
     /// File that `remora kv export` wrote, `-` for standard input
     file: String,
     /// Prefix to add to every key

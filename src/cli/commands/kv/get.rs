@@ -12,7 +12,7 @@ use crate::cli::Result;
 use crate::cli::console::output::{self, CommonArgs};
 
 #[derive(clap::Args)]
-pub(super) struct Args {
+pub(in crate::cli) struct Args {
     /// Name of the key, or a prefix with --recurse and --keys
     #[arg(required_unless_present_any = ["recurse", "keys"])]
     key: Option<String>,

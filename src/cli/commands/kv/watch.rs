@@ -26,7 +26,7 @@ use key_revisions::{KeyRevisions, list, value};
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 #[derive(clap::Args)]
-pub(super) struct Args {
+pub(in crate::cli) struct Args {
     /// Name of the key
     key: String,
     /// Watch every key that starts with KEY
