@@ -114,11 +114,9 @@ impl Kind {
         let entry = self.find(&api, name).await?;
         let id = self.id_of(&entry);
         api.delete_object(self.object, &id).await?;
-        if common.output.json {
-            return output::print_json(&serde_json::json!({ "deleted": id }));
-        }
         let name = entry.get("Name").map(|name| format!(" ({})", printable(&text(name))));
-        output::print(&format!("deleted {} {id}{}", self.name(), name.unwrap_or_default()))
+        let report = format!("deleted {} {id}{}", self.name(), name.unwrap_or_default());
+        common.output.print(&serde_json::json!({ "deleted": id }), &report)
     }
 
     pub(super) fn id_of(self, entry: &Object) -> String {

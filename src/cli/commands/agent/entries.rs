@@ -5,24 +5,8 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use remora_config::{Service, TemplateSection, UpstreamSection};
-
 /// Parses `web:8080` or `web:8080/healthz` into a service with a TCP or HTTP check. `source` is the
 /// flag or variable, for errors.
-pub(super) fn service(source: &str, text: &str) -> Result<Service, String> {
-    parse_section(source, &service_json(source, text)?)
-}
-
-/// Parses `db:5432` or `api:9000/http` into an upstream on loopback.
-pub(super) fn upstream(source: &str, text: &str) -> Result<UpstreamSection, String> {
-    parse_section(source, &upstream_json(source, text)?)
-}
-
-/// Parses `SOURCE:FILE` or `SOURCE:FILE:COMMAND`, as consul-template has it.
-pub(super) fn template(source: &str, text: &str) -> Result<TemplateSection, String> {
-    parse_section(source, &template_json(source, text)?)
-}
-
 pub fn service_json(source: &str, text: &str) -> Result<Value, String> {
     let Some((name, port, path)) = split_at_port(text) else {
         return Err(format!("{source} {text:?}: write it like web:8080 or web:8080/healthz"));
@@ -34,6 +18,7 @@ pub fn service_json(source: &str, text: &str) -> Result<Value, String> {
     Ok(json!({ "name": name, "port": port, "checks": [check] }))
 }
 
+/// Parses `db:5432` or `api:9000/http` into an upstream on loopback.
 pub fn upstream_json(source: &str, text: &str) -> Result<Value, String> {
     let parts = split_at_port(text).filter(|(service, port, _)| !service.is_empty() && *port != 0);
     let Some((service, port, protocol)) = parts else {
@@ -44,6 +29,7 @@ pub fn upstream_json(source: &str, text: &str) -> Result<Value, String> {
     Ok(json!({ "service": service, "listen": listen, "protocol": protocol }))
 }
 
+/// Parses `SOURCE:FILE` or `SOURCE:FILE:COMMAND`, as consul-template has it.
 pub fn template_json(source: &str, text: &str) -> Result<Value, String> {
     let mut parts = text.splitn(3, ':').map(|part| Some(part).filter(|part| !part.is_empty()));
     let (Some(template), Some(file)) = (parts.next().flatten(), parts.next().flatten()) else {
@@ -73,7 +59,17 @@ pub fn parse_section<T: DeserializeOwned>(source: &str, section: &Value) -> Resu
 
 #[cfg(test)]
 mod tests {
+    use remora_config::{TemplateSection, UpstreamSection};
+
     use super::*;
+
+    fn upstream(source: &str, text: &str) -> Result<UpstreamSection, String> {
+        parse_section(source, &upstream_json(source, text)?)
+    }
+
+    fn template(source: &str, text: &str) -> Result<TemplateSection, String> {
+        parse_section(source, &template_json(source, text)?)
+    }
 
     #[test]
     fn an_upstream_listens_on_loopback_with_its_protocol() {

@@ -7,6 +7,11 @@
 use std::collections::BTreeMap;
 use std::env::{self, VarError};
 
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::entries::parse_section;
+
 pub(super) const NODE: &str = "REMORA_NODE";
 pub(super) const SERVICES: &str = "REMORA_SERVICES";
 pub(super) const UPSTREAMS: &str = "REMORA_UPSTREAMS";
@@ -31,12 +36,13 @@ pub(super) struct Values {
 }
 
 impl Values {
-    /// Parses each value. `parse` gets the source, for its errors.
-    pub(super) fn parse<T>(
+    /// Parses each value. `to_json` gets the source, for its errors.
+    pub(super) fn parse<T: DeserializeOwned>(
         &self,
-        parse: impl Fn(&str, &str) -> Result<T, String>,
+        to_json: impl Fn(&str, &str) -> Result<Value, String>,
     ) -> Result<Vec<T>, String> {
-        self.texts.iter().map(|text| parse(self.source, text)).collect()
+        let source = self.source;
+        self.texts.iter().map(|text| parse_section(source, &to_json(source, text)?)).collect()
     }
 }
 

@@ -11,7 +11,7 @@ use remora_text::printable;
 use remora_text::units::count;
 
 use super::{describe_conflict, other_prefix, resolve_key};
-use crate::cli::console::output::{self, CommonArgs};
+use crate::cli::console::output::CommonArgs;
 use crate::cli::{CliError, Result, hint_if_denied};
 
 #[derive(clap::Args)]
@@ -55,14 +55,12 @@ pub(super) async fn run(args: &Args) -> Result {
         let advice = format!("slashes count, so the keys with the prefix {other:?} were kept");
         return Err(anyhow!("not deleted: no key has the prefix {key:?}; {advice}").into());
     }
-    if args.common.output.json {
-        return output::print_json(&true);
-    }
-    output::print(&match deleted {
+    let report = match deleted {
         _ if args.recurse => format!("deleted {} with the prefix {key:?}", count(deleted, "key")),
         0 => format!("deleted 0 keys: there is no key {key:?}"),
         _ => format!("deleted {}", printable(key)),
-    })
+    };
+    args.common.output.print(&true, &report)
 }
 
 /// Links carry only Consul's API, so the number of keys is unknown.
@@ -75,13 +73,8 @@ async fn delete_remotely(api: &Client, key: &str, args: &Args) -> Result {
     if !is_deleted {
         return Err(anyhow!("not deleted: {key:?} is at another revision").into());
     }
-    if args.common.output.json {
-        return output::print_json(&true);
-    }
-    output::print(&format!(
-        "deleted {} {key:?}",
-        if args.recurse { "any keys with the prefix" } else { "any key" }
-    ))
+    let keys = if args.recurse { "any keys with the prefix" } else { "any key" };
+    args.common.output.print(&true, &format!("deleted {keys} {key:?}"))
 }
 
 /// Deletes a key if it is at a revision, and returns the number of deleted keys. As in Consul, a
