@@ -9,7 +9,7 @@ mod unpack;
 
 use axum::body::Body;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 
 use remora_cluster::{Consistency, ExportError, RestoreError, RestoreOptions};
 use remora_forward::ForwardedBody;
@@ -17,7 +17,7 @@ use remora_http::pieces;
 use remora_model::limits;
 use remora_state::State;
 
-use super::blocking::{self, Class, QueryIndex};
+use super::blocking::{self, Class};
 use super::http::error::ConsulError;
 use super::http::forward::ForwardedRequest;
 use super::http::params::Mode;
@@ -44,10 +44,8 @@ pub fn is_forwardable(call: &ConsulRequest<'_>) -> bool {
 /// Returns the backup of `remora snapshot save` in Consul's archive. With `stale`, it has the local
 /// state of this server, even if another one leads.
 async fn save(call: ConsulRequest<'_>) -> HttpResult {
-    let mut options = call.options()?;
-    options.index = 0;
-    let mark = |state: &State| QueryIndex { index: state.index(), found: true };
-    let view = blocking::read(call.frontend, Class::Keys, &options, Vec::new, mark).await?;
+    let options = call.options()?;
+    let view = blocking::read_now(call.frontend, Class::Keys, &options, State::index).await?;
     let consistency = match options.mode {
         Mode::Stale => Consistency::Local,
         Mode::Default | Mode::Consistent => Consistency::Linearizable,
@@ -57,10 +55,9 @@ async fn save(call: ConsulRequest<'_>) -> HttpResult {
     drop(view.state);
     let backup = call.frontend.cluster.back_up_at(consistency, &call.requester).await;
     let (len, pieces) = archive::pack(backup.map_err(save_failure)?, term, index);
-    let mut response = Response::new(Body::from_stream(pieces));
+    let response = response::with_body(Body::from_stream(pieces));
+    let mut response = response::with_freshness(response, &view.freshness);
     let headers = response.headers_mut();
-    response::add_vary(headers);
-    response::add_freshness(headers, &view.freshness);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-gzip"));
     // With the length, a client detects an incomplete download.
     headers.insert(CONTENT_LENGTH, HeaderValue::from(len));
@@ -79,10 +76,7 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     call.check_scope()?;
     let cluster = &call.frontend.cluster;
     let Ok(_permit) = call.frontend.limits.restores.try_acquire() else {
-        return Err(ConsulError::new(
-            StatusCode::TOO_MANY_REQUESTS,
-            "too many snapshots are being restored through this agent",
-        ));
+        return Err(ConsulError::busy("too many snapshots are being restored through this agent"));
     };
     if let Err(error) = cluster.require_server() {
         if !is_forwardable(&call) {

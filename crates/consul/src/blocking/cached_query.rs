@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use http::StatusCode;
-
 use remora_lifecycle::memory::{self, Reservation, WAITER};
 use remora_model::Index;
 
@@ -28,6 +26,14 @@ pub struct CachedResponse {
     pub freshness: QueryMeta,
     /// True if the query has `?cached` and Consul's agent would have the response in its cache.
     pub cache_hit: bool,
+}
+
+impl CachedResponse {
+    /// Returns the rows with their freshness, or the error of `missing` if there are none.
+    pub fn respond(&self, missing: impl FnOnce() -> ConsulError) -> HttpResult {
+        let response = response::content(&self.evaluated.content).ok_or_else(missing)?;
+        Ok(response::with_freshness(response, &self.freshness))
+    }
 }
 
 /// Answers a query of the catalog. `about` distinguishes it from other queries with the same text.
@@ -68,8 +74,7 @@ pub async fn of_catalog_or(
         Ok(cached)
     };
     let cached = cached.await.map_err(ConsulError::with_index)?;
-    let mut response = response::content(&cached.evaluated.content).ok_or_else(missing)?;
-    response::add_freshness(response.headers_mut(), &cached.freshness);
+    let mut response = cached.respond(missing)?;
     if cached.cache_hit {
         response::add_cache_hit(response.headers_mut());
     }
@@ -184,7 +189,7 @@ async fn catch_up(
 pub fn admit_waiters(count: usize) -> Result<Reservation> {
     memory::Class::Waiters.pool().try_reserve(count * WAITER).ok_or_else(|| {
         let text = "Too many blocking queries are waiting on this agent";
-        ConsulError::new(StatusCode::TOO_MANY_REQUESTS, text)
+        ConsulError::busy(text)
     })
 }
 

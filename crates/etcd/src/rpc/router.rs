@@ -27,8 +27,9 @@ use remora_model::limits;
 use super::request_body::{RequestMessages, decode};
 use super::services::encoded;
 use super::{health, response_body, serve};
+use crate::Protocol;
 use crate::auth_interceptor::{LoopbackUrl, credential_of_rpc};
-use crate::error::{Code, EtcdError, Result, Transport};
+use crate::error::{Code, EtcdError, Result};
 use crate::forward::{self, ForwardedCall};
 use crate::require_leader::LeaderRequirement;
 use crate::{EtcdContext, grpc_metrics, grpc_timeout};
@@ -73,15 +74,13 @@ impl Rpc {
     async fn answer(self, request: Request<Body>) -> Response<Body> {
         let uri = request.uri().clone();
         let Some((service, method)) = service_and_method(&uri) else {
-            let path = uri.path();
-            return status_response(Status::unimplemented(format!(
-                "malformed method name: {path:?}"
-            )));
+            let why = format!("malformed method name: {:?}", uri.path());
+            return Status::unimplemented(why).into_http();
         };
         let deadline = match grpc_timeout::of(request.headers(), Instant::now()) {
             Ok(deadline) => deadline,
             // gRPC itself reports this as an internal error.
-            Err(error) => return status_response(Status::internal(error.message)),
+            Err(error) => return Status::internal(error.message).into_http(),
         };
         let (frontend, call) = (&self.frontend, grpc_metrics::call_of(service, method));
         let response = pin!(async {
@@ -111,9 +110,9 @@ impl Rpc {
             if let Some(call) = call {
                 frontend.counts.handled.ended(call, Some(deadline_exceeded.code));
             }
-            return status_response(deadline_exceeded.into());
+            return Status::from(deadline_exceeded).into_http();
         };
-        response.unwrap_or_else(|error| status_response(error.into()))
+        response.unwrap_or_else(|error| Status::from(error).into_http())
     }
 
     /// Decides about a call at either end of a tunnel: forwards it, keeps it, or rejects it.
@@ -125,7 +124,7 @@ impl Rpc {
         if let Some(call) = call
             && let Some(forwarded) = ForwardedCall::of(frontend, call, &head, &credential).await?
         {
-            let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Transport::Grpc);
+            let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Protocol::Grpc);
             leader.check()?;
             if call != Call::Range {
                 return send(frontend, call, forwarded, leader, body).await.map(Placed::Forwarded);
@@ -159,7 +158,7 @@ async fn send(
         }
         _ => {
             let body = frontend.forwarder.read_body(body, frontend.config.max_body()).await;
-            let body = body.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))?;
+            let body = body.map_err(|error| EtcdError::from_body(&error, Protocol::Grpc, max))?;
             return forwarded.send(body).await.map(forward::with_final_status);
         }
     };
@@ -184,7 +183,7 @@ fn refuse_compression(headers: &HeaderMap) -> Option<Response<Body>> {
     let encoding = headers.get("grpc-encoding").filter(|encoding| *encoding != "identity")?;
     let encoding = String::from_utf8_lossy(encoding.as_bytes());
     let why = format!("Content is compressed with `{encoding}` which isn't supported");
-    let mut response = status_response(Status::unimplemented(why));
+    let mut response: Response<Body> = Status::unimplemented(why).into_http();
     response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
     Some(response)
 }
@@ -194,7 +193,7 @@ fn refuse_compression(headers: &HeaderMap) -> Option<Response<Body>> {
 async fn read_range_request(frontend: &EtcdContext, body: Body) -> Result<(RangeRequest, Bytes)> {
     let max = frontend.config.message_limit();
     let encoded = collect(body, 2 * max, limits::HTTP_BODY_TIMEOUT).await;
-    let encoded = encoded.map_err(|error| EtcdError::from_body(&error, Transport::Grpc, max))?;
+    let encoded = encoded.map_err(|error| EtcdError::from_body(&error, Protocol::Grpc, max))?;
     let message = RequestMessages::new(Body::from(encoded.clone()), max).single().await;
     Ok((message.and_then(decode).unwrap_or_default(), encoded))
 }
@@ -210,10 +209,6 @@ async fn in_time<T>(deadline: Option<Instant>, answer: impl Future<Output = T>) 
         Some(at) => timeout_at(at, answer).await.ok(),
         None => Some(answer.await),
     }
-}
-
-fn status_response(status: Status) -> Response<Body> {
-    status.into_http()
 }
 
 /// Returns whether a request is gRPC: HTTP/2 with a content type of its own.
