@@ -112,6 +112,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 /// Client for one other server.
+#[derive(Clone)]
 pub struct Peer {
     target: u64,
     transport: Arc<dyn Transport>,
@@ -128,7 +129,22 @@ impl Peer {
         request: &Request,
         timeout: Duration,
     ) -> impl Future<Output = Result<Response, RPCError<Types>>> + Send + use<> {
-        call(&*self.transport, NodeId(self.target), channel, request, timeout)
+        let to = NodeId(self.target);
+        let answer = self.transport.call(to, channel, messages::encode(request), timeout);
+        async move {
+            let answer = answer.await.map_err(|error| match error {
+                CallError::NotSent(why) => RPCError::Unreachable(Unreachable::from_string(why)),
+                CallError::Lost(why) => RPCError::Network(NetworkError::from_string(why)),
+            })?;
+            match messages::decode(&answer) {
+                Ok(Response::Failed(why)) => {
+                    let why = format!("server {to}: {why}");
+                    Err(RPCError::Unreachable(Unreachable::from_string(why)))
+                }
+                Ok(response) => Ok(response),
+                Err(error) => Err(RPCError::Unreachable(Unreachable::new(&error))),
+            }
+        }
     }
 
     /// Returns an error for a response that does not match its request.
@@ -138,10 +154,10 @@ impl Peer {
     }
 
     async fn request_vote(&self, request: Request) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let check = self.check(self.acknowledged.required_always(self.target));
+        let required = self.acknowledged.required_always(self.target);
         match self.call(RpcChannel::Raft, &request, ANSWER_TIMEOUT).await? {
             Response::Vote(reply, extent) if reply.is_granted() => {
-                check.verify(extent).await?;
+                self.verify(required, extent).await?;
                 Ok(reply.into())
             }
             Response::Vote(reply, _) => Ok(reply.into()),
@@ -156,37 +172,48 @@ impl Peer {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         let term = request.vote.leader_id().term;
         let committed = request.leader_commit.map_or(0, |commit| commit.index + 1);
-        let check = self.check(self.acknowledged.required(term, self.target));
+        let required = self.acknowledged.required(term, self.target);
         // Only heartbeats are measured: an append with entries also waits for a disk.
-        let measured = request.entries.is_empty().then(|| self.round_trips.clone());
+        let is_measured = request.entries.is_empty();
         let request = Request::Append(request.into());
         let (sent, answer) =
             (Instant::now(), self.call(RpcChannel::Raft, &request, ANSWER_TIMEOUT));
-        let (unexpected_response, target, acknowledged) =
-            (self.unexpected_response(), self.target, self.acknowledged.clone());
+        let peer = self.clone();
         async move {
-            let Response::Append(reply, extent) = answer.await? else { return unexpected_response };
-            if let Some(round_trips) = measured {
-                round_trips.observe(sent.elapsed().as_secs_f64());
+            let Response::Append(reply, extent) = answer.await? else {
+                return peer.unexpected_response();
+            };
+            if is_measured {
+                peer.round_trips.observe(sent.elapsed().as_secs_f64());
             }
             if matches!(reply, AppendReply::HigherVote(_)) {
                 // The server follows another leader by now, which may have truncated entries that
                 // this one knows of.
                 return Ok(reply);
             }
-            check.verify(extent).await?;
+            peer.verify(required, extent).await?;
             if let (AppendReply::Success, Some(last)) = (&reply, last) {
                 let acked = LogExtent { next: last.index + 1, ..extent };
-                acknowledged.note(term, target, acked, committed);
+                peer.acknowledged.note(term, peer.target, acked, committed);
             }
             Ok(reply)
         }
     }
 
-    /// Returns a check for the response to the next request.
-    fn check(&self, required: Option<LogExtent>) -> Check {
-        let (target, transport) = (self.target, self.transport.clone());
-        Check { target, required, transport, acknowledged: self.acknowledged.clone() }
+    /// Keeps responses of a server that has lost its log from openraft. openraft would stop on them
+    /// in a debug build, and believe them in a release build. `required` dates from before the request.
+    async fn verify(
+        &self,
+        required: Option<LogExtent>,
+        extent: LogExtent,
+    ) -> Result<(), RPCError<Types>> {
+        if !self.acknowledged.is_lost(self.target, required, extent) {
+            return Ok(());
+        }
+        // The server cannot detect the loss by itself, so it is told after each of its responses.
+        let _ = self.call(RpcChannel::Raft, &Request::Lost(extent), NOTICE_TIMEOUT).await;
+        let why = format!("server {} has lost its log", self.target);
+        Err(RPCError::Unreachable(Unreachable::from_string(why)))
     }
 
     /// Asks how much of the snapshot the receiver already has, and sends the rest.
@@ -219,53 +246,6 @@ impl Peer {
             });
             let read = read.await.flatten();
             bytes = read.map_err(|error| RPCError::Network(NetworkError::new(&error)))?.into();
-        }
-    }
-}
-
-/// Keeps responses of a server that has lost its log from openraft. openraft would stop on them in
-/// a debug build, and believe them in a release build.
-struct Check {
-    target: u64,
-    required: Option<LogExtent>,
-    transport: Arc<dyn Transport>,
-    acknowledged: Arc<AckTracker>,
-}
-
-impl Check {
-    async fn verify(self, extent: LogExtent) -> Result<(), RPCError<Types>> {
-        if !self.acknowledged.is_lost(self.target, self.required, extent) {
-            return Ok(());
-        }
-        // The server cannot detect the loss by itself, so it is told after each of its responses.
-        let (to, notice) = (NodeId(self.target), Request::Lost(extent));
-        let _ = call(&*self.transport, to, RpcChannel::Raft, &notice, NOTICE_TIMEOUT).await;
-        let why = format!("server {to} has lost its log");
-        Err(RPCError::Unreachable(Unreachable::from_string(why)))
-    }
-}
-
-/// Queues a request before it returns. The future resolves to the response.
-fn call(
-    transport: &dyn Transport,
-    to: NodeId,
-    channel: RpcChannel,
-    request: &Request,
-    timeout: Duration,
-) -> impl Future<Output = Result<Response, RPCError<Types>>> + Send + use<> {
-    let answer = transport.call(to, channel, messages::encode(request), timeout);
-    async move {
-        let answer = answer.await.map_err(|error| match error {
-            CallError::NotSent(why) => RPCError::Unreachable(Unreachable::from_string(why)),
-            CallError::Lost(why) => RPCError::Network(NetworkError::from_string(why)),
-        })?;
-        match messages::decode(&answer) {
-            Ok(Response::Failed(why)) => {
-                let why = format!("server {to}: {why}");
-                Err(RPCError::Unreachable(Unreachable::from_string(why)))
-            }
-            Ok(response) => Ok(response),
-            Err(error) => Err(RPCError::Unreachable(Unreachable::new(&error))),
         }
     }
 }
