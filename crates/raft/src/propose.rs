@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
+use openraft::errors::{ClientWriteError, ForwardReason};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -19,7 +19,7 @@ use super::clock::ClusterClock;
 use super::error::ProposeError;
 use super::handle::Core;
 use super::storage::wal::FillLevel;
-use super::types::{EncodedProposal, Types, applied};
+use super::types::{EncodedProposal, applied};
 use super::write_batches::WriteQueue;
 
 /// How long a proposal is retried while no quorum answers this leader. It may just have been
@@ -63,18 +63,17 @@ impl Proposer {
             }
             let _memory = self.admit(command, len)?;
             match self.write(logged, started + self.timeout).await {
-                Err(WriteError::NoQuorum)
+                Err(ProposeError::NoQuorum)
                     if started.elapsed() < JUST_ELECTED && !self.has_lost_quorum() =>
                 {
                     sleep(pause).await;
                     pause = (pause * 2).min(RETRY.1);
                 }
-                Err(WriteError::NoQuorum) => {
+                Err(ProposeError::NoQuorum) => {
                     self.leading()?;
                     return Err(ProposeError::NoQuorum);
                 }
-                Err(WriteError::Other(error)) => return Err(error),
-                Ok(done) => return Ok(done),
+                result => return result,
             }
         }
     }
@@ -150,8 +149,8 @@ impl Proposer {
         &self,
         logged: EncodedProposal,
         deadline: Instant,
-    ) -> Result<(Effect, Applied), WriteError> {
-        let unknown = |why: String| WriteError::Other(ProposeError::Unknown(why));
+    ) -> Result<(Effect, Applied), ProposeError> {
+        let unknown = ProposeError::Unknown;
         match timeout_at(deadline, self.queue.write(logged)).await {
             Ok(Ok(Ok(written))) => {
                 let at = applied(&written.log_id);
@@ -163,7 +162,13 @@ impl Proposer {
                 }
             }
             Ok(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => {
-                Err(self.write_error(&forward))
+                // The command was never appended. Right after an election, openraft knows no leader
+                // until a quorum has answered this one. The proposal is then worth a retry, unless
+                // the quorum was lost.
+                match (forward.leader_id, forward.reason) {
+                    (None, ForwardReason::LeaseExpired) => Err(ProposeError::NoQuorum),
+                    _ => Err(ProposeError::NoLeader),
+                }
             }
             Ok(Ok(Err(ClientWriteError::LogEntryDiscarded(_)))) => {
                 Err(unknown("the leader changed meanwhile".to_owned()))
@@ -174,20 +179,4 @@ impl Proposer {
             Err(_) => Err(unknown(format!("no quorum committed it within {:?}", self.timeout))),
         }
     }
-
-    /// Converts openraft's error for a command that was never appended. Right after an election,
-    /// openraft knows no leader until a quorum has answered this one. The proposal is then worth a
-    /// retry, unless the quorum was lost.
-    fn write_error(&self, forward: &ForwardToLeader<Types>) -> WriteError {
-        match (forward.leader_id, forward.reason) {
-            (None, ForwardReason::LeaseExpired) => WriteError::NoQuorum,
-            _ => WriteError::Other(ProposeError::NoLeader),
-        }
-    }
-}
-
-enum WriteError {
-    /// This server leads, but no quorum has answered it lately.
-    NoQuorum,
-    Other(ProposeError),
 }
