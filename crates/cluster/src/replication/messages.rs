@@ -12,7 +12,7 @@ use remora_model::{Applied, NodeId};
 use remora_replica::Checksum;
 use remora_state::{HistoryMark, State, ViewChanges};
 
-use crate::peer::messages::if_sent;
+use crate::peer::messages::{encode, if_sent};
 
 /// Why a source declines a receiver whose `max_state` is too small. Receivers compare this text.
 pub const STATE_TOO_LARGE: &str = "the cluster's data does not fit into this agent's memory";
@@ -52,7 +52,7 @@ impl ReplicationRequest {
     }
 
     pub fn encode(&self) -> Bytes {
-        plain(self).into()
+        encode(self)
     }
 
     pub fn decode(bytes: &[u8]) -> Option<ReplicationRequest> {
@@ -230,14 +230,7 @@ impl ReplicationFrame {
 
 fn put_tagged<T: Serialize>(out: &mut BytesMut, tag: u8, value: &T) {
     out.put_u8(tag);
-    out.put_slice(&plain(value));
-}
-
-fn plain<T: Serialize>(value: &T) -> Vec<u8> {
-    match postcard::to_stdvec(value) {
-        Ok(bytes) => bytes,
-        Err(error) => unreachable!("frames are plain data: {error}"),
-    }
+    out.put_slice(&encode(value));
 }
 
 fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, BadFrame> {

@@ -6,7 +6,7 @@
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
 use remora_lifecycle::disk::{Disk, DiskFile};
@@ -139,15 +139,11 @@ pub fn read_within(
 /// Reads the head, and returns the expected checksum of the rest.
 fn read_head(bytes: &[u8]) -> io::Result<u32> {
     let head = bytes.get(..HEAD).ok_or(SnapshotError::Magic)?;
-    let rest = head.strip_prefix(MAGIC).ok_or(SnapshotError::Magic)?;
-    let numbers = rest.split_first_chunk::<4>();
-    let (version, crc) = numbers.ok_or(SnapshotError::Checksum)?;
-    match u32::from_le_bytes(*version) {
-        VERSION => {}
-        version => return Err(SnapshotError::Version(version).into()),
+    let mut numbers = head.strip_prefix(MAGIC).ok_or(SnapshotError::Magic)?;
+    match numbers.get_u32_le() {
+        VERSION => Ok(numbers.get_u32_le()),
+        version => Err(SnapshotError::Version(version).into()),
     }
-    let crc = crc.first_chunk::<4>().ok_or(SnapshotError::Checksum)?;
-    Ok(u32::from_le_bytes(*crc))
 }
 
 fn read_meta(reader: &mut impl Read) -> io::Result<SnapshotMeta> {

@@ -3,7 +3,7 @@
 //! The format is `kind u8, next u64, term u64, length u32, payload`, little-endian. `next` is an
 //! index plus one; 0 means that there is none.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 /// A position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,28 +64,24 @@ impl Record {
 pub(super) fn decode_all(mut bytes: &[u8]) -> Option<Vec<Record>> {
     let mut records = Vec::new();
     while !bytes.is_empty() {
-        let (record, rest) = decode(bytes)?;
-        records.push(record);
-        bytes = rest;
+        records.push(decode(&mut bytes)?);
     }
     Some(records)
 }
 
-fn decode(bytes: &[u8]) -> Option<(Record, &[u8])> {
-    let (kind, rest) = bytes.split_first()?;
-    let (next, rest) = rest.split_first_chunk::<8>()?;
-    let (term, rest) = rest.split_first_chunk::<8>()?;
-    let (len, rest) = rest.split_first_chunk::<4>()?;
-    let (payload, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-    let term = u64::from_le_bytes(*term);
-    let position = u64::from_le_bytes(*next).checked_sub(1).map(|index| Position { index, term });
-    let record = match *kind {
+fn decode(bytes: &mut &[u8]) -> Option<Record> {
+    let kind = bytes.try_get_u8().ok()?;
+    let next = bytes.try_get_u64_le().ok()?;
+    let term = bytes.try_get_u64_le().ok()?;
+    let len = bytes.try_get_u32_le().ok()? as usize;
+    let payload = bytes.split_off(..len)?;
+    let position = next.checked_sub(1).map(|index| Position { index, term });
+    Some(match kind {
         ENTRY => Record::Entry(position?, Bytes::copy_from_slice(payload)),
         VOTE => Record::Vote(Bytes::copy_from_slice(payload)),
         COMMITTED => Record::Committed(position),
         TRUNCATE => Record::Truncate(position),
         PURGE => Record::Purge(position?),
         _ => return None,
-    };
-    Some((record, rest))
+    })
 }
