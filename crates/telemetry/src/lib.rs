@@ -14,7 +14,7 @@ mod tracer;
 pub use escape::escape_line;
 pub use excerpt::{excerpt, truncate};
 pub use exposition::{Format, Kind, Sample, prometheus, samples};
-pub use log_stream::{LogLine, LogWatch, Logs, RECENT_LOG_LINES, Verbosity};
+pub use log_stream::{LogLine, LogWatch, Logs, RECENT_LOG_LINES};
 pub use logging::{LogConfig, LogFormat, init_logging, journal_prefix, print_error};
 pub use metrics::{Labels, Metrics, Reading, Value, latencies, short_times};
 pub use output::{

@@ -23,44 +23,13 @@ use super::output::dropped_output;
 /// Number of recent lines that are kept for new subscribers.
 pub const RECENT_LOG_LINES: usize = 200;
 /// Verbosity of the recent lines. More would cost time on every request while nobody watches.
-const RECENT_VERBOSITY: Verbosity = Verbosity::Info;
-
-/// The level of a log line; more verbose is greater.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verbosity {
-    Error,
-    Warn,
-    Info,
-    Debug,
-    Trace,
-}
-
-impl Verbosity {
-    fn of(level: Level) -> Verbosity {
-        match level {
-            Level::ERROR => Verbosity::Error,
-            Level::WARN => Verbosity::Warn,
-            Level::INFO => Verbosity::Info,
-            Level::DEBUG => Verbosity::Debug,
-            Level::TRACE => Verbosity::Trace,
-        }
-    }
-
-    pub fn word(self) -> &'static str {
-        match self {
-            Verbosity::Error => "error",
-            Verbosity::Warn => "warn",
-            Verbosity::Info => "info",
-            Verbosity::Debug => "debug",
-            Verbosity::Trace => "trace",
-        }
-    }
-}
+const RECENT_VERBOSITY: Level = Level::INFO;
 
 /// One line of the log.
 #[derive(Debug)]
 pub struct LogLine {
-    pub verbosity: Verbosity,
+    /// More verbose is greater.
+    pub verbosity: Level,
     pub at: SystemTime,
     /// The module that wrote it, such as `cluster.membership.join_server`.
     pub module: String,
@@ -71,7 +40,7 @@ pub struct LogLine {
 impl LogLine {
     /// Formats the line as Consul's agents do: `2026-01-01T00:00:00.000Z [INFO]  agent: text: a=1`.
     pub fn text(&self) -> String {
-        let level = format!("[{}]", self.verbosity.word().to_uppercase());
+        let level = format!("[{}]", self.verbosity);
         let at = humantime::format_rfc3339_millis(self.at);
         let mut text = format!("{at} {level:<7} {}: {}", self.module, self.message);
         for (i, (name, value)) in self.fields.iter().enumerate() {
@@ -83,7 +52,7 @@ impl LogLine {
 
     pub fn json(&self) -> String {
         let mut members: Map<String, Value> = Map::new();
-        members.insert("@level".to_owned(), self.verbosity.word().into());
+        members.insert("@level".to_owned(), self.verbosity.as_str().to_lowercase().into());
         members.insert("@message".to_owned(), self.message.as_str().into());
         members.insert("@module".to_owned(), self.module.as_str().into());
         let at = humantime::format_rfc3339_micros(self.at).to_string();
@@ -96,8 +65,6 @@ impl LogLine {
 }
 
 type Handle = reload::Handle<EnvFilter, Registry>;
-/// Locked while a line is sent, so that a new subscriber gets each line exactly once.
-type Recent = Arc<Mutex<VecDeque<Arc<LogLine>>>>;
 
 /// The log of this process, for subscribers.
 #[derive(Debug, Clone)]
@@ -108,10 +75,11 @@ pub struct Logs {
 #[derive(Debug)]
 struct Shared {
     lines: broadcast::Sender<Arc<LogLine>>,
-    recent: Recent,
+    /// Locked while a line is sent, so that a new subscriber gets each line exactly once.
+    recent: Mutex<VecDeque<Arc<LogLine>>>,
     filter: Handle,
     /// The verbosity of each subscriber.
-    verbosities: Mutex<Vec<Verbosity>>,
+    verbosities: Mutex<Vec<Level>>,
 }
 
 static LOGS: OnceLock<Logs> = OnceLock::new();
@@ -123,14 +91,14 @@ impl Logs {
     }
 
     /// Subscribes to new lines. Returns none if there are too many subscribers.
-    pub fn watch(&self, verbosity: Verbosity) -> Option<LogWatch> {
+    pub fn watch(&self, verbosity: Level) -> Option<LogWatch> {
         let mut watch = self.watch_with_recent(verbosity)?;
         watch.backlog = VecDeque::new();
         Some(watch)
     }
 
     /// Like [`Logs::watch`], but starts with the recent lines.
-    pub fn watch_with_recent(&self, verbosity: Verbosity) -> Option<LogWatch> {
+    pub fn watch_with_recent(&self, verbosity: Level) -> Option<LogWatch> {
         let Some(shared) = self.shared.clone() else {
             let (_, lines) = broadcast::channel(1);
             return Some(LogWatch { verbosity, backlog: VecDeque::new(), lines, shared: None });
@@ -152,21 +120,21 @@ impl Logs {
 
 impl Shared {
     /// Sets the filter to the greatest verbosity that a subscriber wants.
-    fn set(&self, verbosities: &[Verbosity]) {
+    fn set(&self, verbosities: &[Level]) {
         // Fails only once the tracing subscriber is gone, and no more lines are written.
         let _ = self.filter.reload(filter(verbosities));
     }
 }
 
-fn filter(verbosities: &[Verbosity]) -> EnvFilter {
-    let max = verbosities.iter().copied().fold(RECENT_VERBOSITY, Verbosity::max);
-    EnvFilter::new(format!("{QUIET},{}", max.word()))
+fn filter(verbosities: &[Level]) -> EnvFilter {
+    let max = verbosities.iter().copied().fold(RECENT_VERBOSITY, Level::max);
+    EnvFilter::new(format!("{QUIET},{max}"))
 }
 
 /// A subscription to the log. Lines that it does not read in time are dropped, and counted.
 #[derive(Debug)]
 pub struct LogWatch {
-    verbosity: Verbosity,
+    verbosity: Level,
     backlog: VecDeque<Arc<LogLine>>,
     lines: broadcast::Receiver<Arc<LogLine>>,
     shared: Option<Arc<Shared>>,
@@ -195,7 +163,7 @@ impl LogWatch {
                 Ok(_) => {}
                 Err(broadcast::error::RecvError::Lagged(missed)) => {
                     return Some(Arc::new(LogLine {
-                        verbosity: Verbosity::Warn,
+                        verbosity: Level::WARN,
                         at: SystemTime::now(),
                         module: "monitor".to_owned(),
                         message: format!("{missed} log lines were dropped: they came too fast"),
@@ -210,8 +178,7 @@ impl LogWatch {
 
 /// The layer that sends events to the subscribers.
 pub(super) struct Tap {
-    lines: broadcast::Sender<Arc<LogLine>>,
-    recent: Recent,
+    shared: Arc<Shared>,
     dropped: Counter,
 }
 
@@ -219,15 +186,10 @@ pub(super) struct Tap {
 pub(super) fn tap() -> (impl Layer<Registry> + Send + Sync + 'static, Logs) {
     let (lines, _) = broadcast::channel(limits::MONITOR_LINES);
     let (filter, handle) = reload::Layer::new(filter(&[]));
-    let recent = Recent::default();
-    let shared = Shared {
-        lines: lines.clone(),
-        recent: recent.clone(),
-        filter: handle,
-        verbosities: Mutex::default(),
-    };
-    let tap = Tap { lines, recent, dropped: dropped_output("monitor") };
-    (tap.with_filter(filter), Logs { shared: Some(Arc::new(shared)) })
+    let recent = Mutex::default();
+    let shared = Arc::new(Shared { lines, recent, filter: handle, verbosities: Mutex::default() });
+    let tap = Tap { shared: shared.clone(), dropped: dropped_output("monitor") };
+    (tap.with_filter(filter), Logs { shared: Some(shared) })
 }
 
 /// Makes this the log of the process. Only the first call has an effect.
@@ -241,17 +203,17 @@ impl<S: Subscriber> Layer<S> for Tap {
         event.record(&mut recorded);
         let meta = event.metadata();
         // The new line then replaces one that the slowest subscriber has not read.
-        if self.lines.len() >= limits::MONITOR_LINES {
+        if self.shared.lines.len() >= limits::MONITOR_LINES {
             self.dropped.inc();
         }
         let line = Arc::new(LogLine {
-            verbosity: Verbosity::of(*meta.level()),
+            verbosity: *meta.level(),
             at: SystemTime::now(),
             module: module(meta),
             message: recorded.message,
             fields: recorded.fields,
         });
-        let mut recent = self.recent.lock();
+        let mut recent = self.shared.recent.lock();
         if line.verbosity <= RECENT_VERBOSITY {
             if recent.len() == RECENT_LOG_LINES {
                 recent.pop_front();
@@ -259,7 +221,7 @@ impl<S: Subscriber> Layer<S> for Tap {
             recent.push_back(line.clone());
         }
         // There may be no subscribers.
-        let _ = self.lines.send(line);
+        let _ = self.shared.lines.send(line);
     }
 }
 
@@ -302,8 +264,8 @@ mod tests {
         let (layer, logs) = tap();
         let _set = tracing::subscriber::set_default(Registry::default().with(layer));
         tracing::info!("nobody watches yet");
-        let mut debug_watch = logs.watch(Verbosity::Debug).unwrap();
-        let mut warn_watch = logs.watch(Verbosity::Warn).unwrap();
+        let mut debug_watch = logs.watch(Level::DEBUG).unwrap();
+        let mut warn_watch = logs.watch(Level::WARN).unwrap();
         tracing::debug!(target: "remora_cluster::roster", a = 1, b = "two", "hello");
         tracing::trace!("too much for both");
         tracing::warn!("mind this");
@@ -319,7 +281,7 @@ mod tests {
         let line = warn_watch.next().await.unwrap();
         assert!(line.text().contains(" [WARN]  telemetry.log_stream.tests: mind this"), "{line:?}");
         drop((debug_watch, warn_watch));
-        let mut later = logs.watch(Verbosity::Error).unwrap();
+        let mut later = logs.watch(Level::ERROR).unwrap();
         tracing::warn!("below the error level");
         tracing::error!("for them");
         assert_eq!(later.next().await.unwrap().message, "for them");
@@ -329,7 +291,7 @@ mod tests {
     async fn dropped_lines_are_reported_and_subscribers_are_bounded() {
         let (layer, logs) = tap();
         let _set = tracing::subscriber::set_default(Registry::default().with(layer));
-        let mut slow = logs.watch(Verbosity::Info).unwrap();
+        let mut slow = logs.watch(Level::INFO).unwrap();
         for n in 0..limits::MONITOR_LINES + 3 {
             tracing::info!("{n} {}", "x".repeat(2 * limits::MONITOR_TEXT));
         }
@@ -340,24 +302,24 @@ mod tests {
         assert!(line.message.starts_with("3 x") && line.message.ends_with('…'));
         assert!(line.message.len() <= limits::MONITOR_TEXT + 3);
         let others: Vec<_> =
-            std::iter::from_fn(|| logs.watch(Verbosity::Info)).take(2 * limits::MONITORS).collect();
+            std::iter::from_fn(|| logs.watch(Level::INFO)).take(2 * limits::MONITORS).collect();
         assert_eq!(others.len() + 1, limits::MONITORS);
         drop(others);
-        assert!(logs.watch(Verbosity::Info).is_some());
+        assert!(logs.watch(Level::INFO).is_some());
     }
 
     #[tokio::test]
     async fn a_subscriber_can_start_with_a_bounded_number_of_recent_lines() {
         let (layer, logs) = tap();
         let _set = tracing::subscriber::set_default(Registry::default().with(layer));
-        let _debug_watch = logs.watch(Verbosity::Debug).unwrap();
+        let _debug_watch = logs.watch(Level::DEBUG).unwrap();
         for n in 0..RECENT_LOG_LINES + 1 {
             tracing::info!("{n}");
             tracing::debug!("not kept");
         }
         tracing::warn!("old");
-        let mut all = logs.watch_with_recent(Verbosity::Debug).unwrap();
-        let mut warnings = logs.watch_with_recent(Verbosity::Warn).unwrap();
+        let mut all = logs.watch_with_recent(Level::DEBUG).unwrap();
+        let mut warnings = logs.watch_with_recent(Level::WARN).unwrap();
         tracing::warn!("new");
         for n in 2..RECENT_LOG_LINES + 1 {
             assert_eq!(all.next().await.unwrap().message, n.to_string());
@@ -372,7 +334,7 @@ mod tests {
     fn both_formats_escape_the_message_and_the_fields() {
         let text = "a\n\x1b\u{9b}\u{2028}b";
         let line = LogLine {
-            verbosity: Verbosity::Info,
+            verbosity: Level::INFO,
             at: SystemTime::UNIX_EPOCH,
             module: "agent".to_owned(),
             message: text.to_owned(),
@@ -386,6 +348,6 @@ mod tests {
     #[tokio::test]
     async fn without_logging_the_stream_ends_at_once() {
         let logs = Logs { shared: None };
-        assert!(logs.watch(Verbosity::Trace).unwrap().next().await.is_none());
+        assert!(logs.watch(Level::TRACE).unwrap().next().await.is_none());
     }
 }

@@ -7,20 +7,20 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 
 use remora_access::{Level, RequiredPermission, Resource};
-use remora_telemetry::{LogLine, Verbosity};
+use remora_telemetry::LogLine;
 
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 
 /// Parses a log level as Consul does: case is ignored, and the default is `info`.
-fn verbosity(word: &str) -> Option<Verbosity> {
+fn verbosity(word: &str) -> Option<tracing::Level> {
     Some(match word.to_ascii_lowercase().as_str() {
-        "trace" => Verbosity::Trace,
-        "debug" => Verbosity::Debug,
-        "" | "info" => Verbosity::Info,
-        "warn" => Verbosity::Warn,
-        "err" | "error" => Verbosity::Error,
+        "trace" => tracing::Level::TRACE,
+        "debug" => tracing::Level::DEBUG,
+        "" | "info" => tracing::Level::INFO,
+        "warn" => tracing::Level::WARN,
+        "err" | "error" => tracing::Level::ERROR,
         _ => return None,
     })
 }
