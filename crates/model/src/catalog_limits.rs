@@ -7,9 +7,6 @@ use super::{CheckDef, CheckKind, Meta, ServiceDef, Target, TlsTarget, given_meta
 /// The key in the metadata of imported rows. It does not count, or full metadata could not be imported.
 pub const IMPORT_MARK: &str = "remora-import";
 
-const BYTES: &str = "bytes";
-const ENTRIES: &str = "entries";
-
 /// A field is larger than its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{field} has {size} {unit}, at most {max} are allowed")]
@@ -20,14 +17,12 @@ pub struct LimitError {
     max: usize,
 }
 
-/// A field, its size, the unit of that, and its limit.
-type Size = (&'static str, usize, &'static str, usize);
+fn check_bytes(field: &'static str, size: usize, max: usize) -> Result<(), LimitError> {
+    if size > max { Err(LimitError { field, size, unit: "bytes", max }) } else { Ok(()) }
+}
 
-fn check_sizes(sizes: impl IntoIterator<Item = Size>) -> Result<(), LimitError> {
-    match sizes.into_iter().find(|(_, size, _, max)| size > max) {
-        Some((field, size, unit, max)) => Err(LimitError { field, size, unit, max }),
-        None => Ok(()),
-    }
+fn check_entries(field: &'static str, size: usize, max: usize) -> Result<(), LimitError> {
+    if size > max { Err(LimitError { field, size, unit: "entries", max }) } else { Ok(()) }
 }
 
 pub fn check_node(
@@ -36,75 +31,55 @@ pub fn check_node(
     tagged_addresses: &SortedMap<String>,
     meta: &Meta,
 ) -> Result<(), LimitError> {
-    check_sizes([
-        ("node name", name.len(), BYTES, limits::NODE_NAME),
-        ("node address", address.len(), BYTES, limits::ADDRESS),
-    ])?;
+    check_bytes("node name", name.len(), limits::NODE_NAME)?;
+    check_bytes("node address", address.len(), limits::ADDRESS)?;
     check_tagged_addresses(tagged_addresses, String::len)?;
     check_meta(meta)
 }
 
 pub fn check_service(def: &ServiceDef) -> Result<(), LimitError> {
     let tag_bytes = def.tags.iter().map(|tag| tag.len()).sum();
-    check_sizes([
-        ("service name", def.name.len(), BYTES, limits::SERVICE_NAME),
-        ("service id", def.id.len(), BYTES, limits::SERVICE_NAME),
-        ("service address", def.address.len(), BYTES, limits::ADDRESS),
-        ("the list of tags", def.tags.len(), ENTRIES, limits::TAGS),
-        ("the list of tags", tag_bytes, BYTES, limits::TAG_BYTES),
-    ])?;
+    check_bytes("service name", def.name.len(), limits::SERVICE_NAME)?;
+    check_bytes("service id", def.id.len(), limits::SERVICE_NAME)?;
+    check_bytes("service address", def.address.len(), limits::ADDRESS)?;
+    check_entries("the list of tags", def.tags.len(), limits::TAGS)?;
+    check_bytes("the list of tags", tag_bytes, limits::TAG_BYTES)?;
     check_tagged_addresses(&def.tagged_addresses, |tagged| tagged.address.len())?;
     check_meta(&def.meta)
 }
 
 pub fn check_health_check(def: &CheckDef) -> Result<(), LimitError> {
-    check_sizes([
-        ("check name", def.name.len(), BYTES, limits::CHECK_NAME),
-        ("check id", def.id.len(), BYTES, limits::CHECK_NAME),
-        ("the text of the check's notes", def.notes.len(), BYTES, limits::CHECK_NOTES),
-        ("check target", target_size(&def.kind), BYTES, limits::CHECK_TARGET),
-    ])
+    check_bytes("check name", def.name.len(), limits::CHECK_NAME)?;
+    check_bytes("check id", def.id.len(), limits::CHECK_NAME)?;
+    check_bytes("the text of the check's notes", def.notes.len(), limits::CHECK_NOTES)?;
+    check_bytes("check target", target_size(&def.kind), limits::CHECK_TARGET)
 }
 
 /// Checks the number of checks in one registration.
 pub fn check_count(checks: usize) -> Result<(), LimitError> {
-    check_sizes([("the list of checks", checks, ENTRIES, limits::CATALOG_CHECKS)])
+    check_entries("the list of checks", checks, limits::CATALOG_CHECKS)
 }
 
 pub fn check_meta(meta: &Meta) -> Result<(), LimitError> {
     let pairs = given_meta(meta).count() - usize::from(meta.contains_key(IMPORT_MARK));
-    check_sizes([("meta", pairs, ENTRIES, limits::META_PAIRS)])?;
+    check_entries("meta", pairs, limits::META_PAIRS)?;
     let mut attributes: usize = meta.values().map(String::len).sum();
     for (key, value) in given_meta(meta) {
         attributes -= value.len();
-        check_sizes([
-            ("a key in meta", key.len(), BYTES, limits::META_KEY),
-            ("a value in meta", value.len(), BYTES, limits::META_VALUE),
-        ])?;
+        check_bytes("a key in meta", key.len(), limits::META_KEY)?;
+        check_bytes("a value in meta", value.len(), limits::META_VALUE)?;
     }
-    check_sizes([(
-        "the text of ports, locality and socket path",
-        attributes,
-        BYTES,
-        limits::ATTRIBUTES,
-    )])
+    check_bytes("the text of ports, locality and socket path", attributes, limits::ATTRIBUTES)
 }
 
 fn check_tagged_addresses<T>(
     addresses: &SortedMap<T>,
     len: impl Fn(&T) -> usize,
 ) -> Result<(), LimitError> {
-    check_sizes([(
-        "the list of tagged addresses",
-        addresses.len(),
-        ENTRIES,
-        limits::TAGGED_ADDRESSES,
-    )])?;
+    check_entries("the list of tagged addresses", addresses.len(), limits::TAGGED_ADDRESSES)?;
     addresses.iter().try_for_each(|(name, address)| {
-        check_sizes([
-            ("the name of a tagged address", name.len(), BYTES, limits::META_KEY),
-            ("a tagged address", len(address), BYTES, limits::ADDRESS),
-        ])
+        check_bytes("the name of a tagged address", name.len(), limits::META_KEY)?;
+        check_bytes("a tagged address", len(address), limits::ADDRESS)
     })
 }
 

@@ -66,13 +66,7 @@ impl NodeName {
     /// Accepts letters, digits, `-`, `_` and `.`, up to `limits::NODE_NAME` bytes.
     pub fn new(name: &str) -> Result<NodeName, NameError> {
         const WHAT: &str = "node name";
-        if name.is_empty() {
-            return Err(NameError::Empty { what: WHAT });
-        }
-        if name.len() > limits::NODE_NAME {
-            let (len, max) = (name.len(), limits::NODE_NAME);
-            return Err(NameError::TooLong { what: WHAT, len, max });
-        }
+        check_length(WHAT, name, limits::NODE_NAME)?;
         match name.chars().find(|c| !c.is_ascii_alphanumeric() && !"-_.".contains(*c)) {
             Some(bad) => Err(NameError::BadChar { what: WHAT, name: name.to_owned(), bad }),
             None => Ok(NodeName(name.into())),
@@ -112,13 +106,13 @@ impl fmt::Display for NodeName {
 /// Validates the name of a service. It may contain any character, because Consul accepts spaces and
 /// slashes too. Only an empty name and one that is too long are rejected.
 pub fn validate_service_name(name: &str) -> Result<(), NameError> {
-    const WHAT: &str = "service name";
-    if name.is_empty() {
-        return Err(NameError::Empty { what: WHAT });
+    check_length("service name", name, limits::SERVICE_NAME)
+}
+
+fn check_length(what: &'static str, name: &str, max: usize) -> Result<(), NameError> {
+    match name.len() {
+        0 => Err(NameError::Empty { what }),
+        len if len > max => Err(NameError::TooLong { what, len, max }),
+        _ => Ok(()),
     }
-    if name.len() > limits::SERVICE_NAME {
-        let (len, max) = (name.len(), limits::SERVICE_NAME);
-        return Err(NameError::TooLong { what: WHAT, len, max });
-    }
-    Ok(())
 }
