@@ -80,7 +80,7 @@ pub struct RolePut {
 }
 
 /// A new token, or a change of one if `secret` is none.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AclTokenPut {
     pub accessor: AclId,
     pub secret: Option<SecretId>,
@@ -97,16 +97,7 @@ pub struct AclTokenPut {
 impl AclTokenPut {
     /// Returns a token without permissions that does not expire.
     pub fn new(accessor: AclId, secret: Option<SecretId>) -> AclTokenPut {
-        AclTokenPut {
-            accessor,
-            secret,
-            description: String::new(),
-            links: Links::default(),
-            roles: Vec::new(),
-            local: false,
-            created: 0,
-            ttl: None,
-        }
+        AclTokenPut { accessor, secret, ..AclTokenPut::default() }
     }
 }
 

@@ -26,11 +26,6 @@ impl TaskContext {
 
     /// Returns the context of tasks that can be shut down before those of this one.
     pub fn child(&self) -> TaskContext {
-        TaskContext {
-            status_board: self.status_board.clone(),
-            readiness_gates: self.readiness_gates.clone(),
-            shutdown: self.shutdown.child(),
-            tasks: Tasks::default(),
-        }
+        TaskContext { shutdown: self.shutdown.child(), tasks: Tasks::default(), ..self.clone() }
     }
 }

@@ -53,7 +53,7 @@ pub struct TaggedAddress {
 }
 
 /// The definition of a service instance.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceDef {
     /// Unique on its node.
     pub id: Arc<str>,
@@ -72,17 +72,7 @@ pub struct ServiceDef {
 impl ServiceDef {
     /// Returns an instance at its node's address, without a port.
     pub fn new(id: &str, name: &str) -> ServiceDef {
-        ServiceDef {
-            id: id.into(),
-            name: name.into(),
-            tags: Vec::new(),
-            meta: SortedMap::new(),
-            address: "".into(),
-            tagged_addresses: SortedMap::new(),
-            port: 0,
-            weights: Weights::default(),
-            enable_tag_override: false,
-        }
+        ServiceDef { id: id.into(), name: name.into(), ..ServiceDef::default() }
     }
 
     /// Returns whether the instance has the tag. The comparison is case-insensitive.

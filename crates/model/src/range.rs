@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// A range as etcd defines it: with an empty `end` the single key, with `\0` all keys from `key`
 /// on, otherwise `[key, end)`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyRange {
     pub key: Bytes,
     pub end: Bytes,

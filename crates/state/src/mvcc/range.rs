@@ -24,7 +24,7 @@ pub enum SortBy {
 
 /// etcd's range request. Zero means no bound for `limit`, `revision` and the four bounds on
 /// revisions.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeQuery {
     pub range: KeyRange,
     pub limit: i64,
@@ -41,18 +41,7 @@ pub struct RangeQuery {
 impl RangeQuery {
     /// Returns a query for all current keys in the range, sorted by key.
     pub fn new(range: KeyRange) -> RangeQuery {
-        RangeQuery {
-            range,
-            limit: 0,
-            revision: 0,
-            sort_by: SortBy::Key,
-            descending: false,
-            count_only: false,
-            min_modified: 0,
-            max_modified: 0,
-            min_create: 0,
-            max_create: 0,
-        }
+        RangeQuery { range, ..RangeQuery::default() }
     }
 
     /// Returns the result, given the range's rows at the requested revision in key order. Like etcd,

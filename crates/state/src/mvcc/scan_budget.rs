@@ -20,6 +20,7 @@ pub const SCAN_LIMIT_LEVEL: u32 = 4;
 const BYTES_PER_KEY: u64 = 1024;
 
 /// The keys that a transaction has examined, and how many it may.
+#[derive(Default)]
 pub struct ScanBudget<'a> {
     used: u64,
     max: u64,
@@ -38,14 +39,7 @@ impl<'a> ScanBudget<'a> {
     pub fn new(state: &'a State) -> ScanBudget<'a> {
         let enforced = state.identity.level >= SCAN_LIMIT_LEVEL;
         let max = if enforced { allowed(state.keys.len(), state.keys_size) } else { u64::MAX };
-        ScanBudget {
-            used: 0,
-            max,
-            past: state.past(),
-            uncounted: Vec::new(),
-            max_uncounted: 0,
-            counts: BTreeMap::new(),
-        }
+        ScanBudget { max, past: state.past(), ..ScanBudget::default() }
     }
 
     /// Counts one key, of whose value `compared` bytes are compared.

@@ -157,6 +157,7 @@ pub fn prologue() -> Command {
 }
 
 /// The deadline of each agent, lease, session and lock delay.
+#[derive(Default)]
 pub struct TtlTable {
     table: BTreeMap<TtlOwner, Deadline>,
     /// When to look at each subject next. A heartbeat does not reorder the queue: the subject moves
@@ -186,21 +187,8 @@ impl TtlTable {
     /// Returns a table in which everything has its full TTL.
     pub fn begin(state: &State, now: Moment) -> TtlTable {
         let term = state.applied().term;
-        let mut deadlines = TtlTable {
-            table: BTreeMap::new(),
-            queue: BTreeSet::new(),
-            overdue: BTreeSet::new(),
-            rows: LivenessRows::default(),
-            settings: ttl_settings(state),
-            #[cfg(test)]
-            visits: 0,
-            last_tick: now,
-            term,
-            logs_heartbeats: false,
-            me: NodeId(0),
-            servers: BTreeSet::new(),
-            pause: ExpiryPause::new(Duration::ZERO),
-        };
+        let settings = ttl_settings(state);
+        let mut deadlines = TtlTable { settings, last_tick: now, term, ..TtlTable::default() };
         deadlines.sync(state, now);
         deadlines
     }
