@@ -67,7 +67,7 @@ impl TraceExporter {
     fn with(settings: Settings, metrics: &Metrics) -> Result<(TraceExporter, Tracer)> {
         let help = "Spans dropped because their export failed, the collector rejected them or the \
                     queue was full";
-        let dropped = metrics.register("trace_spans_dropped", help, Counter::default());
+        let dropped = metrics.counter("trace_spans_dropped", help);
         let mut exporter = SpanExporter::builder()
             .with_http()
             .with_http_client(Collector::new(&settings, dropped.clone())?)

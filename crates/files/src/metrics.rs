@@ -41,8 +41,6 @@ impl FileMetrics {
         let gauges = |name: &str, help: &str| {
             metrics.register(name, help, Family::<Labels, Gauge>::default())
         };
-        let counter =
-            |name: &str, help: &str| metrics.register(name, help, Counter::<u64>::default());
         FileMetrics {
             renders: counters("files_renders", "Template renders"),
             writes: counters("files_writes", "File writes"),
@@ -57,8 +55,9 @@ impl FileMetrics {
                 "Time to render a file, to check it and to write it",
                 short_times(),
             ),
-            reloads: counter("files_reloads", "Reload commands that succeeded"),
-            reload_failures: counter("files_reload_failures", "Reload commands that failed"),
+            reloads: metrics.counter("files_reloads", "Reload commands that succeeded"),
+            reload_failures: metrics
+                .counter("files_reload_failures", "Reload commands that failed"),
         }
     }
 

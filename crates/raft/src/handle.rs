@@ -17,7 +17,6 @@ use openraft::errors::{
     RaftError,
 };
 use openraft::{ChangeMembers, EmptyNode, ReadPolicy};
-use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -104,7 +103,7 @@ impl PreparedRaft {
             log: log.clone(),
             pressure: opened.pressure.clone(),
             sizes: config.sizes,
-            disk_full: disk_full(metrics),
+            disk_full: metrics.gauge("raft_disk_full", "1 while the disk has no room for more log"),
             replica: replica.clone(),
             disk: opened.disk.clone(),
             dir: config.dir.clone(),
@@ -155,11 +154,6 @@ fn register_log_times(metrics: &Metrics, opened: &Storage) {
         "Time until entries that were appended to the log are durable",
         opened.log.appends(),
     );
-}
-
-fn disk_full(metrics: &Metrics) -> Gauge {
-    let help = "1 while the disk has no room for more log";
-    metrics.register("raft_disk_full", help, Gauge::default())
 }
 
 struct Inner {

@@ -30,12 +30,8 @@ pub(super) struct RaftMetrics {
 impl RaftMetrics {
     pub(super) fn new(metrics: &Metrics) -> RaftMetrics {
         RaftMetrics {
-            term: metrics.register("raft_term", "Raft's current term", Gauge::default()),
-            applied: metrics.register(
-                "raft_applied_index",
-                "Index of the last applied log entry",
-                Gauge::default(),
-            ),
+            term: metrics.gauge("raft_term", "Raft's current term"),
+            applied: metrics.gauge("raft_applied_index", "Index of the last applied log entry"),
             leader_changes: metrics.register_unprefixed(
                 "etcd_server_leader_changes_seen",
                 "Leader changes seen by this server",

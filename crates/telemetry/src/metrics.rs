@@ -6,8 +6,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, text};
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
 
@@ -62,6 +62,16 @@ impl Metrics {
         let mut registry = self.registry.lock();
         registry.register(name, help, metric.clone());
         metric
+    }
+
+    /// Registers a counter without labels.
+    pub fn counter(&self, name: &str, help: &str) -> Counter {
+        self.register(name, help, Counter::default())
+    }
+
+    /// Registers a gauge without labels.
+    pub fn gauge(&self, name: &str, help: &str) -> Gauge {
+        self.register(name, help, Gauge::default())
     }
 
     /// Adds a metric with the name that another product uses, without a prefix.
@@ -120,9 +130,6 @@ impl<F: Fn() -> Vec<Reading> + Send + Sync + 'static> Collector for Readings<F> 
 
 #[cfg(test)]
 mod tests {
-    use prometheus_client::metrics::counter::Counter;
-    use prometheus_client::metrics::gauge::Gauge;
-
     use super::*;
 
     #[test]

@@ -16,23 +16,11 @@ pub struct ProposalMetrics {
 
 impl ProposalMetrics {
     pub fn register(metrics: &Metrics) -> ProposalMetrics {
-        let failures = metrics.register(
-            "cluster_proposal_failures",
-            "Commands proposed by this agent whose outcome is unknown",
-            Counter::default(),
-        );
-        let known = "etcd_server_proposals_failed";
-        metrics.register_unprefixed(
-            known,
-            "Commands proposed by this agent whose outcome is unknown",
-            failures.clone(),
-        );
+        let help = "Commands proposed by this agent whose outcome is unknown";
+        let failures = metrics.counter("cluster_proposal_failures", help);
+        metrics.register_unprefixed("etcd_server_proposals_failed", help, failures.clone());
         ProposalMetrics {
-            proposals: metrics.register(
-                "cluster_proposals",
-                "Commands proposed by this agent",
-                Counter::default(),
-            ),
+            proposals: metrics.counter("cluster_proposals", "Commands proposed by this agent"),
             failures,
             pending: metrics.register_unprefixed(
                 "etcd_server_proposals_pending",

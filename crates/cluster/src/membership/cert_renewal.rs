@@ -36,15 +36,13 @@ pub struct CertRenewal {
 
 impl CertRenewal {
     pub fn spawn(self, metrics: &Metrics) {
-        let left: Gauge = metrics.register(
+        let left = metrics.gauge(
             "cluster_certificate_seconds",
             "Seconds until this agent's certificate expires; negative once expired",
-            Gauge::default(),
         );
-        let clock_offset: Gauge = metrics.register(
+        let clock_offset = metrics.gauge(
             "cluster_clock_offset_seconds",
             "Seconds by which this agent's clock is ahead of the servers'; 0 within 30 s of them",
-            Gauge::default(),
         );
         let context = self.context.clone();
         let members =

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use prometheus_client::metrics::counter::Counter;
-
 use remora_identity::JoinToken;
 use remora_model::{NodeId, Role};
 use remora_replica::Writer;
@@ -38,10 +36,9 @@ impl Startup {
         let context = self.context.clone();
         // No passthrough: a stream that a relay only passes on would not relieve the server.
         let pool = self.pool.with_network(self.config.environment.network.clone());
-        let differed = self.metrics.register(
+        let differed = self.metrics.counter(
             "cluster_edge_differed",
             "Times this agent's state differed from the servers' and was fetched again",
-            Counter::default(),
         );
         let join = self.config.join.clone();
         let history = self.keep_history();

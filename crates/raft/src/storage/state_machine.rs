@@ -54,11 +54,8 @@ impl StateMachine {
         metrics: &Metrics,
         feature_level_guard: Arc<FeatureLevelGuard>,
     ) -> StateMachine {
-        let installed = metrics.register(
-            "raft_snapshots_installed",
-            "Snapshots installed from the leader",
-            Counter::default(),
-        );
+        let installed =
+            metrics.counter("raft_snapshots_installed", "Snapshots installed from the leader");
         let applies = metrics.register(
             "raft_apply_seconds",
             "Time to apply the log entries that were committed together",

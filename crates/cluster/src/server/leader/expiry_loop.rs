@@ -51,10 +51,9 @@ impl LeaderTasks {
         max_expiry_pause: Duration,
         metrics: &Metrics,
     ) -> LeaderTasks {
-        let batches = metrics.register(
+        let batches = metrics.counter(
             "cluster_confirmations",
             "Batches of heartbeats and read-index requests handled as the leader",
-            Counter::default(),
         );
         // Signals of replayed entries are discarded. The table below starts from the state.
         raft.take_signals();
