@@ -62,29 +62,23 @@ impl ServerTasks {
     pub fn spawn(self, closing: Shutdown) {
         let ServerTasks { server, timings, identity_store, context, .. } = self;
         let TaskContext { tasks, shutdown, readiness_gates, status_board } = context.clone();
-        let (expiry, stop) = (server.clone(), shutdown.clone());
-        tasks.spawn("deadlines", async move {
-            stop.or(expiry.leader_tasks.run()).await;
-        });
+        let expiry = server.clone();
+        context.spawn_until_shutdown("deadlines", async move { expiry.leader_tasks.run().await });
         let membership = voters::run(server.clone(), timings, self.is_bootstrapping);
         context.spawn_until_shutdown("membership", membership);
         context.spawn_until_shutdown("connection check", connection_check::run(server.clone()));
         let moved = detect_move(server.clone(), server_addresses(&server), self.own.peer_addr);
         context.spawn_until_shutdown("moved servers", moved);
-        let (announcer, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
-        tasks.spawn("announce", async move {
-            stop.or(announce(&announcer, &self.own, &self.join, &board, &stop)).await;
-        });
+        let announcements = announce(server.clone(), self.own, self.join, context.clone());
+        context.spawn_until_shutdown("announce", announcements);
         context
             .spawn_until_shutdown("capacity", capacity::run(server.clone(), status_board.clone()));
         context.spawn_until_shutdown("disk", watch_disk(server.clone(), status_board.clone()));
         let credentials = self.agent_credentials.clone();
         let files = file_check::run(server.clone(), credentials.clone(), status_board.clone());
         context.spawn_until_shutdown("file check", files);
-        context.spawn_until_shutdown(
-            "expired tokens",
-            expired_tokens::run(server.clone(), credentials),
-        );
+        let tokens = expired_tokens::run(server.clone(), credentials);
+        context.spawn_until_shutdown("expired tokens", tokens);
         let replica = server.replica.clone();
         let drift = settings_drift::report(self.configured_settings, replica, status_board.clone());
         context.spawn_until_shutdown("settings", drift);
@@ -109,7 +103,10 @@ impl ServerTasks {
         context.spawn_until_shutdown("peers noted", peers);
         let clear_mark = rolling_update::clear_mark(server.clone(), identity_store.clone());
         context.spawn_until_shutdown("rolling update", clear_mark);
-        guard_membership(&server, identity_store.clone(), self.agent_credentials, context);
+        let credentials = self.agent_credentials;
+        let guard =
+            guard_membership(server.clone(), identity_store.clone(), credentials, context.clone());
+        context.spawn_until_shutdown("membership guard", guard);
         tasks.spawn("server stop", async move {
             shutdown.begun().await;
             let has_leader = server.cluster_status().leader.is_some();
@@ -123,35 +120,23 @@ impl ServerTasks {
 }
 
 /// Stops the agent when its membership or its log has ended.
-fn guard_membership(
-    server: &Arc<Server>,
+async fn guard_membership(
+    server: Arc<Server>,
     identity_store: IdentityStore,
-    agent_credentials: Arc<AgentCredentials>,
+    credentials: Arc<AgentCredentials>,
     context: TaskContext,
 ) {
-    let TaskContext { tasks, shutdown, status_board, .. } = context;
-    let (subject, board, store, stop) =
-        (server.clone(), status_board.clone(), identity_store.clone(), shutdown.clone());
-    tasks.spawn("dismissal", async move {
-        if stop.or(until_removed(&subject, &agent_credentials, &board)).await.is_some() {
-            reset_and_stop(&board, REMOVED, &store, &stop);
+    let board = &context.status_board;
+    tokio::select! {
+        biased;
+        () = until_removed(&server, &credentials, board) => reset(board, REMOVED, &identity_store),
+        () = server.raft.until_lost() => reset(board, LOST, &identity_store),
+        // The cluster's feature level is too new, or the log has failed.
+        () = ended(&server) => {
+            report_failure(board, server.raft.outdated().as_deref().unwrap_or(ENDED));
         }
-    });
-    let (subject, board, stop) = (server.clone(), status_board.clone(), shutdown.clone());
-    tasks.spawn("log lost", async move {
-        if stop.or(subject.raft.until_lost()).await.is_some() {
-            reset_and_stop(&board, LOST, &identity_store, &stop);
-        }
-    });
-    let (subject, stop) = (server.clone(), shutdown.clone());
-    tasks.spawn("raft ended", async move {
-        if stop.or(ended(&subject)).await.is_some() {
-            // The cluster's feature level is too new, or the log has failed.
-            let outdated = subject.raft.outdated();
-            report_failure(&status_board, outdated.as_deref().unwrap_or(ENDED));
-            stop.begin();
-        }
-    });
+    }
+    context.shutdown.begin();
 }
 
 const LOST: &str = "this server's log has lost acknowledged entries: the agent stops, and joins \
@@ -161,19 +146,13 @@ const ENDED: &str = "this server's log cannot be written any more: the agent sto
 
 const REMOVED: &str = "this server was removed from its cluster: the agent stops";
 
-/// Resets the identity file and stops the agent. After the next start the agent belongs to no
-/// cluster until it has joined again.
-fn reset_and_stop(
-    status_board: &StatusBoard,
-    why: &str,
-    identity_store: &IdentityStore,
-    stop: &Shutdown,
-) {
+/// Resets the identity file. After the next start the agent belongs to no cluster until it has
+/// joined again.
+fn reset(status_board: &StatusBoard, why: &str, identity_store: &IdentityStore) {
     report_failure(status_board, why);
     if let Err(error) = identity_store.forget() {
         tracing::error!(%error, "cannot reset the identity file: the next start would use the old identity");
     }
-    stop.begin();
 }
 
 fn report_failure(status_board: &StatusBoard, text: &str) {
@@ -254,21 +233,15 @@ async fn watch_disk(server: Arc<Server>, status_board: StatusBoard) {
 
 /// Keeps this server's row in the member table up to date. Without a leader, tells the other
 /// servers where this one is: after a restart at new addresses no server has a correct table.
-async fn announce(
-    server: &Server,
-    own: &Admission,
-    join: &[String],
-    status_board: &StatusBoard,
-    stop: &Shutdown,
-) {
+async fn announce(server: Arc<Server>, own: Admission, join: Vec<String>, context: TaskContext) {
     loop {
         if server.cluster_status().leader.is_none() {
-            introduce(server, join).await;
-        } else if let Some(why) = describe_original(server, own).await {
-            report_failure(status_board, &why);
-            return stop.begin();
-        } else if let Some(contact) = contact(&server.replica.snapshot(), server.id(), own)
-            && let Err(error) = retry::propose(server, &contact).await
+            introduce(&server, &join).await;
+        } else if let Some(why) = describe_original(&server, &own).await {
+            report_failure(&context.status_board, &why);
+            return context.shutdown.begin();
+        } else if let Some(contact) = contact(&server.replica.snapshot(), server.id(), &own)
+            && let Err(error) = retry::propose(&*server, &contact).await
         {
             tracing::debug!(%error, "this server's address is not in the member table yet");
         }
