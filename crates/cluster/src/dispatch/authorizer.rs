@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{BoxFuture, ready};
+use futures::future::ready;
 
 use remora_model::{NodeId, Role, TokenId};
 use remora_replica::Replica;
@@ -12,8 +12,7 @@ use remora_rpc::{NotHandled, PeerCaller, RpcChannel};
 use remora_state::Outcome;
 use remora_telemetry::Tracer;
 
-use super::handler::PeerService;
-use crate::membership::credentials::AgentCredentials;
+use super::handler::{Answer, PeerService};
 use crate::peer::authorization::{decode_permitted, may_report};
 use crate::peer::messages::auth::Secret;
 use crate::peer::messages::join::AnyJoinRequest;
@@ -26,29 +25,13 @@ use crate::server::token_comparison;
 
 /// Checks the permission of each peer request, and passes allowed ones to the [`PeerService`].
 pub struct RequestAuthorizer {
-    peer_service: Arc<PeerService>,
-    join_server: Arc<JoinServer>,
-    replica: Replica,
-    tracer: Tracer,
+    pub peer_service: Arc<PeerService>,
+    pub join_server: Arc<JoinServer>,
+    pub replica: Replica,
+    pub tracer: Tracer,
 }
 
-type Answer = BoxFuture<'static, Result<Bytes, NotHandled>>;
-
 impl RequestAuthorizer {
-    pub fn new(
-        peer_service: Arc<PeerService>,
-        agent_credentials: Arc<AgentCredentials>,
-        replica: Replica,
-        tracer: Tracer,
-    ) -> RequestAuthorizer {
-        RequestAuthorizer {
-            peer_service,
-            join_server: Arc::new(JoinServer::new(agent_credentials)),
-            replica,
-            tracer,
-        }
-    }
-
     /// Answers a request that arrived on a connection for `channel`.
     pub fn answer(&self, caller: PeerCaller, channel: RpcChannel, body: &[u8]) -> Answer {
         let allowed = decode_permitted(caller.peer, channel, body).and_then(|(request, rest)| {

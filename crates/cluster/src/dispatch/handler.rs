@@ -28,6 +28,7 @@ use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse, ReadIndex};
 use crate::replication::downstream::{UpstreamState, replication_service};
 use crate::replication::receiver_memory::ReceiverMemory;
+use crate::server::join_server::JoinServer;
 use crate::server::{Server, leader_probe};
 
 /// Dispatches authorized peer requests to this agent's server or relay.
@@ -65,7 +66,7 @@ impl MemberRole {
     }
 }
 
-type Answer = BoxFuture<'static, Result<Bytes, NotHandled>>;
+pub type Answer = BoxFuture<'static, Result<Bytes, NotHandled>>;
 
 impl PeerService {
     pub fn new(backend_slot: Arc<BackendSlot>, peer_info: PeerInfo) -> PeerService {
@@ -223,12 +224,12 @@ pub fn services(
     receiver_memory: ReceiverMemory,
     tracer: &Tracer,
 ) -> BTreeMap<RpcChannel, Service> {
-    let request_authorizer = Arc::new(RequestAuthorizer::new(
-        peer_service.clone(),
-        agent_credentials.clone(),
-        replica.clone(),
-        tracer.clone(),
-    ));
+    let request_authorizer = Arc::new(RequestAuthorizer {
+        peer_service: peer_service.clone(),
+        join_server: Arc::new(JoinServer::new(agent_credentials.clone())),
+        replica: replica.clone(),
+        tracer: tracer.clone(),
+    });
     let (raft, follow) = (request_authorizer.clone(), peer_service.clone());
     let raft: Handler = Arc::new(move |caller, body| raft.take(caller, body));
     let follower = peer_service.clone();

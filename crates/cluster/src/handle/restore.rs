@@ -92,7 +92,17 @@ impl Cluster {
         options: RestoreOptions,
         pieces: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<Result<Restored, RestoreError>, E> {
-        let mut restoring = self.begin_restore(requester.clone(), options);
+        let mut restoring = RestoreSession {
+            cluster: self.clone(),
+            requester: requester.clone(),
+            id: rng::random(),
+            lineage: rng::random(),
+            stripper: TrailerStripper::default(),
+            gathered: BytesMut::new(),
+            offset: 0,
+            has_proposed: false,
+            options,
+        };
         let mut pieces = pin!(pieces);
         while let Some(piece) = pieces.next().await {
             let pushed = match piece {
@@ -144,25 +154,6 @@ impl Cluster {
     pub(super) async fn unstage(&self, id: u128) {
         if let Err(error) = self.propose(Command::Unstage(id)).await {
             tracing::debug!(%error, "cannot delete the staged backup yet");
-        }
-    }
-
-    /// Begins to restore a backup. Must be called on a server.
-    fn begin_restore(
-        &self,
-        requester: AuthenticatedCaller,
-        options: RestoreOptions,
-    ) -> RestoreSession {
-        RestoreSession {
-            cluster: self.clone(),
-            requester,
-            id: rng::random(),
-            lineage: rng::random(),
-            stripper: TrailerStripper::default(),
-            gathered: BytesMut::new(),
-            offset: 0,
-            has_proposed: false,
-            options,
         }
     }
 }

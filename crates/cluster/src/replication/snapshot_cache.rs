@@ -53,11 +53,17 @@ impl SnapshotCache {
         let size = 2 * replica.snapshot().usage().shared();
         let memory = memory::budget().edge_snapshots.acquire(size).await;
         let state = replica.snapshot();
-        let mut backlog = Backlog::after(state.applied());
+        let applied = state.applied();
+        let lineage = state.identity().lineage;
+        let mut backlog = Backlog::after(applied);
         let size = usize::try_from(state.live_size()).unwrap_or(usize::MAX);
-        let encoding = run_blocking(move || SharedSnapshot::of(&state, memory));
-        let snapshot = backlog.gather_during(replica.feed(), size, encoding).await?;
-        let snapshot = Arc::new(SharedSnapshot { backlog: backlog.into(), ..snapshot });
+        // The encoding holds the permit, because it continues if this future is dropped.
+        let encoding = run_blocking(move || (snapshot_frames(&state), memory));
+        let (frames, memory) = backlog.gather_during(replica.feed(), size, encoding).await?;
+        let backlog = backlog.into();
+        let outdated = Notify::new();
+        let snapshot =
+            Arc::new(SharedSnapshot { applied, lineage, frames, backlog, outdated, memory });
         *last = Arc::downgrade(&snapshot);
         Ok(snapshot)
     }
@@ -92,19 +98,6 @@ pub(super) fn snapshot_frames(state: &State) -> Vec<Bytes> {
 }
 
 impl SharedSnapshot {
-    fn of(state: &State, memory: CopyPermit) -> SharedSnapshot {
-        let frames = snapshot_frames(state);
-        let (applied, lineage) = (state.applied(), state.identity().lineage);
-        SharedSnapshot {
-            applied,
-            lineage,
-            frames,
-            backlog: Backlog::after(applied).into(),
-            outdated: Notify::new(),
-            memory,
-        }
-    }
-
     /// Keeps it for other receivers. A stream cannot do that, because it may stall.
     pub fn keep(self: Arc<Self>) {
         tokio::spawn(async move {

@@ -35,7 +35,7 @@ pub struct Authenticator {
     pub key_sets: KeySets,
     clock: Clock,
     token_cache: Arc<TokenCache>,
-    password_hasher: Arc<PasswordHasher>,
+    pub password_hasher: Arc<PasswordHasher>,
 }
 
 impl Authenticator {
@@ -88,15 +88,6 @@ impl Authenticator {
             created: unix_nanos(self.now()),
             ..AclTokenPut::new(accessor, Some(self.sealed(SecretId::Open(secret.into()))))
         }
-    }
-
-    /// Returns whether `hash` is that of the password.
-    pub async fn is_password(
-        &self,
-        password: Zeroizing<String>,
-        hash: PasswordHash,
-    ) -> Result<bool, LoginError> {
-        self.password_hasher.verify(password, hash).await
     }
 
     /// Decrypts a secret that a server encrypted.

@@ -98,8 +98,8 @@ impl RootPassword {
         if let Some((_, matches)) = self.compared.as_ref().filter(|(known, _)| known == hash) {
             return Some(*matches);
         }
-        let matches =
-            server.authenticator.is_password(password.clone(), hash.clone()).await.ok()?;
+        let hasher = &server.authenticator.password_hasher;
+        let matches = hasher.verify(password.clone(), hash.clone()).await.ok()?;
         self.compared = Some((hash.clone(), matches));
         Some(matches)
     }

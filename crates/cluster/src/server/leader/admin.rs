@@ -205,11 +205,11 @@ impl Server {
                     other => other,
                 };
             }
-            Ok(RemovalPlan::RemoveFromRaft) => match self.raft.remove(id).await {
-                Ok(()) => {}
-                Err(MembershipError::NotLeader { .. }) => return AdminResponse::Elsewhere,
-                Err(error) => return failed(&error),
-            },
+            Ok(RemovalPlan::RemoveFromRaft) => {
+                if let Err(error) = self.raft.remove(id).await {
+                    return failed(&error);
+                }
+            }
             Ok(RemovalPlan::RemoveMember) => {}
         }
         if !servers.members.contains(&id) {
