@@ -159,9 +159,7 @@ pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
         if let Some(why) = problem(context, OTHER_CLUSTER) {
             return why;
         }
-        let mut entries = context.status_board.entries().into_iter();
-        let join = entries.find(|(subject, entry)| subject == JOIN && entry.level != Level::Ok);
-        if let Some((_, entry)) = join {
+        if let Some(entry) = context.status_board.get(JOIN).filter(|it| it.level != Level::Ok) {
             // A probe's response has one line per check.
             return entry.text.replace('\n', " ");
         }
@@ -196,9 +194,8 @@ fn refusal(context: &TaskContext) -> Option<String> {
 
 /// Returns the text of a subject's status entry, if it reports a failure.
 fn problem(context: &TaskContext, subject: &str) -> Option<String> {
-    let mut entries = context.status_board.entries().into_iter();
-    let entry = entries.find(|(known, entry)| known == subject && entry.level == Level::Failed);
-    entry.map(|(_, entry)| entry.text)
+    let entry = context.status_board.get(subject)?;
+    (entry.level == Level::Failed).then_some(entry.text)
 }
 
 async fn linearizable(cluster: &Cluster) -> Option<String> {

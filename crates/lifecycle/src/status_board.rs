@@ -57,16 +57,24 @@ impl StatusBoard {
         self.entries.lock().remove(subject);
     }
 
+    /// Sets a warning while there is a problem, and clears the subject otherwise.
+    pub fn warn_or_clear(&self, subject: &str, problem: Option<impl Into<String>>) {
+        match problem {
+            Some(text) => self.set(subject, Level::Warning, text),
+            None => self.clear(subject),
+        }
+    }
+
+    pub fn get(&self, subject: &str) -> Option<StatusEntry> {
+        self.entries.lock().get(subject).cloned()
+    }
+
     pub fn contains(&self, subject: &str) -> bool {
         self.entries.lock().contains_key(subject)
     }
 
     /// Returns all entries, ordered by subject.
     pub fn entries(&self) -> Vec<(String, StatusEntry)> {
-        self.entries
-            .lock()
-            .iter()
-            .map(|(subject, entry)| (subject.clone(), entry.clone()))
-            .collect()
+        self.entries.lock().clone().into_iter().collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Reports the policies of this agent's join token that were deleted.
 
-use remora_lifecycle::{Level, StatusBoard};
+use remora_lifecycle::StatusBoard;
 use remora_model::NodeId;
 use remora_state::{State, Topic};
 
@@ -15,13 +15,10 @@ pub async fn report(edge: &Edge, status_board: &StatusBoard) {
     loop {
         let problem = describe(&edge.replica.snapshot(), edge.id());
         if problem != reported {
-            match &problem {
-                Some(text) => {
-                    tracing::warn!("{text}");
-                    status_board.set(SUBJECT, Level::Warning, text.as_str());
-                }
-                None => status_board.clear(SUBJECT),
+            if let Some(text) = &problem {
+                tracing::warn!("{text}");
             }
+            status_board.warn_or_clear(SUBJECT, problem.as_deref());
             reported = problem;
         }
         watch.changed().await;

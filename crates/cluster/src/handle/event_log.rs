@@ -328,15 +328,8 @@ fn show(view: &ClusterView, status_board: &StatusBoard) {
     }
     let silent = view.servers.iter().filter(|(_, seen)| seen.silent.is_some());
     let silent: Vec<String> = silent.map(|(id, seen)| named(*id, &seen.name)).collect();
-    if silent.is_empty() {
-        status_board.clear(MEMBERS);
-    } else {
-        status_board.set(
-            MEMBERS,
-            Level::Warning,
-            format!("unreachable servers: {}", list(&silent)),
-        );
-    }
+    let problem = (!silent.is_empty()).then(|| format!("unreachable servers: {}", list(&silent)));
+    status_board.warn_or_clear(MEMBERS, problem);
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use remora_lifecycle::{Level, StatusBoard};
+use remora_lifecycle::StatusBoard;
 use remora_replica::Replica;
 use remora_state::{Settings, Topic};
 
@@ -67,13 +67,8 @@ pub async fn report(
     let mut watch = replica.watch([Topic::Members]);
     loop {
         let state = replica.snapshot();
-        match configured_settings
-            .differences(&state.identity().settings)
-            .filter(|_| state.is_bootstrapped())
-        {
-            Some(text) => status_board.set(SUBJECT, Level::Warning, text),
-            None => status_board.clear(SUBJECT),
-        }
+        let differences = configured_settings.differences(&state.identity().settings);
+        status_board.warn_or_clear(SUBJECT, differences.filter(|_| state.is_bootstrapped()));
         // The wait may be long, and must not keep old keys in memory.
         drop(state);
         watch.changed().await;

@@ -42,11 +42,8 @@ pub async fn check(server: Arc<Server>, join: Vec<String>, status_board: StatusB
             }
         }
         let found = discover(&server.pool, &join, &server.peer_info()).await;
-        if found.iter().all(|agent| *agent == Discovered::Myself) {
-            status_board.set(SUBJECT, Level::Warning, NO_OTHER_SERVER);
-        } else {
-            status_board.clear(SUBJECT);
-        }
+        let lists_no_other = found.iter().all(|agent| *agent == Discovered::Myself);
+        status_board.warn_or_clear(SUBJECT, lists_no_other.then_some(NO_OTHER_SERVER));
         if found.iter().any(|agent| matches!(agent, Discovered::Member(..))) {
             return;
         }
