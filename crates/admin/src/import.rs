@@ -15,7 +15,7 @@ use remora_admin_api::ImportParams;
 use remora_cluster::{AdminError, AuthenticatedCaller, Cluster, ImportError, ImportOptions};
 use remora_http::{BodyError, pieces};
 use remora_model::limits;
-use remora_state::{Command, CommandRejected, ImportRejected, ImportSummary};
+use remora_state::{Command, CommandRejected, ImportRejected};
 
 use super::cluster::acl::enable_acls;
 use super::snapshot::{Limiter, admit, text_response};
@@ -58,13 +58,15 @@ pub async fn etcd(
         );
         return text_response(&parts, StatusCode::SERVICE_UNAVAILABLE, &text);
     }
-    match result {
-        Ok(summary) => summary_response(&parts, StatusCode::OK, &summary),
+    let (status, summary) = match result {
+        Ok(summary) => (StatusCode::OK, summary),
         Err(ImportError::Rejected(ImportRejected::Conflicts(summary))) => {
-            summary_response(&parts, StatusCode::CONFLICT, &summary)
+            (StatusCode::CONFLICT, *summary)
         }
-        Err(error) => text_response(&parts, status_of(&error), &error),
-    }
+        Err(error) => return text_response(&parts, status_of(&error), &error),
+    };
+    let kind = HeaderValue::from_static("application/json");
+    build_response(&parts, status, kind, serde_json::json!(summary).to_string())
 }
 
 /// etcd's authentication does not cover the catalog, whose health checks make an agent fetch any URL.
@@ -133,15 +135,6 @@ fn status_of(error: &ImportError) -> StatusCode {
         ImportError::Read(_) | ImportError::Staging(_) => StatusCode::SERVICE_UNAVAILABLE,
         ImportError::Unknown(_) => StatusCode::INTERNAL_SERVER_ERROR,
     }
-}
-
-fn summary_response(
-    parts: &AdminParts,
-    status: StatusCode,
-    summary: &ImportSummary,
-) -> Response<Body> {
-    let kind = HeaderValue::from_static("application/json");
-    build_response(parts, status, kind, serde_json::json!(summary).to_string())
 }
 
 #[cfg(test)]

@@ -224,18 +224,13 @@ fn respond(
     if let Some(Path(only)) = only {
         checks.retain(|(name, _)| *name == only);
         if checks.is_empty() {
-            return nosniff(build_response(
-                parts,
-                StatusCode::NOT_FOUND,
-                TEXT,
-                "404 page not found\n",
-            ));
+            return plain_text(parts, StatusCode::NOT_FOUND, "404 page not found\n");
         }
     }
     checks.retain(|(name, _)| !is_excluded(request, name));
     let verbose = parameters(request).any(|(name, _)| name == "verbose");
     let (status, text) = render(&checks, verbose);
-    nosniff(build_response(parts, status, TEXT, text))
+    plain_text(parts, status, text)
 }
 
 fn is_excluded(request: &Request<Body>, check: &str) -> bool {
@@ -264,14 +259,13 @@ fn render(checks: &[Check], verbose: bool) -> (StatusCode, String) {
 }
 
 fn not_allowed(parts: &AdminParts) -> Response<Body> {
-    let status = StatusCode::METHOD_NOT_ALLOWED;
-    let mut response = build_response(parts, status, TEXT, "Method Not Allowed\n");
+    let mut response = plain_text(parts, StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
-    nosniff(response)
+    response
 }
 
-fn nosniff(mut response: Response<Body>) -> Response<Body> {
-    let nosniff = HeaderValue::from_static("nosniff");
-    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, nosniff);
+fn plain_text(parts: &AdminParts, status: StatusCode, text: impl Into<Body>) -> Response<Body> {
+    let mut response = build_response(parts, status, TEXT, text);
+    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }

@@ -5,7 +5,8 @@ use remora_cluster::{OTHER_CLUSTER, OUT_OF_MEMORY};
 use remora_model::ServerFault;
 use remora_text::units::count;
 
-use super::{clocks, list_names, storage};
+use super::storage::REPLICA_ADVICE;
+use super::{clocks, list_names};
 
 /// The board's subject under which an agent reports that its node name is taken.
 pub(super) const NAME_CONFLICT: &str = "cluster/name";
@@ -62,28 +63,22 @@ fn lost_quorum(status: &AgentStatus) -> Option<Quorum> {
 }
 
 pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
-    if let Some(entry) = status.board_problems().find(|entry| entry.subject == NAME_CONFLICT) {
-        let headline = "This agent's node name is in use".to_owned();
-        return Some(Outage::new(headline, &entry.text, String::new()));
-    }
-    if let Some(entry) = status.board_problems().find(|entry| entry.subject == OTHER_CLUSTER) {
-        let headline = "This agent's servers were replaced by a different cluster".to_owned();
-        return Some(Outage::new(headline, &entry.text, String::new()));
-    }
-    if let Some(entry) = status.board_problems().find(|entry| entry.subject == OUT_OF_MEMORY) {
-        let headline = "This agent has too little memory for the cluster's data".to_owned();
-        return Some(Outage::new(headline, &entry.text, storage::REPLICA_ADVICE.to_owned()));
+    for (subject, headline, advice) in [
+        (NAME_CONFLICT, "This agent's node name is in use", ""),
+        (OTHER_CLUSTER, "This agent's servers were replaced by a different cluster", ""),
+        (OUT_OF_MEMORY, "This agent has too little memory for the cluster's data", REPLICA_ADVICE),
+    ] {
+        if let Some(entry) = status.board_problems().find(|entry| entry.subject == subject) {
+            return Some(Outage::new(headline.to_owned(), &entry.text, advice.to_owned()));
+        }
     }
     let servers = status.members.iter().filter(|member| member.role == "server" && !member.alive);
     let clock = clocks::advice(status, servers);
     if status.id == 0 {
         let headline = "This agent has not joined its cluster".to_owned();
         let advice = "Check `cluster.join`, the join token and this agent's log.".to_owned();
-        return Some(Outage::new(
-            headline,
-            "this agent has not joined yet",
-            clock.unwrap_or(advice),
-        ));
+        let summary = "this agent has not joined yet";
+        return Some(Outage::new(headline, summary, clock.unwrap_or(advice)));
     }
     if is_isolated(status) {
         let headline = "This agent cannot reach any server".to_owned();
