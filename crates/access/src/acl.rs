@@ -13,7 +13,7 @@ use super::effective_rules::EffectiveRules;
 use super::footprint::Tally;
 use super::policy;
 use super::rule::{Level, Resource, Rules};
-use super::table_diff::{changes, put_row};
+use super::table_diff::{changes, put_row, puts};
 use super::templates::{NODE, SERVICE, Template};
 
 /// The policy that permits everything.
@@ -317,22 +317,13 @@ impl Acl {
 
     /// Returns all rows as changes, which rebuild this value when they are applied in order.
     pub fn rows(&self) -> impl Iterator<Item = AclChange> {
-        let policies =
-            self.policies.iter().map(|(id, row)| AclChange::Policy(*id, Some(row.clone())));
-        let roles = self.roles.iter().map(|(id, row)| AclChange::Role(*id, Some(row.clone())));
-        let tokens = self.tokens.iter().map(|(id, row)| AclChange::Token(*id, Some(row.clone())));
-        let auth_methods = self.auth_methods.changes().map(AclChange::AuthMethod);
-        let first = [AclChange::Switch(self.switch)].into_iter();
-        let names =
-            self.token_names.iter().map(|(id, name)| AclChange::TokenName(*id, Some(name.clone())));
-        let key_lists = self.key_list_policy.then_some(AclChange::KeyListPolicy(true));
-        first
-            .chain(policies)
-            .chain(roles)
-            .chain(tokens)
-            .chain(auth_methods)
-            .chain(names)
-            .chain(key_lists)
+        std::iter::once(AclChange::Switch(self.switch))
+            .chain(puts(&self.policies, AclChange::Policy))
+            .chain(puts(&self.roles, AclChange::Role))
+            .chain(puts(&self.tokens, AclChange::Token))
+            .chain(self.auth_methods.changes().map(AclChange::AuthMethod))
+            .chain(puts(&self.token_names, AclChange::TokenName))
+            .chain(self.key_list_policy.then_some(AclChange::KeyListPolicy(true)))
     }
 
     /// Returns the changes that turn an older version of the tables into this one.
@@ -375,16 +366,11 @@ impl Acl {
     }
 
     fn apply_token(&mut self, id: AclId, token: Option<&Arc<AclToken>>) {
-        let old = match token {
-            Some(token) => self.tokens.insert(id, token.clone()),
-            None => {
-                self.auth_methods.forget_token(id);
-                self.token_names.remove(&id);
-                self.tokens.remove(&id)
-            }
-        };
-        self.tally.replace(old.as_ref(), token);
-        if let Some(old) = old {
+        if token.is_none() {
+            self.auth_methods.forget_token(id);
+            self.token_names.remove(&id);
+        }
+        if let Some(old) = self.tally.put(&mut self.tokens, &id, token) {
             // Among the changes of several entries, the next token with this secret may come first.
             if self.digests.get(&old.digest) == Some(&id) {
                 self.digests.remove(&old.digest);

@@ -15,7 +15,7 @@ use super::acl_commands::{
     check_name, delete_tokens, single_change,
 };
 use super::footprint::Tally;
-use super::table_diff::changes;
+use super::table_diff::{changes, puts};
 
 /// An auth method. Its type is always `jwt`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,11 +174,8 @@ impl AuthMethods {
     }
 
     pub(super) fn changes(&self) -> impl Iterator<Item = AuthMethodChange> {
-        let methods = self.methods.iter();
-        let methods =
-            methods.map(|(name, row)| AuthMethodChange::Method(name.clone(), Some(row.clone())));
-        let rules = self.rules.iter();
-        let rules = rules.map(|(id, row)| AuthMethodChange::Rule(*id, Some(row.clone())));
+        let methods = puts(&self.methods, AuthMethodChange::Method);
+        let rules = puts(&self.rules, AuthMethodChange::Rule);
         let tokens = self.tokens.iter();
         let tokens = tokens.map(|(id, method)| AuthMethodChange::Token(*id, method.clone()));
         methods.chain(rules).chain(tokens)

@@ -24,6 +24,14 @@ pub fn changes<'a, K: Ord + Clone, V: PartialEq + Clone, C>(
     changed(old, new).map(move |(key, row)| change(key.clone(), row.cloned()))
 }
 
+/// Returns the changes that build a table from an empty one.
+pub fn puts<K: Ord + Clone, V: Clone, C>(
+    table: &OrdMap<K, V>,
+    change: fn(K, Option<V>) -> C,
+) -> impl Iterator<Item = C> {
+    table.iter().map(move |(key, row)| change(key.clone(), Some(row.clone())))
+}
+
 /// Puts a row, or deletes it if `row` is `None`. Returns the old row.
 pub fn put_row<K: Ord + Clone, V: Clone>(
     table: &mut OrdMap<K, V>,

@@ -10,7 +10,7 @@ use remora_model::KeyRange;
 
 use super::footprint::Tally;
 use super::range_coverage;
-use super::table_diff::changes;
+use super::table_diff::{changes, puts};
 
 /// The user, and the role, that may do everything.
 pub const ROOT: &str = "root";
@@ -136,24 +136,17 @@ impl UserTable {
 
     /// Returns all rows as changes, which rebuild this value when they are applied in order.
     pub fn rows(&self) -> impl Iterator<Item = UserChange> {
-        let user = |(name, user): (&Arc<str>, &Arc<User>)| {
-            UserChange::User(name.clone(), Some(user.clone()))
-        };
-        let role = |(name, role): (&Arc<str>, &Arc<Role>)| {
-            UserChange::Role(name.clone(), Some(role.clone()))
-        };
-        let switch = UserChange::Switch(self.switch);
-        [switch].into_iter().chain(self.users().map(user)).chain(self.roles().map(role))
+        std::iter::once(UserChange::Switch(self.switch))
+            .chain(puts(&self.users, UserChange::User))
+            .chain(puts(&self.roles, UserChange::Role))
     }
 
     /// Returns the changes that turn an older version of the table into this one.
     pub fn changes_since<'a>(&'a self, old: &'a UserTable) -> impl Iterator<Item = UserChange> {
         let switch = (self.switch != old.switch).then_some(UserChange::Switch(self.switch));
-        switch.into_iter().chain(changes(&old.users, &self.users, UserChange::User)).chain(changes(
-            &old.roles,
-            &self.roles,
-            UserChange::Role,
-        ))
+        let users = changes(&old.users, &self.users, UserChange::User);
+        let roles = changes(&old.roles, &self.roles, UserChange::Role);
+        switch.into_iter().chain(users).chain(roles)
     }
 
     /// Applies a change. Nothing else modifies the table.
