@@ -3,10 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use remora_lifecycle::Shutdown;
-use remora_model::{KeyPath, KeySource, PathDialect};
+use remora_model::{KeyPath, PathDialect};
 use remora_state::{NotHeld, State, Topic};
 
 use super::config::Attributes;
@@ -55,14 +53,9 @@ impl FileJob for PrefixJob {
             Err(why @ NotHeld::Pending(_)) => (0, RunResult::Waiting(why.to_string())),
             Err(why) => (0, RunResult::Failed(why.to_string())),
         };
-        let topics = self.folder.watched().into_iter().map(topic).collect();
+        let topics = self.folder.watched().into_iter().map(Topic::from).collect();
         Some(RunReport { topics, files: ReadFiles::default(), result, written, digest: None })
     }
-}
-
-fn topic(source: KeySource) -> Topic {
-    let topic = if source.is_prefix() { Topic::Prefix } else { Topic::Key };
-    topic(Bytes::from(source.text))
 }
 
 fn layout_of(folder: &KeyPath, state: &State) -> Layout {

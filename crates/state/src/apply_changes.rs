@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use imbl::{OrdMap, OrdSet};
+
 use remora_access::table_diff::put_row;
-use remora_model::{LeaseId, NodeId, Revision, Role};
+use remora_model::{NodeId, Revision, Role};
 
 use super::State;
 use super::change::{Change, Changes};
@@ -170,11 +172,7 @@ impl State {
             Change::Lost(id, member) => (&mut self.lost, *id, member),
             _ => return,
         };
-        let old = match member {
-            Some(member) => table.insert(id, Arc::new(member.clone())),
-            None => table.remove(&id),
-        };
-        if let Some(old) = old {
+        if let Some(old) = put_row(table, &id, member.clone().map(Arc::new).as_ref()) {
             self.agent_names.remove(&(old.name.folded(), id));
             self.agent_nonces.remove(&(old.nonce, id));
             self.upstreams.remove(&id);
@@ -260,22 +258,9 @@ impl State {
         self.keys_size += row.map_or(0, weight);
         self.keys_size -= old.map_or(0, weight);
         let holder = |row: &Arc<KeyRow>| row.holder();
-        self.sessions.move_lock(key, old.and_then(holder), row.and_then(holder));
-        let lease = |row: &Arc<KeyRow>| row.lease;
-        let was = old.map_or(LeaseId::NONE, lease);
-        let is = row.map_or(LeaseId::NONE, lease);
-        if was == is {
-            return;
-        }
-        if let Some(keys) = self.lease_keys.get_mut(&was) {
-            keys.remove(key);
-            if keys.is_empty() {
-                self.lease_keys.remove(&was);
-            }
-        }
-        if !is.is_none() {
-            self.lease_keys.entry(is).or_default().insert(key.clone());
-        }
+        move_key(&mut self.sessions.held, key, old.and_then(holder), row.and_then(holder));
+        let lease = |row: &Arc<KeyRow>| (!row.lease.is_none()).then_some(row.lease);
+        move_key(&mut self.lease_keys, key, old.and_then(lease), row.and_then(lease));
     }
 
     pub(super) fn add_tombstone(&mut self, key: &Key, tombstone: Tombstone) {
@@ -296,5 +281,28 @@ impl State {
         let forgotten = self.deletions.iter().take_while(|(revision, _)| *revision <= floor);
         let forgotten: Vec<Key> = forgotten.map(|(_, key)| key.clone()).collect();
         forgotten.iter().for_each(|key| self.remove_tombstone(key));
+    }
+}
+
+/// Moves a key between the sets of its owners, which are sessions or leases. No set stays empty.
+fn move_key<O: Ord + Copy>(
+    sets: &mut OrdMap<O, OrdSet<Key>>,
+    key: &Key,
+    was: Option<O>,
+    is: Option<O>,
+) {
+    if was == is {
+        return;
+    }
+    if let Some(was) = was
+        && let Some(keys) = sets.get_mut(&was)
+    {
+        keys.remove(key);
+        if keys.is_empty() {
+            sets.remove(&was);
+        }
+    }
+    if let Some(is) = is {
+        sets.entry(is).or_default().insert(key.clone());
     }
 }

@@ -108,7 +108,9 @@ impl State {
             Command::SessionDestroy(id) => self.permits_session(authorizer, *id),
             Command::LeaseRevoke(id) => self.permits_revocation(authorizer, *id),
             // A command on behalf of a caller can't contain another one.
-            Command::OnBehalfOf(_) => self.authenticated(authorizer).and(Err(Denied::Permission)),
+            Command::OnBehalfOf(_) => {
+                authorizer.may(RequiredPermission::User).and(Err(Denied::Permission))
+            }
             Command::Acl(command) => self.permits_acl(authorizer, command),
             Command::Autopilot { .. } => authorizer.may(OPERATOR_WRITE),
             // Users and roles, history, and commands of operators.
@@ -149,10 +151,6 @@ impl State {
             | Command::Capacity(..)
             | Command::Checkpoint => authorizer.may(RequiredPermission::Root),
         }
-    }
-
-    fn authenticated(&self, authorizer: &Authorizer<'_>) -> Result<(), Denied> {
-        authorizer.may(RequiredPermission::User)
     }
 
     fn permits_revocation(&self, authorizer: &Authorizer<'_>, id: LeaseId) -> Result<(), Denied> {

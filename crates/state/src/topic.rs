@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use remora_model::{Folded, Index, KeyRange, NodeId};
+use remora_model::{Folded, Index, KeyRange, KeySource, NodeId};
 
 /// Something that can change. Subscribers are woken exactly when the index of the topic advances.
 ///
@@ -77,6 +77,13 @@ impl Topic {
             Some(name) => vec![self.in_link(&name.into()), Topic::Links],
             None => vec![self],
         }
+    }
+}
+
+impl From<KeySource> for Topic {
+    fn from(source: KeySource) -> Topic {
+        let topic = if source.is_prefix() { Topic::Prefix } else { Topic::Key };
+        topic(Bytes::from(source.text))
     }
 }
 

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 
-use bytes::Bytes;
 use rustix::process::{Resource, getrlimit};
 
 use remora_cluster::Cluster;
@@ -209,8 +208,5 @@ fn readable_folder(state: &State, prefix: &str) -> Result<KeyPath, NotHeld> {
 /// Returns the topics of the keys below the prefixes.
 pub(super) fn topics(prefixes: &[String]) -> impl Iterator<Item = Topic> + '_ {
     let folders = prefixes.iter().map(|prefix| KeyPath::folder(prefix, PathDialect::Native));
-    folders.flat_map(|folder| folder.watched()).map(|source| {
-        let topic = if source.is_prefix() { Topic::Prefix } else { Topic::Key };
-        topic(Bytes::from(source.text))
-    })
+    folders.flat_map(|folder| folder.watched()).map(Topic::from)
 }

@@ -20,7 +20,7 @@ pub struct Sessions {
     pub index: Index,
     pub delays: OrdMap<Key, LockDelay>,
     /// Derived: the keys that each session holds.
-    held: OrdMap<SessionId, OrdSet<Key>>,
+    pub held: OrdMap<SessionId, OrdSet<Key>>,
     /// Derived: the sessions of each node.
     on_nodes: OrdSet<(Folded, SessionId)>,
     /// Derived: the sessions that depend on each check.
@@ -60,24 +60,6 @@ impl Sessions {
         let old = put_row(&mut self.delays, key, delay.as_ref());
         self.weight += delay.map_or(0, |_| quota_usage::delay(key));
         self.weight -= old.map_or(0, |_| quota_usage::delay(key));
-    }
-
-    /// Records that a key's lock has passed from one session to another.
-    pub fn move_lock(&mut self, key: &Key, was: Option<SessionId>, is: Option<SessionId>) {
-        if was == is {
-            return;
-        }
-        if let Some(was) = was
-            && let Some(keys) = self.held.get_mut(&was)
-        {
-            keys.remove(key);
-            if keys.is_empty() {
-                self.held.remove(&was);
-            }
-        }
-        if let Some(is) = is {
-            self.held.entry(is).or_default().insert(key.clone());
-        }
     }
 
     /// Returns the size in bytes, as the quota counts it.

@@ -246,13 +246,7 @@ impl State {
         after: Option<&Key>,
     ) -> Result<HistoryPage, RangeError> {
         let past = self.past().ok_or(RangeError::NoHistory)?;
-        let (compacted, current) = (past.history.compacted(), self.revision);
-        if revision < compacted {
-            return Err(RangeError::Compacted { asked: revision, compacted });
-        }
-        if revision > current {
-            return Err(RangeError::Future { asked: revision, current });
-        }
+        self.holds(revision)?;
         let (mut page, mut weight) = (Vec::new(), 0);
         let rest = after.map_or_else(|| Some(range.clone()), |after| range.after(after));
         let Some(rest) = rest else { return Ok(HistoryPage::Rows(page, false)) };

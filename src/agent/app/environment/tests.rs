@@ -3,6 +3,8 @@
 use std::io::ErrorKind;
 use std::process::Command as Process;
 
+use bytes::Bytes;
+
 use remora_model::{Applied, ClusterTime, NodeName};
 use remora_state::{ClusterBootstrap, Command, KvCommand, Proposal, SnapshotScope};
 
