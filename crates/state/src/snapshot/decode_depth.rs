@@ -11,17 +11,8 @@ thread_local! {
     static DEPTH: Cell<usize> = const { Cell::new(0) };
 }
 
+/// Leaves a level when it is dropped.
 struct DepthGuard;
-
-impl DepthGuard {
-    fn enter(most: usize) -> Option<DepthGuard> {
-        let depth = DEPTH.get();
-        (depth < most).then(|| {
-            DEPTH.set(depth + 1);
-            DepthGuard
-        })
-    }
-}
 
 impl Drop for DepthGuard {
     fn drop(&mut self) {
@@ -29,32 +20,25 @@ impl Drop for DepthGuard {
     }
 }
 
-fn read<'de, D, T>(from: D, most: usize) -> Result<T, D::Error>
-where
-    D: Deserializer<'de>,
-    T: Deserialize<'de>,
-{
-    let Some(_guard) = DepthGuard::enter(most) else {
+fn read<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+    most: usize,
+) -> Result<T, D::Error> {
+    if DEPTH.get() >= most {
         return Err(D::Error::custom("nested too deeply"));
-    };
+    }
+    DEPTH.set(DEPTH.get() + 1);
+    let _guard = DepthGuard;
     T::deserialize(from)
 }
 
 /// Deserializes a command within a command. For `#[serde(deserialize_with)]`.
-pub fn command<'de, D, T>(from: D) -> Result<T, D::Error>
-where
-    D: Deserializer<'de>,
-    T: Deserialize<'de>,
-{
+pub fn command<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
     read(from, limits::COMMAND_DEPTH)
 }
 
 /// Deserializes a transaction, or a transaction's result, within another one.
-pub fn txn<'de, D, T>(from: D) -> Result<T, D::Error>
-where
-    D: Deserializer<'de>,
-    T: Deserialize<'de>,
-{
+pub fn txn<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
     read(from, limits::COMMAND_DEPTH + limits::TXN_DEPTH)
 }
 
