@@ -160,7 +160,7 @@ impl StagedFile {
             self.to_remove = Some(stand_in.clone());
             stand_in::make(&stand_in, &self.destination)
                 .map_err(WriteError::io("create the directory", &stand_in))?;
-            path = stand_in::path(&stand_in, &self.destination);
+            path = stand_in.join(self.destination.file_name().unwrap_or_default());
             opened = open(&path);
         }
         let file = opened.map_err(WriteError::io("create a new file for", &self.destination))?;

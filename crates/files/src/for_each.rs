@@ -14,7 +14,6 @@ use remora_state::State;
 
 use super::config::Attributes;
 use super::directory_writer::{DirectoryWriter, and_more};
-use super::error::WriteError;
 use super::guard::missing_instances;
 use super::host::LocalHost;
 use super::layout::{Layout, LayoutError, check_path};
@@ -179,10 +178,6 @@ impl FileJob for ForEachJob {
 
     fn may_name_instances(&self) -> bool {
         manifest::exists(&self.writer.root)
-    }
-
-    async fn restore(&mut self) -> Result<bool, WriteError> {
-        Ok(false)
     }
 
     async fn act(&mut self, state: &Arc<State>, stop: &Shutdown) -> Option<RunReport> {

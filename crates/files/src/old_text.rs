@@ -3,19 +3,12 @@
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::accounts::Owner;
 use super::atomic_write::{PERMISSION_BITS, directory_of, stage_name, sync};
 use super::attributes::{self, CopiedAttributes};
 use super::error::WriteError;
-
-/// Returns the path of a file's backup.
-pub(super) fn backup_path(file: &Path) -> PathBuf {
-    let mut path = file.as_os_str().to_owned();
-    path.push(".bak");
-    path.into()
-}
 
 /// Copies `file` to `copy`, and replaces a copy that is there already. Does nothing if there is no
 /// file.

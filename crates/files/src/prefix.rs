@@ -9,7 +9,6 @@ use remora_state::{NotHeld, State, Topic};
 
 use super::config::Attributes;
 use super::directory_writer::DirectoryWriter;
-use super::error::WriteError;
 use super::host::ReadFiles;
 use super::layout::{Layout, lay_out};
 use super::watch_loop::{FileJob, RunReport, RunResult};
@@ -33,10 +32,6 @@ impl FileJob for PrefixJob {
 
     fn may_name_instances(&self) -> bool {
         false
-    }
-
-    async fn restore(&mut self) -> Result<bool, WriteError> {
-        Ok(false)
     }
 
     async fn act(&mut self, state: &Arc<State>, stop: &Shutdown) -> Option<RunReport> {

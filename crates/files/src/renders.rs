@@ -18,7 +18,8 @@ pub struct Renders(Arc<Mutex<BTreeMap<String, Arc<Render>>>>);
 #[derive(Default)]
 pub(super) struct Render {
     last: Mutex<LastRender>,
-    wanted: Notify,
+    /// Signals that an operator requests a rendering.
+    pub(super) wanted: Notify,
     pub(super) repair: Notify,
 }
 
@@ -87,11 +88,6 @@ impl Render {
     /// Records the digest of the file's content. Returns the bits in which it has changed.
     pub(super) fn set_digest(&self, digest: u64) -> u64 {
         std::mem::replace(&mut self.last.lock().digest, digest) ^ digest
-    }
-
-    /// Waits until an operator requests a rendering.
-    pub(super) async fn wanted(&self) {
-        self.wanted.notified().await;
     }
 
     fn status(&self, file: &str) -> RenderStatus {

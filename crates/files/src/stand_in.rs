@@ -3,7 +3,7 @@
 //! relative paths.
 
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf, absolute};
+use std::path::{Path, absolute};
 use std::{fs, io};
 
 use remora_model::limits;
@@ -21,9 +21,4 @@ pub(super) fn make(directory: &Path, destination: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Returns the path in `directory` for the new content of `destination`.
-pub(super) fn path(directory: &Path, destination: &Path) -> PathBuf {
-    directory.join(destination.file_name().unwrap_or_default())
 }

@@ -240,7 +240,7 @@ pub(super) fn commit(
 ) -> WriteOutcome {
     let prepare = || {
         if spec.backup {
-            old_text::keep(&spec.destination, &old_text::backup_path(&spec.destination))?;
+            old_text::keep(&spec.destination, &spec.destination.with_added_extension("bak"))?;
         }
         pending_reload.map_or(Ok(()), |reload| reload.mark(last_text))
     };

@@ -49,7 +49,9 @@ pub(super) trait FileJob: Send + 'static {
     ) -> impl Future<Output = Option<RunReport>> + Send;
 
     /// Brings back the text of the last successful reload. Returns false if there is none.
-    fn restore(&mut self) -> impl Future<Output = Result<bool, WriteError>> + Send;
+    fn restore(&mut self) -> impl Future<Output = Result<bool, WriteError>> + Send {
+        std::future::ready(Ok(false))
+    }
 
     /// Returns the files that this job keeps up to date, and their configured attributes.
     fn destinations(&self) -> (Vec<PathBuf>, Attributes);
@@ -282,7 +284,7 @@ impl Runner {
                     is_wanted = true;
                 }
                 () = sleep => return None,
-                () = self.render.wanted() => is_wanted = true,
+                () = self.render.wanted.notified() => is_wanted = true,
                 rollback = rollback_request(&mut self.reload_handle) => return Some(rollback),
             }
             debounce.changed(Instant::now());
