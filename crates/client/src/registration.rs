@@ -63,15 +63,11 @@ pub fn check(def: &CheckDef) -> Value {
         | CheckKind::Maintenance
         | CheckKind::Session { .. } => json!({}),
     };
-    let after = def
-        .deregister_after
-        .map(|after| json!({ "DeregisterCriticalServiceAfter": duration(after) }));
-    if let Value::Object(body) = &mut body {
-        for part in [Some(kind), after].into_iter().flatten() {
-            if let Value::Object(part) = part {
-                body.extend(part);
-            }
-        }
+    if let (Value::Object(body), Value::Object(kind)) = (&mut body, kind) {
+        body.extend(kind);
+    }
+    if let Some(after) = def.deregister_after {
+        body["DeregisterCriticalServiceAfter"] = json!(duration(after));
     }
     body
 }
