@@ -3,15 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use remora_lifecycle::Shutdown;
-use remora_model::{KeyPath, KeySource, PathDialect};
+use remora_model::{KeyPath, PathDialect};
 use remora_state::{NotHeld, State, Topic};
 
 use super::config::Attributes;
 use super::directory_writer::DirectoryWriter;
-use super::error::WriteError;
 use super::host::ReadFiles;
 use super::layout::{Layout, lay_out};
 use super::watch_loop::{FileJob, RunReport, RunResult};
@@ -37,10 +34,6 @@ impl FileJob for PrefixJob {
         false
     }
 
-    async fn restore(&mut self) -> Result<bool, WriteError> {
-        Ok(false)
-    }
-
     async fn act(&mut self, state: &Arc<State>, stop: &Shutdown) -> Option<RunReport> {
         let readable = self.folder.readable(
             |source| state.holds_range(&source.range),
@@ -55,14 +48,9 @@ impl FileJob for PrefixJob {
             Err(why @ NotHeld::Pending(_)) => (0, RunResult::Waiting(why.to_string())),
             Err(why) => (0, RunResult::Failed(why.to_string())),
         };
-        let topics = self.folder.watched().into_iter().map(topic).collect();
+        let topics = self.folder.watched().into_iter().map(Topic::from).collect();
         Some(RunReport { topics, files: ReadFiles::default(), result, written, digest: None })
     }
-}
-
-fn topic(source: KeySource) -> Topic {
-    let topic = if source.is_prefix() { Topic::Prefix } else { Topic::Key };
-    topic(Bytes::from(source.text))
 }
 
 fn layout_of(folder: &KeyPath, state: &State) -> Layout {
