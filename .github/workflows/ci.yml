@@ -26,7 +26,7 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: scripts/test
       # This container has neither a Docker engine nor what Kubernetes needs.
-      - run: scripts/test-system processes
+      - run: scripts/test-system processes production
 
   release:
     if: github.ref_type == 'tag'

@@ -9,7 +9,13 @@ from fnmatch import fnmatchcase
 from pathlib import PurePosixPath
 
 EVERYTHING = "everything"
-LINTS = {"scripts/lint", "scripts/test-python", "scripts/sim-planted --check", "scripts/check-chart"}
+SCRIPTS = {
+    "scripts/check-chart",
+    "scripts/lint",
+    "scripts/sim-planted --check",
+    "scripts/test-production",
+    "scripts/test-python",
+}
 # The package of each test binary.
 SUITES = {
     "against": "remora-tests",
@@ -116,7 +122,7 @@ def left_out(repository: Repository, plan: Plan) -> dict[str, list[str]]:
         "unit tests": set(repository.packages.values()) - selected,
         "suites": SUITES.keys() - selected - {"it"},
         "modules of tests/it": set() if "it" in selected else modules,
-        "scripts": LINTS - selected,
+        "scripts": SCRIPTS - selected,
         "pages": set(repository.pages) - selected,
     }
     return {kind: sorted(names) for kind, names in omitted.items() if names}

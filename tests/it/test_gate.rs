@@ -31,7 +31,7 @@ fn overrides(profile: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// The steps of `.ci/run`, as `RECORDER` sees them.
-const STEPS: [&str; 12] = [
+const STEPS: [&str; 13] = [
     "cargo fmt",
     "lint",
     "test-python",
@@ -42,6 +42,7 @@ const STEPS: [&str; 12] = [
     "slowest-tests",
     "cargo build",
     "test-containers",
+    "test-production",
     "cargo nextest run --profile quick --ignore-default-filter --filterset not default()",
     "test-kubernetes --quick",
 ];
