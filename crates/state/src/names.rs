@@ -200,7 +200,9 @@ impl Names {
                 self.token_indexes.remove(id);
             }
             NameChange::TokenCreated(id, index) => _ = self.token_indexes.insert(*id, *index),
-            NameChange::Exclusion(name, row) => _ = put_row(&mut self.exclusions, name, row.as_ref()),
+            NameChange::Exclusion(name, row) => {
+                _ = put_row(&mut self.exclusions, name, row.as_ref())
+            }
             NameChange::LostAt(id, index) => _ = self.lost_at.insert(*id, *index),
         }
     }

@@ -1,8 +1,11 @@
 #!/bin/sh
 # Installs this directory's files into /etc/remora, then starts or reloads the agent.
 #
-# usage: sudo ./install [--force]     --force replaces the join token or the name of an existing agent
+# usage: sudo ./install [--force]          --force replaces the join token or the name of an existing agent
+#        sudo ./install --restore BACKUP   after the loss of all servers, on the first one only
 set -eu
+backup=
+[ "${1:-}" != --restore ] || backup=$(realpath -e "${2:?--restore needs a backup}")
 cd "$(dirname "$0")"
 etc=/etc/remora
 # Not the server or the token of an administrator who installs on their own machine.
@@ -36,6 +39,14 @@ if [ -e directories ]; then
         runuser -u remora -- test -w "$directory" ||
             fail "the user remora cannot write rendered files to $directory: allow that, or choose another directory"
     done <directories
+fi
+
+if [ -n "$backup" ]; then
+    key=api-ca.key
+    [ ! -e authority ] || key=authority
+    install -d -o remora -g remora -m 0700 /var/lib/remora
+    remora recover --data-dir /var/lib/remora --backup "$backup" --key $key \
+        --node "$(sed -n 's/^node: *//p' remora.yaml | tr -d "\"'")" >/dev/null
 fi
 
 # The copy outlasts an interrupted run, whose files may be the broken ones.
