@@ -130,3 +130,23 @@ production_cluster() { # what docs/guides/deploy.md yields, by its own commands
     await ssh web1.example curl -fs localhost:9000
     await remora status --check
 }
+
+start_calls() { # HOST SERVICE PORT: keeps calling the upstream on that port, and looking up the service
+    local call="curl -fsS -m 5 localhost:$3" lookup="dig @127.0.0.1 -p 8600 +short +tries=1 +time=5 $2.service.remora | grep ^10"
+    await ssh "$1" "$call && $lookup"
+    ssh "$1" 'cat >calls.sh && systemd-run --quiet --unit calls -p StandardOutput=truncate:/root/calls.log sh /root/calls.sh' <<END
+while sleep 0.1; do
+    $call || date '+%T failed call'
+    $lookup || date '+%T failed lookup'
+done
+END
+    await ssh "$1" grep hello calls.log
+}
+
+stop_calls() { # HOST: fails if one of them has failed
+    ssh "$1" 'systemctl is-active --quiet calls && ! grep -B 1 failed calls.log && systemctl stop calls'
+}
+
+define_push() { # the shell functions of docs/guides/operations.md, which other guides refer to
+    eval "$(sed -nE '/^(push|settled)\(\)/,/^}/p' "$REPO/docs/guides/operations.md")"
+}

@@ -273,10 +273,10 @@ fn servers_demoted_by_a_lower_voter_count_stay_ready() {
     }
 }
 
-/// Returns the arguments of a command in `docs/guides/backup.md`, with `data_dir` instead of the
+/// Returns the arguments of a command in `docs/reference/backups.md`, with `data_dir` instead of the
 /// directory in the example.
 fn documented(command: &str, example: &str, data_dir: &Path) -> Vec<String> {
-    let docs = paths::workspace().join("docs/guides/backup.md");
+    let docs = paths::workspace().join("docs/reference/backups.md");
     let docs = fs::read_to_string(docs).unwrap();
     let quoted = docs.split('`').find(|part| part.starts_with(command) && part.contains(example));
     let quoted = quoted.unwrap_or_else(|| panic!("the docs name no `{command} ... {example}`"));

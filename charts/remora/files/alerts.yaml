@@ -12,7 +12,7 @@ groups:
           description: >-
             See why it ended: `systemctl status remora` or the log of its container. `remora members` at
             another agent shows whether the cluster misses it, too.
-          runbook: docs/guides/servers.md#let-a-supervisor-restart-the-agent
+          runbook: docs/reference/cluster.md#exit-codes
       - alert: RemoraNoLeader
         expr: etcd_server_has_leader == 0
         for: 30s
@@ -22,7 +22,7 @@ groups:
           description: >-
             Run `remora status` on it: the first problem lists the servers to start. If most of them are lost
             for good, go on with one of the others by `remora recover`.
-          runbook: docs/guides/backup.md#recover-from-a-lost-quorum
+          runbook: docs/guides/operations.md#recover-from-a-lost-quorum
       - alert: RemoraLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total[15m]) > 4
         labels: { severity: ticket }
@@ -57,7 +57,7 @@ groups:
           description: >-
             Every write waits for it. Find who else writes to the disk (`iostat -x 1`), or move the data
             directory to a faster one.
-          runbook: docs/guides/servers.md#move-a-server
+          runbook: docs/reference/cluster.md#move-a-server
       - alert: RemoraQuota
         expr: remora_storage_quota_used_bytes / etcd_server_quota_backend_bytes > 0.8
         for: 5m
