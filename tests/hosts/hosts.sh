@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2029 # Commands are expanded before ssh sends them.
+# shellcheck shell=bash disable=SC2029,SC2087 # Commands are expanded before ssh sends them.
 # Debian 12 hosts under systemd, on a bridge. Source it in the sandbox of scripts/test-production, which
 # is the administrator's machine, 10.1.0.1. The hosts get 10.1.0.2 and so on. Each has the repository,
 # read-only, at $REPO, and the Debian package in /root. All state is in files, so subshells can add hosts.
