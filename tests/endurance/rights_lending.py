@@ -194,6 +194,61 @@ def check_probe(field):
         probe({"HTTP": api + SECRET_PATH}, "requires a token")
 
 
+def check_detour():
+    """Other ways to a listener: a network address, a second upstream, a configured service's port."""
+    with Cluster(acl=True) as cluster:
+        host = "192.0.2.7"
+        run("ip", "addr", "add", host, "dev", "lo")
+        edge = start_edge(cluster)
+        edge.config["http"]["listen"].append("0.0.0.0:8510")
+        edge.config["http"]["insecure"] = True
+        local = {"api": HTTP_PORT, "signed": VAULT_PORT}
+        edge.config["services"] = [{"name": it, "address": "127.0.0.1", "port": local[it]} for it in local]
+        edge.config["services"].append({"name": "db", "port": VAULT_PORT, "checks": [{"ttl": "1s"}]})
+        vault = edge.config["upstreams"][1] | {"insecure": True}
+        edge.config["upstreams"] += [
+            vault | {"listen": "0.0.0.0:9002"},
+            {"service": "api", "listen": "127.0.0.1:9003"},
+            {"service": "signed", "listen": "0.0.0.0:9004", "insecure": True},
+        ]
+        edge.start().wait_ready()
+        token = cluster.add_policy("db", WRITE_DB)
+        targets = [f"{ip}:{port}" for ip in ("127.0.0.1", host) for port in (8510, 9002, 9004)]
+        for target in [*targets, "127.0.0.1:9003"]:
+            check = {"CheckID": target, "HTTP": f"http://{target}{SECRET_PATH}", "Interval": "1s"}
+            edge.must("PUT", REGISTER, {"Name": "db", "ID": target, "Check": check}, token=token)
+            wait_for_output(edge, target, "403" if "8510" in target else "adds credentials")
+        instance = {"Name": "db", "ID": "other", "Address": "127.0.0.1", "Port": VAULT_PORT}
+        edge.must("PUT", REGISTER, instance, token=token)
+        wait_for_upstream(OWN_LISTENER)
+
+
+def check_reordered_policies():
+    with Cluster(acl=True) as cluster:
+        cluster.add_servers(1)
+        cluster.start_servers()
+        for name in "ab":
+            cluster.add_policy(name, WRITE_DB)
+        app = serve(("127.0.0.1", 0))
+        owner = cluster.add_edge("owner", policies=["a", "b"]).start().wait_ready()
+        url = f"http://user:password@127.0.0.1:{app.server_address[1]}/"
+        owner.must("PUT", "/v1/agent/check/register", {"Name": "c", "HTTP": url, "Interval": "1s"})
+        owner.stop()
+        cluster.add_edge("next", {"node": "owner"}, policies=["b", "a"]).start().wait_ready()
+        app.seen.clear()
+        wait_until("the check runs again", lambda: app.seen)
+
+
+def check_alias_without_token():
+    """A management token's alias records no token, like one from below feature level 7."""
+    with Cluster(acl=True) as cluster:
+        cluster.add_servers(1)
+        (server,) = cluster.start_servers()
+        server.must("PUT", REGISTER, {"Name": "web", "Check": {"CheckID": "alias", "AliasService": "db"}})
+        server.must("PUT", REGISTER, {"Name": "db", "Check": {"Name": SECRET, "TTL": "1h"}})
+        wait_for_output(server, "alias", "An aliased check is failing")
+
+
 def read_memory(agent):
     process = Path(f"/proc/{agent.process.pid}")
     with (process / "mem").open("rb", 0) as memory:
@@ -346,6 +401,9 @@ def cells():
         "rights/fields/classified": fields.check_classified,
         "rights/fields/copies/unreachable-key": check_unreachable_key,
         "rights/fields/copies/taken-name": check_taken_name,
+        "rights/fields/copies/reordered-policies": check_reordered_policies,
+        "rights/fields/checks/detour": check_detour,
+        "rights/fields/aliases/without-token": check_alias_without_token,
         "rights/fields/upstreams/link": check_linked_upstream,
     } | {
         f"rights/fields/{table}/{case}": partial(check, case)

@@ -102,7 +102,11 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
         },
         etcd,
         dns,
-        proxy: proxy(upstreams(file.upstreams, &datacenter)?, &file.services),
+        proxy: proxy(
+            upstreams(file.upstreams, &datacenter)?,
+            &file.services,
+            cluster.advertise.ip(),
+        ),
         files: remora_files::Config {
             data_dir: data_dir.cloned(),
             datacenter: Some(datacenter.clone()),
@@ -126,9 +130,10 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
 fn proxy(
     mut upstreams: Vec<remora_proxy::UpstreamConfig>,
     services: &[Service],
+    node: IpAddr,
 ) -> remora_proxy::Config {
     for upstream in &mut upstreams {
-        services.iter().for_each(|service| upstream.add_configured(&service.def));
+        services.iter().for_each(|service| upstream.add_configured(&service.def, node));
     }
     remora_proxy::Config { upstreams }
 }

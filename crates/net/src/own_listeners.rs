@@ -1,4 +1,4 @@
-//! The listeners of this process that only this host can reach.
+//! The listeners of this process.
 //!
 //! They serve their clients with the agent's rights. Whoever registers an instance or a check
 //! chooses an address that the agent dials, and must not get those rights that way. The table is a
@@ -36,22 +36,49 @@ pub enum ListenAddr {
 pub struct OwnListener {
     addr: ListenAddr,
     privilege: Privilege,
+    /// The addresses on this host to which the config lets it forward requests.
+    targets: Vec<ListenAddr>,
 }
 
 impl ListenAddr {
     pub fn register(self, privilege: Privilege) -> Arc<OwnListener> {
-        let listener = Arc::new(OwnListener { addr: self, privilege });
+        self.register_upstream(privilege, Vec::new())
+    }
+
+    /// Registers a listener that may forward to other listeners of this process.
+    pub fn register_upstream(
+        self,
+        privilege: Privilege,
+        targets: Vec<ListenAddr>,
+    ) -> Arc<OwnListener> {
+        let listener = Arc::new(OwnListener { addr: self, privilege, targets });
         let mut listeners = LISTENERS.write();
         listeners.retain(|other| other.strong_count() > 0);
         listeners.push(Arc::downgrade(&listener));
         listener
     }
 
-    /// Returns what a connection from this process to the address would get as a local client.
+    /// Returns what a connection from this process to the address would get.
     pub fn privilege(&self) -> Option<Privilege> {
         let listeners = LISTENERS.read();
-        let open = listeners.iter().filter_map(Weak::upgrade);
-        open.filter(|own| self.leads_to(&own.addr)).map(|own| own.privilege).max()
+        let open = || listeners.iter().filter_map(Weak::upgrade);
+        let reached = open().filter(|own| self.leads_to(&own.addr));
+        let privileges = reached.map(|own| {
+            // The next listener takes the request for one of a local client.
+            let mut others = open().filter(|other| other.addr != own.addr);
+            let is_chained =
+                others.any(|next| own.targets.iter().any(|it| it.leads_to(&next.addr)));
+            if is_chained { Privilege::Credentials } else { own.privilege }
+        });
+        privileges.max()
+    }
+
+    /// Returns whether only this host can connect to the address.
+    pub fn is_private(&self) -> bool {
+        match self {
+            ListenAddr::Tcp(addr) | ListenAddr::Udp(addr) => destination(addr.ip()).is_loopback(),
+            ListenAddr::Unix(_) => true,
+        }
     }
 
     fn leads_to(&self, listener: &ListenAddr) -> bool {
@@ -59,12 +86,16 @@ impl ListenAddr {
             (ListenAddr::Tcp(target), ListenAddr::Tcp(own))
             | (ListenAddr::Udp(target), ListenAddr::Udp(own)) => {
                 let ip = destination(target.ip());
-                let has_ip = own.ip().is_unspecified() || own.ip().to_canonical() == ip;
-                target.port() == own.port() && ip.is_loopback() && has_ip
+                target.port() == own.port()
+                    && (own.ip().to_canonical() == ip || own.ip().is_unspecified() && is_local(ip))
             }
             _ => self == listener,
         }
     }
+}
+
+fn is_local(ip: IpAddr) -> bool {
+    ip.is_loopback() || if_addrs::get_if_addrs().is_ok_and(|all| all.iter().any(|it| it.ip() == ip))
 }
 
 /// The kernel connects to loopback in place of the unspecified address.
@@ -96,7 +127,8 @@ mod tests {
             ("[::]:1", "127.0.0.1:1", true),
             ("127.0.0.1:1", "127.0.0.2:1", false),
             ("127.0.0.1:1", "127.0.0.1:2", false),
-            ("0.0.0.0:1", "192.0.2.1:1", false),
+            ("0.0.0.0:1", "203.0.113.77:1", false),
+            ("203.0.113.77:1", "203.0.113.77:1", true),
         ] {
             assert_eq!(tcp(target).leads_to(&tcp(listener)), expected, "{target} to {listener}");
         }

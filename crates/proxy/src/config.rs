@@ -1,7 +1,7 @@
 //! Configuration of upstreams.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -58,9 +58,9 @@ pub struct UpstreamConfig {
     pub close_on_failed_check: bool,
     /// Every request is logged.
     pub access_log: bool,
-    /// The ports at which the agent's own config has these services on this host. The operator has
+    /// The addresses at which the agent's own config has these services. The operator has
     /// chosen them, so they may be listeners of the agent.
-    pub configured_ports: Vec<(Folded, u16)>,
+    pub configured_addrs: Vec<(Folded, SocketAddr)>,
     pub timeouts: Timeouts,
 }
 
@@ -177,17 +177,18 @@ pub struct InstanceTls {
 }
 
 impl UpstreamConfig {
-    /// Records a service of the agent's config, if this upstream can reach it over loopback.
-    pub fn add_configured(&mut self, service: &ServiceDef) {
-        let host = host_of(&service.address);
-        let is_local = matches!(host, "" | "localhost")
-            || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    /// Records a service of the agent's config, if this upstream serves it. `node` is the address of
+    /// an instance without its own.
+    pub fn add_configured(&mut self, service: &ServiceDef, node: IpAddr) {
+        let ips: Vec<IpAddr> = match host_of(&service.address) {
+            "" => vec![node],
+            "localhost" => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
+            host => host.parse().into_iter().collect(),
+        };
         let name = Folded::new(&service.name);
-        if is_local
-            && self.serves(&name)
-            && let Ok(port) = u16::try_from(service.port)
-        {
-            self.configured_ports.push((name, port));
+        if let Some(port) = u16::try_from(service.port).ok().filter(|_| self.serves(&name)) {
+            self.configured_addrs
+                .extend(ips.into_iter().map(|ip| (name.clone(), (ip, port).into())));
         }
     }
 
@@ -219,7 +220,7 @@ impl UpstreamConfig {
             slow_start: Duration::ZERO,
             close_on_failed_check: false,
             access_log: false,
-            configured_ports: Vec::new(),
+            configured_addrs: Vec::new(),
             timeouts: Timeouts::default(),
         }
     }

@@ -160,15 +160,18 @@ fn open_socket(
     }))
 }
 
-/// A listener on the network serves everyone already, and a unix socket has its own entry.
+/// A unix socket has its own entry.
 fn register_listener(listen: &Listen, config: &UpstreamConfig) -> Option<Arc<OwnListener>> {
-    let addr = listen.addr().filter(|addr| remora_net::is_loopback(*addr))?;
+    let addr = listen.addr()?;
     let transport =
         if matches!(listen, Listen::Udp(_)) { ListenAddr::Udp } else { ListenAddr::Tcp };
     let has_certificate = config.tls.as_ref().is_some_and(|tls| tls.files.pair.is_some());
     let has_credentials = has_certificate || !config.headers.set.is_empty();
     let privilege = if has_credentials { Privilege::Credentials } else { Privilege::Lookups };
-    Some(transport(addr).register(privilege))
+    let targets: Vec<_> = config.configured_addrs.iter().map(|(_, it)| transport(*it)).collect();
+    // Without these, a listener on the network offers only what it offers to everyone.
+    let is_guarded = remora_net::is_loopback(addr) || has_credentials || !targets.is_empty();
+    is_guarded.then(|| transport(addr).register_upstream(privilege, targets))
 }
 
 /// Serves the upstreams until the shutdown.

@@ -9,6 +9,8 @@ use remora_access::{Caller, Denied, RequiredPermission, Resource};
 use remora_model::{CheckDef, CheckKind, Folded, Health};
 use remora_state::{CheckRow, RIGHTS_LEVEL, State};
 
+use super::local_state::Check;
+
 /// It is the same for a missing target and a hidden one.
 const OR_HIDDEN: &str = ", or the token that registered this check may not read it";
 
@@ -43,10 +45,12 @@ pub fn restrict_alias(
     if state.identity().level < RIGHTS_LEVEL {
         // Older agents cannot decode the token, so it is checked only now.
         let node = node.as_deref().map_or_else(|| own.clone(), Folded::new);
-        let name =
-            service.as_ref().map(|id| state.instance(&node, id).map_or(id, |it| &it.def.name));
+        // A sidecar may register before its app. See `evaluate` for what it can then read.
+        let unknown = service.as_ref().filter(|_| node != *own);
+        let instance = service.as_ref().and_then(|id| state.instance(&node, id));
+        let name = instance.map(|it| &it.def.name).or(unknown);
         let sees_node =
-            rights.sees(Resource::Node, node.as_str()) || (node == *own && name.is_some());
+            rights.sees(Resource::Node, node.as_str()) || (node == *own && service.is_some());
         let sees_service = name.is_none_or(|name| rights.sees(Resource::Service, name));
         return if sees_node && sees_service { Ok(()) } else { Err(Denied::Permission) };
     }
@@ -61,7 +65,8 @@ pub fn restrict_alias(
 
 /// Returns the status and output of an alias in this state, in Consul's words. The alias itself
 /// does not count.
-pub(super) fn evaluate(def: &CheckDef, own: &Folded, state: &State) -> (Health, String) {
+pub(super) fn evaluate(check: &Check, own: &Folded, state: &State) -> (Health, String) {
+    let def = &check.def;
     let (Some(node), Some([named, service])) = (subject(def, own), target(def)) else {
         return (def.initial, String::new());
     };
@@ -105,11 +110,17 @@ pub(super) fn evaluate(def: &CheckDef, own: &Folded, state: &State) -> (Health, 
         sees_node && !is_own_heartbeat && target(&row.def).is_none()
     });
     let of_service = of_service.iter().filter(|row| node != *own || row.def.id != def.id);
+    // Without a recorded token, the rights of whoever reads this alias are unknown.
+    let hides_output = is_local_instance
+        && matches!(caller, Caller::Host(_))
+        && !check.is_configured
+        && state.acl().enabled();
     match of_node.chain(of_service).max_by_key(|row| row.status) {
         None => (Health::Passing, "No checks found.".to_owned()),
         Some(worst) if worst.status == Health::Passing => {
             (Health::Passing, "All checks passing.".to_owned())
         }
+        Some(worst) if hides_output => (worst.status, "An aliased check is failing.".to_owned()),
         Some(worst) => (worst.status, failing(worst)),
     }
 }

@@ -184,7 +184,7 @@ impl Worker {
     fn update_aliases(&mut self) {
         let (state, own) = (self.cluster.snapshot(), &self.local.folded);
         let evaluate = |check: &Check| {
-            let (status, output) = alias_check::evaluate(&check.def, own, &state);
+            let (status, output) = alias_check::evaluate(check, own, &state);
             (check.def.id.clone(), status, output)
         };
         let results: Vec<_> = self.local.aliases().map(evaluate).collect();

@@ -305,3 +305,17 @@ fn an_import_outlasts_a_429_or_a_500_on_each_route() {
     run_ok(&setup.server, &format!("remora import consul --from {address} --token {token}"));
     assert_eq!(keys(&setup.remora), keys(&setup.consul));
 }
+
+#[test]
+fn a_gain_on_a_name_that_only_remora_has_is_found() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let entry = json!({ "Node": "db1", "Address": "127.0.0.1", "Service": { "Service": "pay" } });
+    put(&setup.remora, "/v1/catalog/register", entry);
+    for (resource, name) in [("service", "Pay"), ("node", "DB1")] {
+        setup.create_policy(resource, &format!(r#"{resource} "{name}" {{ policy = "write" }}"#));
+        create_token(&setup, json!({ "Policies": [{ "Name": resource }] }));
+    }
+    let report = import(&setup, &["--only-acls", "--force"]).unwrap_err();
+    assert_has(&report, &[r#"gain service:write on "pay""#, r#"gain node:write on "db1""#]);
+}

@@ -1,5 +1,6 @@
 //! What only a server can do with credentials, because only servers have the keys and the hashes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -100,8 +101,10 @@ impl Authenticator {
     /// rights. The id would not do: an agent without a disk may get another.
     pub fn node_secret(&self, state: &State, id: NodeId) -> Option<Zeroizing<String>> {
         let member = state.member(id)?;
-        let node =
-            (member.name.folded(), member.role, state.policies_of(id), state.member_services(id));
+        // Tokens that list the same rights in another order are equal.
+        let policies = state.policies_of(id).map(|all| BTreeSet::from_iter(all.iter()));
+        let services = state.member_services(id).map(|all| BTreeSet::from_iter(all.iter()));
+        let node = (member.name.folded(), member.role, policies, services);
         self.sealing.node_secret(&postcard::to_stdvec(&node).ok()?).ok()
     }
 

@@ -85,7 +85,8 @@ async fn read_both(
     let mut selection =
         select(source, &scope.datacenter, &target.settings.datacenter, target.feature_level);
     if scope.kinds.contains(&Kind::Token) {
-        let names = catalog::read_source(consul, false).await?.names;
+        let mut names = catalog::read_source(consul, false).await?.names;
+        names.extend(catalog::read_names(target).await?);
         let builtin = present.iter().filter(|item| item.is_builtin());
         let candidates = std::mem::take(&mut selection.copied);
         let policies = gains::Policies::new(builtin.chain(&candidates));

@@ -19,7 +19,7 @@ use crate::report::Report;
 use diff::{Diff, Overwrite};
 use read::Nodes;
 
-pub(super) use read::{ALL_NODES, Source, read_source};
+pub(super) use read::{ALL_NODES, Source, read_names, read_source};
 pub(super) use write::Failure;
 
 /// The services of instances, by node (in lower case) and instance id. The empty id has the

@@ -224,7 +224,7 @@ fn connector() -> connect::Connector {
         timeout: DEADLINE,
         handshake_timeout: DEADLINE,
         listener: None,
-        configured_ports: Vec::new(),
+        configured_addrs: Vec::new(),
         tls: None,
         server_name: None,
         send_proxy: false,

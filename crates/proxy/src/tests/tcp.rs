@@ -84,7 +84,7 @@ async fn connections_to_instances_have_tcp_keepalive() {
         timeout: DEADLINE,
         handshake_timeout: DEADLINE,
         listener: None,
-        configured_ports: Vec::new(),
+        configured_addrs: Vec::new(),
         tls: None,
         server_name: None,
         send_proxy: false,

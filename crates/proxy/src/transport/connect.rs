@@ -41,7 +41,7 @@ pub(crate) struct Connector {
     pub send_proxy: bool,
     /// The upstream's own address. A client that is sent there again gains nothing.
     pub listener: Option<SocketAddr>,
-    pub configured_ports: Vec<u16>,
+    pub configured_addrs: Vec<SocketAddr>,
 }
 
 /// The protocols that are offered to an instance over TLS.
@@ -118,11 +118,12 @@ impl Connector {
     pub(crate) fn refuse_own_listener(&self, target: &ListenAddr) -> Result<(), ConnectError> {
         let is_allowed = match target {
             ListenAddr::Tcp(addr) | ListenAddr::Udp(addr) => {
-                Some(*addr) == self.listener || self.configured_ports.contains(&addr.port())
+                Some(*addr) == self.listener || self.configured_addrs.contains(addr)
             }
             ListenAddr::Unix(_) => false,
         };
-        if is_allowed || target.privilege().is_none() {
+        // A listener at a network address may be an instance, such as a gateway.
+        if is_allowed || !target.is_private() || target.privilege().is_none() {
             return Ok(());
         }
         Err(ConnectError::unreachable("it is a listener of this agent".to_owned()))

@@ -57,9 +57,9 @@ impl Starter {
         *self.running.lock().entry(config.label()).or_default() += 1;
         let meter = self.meters.upstream(&config.label());
         let via = pseudonym(self.cluster.name().as_str(), listen);
-        let configured = config.configured_ports.iter().filter(|(name, _)| config.serves(name));
+        let configured = config.configured_addrs.iter().filter(|(name, _)| config.serves(name));
         let connector = Connector {
-            configured_ports: configured.map(|(_, port)| *port).collect(),
+            configured_addrs: configured.map(|(_, addr)| *addr).collect(),
             listener: listen.addr(),
             timeout: config.timeouts.connect,
             handshake_timeout: config.timeouts.handshake,

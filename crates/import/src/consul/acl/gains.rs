@@ -70,7 +70,7 @@ impl<'a> Policies<'a> {
 
 /// Evaluates rules as Consul and as Remora do.
 pub(super) struct Translation<'a> {
-    /// The names in Consul's catalog.
+    /// The names in both catalogs.
     pub(super) names: &'a BTreeSet<(Resource, Vec<u8>)>,
     /// The default policy of Consul, then of Remora.
     pub(super) allows: [bool; 2],

@@ -90,10 +90,7 @@ impl Source {
         });
         let mut node = Node::new(dump);
         let name = node.name().to_owned();
-        self.names.extend(
-            [Resource::Node, Resource::Agent, Resource::Session]
-                .map(|resource| (resource, name.clone().into())),
-        );
+        self.names.extend(node_names(&name));
         let has_agent = node.has_consul_agent();
         if is_peered {
             return self.left_out.push((
@@ -128,6 +125,18 @@ fn require_complete<T>(listing: Listing<T>) -> Result<T> {
         Some(why) => Err(anyhow!("cannot read all of Remora's catalog: {why}")),
         None => Ok(listing.items),
     }
+}
+
+fn node_names(node: &str) -> [(Resource, Vec<u8>); 3] {
+    [Resource::Node, Resource::Agent, Resource::Session].map(|resource| (resource, node.into()))
+}
+
+/// Returns the names of Remora's nodes and services, like [`Source::names`].
+pub(in crate::consul) async fn read_names(target: &Target<'_>) -> Result<Vec<(Resource, Vec<u8>)>> {
+    let nodes = require_complete(target.api.nodes(Consistency::Consistent).await?)?;
+    let services = target.api.service_summaries().await?;
+    let services = services.iter().map(|it| (Resource::Service, it.name.as_bytes().to_vec()));
+    Ok(nodes.iter().flat_map(|node| node_names(text(node, "Node"))).chain(services).collect())
 }
 
 pub(super) async fn read_all(target: &Target<'_>) -> Result<Nodes> {
