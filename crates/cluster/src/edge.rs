@@ -13,6 +13,7 @@ pub mod login;
 pub mod name_claim;
 pub mod passthrough;
 pub mod receiver;
+pub mod recovery_grace;
 pub mod rejoin;
 pub mod relay;
 pub mod selector;

@@ -118,6 +118,11 @@ impl Cluster {
         self.replica.snapshot()
     }
 
+    /// Returns the state for DNS, upstreams and files. It lags shortly after a recovery.
+    pub fn lookup_snapshot(&self) -> Arc<State> {
+        self.replica.lookup_snapshot()
+    }
+
     /// Returns the state at the requested consistency. Waits up to `limits::LEADER_TIMEOUT` for a
     /// leader.
     pub async fn read(&self, consistency: Consistency) -> Result<Arc<State>, ReadError> {

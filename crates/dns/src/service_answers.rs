@@ -30,7 +30,7 @@ impl ServiceAnswers {
     pub fn records(&self, service: &str, reader: Visibility) -> Vec<String> {
         let Some(packet) = self.query(service) else { return Vec::new() };
         let ServiceAnswers(context) = self;
-        let state = context.cluster.snapshot();
+        let state = context.cluster.lookup_snapshot();
         let mut responder = Responder::new(context.zone.clone());
         responder.set_caller(&state, || context.cluster.own_token_caller(OwnToken::Dns));
         responder.visibility.limit_to(reader);

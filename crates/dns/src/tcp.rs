@@ -159,7 +159,7 @@ impl TcpConnections {
 
     fn answer(&self, packet: &[u8]) -> (ResponseKind, Vec<u8>) {
         let begun = Instant::now();
-        let state = self.front.cluster.snapshot();
+        let state = self.front.cluster.lookup_snapshot();
         let state_age = self.front.state_age(&state);
         let mut out = Vec::new();
         let mut answering = self.answering.lock();

@@ -74,7 +74,7 @@ impl Worker {
 
     /// Answers a batch of queries from one state.
     fn answer_batch(&mut self, batch: &RecvBatch, count: usize, context: &TaskContext) {
-        let state = self.front.cluster.snapshot();
+        let state = self.front.cluster.lookup_snapshot();
         let state_age = self.front.state_age(&state);
         self.responder.set_caller(&state, || self.front.cluster.own_token_caller(OwnToken::Dns));
         let now = self.started.elapsed();

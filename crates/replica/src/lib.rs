@@ -17,14 +17,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use remora_access::WallClock;
 use remora_lifecycle::memory;
-use remora_model::{Applied, KeyRange, unix_nanos};
+use remora_model::{Applied, KeyRange, Revision, unix_nanos};
 use remora_state::{Changes, KeyDiff, Outcome, Proposal, SnapshotScope, State, Topic, ViewChanges};
 
 use subscriptions::Subscriptions;
@@ -49,6 +49,7 @@ pub struct Checksum {
 
 struct Shared {
     root: ArcSwap<State>,
+    frozen: ArcSwapOption<State>,
     applied: watch::Sender<Applied>,
     topics: Subscriptions,
     feed: Feed,
@@ -74,6 +75,7 @@ pub fn new(part: SnapshotScope) -> (Writer, Replica) {
     let state = State::new(part);
     let shared = Arc::new(Shared {
         root: ArcSwap::from_pointee(state.clone()),
+        frozen: ArcSwapOption::empty(),
         applied: watch::Sender::new(Applied::default()),
         topics: Subscriptions::default(),
         feed: Feed::default(),
@@ -102,6 +104,25 @@ impl Replica {
     /// Returns the current state, which is that of a single log index.
     pub fn snapshot(&self) -> Arc<State> {
         self.shared.root.load_full()
+    }
+
+    /// Returns the state that DNS, upstreams and files follow: the current one, unless it is frozen.
+    pub fn lookup_snapshot(&self) -> Arc<State> {
+        self.shared.frozen.load_full().unwrap_or_else(|| self.snapshot())
+    }
+
+    /// Keeps [`Replica::lookup_snapshot`] as it is now.
+    pub fn freeze_lookups(&self) {
+        self.shared.frozen.store(Some(self.lookup_snapshot()));
+    }
+
+    /// If lookups are frozen, lets them follow the state again after `delay`.
+    pub async fn thaw_lookups(&self, delay: impl Future<Output = ()>) {
+        if self.shared.frozen.load().is_some() {
+            delay.await;
+            self.shared.frozen.store(None);
+            self.shared.topics.notify_all(Revision::MAX);
+        }
     }
 
     /// Returns a channel that changes with every published entry, blank entries and membership

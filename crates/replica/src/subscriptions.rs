@@ -126,6 +126,12 @@ impl Subscriptions {
 
     /// Wakes all subscribers, because the individual changes are unknown.
     pub(super) fn wake_all(&self, before: Revision, now: Revision) {
+        self.notify_all(before);
+        self.waiting.settled.store(now, Ordering::Release);
+    }
+
+    /// Wakes all subscribers for changes after a revision. Unlike `wake_all`, any task may call it.
+    pub(super) fn notify_all(&self, before: Revision) {
         let table = self.waiting.table.lock();
         // Wake in the order of the ids, not in that of a hash map.
         let ranges = table.ranges.values();
@@ -133,7 +139,6 @@ impl Subscriptions {
         let all: BTreeMap<&u64, &Arc<Wakeup>> =
             table.waiting.values().flatten().chain(ranges).collect();
         all.values().for_each(|signal| signal.wake(before));
-        self.waiting.settled.store(now, Ordering::Release);
     }
 
     /// Returns the ranges of keys that have a subscriber, apart from those of etcd's watches.

@@ -18,7 +18,7 @@ use remora_model::{NodeId, Revision};
 use crate::State;
 use crate::change::Change;
 use crate::command::{Command, CommandRejected, Outcome, Proposal};
-use crate::commands::keeps_a_lock;
+use crate::commands::{ID_GAP, keeps_a_lock};
 use crate::topic::Touch;
 
 /// The feature level from which servers know [`Command::Replace`].
@@ -159,6 +159,14 @@ pub(crate) fn edit(source: &mut State, changes: &[Change]) {
 }
 
 impl State {
+    /// Returns whether `remora recover` has run since `old`. Only that makes member ids jump.
+    pub fn is_recovery_of(&self, old: &State) -> bool {
+        let (old, new) = (&old.identity, &self.identity);
+        new.cluster == old.cluster
+            && new.lineage != old.lineage
+            && new.next_node >= old.next_node + ID_GAP
+    }
+
     /// Returns a backup of the state that the replacement would lead to. Below [`REPLACE_LEVEL`],
     /// a [`Command::Restore`] of that backup stands in for the replacement.
     pub fn back_up_replaced(&self, replacement: Replacement) -> Result<Vec<u8>, CommandRejected> {

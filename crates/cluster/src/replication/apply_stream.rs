@@ -258,6 +258,9 @@ impl StreamApplier {
         if let Some(held) = held {
             state.hold_keys(&held);
         }
+        if state.is_recovery_of(old) && old.usage().shared() <= memory::budget().edge_state() / 2 {
+            self.writer.replica().freeze_lookups();
+        }
         self.writer.install(state);
         self.comparison.begin();
         self.anew = false;

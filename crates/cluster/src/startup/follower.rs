@@ -15,6 +15,7 @@ use crate::edge::deleted_policies;
 use crate::edge::history_file;
 use crate::edge::local_node::LocalNode;
 use crate::edge::receiver::ReplicationReceiver;
+use crate::edge::recovery_grace;
 use crate::edge::rejoin::Rejoin;
 use crate::edge::relay::Relay;
 use crate::membership::lost_files;
@@ -62,6 +63,8 @@ impl Startup {
         self.context.status_board.clear(SUBJECT);
         self.context.status_board.clear(lost_files::SUBJECT);
         self.context.tasks.spawn("follower", receiver.run(edge.clone()));
+        self.context
+            .spawn_until_shutdown("recovery grace", recovery_grace::run(self.replica.clone()));
         self.keep_membership(edge, admission);
     }
 

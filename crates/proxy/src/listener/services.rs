@@ -104,7 +104,7 @@ impl ServiceUpstreams {
         if !self.starter.cluster.cluster_status().synced {
             return Err(Failure::NotSynced);
         }
-        let state = self.starter.cluster.snapshot();
+        let state = self.starter.cluster.lookup_snapshot();
         if !state.holds_service(&name.service) && !name.may_be_foreign() {
             return Err(Failure::NotHeld);
         }

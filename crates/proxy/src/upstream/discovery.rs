@@ -96,7 +96,7 @@ impl EndpointWatch {
     /// Updates the endpoint set from the state. Returns false while the agent has not synced.
     fn refresh(&mut self) -> bool {
         let synced = self.starter.cluster.cluster_status().synced;
-        let state = self.starter.cluster.snapshot();
+        let state = self.starter.cluster.lookup_snapshot();
         let node = self.starter.cluster.name().folded();
         let mut current = healthy_instances(synced, &state, &self.upstream.config, &node);
         if let Some(instances) = &mut current
