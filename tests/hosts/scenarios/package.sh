@@ -1,5 +1,7 @@
 # shellcheck shell=bash disable=SC2016 # The host expands the commands.
 # The package's life under systemd, as docs/reference/packages.md describes it.
+# shellcheck source=tests/hosts/scenarios/common.bash
+source "$REPO/tests/hosts/scenarios/common.bash"
 host=a.example
 add_host --bare $host
 unit() { ssh $host systemctl show --value --property "$1" remora; }
@@ -10,6 +12,29 @@ on $host 'apt install -y ./remora_*.deb; [ "$(stat -c %U:%a /var/lib/remora)" = 
 [ "$(unit ActiveState) $(unit UnitFileState)" = "inactive disabled" ]
 on $host 'systemctl enable --now remora; remora ready --wait 60s; remora kv put color blue'
 reboot_host $host
+has_data
+
+# A reload fails unless it was applied. This agent has no control socket.
+configure() { on $host "{ cat \$REPO/packaging/remora.yaml; echo '$1'; } >/etc/remora/remora.yaml"; }
+busy_port='upstreams: [{ service: db, listen: "127.0.0.1:8080" }]'
+start_web $host
+before=$(unit InvocationID)
+for line in 'unknown: key' "$busy_port" 'dns: { a_record_limit: 9 }'; do
+    configure "$line"
+    fails 'Job for remora.service failed' ssh $host systemctl reload remora
+done
+configure 'services: [{ name: db }]'
+on $host 'systemctl reload remora; curl -fs localhost:8500/v1/agent/service/db'
+[ "$(unit InvocationID)" = "$before" ]
+
+# An upgrade fails until the agent can start. An invalid config leaves the old process running.
+configure 'unknown: key'
+fails 'rejects its config' ssh $host 'dpkg --install remora_*.deb'
+[ "$(unit InvocationID)" = "$before" ]
+configure "$busy_port"
+for _ in 1 2; do fails 'has exited' ssh $host dpkg --configure remora; done
+configure ''
+ssh $host dpkg --configure remora
 has_data
 
 # An upgrade restarts the agent with the new file, and keeps config and data.
@@ -32,3 +57,7 @@ has_data
 
 on $host 'apt purge -y remora; [ ! -e /var/lib/remora ]; [ ! -e /etc/remora ]; [ "$(pgrep -cx remora)" = 0 ]'
 [ "$(unit LoadState) $(unit ActiveState)" = "not-found inactive" ]
+
+# Neither a masked unit nor a data disk fails a purge.
+on $host 'dpkg --install next.deb; mount -t tmpfs none /var/lib/remora; systemctl start remora; remora ready --wait
+    systemctl mask remora; dpkg --purge remora; [ -z "$(ls -A /var/lib/remora)" ]; [ "$(pgrep -cx remora)" = 0 ]'
