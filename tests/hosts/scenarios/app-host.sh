@@ -1,10 +1,21 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2016 # The backticks are those of Markdown.
 # An app's host serves again after a reboot. Its replacement is empty and has the same address.
 production_cluster
 reboot_host web1.example
 await ssh web1.example curl -fs localhost:9000
 scp web1.example:/etc/web/web.conf .
 grep -x 'color = blue' web.conf
+
+# With the documented drop-in, the app outwaits both timeouts, which are shortened here. The boot ends meanwhile.
+sed -n '/^```ini .*web.service.d/,/^```$/{/^```/d; s/--wait/& 1s/; p}' "$REPO/docs/reference/deployment.md" |
+    ssh web1.example install -D -m 0644 /dev/stdin /etc/systemd/system/web.service.d/remora.conf
+ssh web1.example 'echo DefaultTimeoutStartSec=10s >>/etc/systemd/system.conf'
+for host in s{1,2,3}.example; do crash_host "$host"; done
+reboot_host web1.example
+await ssh web1.example 'journalctl -u web | grep "not ready" | sed -n 7p | grep .'
+on web1.example '[ ! -e /run/nologin ]; systemctl is-active web | grep -x activating'
+for host in s{1,2,3}.example; do boot_host "$host"; done
+await ssh web1.example curl -fs localhost:9000
 
 address=$(host_address web1.example)
 remove_host web1.example

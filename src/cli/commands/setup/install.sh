@@ -1,106 +1,317 @@
 #!/bin/sh
 # Installs this directory's files into /etc/remora, then starts or reloads the agent.
-#
-# usage: sudo ./install [--force]          --force replaces the join token or the name of an existing agent
-#        sudo ./install --restore BACKUP   after the loss of all servers, on the first one only
 set -eu
-backup=
-[ "${1:-}" != --restore ] || backup=$(realpath -e "${2:?--restore needs a backup}")
-cd "$(dirname "$0")"
+usage="usage: sudo $0 [--force] [--remove APP]... [--restore BACKUP]
+  --force           replace the join token or the name of an existing agent
+  --remove APP      drop an installed app that this directory lacks
+  --restore BACKUP  after the loss of all servers, on the first one only"
 etc=/etc/remora
+data=/var/lib/remora
+previous=$etc.previous
+rules=/etc/polkit-1/rules.d/50-remora-install.rules
+socket=/run/remora/control.sock
+secrets="join-token management-token api-ca.key"
 # Not the server or the token of an administrator who installs on their own machine.
-export REMORA_HTTP_ADDR=unix:/run/remora/control.sock
+export REMORA_HTTP_ADDR=unix:$socket
 unset REMORA_TOKEN REMORA_TOKEN_FILE CONSUL_HTTP_TOKEN CONSUL_HTTP_TOKEN_FILE
 
 fail() {
-    echo "$0: $*" >&2
+    printf '%s\n' "$0: $*" >&2
     exit 1
 }
 
-[ "$(id -u)" = 0 ] || fail "run it as root"
-{ command -v remora && id remora; } >/dev/null 2>&1 || fail "install the remora package first"
+refuse_argument() {
+    printf '%s\n' "$0: $1" "$usage" >&2
+    exit 2
+}
 
-if [ "${1:-}" != --force ] && [ -n "$(ls -A --ignore=lost+found /var/lib/remora 2>/dev/null)" ]; then
-    if ! cmp -s join-token $etc/join-token || [ "$(grep '^node:' remora.yaml)" != "$(grep -s '^node:' $etc/remora.yaml)" ]; then
+parse_arguments() {
+    force='' removed='' backup=''
+    while [ $# -gt 0 ]; do
+        case $1 in
+        --force) force=yes ;;
+        --remove)
+            [ -n "${2:-}" ] || refuse_argument "--remove needs an app"
+            removed="$removed $(echo "$2" | tr '[:upper:]' '[:lower:]')"
+            shift
+            ;;
+        --restore)
+            [ -f "${2:-}" ] || refuse_argument "--restore needs a backup file"
+            backup=$(realpath -- "$2")
+            shift
+            ;;
+        -h | --help) echo "$usage" && exit ;;
+        *) refuse_argument "unknown argument $1" ;;
+        esac
+        shift
+    done
+}
+
+# Prints the top-level keys $1 of the config $2 with their contents, without comments and quotes.
+section() {
+    [ ! -e "$2" ] || tr -d "\"'\r" <"$2" | awk -v keys="^($1):" '
+        { sub(/(^| )#.*/, ""); sub(/ +$/, "") }
+        /^[a-z_]+:/ { inside = $0 ~ keys }
+        inside'
+}
+
+setting() { # KEY CONFIG
+    section "$1" "$2" | sed -n "s/^$1: *//p"
+}
+
+# Prints the services of a config. Checks and metadata have names too, but are nested deeper.
+apps() {
+    section services "$1" | awk '
+        !indent && match($0, /^ *- +/) { indent = RLENGTH }
+        { entry = substr($0, indent + 1); sub(/^services: *\[/, "", entry) }
+        entry ~ /^(name:| *[{])/ {
+            while (gsub(/: *(\[[^][]*\]|[{][^{}]*[}])/, "", entry)) continue
+            for (n = split(entry, fields, / *[{},] */); n; n--)
+                if (sub(/^name: */, "", fields[n])) print tolower(fields[n])
+        }' | sort -u
+}
+
+is_running() {
+    systemctl is-active --quiet remora
+}
+
+has_data() {
+    [ -n "$(ls -A --ignore=lost+found $data 2>/dev/null)" ]
+}
+
+check_apps() {
+    for app in $removed; do
+        ! apps remora.yaml | grep -qxFe "$app" || fail "--remove $app: this directory has that app"
+    done
+    lost=
+    for app in $(apps $etc/remora.yaml); do
+        case "$removed $(apps remora.yaml | xargs) " in *" $app "*) ;; *) lost="$lost $app" ;; esac
+    done
+    [ -z "$lost" ] || fail "nothing was installed, because this host would lose these apps:$lost
+To keep them, write one directory for all apps of the host: remora app --file A.yaml --file B.yaml
+To drop them, add$(echo "$lost" | sed 's/ / --remove /g')"
+}
+
+# An edge may get any token of its cluster, which the third part identifies.
+token_identity() {
+    [ ! -e "$1" ] || sed -E 's/^(rmr1-edge-[^-]+)-.*/\1/' "$1"
+}
+
+check_identity() {
+    if [ "$(token_identity join-token)" != "$(token_identity $etc/join-token)" ] ||
+        [ "$(setting node remora.yaml)" != "$(setting node $etc/remora.yaml)" ]; then
         fail "this host has an agent with another join token or name. If it belongs to another cluster, stop it and move
-/var/lib/remora away. To give it these files and keep its data, add --force"
+$data away. To give it these files and keep its data, add --force"
     fi
-fi
+}
 
 # An invalid config must not replace a working one.
-sed -E "s#$etc/(join-token|management-token|api-ca.key|templates/)#./\\1#g" remora.yaml >.check.yaml
-trap 'rm -f .check.yaml' EXIT
-chmod -R go-rwx .
-remora check-config .check.yaml >/dev/null || fail "remora.yaml is invalid on this host; nothing was installed"
+check_config() {
+    trap 'rm -f .check.yaml' EXIT
+    sed -E "s#$etc/(join-token|management-token|api-ca.key|templates/)#./\\1#g" remora.yaml >.check.yaml
+    chmod -R go-rwx .
+    remora check-config .check.yaml >/dev/null || fail "remora.yaml is invalid on this host; nothing was installed"
+    # polkit 0.105 ignores rules in JavaScript.
+    [ -z "$(polkit_rules remora.yaml)" ] || pkaction --version 2>/dev/null | grep -qv ' 0\.105$' ||
+        fail "a template's systemctl command needs polkit 0.106 or later (apt install polkitd); nothing was installed"
+}
 
-if [ -e directories ]; then
+# Prints a rule for each command `systemctl VERB UNIT` of a config. The pattern keeps code out of it.
+polkit_rules() {
+    section 'templates|files|reloads' "$1" | tr -d '[],' |
+        sed -nE 's/^[ -]*(-|reload:|command:) (sh -c )?systemctl (reload|restart|reload-or-restart) (\w[[:alnum:]_.@:-]*)$/\3 \4/p' |
+        sed -E '/\.(service|socket|target|timer|path|mount)$/!s/$/.service/' | LC_ALL=C sort -u |
+        while read -r verb unit; do
+            cat <<RULE
+// Remora's installer derives this from $etc/remora.yaml, and overwrites changes.
+polkit.addRule(function (action, subject) {
+    if (subject.user == "remora" && action.id == "org.freedesktop.systemd1.manage-units" &&
+        action.lookup("unit") == "$unit" && action.lookup("verb") == "$verb")
+        return polkit.Result.YES;
+});
+RULE
+        done
+}
+
+update_polkit() {
+    wanted=$(polkit_rules $etc/remora.yaml)
+    [ "$wanted" != "$(cat $rules 2>/dev/null)" ] || return 0
+    rm -f $rules
+    [ -z "$wanted" ] || echo "$wanted" | install -D -m 0644 /dev/stdin $rules
+    # polkit notices the change by itself, but possibly after the agent's first command.
+    if systemctl is-active --quiet polkit; then
+        systemctl reset-failed polkit
+        systemctl try-restart polkit
+    fi
+}
+
+create_directories() {
+    [ -e directories ] || return 0
     while IFS= read -r directory; do
         [ -e "$directory" ] || install -d -o remora -g remora "$directory"
         runuser -u remora -- test -w "$directory" ||
             fail "the user remora cannot write rendered files to $directory: allow that, or choose another directory"
     done <directories
-fi
-
-if [ -n "$backup" ]; then
-    key=api-ca.key
-    [ ! -e authority ] || key=authority
-    install -d -o remora -g remora -m 0700 /var/lib/remora
-    remora recover --data-dir /var/lib/remora --backup "$backup" --key $key \
-        --node "$(sed -n 's/^node: *//p' remora.yaml | tr -d "\"'")" >/dev/null
-fi
-
-# The copy outlasts an interrupted run, whose files may be the broken ones.
-previous=$etc.previous
-if [ ! -d $previous ] && systemctl is-active --quiet remora; then
-    cp -aT $etc $previous.partial
-    mv $previous.partial $previous
-fi
-
-# Returns to the files of the agent that was running, with `systemctl $1`.
-roll_back() {
-    [ -d $previous ] || fail "$2"
-    cp -aT $previous $etc
-    rm -r $previous
-    systemctl "$1" remora
-    fail "$2. Its previous config is back"
 }
 
-# A reload reads no secrets. The marker outlasts an interrupted run.
-for file in join-token management-token api-ca.key; do
-    [ ! -e $file ] || cmp -s $file $etc/$file || install -D /dev/null $etc/.restart
-done
-for file in join-token management-token api-ca.key templates/* remora.yaml; do
-    [ ! -e "$file" ] || install -D --compare --backup=numbered -g remora -m 0640 "$file" "$etc/$file"
-done
-
-# The secrets must survive a power loss once the agent has used them.
-find $etc \( -type f -o -type d \) -exec sync $etc/.. {} +
-systemctl enable --quiet remora
-if [ ! -e $etc/.restart ] && systemctl is-active --quiet remora && remora ready >/dev/null 2>&1; then
-    reloaded=$(remora reload) || roll_back reload "the agent has rejected the config"
-    case $reloaded in *"needs a restart"*) systemctl restart remora ;; esac
-else
-    systemctl restart remora
-fi
-rm -f $etc/.restart
-
-for _ in $(seq 15); do
-    if reason=$(remora ready --wait 4s 2>&1); then
-        echo "installed; the agent is ready"
-        status=$(remora status)
-        printf '%s\n' "$status"
-        case $status in *"critical  file "*) roll_back restart "a file cannot be rendered" ;; esac
-        rm -rf $previous
-        exit
+check_restore() {
+    [ "$(setting role remora.yaml)" = server ] || fail "--restore needs the directory of a server"
+    if has_data || is_running; then
+        fail "--restore needs an empty server: stop the agent, and move $data away"
     fi
-    systemctl is-active --quiet remora || roll_back restart "the agent has exited: see journalctl -u remora"
-    case $reason in
-    *"of another cluster"*) break ;;
-    *"met "[0-9]*" of "[0-9]*" agents"*)
-        rm -rf $previous
-        echo "installed; this server waits for the others"
-        exit
-        ;;
-    esac
-done
-fail "the files are installed, but $reason"
+}
+
+restore() {
+    key=api-ca.key
+    [ ! -e authority ] || key=authority
+    install -d -o remora -g remora -m 0700 $data
+    remora recover --data-dir $data --backup "$backup" --key $key --node "$(setting node remora.yaml)" >/dev/null ||
+        fail "the backup was not restored, and nothing was installed"
+}
+
+any_differs() { # FILE...
+    for file; do
+        [ ! -e "$file" ] || cmp -s "$file" "$etc/$file" || return 0
+    done
+    return 1
+}
+
+# The copy outlasts an interrupted run, whose files may be the broken ones.
+save_previous() {
+    [ ! -d $previous ] || return 0
+    rm -rf $previous.partial
+    cp -aT $etc $previous.partial
+    section templates remora.yaml | sed -n 's#^[ -]*destination: /#/#p' | while IFS= read -r file; do
+        [ -e "$file" ] || printf '%s\n' "$file"
+    done >$previous.partial/.new-destinations
+    mv $previous.partial $previous
+}
+
+copy_files() {
+    # A reload reads no secrets. The marker outlasts an interrupted run.
+    for secret in $secrets; do
+        ! any_differs "$secret" || install -D /dev/null $etc/.restart
+    done
+    for file in $secrets templates/* remora.yaml; do
+        [ ! -e "$file" ] || install -D --compare --backup=numbered -g remora -m 0640 "$file" "$etc/$file"
+    done
+    # The secrets must survive a power loss once the agent has used them.
+    find $etc \( -type f -o -type d \) -exec sync $etc/.. {} +
+}
+
+read_status() {
+    status=$(remora status --json 2>/dev/null)
+}
+
+# Prints the entries of the status board whose "LEVEL SUBJECT" matches $1, and fails if there are none.
+# Unlike the problems that a server lists, the board is only about this host.
+board() {
+    printf '%s\n' "$status" | awk -F '"' -v pattern="^($1)" '
+        /^  "/ { inside = $2 == "board" }
+        { value = $0; sub(/^[^:]*: "/, "", value); sub(/",?$/, "", value); entry[$2] = value }
+        inside && /^    }/ && (entry["level"] " " entry["subject"]) ~ pattern {
+            sub(/^files\/(reload\/)?/, "", entry["subject"])
+            print entry["subject"] ": " entry["text"]
+        }' | grep .
+}
+
+apply_files() {
+    # A restart also retries a failed command at once.
+    if [ ! -e $etc/.restart ] && is_running && remora ready >/dev/null 2>&1 &&
+        read_status && ! board 'failed files/' >/dev/null; then
+        reloaded=$(remora reload) || roll_back reload "the agent has rejected the config"
+        case $reloaded in *"needs a restart"*) ;; *) return ;; esac
+    fi
+    systemctl restart remora || roll_back restart "the agent cannot start: see journalctl -u remora"
+    rm -f $etc/.restart
+}
+
+# Sets $outcome to ready, bootstrapping, failed or late. $reason explains the last two.
+await_agent() {
+    deadline=$(($(date +%s) + 60))
+    while [ "$(date +%s)" -lt $deadline ]; do
+        outcome=failed
+        reason=$(remora ready --wait 1s 2>&1) && reason=
+        is_running || { reason="the agent has exited: see journalctl -u remora" && return; }
+        case $reason in
+        *"of another cluster"*) return ;;
+        *"met "[0-9]*" of "[0-9]*" agents"*) outcome=bootstrapping && return ;;
+        esac
+        if read_status && ! printf '%s\n' "$status" | grep -q '^  "files_pending": true'; then
+            failures=$(board 'failed files/') && reason=$failures && return
+            # An edge stays ready while the servers refuse it or its new token.
+            [ -n "$reason" ] || reason=$(board 'warning cluster/(token|admission)$') || { outcome=ready && return; }
+        fi
+        sleep 0.2
+    done
+    outcome=late
+    reason=${reason:-a template or its command has not finished}
+}
+
+# Returns to the files of the agent that was running, by a reload or restart ($1), and fails with $2.
+roll_back() {
+    [ -d $previous ] || fail "$2"
+    [ "$1" = reload ] || systemctl stop remora
+    for file in $secrets templates/* .restart; do
+        [ -e "$previous/$file" ] || rm -f "$etc/$file"
+    done
+    cp -aT $previous $etc
+    # No previous template would repair these files, and a broken one could keep its app from starting.
+    [ ! -s $etc/.new-destinations ] || runuser -u remora -- xargs -d '\n' rm -f <$etc/.new-destinations || true
+    rm -rf $previous $etc/.new-destinations
+    update_polkit
+    systemctl "$1" remora || fail "$2. The previous config is back, but the $1 has failed"
+    await_agent
+    [ $outcome = ready ] || fail "$2. The previous config is back, but: $reason"
+    fail "$2. The previous config is back"
+}
+
+# A loop over the servers must not stop the next one while the quorum depends on it.
+await_failure_tolerance() {
+    if ! command -v curl >/dev/null; then
+        echo "curl is missing: wait until \`remora status\` passes before you continue with the next server"
+        return
+    fi
+    curl -qfs --retry 60 --retry-delay 1 --retry-max-time 60 --max-time 10 --noproxy '*' \
+        --unix-socket $socket 'http://localhost/readyz?startup' >/dev/null ||
+        fail "the files are installed, but no other server may stop now: see remora status"
+}
+
+parse_arguments "$@"
+cd "$(dirname "$0")"
+[ "$(id -u)" = 0 ] || fail "run it as root"
+{ command -v remora && id remora; } >/dev/null 2>&1 || fail "install the remora package first"
+[ -z "$backup" ] || check_restore
+check_config
+check_apps
+if [ -z "$force" ] && has_data; then check_identity; fi
+create_directories
+[ -z "$backup" ] || restore
+
+was_running=
+! is_running || was_running=yes
+# shellcheck disable=SC2086 # $secrets is a list.
+if [ -n "$was_running" ] && any_differs $secrets templates/* remora.yaml; then save_previous; fi
+copy_files
+update_polkit
+systemctl is-enabled --quiet remora || systemctl enable --quiet remora
+result=unchanged
+# Equal files are not in effect after an interrupted run, or after a reload that was not applied.
+if [ -z "$was_running" ] || [ -d $previous ] || [ -e $etc/.restart ] ||
+    { read_status && board '[a-z]+ config$' >/dev/null; }; then
+    apply_files
+    result=installed
+fi
+
+await_agent
+[ $outcome != failed ] || roll_back restart "$reason"
+[ $outcome != late ] || fail "the files are installed, but $reason"
+rm -rf $previous
+if [ $outcome = bootstrapping ]; then
+    echo "$result; this server waits for the others"
+else
+    if [ -n "$was_running" ] && [ "$(setting role remora.yaml)" = server ]; then await_failure_tolerance; fi
+    echo "$result; the agent is ready"
+    remora status
+fi
+echo "$PWD holds secrets: delete it, unless it is your original"

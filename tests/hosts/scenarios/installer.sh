@@ -1,0 +1,111 @@
+# shellcheck shell=bash disable=SC2016,SC2029 # The quotes choose which side expands a command.
+# The installer on an app's host: exit codes, several apps, nginx, and the purge.
+# shellcheck source=tests/hosts/scenarios/common.bash
+source "$REPO/tests/hosts/scenarios/common.bash"
+production_cluster
+host=web1.example
+rules=/etc/polkit-1/rules.d/50-remora-install.rules
+
+# Unchanged files and refused runs change nothing.
+before=$(footprint $host)
+deploy app-web $host >log
+grep '^unchanged' log
+grep 'app-web holds secrets: delete it' log
+for arguments in --froce '--force extra' --remove --restore '--restore missing'; do
+    fails usage: deploy app-web $host "$arguments"
+done
+fails 'directory of a server' deploy app-web $host --restore /etc/hostname
+fails 'has that app' deploy app-web $host --remove web
+echo '{ service: "api:8080/", keys: [api/], template: ["api.j2:/etc/api/api.conf"] }' >api.yaml
+echo '{{ key("api/size") }}' >api.j2
+remora kv put api/size large
+remora app --file api.yaml
+for arguments in '' --force '--remove other'; do
+    fails 'lose these apps: web$' deploy app-api $host "$arguments"
+done
+[ "$(footprint $host)" = "$before" ]
+
+# The installed token is that of another cluster.
+ssh $host sed -i s/edge-/edge-0/ /etc/remora/join-token
+fails 'another join token' deploy app-web $host
+scp app-web/join-token $host:/etc/remora/
+
+# Apps are read from the config, so those of older installers and of edited files count.
+for services in '\n  - name: "A" # first\n    checks:\n      - name: c\n  - { meta: { name: d }, name: b }' \
+    ' [{ name: a, checks: [{ name: c }] }, { name: b }]'; do
+    printf 'services:%b\n' "$services" | ssh $host 'cat >/etc/remora/remora.yaml'
+    fails 'lose these apps: a b$' deploy app-web $host
+done
+scp app-web/remora.yaml $host:/etc/remora/
+
+# A second app comes and goes, and a token is rotated.
+echo '{ service: "web:8080/", keys: [web/] }' >web.yaml
+remora app --file web.yaml --file api.yaml
+deploy app-api+web $host
+on $host 'grep large /etc/api/api.conf; await remora lookup api; await remora lookup web'
+deploy app-web $host --remove api
+await fails api remora lookup api
+rm app-web/join-token
+remora app --file web.yaml
+deploy app-web $host --force
+
+# Rights are withdrawn only with --yes.
+fails '- key_prefix "web/"' remora app web:8080/
+remora app web:8080/ --yes --dry-run
+ssh $host remora kv get web/color
+remora app web:8080/ --yes
+await fails . ssh $host remora kv get web/color
+
+# A template or a slow command that fails is rolled back.
+render() { # TEMPLATE COMMAND
+    echo "$1" >upstreams.conf.j2
+    remora app web:8080/ --template "upstreams.conf.j2:/etc/nginx/remora/upstreams.conf:$2" && deploy app-web $host
+}
+fails 'previous config is back$' render '{{ 1 // 0 }}' true
+fails 'reload failed.*previous config is back$' render '# text' 'sleep 2; exit 1'
+
+# nginx stays able to start after a broken config, be it the first or a later one.
+on $host 'echo "include /etc/nginx/remora/*.conf;" >/etc/nginx/conf.d/remora.conf; systemctl start nginx'
+good='upstream web { server 127.0.0.1:1 down;
+    {% for it in service("web") %}server {{ it.address }}:{{ it.port }};{% endfor %} }
+server { listen 81; location / { proxy_pass http://web; } }'
+ssh $host mv /usr/bin/pkaction .
+fails 'needs polkit' render "$good" 'systemctl reload nginx'
+ssh $host mv pkaction /usr/bin/
+fails 'previous config is back$' render broken 'systemctl reload nginx'
+on $host "nginx -t; [ ! -e $rules ]"
+for command in 'restart nginx.service' 'reload-or-restart nginx' 'reload nginx'; do
+    render "$good # $command" "systemctl $command"
+done
+await ssh $host curl -fs localhost:81
+before=$(footprint $host)
+deploy app-web $host
+[ "$(footprint $host)" = "$before" ]
+fails 'previous config is back$' render broken 'systemctl reload nginx'
+on $host 'nginx -t; await curl -fs localhost:81'
+
+# The rule allows nothing else, and lasts only as long as its command.
+for command in 'remora systemctl restart nginx' 'remora systemctl reload remora' 'nobody systemctl reload nginx'; do
+    fails 'authentication required|Access denied' ssh $host runuser -u "$command"
+done
+render "$good" 'true || systemctl reload nginx'
+ssh $host test ! -e $rules
+
+# Without a running agent there is nothing to return to. A second run changes nothing, and fails too.
+ssh $host systemctl stop remora
+fails 'reload failed' render broken 'systemctl reload nginx'
+before=$(footprint $host)
+fails 'reload failed' deploy app-web $host
+[ "$(footprint $host)" = "$before" ]
+render "$good" 'systemctl reload nginx'
+
+# An unchanged run completes a reload that needed a restart.
+sed -i 's/^dns:/&\n  a_record_limit: 9/' app-web/remora.yaml
+scp app-web/remora.yaml $host:/etc/remora/
+fails 'Job for remora.service failed' ssh $host systemctl reload remora
+deploy app-web $host
+ssh $host systemctl reload remora
+
+for host in $host s1.example; do
+    on "$host" 'apt purge -y remora; [ -z "$(find /etc /var/lib/remora /run/remora -name "*remora*" ! -path "/etc/nginx/*")" ]'
+done
