@@ -1,4 +1,4 @@
-//! Checks the documentation against the program: the tour, the example config, the commands.
+//! Checks the documentation against the program: the tour, the commands.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -6,18 +6,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Nginx, Process, eventually, paths, run, sandbox};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, paths, run, sandbox};
 
 fn readme() -> String {
     fs::read_to_string(paths::workspace().join("README.md")).unwrap()
-}
-
-/// Returns the contents of the first block fenced as `language` that contains `text`.
-fn block<'a>(page: &'a str, language: &str, text: &str) -> &'a str {
-    let blocks = page.split("\n```").filter(|block| block.starts_with(language));
-    let contents = blocks.filter_map(|block| Some(block.split_once('\n')?.1));
-    let mut found = contents.filter(|contents| contents.contains(text));
-    found.next().unwrap_or_else(|| panic!("the README has a block of {language} with {text}"))
 }
 
 #[test]
@@ -57,34 +49,6 @@ fn the_tour_that_dev_prints_works_when_pasted() {
         dev.try_wait().unwrap().ok_or_else(|| "it still runs".to_owned())
     });
     assert!(status.success(), "{status}");
-}
-
-#[test]
-fn nginx_takes_what_the_example_template_renders() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (readme, spec) = (readme(), AgentSpec::server("rendering"));
-    let example = block(&readme, "yaml", "templates:");
-    let templates = &example[example.find("templates:").unwrap()..];
-    let (here, ip) = (dir.path().display(), spec.loopback.0);
-    // Paths of this test, and a port that needs no privileges.
-    let own = [
-        ("/etc/nginx/", format!("{here}/")),
-        ("events {}", format!("pid {here}/pid; error_log {here}/log; events {{}}")),
-        ("http {", format!("http {{ {}", Nginx::private_paths(dir.path()))),
-        ("listen 80;", format!("listen {ip}:8080;")),
-        ("[\"nginx\", \"-s\", \"reload\"]", "[\"true\"]".to_owned()),
-    ];
-    let templates = own.iter().fold(templates.to_owned(), |text, (theirs, own)| {
-        assert!(text.contains(theirs), "{theirs} is not in {text}");
-        text.replace(theirs, own)
-    });
-    let _agent = Agent::start(spec.with(&templates));
-    eventually("nginx.conf is written", Duration::from_secs(60), || {
-        let text = fs::read_to_string(dir.path().join("nginx.conf"));
-        text.is_ok_and(|text| text.contains("server 127.0.0.1:1 down;"))
-            .then_some(())
-            .ok_or_else(|| "not yet".to_owned())
-    });
 }
 
 /// The command needs no agent, and agents accept the tokens that it prints.

@@ -7,6 +7,9 @@ pub struct ServerList {
     #[serde(flatten)]
     pub settings: ClusterSettings,
     pub servers: Vec<Server>,
+    /// The `cluster.join` of the server that responds.
+    #[serde(default)]
+    pub join: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

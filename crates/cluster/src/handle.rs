@@ -70,6 +70,8 @@ pub enum KeepAlive {
 #[derive(Clone)]
 pub struct Cluster {
     name: NodeName,
+    /// The names and addresses in `cluster.join`.
+    pub join: Arc<[String]>,
     pub(crate) replica: Replica,
     pub(crate) backend_slot: Arc<BackendSlot>,
     pub(crate) peer_service: Arc<PeerService>,
@@ -95,6 +97,7 @@ impl Cluster {
     ) -> Cluster {
         Cluster {
             name: config.name.clone(),
+            join: config.join.clone().into(),
             replica,
             backend_slot: peer_service.backend_slot.clone(),
             peer_service,

@@ -20,6 +20,7 @@ pub mod leader_probe;
 pub mod liveness;
 pub mod login;
 pub mod propagation;
+mod refused_joins;
 pub mod removed;
 pub mod rolling_update;
 pub mod shutdown;

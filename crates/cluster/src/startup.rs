@@ -57,6 +57,12 @@ pub async fn start(
     let (writer, replica) = remora_replica::new(SnapshotScope::Server);
     let agent_credentials =
         AgentCredentials::load(&config, identity_store.clone(), replica.clone())?;
+    if let Some(store) = identity_store.as_ref().filter(|_| !config.may_serve()) {
+        // All servers that the config lists may have been replaced.
+        let mut peers = store.peers();
+        peers.retain(|peer| !config.join.contains(peer));
+        config.join.extend(peers);
+    }
     let listener = bind(&mut config)?;
     // Another process may be using the configured port of an agent that does not listen.
     let port = if listener.is_some() { config.advertise.port() } else { 0 };

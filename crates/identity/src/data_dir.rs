@@ -63,7 +63,7 @@ pub struct Identity {
     /// bootstraps a cluster.
     pub lost: Option<LostMembership>,
     /// The last known addresses of the other servers. A server that has lost its log asks them to
-    /// join again.
+    /// join again, and an edge adds them to `cluster.join`.
     pub peers: Vec<SocketAddr>,
 }
 

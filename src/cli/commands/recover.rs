@@ -2,8 +2,12 @@
 
 use std::io::{self, BufRead as _, Write as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
+use futures::future::try_join_all;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use remora_cluster::ForceRecovery;
 use remora_identity::CertificateAuthority;
@@ -12,6 +16,8 @@ use remora_text::units::count;
 use super::snapshot::read_backup;
 use crate::cli::console::output;
 use crate::cli::{CliError, Result, data_dir_owner};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
@@ -28,14 +34,17 @@ pub(in crate::cli) struct Args {
     /// Server of the backup that this directory is for
     #[arg(long, value_name = "NAME", requires = "backup")]
     node: Option<String>,
-    /// Do not ask for confirmation
+    /// Further address at which no server may run, besides those in the backup; may be repeated
+    #[arg(long, value_name = "HOST:PORT", requires = "backup")]
+    join: Vec<String>,
+    /// Do not ask for confirmation, and do not check that the backup's servers are gone
     #[arg(long)]
     yes: bool,
 }
 
 pub(super) async fn run(args: &Args) -> Result {
     let survivor = match (&args.backup, &args.key, &args.node) {
-        (Some(backup), Some(key), Some(node)) => open_backup(&args.data_dir, backup, key, node)?,
+        (Some(backup), Some(key), Some(node)) => open_backup(args, backup, key, node).await?,
         _ => open_survivor(args)?,
     };
     let name = survivor.name.clone();
@@ -64,7 +73,7 @@ fn open_survivor(args: &Args) -> Result<ForceRecovery> {
     Ok(survivor)
 }
 
-fn open_backup(data_dir: &Path, backup: &Path, key: &Path, node: &str) -> Result<ForceRecovery> {
+async fn open_backup(args: &Args, backup: &Path, key: &Path, node: &str) -> Result<ForceRecovery> {
     let (head, state) = read_backup(backup)?;
     let authority = read_authority(key, &head.sealed_authority)
         .with_context(|| format!("--key {}", key.display()))?;
@@ -77,7 +86,21 @@ fn open_backup(data_dir: &Path, backup: &Path, key: &Path, node: &str) -> Result
         let names: Vec<&str> = state.servers().map(|it| it.name.as_str()).collect();
         return Err(anyhow!("--node {node}: the backup's servers are {}", names.join(", ")).into());
     };
-    Ok(ForceRecovery::from_backup(data_dir, state, &server, &authority)?)
+    if !args.yes {
+        let addresses = state.servers().map(|it| it.peer_addr.to_string());
+        try_join_all(addresses.chain(args.join.iter().cloned()).map(require_gone)).await?;
+    }
+    Ok(ForceRecovery::from_backup(&args.data_dir, state, &server, &authority)?)
+}
+
+/// Edges prefer a recovered server to the cluster that it was copied from, and never return.
+async fn require_gone(address: String) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(&address)).await, Ok(Ok(_))),
+        "a server runs at {address}, and a recovery would split the cluster. If it has the data, add \
+         this server without a backup; otherwise stop it, and move its data directory away"
+    );
+    Ok(())
 }
 
 fn read_authority(key: &Path, sealed: &[u8]) -> anyhow::Result<CertificateAuthority> {

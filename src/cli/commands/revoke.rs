@@ -38,7 +38,7 @@ pub(super) async fn run(args: &Args) -> Result {
 pub(super) fn warn_unless_excluded(is_excluded: bool) {
     if !is_excluded {
         note!(
-            "remora: warning: until all agents are upgraded, it joins again unless you stop it or retire its join token"
+            "remora: warning: until all agents are upgraded, it can join again while it has a valid join token"
         );
     }
 }

@@ -58,7 +58,7 @@ shown 'upstream db.*on web1:'
 deploy app-web $edge
 cleared
 
-fails misspelled on $edge 'echo "misspelled: key" >>/etc/remora/remora.yaml; remora reload'
+fails failed on $edge 'echo "misspelled: key" >>/etc/remora/remora.yaml; systemctl reload remora'
 shown 'on web1:.*misspelled'
 deploy app-web $edge
 cleared
@@ -85,9 +85,11 @@ remora members | grep '^web1 '
 # A restore that fails leaves the host as it was, so that the next one can succeed.
 scp last.backup s1.example:
 fails 'needs an empty server' deploy cluster/s1.example s1.example --force --restore last.backup
-for server in "${servers[@]}"; do remove_host "$server"; done
+remove_host s1.example
 add_host s1.example
 scp last.backup s1.example:
+fails 'split the cluster' deploy cluster/s1.example s1.example --restore last.backup
+for server in s{2,3}.example; do remove_host "$server"; done
 remora init --dir other "${servers[@]}"
 before=$(footprint s1.example)
 fails 'another key' deploy other/s1.example s1.example --restore last.backup

@@ -12,7 +12,7 @@ use super::endpoints;
 use super::tests::{Harness, harness};
 
 /// Each endpoint with its methods and a request body.
-const ENDPOINTS: [(&str, &str, &str); 13] = [
+const ENDPOINTS: [(&str, &str, &str); 14] = [
     ("/admin/snapshot", "GET PUT", ""),
     ("/admin/import/etcd", "PUT", ""),
     ("/admin/join-token", "POST", "{}"),

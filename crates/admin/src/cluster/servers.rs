@@ -38,7 +38,7 @@ async fn list_servers(parts: &AdminParts) -> Result<ServerList, ApiError> {
         version: member.version.clone(),
         alive: Some(!silent.contains(&member.id)),
     });
-    Ok(ServerList { settings, servers: servers.collect() })
+    Ok(ServerList { settings, servers: servers.collect(), join: parts.cluster.join.to_vec() })
 }
 
 pub(super) async fn transfer_leader(

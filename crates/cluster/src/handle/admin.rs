@@ -65,6 +65,7 @@ impl Cluster {
         } else if self.excludes_removed() {
             self.decide(Command::Name(NameCommand::Exclude(member.id))).await?;
         } else {
+            self.refuse_if_returning(member.id).await?;
             self.decide(Command::RemoveMember(member.id)).await?;
         }
         Ok(member.id)
@@ -74,7 +75,10 @@ impl Cluster {
     pub async fn remove_server(&self, id: NodeId) -> Result<(), AdminError> {
         let server = self.snapshot().servers().find(|server| server.id == id).cloned();
         let removal = self.admin_request(AdminRequest::RemoveServer(id));
-        let Some(server) = server.filter(|_| self.excludes_removed()) else { return removal.await };
+        let Some(server) = server.filter(|_| self.excludes_removed()) else {
+            self.refuse_if_returning(id).await?;
+            return removal.await;
+        };
         // First, because this may be the server that is removed.
         self.decide(Command::Name(NameCommand::Exclude(id))).await?;
         let removed = removal.await;
@@ -82,6 +86,18 @@ impl Cluster {
             self.decide(Command::Name(NameCommand::Readmit(server.name.folded()))).await?;
         }
         removed
+    }
+
+    /// Without exclusions, the removal of a running agent with a valid token lasts only seconds.
+    async fn refuse_if_returning(&self, id: NodeId) -> Result<(), AdminError> {
+        let token = self.snapshot().reusable_token(id);
+        match token {
+            Some(token) if !self.silent().await.contains(&id) => Err(AdminError::Refused(format!(
+                "until all agents are upgraded, it would join again: stop its agent, or retire its \
+                 join token {token}"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Returns false while agents of an older release remain: a removed agent can then join again.

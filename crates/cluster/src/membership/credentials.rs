@@ -38,7 +38,7 @@ pub struct AgentCredentials {
     token: Option<JoinToken>,
     login: Option<JoinLogin>,
     /// The identity file, with the directory for keys, if this agent stores anything.
-    identity_store: Option<IdentityStore>,
+    pub identity_store: Option<IdentityStore>,
     /// None on an agent that may become a server: it joins again at every start until it is one.
     follower_store: Option<Arc<FollowerStore>>,
     /// The agent may become a server. The join then records the membership in the identity file.

@@ -1,14 +1,15 @@
 //! Reads and writes the identity file. No other code writes the file while the agent runs.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use remora_identity::{CertificateAuthority, DataDir, Identity, IdentityError, Key, LocalMember};
 use remora_lifecycle::disk::Disk;
-use remora_lifecycle::{StatusBoard, memory, rng};
-use remora_model::{LogMark, NodeId, NodeName};
+use remora_lifecycle::{StatusBoard, memory, rng, run_blocking};
+use remora_model::{LogMark, NodeId, NodeName, limits};
 use remora_raft::DiskUsage;
 
 use super::lost_files;
@@ -81,6 +82,19 @@ impl IdentityStore {
         let identity = self.identity.lock();
         let peers = identity.iter().flat_map(|identity| &identity.peers);
         peers.map(ToString::to_string).collect()
+    }
+
+    /// Stores the addresses that `peers` returns after a restart.
+    pub async fn save_peers(&self, mut peers: Vec<SocketAddr>) {
+        peers.sort();
+        peers.truncate(limits::SERVERS);
+        if self.identity().is_none_or(|identity| identity.peers == peers) {
+            return;
+        }
+        let store = self.clone();
+        if let Ok(Err(error)) = run_blocking(move || store.write(|it| it.peers = peers)).await {
+            tracing::warn!(%error, "cannot save the servers' addresses");
+        }
     }
 
     /// Returns how many servers must vote before the cluster serves clients; 0 once they do.

@@ -31,6 +31,7 @@ use super::leader::consistency_check;
 use super::leader::expiry_loop::LeaderTasks;
 use super::liveness::{self, PeerContacts};
 use super::propagation::is_sent_everywhere;
+use super::refused_joins::RefusedJoins;
 use crate::peer::addresses::{PeerAddresses, has_room};
 use crate::peer::error::ProposeError;
 use crate::peer::messages::auth::Secret;
@@ -69,6 +70,7 @@ pub struct Server {
     pub contacts: PeerContacts,
     pub probes: Mutex<ServerProbes>,
     pub edge_reports: Mutex<EdgeReports>,
+    pub refused_joins: Mutex<RefusedJoins>,
     pub log_deleted: Gauge,
     /// See [`Cluster::may_be_updating`](crate::Cluster::may_be_updating).
     pub may_be_updating: bool,
@@ -123,6 +125,7 @@ impl Server {
             contacts: PeerContacts::default(),
             probes: Mutex::default(),
             edge_reports: Mutex::default(),
+            refused_joins: Mutex::default(),
             log_deleted: metrics.register(
                 "raft_log_deleted",
                 "1 while files of this server's log are missing",

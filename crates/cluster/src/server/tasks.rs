@@ -10,8 +10,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
-use remora_lifecycle::{Gate, Level, Shutdown, StatusBoard, TaskContext, run_blocking};
-use remora_model::{NodeId, limits};
+use remora_lifecycle::{Gate, Level, Shutdown, StatusBoard, TaskContext};
+use remora_model::NodeId;
 use remora_raft::Role;
 use remora_state::{Admission, Topic};
 
@@ -19,7 +19,7 @@ use super::Server;
 use super::closing::{self, close};
 use super::leader::{consistency_check, expired_tokens, voters};
 use super::removed::until_removed;
-use super::{capacity, connection_check, file_check, rolling_update, shutdown};
+use super::{capacity, connection_check, file_check, refused_joins, rolling_update, shutdown};
 use crate::membership::bootstrap_expect::Discovered;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::{discover, hello};
@@ -73,7 +73,10 @@ impl ServerTasks {
         context.spawn_until_shutdown("announce", announcements);
         context
             .spawn_until_shutdown("capacity", capacity::run(server.clone(), status_board.clone()));
-        context.spawn_until_shutdown("disk", watch_disk(server.clone(), status_board.clone()));
+        context.spawn_until_shutdown(
+            "conditions",
+            show_conditions(server.clone(), status_board.clone()),
+        );
         let credentials = self.agent_credentials.clone();
         let files = file_check::run(server.clone(), credentials.clone(), status_board.clone());
         context.spawn_until_shutdown("file check", files);
@@ -176,14 +179,7 @@ async fn save_peers(server: Arc<Server>, identity_store: IdentityStore) {
     }
     loop {
         let peers = server.peer_addresses.others(server.id());
-        let mut peers: Vec<SocketAddr> = peers.into_iter().map(|(_, addr)| addr).collect();
-        peers.sort();
-        peers.truncate(limits::SERVERS);
-        let identity_store = identity_store.clone();
-        let noted = run_blocking(move || identity_store.write(|identity| identity.peers = peers));
-        if let Ok(Err(error)) = noted.await {
-            tracing::warn!(%error, "cannot save the other servers' addresses");
-        }
+        identity_store.save_peers(peers.into_iter().map(|(_, addr)| addr).collect()).await;
         watch.changed().await;
     }
 }
@@ -211,10 +207,13 @@ async fn detect_move(server: Arc<Server>, before: BTreeMap<NodeId, SocketAddr>, 
     }
 }
 
-/// Shows a full disk on the status board, and logs when the disk becomes full or has room again.
-async fn watch_disk(server: Arc<Server>, status_board: StatusBoard) {
+/// Shows refused agents and a full disk on the status board, and logs when the disk becomes full or
+/// has room again.
+async fn show_conditions(server: Arc<Server>, status_board: StatusBoard) {
     let mut was_full = false;
     loop {
+        let refused = server.refused_joins.lock().describe(&server.replica.snapshot());
+        status_board.warn_or_clear(refused_joins::SUBJECT, refused);
         let full = server.raft.is_full();
         match (std::mem::replace(&mut was_full, full), full) {
             (false, true) => {

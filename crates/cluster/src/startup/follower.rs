@@ -5,7 +5,7 @@ use std::sync::Arc;
 use remora_identity::JoinToken;
 use remora_model::{NodeId, Role};
 use remora_replica::Writer;
-use remora_state::{Admission, SnapshotScope, State};
+use remora_state::{Admission, SnapshotScope, State, Topic};
 
 use super::Startup;
 use crate::backend::{Backend, Phase};
@@ -18,6 +18,7 @@ use crate::edge::receiver::ReplicationReceiver;
 use crate::edge::recovery_grace;
 use crate::edge::rejoin::Rejoin;
 use crate::edge::relay::Relay;
+use crate::membership::identity_store::IdentityStore;
 use crate::membership::lost_files;
 use crate::peer::status::SUBJECT;
 use crate::replication::messages::FollowedHistory;
@@ -65,6 +66,9 @@ impl Startup {
         self.context.tasks.spawn("follower", receiver.run(edge.clone()));
         self.context
             .spawn_until_shutdown("recovery grace", recovery_grace::run(self.replica.clone()));
+        if let Some(store) = self.agent_credentials.identity_store.clone() {
+            self.context.spawn_until_shutdown("peers noted", save_servers(edge.clone(), store));
+        }
         self.keep_membership(edge, admission);
     }
 
@@ -111,5 +115,21 @@ impl Startup {
             writes.drain().await;
             closing.begin();
         });
+    }
+}
+
+/// Stores the servers' addresses for the next start. Behind a relay, they may be unreachable.
+async fn save_servers(edge: Arc<Edge>, store: IdentityStore) {
+    let mut watch = edge.replica.watch([Topic::Members]);
+    loop {
+        let source_changed = edge.selector.source_changed();
+        let servers: Vec<_> = edge.replica.snapshot().servers().map(|it| it.peer_addr).collect();
+        if edge.cluster_status().upstream.is_some_and(|source| servers.contains(&source)) {
+            store.save_peers(servers).await;
+        }
+        tokio::select! {
+            () = watch.changed() => {}
+            () = source_changed => {}
+        }
     }
 }

@@ -88,3 +88,36 @@ async fn a_server_with_expect_and_a_later_token_joins() {
     let config = Config { expect: 3, token, ..world.server("s2", &[server.addr()]) };
     Agent::start(config).await.synced().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_the_feature_level_a_removal_that_would_not_last_is_refused() {
+    let world = World::new();
+    let first = Agent::start(Config { level: 6, ..world.server("s1", &[]) }).await;
+    let second = Agent::start(world.server("s2", &[first.addr()])).await;
+    second.synced().await;
+    let refusal = first.cluster.revoke("s1").await.unwrap_err().to_string();
+    assert!(refusal.contains("it would join again"), "{refusal}");
+    first.cluster.decide(Command::TokenRetire(world.tokens.server.id())).await.unwrap();
+    first.cluster.revoke("s2").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_names_the_agents_that_it_refuses() {
+    let world = World::new();
+    let server = &world.servers(1).await[0];
+    server.cluster.decide(Command::TokenRetire(world.tokens.edge.id())).await.unwrap();
+    let _edge = Agent::start(world.edge("web1", &[server.addr()])).await;
+    until("it is named", || server.status_board().contains("web1 cannot join: wrong token")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_edge_finds_servers_that_its_config_lacks() {
+    let world = World::new();
+    let mut servers = world.servers(3).await;
+    let edge = Agent::start(world.edge_with_disk("e", &[servers[2].addr()])).await;
+    let store = edge.cluster.agent_credentials.identity_store.clone().unwrap();
+    until("it has stored them", || store.peers().len() == 3).await;
+    let config = edge.stop().await;
+    servers.remove(2).stop().await;
+    Agent::start(config).await.synced().await;
+}

@@ -3,7 +3,7 @@
 //!
 //! This guards against accidents. Whoever has a valid token can join under another name.
 
-use remora_model::{Folded, NodeId, Role, limits};
+use remora_model::{Folded, NodeId, Role, TokenId, limits};
 
 use super::change_set::ChangeSet;
 use super::members;
@@ -37,6 +37,15 @@ pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome 
 }
 
 impl State {
+    /// Returns the token with which a member that has not left could join again, if that is known.
+    pub fn reusable_token(&self, id: NodeId) -> Option<TokenId> {
+        let member = self.member(id).filter(|member| !self.has_left(member))?;
+        // The first server has not joined.
+        let founding = self.identity.founding.filter(|_| member.role == Role::Server);
+        let token = self.names.member_tokens.get(&id).copied().or(founding)?;
+        self.token(token).filter(|row| !row.is_spent(self.stamp)).map(|_| token)
+    }
+
     /// Fails if the name is excluded, unless an operator has evidently prepared this join: with a
     /// token that is newer than the removal, or by giving a server an empty data directory.
     /// `former` is the server whose data directory the agent has.

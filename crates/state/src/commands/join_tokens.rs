@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_model::{AclId, Member, NodeId, Role, TokenId, limits};
+use remora_model::{AclId, ClusterTime, Member, NodeId, Role, TokenId, limits};
 
 use super::change_identity;
 use super::change_set::ChangeSet;
@@ -61,6 +61,12 @@ pub(super) fn put(
     Ok(Outcome::Done)
 }
 
+impl TokenRow {
+    pub(super) fn is_spent(&self, now: ClusterTime) -> bool {
+        self.left == Some(0) || self.ends.is_some_and(|ends| ends <= now)
+    }
+}
+
 /// Retires the expired and used-up tokens that no member can return with. That is known only of
 /// tracked tokens.
 fn retire_spent(change_set: &mut ChangeSet<'_>) -> Result<(), CommandRejected> {
@@ -68,8 +74,7 @@ fn retire_spent(change_set: &mut ChangeSet<'_>) -> Result<(), CommandRejected> {
     let now = change_set.stamp();
     let in_use: BTreeSet<&TokenId> = base.names.member_tokens.values().collect();
     for (id, row) in &base.tokens {
-        let is_spent = row.left == Some(0) || row.ends.is_some_and(|ends| ends <= now);
-        if is_spent && base.names.tracked_tokens.contains(id) && !in_use.contains(id) {
+        if row.is_spent(now) && base.names.tracked_tokens.contains(id) && !in_use.contains(id) {
             retire(change_set, *id)?;
         }
     }

@@ -141,7 +141,7 @@ mod tests {
         };
         let servers = servers.split(' ').zip(1..).map(server).collect();
         let settings = ClusterSettings { voters, standbys: 1, quota: 0, history: 0 };
-        let list = ServerList { settings, servers };
+        let list = ServerList { settings, servers, join: Vec::new() };
         next_step(&Goal { prefix: "r-", replicas, prune }, &list)
     }
 

@@ -16,6 +16,10 @@ use crate::cli::connection::ApiArgs;
 use crate::cli::console::output;
 
 const CA_KEY: &str = "api-ca.key";
+/// A server needs its token again whenever it loses its log. A short-lived one would protect nothing,
+/// because the management token lies beside it.
+const TOKEN_TTL: &str = "3650d";
+const TOKEN_USES: u64 = 1000;
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
@@ -60,8 +64,8 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
 
     let request = JoinTokenRequest {
         role: Role::Server,
-        ttl: None,
-        uses: None,
+        ttl: Some(TOKEN_TTL.to_owned()),
+        uses: Some(TOKEN_USES),
         policies: None,
         services: None,
     };
@@ -77,7 +81,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         write(&admin, "env", add_host(&env, &server.url_host()))?;
     }
     let install = install_commands(&target, &server.address());
-    output::print(&format!("wrote {}. Install it within 24 h:\n{install}", target.display()))
+    output::print(&format!("wrote {}. Install it:\n{install}", target.display()))
 }
 
 /// Returns the directory and the config of each server, in the order of their names.

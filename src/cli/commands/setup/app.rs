@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -12,7 +13,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use remora_admin_api::JoinTokenRequest;
 use remora_client::{Client, ObjectKind};
 use remora_identity::{JoinToken, digest_of};
-use remora_model::Role;
+use remora_model::{Role, host_of};
 
 use super::app_plan::{Description, Plan};
 use super::{CONFIG, JOIN_TOKEN, install_commands, write, write_installer};
@@ -41,7 +42,7 @@ pub(in crate::cli) struct Args {
     /// Directory for the app's hosts [default: app-SERVICE]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Server or relay that the edges join; may be repeated [default: the servers' addresses]
+    /// Server or relay that the edges join; may be repeated [default: the servers' addresses and names]
     #[arg(long, value_name = "HOST:PORT")]
     join: Vec<String>,
     #[command(flatten)]
@@ -61,7 +62,10 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     }
     let mut join = args.join.clone();
     if join.is_empty() {
-        join.extend(api.servers().await?.servers.iter().map(|server| server.address.clone()));
+        let list = api.servers().await?.value;
+        join.extend(list.servers.into_iter().map(|server| server.address));
+        // Host names also lead to servers that were recovered at new addresses.
+        join.extend(list.join.into_iter().filter(|it| host_of(it).parse::<IpAddr>().is_err()));
     }
     let config = plan.config(&api.status().await?.datacenter, &join)?;
     plan.check(&config).map_err(CliError::usage)?;

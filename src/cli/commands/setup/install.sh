@@ -165,7 +165,8 @@ restore() {
     key=api-ca.key
     [ ! -e authority ] || key=authority
     install -d -o remora -g remora -m 0700 $data
-    remora recover --data-dir $data --backup "$backup" --key $key --node "$(setting node remora.yaml)" >/dev/null ||
+    section cluster remora.yaml | grep -oE '([[:alnum:].-]+|\[[[:xdigit:]:]+\]):[0-9]+' | sed 's/^/--join=/' |
+        xargs remora recover --data-dir $data --backup "$backup" --key $key --node "$(setting node remora.yaml)" >/dev/null ||
         fail "the backup was not restored, and nothing was installed"
 }
 
