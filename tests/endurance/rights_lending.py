@@ -198,7 +198,7 @@ def check_detour():
     """Other ways to a listener: a network address, a second upstream, a configured service's port."""
     with Cluster(acl=True) as cluster:
         host = "192.0.2.7"
-        run("ip", "addr", "add", host, "dev", "lo")
+        run("ip", "addr", "add", "192.0.2.1/24", "dev", "lo")
         edge = start_edge(cluster)
         edge.config["http"]["listen"].append("0.0.0.0:8510")
         edge.config["http"]["insecure"] = True
@@ -218,9 +218,11 @@ def check_detour():
             check = {"CheckID": target, "HTTP": f"http://{target}{SECRET_PATH}", "Interval": "1s"}
             edge.must("PUT", REGISTER, {"Name": "db", "ID": target, "Check": check}, token=token)
             wait_for_output(edge, target, "403" if "8510" in target else "adds credentials")
-        instance = {"Name": "db", "ID": "other", "Address": "127.0.0.1", "Port": VAULT_PORT}
-        edge.must("PUT", REGISTER, instance, token=token)
-        wait_for_upstream(OWN_LISTENER)
+        app = ("127.0.0.1", Mock(b"app").server_port)
+        for listener in (("127.0.0.1", VAULT_PORT), (host, 8510), (host, 9002), (host, 9004)):
+            for (ip, port), text in ((app, "app"), (listener, OWN_LISTENER)):
+                edge.must("PUT", REGISTER, {"Name": "db", "ID": "x", "Address": ip, "Port": port}, token=token)
+                wait_for_upstream(text)
 
 
 def check_reordered_policies():

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Runs in the sandbox for `scripts/test-production --shell`, and gets the arguments for bash.
 production_cluster >deploy.log
-{ export -p && declare -f; } >"$WORK/environment"
+{ export -p && declare -p remora_{servers,admin,selected} && declare -f; } >"$WORK/environment"
 cat >"$WORK/enter" <<END
 #!/bin/sh
 exec nsenter --target $SANDBOX_PID --mount --net --pid=/proc/$SANDBOX_PID/ns/pid_for_children \\

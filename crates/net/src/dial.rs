@@ -35,7 +35,9 @@ pub enum DialError {
     NoSuchHost(String),
     #[error("dial tcp {}: connect: {}", .0.addr, os_error_text(&.0.source))]
     Connect(ConnectError),
-    #[error("dial tcp {0}: it is an upstream of this agent that adds credentials")]
+    #[error(
+        "dial tcp {0}: it is an upstream of this agent that adds credentials or leads to its listeners"
+    )]
     OwnUpstream(String),
     #[error(transparent)]
     TlsConfig(rustls::Error),

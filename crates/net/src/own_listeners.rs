@@ -4,7 +4,8 @@
 //! chooses an address that the agent dials, and must not get those rights that way. The table is a
 //! static, because a process has one set of sockets.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::io::ErrorKind::AddrNotAvailable;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
@@ -94,8 +95,17 @@ impl ListenAddr {
     }
 }
 
+/// Asks the kernel, which also knows whole prefixes that are local. In doubt, the address is local.
 fn is_local(ip: IpAddr) -> bool {
-    ip.is_loopback() || if_addrs::get_if_addrs().is_ok_and(|all| all.iter().any(|it| it.ip() == ip))
+    let can_bind = |ip| !UdpSocket::bind((ip, 0)).is_err_and(|it| it.kind() == AddrNotAvailable);
+    let is_listed =
+        || if_addrs::get_if_addrs().map_or(true, |all| all.iter().any(|it| it.ip() == ip));
+    // With `ip_nonlocal_bind`, even the addresses for documentation can be bound.
+    let unused: IpAddr = match ip {
+        IpAddr::V4(_) => [198, 51, 100, 254].into(),
+        IpAddr::V6(_) => [0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1].into(),
+    };
+    ip.is_loopback() || can_bind(ip) && (!can_bind(unused) || is_listed())
 }
 
 /// The kernel connects to loopback in place of the unspecified address.

@@ -15,7 +15,7 @@ use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::{AlertDescription, Error as TlsError};
 
 use remora_model::{Endpoint, limits};
-use remora_net::{ListenAddr, connect, resolve};
+use remora_net::{ListenAddr, Privilege, connect, resolve};
 use remora_text::errors::os_error_text;
 use remora_tls::{HandshakeError, TlsConnector};
 
@@ -122,8 +122,9 @@ impl Connector {
             }
             ListenAddr::Unix(_) => false,
         };
-        // A listener at a network address may be an instance, such as a gateway.
-        if is_allowed || !target.is_private() || target.privilege().is_none() {
+        // A gateway or DNS on the network may be an instance: it adds no right of this agent.
+        let harmless = (!target.is_private()).then_some(Privilege::Lookups);
+        if is_allowed || target.privilege() <= harmless {
             return Ok(());
         }
         Err(ConnectError::unreachable("it is a listener of this agent".to_owned()))
