@@ -47,6 +47,7 @@ pub use peer::export::{Backup, ExportError};
 pub use peer::messages::admin::AdminRequest;
 pub use peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError};
 pub use peer::messages::health::{ClusterHealth, Liveness};
+pub use peer::messages::if_sent;
 pub use peer::own_tokens::{OwnToken, OwnTokens};
 pub use peer::settings_drift::ConfiguredSettings;
 pub use peer::status::{

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use remora_identity::{DataDir, IdentityError, checksum, digest_of};
 use remora_lifecycle::disk::RealDisk;
 use remora_lifecycle::{Backoff, Level, StatusBoard, TaskContext, run_blocking};
-use remora_model::{CheckDef, CheckKind, Digest, Index, ServiceDef, Source};
+use remora_model::{CheckDef, CheckKind, Digest, Index, Revision, ServiceDef, Source};
 
 use super::approved_checks::ApprovedChecks;
 use super::local_state::{Check, Edit, LocalState, Service};
@@ -45,6 +45,9 @@ pub(super) struct PersistedServices {
     pub(super) node_create: Option<Index>,
     services: Vec<ServiceDef>,
     checks: Vec<CheckDef>,
+    /// As in [`LocalState`]. It must stay last: earlier releases neither write nor read it.
+    #[serde(deserialize_with = "remora_cluster::if_sent")]
+    pub(super) restored: Option<Revision>,
 }
 
 /// Schedules the writes of the registrations file, and holds its content from the previous run.
@@ -93,16 +96,16 @@ impl PersistedState {
         persisted
     }
 
-    /// Returns the services of the previous run, if the node was removed from the catalog since.
+    /// Returns the services of the previous run, if the node was removed or recovered since.
     /// Has to be called once: from then on the local state is complete.
     pub(super) fn take_previous(
         &mut self,
         node_create: Option<Index>,
+        restored: Revision,
     ) -> Option<PersistedServices> {
-        self.previous
-            .take()
-            .filter(|kept| kept.node_create.is_some())
-            .filter(|kept| kept.node_create != node_create)
+        self.previous.take().filter(|kept| kept.node_create.is_some()).filter(|kept| {
+            kept.node_create != node_create || kept.restored.is_some_and(|it| it != restored)
+        })
     }
 
     /// Returns the checks that the previous run was asked for. A new disk has no such list, like an
@@ -229,6 +232,7 @@ impl PersistedServices {
         let checks = scope.checks(local).into_iter().filter(|check| check.source == Source::Api);
         PersistedServices {
             node_create: local.node_create,
+            restored: local.restored,
             services: services.map(|service| service.def.clone()).collect(),
             checks: checks.map(|check| check.def.clone()).collect(),
         }

@@ -2,7 +2,8 @@
 //!
 //! The catalog is the authority for instances that were registered by API: one that was removed
 //! there stays removed. Rows of the config file and of the agent itself are restored. Other rows on
-//! this node are never changed.
+//! this node are never changed. Only a recovered catalog, which may be as old as a backup, gives way
+//! to the local state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,6 +29,9 @@ pub(super) const NOT_APPROVED: &str =
 pub(super) fn adopt_catalog(local: &LocalState, state: &State, scope: &Scope) -> Vec<Edit> {
     let node = &local.folded;
     let mut edits = Vec::new();
+    if is_outdated(local, state) {
+        return edits;
+    }
     let mut forgotten = BTreeSet::new();
     // If the whole node was removed, its instances were lost, not deregistered.
     let lost = match state.node(node.as_str()) {
@@ -147,13 +151,16 @@ pub(super) fn diff(local: &LocalState, state: &State, scope: &Scope) -> Vec<Cata
         }
     }
     ops.extend(scope.checks(local).into_iter().filter_map(|check| check_op(local, check, state)));
-    for row in scope.instance_rows(state, node).into_iter().filter(|row| is_left_over(row.source)) {
-        if local.service(&row.def.id).is_none() {
+    let is_outdated = is_outdated(local, state);
+    for row in scope.instance_rows(state, node) {
+        if is_left_over(row.source, is_outdated) && local.service(&row.def.id).is_none() {
             ops.push(Edit::RemoveService(row.def.id.clone()).op(local));
         }
     }
-    for row in scope.check_rows(state, node).into_iter().filter(|row| is_left_over(row.source)) {
-        if local.check(&row.def.id).is_none() {
+    for row in scope.check_rows(state, node) {
+        if is_left_over(row.source, is_outdated && row.output != NOT_APPROVED)
+            && local.check(&row.def.id).is_none()
+        {
             ops.push(Edit::RemoveCheck(row.def.id.clone()).op(local));
         }
     }
@@ -161,7 +168,10 @@ pub(super) fn diff(local: &LocalState, state: &State, scope: &Scope) -> Vec<Cata
     // failure.
     let left = scope.check_rows(state, node).into_iter().filter(|row| {
         let is_reported = row.status == Health::Critical && row.output == NOT_APPROVED;
-        row.source == Source::Api && !is_reported && local.check(&row.def.id).is_none()
+        row.source == Source::Api
+            && !is_reported
+            && !is_outdated
+            && local.check(&row.def.id).is_none()
     });
     ops.extend(left.filter(|row| runnable_def(local, row).is_none()).map(|row| {
         let (node, check) = (node.clone(), row.def.id.clone());
@@ -206,8 +216,12 @@ pub(super) fn check_op(local: &LocalState, check: &Check, state: &State) -> Opti
     }
 }
 
-/// Returns whether only the agent itself writes such rows. Those missing in the local state come
-/// from an earlier config.
-fn is_left_over(source: Source) -> bool {
-    matches!(source, Source::Config | Source::System)
+/// Returns whether a row that the local state lacks is from an earlier config, or was deregistered.
+fn is_left_over(source: Source, is_outdated: bool) -> bool {
+    matches!(source, Source::Config | Source::System) || source == Source::Api && is_outdated
+}
+
+/// Returns whether the catalog was restored or recovered since it last matched the local state.
+fn is_outdated(local: &LocalState, state: &State) -> bool {
+    local.restored.is_some_and(|known| known != state.identity().restored)
 }

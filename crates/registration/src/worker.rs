@@ -385,7 +385,9 @@ impl Worker {
     /// Adds the differences between the local state and the catalog to the command.
     fn compare(&mut self, catalog_update: &mut CatalogUpdate, state: &State, now: Instant) {
         let node_create = state.node(self.local.folded.as_str()).map(|row| row.create);
-        if let Some(kept) = self.persisted.take_previous(node_create) {
+        let restored = state.identity().restored;
+        if let Some(kept) = self.persisted.take_previous(node_create, restored) {
+            self.local.restored = kept.restored;
             self.local.node_create = kept.node_create;
             for edit in kept.edits(&self.local) {
                 self.edit(edit);
@@ -411,6 +413,10 @@ impl Worker {
         let mut ops = diff(&self.local, state, &scope);
         self.sync.last = LastComparison::new(state, &self.local.folded, &ops);
         let denied = drop_denied(&mut ops, &self.local, state);
+        let has_same_rows = ops.iter().all(|op| matches!(op, CatalogOp::Report { .. }));
+        if has_same_rows && self.local.restored.replace(restored) != Some(restored) {
+            self.persisted.touch();
+        }
         let rows = self.local.service_count() + self.local.check_count();
         let rows = u32::try_from(rows).unwrap_or(u32::MAX);
         self.sync.compare_after = now + PAUSE_PER_ROW * rows;
