@@ -142,7 +142,14 @@ impl JoinServer {
             && join.former.is_some()
         {
             // The command cannot carry this id, because its format is released.
-            server.replica.snapshot().check_exclusion(&admission, join.former)?;
+            let state = server.replica.snapshot();
+            state.check_exclusion(&admission, join.former)?;
+            let holder = state.servers().find(|it| it.name.folded() == admission.name.folded());
+            // It must not evict its successor while that one reboots.
+            if holder.is_some_and(|it| it.nonce != nonce && Some(it.id) > join.former) {
+                let taken = "name taken: a newer server has replaced this data directory's";
+                return Err(JoinRefusal::Denied(Denial::NameConflict(taken.to_owned())));
+            }
         }
         let (id, cluster) = propose(server, &admission, grant, caller.peer).await?;
         let chain = self.issue(&authority, request, Peer { id, role })?;

@@ -8,7 +8,7 @@ use remora_state::names::NameCommand;
 use remora_state::{Command, SnapshotScope, State, TokenDef, TokenPut};
 
 use super::world::{Agent, World, until};
-use crate::{Config, ConfiguredRole};
+use crate::{AdminRequest, Config, ConfiguredRole};
 
 async fn create_token(server: &Agent, role: Role) -> JoinToken {
     let root = server.cluster.snapshot().identity().root.unwrap();
@@ -81,10 +81,14 @@ async fn a_refused_removal_excludes_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_with_expect_and_a_later_token_joins() {
+async fn a_server_with_expect_and_a_later_token_joins_and_never_bootstraps() {
     let world = World::new();
     let server = &world.servers(1).await[0];
     let token = Some(create_token(server, Role::Server).await);
+    let nobody = "127.0.0.1:1".parse().unwrap();
+    let alone = Config { expect: 3, token: token.clone(), ..world.server("s3", &[nobody]) };
+    let alone = Agent::start(alone).await;
+    until("it says why", || alone.status_board().contains("join-token --offline")).await;
     let config = Config { expect: 3, token, ..world.server("s2", &[server.addr()]) };
     Agent::start(config).await.synced().await;
 }
@@ -120,4 +124,26 @@ async fn a_restarted_edge_finds_servers_that_its_config_lacks() {
     let config = edge.stop().await;
     servers.remove(2).stop().await;
     Agent::start(config).await.synced().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_server_does_not_return_when_its_successor_is_gone() {
+    let world = World::new();
+    let mut servers = world.servers(3).await;
+    let old = servers.remove(2);
+    let cluster = &servers[0].cluster;
+    cluster
+        .admin_request(AdminRequest::RemoveServer(old.cluster.cluster_status().id))
+        .await
+        .unwrap();
+    until("it stops", || old.context.shutdown.has_begun()).await;
+    let config = old.stop().await;
+    let new = Agent::start(Config { data_dir: Some(world.path("new")), ..config.clone() }).await;
+    new.synced().await;
+    new.stop().await;
+    let old = Agent::start(config).await;
+    until("it is refused", || old.status_board().contains("a newer server")).await;
+    let config = old.stop().await;
+    cluster.revoke("s3").await.unwrap();
+    until_refused(&Agent::start(config).await).await;
 }

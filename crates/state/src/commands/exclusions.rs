@@ -56,8 +56,9 @@ impl State {
     ) -> Result<(), CommandRejected> {
         let Some(row) = self.names.exclusions.get(&admission.name.folded()) else { return Ok(()) };
         let created = admission.token.and_then(|token| self.names.token_indexes.get(&token));
-        let is_new_server =
-            admission.role == Role::Server && row.server.is_some() && row.server != former;
+        let is_new_server = admission.role == Role::Server
+            && row.server.is_some()
+            && (former.is_none() || former > row.server);
         if is_new_server || created > Some(&row.index) {
             return Ok(());
         }
