@@ -95,5 +95,6 @@ before=$(footprint s1.example)
 fails 'another key' deploy other/s1.example s1.example --restore last.backup
 fails 'not restored' deploy cluster/s1.example s1.example --restore /etc/hostname
 [ "$(footprint s1.example)" = "$before" ]
+cp other/s1.example/api-ca.key cluster/s1.example/authority # As if left from an earlier restore.
 deploy cluster/s1.example s1.example --restore last.backup
 [ "$(remora kv get web/color)" = blue ]

@@ -59,6 +59,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         config["http"]["hosts"] = json!([server.name]);
     }
     let addresses = members.iter().map(|member| member.address.clone());
+    let addresses = addresses.chain(server.ip.is_none().then(|| format!("{}:8300", server.name)));
     set_addresses(&mut config, server, own.is_none(), addresses)
         .context("cluster.join is not a list")?;
 

@@ -2,7 +2,7 @@
 # Installs this directory's files into /etc/remora, then starts or reloads the agent.
 set -eu
 usage="usage: sudo $0 [--force] [--remove APP]... [--restore BACKUP]
-  --force           replace the join token or the name of an existing agent
+  --force           install although the existing agent seems to be another one
   --remove APP      drop an installed app that this directory lacks
   --restore BACKUP  after the loss of all servers, on the first one only"
 etc=/etc/remora
@@ -97,9 +97,14 @@ token_identity() {
     [ ! -e "$1" ] || sed -E 's/^(rmr1-edge-[^-]+)-.*/\1/' "$1"
 }
 
+# A server's tokens differ in that part, but it has other secrets of its cluster.
+is_same_cluster() {
+    [ "$(token_identity join-token)" = "$(token_identity $etc/join-token)" ] ||
+        cmp -s api-ca.key $etc/api-ca.key || cmp -s management-token $etc/management-token
+}
+
 check_identity() {
-    if [ "$(token_identity join-token)" != "$(token_identity $etc/join-token)" ] ||
-        [ "$(setting node remora.yaml)" != "$(setting node $etc/remora.yaml)" ]; then
+    if ! is_same_cluster || [ "$(setting node remora.yaml)" != "$(setting node $etc/remora.yaml)" ]; then
         fail "this host has an agent with another join token or name. If it belongs to another cluster, stop it and move
 $data away. To give it these files and keep its data, add --force"
     fi
@@ -162,12 +167,14 @@ check_restore() {
 }
 
 restore() {
-    key=api-ca.key
-    [ ! -e authority ] || key=authority
     install -d -o remora -g remora -m 0700 $data
-    section cluster remora.yaml | grep -oE '([[:alnum:].-]+|\[[[:xdigit:]:]+\]):[0-9]+' | sed 's/^/--join=/' |
-        xargs remora recover --data-dir $data --backup "$backup" --key $key --node "$(setting node remora.yaml)" >/dev/null ||
-        fail "the backup was not restored, and nothing was installed"
+    for key in authority api-ca.key; do
+        [ -e $key ] || continue
+        section cluster remora.yaml | grep -oE '([[:alnum:].-]+|\[[[:xdigit:]:]+\]):[0-9]+' | sed 's/^/--join=/' |
+            xargs remora recover --data-dir $data --backup "$backup" --key $key --node "$(setting node remora.yaml)" >/dev/null &&
+            return
+    done
+    fail "the backup was not restored, and nothing was installed"
 }
 
 any_differs() { # FILE...
@@ -221,7 +228,7 @@ apply_files() {
     if [ ! -e $etc/.restart ] && is_running && remora ready >/dev/null 2>&1 &&
         read_status && ! board 'failed files/' >/dev/null; then
         reloaded=$(remora reload) || roll_back reload "the agent has rejected the config"
-        case $reloaded in *"needs a restart"*) ;; *) return ;; esac
+        case $reloaded in *"needs a restart"*) ;; *) applied_by=reload && return ;; esac
     fi
     systemctl restart remora || roll_back restart "the agent cannot start: see journalctl -u remora"
     rm -f $etc/.restart
@@ -249,19 +256,25 @@ await_agent() {
     reason=${reason:-a template or its command has not finished}
 }
 
+# No previous template would repair these files, and a broken one could keep its app from starting.
+delete_new_destinations() {
+    [ ! -s $previous/.new-destinations ] || runuser -u remora -- xargs -d '\n' rm -f <$previous/.new-destinations || true
+}
+
 # Returns to the files of the agent that was running, by a reload or restart ($1), and fails with $2.
 roll_back() {
     [ -d $previous ] || fail "$2"
-    [ "$1" = reload ] || systemctl stop remora
     for file in $secrets templates/* .restart; do
         [ -e "$previous/$file" ] || rm -f "$etc/$file"
     done
     cp -aT $previous $etc
-    # No previous template would repair these files, and a broken one could keep its app from starting.
-    [ ! -s $etc/.new-destinations ] || runuser -u remora -- xargs -d '\n' rm -f <$etc/.new-destinations || true
-    rm -rf $previous $etc/.new-destinations
+    rm -f $etc/.new-destinations
+    delete_new_destinations
     update_polkit
     systemctl "$1" remora || fail "$2. The previous config is back, but the $1 has failed"
+    # The agent may have written them again. Stopping it first would close its upstreams' sockets.
+    delete_new_destinations
+    rm -rf $previous
     await_agent
     [ $outcome = ready ] || fail "$2. The previous config is back, but: $reason"
     fail "$2. The previous config is back"
@@ -296,7 +309,7 @@ if [ -n "$was_running" ] && any_differs $secrets templates/* remora.yaml; then s
 copy_files
 update_polkit
 systemctl is-enabled --quiet remora || systemctl enable --quiet remora
-result=unchanged
+result=unchanged applied_by=restart
 # Equal files are not in effect after an interrupted run, or after a reload that was not applied.
 if [ -z "$was_running" ] || [ -d $previous ] || [ -e $etc/.restart ] ||
     { read_status && board '[a-z]+ config$' >/dev/null; }; then
@@ -305,7 +318,8 @@ if [ -z "$was_running" ] || [ -d $previous ] || [ -e $etc/.restart ] ||
 fi
 
 await_agent
-[ $outcome != failed ] || roll_back restart "$reason"
+is_running || applied_by=restart
+[ $outcome != failed ] || roll_back $applied_by "$reason"
 [ $outcome != late ] || fail "the files are installed, but $reason"
 rm -rf $previous
 if [ $outcome = bootstrapping ]; then
