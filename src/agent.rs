@@ -23,7 +23,7 @@ use anyhow::{Context as _, Result};
 use axum::Router;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use remora_admin::ui;
 use remora_admin_api::ListenerInfo;
@@ -65,6 +65,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const APP_EXIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Interval at which a sidecar checks whether its app has exited.
 const APP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a start may continue after a signal, so that it ends with an orderly stop.
+const START_GRACE: Duration = Duration::from_millis(250);
 
 /// Set for an agent that has restarted to join reinstalled servers.
 const REJOINING: &str = "REMORA_REJOINING";
@@ -158,9 +160,13 @@ impl Agent {
     pub async fn start(resolved: Resolved, signals: &mut Signals) -> Result<Option<Agent>> {
         // Replaying the log blocks the thread, and signals have to be handled meanwhile.
         let runtime = Handle::current();
-        let building = run_blocking(move || runtime.block_on(Agent::build(resolved)));
-        let Some(built) = signals.or(building).await else {
+        let mut building = Box::pin(run_blocking(move || runtime.block_on(Agent::build(resolved))));
+        let Some(built) = signals.or(&mut building).await else {
             tracing::info!("stopping during the start");
+            // An agent serves requests shortly before its start is complete.
+            if let Ok(Ok(Ok(agent))) = timeout(START_GRACE, building).await {
+                agent.stop().await;
+            }
             return Ok(None);
         };
         built?.map(Some)

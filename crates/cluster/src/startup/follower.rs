@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use remora_identity::JoinToken;
+use remora_lifecycle::Shutdown;
 use remora_model::{NodeId, Role};
 use remora_replica::Writer;
 use remora_state::{Admission, SnapshotScope, State, Topic};
@@ -67,7 +68,8 @@ impl Startup {
         self.context
             .spawn_until_shutdown("recovery grace", recovery_grace::run(self.replica.clone()));
         if let Some(store) = self.agent_credentials.identity_store.clone() {
-            self.context.spawn_until_shutdown("peers noted", save_servers(edge.clone(), store));
+            let task = save_servers(edge.clone(), store, self.context.shutdown.clone());
+            self.context.tasks.spawn("peers noted", task);
         }
         self.keep_membership(edge, admission);
     }
@@ -119,7 +121,7 @@ impl Startup {
 }
 
 /// Stores the servers' addresses for the next start. Behind a relay, they may be unreachable.
-async fn save_servers(edge: Arc<Edge>, store: IdentityStore) {
+async fn save_servers(edge: Arc<Edge>, store: IdentityStore, shutdown: Shutdown) {
     let mut watch = edge.replica.watch([Topic::Members]);
     loop {
         let source_changed = edge.selector.source_changed();
@@ -130,6 +132,8 @@ async fn save_servers(edge: Arc<Edge>, store: IdentityStore) {
         tokio::select! {
             () = watch.changed() => {}
             () = source_changed => {}
+            // Only here, so that no write outlasts the agent.
+            () = shutdown.begun() => return,
         }
     }
 }
