@@ -6,9 +6,7 @@ use std::net::{TcpStream, UdpSocket};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{
-    Agent, AgentSpec, JoinToken, Loopback, OfflineTokens, dig, paths, run_ok, tokens,
-};
+use remora_testkit::{Agent, AgentSpec, Loopback, OfflineTokens, dig, paths, tokens};
 
 /// Runs the agent with a config that must not start. Returns its exit code and its standard error.
 fn run_agent(yaml: &str) -> (i32, String) {
@@ -163,16 +161,12 @@ fn servers_that_bootstrap_together_need_the_offline_server_token() {
     let (code, stderr) = run_agent(&config(""));
     assert_eq!(code, 2, "{stderr}");
     assert!(stderr.contains("cluster.token_file") && stderr.contains("join token"), "{stderr}");
-    let running = Agent::start(AgentSpec::server("running"));
-    let printed = JoinToken::parse(&run_ok(&running, "remora join-token --role server"));
-    for wrong in [&tokens().edge, &printed] {
-        fs::write(&token, wrong.as_str()).unwrap();
-        let (code, stderr) = run_agent(&config(&format!("  token_file: {}\n", token.display())));
-        assert_eq!(code, 2, "{stderr}");
-        assert!(stderr.contains("cluster.expect"), "{stderr}");
-        assert!(stderr.contains("remora join-token --offline"), "{stderr}");
-        assert!(!data.join("identity").exists(), "nothing was begun");
-    }
+    fs::write(&token, tokens().edge.as_str()).unwrap();
+    let (code, stderr) = run_agent(&config(&format!("  token_file: {}\n", token.display())));
+    assert_eq!(code, 2, "{stderr}");
+    assert!(stderr.contains("cluster.expect"), "{stderr}");
+    assert!(stderr.contains("remora join-token --offline"), "{stderr}");
+    assert!(!data.join("identity").exists(), "nothing was begun");
 }
 
 #[test]

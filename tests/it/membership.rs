@@ -373,6 +373,9 @@ fn a_server_removed_while_down_detects_it_and_rejoins_as_a_new_one() {
     assert_eq!(ended.code(), Some(1), "{log}");
     assert!(log.contains("was removed from its cluster"), "{log}");
     loss.lost_server().launch_again();
+    loss.lost_server().wait_for_log("revoke --undo");
+    let undone = leader.delete(&format!("/admin/revoke/{}", loss.lost_server().spec.name)).unwrap();
+    assert_eq!(undone.status, 200, "{}", undone.text());
     loss.rejoins_as_new_server(load);
 }
 

@@ -162,7 +162,7 @@ fn the_host_of_an_app_has_its_current_rights_and_no_more() {
     let lookup = || dig(edge.spec.loopback.0, "db.service.remora", "A");
     assert!(lookup().is_empty());
 
-    run_ok(&server, &as_admin("remora app web --keys other/ --lookup db"));
+    run_ok(&server, &as_admin("remora app web --keys other/ --lookup db --yes"));
     assert_eq!(fs::read_to_string(server.path("app-web/join-token")).unwrap(), token);
     eventually("the new rights", TIMEOUT, || lookup().pop().ok_or("no answer".to_owned()));
     assert_eq!(run_ok(&edge, &on_host("render other.j2")).trim(), "2");

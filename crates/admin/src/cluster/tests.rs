@@ -242,7 +242,7 @@ async fn an_agent_is_revoked_by_name() {
         panic!("the agent is not admitted");
     };
     let (status, response) = harness.ask("POST", "/admin/revoke/E1", "").await;
-    assert_eq!((status, response), (200, json!({"revoked": id.0})));
+    assert_eq!((status, response), (200, json!({"revoked": id.0, "excluded": true})));
     assert!(harness.cluster.snapshot().member(id).is_none());
     assert_eq!(harness.ask("POST", "/admin/revoke/e1", "").await.0, 404);
     let (status, response) = harness.ask("POST", "/admin/revoke/n1", "").await;
