@@ -1,6 +1,8 @@
 """The login, and the forms for policies, roles and tokens. Each write is checked through the API."""
 
 import json
+import os
+import subprocess
 
 from harness import (
     HOSTILE,
@@ -123,8 +125,15 @@ def policies(browser, address):
     shows(browser, 'acl = "read"')
 
     acls.put("role", Name="deployer", Policies=[{"Name": "app"}])
+    remora = os.environ["REMORA"]
+    token = subprocess.check_output(
+        [remora, "join-token", "--policy", "app", "--http-addr", address, "--token", acls.root], text=True)
+    # It ends with the test's PID namespace.
+    subprocess.Popen([remora, "agent", "--node", "edge-1", "--join", address.replace(":8500", ":8300")],
+                     env={"REMORA_JOIN_TOKEN": token}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    shows(browser, "edge-1")
     press(browser, "Delete")
-    shows(browser, "0 tokens and 1 role (deployer)", within="dialog")
+    shows(browser, "0 tokens and 1 role (deployer)", "templates of edge-1", within="dialog")
     confirm(browser, "Delete")
     shows(browser, "Access", within="h1")
     assert "app" not in names(acls.get("policies"))
