@@ -145,7 +145,8 @@ fn alerts_and_dashboard_name_documented_metrics_and_pages() {
             let plain = title.to_lowercase().replace(' ', "-");
             plain.chars().filter(|c| c.is_alphanumeric() || *c == '-').collect::<String>()
         };
-        let titles = page.lines().filter_map(|line| line.strip_prefix("## "));
+        let titles =
+            page.lines().filter_map(|it| it.strip_prefix("## ").or(it.strip_prefix("### ")));
         let is_there = section.is_empty() || titles.map(anchor).any(|title| title == section);
         assert!(is_there, "{line} leads nowhere");
     }

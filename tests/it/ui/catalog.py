@@ -183,7 +183,7 @@ def dead_agent(browser, server):
         confirm(browser, "Deregister")
     assert instance_ids(server, "web") == {"conf-s1"}
     press(browser, "Revoke")
-    shows(browser, "While its join token is valid", within="dialog")
+    shows(browser, "It cannot join again under this name", within="dialog")
     confirm(browser, "Revoke")
     assert [member["name"] for member in get(server, "/status")["members"]] == ["s1"]
 
