@@ -49,6 +49,13 @@ rm app-web/join-token
 remora app --file web.yaml
 deploy app-web $host --force
 
+# A reload is not done while a template lacks its key.
+echo '{{ key("web/late") }}' >late.j2
+remora app web:8080/ --keys web/ --template late.j2:/etc/web/late
+fails 'installed, but.*waiting for the key' deploy app-web $host
+remora kv put web/late 1
+deploy app-web $host
+
 # Rights are withdrawn only with --yes.
 fails '- key_prefix "web/"' remora app web:8080/
 remora app web:8080/ --yes --dry-run
@@ -74,6 +81,9 @@ fails 'needs polkit' render "$good" 'systemctl reload nginx'
 ssh $host mv pkaction /usr/bin/
 fails 'previous config is back$' render broken 'systemctl reload nginx'
 on $host "nginx -t; [ ! -e $rules ]"
+on $host 'echo "# original" >/etc/nginx/remora/upstreams.conf'
+fails 'previous config is back$' render broken 'systemctl reload nginx'
+ssh $host grep original /etc/nginx/remora/upstreams.conf
 for command in 'restart nginx.service' 'reload-or-restart nginx' 'reload nginx'; do
     render "$good # $command" "systemctl $command"
 done

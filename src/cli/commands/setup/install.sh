@@ -184,14 +184,21 @@ any_differs() { # FILE...
     return 1
 }
 
+destinations() { # CONFIG
+    section templates "$1" | sed -n 's#^[ -]*destination: /#/#p'
+}
+
 # The copy outlasts an interrupted run, whose files may be the broken ones.
 save_previous() {
     [ ! -d $previous ] || return 0
     rm -rf $previous.partial
     cp -aT $etc $previous.partial
-    section templates remora.yaml | sed -n 's#^[ -]*destination: /#/#p' | while IFS= read -r file; do
-        [ -e "$file" ] || printf '%s\n' "$file"
-    done >$previous.partial/.new-destinations
+    # Not as root: the agent's user controls these directories, and could plant links.
+    destinations remora.yaml | while IFS= read -r file; do
+        [ -e "$file" ] || { printf '%s\n' "$file" >>$previous.partial/.new-destinations && continue; }
+        destinations $etc/remora.yaml | grep -qxFe "$file" || printf '%s\n' "$file" "$(realpath "$file")"
+    done | sort -u | (umask 077 && runuser -u remora -- tar -cP --verbatim-files-from -T - -f - >$previous.partial/.replaced.tar) ||
+        fail "the user remora cannot back up a file that a new template would replace; nothing was installed"
     mv $previous.partial $previous
 }
 
@@ -247,8 +254,9 @@ await_agent() {
         esac
         if read_status && ! printf '%s\n' "$status" | grep -q '^  "files_pending": true'; then
             failures=$(board 'failed files/') && reason=$failures && return
-            # An edge stays ready while the servers refuse it or its new token.
-            [ -n "$reason" ] || reason=$(board 'warning cluster/(token|admission)$') || { outcome=ready && return; }
+            # An agent stays ready while the servers refuse it or its new token, or a new template lacks data.
+            [ -n "$reason" ] || reason=$(board 'warning cluster/(token|admission)$' ||
+                board 'warning files/' | grep ': waiting for ') || { outcome=ready && return; }
         fi
         sleep 0.2
     done
@@ -257,7 +265,8 @@ await_agent() {
 }
 
 # No previous template would repair these files, and a broken one could keep its app from starting.
-delete_new_destinations() {
+revert_new_destinations() {
+    runuser -u remora -- tar -xPpf - <$previous/.replaced.tar || true
     [ ! -s $previous/.new-destinations ] || runuser -u remora -- xargs -d '\n' rm -f <$previous/.new-destinations || true
 }
 
@@ -268,12 +277,12 @@ roll_back() {
         [ -e "$previous/$file" ] || rm -f "$etc/$file"
     done
     cp -aT $previous $etc
-    rm -f $etc/.new-destinations
-    delete_new_destinations
+    rm -f $etc/.new-destinations $etc/.replaced.tar
+    revert_new_destinations
     update_polkit
     systemctl "$1" remora || fail "$2. The previous config is back, but the $1 has failed"
     # The agent may have written them again. Stopping it first would close its upstreams' sockets.
-    delete_new_destinations
+    revert_new_destinations
     rm -rf $previous
     await_agent
     [ $outcome = ready ] || fail "$2. The previous config is back, but: $reason"
@@ -325,7 +334,7 @@ rm -rf $previous
 if [ $outcome = bootstrapping ]; then
     echo "$result; this server waits for the others"
 else
-    if [ -n "$was_running" ] && [ "$(setting role remora.yaml)" = server ]; then await_failure_tolerance; fi
+    if [ "$(setting role remora.yaml)" = server ]; then await_failure_tolerance; fi
     echo "$result; the agent is ready"
     remora status
 fi
