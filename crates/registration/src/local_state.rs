@@ -7,10 +7,8 @@ use tokio::sync::SetOnce;
 use uuid::Uuid;
 
 use remora_identity::SealingKey;
-use remora_model::{
-    CheckDef, CheckKind, Folded, Health, Index, NodeId, Revision, Role, ServiceDef, Source,
-};
-use remora_state::{CatalogOp, NodeDef, State};
+use remora_model::{CheckDef, CheckKind, Folded, Health, Index, NodeId, Role, ServiceDef, Source};
+use remora_state::{CatalogOp, HistoryMark, NodeDef, State};
 
 use super::approved_checks::ApprovedChecks;
 use super::former_instances::FormerInstances;
@@ -48,8 +46,8 @@ pub(super) struct LocalState {
     /// The create index of the node's row when it last had everything that apps registered. If the
     /// index differs, the node was removed as a whole, with everything on it.
     pub(super) node_create: Option<Index>,
-    /// The revision of the last restore or recovery whose catalog has matched this state.
-    pub(super) restored: Option<Revision>,
+    /// The last history whose catalog has matched this state.
+    pub(super) history: Option<HistoryMark>,
     peer_port: u16,
     pub(super) node_id: Option<Uuid>,
     /// True if checks that were registered by API may run programs.
@@ -92,7 +90,7 @@ impl LocalState {
             folded: Folded::new(&node.name),
             node,
             node_create: None,
-            restored: None,
+            history: None,
             changed: RowIds::default(),
             services: BTreeMap::new(),
             checks: BTreeMap::new(),

@@ -18,12 +18,14 @@ use tokio::time::Instant;
 use remora_identity::{DataDir, IdentityError, checksum, digest_of};
 use remora_lifecycle::disk::RealDisk;
 use remora_lifecycle::{Backoff, Level, StatusBoard, TaskContext, run_blocking};
-use remora_model::{CheckDef, CheckKind, Digest, Index, Revision, ServiceDef, Source};
+use remora_model::{CheckDef, CheckKind, Digest, Index, ServiceDef, Source};
+use remora_state::{HistoryMark, State};
 
 use super::approved_checks::ApprovedChecks;
 use super::local_state::{Check, Edit, LocalState, Service};
 use super::plan::runs_program;
 use super::scope::{RowIds, Scope};
+use super::sync::adopted_check;
 
 const WRITE_SUBJECT: &str = "data_dir/registrations";
 const DAMAGE_SUBJECT: &str = "data_dir/registrations.damaged";
@@ -47,7 +49,7 @@ pub(super) struct PersistedServices {
     checks: Vec<CheckDef>,
     /// As in [`LocalState`]. It must stay last: earlier releases neither write nor read it.
     #[serde(deserialize_with = "remora_cluster::if_sent")]
-    pub(super) restored: Option<Revision>,
+    pub(super) history: Option<HistoryMark>,
 }
 
 /// Schedules the writes of the registrations file, and holds its content from the previous run.
@@ -101,10 +103,11 @@ impl PersistedState {
     pub(super) fn take_previous(
         &mut self,
         node_create: Option<Index>,
-        restored: Revision,
+        state: &State,
     ) -> Option<PersistedServices> {
         self.previous.take().filter(|kept| kept.node_create.is_some()).filter(|kept| {
-            kept.node_create != node_create || kept.restored.is_some_and(|it| it != restored)
+            kept.node_create != node_create
+                || kept.history.is_some_and(|it| state.is_recovered_since(it))
         })
     }
 
@@ -232,7 +235,7 @@ impl PersistedServices {
         let checks = scope.checks(local).into_iter().filter(|check| check.source == Source::Api);
         PersistedServices {
             node_create: local.node_create,
-            restored: local.restored,
+            history: local.history,
             services: services.map(|service| service.def.clone()).collect(),
             checks: checks.map(|check| check.def.clone()).collect(),
         }
@@ -262,14 +265,17 @@ impl PersistedServices {
     }
 
     /// Returns the edits that add what the local state lacks.
-    pub(super) fn edits(self, local: &LocalState) -> Vec<Edit> {
+    pub(super) fn edits(self, local: &LocalState, state: &State) -> Vec<Edit> {
         let missing = |def: &ServiceDef| local.service(&def.id).is_none();
         let services = self.services.into_iter().filter(missing);
         let mut edits: Vec<Edit> =
             services.map(|def| Edit::PutService(Service { def, source: Source::Api })).collect();
         let allowed = |def: &CheckDef| local.exec_checks || !runs_program(def);
         let checks = self.checks.into_iter().filter(|def| local.check(&def.id).is_none());
-        let checks = checks.filter(allowed).map(|def| Check::new(def, Source::Api));
+        let checks = checks.filter(allowed).map(|def| match state.check(&local.folded, &def.id) {
+            Some(row) if row.source == Source::Api => adopted_check(def, row, state),
+            _ => Check::new(def, Source::Api),
+        });
         edits.extend(checks.map(Edit::PutCheck));
         edits
     }

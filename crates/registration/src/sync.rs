@@ -125,7 +125,7 @@ fn runnable_def(local: &LocalState, row: &CheckRow) -> Option<CheckDef> {
 
 /// Returns a check of an earlier run. It is critical until its first result. It keeps its status if
 /// no agent runs it, if a session depends on it, or if it has a TTL, which then starts anew.
-fn adopted_check(def: CheckDef, row: &CheckRow, state: &State) -> Check {
+pub(super) fn adopted_check(def: CheckDef, row: &CheckRow, state: &State) -> Check {
     let keeps_status = matches!(
         def.kind,
         CheckKind::Static | CheckKind::Maintenance | CheckKind::Presence | CheckKind::Ttl { .. }
@@ -221,7 +221,7 @@ fn is_left_over(source: Source, is_outdated: bool) -> bool {
     matches!(source, Source::Config | Source::System) || source == Source::Api && is_outdated
 }
 
-/// Returns whether the catalog was restored or recovered since it last matched the local state.
+/// Returns whether the catalog was recovered since it last matched the local state.
 fn is_outdated(local: &LocalState, state: &State) -> bool {
-    local.restored.is_some_and(|known| known != state.identity().restored)
+    local.history.is_some_and(|known| state.is_recovered_since(known))
 }

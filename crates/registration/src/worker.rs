@@ -385,11 +385,10 @@ impl Worker {
     /// Adds the differences between the local state and the catalog to the command.
     fn compare(&mut self, catalog_update: &mut CatalogUpdate, state: &State, now: Instant) {
         let node_create = state.node(self.local.folded.as_str()).map(|row| row.create);
-        let restored = state.identity().restored;
-        if let Some(kept) = self.persisted.take_previous(node_create, restored) {
-            self.local.restored = kept.restored;
+        if let Some(kept) = self.persisted.take_previous(node_create, state) {
+            self.local.history = kept.history;
             self.local.node_create = kept.node_create;
-            for edit in kept.edits(&self.local) {
+            for edit in kept.edits(&self.local, state) {
                 self.edit(edit);
             }
         }
@@ -414,7 +413,8 @@ impl Worker {
         self.sync.last = LastComparison::new(state, &self.local.folded, &ops);
         let denied = drop_denied(&mut ops, &self.local, state);
         let has_same_rows = ops.iter().all(|op| matches!(op, CatalogOp::Report { .. }));
-        if has_same_rows && self.local.restored.replace(restored) != Some(restored) {
+        let history = state.identity().history_mark();
+        if has_same_rows && self.local.history.replace(history) != Some(history) {
             self.persisted.touch();
         }
         let rows = self.local.service_count() + self.local.check_count();

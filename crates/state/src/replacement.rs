@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use remora_access::{AclChange, AclPolicy, AclSwitch, DefaultPolicy, InitialAccess};
 use remora_model::{NodeId, Revision};
 
-use crate::State;
 use crate::change::Change;
 use crate::command::{Command, CommandRejected, Outcome, Proposal};
 use crate::commands::{ID_GAP, keeps_a_lock};
 use crate::topic::Touch;
+use crate::{HistoryMark, State};
 
 /// The feature level from which servers know [`Command::Replace`].
 pub const REPLACE_LEVEL: u32 = 5;
@@ -160,11 +160,13 @@ pub(crate) fn edit(source: &mut State, changes: &[Change]) {
 
 impl State {
     /// Returns whether `remora recover` has run since `old`. Only that makes member ids jump.
+    pub fn is_recovered_since(&self, old: HistoryMark) -> bool {
+        self.identity.restored != old.restored && self.identity.next_node >= old.next_node + ID_GAP
+    }
+
     pub fn is_recovery_of(&self, old: &State) -> bool {
-        let (old, new) = (&old.identity, &self.identity);
-        new.cluster == old.cluster
-            && new.lineage != old.lineage
-            && new.next_node >= old.next_node + ID_GAP
+        self.identity.cluster == old.identity.cluster
+            && self.is_recovered_since(old.identity.history_mark())
     }
 
     /// Returns a backup of the state that the replacement would lead to. Below [`REPLACE_LEVEL`],

@@ -63,6 +63,38 @@ async fn api_services_are_restored_after_their_node_was_removed() {
     assert!(!harness.has("a"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_recovered_catalog_gives_way_to_the_file_and_statuses_stay() {
+    for is_recovery in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let harness =
+            start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+        harness.registration.register(service("a"), vec![ttl(600)], false).await.unwrap();
+        harness.registration.register(service("b"), vec![], false).await.unwrap();
+        harness.registration.report("service:a", Health::Passing, String::new()).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let cluster = harness.end().await;
+        let removal = CatalogOp::RemoveInstance { node: Folded::new(NODE), id: "b".into() };
+        cluster.propose(Command::Catalog(vec![removal])).await.unwrap();
+        if is_recovery {
+            let survivor = cluster.cluster_status().id;
+            cluster.propose(Command::Recover { survivor, lineage: 7 }).await.unwrap();
+        } else {
+            let mut bytes = Vec::new();
+            cluster.snapshot().back_up(&mut bytes).unwrap();
+            cluster
+                .propose(Command::Stage { id: 1, offset: 0, bytes: bytes.into() })
+                .await
+                .unwrap();
+            cluster.propose(Command::Restore { id: 1, lineage: 7 }).await.unwrap();
+        }
+        let harness = start_with_disk(dir.path(), cluster).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(harness.has("b"), is_recovery);
+        assert_eq!(harness.status("service:a"), Some(Health::Passing));
+    }
+}
+
 fn tcp(id: &str, port: u16) -> CheckDef {
     let target = Target::Tcp { address: format!("127.0.0.1:{port}"), tls: None };
     let second = Duration::from_secs(1);
