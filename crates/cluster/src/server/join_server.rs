@@ -147,8 +147,8 @@ impl JoinServer {
             let holder = state.servers().find(|it| it.name.folded() == admission.name.folded());
             // It must not evict its successor while that one reboots.
             if holder.is_some_and(|it| it.nonce != nonce && Some(it.id) > join.former) {
-                let taken = "name taken: a newer server has replaced this data directory's";
-                return Err(JoinRefusal::Denied(Denial::NameConflict(taken.to_owned())));
+                let advice = "a newer server has replaced this one: stop it, or empty its data_dir";
+                return Err(JoinRefusal::Denied(Denial::other(advice)));
             }
         }
         let (id, cluster) = propose(server, &admission, grant, caller.peer).await?;
