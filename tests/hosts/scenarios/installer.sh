@@ -54,6 +54,11 @@ echo '{{ key("web/late") }}' >late.j2
 remora app web:8080/ --keys web/ --template late.j2:/etc/web/late
 fails 'installed, but.*waiting for the key' deploy app-web $host
 remora kv put web/late 1
+await ssh $host grep 1 /etc/web/late
+# A later rollback returns to these files, not to older ones.
+fails 'previous config is back$' on $host 'for it in app-web/templates/late*; do echo "{{ 1 // 0 }}" >$it; done; app-web/install'
+ssh $host grep 1 /etc/web/late
+remora app --file web.yaml
 deploy app-web $host
 
 # Rights are withdrawn only with --yes.

@@ -324,13 +324,15 @@ if [ -z "$was_running" ] || [ -d $previous ] || [ -e $etc/.restart ] ||
     { read_status && board '[a-z]+ config$' >/dev/null; }; then
     apply_files
     result=installed
+    # The new files may come to work after this run has ended, so no later run may return to the copy.
+    if [ -d $previous ]; then mv -T $previous $previous.partial && previous=$previous.partial; fi
 fi
 
 await_agent
 is_running || applied_by=restart
 [ $outcome != failed ] || roll_back $applied_by "$reason"
+rm -rf $previous $previous.partial
 [ $outcome != late ] || fail "the files are installed, but $reason"
-rm -rf $previous
 if [ $outcome = bootstrapping ]; then
     echo "$result; this server waits for the others"
 else
