@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
-use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +12,7 @@ use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use remora_client::{Client, Config, Endpoint, UserLogin, parse_endpoint};
-use remora_model::{bare, decode_text, host_of, without_line_end};
+use remora_model::{bare, decode_text, without_line_end};
 use remora_tls::ClientFiles;
 
 use super::{CliError, Result, referral, translated_arguments};
@@ -67,11 +66,13 @@ fn secret_in(text: &str) -> &str {
 pub(in crate::cli) fn read_token_file(from: &str, file: &Path) -> Result<String> {
     // A pipe can be read only once.
     static READ: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
-    let known = READ.lock().get(file).filter(|_| !file.is_file()).cloned();
+    let known = READ.lock().get(file).cloned();
     let bytes = known.map_or_else(|| fs::read(file), Ok);
     let bytes = bytes.with_context(|| format!("{from}: cannot read {}", file.display()));
     let bytes = bytes.map_err(CliError::usage)?;
-    READ.lock().insert(file.to_owned(), bytes.clone());
+    if !file.is_file() {
+        READ.lock().insert(file.to_owned(), bytes.clone());
+    }
     let text = decode_text(&bytes);
     let text = text.ok_or_else(|| anyhow!("{from}: {}: the file is not text", file.display()));
     Ok(bare(secret_in(&text.map_err(CliError::usage)?)).to_owned())
@@ -172,18 +173,12 @@ impl ApiArgs {
         Ok(Client::new(config).context("cannot set up the HTTP client")?)
     }
 
-    /// Returns whether the environment identifies its cluster by a CA, and the address is a host
-    /// that need not have a certificate of that CA.
+    /// Returns whether the environment identifies its cluster by a CA, and the agent need not have
+    /// a certificate of that CA. An agent on this host may belong to any cluster.
     fn leaves_cluster(&self, endpoint: &Endpoint, env_var: Environment) -> bool {
         let Some(ca) = env_var("REMORA_CACERT") else { return false };
-        if endpoint.base.starts_with("https:") {
-            return self
-                .ca_file
-                .as_ref()
-                .is_some_and(|file| fs::read(file).ok() != fs::read(&ca).ok());
-        }
-        let host = host_of(&endpoint.base);
-        host != "localhost" && !host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        !endpoint.base.starts_with("https:")
+            || self.ca_file.as_ref().is_some_and(|file| fs::read(file).ok() != fs::read(&ca).ok())
     }
 
     /// Returns the given flags as arguments, for a child process that connects to the same agent.

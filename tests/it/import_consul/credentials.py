@@ -87,8 +87,8 @@ def check_all():
         yield f"a redirect to another port was followed: {done.stderr}"
 
     shell(f"mkdir second && cd second && remora init s1={ip}")
-    # The unspecified address is none of loopback, but leads there.
-    for address, flags in (("0.0.0.0:1", ""), (other.replace("http", "https"), "--ca-file second/cluster/admin/ca.crt")):
+    unverified = [(address, "") for address in ("0.0.0.0:1", other, "localhost:1", "unix:other.sock")]
+    for address, flags in (*unverified, (other.replace("http", "https"), "--ca-file second/cluster/admin/ca.crt")):
         for line in (f"remora kv get a --http-addr {address}", f"REMORA_HTTP_ADDR={address} remora kv get a"):
             if "is not sent" not in (done := shell(f"{line} {flags}")).stderr:
                 yield f"{line} {flags}: {done.stderr}"
@@ -104,8 +104,11 @@ def check_all():
             (f"{program} {flag}={ip}:8501,{other}", False),
             (f"CONSUL_HTTP_ADDR={other} ETCDCTL_ENDPOINTS={other} {program}", False),
         ):
-            if (own in shell(f"PATH=$PWD/stubs:$PATH; {line}").stdout) != expected:
-                yield f"{line}: has the token: {not expected}"
+            both = "PATH=$PWD/stubs:$PATH; source second/cluster/admin/env; source cluster/admin/env"
+            for call in (f"PATH=$PWD/stubs:$PATH; {line}", f"{both}; timeout 60 env {line}", f"{both}; sh -c '{line}'"):
+                done = shell(call)
+                if done.returncode or (own in done.stdout) != expected:
+                    yield f"{call}: expected the token: {expected}: {done.stderr}"
 
 
 subprocess.run(["remora", "init", f"s1={ip}"], check=True, capture_output=True)

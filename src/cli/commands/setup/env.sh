@@ -20,45 +20,12 @@ export ETCDCTL_USER ETCDCTL_ENDPOINTS="$REMORA_HTTP_ADDR" ETCDCTL_CACERT="$REMOR
 
 unalias consul etcdctl curl 2>/dev/null || true
 
-# usage: remora_reaches_cluster FLAG DEFAULT ARGUMENT...
-# Succeeds if every address that a call uses is one of the servers. No other gets the token.
-remora_reaches_cluster() (
-    remora_flag=$1 remora_default=$2 remora_rest='' remora_option=''
-    shift 2
-    for remora_value; do
-        case $remora_option in -"$remora_flag" | --"$remora_flag") remora_rest="$remora_rest$remora_value," ;; esac
-        case $remora_value in -"$remora_flag"=* | --"$remora_flag"=*) remora_rest="$remora_rest${remora_value#*=}," ;; esac
-        remora_option=$remora_value
-    done
-    remora_rest=${remora_rest:-$remora_default,}
-    while [ -n "$remora_rest" ]; do
-        remora_host=${remora_rest%%,*}
-        remora_host=${remora_host#https://}
-        remora_host=${remora_host%/}
-        case " $remora_servers $remora_selected |$remora_host" in *" ${remora_host%:8501} "*:8501) ;; *) return 1 ;; esac
-        remora_rest=${remora_rest#*,}
-    done
-)
-
-# consul would prefer the token file to the token that a call specifies.
-consul() (
-    remora_file=${CONSUL_HTTP_TOKEN_FILE:-}
-    [ "$remora_file" != "$remora_admin/management-token" ] || remora_reaches_cluster http-addr "${CONSUL_HTTP_ADDR:-}" "$@" || remora_file=''
-    CONSUL_HTTP_TOKEN=${CONSUL_HTTP_TOKEN:-$(cat "${remora_file:-/dev/null}")} CONSUL_HTTP_TOKEN_FILE='' command consul "$@"
-)
-
-# etcdctl rejects a flag whose variable is set.
-etcdctl() (
-    case ${ETCDCTL_USER:-} in token:*) remora_reaches_cluster endpoints "${ETCDCTL_ENDPOINTS:-}" "$@" || unset ETCDCTL_USER ;; esac
-    for remora_argument; do
-        case $remora_argument in
-        --user*) unset ETCDCTL_USER ;;
-        --endpoints*) unset ETCDCTL_ENDPOINTS ;;
-        --cacert*) unset ETCDCTL_CACERT ;;
-        esac
-    done
-    command etcdctl "$@"
-)
+# The wrappers keep the token from other addresses. Scripts and programs such as `timeout` find them
+# in PATH, and this shell even after a change of PATH.
+export remora_admin remora_servers remora_selected
+[ "${PATH%%:*}" = "$remora_admin/bin" ] || PATH=$remora_admin/bin:$PATH
+consul() { sh "$remora_admin/bin/consul" "$@"; }
+etcdctl() { sh "$remora_admin/bin/etcdctl" "$@"; }
 
 # curl has no variable for a header. A call with a server's URL gets the token, and then trusts only
 # the cluster's CA, so that no other URL of that call receives it. Other calls are unchanged.

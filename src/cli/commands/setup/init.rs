@@ -165,6 +165,9 @@ fn create(args: &Args, dir: &Path) -> anyhow::Result<()> {
         .replace("@SERVERS@", &hosts.join(" "))
         .replace("@DIRECTORY@", &quote(&dir.join(ADMIN).to_string_lossy()));
     write(&admin, "env", env)?;
+    for program in ["consul", "etcdctl"] {
+        super::write_with_mode(&admin.join("bin"), program, include_bytes!("wrapper.sh"), 0o700)?;
+    }
     write(&root, ".gitignore", "*\n")?;
     if parent != dir {
         fs::rename(root, dir)?;

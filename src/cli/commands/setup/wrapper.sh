@@ -1,0 +1,55 @@
+#!/bin/sh
+# Runs the program of this name, consul or etcdctl, after `source ../env`. Its flags take precedence
+# over the environment, and only the cluster's servers get the management token.
+
+# usage: reaches_cluster FLAG DEFAULT ARGUMENT...
+# Succeeds if every address that a call uses is one of the servers.
+reaches_cluster() (
+    flag=$1 default=$2 rest='' option=''
+    shift 2
+    for value; do
+        case $option in -"$flag" | --"$flag") rest="$rest$value," ;; esac
+        case $value in -"$flag"=* | --"$flag"=*) rest="$rest${value#*=}," ;; esac
+        option=$value
+    done
+    rest=${rest:-$default,}
+    while [ -n "$rest" ]; do
+        host=${rest%%,*}
+        host=${host#https://}
+        host=${host%/}
+        case " ${remora_servers:-} ${remora_selected:-} |$host" in *" ${host%:8501} "*:8501) ;; *) return 1 ;; esac
+        rest=${rest#*,}
+    done
+)
+
+if [ "${0##*/}" = consul ]; then
+    remora_file=${CONSUL_HTTP_TOKEN_FILE:-}
+    if [ "$remora_file" = "${remora_admin:-}/management-token" ]; then
+        reaches_cluster http-addr "${CONSUL_HTTP_ADDR:-}" "$@" || remora_file=''
+    fi
+    # consul would prefer the token file to the token that a call specifies.
+    CONSUL_HTTP_TOKEN=${CONSUL_HTTP_TOKEN:-$(cat "${remora_file:-/dev/null}")}
+    export CONSUL_HTTP_TOKEN CONSUL_HTTP_TOKEN_FILE=''
+else
+    case ${ETCDCTL_USER:-} in token:*) reaches_cluster endpoints "${ETCDCTL_ENDPOINTS:-}" "$@" || unset ETCDCTL_USER ;; esac
+    # etcdctl rejects a flag whose variable is set.
+    for remora_argument; do
+        case $remora_argument in
+        --user*) unset ETCDCTL_USER ;;
+        --endpoints*) unset ETCDCTL_ENDPOINTS ;;
+        --cacert*) unset ETCDCTL_CACERT ;;
+        esac
+    done
+fi
+
+# PATH stays as it is for the program's own children. It may have the wrappers of several clusters.
+remora_rest=$PATH:
+while [ -n "$remora_rest" ]; do
+    remora_program=${remora_rest%%:*}/${0##*/}
+    if [ -f "$remora_program" ] && [ -x "$remora_program" ] && ! head -c 512 "$remora_program" | grep -q reaches_cluster; then
+        exec "$remora_program" "$@"
+    fi
+    remora_rest=${remora_rest#*:}
+done
+echo "${0##*/}: command not found" >&2
+exit 127
