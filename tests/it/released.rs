@@ -212,3 +212,33 @@ fn a_backup_of_the_third_release_is_restored_whole() {
 fn a_backup_of_the_fourth_release_is_restored_whole() {
     check_backup(&FOURTH);
 }
+
+/// Edges return to a cluster that has their cluster's id and CA. A join token has the CA's digest.
+#[test]
+fn a_backup_of_the_fourth_release_and_its_authority_continue_the_cluster() {
+    let identity = |agent: &mut Agent| {
+        agent.wait_ready();
+        let token = run_ok(agent, "remora join-token | grep -oE 'rmr1-edge-[^-]+'");
+        (get(&agent.client(), "/status")["cluster_id"].clone(), token)
+    };
+    let spec = || AgentSpec::server("released-1");
+    let lost = identity(&mut Agent::launch_on(spec(), |dir| unpack(&FOURTH, dir)));
+    let mut recovered = Agent::launch_on(spec(), |dir| {
+        let recover = |key_of: &Release| {
+            let copy = tempfile::tempdir().unwrap();
+            unpack(key_of, copy.path());
+            let arguments = [
+                &format!("--data-dir={}/data", dir.display()),
+                &format!("--key={}/data/authority", copy.path().display()),
+                &format!("--backup={}", fixture(&FOURTH, "backup.snap")),
+                "--node=released-1",
+                "--yes",
+            ];
+            run(paths::program(), &[&["recover"], &arguments[..]].concat())
+        };
+        assert!(recover(&THIRD).is_err());
+        recover(&FOURTH).unwrap();
+    });
+    assert_eq!(identity(&mut recovered), lost);
+    check_numbered_keys(&recovered.client(), 200);
+}
