@@ -18,6 +18,7 @@ mod proposal_metrics;
 pub mod restore;
 mod revocation;
 mod server_stability;
+pub(crate) mod shared_settings;
 pub mod unprivileged;
 
 use std::sync::Arc;

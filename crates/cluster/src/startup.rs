@@ -25,7 +25,7 @@ use remora_telemetry::Metrics;
 use crate::backend::BackendSlot;
 use crate::dispatch::handler::{PeerService, services};
 use crate::edge::passthrough::RelayedNetwork;
-use crate::handle::{Cluster, event_log};
+use crate::handle::{Cluster, event_log, shared_settings};
 use crate::membership::bootstrap_expect::{BootstrapDecision, Discovered, advice, decide};
 use crate::membership::cert_renewal::CertRenewal;
 use crate::membership::credentials::{AgentCredentials, NEEDS_OFFLINE_TOKEN};
@@ -86,6 +86,9 @@ pub async fn start(
         metrics,
     );
     event_log::watch(&cluster, &context);
+    let comparison =
+        shared_settings::compare(cluster.clone(), config.shared_settings.clone(), context.clone());
+    context.spawn_until_shutdown("shared settings", comparison);
     let renewal = CertRenewal {
         agent_credentials: agent_credentials.clone(),
         tls: tls.clone(),

@@ -144,7 +144,7 @@ pub fn read_backup_key(file: &Path) -> Result<SealingKey, ConfigError> {
     key.map_err(|error| ConfigError::setting("http.tls.ca_key", error.to_string()))
 }
 
-fn read_authority(file: &Path) -> Result<ApiAuthority, ConfigError> {
+pub(super) fn read_authority(file: &Path) -> Result<ApiAuthority, ConfigError> {
     let key = read_private_key("ca_key", file);
     let key = key.map_err(|error| ConfigError::setting("http.tls", error.to_string()))?;
     Key::from_pkcs8(&key).and_then(ApiAuthority::new).map_err(|error| {

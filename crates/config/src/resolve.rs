@@ -73,8 +73,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     let data_dir = flags.data_dir.as_ref().or(file.data_dir.as_ref());
     let previous = PreviousRun::load(data_dir.map(PathBuf::as_path));
     let node = name(flags.node.as_ref().or(file.node.as_ref()), previous.as_ref())?;
-    let datacenter = flags.datacenter.as_ref().or(file.datacenter.as_ref());
-    let datacenter = datacenter.map_or("dc1", String::as_str).to_owned();
+    let datacenter = datacenter(&file, flags).to_owned();
     listeners::check(&file.http, &file.upstreams)?;
     let etcd = etcd(&file.limits)?;
     let dns = super::dns::dns(file.dns.clone(), &flags.dns, datacenter.clone())?;
@@ -169,6 +168,10 @@ fn blocked(section: &HttpSection) -> Result<Vec<String>, ConfigError> {
         }
     }
     Ok(section.block.clone())
+}
+
+fn datacenter<'a>(file: &'a File, flags: &'a Flags) -> &'a str {
+    flags.datacenter.as_deref().or(file.datacenter.as_deref()).unwrap_or("dc1")
 }
 
 fn session_ttl_min(file: &File) -> Result<Duration, ConfigError> {
@@ -336,8 +339,13 @@ fn members(
         exec_checks: file.exec_checks,
         data_dir: data_dir.clone(),
     };
-    let ca_key =
-        file.http.tls.as_ref().filter(|tls| tls.auto).and_then(|tls| tls.ca_key.as_deref());
+    let auto_tls = file.http.tls.as_ref().filter(|tls| tls.auto);
+    let ca_key = auto_tls.and_then(|tls| tls.ca_key.as_deref());
+    let authority = ca_key.map(listeners::read_authority).transpose()?;
+    let fingerprint = authority.map_or("unset".to_owned(), |it| it.fingerprint());
+    let shared_settings = [("datacenter".to_owned(), datacenter(file, flags).to_lowercase())]
+        .into_iter()
+        .chain(auto_tls.map(|_| ("http.tls.ca_key".to_owned(), fingerprint)));
     let cluster = remora_cluster::Config {
         name: node,
         data_dir,
@@ -354,6 +362,7 @@ fn members(
         acl: acl::enable_command(&file.acl),
         access: acl::configured_access(file)?,
         backup_key: ca_key.map(listeners::read_backup_key).transpose()?.map(Into::into),
+        shared_settings: shared_settings.collect(),
         own: acl::own_tokens(file)?,
         configured_settings: remora_cluster::ConfiguredSettings {
             voters: section.voters,

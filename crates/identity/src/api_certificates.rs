@@ -38,6 +38,11 @@ impl ApiAuthority {
         ApiAuthority::new(Secret::new(**cluster.cluster_key()).key("API authority")?)
     }
 
+    /// Identifies the key, as the certificate's name does.
+    pub fn fingerprint(&self) -> String {
+        format!("{:.16}", self.key.digest().to_string())
+    }
+
     pub fn certificate_pem(&self) -> &str {
         &self.pem
     }

@@ -245,6 +245,11 @@ pub fn report_problems(agent: NodeId, report: Bytes, share: bool) -> Call<()> {
     Call::new(request, |response| matches!(response, PeerResponse::Recorded).then_some(()))
 }
 
+/// A server ignores what an agent without a log says of itself.
+pub fn hello_as_edge() -> Call<(PeerInfo, Option<ServerReport>)> {
+    hello(PeerInfo::without_cluster(0, ([0; 4], 0).into()))
+}
+
 pub fn read_node_secret() -> Call<Secret> {
     Call::new(PeerRequest::ReadNodeSecret, |response| match response {
         PeerResponse::NodeSecret(secret) => Some(secret),

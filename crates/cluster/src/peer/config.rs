@@ -19,6 +19,7 @@ use remora_telemetry::Tracer;
 
 use super::configured_access::ConfiguredAccess;
 use super::error::ClusterError;
+use super::messages::health::SharedSettings;
 use super::own_tokens::OwnTokens;
 use super::settings_drift::ConfiguredSettings;
 
@@ -71,6 +72,7 @@ pub struct Config {
     pub access: ConfiguredAccess,
     /// Encrypts the certificate authority for backups. Without it, they lack the authority.
     pub backup_key: Option<Arc<SealingKey>>,
+    pub shared_settings: SharedSettings,
     /// Tokens for this agent's own requests, and for requests without a token.
     pub own: OwnTokens,
     /// Cluster settings in the config file. Operators see a warning if those of the cluster differ.
@@ -186,6 +188,7 @@ impl Config {
             settings: Settings::default(),
             acl: None,
             backup_key: None,
+            shared_settings: SharedSettings::new(),
             access: ConfiguredAccess::default(),
             own: OwnTokens::default(),
             configured_settings: ConfiguredSettings::default(),

@@ -44,13 +44,13 @@ impl Delivery {
             PeerRequest::ResolveToken(_)
             | PeerRequest::Login { .. }
             | PeerRequest::ReadTokenSecret { .. } => Delivery(Recipient::Trusted, Repetition::Safe),
-            PeerRequest::Hello(_)
-            | PeerRequest::ReadIndex { .. }
+            PeerRequest::ReadIndex { .. }
             | PeerRequest::ReadHistory { .. }
             | PeerRequest::ListUnreachable
             | PeerRequest::WaitReplicated { .. }
             | PeerRequest::AdvanceView(_) => Delivery(Recipient::Source, Repetition::Safe),
-            PeerRequest::FollowKeys { .. }
+            PeerRequest::Hello(_)
+            | PeerRequest::FollowKeys { .. }
             | PeerRequest::FollowKeyDiff { .. }
             | PeerRequest::ReadNodeSecret
             | PeerRequest::ReportProblems { .. }

@@ -36,7 +36,7 @@ use crate::peer::addresses::{PeerAddresses, has_room};
 use crate::peer::error::ProposeError;
 use crate::peer::messages::auth::Secret;
 use crate::peer::messages::denial::Denial;
-use crate::peer::messages::health::ServerReport;
+use crate::peer::messages::health::{ServerReport, SharedSettings};
 use crate::peer::messages::{
     Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
 };
@@ -67,6 +67,7 @@ pub struct Server {
     pub initial_access: Option<InitialAccess>,
     /// The encrypted certificate authority that backups get. Empty without a key for it.
     pub sealed_authority: Bytes,
+    pub settings: SharedSettings,
     pub contacts: PeerContacts,
     pub probes: Mutex<ServerProbes>,
     pub edge_reports: Mutex<EdgeReports>,
@@ -97,6 +98,7 @@ pub struct ServerParts {
     pub initial_access: Option<InitialAccess>,
     pub may_be_updating: bool,
     pub sealed_authority: Bytes,
+    pub settings: SharedSettings,
     pub max_expiry_pause: Duration,
     pub metrics: Metrics,
 }
@@ -122,6 +124,7 @@ impl Server {
             authenticator: parts.authenticator,
             initial_access: parts.initial_access,
             sealed_authority: parts.sealed_authority,
+            settings: parts.settings,
             contacts: PeerContacts::default(),
             probes: Mutex::default(),
             edge_reports: Mutex::default(),
@@ -184,6 +187,7 @@ impl Server {
             uptime: self.since.elapsed(),
             blocked,
             silent,
+            settings: self.settings.clone(),
         }
     }
 

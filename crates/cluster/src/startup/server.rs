@@ -64,6 +64,7 @@ impl Startup {
         };
         let parts = ServerParts {
             sealed_authority: sealed_authority.into(),
+            settings: self.config.shared_settings.clone(),
             me,
             raft,
             replica: self.replica.clone(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::pending;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -18,7 +18,6 @@ use super::Selector;
 use crate::edge::receiver::Upstream;
 use crate::peer::calls::{self, RequestError};
 use crate::peer::delivery::Recipient;
-use crate::peer::messages::PeerInfo;
 use crate::peer::status::LEADERLESS;
 use crate::replication::messages::{ReplicationRequest, UpstreamStatus};
 use crate::replication::upstream_selection::{order, unsuitable};
@@ -133,9 +132,7 @@ impl Selector {
         if !has_other_path {
             return Ok(());
         }
-        // A server ignores what an agent without a log says of itself.
-        let hello = calls::hello(PeerInfo::without_cluster(0, (Ipv4Addr::UNSPECIFIED, 0).into()));
-        let (_, report) = hello.send(pool, addr, CATCH_UP_TIMEOUT).await?;
+        let (_, report) = calls::hello_as_edge().send(pool, addr, CATCH_UP_TIMEOUT).await?;
         if report.is_some_and(|report| report.last_contact > LEADERLESS) {
             Err(RequestError::Declined(addr))
         } else {

@@ -9,6 +9,9 @@ use remora_model::{NodeId, ServerFault};
 
 use super::if_sent;
 
+/// Values of the config, by key, that must be equal on all agents that have them. None is secret.
+pub type SharedSettings = BTreeMap<String, String>;
+
 /// A server's report on itself, sent with its answer to `Hello`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerReport {
@@ -25,12 +28,14 @@ pub struct ServerReport {
     pub paused_expiries: u64,
     pub uptime: Duration,
     /// The servers that answer on open connections, but to which it cannot open a new one. Older
-    /// releases send neither this nor the next field.
+    /// releases send neither this nor the next fields.
     #[serde(deserialize_with = "if_sent")]
     pub blocked: BTreeSet<NodeId>,
     /// The servers that do not call it.
     #[serde(deserialize_with = "if_sent")]
     pub silent: BTreeSet<NodeId>,
+    #[serde(deserialize_with = "if_sent")]
+    pub settings: SharedSettings,
 }
 
 impl ServerReport {
@@ -76,7 +81,7 @@ mod tests {
             ServerReport { durable: 7, unreachable: [NodeId(2)].into(), ..Default::default() };
         let bytes = encode(&report);
         // An empty set takes one byte.
-        assert_eq!(decode(&bytes[..bytes.len() - 2]), Ok(report));
+        assert_eq!(decode(&bytes[..bytes.len() - 3]), Ok(report));
         let health = ClusterHealth { paused_expiries: 3, ..Default::default() };
         let bytes = encode(&health);
         assert_eq!(decode(&bytes[..bytes.len() - 1]), Ok(health));
