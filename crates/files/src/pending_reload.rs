@@ -13,7 +13,7 @@ use super::old_text;
 
 /// Marks that a reload is pending: a hidden file beside the one that changed. It holds the checksum
 /// of the old text, or nothing. It is not synced: a power loss that removes it has also restarted the
-/// app that would be reloaded.
+/// app that would be reloaded. The installer creates marks too, to have a changed command run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PendingReload {
     beside: PathBuf,
@@ -84,21 +84,14 @@ impl PendingReload {
         Some(text)
     }
 
-    /// Removes the old text, so that it is not brought back twice.
-    fn forget_old_text(&self) {
-        if self.rollback.is_some() {
-            remove(&old_text_of(&self.beside));
-            remove(&old_text_of(&self.fallback));
-        }
-    }
-
     pub(super) fn is_marked(&self) -> bool {
         self.beside.exists() || self.fallback.exists()
     }
 
     pub(super) fn settle(&self) {
         // The mark is removed last: an old text without a mark would stay.
-        self.forget_old_text();
+        remove(&old_text_of(&self.beside));
+        remove(&old_text_of(&self.fallback));
         remove(&self.beside);
         remove(&self.fallback);
     }

@@ -92,6 +92,12 @@ ssh $host grep original /etc/nginx/remora/upstreams.conf
 for command in 'restart nginx.service' 'reload-or-restart nginx' 'reload nginx'; do
     render "$good # $command" "systemctl $command"
 done
+# A changed command is tried although its file stays the same, also if the agent restarts.
+fails 'reload failed.*previous config is back$' render "$good # reload nginx" 'systemctl reload ngnix'
+ssh $host systemctl stop remora
+fails 'reload failed' deploy app-web $host
+render "$good # reload nginx" 'systemctl reload nginx'
+[ "$(ssh $host ls -A /etc/nginx/remora)" = upstreams.conf ]
 await ssh $host curl -fs localhost:81
 before=$(footprint $host)
 deploy app-web $host

@@ -63,6 +63,16 @@ shown 'on web1:.*misspelled'
 deploy app-web $edge
 cleared
 
+# Agents disagree on a setting that must be equal.
+fails 'installed, but.*it is dc2 here, but dc1 on s' on $edge 'sed -i s/dc1/dc2/ app-web/remora.yaml; app-web/install'
+shown 'on web1:.*`datacenter` must be equal'
+deploy app-web $edge
+cleared
+openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 | ssh s3.example 'cat >s3.example/api-ca.key; s3.example/install'
+await reports s1.example '`http.tls.ca_key` must be equal.* on s3'
+deploy cluster/s3.example s3.example
+cleared
+
 for level in err:ERROR warning:WARN info:INFO; do
     ssh $edge journalctl -o cat -p "${level%:*}..${level%:*}" _COMM=remora >journal
     [ "$(grep -owE 'ERROR|WARN|INFO' journal | sort -u)" = "${level#*:}" ]
