@@ -3,6 +3,5 @@
 pub(crate) mod connect;
 pub(crate) mod http2;
 pub(crate) mod idle_timeout;
-pub(crate) mod observed;
 pub(crate) mod socket;
 pub(crate) mod stream;

@@ -11,6 +11,7 @@ use h2::{Reason, RecvStream};
 use http::request::Parts;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::io::{InspectReader, InspectWriter};
 
 use remora_http::EscapePaths;
 use remora_model::limits;
@@ -25,7 +26,6 @@ use crate::message::{Break, Peer as _};
 use crate::router::{Caller, End, forward, reject, traced};
 use crate::transport::http2::{CONNECTION_WINDOW, STREAM_WINDOW, batch_writes};
 use crate::transport::idle_timeout::{IdleTimeout, Timer, aged};
-use crate::transport::observed::ObservedStream;
 use crate::transport::socket::Socket;
 use crate::transport::stream::RESET_TIMEOUT;
 use crate::upstream::Upstream;
@@ -48,7 +48,8 @@ struct Session {
 pub(crate) async fn serve(listener: &Listener, socket: Socket, caller: Caller) {
     let activity = IdleTimeout::new();
     let session = Arc::new(Session { listener: listener.clone(), caller });
-    let stream = ObservedStream { stream: socket.stream, observer: &activity };
+    let touch = |_: &[u8]| activity.touch();
+    let stream = InspectWriter::new(InspectReader::new(socket.stream, touch), touch);
     let timeouts = listener.upstream.load().config.timeouts;
     let handshake = server::Builder::new()
         .max_header_list_size(u32::try_from(limits::HTTP_HEADERS).unwrap_or(u32::MAX))

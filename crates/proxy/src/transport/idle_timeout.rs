@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::observed::Observer;
-
 /// The time of the last byte of a connection, in either direction.
 pub(crate) struct IdleTimeout {
     epoch: Instant,
@@ -29,17 +27,6 @@ impl IdleTimeout {
 
     pub(crate) fn touched(&self) -> Instant {
         self.epoch + Duration::from_millis(self.touched.load(Ordering::Relaxed))
-    }
-}
-
-/// Records the time of every read and write.
-impl Observer for &IdleTimeout {
-    fn received(&mut self, _: &[u8]) {
-        self.touch();
-    }
-
-    fn sent(&mut self) {
-        self.touch();
     }
 }
 

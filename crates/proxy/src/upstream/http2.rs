@@ -17,6 +17,7 @@ use h2::{Ping, PingPong, SendStream};
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tokio_util::io::InspectReader;
 
 use remora_model::limits;
 
@@ -28,7 +29,6 @@ use crate::message::Break;
 use crate::policy::Outcome;
 use crate::transport::connect::{Alpn, ClientAddr, ConnectError};
 use crate::transport::http2::{CONNECTION_WINDOW, STREAM_WINDOW, batch_writes};
-use crate::transport::observed::ObservedStream;
 use crate::transport::stream::Stream;
 use keepalive::{Action, Keepalive, TICK};
 use traffic::{FrameCounter, Traffic};
@@ -223,7 +223,7 @@ impl Opener {
 /// Runs a connection, and probes the instance while it is silent.
 struct Driver {
     /// None once the connection has ended.
-    connection: Option<client::Connection<ObservedStream<FrameCounter>>>,
+    connection: Option<client::Connection<remora_net::Connection>>,
     pings: Option<PingPong>,
     keepalive: Keepalive,
     ticks: Interval,
@@ -239,7 +239,9 @@ impl Driver {
         opener: &Opener,
         is_expected: bool,
     ) -> Result<(SendRequest<Bytes>, Driver), Break> {
-        let observer = FrameCounter::new(opener.traffic.clone());
+        let mut counter = FrameCounter::new(opener.traffic.clone());
+        let stream: remora_net::Connection =
+            Box::new(InspectReader::new(stream, move |bytes: &[u8]| counter.received(bytes)));
         let (sender, mut connection) = client::Builder::new()
             .enable_push(false)
             .max_header_list_size(limits::PROXY_HTTP2_HEADERS)
@@ -249,7 +251,7 @@ impl Driver {
             // must not close the connection for all others.
             .max_local_error_reset_streams(None)
             .data_frame_budget(SMALL_FRAME_BUDGET)
-            .handshake(ObservedStream { stream, observer })
+            .handshake(stream)
             .await?;
         let mut ticks = interval_at(Instant::now() + TICK, TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use super::keepalive::Sample;
-use crate::transport::observed::Observer;
 
 const HEADER_SIZE: usize = 9;
 const DATA: u8 = 0;
@@ -50,10 +49,8 @@ impl FrameCounter {
     pub(super) fn new(traffic: Arc<Traffic>) -> FrameCounter {
         FrameCounter { traffic, ..FrameCounter::default() }
     }
-}
 
-impl Observer for FrameCounter {
-    fn received(&mut self, mut bytes: &[u8]) {
+    pub(super) fn received(&mut self, mut bytes: &[u8]) {
         self.traffic.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         while !bytes.is_empty() {
             let missing = self.header.iter_mut().skip(self.position);
