@@ -63,9 +63,9 @@ pub fn answer(
         if gzip::is_accepted(&parts.headers) {
             response = gzip::compressed(response).await;
         }
-        frontend.requests.count(route.class, response.status());
+        frontend.requests.count(route.class(), response.status());
         if !may_wait(parts.uri.query()) {
-            frontend.requests.time(route.class, begun);
+            frontend.requests.time(route.class(), begun);
         }
         response
     }
@@ -173,7 +173,7 @@ fn is_blocked(blocked: &[String], raw: &str) -> bool {
 /// replicates the requested keys for as long as the request takes, as it would for a template.
 async fn serve_host(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     // These handlers would take what the agent does not hold for nonexistent. The others fail.
-    let needs_all = matches!(call.route.class, "session" | "operator")
+    let needs_all = matches!(call.route.class(), "session" | "operator")
         || matches!(call.route.endpoint, Endpoint::Txn | Endpoint::AgentMembers);
     if needs_all
         && let Placement::Holder(subject) = placement(&call)

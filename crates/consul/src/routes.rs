@@ -123,7 +123,6 @@ pub struct Route {
     pub path: &'static str,
     pub methods: Methods,
     pub endpoint: Endpoint,
-    pub class: &'static str,
     /// The required permission.
     pub right: RoutePermission,
     /// The required permission for methods other than GET, if it differs.
@@ -134,10 +133,9 @@ const fn route(
     path: &'static str,
     methods: Methods,
     endpoint: Endpoint,
-    class: &'static str,
     right: RoutePermission,
 ) -> Route {
-    Route { path, methods, endpoint, class, right, change: None }
+    Route { path, methods, endpoint, right, change: None }
 }
 
 const fn tokens(
@@ -146,7 +144,7 @@ const fn tokens(
     of: AclPath,
     right: RoutePermission,
 ) -> Route {
-    route(path, methods, Endpoint::Acl(of), "acl", right)
+    route(path, methods, Endpoint::Acl(of), right)
 }
 
 const fn part(
@@ -155,12 +153,12 @@ const fn part(
     of: AgentEndpoint,
     right: RoutePermission,
 ) -> Route {
-    route(path, methods, Endpoint::Agent(of), "agent", right)
+    route(path, methods, Endpoint::Agent(of), right)
 }
 
 /// Returns a route that changes a service or a check of this agent.
 const fn registration(path: &'static str, endpoint: Endpoint) -> Route {
-    route(path, Methods::Put, endpoint, "agent", writes(Resource::Service, Message))
+    route(path, Methods::Put, endpoint, writes(Resource::Service, Message))
 }
 
 const fn operator(path: &'static str, methods: Methods, of: Operator) -> Route {
@@ -168,18 +166,17 @@ const fn operator(path: &'static str, methods: Methods, of: Operator) -> Route {
         Methods::Delete | Methods::Post => writes(Resource::Operator, Path),
         _ => reads(Resource::Operator, Path),
     };
-    route(path, methods, Endpoint::Operator(of), "operator", right)
-        .changed_by(writes(Resource::Operator, Path))
+    route(path, methods, Endpoint::Operator(of), right).changed_by(writes(Resource::Operator, Path))
 }
 
 /// Returns a route of the service mesh. It has no data to protect.
 const fn mesh_route(path: &'static str, methods: Methods, of: Mesh) -> Route {
-    route(path, methods, Endpoint::Mesh(of), "mesh", ValidToken)
+    route(path, methods, Endpoint::Mesh(of), ValidToken)
 }
 
 /// Returns a route that lists the mesh's rows about a service.
 const fn mesh_list(path: &'static str, of: Mesh) -> Route {
-    route(path, Methods::Get, Endpoint::Mesh(of), "mesh", Rows(Resource::Service))
+    route(path, Methods::Get, Endpoint::Mesh(of), Rows(Resource::Service))
 }
 
 impl Route {
@@ -188,10 +185,20 @@ impl Route {
         self
     }
 
+    /// Returns the route's label in metrics. For most routes it is the segment after `/v1/`.
+    pub fn class(&self) -> &'static str {
+        match self.endpoint {
+            Endpoint::Acl(_) => "acl",
+            Endpoint::Mesh(_) => "mesh",
+            Endpoint::CatalogDump => "catalog",
+            _ => self.path.split('/').nth(2).unwrap_or_default(),
+        }
+    }
+
     /// Returns whether the endpoint supports blocking queries. If so, its errors have an index,
     /// too.
     pub fn supports_blocking(&self) -> bool {
-        ["acl", "catalog", "coordinate", "health", "query", "session"].contains(&self.class)
+        ["acl", "catalog", "coordinate", "health", "query", "session"].contains(&self.class())
     }
 
     /// Returns the allowed methods if `rest` follows the route's path.
@@ -248,11 +255,11 @@ use RoutePermission::{Backup, Management, Open, Rows, ValidToken};
 /// The routes in the order of the search: frequent ones first, and longer paths before their
 /// prefixes.
 pub const ROUTES: &[Route] = &[
-    route("/v1/kv/", M::GetPutDelete, E::Kv, "kv", reads(R::Key, Message))
+    route("/v1/kv/", M::GetPutDelete, E::Kv, reads(R::Key, Message))
         .changed_by(writes(R::Key, Message)),
-    route(HEALTH_SERVICE, M::Get, E::HealthService, "health", Rows(R::Service)),
-    route("/v1/catalog/service/", M::Get, E::CatalogService, "catalog", Rows(R::Service)),
-    route("/v1/catalog/services", M::Get, E::CatalogServices, "catalog", Rows(R::Service)),
+    route(HEALTH_SERVICE, M::Get, E::HealthService, Rows(R::Service)),
+    route("/v1/catalog/service/", M::Get, E::CatalogService, Rows(R::Service)),
+    route("/v1/catalog/services", M::Get, E::CatalogServices, Rows(R::Service)),
     registration("/v1/agent/check/pass/", E::AgentCheckReport(Health::Passing)),
     registration("/v1/agent/check/warn/", E::AgentCheckReport(Health::Warning)),
     registration("/v1/agent/check/fail/", E::AgentCheckReport(Health::Critical)),
@@ -262,11 +269,11 @@ pub const ROUTES: &[Route] = &[
     registration("/v1/agent/service/register", E::AgentRegister),
     registration("/v1/agent/service/deregister/", E::AgentDeregister),
     registration("/v1/agent/service/maintenance/", E::AgentServiceMaintenance),
-    route("/v1/agent/maintenance", M::Put, E::AgentMaintenance, "agent", writes(R::Node, Agent)),
-    route("/v1/agent/service/", M::Get, E::AgentService, "agent", reads(R::Service, Message)),
-    route("/v1/agent/services", M::Get, E::AgentServices, "agent", Rows(R::Service)),
-    route("/v1/agent/checks", M::Get, E::AgentChecks, "agent", Rows(R::Service)),
-    route("/v1/agent/self", M::Get, E::AgentSelf, "agent", reads(R::Agent, Agent)),
+    route("/v1/agent/maintenance", M::Put, E::AgentMaintenance, writes(R::Node, Agent)),
+    route("/v1/agent/service/", M::Get, E::AgentService, reads(R::Service, Message)),
+    route("/v1/agent/services", M::Get, E::AgentServices, Rows(R::Service)),
+    route("/v1/agent/checks", M::Get, E::AgentChecks, Rows(R::Service)),
+    route("/v1/agent/self", M::Get, E::AgentSelf, reads(R::Agent, Agent)),
     part(
         "/v1/agent/health/service/id/",
         M::Get,
@@ -289,33 +296,27 @@ pub const ROUTES: &[Route] = &[
     part("/v1/agent/leave", M::Put, AgentEndpoint::Leave, writes(R::Agent, Agent)),
     part("/v1/agent/force-leave/", M::Put, AgentEndpoint::ForceLeave, writes(R::Operator, Path)),
     part("/v1/agent/reload", M::Put, AgentEndpoint::Reload, writes(R::Agent, Agent)),
-    route("/v1/agent/members", M::Get, E::AgentMembers, "agent", Rows(R::Node)),
-    route("/v1/health/checks/", M::Get, E::HealthChecks, "health", Rows(R::Service)),
-    route("/v1/health/node/", M::Get, E::HealthNode, "health", Rows(R::Node)),
-    route("/v1/health/state/", M::Get, E::HealthState, "health", Rows(R::Node)),
-    route("/v1/catalog/datacenters", M::Get, E::CatalogDatacenters, "catalog", ValidToken),
-    route("/v1/catalog/nodes", M::Get, E::CatalogNodes, "catalog", Rows(R::Node)),
-    route("/v1/catalog/node/", M::Get, E::CatalogNode, "catalog", Rows(R::Node)),
-    route("/v1/catalog/node-services/", M::Get, E::CatalogNodeServices, "catalog", Rows(R::Node)),
-    route("/v1/catalog/register", M::Put, E::CatalogRegister, "catalog", writes(R::Node, Message)),
-    route(
-        "/v1/catalog/deregister",
-        M::Put,
-        E::CatalogDeregister,
-        "catalog",
-        writes(R::Node, Message),
-    ),
-    route("/v1/internal/ui/nodes", M::Get, E::CatalogDump, "catalog", Rows(R::Node)),
+    route("/v1/agent/members", M::Get, E::AgentMembers, Rows(R::Node)),
+    route("/v1/health/checks/", M::Get, E::HealthChecks, Rows(R::Service)),
+    route("/v1/health/node/", M::Get, E::HealthNode, Rows(R::Node)),
+    route("/v1/health/state/", M::Get, E::HealthState, Rows(R::Node)),
+    route("/v1/catalog/datacenters", M::Get, E::CatalogDatacenters, ValidToken),
+    route("/v1/catalog/nodes", M::Get, E::CatalogNodes, Rows(R::Node)),
+    route("/v1/catalog/node/", M::Get, E::CatalogNode, Rows(R::Node)),
+    route("/v1/catalog/node-services/", M::Get, E::CatalogNodeServices, Rows(R::Node)),
+    route("/v1/catalog/register", M::Put, E::CatalogRegister, writes(R::Node, Message)),
+    route("/v1/catalog/deregister", M::Put, E::CatalogDeregister, writes(R::Node, Message)),
+    route("/v1/internal/ui/nodes", M::Get, E::CatalogDump, Rows(R::Node)),
     mesh_list("/v1/catalog/connect/", Mesh::Instances(schema::SERVICE_NODE)),
     mesh_list("/v1/health/connect/", Mesh::Instances(schema::HEALTH)),
     mesh_list("/v1/health/ingress/", Mesh::Instances(schema::HEALTH)),
     mesh_list("/v1/catalog/gateway-services/", Mesh::Empty("Missing gateway name", "null")),
-    route("/v1/query", M::GetPost, E::Queries, "query", Rows(R::Query))
+    route("/v1/query", M::GetPost, E::Queries, Rows(R::Query))
         .changed_by(writes(R::Query, Message)),
-    route("/v1/query/", M::GetPutDelete, E::Query, "query", Rows(R::Query))
+    route("/v1/query/", M::GetPutDelete, E::Query, Rows(R::Query))
         .changed_by(writes(R::Query, Message)),
-    route("/v1/event/fire/", M::PutPost, E::EventFire, "event", writes(R::Event, Path)),
-    route("/v1/event/list", M::Get, E::EventList, "event", Rows(R::Event)),
+    route("/v1/event/fire/", M::PutPost, E::EventFire, writes(R::Event, Path)),
+    route("/v1/event/list", M::Get, E::EventList, Rows(R::Event)),
     operator("/v1/operator/raft/configuration", M::Get, Op::RaftConfiguration),
     operator("/v1/operator/raft/peer", M::Delete, Op::RaftPeer),
     operator("/v1/operator/raft/transfer-leader", M::Post, Op::TransferLeader),
@@ -323,24 +324,12 @@ pub const ROUTES: &[Route] = &[
     operator("/v1/operator/autopilot/health", M::Get, Op::AutopilotHealth),
     operator("/v1/operator/autopilot/state", M::Get, Op::AutopilotState),
     operator("/v1/operator/usage", M::Get, Op::Usage),
-    route(
-        "/v1/operator/keyring",
-        M::Every,
-        E::Operator(Op::Keyring),
-        "operator",
-        reads(R::Keyring, Path),
-    )
-    .changed_by(writes(R::Keyring, Path)),
-    route("/v1/coordinate/datacenters", M::Get, E::CoordinateDatacenters, "coordinate", ValidToken),
-    route("/v1/coordinate/nodes", M::Get, E::CoordinateNodes, "coordinate", Rows(R::Node)),
-    route("/v1/coordinate/node/", M::Get, E::CoordinateNode, "coordinate", reads(R::Node, Path)),
-    route(
-        "/v1/coordinate/update",
-        M::Put,
-        E::CoordinateUpdate,
-        "coordinate",
-        writes(R::Node, Message),
-    ),
+    route("/v1/operator/keyring", M::Every, E::Operator(Op::Keyring), reads(R::Keyring, Path))
+        .changed_by(writes(R::Keyring, Path)),
+    route("/v1/coordinate/datacenters", M::Get, E::CoordinateDatacenters, ValidToken),
+    route("/v1/coordinate/nodes", M::Get, E::CoordinateNodes, Rows(R::Node)),
+    route("/v1/coordinate/node/", M::Get, E::CoordinateNode, reads(R::Node, Path)),
+    route("/v1/coordinate/update", M::Put, E::CoordinateUpdate, writes(R::Node, Message)),
     mesh_route("/v1/config", M::Put, Mesh::Config),
     mesh_route("/v1/config/", M::GetDelete, Mesh::Config),
     mesh_route("/v1/connect/ca/roots", M::Get, Mesh::Disabled(true)),
@@ -359,20 +348,14 @@ pub const ROUTES: &[Route] = &[
     mesh_route("/v1/peering/", M::Every, Mesh::CrossCluster("peerings")),
     mesh_route("/v1/partitions", M::Get, Mesh::CrossCluster("partitions")),
     mesh_route("/v1/partition/", M::Every, Mesh::CrossCluster("partitions")),
-    route("/v1/snapshot", M::GetPut, E::Snapshot, "snapshot", Backup).changed_by(Management),
-    route("/v1/txn", M::Put, E::Txn, "txn", writes(R::Key, Message)),
-    route("/v1/session/create", M::Put, E::SessionCreate, "session", writes(R::Session, Message)),
-    route(
-        "/v1/session/destroy/",
-        M::Put,
-        E::SessionDestroy,
-        "session",
-        writes(R::Session, Message),
-    ),
-    route("/v1/session/renew/", M::Put, E::SessionRenew, "session", writes(R::Session, Message)),
-    route("/v1/session/info/", M::Get, E::SessionInfo, "session", Rows(R::Session)),
-    route("/v1/session/node/", M::Get, E::SessionNode, "session", Rows(R::Session)),
-    route("/v1/session/list", M::Get, E::SessionList, "session", Rows(R::Session)),
+    route("/v1/snapshot", M::GetPut, E::Snapshot, Backup).changed_by(Management),
+    route("/v1/txn", M::Put, E::Txn, writes(R::Key, Message)),
+    route("/v1/session/create", M::Put, E::SessionCreate, writes(R::Session, Message)),
+    route("/v1/session/destroy/", M::Put, E::SessionDestroy, writes(R::Session, Message)),
+    route("/v1/session/renew/", M::Put, E::SessionRenew, writes(R::Session, Message)),
+    route("/v1/session/info/", M::Get, E::SessionInfo, Rows(R::Session)),
+    route("/v1/session/node/", M::Get, E::SessionNode, Rows(R::Session)),
+    route("/v1/session/list", M::Get, E::SessionList, Rows(R::Session)),
     tokens("/v1/acl/bootstrap", M::Put, P::Bootstrap, ValidToken),
     tokens("/v1/acl/tokens", M::Get, P::Tokens, reads(R::Acl, Path)),
     tokens("/v1/acl/token", M::Put, P::TokenNew, writes(R::Acl, Path)),
@@ -412,10 +395,10 @@ pub const ROUTES: &[Route] = &[
     tokens("/v1/acl/rules/translate", M::Post, P::Legacy, reads(R::Acl, Path)),
     tokens("/v1/acl/rules/translate/", M::Get, P::Legacy, reads(R::Acl, Path)),
     tokens("/v1/agent/token/", M::Put, P::AgentToken, writes(R::Agent, Agent)),
-    route("/v1/watch", M::Get, E::Watch, "watch", reads(R::Key, Message)),
-    route("/v1/agent/template-data", M::Get, E::TemplateData, "agent", reads(R::Key, Message)),
-    route("/v1/status/leader", M::Get, E::StatusLeader, "status", Open),
-    route("/v1/status/peers", M::Get, E::StatusPeers, "status", Open),
+    route("/v1/watch", M::Get, E::Watch, reads(R::Key, Message)),
+    route("/v1/agent/template-data", M::Get, E::TemplateData, reads(R::Key, Message)),
+    route("/v1/status/leader", M::Get, E::StatusLeader, Open),
+    route("/v1/status/peers", M::Get, E::StatusPeers, Open),
 ];
 
 /// The result of looking up a decoded path.
