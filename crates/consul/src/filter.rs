@@ -32,38 +32,36 @@ pub struct Matcher(Option<CheckedFilter>);
 impl Filter {
     /// Parses the first `filter` of a request, for rows with these fields.
     pub fn of(params: &Params<'_>, fields: Fields) -> Result<Filter> {
-        Ok(Filter::new(params, fields)?)
+        Filter::new(params, fields, ERROR_PREFIX)
     }
 
     /// Like [`Filter::of`], but the error has no prefix if the expression can be parsed and does
     /// not fit the rows.
     pub fn bare(params: &Params<'_>, fields: Fields) -> Result<Filter> {
-        Filter::new(params, fields).map_err(|error| match error {
-            FilterError::Mismatch(why) => ConsulError::internal(why),
-            other => other.into(),
-        })
+        Filter::new(params, fields, "")
     }
 
-    fn new(params: &Params<'_>, fields: Fields) -> Result<Filter, FilterError> {
+    fn new(params: &Params<'_>, fields: Fields, mismatch_prefix: &str) -> Result<Filter> {
         let filter = Filter { text: params.get("filter").unwrap_or_default().to_owned(), fields };
-        filter.compile(&mut PatternBudget::default())?;
+        filter.compile(&mut PatternBudget::default(), mismatch_prefix)?;
         Ok(filter)
     }
 
-    fn compile(&self, budget: &mut PatternBudget) -> Result<Matcher, FilterError> {
+    fn compile(&self, budget: &mut PatternBudget, mismatch_prefix: &str) -> Result<Matcher> {
         let len = self.text.len();
         if len == 0 {
             return Ok(Matcher(None));
         }
         if len > limits::FILTER {
             let why = format!("filter has {len} bytes, at most {} are allowed", limits::FILTER);
-            return Err(FilterError::Limit(why));
+            return Err(over_limit(why));
         }
-        let tree = parse(&self.text).map_err(FilterError::Syntax)?;
+        let tree = parse(&self.text)
+            .map_err(|why| ConsulError::internal(format!("{ERROR_PREFIX}{why}")))?;
         match typecheck_within(&tree, self.fields, budget) {
             Ok(checked) => Ok(Matcher(Some(checked))),
-            Err(why) if budget.is_exceeded() => Err(FilterError::Limit(format!("filter: {why}"))),
-            Err(why) => Err(FilterError::Mismatch(why)),
+            Err(why) if budget.is_exceeded() => Err(over_limit(format!("filter: {why}"))),
+            Err(why) => Err(ConsulError::internal(format!("{mismatch_prefix}{why}"))),
         }
     }
 
@@ -72,10 +70,10 @@ impl Filter {
     pub fn apply<T>(&self, select: impl FnOnce(&Matcher) -> T) -> Result<T> {
         let max = limits::PATTERN_STEPS;
         let mut budget = PatternBudget::new(limits::PATTERN_BUDGET, max);
-        let selected = select(&self.compile(&mut budget)?);
+        let selected = select(&self.compile(&mut budget, ERROR_PREFIX)?);
         if !budget.has_steps() {
             let why = format!("filter: its regular expressions need more than {max} steps");
-            return Err(FilterError::Limit(why).into());
+            return Err(over_limit(why));
         }
         Ok(selected)
     }
@@ -92,21 +90,6 @@ impl Matcher {
     }
 }
 
-enum FilterError {
-    Limit(String),
-    /// The text is not an expression.
-    Syntax(String),
-    /// The expression does not fit the fields of the rows.
-    Mismatch(String),
-}
-
-impl From<FilterError> for ConsulError {
-    fn from(error: FilterError) -> ConsulError {
-        match error {
-            FilterError::Limit(why) => ConsulError::new(StatusCode::PAYLOAD_TOO_LARGE, why),
-            FilterError::Syntax(why) | FilterError::Mismatch(why) => {
-                ConsulError::internal(format!("{ERROR_PREFIX}{why}"))
-            }
-        }
-    }
+fn over_limit(why: String) -> ConsulError {
+    ConsulError::new(StatusCode::PAYLOAD_TOO_LARGE, why)
 }
