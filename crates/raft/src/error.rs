@@ -1,4 +1,4 @@
-//! Errors of the log, of proposals, of reads and of snapshots.
+//! Errors of the log, of proposals, of reads and of membership changes.
 
 use std::io;
 use std::path::PathBuf;
@@ -90,17 +90,6 @@ pub enum ReadIndexError {
     #[error("no quorum confirms the leader")]
     NoQuorum,
     #[error("raft has stopped: {0}")]
-    Stopped(String),
-}
-
-/// Why no snapshot was taken.
-#[derive(Debug, thiserror::Error)]
-pub enum TakeSnapshotError {
-    /// The file cannot be written. Raft continues.
-    #[error(transparent)]
-    Write(#[from] io::Error),
-    /// Raft has stopped.
-    #[error("{0}")]
     Stopped(String),
 }
 

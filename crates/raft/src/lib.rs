@@ -33,7 +33,7 @@ mod types;
 mod write_batches;
 
 pub use config::{Config, LogSizes};
-pub use error::{MembershipError, OpenError, ProposeError, ReadIndexError, TakeSnapshotError};
+pub use error::{MembershipError, OpenError, ProposeError, ReadIndexError};
 pub use force_recovery::RecoveredLog;
 pub use handle::{PreparedRaft, RaftHandle};
 pub use network::client::Transport;

@@ -1,5 +1,6 @@
 //! Background maintenance: snapshots, and purges of the log.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,6 @@ use remora_lifecycle::run_blocking;
 use remora_replica::Replica;
 
 use super::config::LogSizes;
-use super::error::TakeSnapshotError;
 use super::handle::Core;
 use super::snapshot_check;
 use super::storage::disk_usage::DiskUsage;
@@ -129,13 +129,9 @@ impl Maintenance {
 
 /// Writes a snapshot of the present state and tells openraft, which then purges the log before it.
 /// The file is written first, because openraft stops for good if it fails to build a snapshot.
-pub(super) async fn take_snapshot(
-    core: &Core,
-    store: &SnapshotStore,
-) -> Result<(), TakeSnapshotError> {
+pub(super) async fn take_snapshot(core: &Core, store: &SnapshotStore) -> io::Result<()> {
     let view = core.with_state_machine(|machine| Box::pin(std::future::ready(machine.view())));
-    let (meta, state) =
-        view.await.map_err(|fatal| TakeSnapshotError::Stopped(fatal.to_string()))?;
+    let (meta, state) = view.await.map_err(|fatal| io::Error::other(fatal.to_string()))?;
     let newest = store.newest().and_then(|newest| newest.meta.last_log_id);
     let has_advanced = meta.last_log_id > newest;
     if !has_advanced && !store.newest().is_some_and(|newest| newest.is_damaged()) {
@@ -146,5 +142,5 @@ pub(super) async fn take_snapshot(
     if !has_advanced {
         return Ok(());
     }
-    core.trigger().snapshot().await.map_err(|fatal| TakeSnapshotError::Stopped(fatal.to_string()))
+    core.trigger().snapshot().await.map_err(|fatal| io::Error::other(fatal.to_string()))
 }

@@ -8,7 +8,7 @@ use remora_telemetry::Metrics;
 
 use super::RaftHandle;
 use crate::config::Config;
-use crate::error::{OpenError, TakeSnapshotError};
+use crate::error::OpenError;
 use crate::maintenance::take_snapshot;
 use crate::network::client::Transport;
 
@@ -36,7 +36,7 @@ impl RaftHandle {
     }
 
     /// Writes a snapshot of the present state, and purges the log before it except for a tail.
-    pub async fn snapshot_now(&self) -> Result<(), TakeSnapshotError> {
+    pub async fn snapshot_now(&self) -> std::io::Result<()> {
         take_snapshot(&self.inner.core, self.inner.service.store()).await
     }
 
