@@ -35,17 +35,14 @@ pub(super) fn handler(call: Call) -> Handler {
             Handler::ServerStream(|ctx, request| Ok(encoded($handler(ctx, decode(&request[..])?))))
         };
     }
-    macro_rules! bidirectional {
-        ($handler:path) => {
-            Handler::Bidirectional(|ctx, requests| encoded($handler(ctx, requests.decoded())))
-        };
-    }
     match call {
         Call::Range => {
             Handler::Unary(|ctx, _, request| Ok(range::respond(ctx, decode(request)?).boxed()))
         }
         Call::RangeStream => server_stream!(pages::range_stream),
-        Call::LeaseKeepAlive => bidirectional!(lease::answers),
+        Call::LeaseKeepAlive => {
+            Handler::Bidirectional(|ctx, requests| encoded(lease::answers(ctx, requests.decoded())))
+        }
         Call::Watch => Handler::Bidirectional(|ctx, requests| {
             watch::broadcasts(ctx, requests.decoded()).map(|it| it?.encode()).boxed()
         }),
