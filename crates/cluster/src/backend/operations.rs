@@ -6,17 +6,19 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use zeroize::Zeroizing;
 
+use remora_access::Caller;
 use remora_model::{AclId, Revision};
 use remora_state::{Command, Outcome, State};
 
 use crate::edge::Edge;
+use crate::edge::login::TIMEOUT;
 use crate::membership::login::{AuthenticatedCaller, Credential};
 use crate::peer::error::{ProposeError, ReadError};
 use crate::peer::messages::Heartbeat;
 use crate::peer::messages::admin::AdminRequest;
-use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError};
-use crate::peer::retry;
+use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret};
 use crate::peer::status::{ClusterStatus, HeaderInfo, TtlStatus};
+use crate::peer::{calls, retry};
 use crate::server::Server;
 use crate::server::leader::admin::{AdminError, send_to_leader};
 use crate::server::propagation;
@@ -82,7 +84,7 @@ impl Operations for Server {
     }
 
     fn header_info(&self) -> HeaderInfo {
-        Server::header_info(self)
+        HeaderInfo { id: self.me.node, term: self.raft.status().term }
     }
 
     fn cluster_status(&self) -> ClusterStatus {
@@ -187,11 +189,20 @@ impl Operations for Edge {
         name: &'a str,
         password: Zeroizing<String>,
     ) -> BoxFuture<'a, Result<String, LoginError>> {
-        Edge::login(self, name, password).boxed()
+        let call = calls::login(name.to_owned(), Secret(password));
+        Box::pin(async move {
+            let token =
+                self.call_with_retry(&call, TIMEOUT).await.ok_or(LoginError::NoLeader)??;
+            Ok(token.0.to_string())
+        })
     }
 
     fn jwt_login(&self, login: JwtLogin) -> BoxFuture<'_, Result<LoggedIn, JwtLoginError>> {
-        Edge::jwt_login(self, login).boxed()
+        // The request is not retried: each login creates a token.
+        let call = calls::jwt_login(login);
+        Box::pin(async move {
+            self.call_with_retry(&call, TIMEOUT).await.unwrap_or(Err(JwtLoginError::NoLeader))
+        })
     }
 
     fn reveal<'a>(
@@ -199,11 +210,14 @@ impl Operations for Edge {
         accessor: AclId,
         requester: &'a AuthenticatedCaller,
     ) -> BoxFuture<'a, Option<Zeroizing<String>>> {
-        Edge::reveal(self, accessor, &requester.sent).boxed()
+        let Caller::UnresolvedToken(token) = &requester.sent else { return ready(None).boxed() };
+        let call = calls::read_token_secret(accessor, Secret::copy_of(token));
+        async move { Some(self.call_with_retry(&call, TIMEOUT).await.flatten()?.0) }.boxed()
     }
 
     fn node_secret(&self) -> BoxFuture<'_, Option<Zeroizing<String>>> {
-        Edge::node_secret(self).boxed()
+        let call = calls::read_node_secret();
+        async move { Some(self.call_with_retry(&call, TIMEOUT).await?.0) }.boxed()
     }
 
     fn admin_request(&self, _: AdminRequest) -> BoxFuture<'_, Result<(), AdminError>> {

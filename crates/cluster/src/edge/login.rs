@@ -1,21 +1,20 @@
-//! Asks a server about the credentials of this agent and its clients.
+//! Asks a server about the credentials of this agent's clients.
 
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use zeroize::Zeroizing;
 
 use remora_access::Caller;
-use remora_model::{AclId, limits};
+use remora_model::limits;
 
 use super::Edge;
 use crate::membership::login::{AuthenticatedCaller, Credential, caller_of_secret};
 use crate::peer::calls;
 use crate::peer::error::ReadError;
-use crate::peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret};
+use crate::peer::messages::auth::Secret;
 
 /// Timeout of one attempt. A server may have to wait for a leader, or for its turn to hash.
-const TIMEOUT: Duration = limits::LEADER_TIMEOUT;
+pub const TIMEOUT: Duration = limits::LEADER_TIMEOUT;
 
 impl Edge {
     /// Returns the caller that a client of this agent has authenticated as.
@@ -47,33 +46,5 @@ impl Edge {
         token_info.left /= 2;
         self.token_cache.insert(token, &token_info);
         Ok(token_info.caller)
-    }
-
-    pub async fn login(
-        &self,
-        name: &str,
-        password: Zeroizing<String>,
-    ) -> Result<String, LoginError> {
-        let call = calls::login(name.to_owned(), Secret(password));
-        let token =
-            self.call_with_retry(&call, TIMEOUT).await.unwrap_or(Err(LoginError::NoLeader))?;
-        Ok(token.0.to_string())
-    }
-
-    /// Logs a program in by its JWT. The request is not retried: each login creates a token.
-    pub async fn jwt_login(&self, login: JwtLogin) -> Result<LoggedIn, JwtLoginError> {
-        let call = calls::jwt_login(login);
-        self.call_with_retry(&call, TIMEOUT).await.unwrap_or(Err(JwtLoginError::NoLeader))
-    }
-
-    pub async fn node_secret(&self) -> Option<Zeroizing<String>> {
-        Some(self.call_with_retry(&calls::read_node_secret(), TIMEOUT).await?.0)
-    }
-
-    /// Returns the secret of a token, if the token that the caller has sent may read it.
-    pub async fn reveal(&self, accessor: AclId, sent: &Caller) -> Option<Zeroizing<String>> {
-        let Caller::UnresolvedToken(token) = sent else { return None };
-        let call = calls::read_token_secret(accessor, Secret::copy_of(token));
-        self.call_with_retry(&call, TIMEOUT).await.flatten().map(|secret| secret.0)
     }
 }

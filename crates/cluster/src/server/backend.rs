@@ -43,7 +43,7 @@ use crate::peer::messages::{
 use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency, route_through};
 use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
-use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, RaftRole};
+use crate::peer::status::{ClusterStatus, LEADERLESS, RaftRole};
 use crate::peer::{calls, raft_transport};
 use crate::replication::messages::UpstreamStatus;
 use crate::replication::propagation::is_sent;
@@ -499,10 +499,6 @@ impl Server {
             }
         }
         true
-    }
-
-    pub fn header_info(&self) -> HeaderInfo {
-        HeaderInfo { id: self.me.node, term: self.raft.status().term }
     }
 
     pub fn cluster_status(&self) -> ClusterStatus {
