@@ -10,8 +10,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use prometheus_client::metrics::gauge::Gauge;
-
 use remora_identity::LocalMember;
 use remora_lifecycle::{Backoff, Level, Shutdown, TaskContext, rng};
 use remora_model::{NodeId, Role};
@@ -173,11 +171,9 @@ enum JoinAttempt {
 
 impl Startup {
     fn listen(&self, listener: Box<dyn PeerListener>, tls: &PeerTls) {
-        let followers = self.metrics.register(
-            "cluster_followers",
-            "Edges and relays that replicate from this agent",
-            Gauge::default(),
-        );
+        let followers = self
+            .metrics
+            .gauge("cluster_followers", "Edges and relays that replicate from this agent");
         let (credentials, tracer) = (&self.agent_credentials, &self.config.tracer);
         let memory = ReceiverMemory::default();
         let report = memory.clone().report(self.context.status_board.clone());

@@ -69,11 +69,7 @@ impl DnsMetrics {
                 Family::default(),
             ),
             found: Arc::default(),
-            forwarded: metrics.register(
-                "dns_forwarded",
-                "DNS queries forwarded to other servers",
-                Counter::default(),
-            ),
+            forwarded: metrics.counter("dns_forwarded", "DNS queries forwarded to other servers"),
             responses: metrics.register(
                 "dns_response_seconds",
                 "Time to answer the queries that arrived together, without forwarded ones",
@@ -89,15 +85,11 @@ impl DnsMetrics {
                 "Time since the last contact with the leader",
                 Gauge::default(),
             ),
-            connections: metrics.register(
-                "dns_connections",
-                "Open TCP connections of the DNS listeners",
-                Gauge::default(),
-            ),
-            limited: metrics.register(
+            connections: metrics
+                .gauge("dns_connections", "Open TCP connections of the DNS listeners"),
+            limited: metrics.counter(
                 "dns_limited",
                 "DNS queries and connections dropped by the per-source limit",
-                Counter::default(),
             ),
         }
     }

@@ -129,11 +129,8 @@ impl Server {
             probes: Mutex::default(),
             edge_reports: Mutex::default(),
             refused_joins: Mutex::default(),
-            log_deleted: metrics.register(
-                "raft_log_deleted",
-                "1 while files of this server's log are missing",
-                Gauge::default(),
-            ),
+            log_deleted: metrics
+                .gauge("raft_log_deleted", "1 while files of this server's log are missing"),
             may_be_updating: parts.may_be_updating,
             peer_info,
             heard: Mutex::default(),

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use prometheus_client::metrics::gauge::Gauge;
-
 use remora_identity::LocalMember;
 use remora_lifecycle::rng;
 use remora_model::Role;
@@ -87,11 +85,9 @@ impl Startup {
         watch_conflicts(&self.replica, &self.context);
         report_foreign_token(&self.agent_credentials, &self.context.status_board);
         let own = self.config.admission(Role::Server, 0);
-        let replicas_differ = self.metrics.register(
-            "cluster_replicas_differ",
-            "1 while the servers' state checksums differ",
-            Gauge::default(),
-        );
+        let replicas_differ = self
+            .metrics
+            .gauge("cluster_replicas_differ", "1 while the servers' state checksums differ");
         if self.config.expect == 1 {
             let status_board = self.context.status_board.clone();
             let check = join_list::check(server.clone(), self.config.join.clone(), status_board);

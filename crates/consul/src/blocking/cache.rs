@@ -63,11 +63,8 @@ impl ResponseCache {
             hash_builder: RandomState::new(),
             evaluated: count("consul_answers_made", "Consul API responses built from the state"),
             hits: count("consul_answers_shared", "Consul API responses served from the cache"),
-            bytes: metrics.register(
-                "consul_answers_bytes",
-                "Size of cached Consul API responses in bytes",
-                Gauge::default(),
-            ),
+            bytes: metrics
+                .gauge("consul_answers_bytes", "Size of cached Consul API responses in bytes"),
         }))
     }
 
