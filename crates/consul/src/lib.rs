@@ -38,7 +38,7 @@ use std::time::{Duration, SystemTime};
 use axum::Router;
 use prometheus_client::metrics::gauge::Gauge;
 use rand::RngExt as _;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use remora_cluster::Cluster;
 use remora_forward::Forwarder;
@@ -52,7 +52,6 @@ use remora_telemetry::{Logs, Metrics};
 
 use agent::user_events::UserEvents;
 use blocking::cached_query::ResponseCache;
-use blocking::leader_loss::LeaderLossNotifier;
 
 pub use acl::{HIDDEN, Rehearsal, parse_rfc3339};
 pub use attributes::{Attributes, NamedPort, RawLocality};
@@ -170,7 +169,7 @@ struct RequestLimits {
     /// The number of open event streams.
     streams: Gauge,
     /// Notifies waiting queries that need a leader of its loss.
-    leader_loss: Arc<LeaderLossNotifier>,
+    leader_loss: Arc<Notify>,
 }
 
 /// Returns the API as a router that has only a fallback: it handles every path that no other
@@ -196,10 +195,10 @@ fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
         let readiness_gates = context.readiness_gates.clone();
         async move { user_events.follow(&cluster, &readiness_gates).await }
     });
-    let leader_loss = Arc::new(LeaderLossNotifier::default());
+    let leader_loss = Arc::new(Notify::default());
     context.spawn_until_shutdown("leader lookout", {
         let (leader_loss, cluster) = (leader_loss.clone(), cluster.clone());
-        async move { leader_loss.watch(&cluster).await }
+        async move { blocking::leader_loss::watch(&leader_loss, &cluster).await }
     });
     Arc::new(ConsulContext {
         config,

@@ -25,36 +25,26 @@ const ROW_OVERHEAD: usize = 160;
 
 pub(super) type Rows = Vec<(Key, Arc<KeyRow>)>;
 
-/// Limits the memory of the rows that are being fetched, here and on the server.
-pub(super) struct FetchLimits {
-    /// One permit for each read, which covers the page in transit.
-    turns: Semaphore,
+/// Takes the permit for one read. It covers the memory of the page in transit, here and on the
+/// server.
+async fn acquire_turn(frontend: &EtcdContext) -> Result<Option<SemaphorePermit<'_>>> {
+    let queued = Instant::now();
+    let turn = frontend.fetches.acquire().await.ok();
+    // Otherwise the requests would wait for a server one after the other.
+    let is_late = queued.elapsed() > limits::LEADER_TIMEOUT;
+    if is_late && frontend.cluster.until_no_server().now_or_never().is_some() {
+        return Err(EtcdError::no_leader());
+    }
+    Ok(turn)
 }
 
-impl FetchLimits {
-    pub fn new() -> FetchLimits {
-        FetchLimits { turns: Semaphore::new(limits::PAST_RANGES) }
-    }
-
-    async fn turn(&self, cluster: &Cluster) -> Result<Option<SemaphorePermit<'_>>> {
-        let queued = Instant::now();
-        let turn = self.turns.acquire().await.ok();
-        // Otherwise the requests would wait for a server one after the other.
-        let is_late = queued.elapsed() > limits::LEADER_TIMEOUT;
-        if is_late && cluster.until_no_server().now_or_never().is_some() {
-            return Err(EtcdError::no_leader());
-        }
-        Ok(turn)
-    }
-
-    /// Takes memory for rows that a range keeps while it fetches further ones.
-    fn reserve(bytes: usize) -> Result<Reservation> {
-        Class::PastRanges.pool().try_reserve(bytes).ok_or_else(|| {
-            let why = "etcdserver: this agent has no memory left for ranges of the past: \
+/// Takes memory for rows that a range keeps while it fetches further ones.
+fn reserve(bytes: usize) -> Result<Reservation> {
+    Class::PastRanges.pool().try_reserve(bytes).ok_or_else(|| {
+        let why = "etcdserver: this agent has no memory left for ranges of the past: \
                        set a limit, try again, or ask a server";
-            EtcdError::new(Code::ResourceExhausted, why)
-        })
-    }
+        EtcdError::new(Code::ResourceExhausted, why)
+    })
 }
 
 /// Reads a range at a past revision, in as many pages as necessary. The result is filtered, sorted
@@ -65,12 +55,12 @@ pub(super) async fn range(
     keys_only: bool,
     enough: usize,
 ) -> Result<RangeResult> {
-    let _turn = frontend.fetches.turn(&frontend.cluster).await?;
+    let _turn = acquire_turn(frontend).await?;
     let (mut kept, mut after, mut bytes) = (RangeResult::default(), None, 0);
     while !query.count_only
         && query.first().is_none_or(|first| kept.rows.len() < first && bytes <= enough)
     {
-        let _memory = FetchLimits::reserve(bytes)?;
+        let _memory = reserve(bytes)?;
         let (mut rows, has_next) = fetch(&frontend.cluster, query, after).await?;
         after = rows.last().map(|(key, _)| key.clone());
         if keys_only && query.sort_by != SortBy::Value {
@@ -116,7 +106,7 @@ pub(super) async fn page(
     query: &RangeQuery,
     after: Option<Key>,
 ) -> Result<(Rows, bool)> {
-    let _turn = frontend.fetches.turn(&frontend.cluster).await?;
+    let _turn = acquire_turn(frontend).await?;
     fetch(&frontend.cluster, query, after).await
 }
 
@@ -151,7 +141,7 @@ pub(super) async fn events(
 ) -> Result<HistoryPage> {
     let fetch = async move {
         let share = share.0.acquire_owned().await;
-        let _turn = frontend.fetches.turn(&frontend.cluster).await?;
+        let _turn = acquire_turn(&frontend).await?;
         let page = fetch_events(&frontend.cluster, &query).await?;
         let events = if let HistoryPage::Events(page) = &page { &page.events[..] } else { &[] };
         let charge = Charge::new(events.iter().map(event_size).sum()).await?;
@@ -168,7 +158,7 @@ pub(super) async fn fetch_events(cluster: &Cluster, events: &EventsQuery) -> Res
     let mut memory = 0;
     loop {
         // Half of it is for the response.
-        let _memory = FetchLimits::reserve(memory / 2)?;
+        let _memory = reserve(memory / 2)?;
         match cluster.read_history(&query).await? {
             HistoryPage::Part(part) => {
                 memory += part.events.iter().map(memory_of).sum::<usize>();
@@ -194,7 +184,7 @@ pub(super) async fn fetch_events(cluster: &Cluster, events: &EventsQuery) -> Res
 
 /// Returns the number of keys at the revision, without their rows.
 pub(super) async fn count(frontend: &EtcdContext, query: &RangeQuery) -> Result<u64> {
-    let _turn = frontend.fetches.turn(&frontend.cluster).await?;
+    let _turn = acquire_turn(frontend).await?;
     fetch_count(&frontend.cluster, query).await
 }
 
@@ -209,7 +199,7 @@ async fn fetch_count(cluster: &Cluster, query: &RangeQuery) -> Result<u64> {
 
 /// Has a server execute a read-only transaction.
 pub(super) async fn txn(frontend: &EtcdContext, txn: Txn) -> Result<TxnDone> {
-    let _turn = frontend.fetches.turn(&frontend.cluster).await?;
+    let _turn = acquire_turn(frontend).await?;
     fetch_txn(&frontend.cluster, txn).await
 }
 

@@ -42,6 +42,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::any;
+use tokio::sync::Semaphore;
 
 use remora_cluster::Cluster;
 use remora_forward::Forwarder;
@@ -106,7 +107,8 @@ struct EtcdContext {
     events: Events,
     far_starts: watch::FarStartLog,
     grants: lock_queue::RecentGrants,
-    fetches: history::FetchLimits,
+    /// One permit for each read of history from a server.
+    fetches: Semaphore,
     counts: EtcdMetrics,
 }
 
@@ -128,7 +130,7 @@ impl EtcdContext {
             events: Events::default(),
             far_starts: watch::FarStartLog::default(),
             grants: lock_queue::RecentGrants::default(),
-            fetches: history::FetchLimits::new(),
+            fetches: Semaphore::new(limits::PAST_RANGES),
             counts,
         })
     }

@@ -67,7 +67,7 @@ pub struct Edge {
     pub selector: Arc<Selector>,
     pub token_cache: Arc<TokenCache>,
     pub read_batcher: ReadBatcher,
-    read_index_batcher: ReadIndexBatcher,
+    pub read_index_batcher: ReadIndexBatcher,
     since: Instant,
 }
 
@@ -130,14 +130,6 @@ impl Edge {
         let call = calls::read_index(heartbeats, Forwarding::Cluster);
         let confirmed = self.call(&call, READ_INDEX_TIMEOUT).await;
         confirmed.unwrap_or(Err(ReadIndexUnavailable::NotYet))
-    }
-
-    pub async fn confirm_with(
-        &self,
-        heartbeats: Vec<Heartbeat>,
-        urgency: Urgency,
-    ) -> Result<ReadIndex, ReadIndexUnavailable> {
-        self.read_index_batcher.ask(heartbeats, urgency).await
     }
 
     /// Sends a request once. Returns `None` if there is no usable response.
@@ -334,7 +326,7 @@ impl LeaderClient for Edge {
 
     async fn confirm(&self, heartbeats: Vec<Heartbeat>) -> Result<ReadIndex, ReadIndexUnavailable> {
         let urgency = Urgency::of(&heartbeats);
-        self.confirm_with(heartbeats, urgency).await
+        self.read_index_batcher.ask(heartbeats, urgency).await
     }
 
     async fn catch_up(&self, replica: &Replica, index: u64) {

@@ -50,7 +50,7 @@ impl Relay {
                 }
             }
             PeerRequest::ReadIndex { heartbeats, reach: Forwarding::Cluster } => {
-                self.edge.confirm_with(heartbeats, Urgency::Merged).await.into()
+                self.edge.read_index_batcher.ask(heartbeats, Urgency::Merged).await.into()
             }
             PeerRequest::ReadHistory { query, seen } => {
                 self.edge.call(&calls::read_history(query, seen), history::TIMEOUT).await.into()
