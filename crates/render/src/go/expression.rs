@@ -172,7 +172,7 @@ impl<'t> Machine<'t> {
         &mut self,
         frame: &mut Frame,
         dot: &Value,
-        function: &'static Function,
+        function: &Function,
         arguments: &'t [Operand],
         last: Option<Value>,
     ) -> Result<Value, Stop> {

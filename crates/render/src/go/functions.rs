@@ -27,7 +27,10 @@ pub(super) use binary::explain;
 pub(super) use scratch::{SCRATCH, scratch_method};
 
 /// A function with the types of its parameters.
+#[derive(Clone, Copy)]
 pub(super) struct Function {
+    /// In a table: the name and its aliases, separated by spaces. After a lookup: the one that the
+    /// template uses, which errors report.
     pub(super) name: &'static str,
     pub(super) parameters: &'static [Type],
     /// The type of any number of further arguments.
@@ -141,7 +144,7 @@ pub(super) enum Dialect {
 }
 
 impl Dialect {
-    pub(super) fn function(self, name: &str) -> Option<&'static Function> {
+    pub(super) fn function(self, name: &str) -> Option<Function> {
         let tables: &[&'static [Function]] = match self {
             Dialect::ConsulTemplate => match name.strip_prefix("sprig_") {
                 Some(name) => return find(sprig::TABLES, name),
@@ -163,6 +166,9 @@ impl Dialect {
     }
 }
 
-fn find(tables: &[&'static [Function]], name: &str) -> Option<&'static Function> {
-    tables.iter().flat_map(|table| table.iter()).find(|function| function.name == name)
+fn find(tables: &[&'static [Function]], name: &str) -> Option<Function> {
+    tables.iter().flat_map(|table| table.iter()).find_map(|function| {
+        let name = function.name.split(' ').find(|known| *known == name)?;
+        Some(Function { name, ..*function })
+    })
 }

@@ -458,7 +458,7 @@ impl Parser {
                 Some(Function { missing: Some(reason), .. }) => {
                     return fail(line, format!("{name} {UNAVAILABLE}: {reason}"));
                 }
-                Some(function) => Operand::Function(function),
+                Some(function) => Operand::Function(Box::new(function)),
                 None => return fail(line, format!("there is no function {name:?}")),
             },
         })

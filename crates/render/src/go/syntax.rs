@@ -74,7 +74,7 @@ pub(super) enum Operand {
     Variable(Arc<str>),
     /// `.A.B`, `$x.A.B`, `(pipeline).A.B` or `function.A.B`
     Chain(Box<Operand>, Vec<Arc<str>>),
-    Function(&'static Function),
+    Function(Box<Function>),
     Pipeline(Box<Pipeline>),
 }
 

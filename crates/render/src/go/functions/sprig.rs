@@ -35,27 +35,16 @@ const RANDOM: &str = "its result is random, so the file would change with each r
 const KEYS: &str = "templates cannot generate keys or certificates";
 
 static MISSING: &[Function] = &[
-    missing("randAlphaNum", RANDOM),
-    missing("randAlpha", RANDOM),
-    missing("randAscii", RANDOM),
-    missing("randNumeric", RANDOM),
-    missing("randBytes", RANDOM),
-    missing("randInt", RANDOM),
-    missing("shuffle", RANDOM),
-    missing("uuidv4", RANDOM),
-    missing("bcrypt", RANDOM),
-    missing("htpasswd", RANDOM),
-    missing("encryptAES", RANDOM),
-    missing("decryptAES", KEYS),
-    missing("derivePassword", KEYS),
-    missing("genPrivateKey", KEYS),
-    missing("buildCustomCert", KEYS),
-    missing("genCA", KEYS),
-    missing("genCAWithKey", KEYS),
-    missing("genSelfSignedCert", KEYS),
-    missing("genSelfSignedCertWithKey", KEYS),
-    missing("genSignedCert", KEYS),
-    missing("genSignedCertWithKey", KEYS),
+    missing(
+        "randAlphaNum randAlpha randAscii randNumeric randBytes randInt shuffle uuidv4 bcrypt \
+         htpasswd encryptAES",
+        RANDOM,
+    ),
+    missing(
+        "decryptAES derivePassword genPrivateKey buildCustomCert genCA genCAWithKey \
+         genSelfSignedCert genSelfSignedCertWithKey genSignedCert genSignedCertWithKey",
+        KEYS,
+    ),
 ];
 
 /// Returns a value as a string: strings as they are, others as `%v` writes them.

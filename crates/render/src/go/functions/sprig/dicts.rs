@@ -59,13 +59,10 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     function("pick", &[DICT], |m, a| chosen(m, a, true)).and(TEXT),
     function("omit", &[DICT], |m, a| chosen(m, a, false)).and(TEXT),
-    function("merge", &[DICT], |m, a| merged(m, a, false)).and(DICT),
-    function("mustMerge", &[DICT], |m, a| merged(m, a, false)).and(DICT),
-    function("mergeOverwrite", &[DICT], |m, a| merged(m, a, true)).and(DICT),
-    function("mustMergeOverwrite", &[DICT], |m, a| merged(m, a, true)).and(DICT),
+    function("merge mustMerge", &[DICT], |m, a| merged(m, a, false)).and(DICT),
+    function("mergeOverwrite mustMergeOverwrite", &[DICT], |m, a| merged(m, a, true)).and(DICT),
     function("dig", &[ANY, ANY, ANY], dig).and(ANY),
-    function("deepCopy", &[ANY], |m, a| copied(m, a.get(0), 0)),
-    function("mustDeepCopy", &[ANY], |m, a| copied(m, a.get(0), 0)),
+    function("deepCopy mustDeepCopy", &[ANY], |m, a| copied(m, a.get(0), 0)),
 ];
 
 fn chosen(m: &mut Machine<'_>, a: &Arguments, keeps: bool) -> Result<Value, Stop> {

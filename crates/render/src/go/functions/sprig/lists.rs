@@ -12,37 +12,33 @@ const ONE: &[Type] = &[ANY];
 const TWO: &[Type] = &[ANY, ANY];
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    function("list", &[], |_, a| Ok(Value::list(a.from(0).to_vec()))).and(ANY),
-    function("tuple", &[], |_, a| Ok(Value::list(a.from(0).to_vec()))).and(ANY),
-    function("append", TWO, |m, a| changed(m, a, |items| items.push(a.get(1).clone()))),
-    function("mustAppend", TWO, |m, a| changed(m, a, |items| items.push(a.get(1).clone()))),
-    function("push", TWO, |m, a| changed(m, a, |items| items.push(a.get(1).clone()))),
-    function("mustPush", TWO, |m, a| changed(m, a, |items| items.push(a.get(1).clone()))),
-    function("prepend", TWO, |m, a| changed(m, a, |items| items.insert(0, a.get(1).clone()))),
-    function("mustPrepend", TWO, |m, a| changed(m, a, |items| items.insert(0, a.get(1).clone()))),
-    function("reverse", ONE, |m, a| changed(m, a, |items| items.reverse())),
-    function("mustReverse", ONE, |m, a| changed(m, a, |items| items.reverse())),
-    function("compact", ONE, |m, a| changed(m, a, |items| items.retain(Value::is_true))),
-    function("mustCompact", ONE, |m, a| changed(m, a, |items| items.retain(Value::is_true))),
-    function("first", ONE, |_, a| Ok(items(a.get(0))?.first().cloned().unwrap_or(Value::Nil))),
-    function("mustFirst", ONE, |_, a| Ok(items(a.get(0))?.first().cloned().unwrap_or(Value::Nil))),
-    function("last", ONE, |_, a| Ok(items(a.get(0))?.last().cloned().unwrap_or(Value::Nil))),
-    function("mustLast", ONE, |_, a| Ok(items(a.get(0))?.last().cloned().unwrap_or(Value::Nil))),
-    function("rest", ONE, |m, a| without_end(m, a, |items| items.get(1..))),
-    function("mustRest", ONE, |m, a| without_end(m, a, |items| items.get(1..))),
-    function("initial", ONE, |m, a| without_end(m, a, |items| items.get(..items.len() - 1))),
-    function("mustInitial", ONE, |m, a| without_end(m, a, |items| items.get(..items.len() - 1))),
-    function("uniq", ONE, uniq),
-    function("mustUniq", ONE, uniq),
-    function("without", ONE, without).and(ANY),
-    function("mustWithout", ONE, without).and(ANY),
-    function("has", TWO, has),
-    function("mustHas", TWO, has),
-    function("slice", ONE, slice).and(ANY),
-    function("mustSlice", ONE, slice).and(ANY),
+    function("list tuple", &[], |_, a| Ok(Value::list(a.from(0).to_vec()))).and(ANY),
+    function("append mustAppend push mustPush", TWO, |m, a| {
+        changed(m, a, |items| items.push(a.get(1).clone()))
+    }),
+    function("prepend mustPrepend", TWO, |m, a| {
+        changed(m, a, |items| items.insert(0, a.get(1).clone()))
+    }),
+    function("reverse mustReverse", ONE, |m, a| changed(m, a, |items| items.reverse())),
+    function("compact mustCompact", ONE, |m, a| {
+        changed(m, a, |items| items.retain(Value::is_true))
+    }),
+    function("first mustFirst", ONE, |_, a| {
+        Ok(items(a.get(0))?.first().cloned().unwrap_or(Value::Nil))
+    }),
+    function("last mustLast", ONE, |_, a| {
+        Ok(items(a.get(0))?.last().cloned().unwrap_or(Value::Nil))
+    }),
+    function("rest mustRest", ONE, |m, a| without_end(m, a, |items| items.get(1..))),
+    function("initial mustInitial", ONE, |m, a| {
+        without_end(m, a, |items| items.get(..items.len() - 1))
+    }),
+    function("uniq mustUniq", ONE, uniq),
+    function("without mustWithout", ONE, without).and(ANY),
+    function("has mustHas", TWO, has),
+    function("slice mustSlice", ONE, slice).and(ANY),
     function("concat", &[], concat).and(ANY),
-    function("chunk", &[Type::Int, ANY], chunk),
-    function("mustChunk", &[Type::Int, ANY], chunk),
+    function("chunk mustChunk", &[Type::Int, ANY], chunk),
     function("sortAlpha", ONE, |m, a| {
         let mut texts = texts(m, a.get(0))?;
         texts.sort_by(|a, b| a.as_bytes().cmp(&b.as_bytes()));

@@ -57,10 +57,10 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("abbrevboth", &[INT, INT, TEXT], |_, a| {
         words::abbreviated(a.text(2), a.int(0), a.int(1))
     }),
-    function("trimall", TWO, |_, a| Ok(Value::text(a.text(1).trim_matches(any_of(a.text(0))))))
-        .keeps_bytes(),
-    function("trimAll", TWO, |_, a| Ok(Value::text(a.text(1).trim_matches(any_of(a.text(0))))))
-        .keeps_bytes(),
+    function("trimall trimAll", TWO, |_, a| {
+        Ok(Value::text(a.text(1).trim_matches(any_of(a.text(0)))))
+    })
+    .keeps_bytes(),
     function("trimSuffix", TWO, |_, a| {
         Ok(Value::text(a.text(1).strip_suffix(a.text(0)).unwrap_or(a.text(1))))
     })
@@ -114,20 +114,19 @@ pub(super) static FUNCTIONS: &[Function] = &[
     .searches_for(&[0]),
     function("b64enc", &[BYTES], |_, a| Ok(Value::text(STANDARD.encode(a.bytes(0))))),
     function("b64dec", ONE, |_, a| decoded(STANDARD.decode(a.text(0)))),
-    function("regexMatch", TWO, |m, a| Ok(Value::Bool(m.regex(a.text(0))?.matches(a.text(1)))))
+    function("regexMatch mustRegexMatch", TWO, |m, a| {
+        Ok(Value::Bool(m.regex(a.text(0))?.matches(a.text(1))))
+    })
+    .keeps_bytes(),
+    function("regexFind mustRegexFind", TWO, find).keeps_bytes(),
+    function("regexFindAll mustRegexFindAll", &[TEXT, TEXT, INT], find_all).keeps_bytes(),
+    function("regexReplaceAll mustRegexReplaceAll", THREE, |m, a| replace(m, a, false))
         .keeps_bytes(),
-    function("mustRegexMatch", TWO, |m, a| Ok(Value::Bool(m.regex(a.text(0))?.matches(a.text(1)))))
-        .keeps_bytes(),
-    function("regexFind", TWO, find).keeps_bytes(),
-    function("mustRegexFind", TWO, find).keeps_bytes(),
-    function("regexFindAll", &[TEXT, TEXT, INT], find_all).keeps_bytes(),
-    function("mustRegexFindAll", &[TEXT, TEXT, INT], find_all).keeps_bytes(),
-    function("regexReplaceAll", THREE, |m, a| replace(m, a, false)).keeps_bytes(),
-    function("mustRegexReplaceAll", THREE, |m, a| replace(m, a, false)).keeps_bytes(),
-    function("regexReplaceAllLiteral", THREE, |m, a| replace(m, a, true)).keeps_bytes(),
-    function("mustRegexReplaceAllLiteral", THREE, |m, a| replace(m, a, true)).keeps_bytes(),
-    function("regexSplit", &[TEXT, TEXT, INT], split).keeps_bytes(),
-    function("mustRegexSplit", &[TEXT, TEXT, INT], split).keeps_bytes(),
+    function("regexReplaceAllLiteral mustRegexReplaceAllLiteral", THREE, |m, a| {
+        replace(m, a, true)
+    })
+    .keeps_bytes(),
+    function("regexSplit mustRegexSplit", &[TEXT, TEXT, INT], split).keeps_bytes(),
     function("regexQuoteMeta", ONE, |_, a| {
         let is_special = |c: char| "\\.+*?()|[]{}^$".contains(c);
         let escaped = |c: char| is_special(c).then_some('\\').into_iter().chain([c]);
