@@ -134,9 +134,7 @@ impl<'t> Machine<'t> {
                 }
             }
             Value::Record(record) => {
-                let position = record.fields().iter().position(|field| *field == name);
-                let position = position.ok_or_else(|| format!("{} has no field {name}", kind()))?;
-                Ok(record.field(position))
+                record.get(name).ok_or_else(|| format!("{} has no field {name}", kind()).into())
             }
             _ => Err(format!("{} has no field {name}", kind()).into()),
         }

@@ -63,9 +63,7 @@ impl Writer<'_> {
             Value::Record(record) => match record.text() {
                 Some(text) => self.text(&text),
                 None => {
-                    let names = record.fields().iter().enumerate();
-                    let fields =
-                        names.map(|(at, name)| (Some((*name).to_owned()), record.field(at)));
+                    let fields = record.fields().map(|(name, it)| (Some(name.to_owned()), it));
                     self.items(['{', '}'], fields, depth)?;
                 }
             },

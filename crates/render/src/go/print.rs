@@ -168,7 +168,7 @@ fn write_record(out: &mut Builder, value: &Value, verb: &Verb, depth: usize) -> 
         out.push_str(record.kind().to_string().trim_start_matches('*'));
     }
     out.push('{');
-    for (at, name) in record.fields().iter().enumerate() {
+    for (at, (name, field)) in record.fields().enumerate() {
         if at > 0 {
             out.push_str(if is_source { ", " } else { " " });
         }
@@ -176,7 +176,7 @@ fn write_record(out: &mut Builder, value: &Value, verb: &Verb, depth: usize) -> 
             out.push_str(name);
             out.push(':');
         }
-        write_value(out, &record.field(at), verb, depth + 1)?;
+        write_value(out, &field, verb, depth + 1)?;
     }
     out.push('}');
     Ok(())

@@ -59,10 +59,10 @@ fn write(out: &mut Builder, value: &Value, depth: usize) -> Result<(), Stop> {
         }
         Value::Record(record) if record.text().is_none() => {
             out.push_str("{\n");
-            for (at, name) in record.fields().iter().enumerate() {
+            for (at, (name, field)) in record.fields().enumerate() {
                 out.push_str(&format!("{indent}{name}: "));
-                write(out, &record.field(at), depth + 1)?;
-                out.push_str(if at + 1 < record.fields().len() { ",\n" } else { "\n" });
+                write(out, &field, depth + 1)?;
+                out.push_str(if record.name(at + 1).is_some() { ",\n" } else { "\n" });
             }
             out.push_str(&format!("{}}}", " ".repeat(depth)));
         }

@@ -27,10 +27,7 @@ fn entries(value: &Value) -> Result<Option<Entries>, Stop> {
             };
             entries.iter().map(entry).collect::<Result<Entries, Stop>>()?
         }
-        Value::Record(record) => {
-            let names = record.fields().iter().enumerate();
-            names.map(|(at, name)| ((*name).to_owned(), record.field(at))).collect()
-        }
+        Value::Record(record) => record.fields().map(|(name, it)| (name.to_owned(), it)).collect(),
         _ => return Ok(None),
     };
     entries.retain(|(_, value)| !value.is_nil());

@@ -65,10 +65,10 @@ pub(super) enum Key {
 pub(super) trait Record {
     fn kind(&self) -> Type;
 
-    /// The names of the fields in their order; none for an object that has only methods.
-    fn fields(&self) -> &'static [&'static str];
+    /// Returns the name of a field, or `None` after the last one.
+    fn name(&self, position: usize) -> Option<&'static str>;
 
-    /// Returns a field by its position among `fields`.
+    /// Returns a field by its position.
     fn field(&self, position: usize) -> Value;
 
     /// Calls a method. Returns `None` if there is none of this name.
@@ -79,6 +79,18 @@ pub(super) trait Record {
     /// The text of an object that has Go's method `String`.
     fn text(&self) -> Option<String> {
         None
+    }
+}
+
+impl dyn Record {
+    /// Returns the names and values of all fields, in their order.
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&'static str, Value)> {
+        (0..).map_while(move |at| Some((self.name(at)?, self.field(at))))
+    }
+
+    /// Returns a field by its name.
+    pub(super) fn get(&self, name: &str) -> Option<Value> {
+        (0..).map_while(|at| self.name(at)).position(|it| it == name).map(|at| self.field(at))
     }
 }
 

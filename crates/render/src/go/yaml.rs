@@ -66,7 +66,7 @@ fn write(out: &mut String, value: &Value, place: Place, is_item: bool) -> Result
                 let is_block = match &item {
                     Value::List(list) => !list.items.is_empty(),
                     Value::Map(map) => !map.entries.borrow().is_empty(),
-                    Value::Record(record) => !record.fields().is_empty(),
+                    Value::Record(record) => record.name(0).is_some(),
                     _ => false,
                 };
                 // A list stands at the indentation of its key.
@@ -105,8 +105,7 @@ fn entries(value: &Value) -> Vec<(Value, Value)> {
             entries.into_iter().map(|(key, value)| (key.value(), value.clone())).collect()
         }
         Value::Record(record) => {
-            let names = record.fields().iter().enumerate();
-            names.map(|(at, name)| (Value::text(name.to_lowercase()), record.field(at))).collect()
+            record.fields().map(|(name, it)| (Value::text(name.to_lowercase()), it)).collect()
         }
         _ => Vec::new(),
     }

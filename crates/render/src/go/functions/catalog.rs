@@ -13,8 +13,8 @@ use super::{Arguments, Function, function, missing};
 use crate::dependencies::Dependency;
 use crate::functions::OWN_NODE;
 use crate::go::machine::{Machine, Stop};
-use crate::go::types::{TAGS, TEXT, Type};
-use crate::go::value::Value;
+use crate::go::types::{TAGS, TEXT, TEXT_MAP, Type};
+use crate::go::value::{Key, Value};
 
 pub(super) const SNIPPET: Type = Type::Pointer("dependency.CatalogSnippet");
 const NODE_SERVICE: Type = Type::Pointer("dependency.CatalogNodeService");
@@ -108,11 +108,8 @@ fn services(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let mut rows = Vec::with_capacity(services.len());
     for (name, tags) in services {
         m.spend(0)?;
-        rows.push(PlainRecord::value(
-            SNIPPET,
-            &["Name", "Tags"],
-            vec![Value::text(name), tags_of(&tags)],
-        ));
+        let fields = vec![("Name", Value::text(name)), ("Tags", tags_of(&tags))];
+        rows.push(PlainRecord::value(SNIPPET, fields));
     }
     Ok(Value::list_of(Type::List(&SNIPPET), rows))
 }
@@ -138,10 +135,9 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let name = if query.name.is_empty() { own } else { query.name };
     let state = session.read_node(query.datacenter, name)?;
     let kind = Type::Pointer("dependency.CatalogNode");
-    let fields: &[&str] = &["Node", "Services"];
     let Some(row) = state.node(name) else {
         let none = Value::nil_list(Type::List(&NODE_SERVICE));
-        return Ok(PlainRecord::value(kind, fields, vec![Value::Nil, none]));
+        return Ok(PlainRecord::value(kind, vec![("Node", Value::Nil), ("Services", none)]));
     };
     let folded = Folded::new(name);
     // Each service that runs there is read, so that its changes render the template again.
@@ -154,25 +150,20 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
         m.spend(0)?;
         let def = &instance.def;
         session.read(query.datacenter, Dependency::Service(Folded::new(&def.name)))?;
-        let fields: &[&str] =
-            &["ID", "Service", "Tags", "Meta", "Port", "Address", "EnableTagOverride"];
-        services.push(PlainRecord::value(
-            NODE_SERVICE,
-            fields,
-            vec![
-                Value::text(def.id.clone()),
-                Value::text(def.name.clone()),
-                tags_of(&def.tags),
-                meta(&def.meta),
-                Value::Int(def.port.into()),
-                Value::text(def.address.clone()),
-                Value::Bool(def.enable_tag_override),
-            ],
-        ));
+        let fields = vec![
+            ("ID", Value::text(def.id.clone())),
+            ("Service", Value::text(def.name.clone())),
+            ("Tags", tags_of(&def.tags)),
+            ("Meta", meta(&def.meta)),
+            ("Port", Value::Int(def.port.into())),
+            ("Address", Value::text(def.address.clone())),
+            ("EnableTagOverride", Value::Bool(def.enable_tag_override)),
+        ];
+        services.push(PlainRecord::value(NODE_SERVICE, fields));
     }
     let node = NodeRecord::value(row.clone(), query.datacenter.unwrap_or(&session.datacenter()));
     let services = Value::list_of(Type::List(&NODE_SERVICE), services);
-    Ok(PlainRecord::value(kind, fields, vec![node, services]))
+    Ok(PlainRecord::value(kind, vec![("Node", node), ("Services", services)]))
 }
 
 pub(super) fn tags_of(tags: &[Arc<str>]) -> Value {
@@ -186,14 +177,12 @@ pub(super) fn meta(given: &Meta) -> Value {
     texts(given_meta(given))
 }
 
-/// Returns a `map[string]string`; Go's nil if it is empty, as the API then has `null`.
+/// Returns a `map[string]string`.
 pub(super) fn texts<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> Value {
-    use crate::go::types::TEXT_MAP;
-    use crate::go::value::Key;
-    let entries: BTreeMap<Key, Value> =
-        entries.map(|(key, value)| (Key::text(key), Value::text(value.as_str()))).collect();
-    match entries.is_empty() {
-        true => Value::nil_map(TEXT_MAP),
-        false => Value::map_of(TEXT_MAP, entries),
-    }
+    map_or_nil(TEXT_MAP, entries.map(|(key, it)| (Key::text(key), Value::text(&**it))).collect())
+}
+
+/// Returns a map; Go's nil if it is empty, as the API then has `null`.
+pub(super) fn map_or_nil(kind: Type, entries: BTreeMap<Key, Value>) -> Value {
+    if entries.is_empty() { Value::nil_map(kind) } else { Value::map_of(kind, entries) }
 }

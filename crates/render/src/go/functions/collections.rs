@@ -16,7 +16,7 @@ use crate::go::types::{ANY, CHANNEL, DICT, LIST, TEXT, TEXTS, Type};
 use crate::go::value::{Key, Map, Record, Value};
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    function("scratch", &[], |_, _| Ok(PlainRecord::value(SCRATCH, &[], Vec::new()))),
+    function("scratch", &[], |_, _| Ok(PlainRecord::value(SCRATCH, Vec::new()))),
     function("byKey", &[PAIRS], |m, a| by_key(m, a.items(0))),
     function("byTag", &[ANY], by_tag),
     function("byPort", &[ANY], by_port),
@@ -75,8 +75,8 @@ impl Record for NestedPair {
         self.pair.kind()
     }
 
-    fn fields(&self) -> &'static [&'static str] {
-        self.pair.fields()
+    fn name(&self, position: usize) -> Option<&'static str> {
+        self.pair.name(position)
     }
 
     fn field(&self, position: usize) -> Value {
@@ -109,8 +109,7 @@ fn by_key(m: &mut Machine<'_>, pairs: &[Value]) -> Result<Value, Stop> {
 /// Reads a field by its name.
 fn field(value: &Value, name: &str) -> Value {
     let Value::Record(record) = value else { return Value::Nil };
-    let position = record.fields().iter().position(|field| *field == name);
-    position.map_or(Value::Nil, |position| record.field(position))
+    record.get(name).unwrap_or(Value::Nil)
 }
 
 fn grouped(kind: Type, groups: BTreeMap<Key, Vec<Value>>, list: Type) -> Value {

@@ -133,7 +133,7 @@ fn integer(result: Option<i64>) -> Result<Value, Stop> {
 }
 
 fn pair(key: Value, value: Value) -> Value {
-    PlainRecord::value(PAIR, &["Key", "Value"], vec![key, value])
+    PlainRecord::value(PAIR, vec![("Key", key), ("Value", value)])
 }
 
 fn by_length(a: &Arguments, kind: Type, len: fn(&Value) -> Option<usize>) -> Value {

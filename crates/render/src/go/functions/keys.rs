@@ -7,10 +7,11 @@ use remora_model::{KeyPath, NamedKey, PathDialect};
 use remora_state::KeyRow;
 
 use super::queries::Query;
+use super::records::{Field, FieldTable};
 use super::{Function, function};
 use crate::go::machine::{Machine, Stop};
 use crate::go::types::{TEXT, Type};
-use crate::go::value::{Record, Value};
+use crate::go::value::Value;
 
 const PAIR: Type = Type::Pointer("dependency.KeyPair");
 /// The result type of `ls` and `tree`.
@@ -76,7 +77,7 @@ fn pairs(
     let folder = folder.to_depth(depth);
     let is_included = |name: &[u8]| name.split(|byte| *byte == b'/').count() <= depth;
     let keys = list(machine, &folder)?.into_iter().filter(|found| is_included(&found.name));
-    let pairs: Vec<Value> = keys.map(|found| Value::Record(Rc::new(Pair(found)))).collect();
+    let pairs: Vec<Value> = keys.map(|found| Value::Record(Rc::new(found))).collect();
     if pairs.is_empty() && !may_be_empty {
         machine.session.miss(folder.name());
     }
@@ -85,29 +86,18 @@ fn pairs(
 
 /// A key and its value. They are shared with the state, because the keys below a prefix may not fit
 /// into memory twice.
-struct Pair(NamedKey<Arc<KeyRow>>);
-
-impl Record for Pair {
-    fn kind(&self) -> Type {
-        PAIR
-    }
-
-    fn fields(&self) -> &'static [&'static str] {
-        &["Path", "Key", "Value", "CreateIndex", "ModifyIndex", "LockIndex", "Flags", "Session"]
-    }
-
-    fn field(&self, position: usize) -> Value {
-        let NamedKey { name, key, row } = &self.0;
-        let index = |revision: i64| Value::Uint64(u64::try_from(revision).unwrap_or_default());
-        match position {
-            0 => Value::of_key(key, key),
-            1 => Value::of_key(key, name),
-            2 => Value::of_key(key, &row.value),
-            3 => index(row.create),
-            4 => index(row.modified),
-            5 => Value::Uint64(row.lock_index()),
-            6 => Value::Uint64(row.flags),
-            _ => Value::text(row.holder().map_or_else(String::new, |id| id.to_string())),
-        }
-    }
+impl FieldTable for NamedKey<Arc<KeyRow>> {
+    const KIND: Type = PAIR;
+    const FIELDS: &'static [Field<Self>] = &[
+        ("Path", |it| Value::of_key(&it.key, &it.key)),
+        ("Key", |it| Value::of_key(&it.key, &it.name)),
+        ("Value", |it| Value::of_key(&it.key, &it.row.value)),
+        ("CreateIndex", |it| Value::Uint64(u64::try_from(it.row.create).unwrap_or_default())),
+        ("ModifyIndex", |it| Value::Uint64(u64::try_from(it.row.modified).unwrap_or_default())),
+        ("LockIndex", |it| Value::Uint64(it.row.lock_index())),
+        ("Flags", |it| Value::Uint64(it.row.flags)),
+        ("Session", |it| {
+            Value::text(it.row.holder().map_or_else(String::new, |id| id.to_string()))
+        }),
+    ];
 }

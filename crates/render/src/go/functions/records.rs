@@ -1,25 +1,23 @@
 //! Instances, checks and nodes with the fields that consul-template gives them.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use remora_state::{CheckRow, InstanceRow, InstanceView, NodeRow};
 
-use super::catalog::{INSTANCE, meta, status, tags_of, texts};
+use super::catalog::{INSTANCE, map_or_nil, meta, status, tags_of, texts};
 use crate::go::types::{TEXTS, Type};
 use crate::go::value::{Key, Record, Value};
 
 /// A struct whose fields exist already.
 pub(super) struct PlainRecord {
     kind: Type,
-    names: &'static [&'static str],
-    values: Vec<Value>,
+    fields: Vec<(&'static str, Value)>,
 }
 
 impl PlainRecord {
-    pub(super) fn value(kind: Type, names: &'static [&'static str], values: Vec<Value>) -> Value {
-        Value::Record(Rc::new(PlainRecord { kind, names, values }))
+    pub(super) fn value(kind: Type, fields: Vec<(&'static str, Value)>) -> Value {
+        Value::Record(Rc::new(PlainRecord { kind, fields }))
     }
 }
 
@@ -28,12 +26,35 @@ impl Record for PlainRecord {
         self.kind
     }
 
-    fn fields(&self) -> &'static [&'static str] {
-        self.names
+    fn name(&self, position: usize) -> Option<&'static str> {
+        self.fields.get(position).map(|(name, _)| *name)
     }
 
     fn field(&self, position: usize) -> Value {
-        self.values.get(position).cloned().unwrap_or(Value::Nil)
+        self.fields.get(position).map_or(Value::Nil, |(_, value)| value.clone())
+    }
+}
+
+/// The name of a field, and the function that builds its value.
+pub(super) type Field<T> = (&'static str, fn(&T) -> Value);
+
+/// A struct whose fields are built when they are read.
+pub(super) trait FieldTable: Sized + 'static {
+    const KIND: Type;
+    const FIELDS: &'static [Field<Self>];
+}
+
+impl<T: FieldTable> Record for T {
+    fn kind(&self) -> Type {
+        T::KIND
+    }
+
+    fn name(&self, position: usize) -> Option<&'static str> {
+        T::FIELDS.get(position).map(|(name, _)| *name)
+    }
+
+    fn field(&self, position: usize) -> Value {
+        T::FIELDS.get(position).map_or(Value::Nil, |(_, build)| build(self))
     }
 }
 
@@ -58,59 +79,34 @@ impl Instance {
     }
 }
 
-impl Record for Instance {
-    fn kind(&self) -> Type {
-        INSTANCE
-    }
-
-    fn fields(&self) -> &'static [&'static str] {
-        &[
-            "Node",
-            "NodeID",
-            "NodeAddress",
-            "NodeTaggedAddresses",
-            "NodeMeta",
-            "ServiceMeta",
-            "Address",
-            "ServiceTaggedAddresses",
-            "ID",
-            "Name",
-            "Tags",
-            "Checks",
-            "Status",
-            "Port",
-            "Weights",
-        ]
-    }
-
-    fn field(&self, position: usize) -> Value {
-        let (node, def) = (&self.node.def, &self.row.def);
-        match position {
-            0 => Value::text(node.name.clone()),
-            1 => Value::text(node.uuid.as_str()),
-            2 => Value::text(node.address.clone()),
-            3 => texts(node.tagged_addresses.iter()),
-            4 => meta(&node.meta),
-            5 => meta(&def.meta),
-            6 if def.address.is_empty() => Value::text(node.address.clone()),
-            6 => Value::text(def.address.clone()),
-            7 => self.tagged_addresses(),
-            8 => Value::text(def.id.clone()),
-            9 => Value::text(def.name.clone()),
-            10 => tags_of(&def.tags),
-            11 => {
-                let checks = self.checks.iter().map(|check| self.check(check));
-                Value::list_of(CHECKS, checks.collect())
-            }
-            12 => Value::text(self.status),
-            13 => Value::Int(def.port.into()),
-            _ => {
-                let weights = [def.weights.passing, def.weights.warning];
-                let weights = weights.map(|weight| Value::Int(weight.into()));
-                PlainRecord::value(WEIGHTS, &["Passing", "Warning"], weights.to_vec())
-            }
-        }
-    }
+impl FieldTable for Instance {
+    const KIND: Type = INSTANCE;
+    const FIELDS: &'static [Field<Self>] = &[
+        ("Node", |it| Value::text(it.node.def.name.clone())),
+        ("NodeID", |it| Value::text(it.node.def.uuid.as_str())),
+        ("NodeAddress", |it| Value::text(it.node.def.address.clone())),
+        ("NodeTaggedAddresses", |it| texts(it.node.def.tagged_addresses.iter())),
+        ("NodeMeta", |it| meta(&it.node.def.meta)),
+        ("ServiceMeta", |it| meta(&it.row.def.meta)),
+        ("Address", |it| {
+            let own = &it.row.def.address;
+            Value::text(if own.is_empty() { it.node.def.address.clone() } else { own.clone() })
+        }),
+        ("ServiceTaggedAddresses", |it| it.tagged_addresses()),
+        ("ID", |it| Value::text(it.row.def.id.clone())),
+        ("Name", |it| Value::text(it.row.def.name.clone())),
+        ("Tags", |it| tags_of(&it.row.def.tags)),
+        ("Checks", |it| {
+            Value::list_of(CHECKS, it.checks.iter().map(|row| it.check(row)).collect())
+        }),
+        ("Status", |it| Value::text(it.status)),
+        ("Port", |it| Value::Int(it.row.def.port.into())),
+        ("Weights", |it| {
+            let passing = Value::Int(it.row.def.weights.passing.into());
+            let warning = Value::Int(it.row.def.weights.warning.into());
+            PlainRecord::value(WEIGHTS, vec![("Passing", passing), ("Warning", warning)])
+        }),
+    ];
 }
 
 const WEIGHTS: Type = Type::Struct("api.AgentWeights");
@@ -120,18 +116,12 @@ const CHECKS: Type = Type::List(&CHECK);
 
 impl Instance {
     fn tagged_addresses(&self) -> Value {
-        let kind = Type::Map(&Type::Text, &ADDRESS);
-        let address = |(name, address): (&String, &remora_model::TaggedAddress)| {
-            let values =
-                vec![Value::text(address.address.as_str()), Value::Int(address.port.into())];
-            (Key::text(name), PlainRecord::value(ADDRESS, &["Address", "Port"], values))
-        };
-        let entries: BTreeMap<Key, Value> =
-            self.row.def.tagged_addresses.iter().map(address).collect();
-        match entries.is_empty() {
-            true => Value::nil_map(kind),
-            false => Value::map_of(kind, entries),
-        }
+        let entries = self.row.def.tagged_addresses.iter().map(|(name, tagged)| {
+            let address = ("Address", Value::text(tagged.address.as_str()));
+            let port = ("Port", Value::Int(tagged.port.into()));
+            (Key::text(name), PlainRecord::value(ADDRESS, vec![address, port]))
+        });
+        map_or_nil(Type::Map(&Type::Text, &ADDRESS), entries.collect())
     }
 
     fn check(&self, check: &CheckRow) -> Value {
@@ -141,72 +131,46 @@ impl Instance {
             false => ("".into(), Vec::new()),
         };
         let id = check.def.service_id.clone().unwrap_or_else(|| "".into());
-        let names: &[&str] = &[
-            "Node",
-            "CheckID",
-            "Name",
-            "Status",
-            "Notes",
-            "Output",
-            "ServiceID",
-            "ServiceName",
-            "ServiceTags",
-            "Type",
-            "ExposedPort",
-            "Definition",
-            "CreateIndex",
-            "ModifyIndex",
+        let fields = vec![
+            ("Node", Value::text(self.node.def.name.clone())),
+            ("CheckID", Value::text(check.def.id.clone())),
+            ("Name", Value::text(check.def.name.clone())),
+            ("Status", Value::text(check.status.as_str())),
+            ("Notes", Value::text(check.def.notes.as_str())),
+            ("Output", Value::text(check.output.as_str())),
+            ("ServiceID", Value::text(id)),
+            ("ServiceName", Value::text(name)),
+            ("ServiceTags", Value::list_of(TEXTS, tags.into_iter().map(Value::text).collect())),
+            ("Type", Value::text(check.def.type_name())),
+            ("ExposedPort", Value::Int(0)),
+            ("Definition", definition()),
+            ("CreateIndex", Value::Uint64(check.create)),
+            ("ModifyIndex", Value::Uint64(check.modified)),
         ];
-        PlainRecord::value(
-            CHECK,
-            names,
-            vec![
-                Value::text(self.node.def.name.clone()),
-                Value::text(check.def.id.clone()),
-                Value::text(check.def.name.clone()),
-                Value::text(check.status.as_str()),
-                Value::text(check.def.notes.as_str()),
-                Value::text(check.output.as_str()),
-                Value::text(id),
-                Value::text(name),
-                Value::list_of(TEXTS, tags.into_iter().map(Value::text).collect()),
-                Value::text(check.def.type_name()),
-                Value::Int(0),
-                definition(),
-                Value::Uint64(check.create),
-                Value::Uint64(check.modified),
-            ],
-        )
+        PlainRecord::value(CHECK, fields)
     }
 }
 
 /// Returns the definition of a check. The definition is empty, because the catalog doesn't have it.
 fn definition() -> Value {
-    let names: &[&str] = &[
-        "Interval",
-        "Timeout",
-        "DeregisterCriticalServiceAfter",
-        "HTTP",
-        "Header",
-        "Method",
-        "Body",
-        "TLSServerName",
-        "TLSSkipVerify",
-        "TCP",
-        "TCPUseTLS",
-        "UDP",
-        "GRPC",
-        "OSService",
-        "GRPCUseTLS",
+    let fields = vec![
+        ("Interval", Value::text("0s")),
+        ("Timeout", Value::text("0s")),
+        ("DeregisterCriticalServiceAfter", Value::text("0s")),
+        ("HTTP", Value::text("")),
+        ("Header", Value::nil_map(Type::Map(&Type::Text, &TEXTS))),
+        ("Method", Value::text("")),
+        ("Body", Value::text("")),
+        ("TLSServerName", Value::text("")),
+        ("TLSSkipVerify", Value::Bool(false)),
+        ("TCP", Value::text("")),
+        ("TCPUseTLS", Value::Bool(false)),
+        ("UDP", Value::text("")),
+        ("GRPC", Value::text("")),
+        ("OSService", Value::text("")),
+        ("GRPCUseTLS", Value::Bool(false)),
     ];
-    let value = |name: &&str| match *name {
-        "Interval" | "Timeout" | "DeregisterCriticalServiceAfter" => Value::text("0s"),
-        "Header" => Value::nil_map(Type::Map(&Type::Text, &TEXTS)),
-        "TLSSkipVerify" | "TCPUseTLS" | "GRPCUseTLS" => Value::Bool(false),
-        _ => Value::text(""),
-    };
-    let values = names.iter().map(value).collect();
-    PlainRecord::value(Type::Struct("api.HealthCheckDefinition"), names, values)
+    PlainRecord::value(Type::Struct("api.HealthCheckDefinition"), fields)
 }
 
 /// A node of the catalog.
@@ -221,24 +185,14 @@ impl NodeRecord {
     }
 }
 
-impl Record for NodeRecord {
-    fn kind(&self) -> Type {
-        Type::Pointer("dependency.Node")
-    }
-
-    fn fields(&self) -> &'static [&'static str] {
-        &["ID", "Node", "Address", "Datacenter", "TaggedAddresses", "Meta"]
-    }
-
-    fn field(&self, position: usize) -> Value {
-        let def = &self.row.def;
-        match position {
-            0 => Value::text(def.uuid.as_str()),
-            1 => Value::text(def.name.clone()),
-            2 => Value::text(def.address.clone()),
-            3 => Value::Text(self.datacenter.clone()),
-            4 => texts(def.tagged_addresses.iter()),
-            _ => meta(&def.meta),
-        }
-    }
+impl FieldTable for NodeRecord {
+    const KIND: Type = Type::Pointer("dependency.Node");
+    const FIELDS: &'static [Field<Self>] = &[
+        ("ID", |it| Value::text(it.row.def.uuid.as_str())),
+        ("Node", |it| Value::text(it.row.def.name.clone())),
+        ("Address", |it| Value::text(it.row.def.address.clone())),
+        ("Datacenter", |it| Value::Text(it.datacenter.clone())),
+        ("TaggedAddresses", |it| texts(it.row.def.tagged_addresses.iter())),
+        ("Meta", |it| meta(&it.row.def.meta)),
+    ];
 }

@@ -79,22 +79,17 @@ fn all(m: &Machine<'_>) -> Result<Vec<HostAddress>, Stop> {
     Ok(m.session.host.addresses()?)
 }
 
-const FIELDS: &[&str] = &["name", "address", "size", "type", "default"];
-
 fn to_value(addresses: &[HostAddress]) -> Value {
     let value = |address: &HostAddress| {
         let kind = if address.ip.is_ipv4() { "IPv4" } else { "IPv6" };
-        PlainRecord::value(
-            ADDRESS,
-            FIELDS,
-            vec![
-                Value::text(address.interface.as_str()),
-                Value::text(address.ip.to_string()),
-                Value::Int(address.prefix_len.into()),
-                Value::text(kind),
-                Value::Bool(address.is_default),
-            ],
-        )
+        let fields = vec![
+            ("name", Value::text(address.interface.as_str())),
+            ("address", Value::text(address.ip.to_string())),
+            ("size", Value::Int(address.prefix_len.into())),
+            ("type", Value::text(kind)),
+            ("default", Value::Bool(address.is_default)),
+        ];
+        PlainRecord::value(ADDRESS, fields)
     };
     Value::list_of(ADDRESSES, addresses.iter().map(value).collect())
 }

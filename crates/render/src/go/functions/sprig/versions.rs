@@ -131,8 +131,8 @@ impl Record for Version {
         Type::Pointer("semver.Version")
     }
 
-    fn fields(&self) -> &'static [&'static str] {
-        &[]
+    fn name(&self, _: usize) -> Option<&'static str> {
+        None
     }
 
     fn field(&self, _: usize) -> Value {
