@@ -45,45 +45,8 @@ const MONTHS: [&str; 12] = [
 const DAYS: [&str; 7] =
     ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
-/// The parts of a layout. The longest one that fits is taken.
-const PARTS: [&str; 36] = [
-    "January",
-    "Jan",
-    "Monday",
-    "Mon",
-    "MST",
-    "2006",
-    "-07:00:00",
-    "-070000",
-    "-07:00",
-    "-0700",
-    "-07",
-    "Z07:00:00",
-    "Z070000",
-    "Z07:00",
-    "Z0700",
-    "Z07",
-    "002",
-    "01",
-    "02",
-    "03",
-    "04",
-    "05",
-    "06",
-    "15",
-    "PM",
-    "pm",
-    "__2",
-    "_2006",
-    "_2",
-    "1",
-    "2",
-    "3",
-    "4",
-    "5",
-    ".",
-    ",",
-];
+/// The length of the longest part of a layout.
+const MAX_PART_LEN: usize = "-07:00:00".len();
 
 /// Returns the first day of a month, in a year with the same calendar as `year`.
 fn first_of_month(year: i64, month: i64) -> Option<Date> {
@@ -157,7 +120,7 @@ impl Time {
                 self.push_fraction(&mut out, rest.get(..len).unwrap_or_default());
                 rest = rest.get(len..).unwrap_or_default();
             } else if let Some(part) = part {
-                out.push_str(&self.format_part(part));
+                out.extend(Time::format_part(part, self.civil()));
                 rest = rest.get(part.len()..).unwrap_or_default();
             } else {
                 out.push(c);
@@ -178,11 +141,11 @@ impl Time {
         }
     }
 
-    fn format_part(self, part: &str) -> String {
-        let (year, civil) = self.civil();
+    /// Returns the text for one part of a layout, or `None` if there is no such part.
+    fn format_part(part: &str, (year, civil): (i64, DateTime)) -> Option<String> {
         let hour = civil.hour();
         let half_day = if hour % 12 == 0 { 12 } else { hour % 12 };
-        match part {
+        Some(match part {
             "January" => month_name(civil).to_owned(),
             "Jan" => month_name(civil).chars().take(3).collect(),
             "Monday" => weekday_name(civil).to_owned(),
@@ -207,10 +170,11 @@ impl Time {
             "5" => civil.second().to_string(),
             "PM" => if hour >= 12 { "PM" } else { "AM" }.to_owned(),
             "pm" => if hour >= 12 { "pm" } else { "am" }.to_owned(),
-            zone if zone.starts_with('Z') => "Z".to_owned(),
-            zone if zone.starts_with("-07") => zone.replace("-07", "+00"),
-            sign => sign.to_owned(),
-        }
+            "Z07:00:00" | "Z070000" | "Z07:00" | "Z0700" | "Z07" => "Z".to_owned(),
+            "-07:00:00" | "-070000" | "-07:00" | "-0700" | "-07" => part.replace("-07", "+00"),
+            "." | "," => part.to_owned(),
+            _ => return None,
+        })
     }
 
     /// Reads a time that was written by a layout. A zone's offset is taken off.
@@ -408,12 +372,13 @@ impl fmt::Display for Time {
     }
 }
 
-/// Returns the part at the start of a layout.
-fn part(layout: &str) -> Option<&'static str> {
-    let part = PARTS.iter().find(|part| layout.starts_with(**part))?;
+/// Returns the longest part at the start of a layout.
+fn part(layout: &str) -> Option<&str> {
+    let mut prefixes = (1..=MAX_PART_LEN).rev().filter_map(|len| layout.get(..len));
+    let part = prefixes.find(|prefix| Time::format_part(prefix, (0, EPOCH)).is_some())?;
     // `Jan` is also the start of other words.
     let behind = layout.get(part.len()..).and_then(|rest| rest.chars().next());
-    let is_word = matches!(*part, "Jan" | "Mon") && behind.is_some_and(|c| c.is_ascii_lowercase());
+    let is_word = matches!(part, "Jan" | "Mon") && behind.is_some_and(|c| c.is_ascii_lowercase());
     (!is_word).then_some(part)
 }
 
