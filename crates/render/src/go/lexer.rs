@@ -26,13 +26,8 @@ pub(super) enum TokenKind {
     Number(Number),
     Dot,
     Open,
-    Close,
-    Pipe,
-    Comma,
-    /// `:=`
-    Declare,
-    /// `=`
-    Assign,
+    /// A token that cannot begin a value: `)`, `|`, `,`, `:=` or `=`.
+    Separator(&'static str),
 }
 
 /// A token of an action.
@@ -181,11 +176,11 @@ impl Lexer<'_> {
         let is_digit = |c: Option<char>| c.is_some_and(|c| c.is_ascii_digit());
         let (len, word) = match first {
             '(' => (1, TokenKind::Open),
-            ')' => (1, TokenKind::Close),
-            '|' => (1, TokenKind::Pipe),
-            ',' => (1, TokenKind::Comma),
-            ':' if second == Some('=') => (2, TokenKind::Declare),
-            '=' => (1, TokenKind::Assign),
+            ')' => (1, TokenKind::Separator(")")),
+            '|' => (1, TokenKind::Separator("|")),
+            ',' => (1, TokenKind::Separator(",")),
+            ':' if second == Some('=') => (2, TokenKind::Separator(":=")),
+            '=' => (1, TokenKind::Separator("=")),
             '"' | '`' => return self.quoted(first),
             '\'' => return self.character(),
             '0'..='9' => return self.number(),

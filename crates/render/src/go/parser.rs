@@ -96,11 +96,7 @@ fn token_text(word: &TokenKind) -> String {
         TokenKind::Number(number) => format!("`{}`", number.text),
         TokenKind::Dot => "`.`".to_owned(),
         TokenKind::Open => "`(`".to_owned(),
-        TokenKind::Close => "`)`".to_owned(),
-        TokenKind::Pipe => "`|`".to_owned(),
-        TokenKind::Comma => "`,`".to_owned(),
-        TokenKind::Declare => "`:=`".to_owned(),
-        TokenKind::Assign => "`=`".to_owned(),
+        TokenKind::Separator(text) => format!("`{text}`"),
     }
 }
 
@@ -179,7 +175,7 @@ impl Parser {
             "block" => {
                 tokens.next();
                 let name = self.name(&mut tokens, "block")?;
-                let pipeline = self.pipeline(&mut tokens, "block", None)?;
+                let pipeline = self.pipeline(&mut tokens, "block")?;
                 self.define(line, "block", name.clone())?;
                 Action::Template(name, Some(pipeline))
             }
@@ -187,7 +183,7 @@ impl Parser {
                 tokens.next();
                 let name = self.name(&mut tokens, "template")?;
                 let has_data = tokens.rest.front().is_some();
-                let data = has_data.then(|| self.pipeline(&mut tokens, "template", None));
+                let data = has_data.then(|| self.pipeline(&mut tokens, "template"));
                 Action::Template(name, data.transpose()?)
             }
             "break" | "continue" => {
@@ -198,7 +194,7 @@ impl Parser {
                 }
                 if keyword == "break" { Action::Break } else { Action::Continue }
             }
-            _ => Action::Print(self.pipeline(&mut tokens, "the action", None)?),
+            _ => Action::Print(self.pipeline(&mut tokens, "the action")?),
         };
         Ok(Some(Node { line, action }))
     }
@@ -244,7 +240,7 @@ impl Parser {
     ) -> Result<Action, SyntaxError> {
         let declared = self.variables.len();
         let is_loop = keyword == "range";
-        let pipeline = self.pipeline(&mut tokens, keyword, Some(is_loop))?;
+        let pipeline = self.pipeline(&mut tokens, keyword)?;
         self.loops += usize::from(is_loop);
         let (then, end) = self.block(Some((line, keyword)))?;
         self.loops -= usize::from(is_loop);
@@ -290,14 +286,9 @@ impl Parser {
     }
 
     /// Parses a pipeline up to the end of the action, or to a closing parenthesis that it leaves.
-    fn pipeline(
-        &mut self,
-        tokens: &mut Tokens,
-        context: &str,
-        is_loop: Option<bool>,
-    ) -> Result<Pipeline, SyntaxError> {
+    fn pipeline(&mut self, tokens: &mut Tokens, context: &str) -> Result<Pipeline, SyntaxError> {
         let line = tokens.line;
-        let (variables, assigns) = self.variables_of(tokens, is_loop == Some(true))?;
+        let (variables, assigns) = self.variables_of(tokens, context == "range")?;
         let mut commands = Vec::new();
         loop {
             let command = self.command(tokens, context)?;
@@ -307,13 +298,13 @@ impl Parser {
             }
             commands.push(command);
             match tokens.rest.front().map(|token| &token.word) {
-                Some(TokenKind::Pipe) => {
+                Some(TokenKind::Separator("|")) => {
                     tokens.next();
                     if tokens.rest.front().is_none() {
                         break;
                     }
                 }
-                Some(TokenKind::Close) if context == "(" => break,
+                Some(TokenKind::Separator(")")) if context == "(" => break,
                 Some(word) => {
                     return fail(
                         tokens.line,
@@ -341,19 +332,19 @@ impl Parser {
             variables.push(name.clone());
             let sign = ahead.next();
             match sign {
-                Some(TokenKind::Comma) if is_loop && variables.len() == 1 => continue,
-                Some(TokenKind::Comma) => {
+                Some(TokenKind::Separator(",")) if is_loop && variables.len() == 1 => continue,
+                Some(TokenKind::Separator(",")) => {
                     return fail(tokens.line, "only `range` takes two variables, and no more");
                 }
-                Some(TokenKind::Declare) => {}
-                Some(TokenKind::Assign) => {
+                Some(TokenKind::Separator(":=")) => {}
+                Some(TokenKind::Separator("=")) => {
                     if let Some(name) = variables.iter().find(|v| !self.variables.contains(v)) {
                         return fail(tokens.line, format!("the variable ${name} is not declared"));
                     }
                 }
                 _ => break,
             }
-            let assigns = sign == Some(&TokenKind::Assign);
+            let assigns = sign == Some(&TokenKind::Separator("="));
             // Each variable is followed by a comma or the sign.
             tokens.rest.drain(..variables.len() * 2);
             return Ok((variables, assigns));
@@ -385,17 +376,7 @@ impl Parser {
     /// Parses a value with the fields after it. Returns `None` if the next token does not begin a
     /// value.
     fn operand(&mut self, tokens: &mut Tokens) -> Result<Option<Operand>, SyntaxError> {
-        let sign = |word: &TokenKind| {
-            matches!(
-                word,
-                TokenKind::Close
-                    | TokenKind::Pipe
-                    | TokenKind::Comma
-                    | TokenKind::Declare
-                    | TokenKind::Assign
-            )
-        };
-        if tokens.rest.front().is_none_or(|token| sign(&token.word)) {
+        if tokens.rest.front().is_none_or(|token| matches!(token.word, TokenKind::Separator(_))) {
             return Ok(None);
         }
         let mut operand = match tokens.next() {
@@ -438,8 +419,8 @@ impl Parser {
             let what = format!("more than {} nested parentheses", limits::TEMPLATE_DEPTH);
             return fail(tokens.line, what);
         }
-        let pipeline = self.pipeline(tokens, "(", None)?;
-        if !tokens.next_if(&TokenKind::Close) {
+        let pipeline = self.pipeline(tokens, "(")?;
+        if !tokens.next_if(&TokenKind::Separator(")")) {
             return fail(tokens.line, "a closing parenthesis is missing");
         }
         self.depth -= 1;
