@@ -30,7 +30,7 @@ pub(super) fn install(engine: &mut Environment<'static>, session: &Arc<Session>)
     let s = session.clone();
     engine.add_function("key_or", move |path: &str, default: Value| key_or(&s, path, default));
     let s = session.clone();
-    engine.add_function("key_exists", move |path: &str| key_exists(&s, path));
+    engine.add_function("key_exists", move |path: &str| find_key(&s, path).map(|it| it.is_some()));
     let s = session.clone();
     engine.add_function("ls", move |e: &Engine, prefix: &str| pairs(&s, e, prefix, Depth::One));
     let s = session.clone();
@@ -138,10 +138,6 @@ fn key(session: &Session, path: &str) -> Result<Value, Error> {
 
 fn key_or(session: &Session, path: &str, default: Value) -> Result<Value, Error> {
     Ok(find_key(session, path)?.map_or(default, |found| key_value(&found.key, &found.row.value)))
-}
-
-fn key_exists(session: &Session, path: &str) -> Result<bool, Error> {
-    Ok(find_key(session, path)?.is_some())
 }
 
 fn find_key(session: &Session, path: &str) -> Result<Option<NamedKey<Arc<KeyRow>>>, Error> {

@@ -153,19 +153,9 @@ fn escaped(a: &Arguments, escape: fn(&str) -> String) -> Result<Value, Stop> {
 }
 
 fn html(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '\0' => out.push('\u{fffd}'),
-            '"' => out.push_str("&#34;"),
-            '\'' => out.push_str("&#39;"),
-            '&' => out.push_str("&amp;"),
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            c => out.push(c),
-        }
-    }
-    out
+    // `&` comes first, because the other replacements contain it.
+    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    text.replace('"', "&#34;").replace('\'', "&#39;").replace('\0', "\u{fffd}")
 }
 
 fn js(text: &str) -> String {

@@ -7,24 +7,18 @@ use crate::go::value::Value;
 
 /// Capitalizes the first letter of each word, and leaves the other letters unchanged.
 pub(super) fn titled(text: &str) -> String {
-    let mut before = ' ';
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        out.push(if before.is_alphanumeric() || before == '_' { c } else { upper_letter(c) });
-        before = c;
-    }
-    out
+    map_initials(text, |c| !c.is_alphanumeric() && c != '_', upper_letter)
 }
 
 /// Lowercases the first letter of each word. Words are separated by white space.
 pub(super) fn untitled(text: &str) -> String {
-    let mut before = ' ';
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        out.push(if before.is_whitespace() { lower_letter(c) } else { c });
-        before = c;
-    }
-    out
+    map_initials(text, char::is_whitespace, lower_letter)
+}
+
+/// Changes the first character, and each one after a separator.
+fn map_initials(text: &str, is_separator: fn(char) -> bool, change: fn(char) -> char) -> String {
+    let pairs = std::iter::once(' ').chain(text.chars()).zip(text.chars());
+    pairs.map(|(before, c)| if is_separator(before) { change(c) } else { c }).collect()
 }
 
 pub(super) fn swapped(text: &str) -> String {
