@@ -55,18 +55,19 @@ pub(super) fn translate(files: Vec<Block>, migrated: &mut Migrated) {
     migrated.differences.extend(DIFFERENCES);
     migrated.agent = Some(config.to_yaml());
     migrated.notes.extend(settings.finish());
+    migrated.notes.extend(config.notes);
 }
 
 fn node(settings: &mut Settings, config: &mut Config) {
     for (from, to) in TEXTS {
         if let Some(found) = settings.text(from) {
-            config.copy(settings, &found.place, to, found.value);
+            config.copy(&found.place, to, found.value);
         }
     }
     for (name, found) in settings.map("node_meta") {
-        config.copy_entry(settings, &found.place, "meta", &name, found.value);
+        config.copy_entry(&found.place, "meta", &name, found.value);
     }
     if let Some(found) = settings.duration("session_ttl_min") {
-        config.copy(settings, &found.place, "sessions.ttl_min", found.value);
+        config.copy(&found.place, "sessions.ttl_min", found.value);
     }
 }

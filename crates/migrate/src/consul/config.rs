@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 
 use remora_config::{ConfigError, Flags};
 
-use super::settings::Settings;
-use crate::note::Place;
+use crate::note::{Note, Place};
 use crate::yaml::{Yaml, write_section};
 
 /// Keys that are written first, in this order. Others follow alphabetically.
@@ -18,6 +17,8 @@ const FIRST: [&str; 9] =
 #[derive(Default)]
 pub(super) struct Config {
     root: Value,
+    /// A note for each value that the agent would reject.
+    pub(super) notes: Vec<Note>,
 }
 
 impl Config {
@@ -27,56 +28,31 @@ impl Config {
     }
 
     /// Sets a key if the agent accepts the value, and otherwise adds a note.
-    pub(super) fn copy(
-        &mut self,
-        settings: &mut Settings,
-        from: &Place,
-        key: &str,
-        value: impl Into<Value>,
-    ) {
-        self.try_edit(settings, from, key, |slot| *slot = value.into());
+    pub(super) fn copy(&mut self, from: &Place, key: &str, value: impl Into<Value>) {
+        self.try_edit(from, key, |slot| *slot = value.into());
     }
 
     /// Like [`Self::copy`], for an entry of a map.
-    pub(super) fn copy_entry(
-        &mut self,
-        settings: &mut Settings,
-        from: &Place,
-        key: &str,
-        name: &str,
-        value: String,
-    ) {
-        self.try_edit(settings, from, key, |map| map[name] = value.into());
+    pub(super) fn copy_entry(&mut self, from: &Place, key: &str, name: &str, value: String) {
+        self.try_edit(from, key, |map| map[name] = value.into());
     }
 
     /// Like [`Self::copy`], for an item of a list.
-    pub(super) fn copy_item(
-        &mut self,
-        settings: &mut Settings,
-        from: &Place,
-        key: &str,
-        value: String,
-    ) {
-        self.try_edit(settings, from, key, |list| match list {
+    pub(super) fn copy_item(&mut self, from: &Place, key: &str, value: String) {
+        self.try_edit(from, key, |list| match list {
             Value::Array(items) if items.iter().any(|item| *item == *value) => {}
             Value::Array(items) => items.push(value.into()),
             _ => *list = json!([value]),
         });
     }
 
-    fn try_edit(
-        &mut self,
-        settings: &mut Settings,
-        from: &Place,
-        key: &str,
-        edit: impl FnOnce(&mut Value),
-    ) {
+    fn try_edit(&mut self, from: &Place, key: &str, edit: impl FnOnce(&mut Value)) {
         let mut edited = self.root.clone();
         edit(slot(&mut edited, key));
         let section = key.split('.').next().unwrap_or(key);
         match validate(section, edited[section].clone()) {
             Ok(()) => self.root = edited,
-            Err(error) => settings.note(from, format!("ignored: {error}")),
+            Err(error) => self.notes.push(from.note(format!("ignored: {error}"))),
         }
     }
 

@@ -19,11 +19,11 @@ pub(super) fn translate(settings: &mut Settings, config: &mut Config) {
     for key in ["domain", "alt_domain"] {
         if let Some(found) = settings.text(key) {
             let domain = found.value.trim_matches('.').to_owned();
-            config.copy_item(settings, &found.place, "dns.domains", domain);
+            config.copy_item(&found.place, "dns.domains", domain);
         }
     }
     for found in settings.list(&["recursor", "recursors"]) {
-        config.copy_item(settings, &found.place, "dns.forward", found.value);
+        config.copy_item(&found.place, "dns.forward", found.value);
     }
     answers(settings, config);
     ttls(settings, config);
@@ -37,24 +37,24 @@ fn answers(settings: &mut Settings, config: &mut Config) {
         // Zero means no limit, which is Remora's default.
         let limit = settings.number(&format!("dns_config.{name}"));
         if let Some(found) = limit.filter(|found| found.value != 0) {
-            config.copy(settings, &found.place, &format!("dns.{name}"), found.value);
+            config.copy(&found.place, &format!("dns.{name}"), found.value);
         }
     }
 }
 
 fn ttls(settings: &mut Settings, config: &mut Config) {
     if let Some(found) = settings.duration("dns_config.node_ttl") {
-        config.copy(settings, &found.place, "dns.ttl.node", found.value);
+        config.copy(&found.place, "dns.ttl.node", found.value);
     }
     for (name, found) in settings.map("dns_config.service_ttl") {
         if let Some(found) = settings.convert_duration(found) {
-            config.copy_entry(settings, &found.place, "dns.ttl.services", &name, found.value);
+            config.copy_entry(&found.place, "dns.ttl.services", &name, found.value);
         }
     }
     for name in ["refresh", "retry", "expire", "min_ttl"] {
         if let Some(found) = settings.number(&format!("dns_config.soa.{name}")) {
             let seconds = format!("{}s", found.value);
-            config.copy(settings, &found.place, &format!("dns.soa.{name}"), seconds);
+            config.copy(&found.place, &format!("dns.soa.{name}"), seconds);
         }
     }
 }
