@@ -161,24 +161,16 @@ fn read_labels(text: &str) -> BTreeMap<String, String> {
     let mut rest = text;
     while let Some((name, after)) = rest.split_once("=\"") {
         let mut value = String::new();
-        let mut chars = after.char_indices();
-        let mut end = after.len();
-        while let Some((at, c)) = chars.next() {
+        let mut chars = after.chars();
+        while let Some(c) = chars.next() {
             match c {
-                '"' => {
-                    end = at + 1;
-                    break;
-                }
-                '\\' => match chars.next() {
-                    Some((_, 'n')) => value.push('\n'),
-                    Some((_, c)) => value.push(c),
-                    None => break,
-                },
+                '"' => break,
+                '\\' => value.extend(chars.next().map(|c| if c == 'n' { '\n' } else { c })),
                 c => value.push(c),
             }
         }
         labels.insert(name.trim_start_matches(',').to_owned(), value);
-        rest = after.get(end..).unwrap_or_default();
+        rest = chars.as_str();
     }
     labels
 }

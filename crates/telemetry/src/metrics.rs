@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, text};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, text};
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -111,18 +111,11 @@ impl<F> fmt::Debug for Readings<F> {
 impl<F: Fn() -> Vec<Reading> + Send + Sync + 'static> Collector for Readings<F> {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         for Reading { name, help, value } in (self.0)() {
-            match value {
-                Value::Gauge(value) => {
-                    let gauge = ConstGauge::new(value);
-                    let kind = gauge.metric_type();
-                    gauge.encode(encoder.encode_descriptor(name, help, None, kind)?)?;
-                }
-                Value::Counter(value) => {
-                    let counter = ConstCounter::new(value);
-                    let kind = counter.metric_type();
-                    counter.encode(encoder.encode_descriptor(name, help, None, kind)?)?;
-                }
-            }
+            let metric: &dyn EncodeMetric = match value {
+                Value::Gauge(value) => &ConstGauge::new(value),
+                Value::Counter(value) => &ConstCounter::new(value),
+            };
+            metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;
         }
         Ok(())
     }
