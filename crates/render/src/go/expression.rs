@@ -4,29 +4,24 @@ use std::sync::Arc;
 
 use super::builder::TEMPLATE_TEXT;
 use super::functions::{Dialect, Function, explain};
-use super::machine::{Frame, Machine, Stop};
+use super::machine::{Machine, Stop};
 use super::syntax::{Command, Number, Operand, Pipeline};
 use super::types::{TAGS, Type};
 use super::value::{Key, Value};
 
 impl<'t> Machine<'t> {
-    pub(super) fn pipeline(
-        &mut self,
-        frame: &mut Frame,
-        dot: &Value,
-        pipeline: &'t Pipeline,
-    ) -> Result<Value, Stop> {
+    pub(super) fn pipeline(&mut self, dot: &Value, pipeline: &'t Pipeline) -> Result<Value, Stop> {
         let mut value = None;
         for command in &pipeline.commands {
             self.at(pipeline.line);
             self.spend(0)?;
-            value = Some(self.command(frame, dot, command, value)?);
+            value = Some(self.command(dot, command, value)?);
         }
         let value = value.unwrap_or(Value::Nil);
         for name in &pipeline.variables {
             match pipeline.assigns {
-                true => frame.set(name, value.clone())?,
-                false => frame.declare(name, value.clone()),
+                true => self.frame.set(name, value.clone())?,
+                false => self.frame.declare(name, value.clone()),
             }
         }
         Ok(value)
@@ -35,35 +30,29 @@ impl<'t> Machine<'t> {
     /// Evaluates one command of a pipeline. `last` is the result of the previous command.
     fn command(
         &mut self,
-        frame: &mut Frame,
         dot: &Value,
         command: &'t Command,
         last: Option<Value>,
     ) -> Result<Value, Stop> {
         let (receiver, names) = match &command.first {
             Operand::Function(function) => {
-                return self.function(frame, dot, function, &command.arguments, last);
+                return self.function(dot, function, &command.arguments, last);
             }
-            Operand::Chain(operand, names) => (self.operand(frame, dot, operand)?, names),
+            Operand::Chain(operand, names) => (self.operand(dot, operand)?, names),
             Operand::Nil => return Err("nil is not a value by itself".into()),
             _ if last.is_some() => return Err("only a function can follow `|`".into()),
-            operand => return self.operand(frame, dot, operand),
+            operand => return self.operand(dot, operand),
         };
         let mut arguments = Vec::with_capacity(command.arguments.len());
         for argument in &command.arguments {
-            arguments.push(self.operand(frame, dot, argument)?);
+            arguments.push(self.operand(dot, argument)?);
         }
         arguments.extend(last);
         self.fields(receiver, names, &arguments)
     }
 
     /// Evaluates an operand where any type is allowed.
-    fn operand(
-        &mut self,
-        frame: &mut Frame,
-        dot: &Value,
-        operand: &'t Operand,
-    ) -> Result<Value, Stop> {
+    fn operand(&mut self, dot: &Value, operand: &'t Operand) -> Result<Value, Stop> {
         match operand {
             Operand::Dot => Ok(dot.clone()),
             Operand::Nil => Ok(Value::Nil),
@@ -71,15 +60,15 @@ impl<'t> Machine<'t> {
             Operand::Number(number) => untyped(number),
             Operand::Text(text) => Ok(Value::Text(text.clone())),
             Operand::Binary(bytes) => Ok(Value::string(bytes.clone(), || TEMPLATE_TEXT)),
-            Operand::Variable(name) => frame.get(name),
+            Operand::Variable(name) => self.frame.get(name),
             Operand::Chain(operand, names) => {
-                let receiver = self.operand(frame, dot, operand)?;
+                let receiver = self.operand(dot, operand)?;
                 self.fields(receiver, names, &[])
             }
-            Operand::Function(function) => self.function(frame, dot, function, &[], None),
+            Operand::Function(function) => self.function(dot, function, &[], None),
             Operand::Pipeline(pipeline) => {
                 self.enter()?;
-                let value = self.pipeline(frame, dot, pipeline)?;
+                let value = self.pipeline(dot, pipeline)?;
                 self.leave();
                 Ok(value)
             }
@@ -168,7 +157,6 @@ impl<'t> Machine<'t> {
 
     fn function(
         &mut self,
-        frame: &mut Frame,
         dot: &Value,
         function: &Function,
         arguments: &'t [Operand],
@@ -185,14 +173,14 @@ impl<'t> Machine<'t> {
             );
         }
         if let Some(decides) = function.short_circuit {
-            return self.short_circuit(frame, dot, arguments, last, decides);
+            return self.short_circuit(dot, arguments, last, decides);
         }
         let mut values = Vec::with_capacity(given);
         for (at, operand) in arguments.iter().enumerate() {
             let kind = function.parameter(at);
             let value = match operand {
                 Operand::Number(number) => typed(number, kind),
-                operand => self.operand(frame, dot, operand).map(Ok)?,
+                operand => self.operand(dot, operand).map(Ok)?,
             };
             values.push(value.and_then(|value| assigned(value, kind)));
         }
@@ -218,7 +206,6 @@ impl<'t> Machine<'t> {
     /// Evaluates `and` and `or`, which stop at the argument that decides.
     fn short_circuit(
         &mut self,
-        frame: &mut Frame,
         dot: &Value,
         arguments: &'t [Operand],
         last: Option<Value>,
@@ -226,7 +213,7 @@ impl<'t> Machine<'t> {
     ) -> Result<Value, Stop> {
         let mut value = Value::Nil;
         for operand in arguments {
-            value = self.operand(frame, dot, operand)?;
+            value = self.operand(dot, operand)?;
             if value.is_true() == decides {
                 return Ok(value);
             }

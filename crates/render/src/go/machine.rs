@@ -27,6 +27,8 @@ pub(super) struct Machine<'t> {
     pub(super) tree: &'t Tree,
     /// True for Go's option `missingkey=error`.
     pub(super) is_strict: bool,
+    /// The variables of the template that is running.
+    pub(super) frame: Frame,
     out: Builder,
     fuel: u64,
     regexes: RegexCache,
@@ -90,6 +92,7 @@ impl<'t> Machine<'t> {
             scratch: Rc::new(Map::new(DICT, BTreeMap::new())),
             tree,
             is_strict,
+            frame: Frame { variables: Vec::new() },
             out: Builder::default(),
             fuel: limits::TEMPLATE_FUEL,
             regexes: RegexCache::default(),
@@ -138,8 +141,11 @@ impl<'t> Machine<'t> {
     }
 
     fn template(&mut self, body: &'t Block, data: Value) -> Result<(), Stop> {
-        let mut frame = Frame { variables: vec![("$".into(), data.clone())] };
-        self.block(&mut frame, &data, body).map(|_| ())
+        let own = Frame { variables: vec![("$".into(), data.clone())] };
+        let caller = std::mem::replace(&mut self.frame, own);
+        let result = self.block(&data, body);
+        self.frame = caller;
+        result.map(drop)
     }
 
     /// Consumes fuel for one step and for `bytes` of data.
@@ -224,10 +230,10 @@ impl<'t> Machine<'t> {
         Ok(())
     }
 
-    fn block(&mut self, frame: &mut Frame, dot: &Value, block: &'t Block) -> Result<Flow, Stop> {
+    fn block(&mut self, dot: &Value, block: &'t Block) -> Result<Flow, Stop> {
         self.enter()?;
         for node in block {
-            let flow = self.node(frame, dot, node)?;
+            let flow = self.node(dot, node)?;
             if flow != Flow::Next {
                 self.leave();
                 return Ok(flow);
@@ -237,23 +243,23 @@ impl<'t> Machine<'t> {
         Ok(Flow::Next)
     }
 
-    fn node(&mut self, frame: &mut Frame, dot: &Value, node: &'t Node) -> Result<Flow, Stop> {
+    fn node(&mut self, dot: &Value, node: &'t Node) -> Result<Flow, Stop> {
         self.at(node.line);
         match &node.action {
             Action::Text(text) => self.write(text)?,
             Action::Print(pipeline) => {
-                let value = self.pipeline(frame, dot, pipeline)?;
+                let value = self.pipeline(dot, pipeline)?;
                 if pipeline.variables.is_empty() {
                     self.print(&value)?;
                 }
             }
-            Action::If(branch) => return self.branch(frame, dot, branch, false),
-            Action::With(branch) => return self.branch(frame, dot, branch, true),
-            Action::Range(branch) => return self.range(frame, dot, branch),
+            Action::If(branch) => return self.branch(dot, branch, false),
+            Action::With(branch) => return self.branch(dot, branch, true),
+            Action::Range(branch) => return self.range(dot, branch),
             Action::Template(name, data) => {
                 let body = self.defined(name)?;
                 let data = match data {
-                    Some(pipeline) => self.pipeline(frame, dot, pipeline)?,
+                    Some(pipeline) => self.pipeline(dot, pipeline)?,
                     None => Value::Nil,
                 };
                 self.template(body, data)?;
@@ -273,60 +279,51 @@ impl<'t> Machine<'t> {
         self.write(text.as_bytes().unwrap_or_default())
     }
 
-    fn branch(
-        &mut self,
-        frame: &mut Frame,
-        dot: &Value,
-        branch: &'t Branch,
-        is_with: bool,
-    ) -> Result<Flow, Stop> {
-        let declared = frame.variables.len();
-        let value = self.pipeline(frame, dot, &branch.pipeline)?;
+    fn branch(&mut self, dot: &Value, branch: &'t Branch, is_with: bool) -> Result<Flow, Stop> {
+        let declared = self.frame.variables.len();
+        let value = self.pipeline(dot, &branch.pipeline)?;
         let flow = match value.is_true() {
-            true => self.block(frame, if is_with { &value } else { dot }, &branch.then)?,
-            false => self.block(frame, dot, &branch.otherwise)?,
+            true => self.block(if is_with { &value } else { dot }, &branch.then)?,
+            false => self.block(dot, &branch.otherwise)?,
         };
-        frame.variables.truncate(declared);
+        self.frame.variables.truncate(declared);
         Ok(flow)
     }
 
-    fn range(&mut self, frame: &mut Frame, dot: &Value, branch: &'t Branch) -> Result<Flow, Stop> {
-        let declared = frame.variables.len();
-        let value = self.pipeline(frame, dot, &branch.pipeline)?;
+    fn range(&mut self, dot: &Value, branch: &'t Branch) -> Result<Flow, Stop> {
+        let declared = self.frame.variables.len();
+        let value = self.pipeline(dot, &branch.pipeline)?;
         let has_run = match &value {
             Value::List(list) => {
                 let positions = (0..).map(Value::Int);
-                self.iterate(frame, branch, positions.zip(list.items.iter().cloned()))?
+                self.iterate(branch, positions.zip(list.items.iter().cloned()))?
             }
             Value::Map(map) => {
                 // The loop may change the map.
                 let entries = map.pairs();
                 self.spend(entries.len() * BYTES_PER_FUEL)?;
-                self.iterate(frame, branch, entries.into_iter())?
+                self.iterate(branch, entries.into_iter())?
             }
             Value::Int(_) | Value::Int64(_) | Value::Uint64(_) | Value::Byte(_)
                 if branch.pipeline.variables.len() > 1 =>
             {
                 return Err("range over a number has only one variable".into());
             }
-            Value::Int(count) => self.iterate(frame, branch, numbers(0..*count, Value::Int))?,
-            Value::Int64(count) => self.iterate(frame, branch, numbers(0..*count, Value::Int64))?,
-            Value::Uint64(count) => {
-                self.iterate(frame, branch, numbers(0..*count, Value::Uint64))?
-            }
-            Value::Byte(count) => self.iterate(frame, branch, numbers(0..*count, Value::Byte))?,
+            Value::Int(count) => self.iterate(branch, numbers(0..*count, Value::Int))?,
+            Value::Int64(count) => self.iterate(branch, numbers(0..*count, Value::Int64))?,
+            Value::Uint64(count) => self.iterate(branch, numbers(0..*count, Value::Uint64))?,
+            Value::Byte(count) => self.iterate(branch, numbers(0..*count, Value::Byte))?,
             Value::Nil => false,
             other => return Err(format!("range can't iterate over {}", other.type_name()).into()),
         };
-        let flow = if has_run { Flow::Next } else { self.block(frame, dot, &branch.otherwise)? };
-        frame.variables.truncate(declared);
+        let flow = if has_run { Flow::Next } else { self.block(dot, &branch.otherwise)? };
+        self.frame.variables.truncate(declared);
         Ok(flow)
     }
 
     /// Runs the body of a `range` for each key and item, until it breaks. Returns whether it ran.
     fn iterate(
         &mut self,
-        frame: &mut Frame,
         branch: &'t Branch,
         entries: impl Iterator<Item = (Value, Value)>,
     ) -> Result<bool, Stop> {
@@ -336,15 +333,15 @@ impl<'t> Machine<'t> {
             self.spend(0)?;
             match branch.pipeline.variables.as_slice() {
                 [] => {}
-                [name] => frame.set(name, item.clone())?,
+                [name] => self.frame.set(name, item.clone())?,
                 [first, second, ..] => {
-                    frame.set(first, key)?;
-                    frame.set(second, item.clone())?;
+                    self.frame.set(first, key)?;
+                    self.frame.set(second, item.clone())?;
                 }
             }
-            let declared = frame.variables.len();
-            let flow = self.block(frame, &item, &branch.then)?;
-            frame.variables.truncate(declared);
+            let declared = self.frame.variables.len();
+            let flow = self.block(&item, &branch.then)?;
+            self.frame.variables.truncate(declared);
             if flow == Flow::Break {
                 break;
             }
