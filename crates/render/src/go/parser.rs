@@ -11,14 +11,12 @@ use super::lexer::{Piece, SyntaxError, Token, TokenKind, pieces};
 use super::syntax::{Action, Block, Branch, Command, Node, Operand, Pipeline, Tree};
 use crate::syntax::Delimiters;
 
+type Result<T> = std::result::Result<T, SyntaxError>;
+
 /// Part of the error for a function that Remora knows, but lacks.
 pub(super) const UNAVAILABLE: &str = "is not available";
 
-pub(super) fn parse(
-    source: &str,
-    delimiters: &Delimiters,
-    dialect: Dialect,
-) -> Result<Tree, SyntaxError> {
+pub(super) fn parse(source: &str, delimiters: &Delimiters, dialect: Dialect) -> Result<Tree> {
     let mut parser = Parser {
         pieces: pieces(source, delimiters)?.into_iter(),
         dialect,
@@ -55,7 +53,7 @@ struct Tokens {
     rest: VecDeque<Token>,
 }
 
-fn fail<T>(line: usize, what: impl Into<String>) -> Result<T, SyntaxError> {
+fn fail<T>(line: usize, what: impl Into<String>) -> Result<T> {
     Err(SyntaxError { line, what: what.into() })
 }
 
@@ -74,7 +72,7 @@ impl Tokens {
         self.next_if(&TokenKind::Name(keyword.into()))
     }
 
-    fn finish(mut self, after: &str) -> Result<(), SyntaxError> {
+    fn finish(mut self, after: &str) -> Result<()> {
         match self.next() {
             None => Ok(()),
             Some(word) => {
@@ -102,7 +100,7 @@ fn token_text(word: &TokenKind) -> String {
 
 impl Parser {
     /// Parses up to `{{ end }}` or `{{ else }}` of the action `opened`, or to the end of the file.
-    fn block(&mut self, opened: Option<(usize, &str)>) -> Result<(Block, End), SyntaxError> {
+    fn block(&mut self, opened: Option<(usize, &str)>) -> Result<(Block, End)> {
         self.depth += 1;
         if self.depth > limits::TEMPLATE_DEPTH {
             let line = opened.map_or(1, |(line, _)| line);
@@ -158,7 +156,7 @@ impl Parser {
         keyword: &str,
         mut tokens: Tokens,
         is_outermost: bool,
-    ) -> Result<Option<Node>, SyntaxError> {
+    ) -> Result<Option<Node>> {
         let action = match keyword {
             "if" | "with" | "range" => {
                 tokens.next();
@@ -199,7 +197,7 @@ impl Parser {
         Ok(Some(Node { line, action }))
     }
 
-    fn name(&self, tokens: &mut Tokens, keyword: &str) -> Result<Arc<str>, SyntaxError> {
+    fn name(&self, tokens: &mut Tokens, keyword: &str) -> Result<Arc<str>> {
         match tokens.next() {
             Some(TokenKind::Text(name)) => Ok(name),
             _ => fail(tokens.line, format!("`{keyword}` needs a name in quotes")),
@@ -207,7 +205,7 @@ impl Parser {
     }
 
     /// Parses the body of a template of its own, which sees no variables but `$`.
-    fn define(&mut self, line: usize, keyword: &str, name: Arc<str>) -> Result<(), SyntaxError> {
+    fn define(&mut self, line: usize, keyword: &str, name: Arc<str>) -> Result<()> {
         let variables = std::mem::replace(&mut self.variables, vec!["$".into()]);
         let loops = std::mem::take(&mut self.loops);
         let (body, end) = self.block(Some((line, keyword)))?;
@@ -232,12 +230,7 @@ impl Parser {
         }
     }
 
-    fn branch(
-        &mut self,
-        line: usize,
-        keyword: &str,
-        mut tokens: Tokens,
-    ) -> Result<Action, SyntaxError> {
+    fn branch(&mut self, line: usize, keyword: &str, mut tokens: Tokens) -> Result<Action> {
         let declared = self.variables.len();
         let is_loop = keyword == "range";
         let pipeline = self.pipeline(&mut tokens, keyword)?;
@@ -266,7 +259,7 @@ impl Parser {
         line: usize,
         mut tokens: Tokens,
         continues: Option<&str>,
-    ) -> Result<Block, SyntaxError> {
+    ) -> Result<Block> {
         if let Some(keyword) = continues
             && tokens.next_keyword(keyword)
         {
@@ -286,7 +279,7 @@ impl Parser {
     }
 
     /// Parses a pipeline up to the end of the action, or to a closing parenthesis that it leaves.
-    fn pipeline(&mut self, tokens: &mut Tokens, context: &str) -> Result<Pipeline, SyntaxError> {
+    fn pipeline(&mut self, tokens: &mut Tokens, context: &str) -> Result<Pipeline> {
         let line = tokens.line;
         let (variables, assigns) = self.variables_of(tokens, context == "range")?;
         let mut commands = Vec::new();
@@ -325,7 +318,7 @@ impl Parser {
         &mut self,
         tokens: &mut Tokens,
         is_loop: bool,
-    ) -> Result<(Vec<Arc<str>>, bool), SyntaxError> {
+    ) -> Result<(Vec<Arc<str>>, bool)> {
         let mut ahead = tokens.rest.iter().map(|token| &token.word);
         let mut variables = Vec::new();
         while let Some(TokenKind::Variable(name)) = ahead.next() {
@@ -352,7 +345,7 @@ impl Parser {
         Ok((Vec::new(), false))
     }
 
-    fn command(&mut self, tokens: &mut Tokens, context: &str) -> Result<Command, SyntaxError> {
+    fn command(&mut self, tokens: &mut Tokens, context: &str) -> Result<Command> {
         let Some(first) = self.operand(tokens)? else {
             let what = match tokens.rest.front() {
                 Some(token) => format!("unexpected {} in {context}", token_text(&token.word)),
@@ -375,7 +368,7 @@ impl Parser {
 
     /// Parses a value with the fields after it. Returns `None` if the next token does not begin a
     /// value.
-    fn operand(&mut self, tokens: &mut Tokens) -> Result<Option<Operand>, SyntaxError> {
+    fn operand(&mut self, tokens: &mut Tokens) -> Result<Option<Operand>> {
         if tokens.rest.front().is_none_or(|token| matches!(token.word, TokenKind::Separator(_))) {
             return Ok(None);
         }
@@ -413,7 +406,7 @@ impl Parser {
         Ok(Some(operand))
     }
 
-    fn parenthesized(&mut self, tokens: &mut Tokens) -> Result<Pipeline, SyntaxError> {
+    fn parenthesized(&mut self, tokens: &mut Tokens) -> Result<Pipeline> {
         self.depth += 1;
         if self.depth > limits::TEMPLATE_DEPTH {
             let what = format!("more than {} nested parentheses", limits::TEMPLATE_DEPTH);
@@ -427,7 +420,7 @@ impl Parser {
         Ok(pipeline)
     }
 
-    fn named(&self, name: &str, line: usize) -> Result<Operand, SyntaxError> {
+    fn named(&self, name: &str, line: usize) -> Result<Operand> {
         Ok(match name {
             "true" => Operand::Bool(true),
             "false" => Operand::Bool(false),
