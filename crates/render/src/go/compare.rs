@@ -44,17 +44,14 @@ pub(super) fn is_equal(a: &Value, b: &Value) -> Result<bool, Stop> {
 /// Returns whether two values have the same type and content.
 pub(super) fn is_same(machine: &mut Machine<'_>, a: &Value, b: &Value) -> Result<bool, Stop> {
     machine.spend(0)?;
-    if a.kind() != b.kind() {
+    if a.kind() != b.kind() || a.len() != b.len() {
         return Ok(false);
     }
     match (a, b) {
+        (Value::List(a), Value::List(b)) if Rc::ptr_eq(a, b) => Ok(true),
+        (Value::Map(a), Value::Map(b)) if Rc::ptr_eq(a, b) => Ok(true),
+        (Value::List(a), Value::List(b)) if a.is_nil != b.is_nil => Ok(false),
         (Value::List(a), Value::List(b)) => {
-            if Rc::ptr_eq(a, b) {
-                return Ok(true);
-            }
-            if a.is_nil != b.is_nil || a.items.len() != b.items.len() {
-                return Ok(false);
-            }
             machine.enter()?;
             for (a, b) in a.items.iter().zip(&b.items) {
                 if !is_same(machine, a, b)? {
@@ -66,13 +63,7 @@ pub(super) fn is_same(machine: &mut Machine<'_>, a: &Value, b: &Value) -> Result
             Ok(true)
         }
         (Value::Map(a), Value::Map(b)) => {
-            if Rc::ptr_eq(a, b) {
-                return Ok(true);
-            }
             let (a, b) = (a.entries.borrow(), b.entries.borrow());
-            if a.len() != b.len() {
-                return Ok(false);
-            }
             machine.enter()?;
             for ((a_key, a), (b_key, b)) in a.iter().zip(b.iter()) {
                 if a_key != b_key || !is_same(machine, a, b)? {
