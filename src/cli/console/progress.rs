@@ -1,10 +1,8 @@
 //! Progress indicator for terminals: one line on standard error, cleared at the end.
 
+use std::cell::Cell;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-use parking_lot::Mutex;
 
 use remora_text::units::Unit;
 
@@ -13,59 +11,44 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// Moves the cursor to the start of the line, and clears the line.
 const CLEAR: &str = "\r\u{1b}[K";
 
-/// A progress counter. Clones share the line, which is cleared when the last clone is dropped.
-#[derive(Clone)]
-pub(in crate::cli) struct Progress(Option<Arc<Line>>);
-
-struct Line {
+/// A progress counter. Its line is cleared when it is dropped.
+pub(in crate::cli) struct Progress {
+    is_shown: bool,
     /// A verb such as `saving`.
     verb: &'static str,
     unit: Unit,
     /// None if the total is unknown.
     total: Option<u64>,
     started: Instant,
-    done: Mutex<Counter>,
-}
-
-struct Counter {
-    amount: u64,
-    drawn_at: Instant,
+    amount: Cell<u64>,
+    drawn_at: Cell<Instant>,
 }
 
 impl Progress {
     /// Creates a counter, which prints nothing unless standard error is a terminal.
     pub(in crate::cli) fn new(verb: &'static str, unit: Unit, total: Option<u64>) -> Progress {
         let started = Instant::now();
-        let done = Mutex::new(Counter { amount: 0, drawn_at: started });
-        let line = || Arc::new(Line { verb, unit, total, started, done });
-        Progress(io::stderr().is_terminal().then(line))
+        let is_shown = io::stderr().is_terminal();
+        let drawn_at = Cell::new(started);
+        Progress { is_shown, verb, unit, total, started, amount: Cell::new(0), drawn_at }
     }
 
     pub(in crate::cli) fn add(&self, amount: usize) {
-        let Some(line) = &self.0 else { return };
-        let mut done = line.done.lock();
-        done.amount += amount as u64;
-        let now = Instant::now();
-        if now.duration_since(done.drawn_at) >= REDRAW_INTERVAL || Some(done.amount) == line.total {
-            done.drawn_at = now;
-            line.show(done.amount, now.duration_since(line.started));
+        let amount = self.amount.get() + amount as u64;
+        self.amount.set(amount);
+        let is_due = self.drawn_at.get().elapsed() >= REDRAW_INTERVAL || Some(amount) == self.total;
+        if self.is_shown && is_due {
+            self.drawn_at.set(Instant::now());
+            let text = text(self.verb, self.unit, amount, self.total, self.started.elapsed());
+            // A failure to print progress must not fail the work.
+            let _ = write!(io::stderr(), "{CLEAR}{text}");
         }
     }
 }
 
-impl Line {
-    fn show(&self, amount: u64, elapsed: Duration) {
-        let text = text(self.verb, self.unit, amount, self.total, elapsed);
-        // A failure to print progress must not fail the work.
-        let _ = write!(io::stderr(), "{CLEAR}{text}");
-    }
-}
-
-impl Drop for Line {
+impl Drop for Progress {
     fn drop(&mut self) {
-        let started = self.started;
-        let done = self.done.get_mut();
-        if done.drawn_at > started {
+        if self.drawn_at.get() > self.started {
             let _ = write!(io::stderr(), "{CLEAR}");
         }
     }
