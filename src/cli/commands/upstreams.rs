@@ -103,41 +103,29 @@ fn unserved_notes(instances: &[UpstreamInstance]) -> String {
 }
 
 fn cells(row: UpstreamInstance) -> [String; 12] {
-    let UpstreamInstance { service, listen, state, errors, unreadable, instance, .. } = row;
-    let errors = errors.map_or_else(|| "-".to_owned(), |errors| errors.to_string());
-    let Some(instance) = instance else {
-        let cells = [
-            service.as_str(),
-            &listen,
-            if unreadable.is_some() { "unknown" } else { "no instance" },
-            "-",
-            "-",
-            "-",
-            "-",
-            "-",
-            &errors,
-            "-",
-            "-",
-            unreadable.as_deref().unwrap_or_default(),
-        ];
-        return cells.map(str::to_owned);
+    let instance = row.instance.as_ref();
+    let (state, reason) = match (instance, row.unreadable) {
+        (None, Some(reason)) => ("unknown".to_owned(), reason),
+        (None, None) => ("no instance".to_owned(), String::new()),
+        // The agent keeps the reason of the last ejection.
+        (Some(instance), _) if row.state == "ejected" => (row.state, instance.reason.clone()),
+        (Some(_), _) => (row.state, String::new()),
     };
-    // The agent keeps the reason of the last ejection.
-    let reason = if state == "ejected" { instance.reason } else { String::new() };
-    [
-        service,
-        listen,
-        state,
-        instance.node,
-        instance.id,
-        instance.address,
-        instance.active.to_string(),
-        format!("{:.1} ms", instance.latency_ms),
-        errors,
-        instance.ejections.to_string(),
-        instance.refusals.to_string(),
-        reason,
-    ]
+    let cells = [
+        Some(row.service),
+        Some(row.listen),
+        Some(state),
+        instance.map(|it| it.node.clone()),
+        instance.map(|it| it.id.clone()),
+        instance.map(|it| it.address.clone()),
+        instance.map(|it| it.active.to_string()),
+        instance.map(|it| format!("{:.1} ms", it.latency_ms)),
+        row.errors.map(|errors| errors.to_string()),
+        instance.map(|it| it.ejections.to_string()),
+        instance.map(|it| it.refusals.to_string()),
+        Some(reason),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
 }
 
 #[cfg(test)]
