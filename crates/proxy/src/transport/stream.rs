@@ -12,8 +12,6 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsStream;
 
-use remora_net::ByteStream;
-
 /// The longest time that a reset waits for a slow peer to take the bytes before it.
 pub(crate) const RESET_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -25,15 +23,6 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    fn pinned(&mut self) -> Pin<&mut dyn ByteStream> {
-        let stream: &mut dyn ByteStream = match self {
-            Stream::Tcp(stream) => stream,
-            Stream::Unix(stream) => stream,
-            Stream::Tls(stream) => stream,
-        };
-        Pin::new(stream)
-    }
-
     fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Stream::Tcp(stream) => Some(stream),
@@ -91,7 +80,11 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.get_mut().pinned().poll_read(cx, buf)
+        match self.get_mut() {
+            Stream::Tcp(stream) => Pin::new(stream).poll_read(cx, buf),
+            Stream::Unix(stream) => Pin::new(stream).poll_read(cx, buf),
+            Stream::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
+        }
     }
 }
 
@@ -101,15 +94,27 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().pinned().poll_write(cx, buf)
+        match self.get_mut() {
+            Stream::Tcp(inner) => Pin::new(inner).poll_write(cx, buf),
+            Stream::Unix(inner) => Pin::new(inner).poll_write(cx, buf),
+            Stream::Tls(inner) => Pin::new(inner).poll_write(cx, buf),
+        }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().pinned().poll_flush(cx)
+        match self.get_mut() {
+            Stream::Tcp(inner) => Pin::new(inner).poll_flush(cx),
+            Stream::Unix(inner) => Pin::new(inner).poll_flush(cx),
+            Stream::Tls(inner) => Pin::new(inner).poll_flush(cx),
+        }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().pinned().poll_shutdown(cx)
+        match self.get_mut() {
+            Stream::Tcp(inner) => Pin::new(inner).poll_shutdown(cx),
+            Stream::Unix(inner) => Pin::new(inner).poll_shutdown(cx),
+            Stream::Tls(inner) => Pin::new(inner).poll_shutdown(cx),
+        }
     }
 
     fn poll_write_vectored(
@@ -117,7 +122,11 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().pinned().poll_write_vectored(cx, bufs)
+        match self.get_mut() {
+            Stream::Tcp(inner) => Pin::new(inner).poll_write_vectored(cx, bufs),
+            Stream::Unix(inner) => Pin::new(inner).poll_write_vectored(cx, bufs),
+            Stream::Tls(inner) => Pin::new(inner).poll_write_vectored(cx, bufs),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {
