@@ -1,5 +1,6 @@
 //! Connects the admin endpoints to this agent's other frontends, which `admin` does not depend on.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -12,6 +13,7 @@ use remora_dns::QueryTotals;
 use remora_files::{Progress, Renders};
 use remora_proxy::{Proxy, Traffic};
 use remora_registration::Registration;
+use remora_state::State;
 
 use super::app::Listing;
 
@@ -81,6 +83,10 @@ impl remora_admin::Frontends for Frontends {
         let mut times = self.registration.probe_times();
         times.retain(|time| is_visible(&time.check));
         json(times)
+    }
+
+    fn with_latest(&self, state: Arc<State>) -> Arc<State> {
+        self.registration.with_latest(state)
     }
 
     fn dns(&self, service: &str, reader: Visibility) -> Vec<String> {

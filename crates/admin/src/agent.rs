@@ -57,6 +57,8 @@ pub trait Frontends: Send + Sync {
     fn render(&self, file: &str) -> bool;
     /// Returns the times of the last and the next run of this agent's checks with a visible id.
     fn checks(&self, is_visible: &dyn Fn(&str) -> bool) -> Value;
+    /// Returns the state with the latest results of this agent's checks.
+    fn with_latest(&self, state: Arc<remora_state::State>) -> Arc<remora_state::State>;
     /// Returns the SRV records with which DNS answers for a service, as far as `reader` sees them.
     fn dns(&self, service: &str, reader: Visibility) -> Vec<String>;
     /// Takes this agent's instances out of service until it stops. Returns whether all agents have

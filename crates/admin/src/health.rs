@@ -48,7 +48,7 @@ async fn list_services(
     Extension(changes): Extension<HealthChanges>,
     reader: Reader,
 ) -> Response<Body> {
-    let state = parts.cluster.snapshot();
+    let state = parts.frontends.with_latest(parts.cluster.snapshot());
     let visibility = reader.visibility(&parts, &state).await;
     let mut rows = services::summaries(&state, &visibility, &changes.of_services());
     // `remora status` must work when tags have filled the catalog.
@@ -65,7 +65,7 @@ async fn page_services(
     reader: Reader,
     Query(selection): Query<Selection>,
 ) -> Response<Body> {
-    let state = parts.cluster.snapshot();
+    let state = parts.frontends.with_latest(parts.cluster.snapshot());
     let visibility = reader.visibility(&parts, &state).await;
     let rows = services::summaries(&state, &visibility, &changes.of_services());
     json(&parts, &selection.page(rows))
@@ -87,7 +87,7 @@ async fn page_instances(
     Query(selection): Query<Selection>,
 ) -> Response<Body> {
     let unreachable = parts.cluster.silent().await;
-    let state = parts.cluster.snapshot();
+    let state = parts.frontends.with_latest(parts.cluster.snapshot());
     let visibility = reader.visibility(&parts, &state).await;
     let mut views: Vec<_> = match &owner {
         InstanceOwner::Service { service } => state.instances(service).collect(),
@@ -124,7 +124,7 @@ async fn page_nodes(
 ) -> Response<Body> {
     let cluster = &parts.cluster;
     let unreachable = cluster.silent().await;
-    let state = cluster.snapshot();
+    let state = parts.frontends.with_latest(cluster.snapshot());
     let visibility = reader.visibility(&parts, &state).await;
     let sources = NodeSources {
         state: &state,

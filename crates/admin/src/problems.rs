@@ -28,7 +28,7 @@ pub async fn show(
     let caller = parts.caller(&reader.credential).await;
     // Reading the page itself keeps one place that decides what of it a caller may see.
     let status = status::read(&parts, &caller).await;
-    let state = parts.cluster.snapshot();
+    let state = parts.frontends.with_latest(parts.cluster.snapshot());
     let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
     let mut catalog = read_catalog(&state, &visibility, &changes);
     if let Ok(rights) = state.authorizer_or_anonymous(&caller)

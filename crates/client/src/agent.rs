@@ -41,7 +41,7 @@ impl Client {
         self.get(&format!("/v1/agent/service/{}", escape(id))).await
     }
 
-    pub async fn local_checks(&self) -> Result<Listing<BTreeMap<String, Check>>> {
+    pub async fn local_checks(&self) -> Result<Listing<BTreeMap<String, crate::Document<Check>>>> {
         self.fetch("/v1/agent/checks").await?.listing()
     }
 

@@ -78,9 +78,14 @@ pub async fn services(call: ConsulRequest<'_>) -> HttpResult {
     Ok(response::json(&rows, call.pretty()))
 }
 
+async fn read_latest(call: &ConsulRequest<'_>) -> Result<Arc<State>, ConsulError> {
+    let state = call.frontend.cluster.read(Consistency::Local).await?;
+    Ok(call.frontend.registration.with_latest(state))
+}
+
 pub async fn checks(call: ConsulRequest<'_>) -> HttpResult {
     let filter = Filter::bare(&call.params, schema::CHECK)?;
-    let state = call.frontend.cluster.read(Consistency::Local).await?;
+    let state = read_latest(&call).await?;
     let node = call.frontend.cluster.name().folded();
     let acl_filter = call.acl_filter(&state)?;
     let rows: BTreeMap<&str, CheckJson<'_>> = filter.apply(|filter| {
@@ -88,10 +93,7 @@ pub async fn checks(call: ConsulRequest<'_>) -> HttpResult {
             .checks_on_node(&node)
             .filter(|row| is_registered(row.source) && acl_filter.own_check(row))
             .filter(|row| filter.keeps(&Check::of(&state, row)))
-            .map(|row| {
-                let newest = call.frontend.registration.newest_output(&row.def.id);
-                (&*row.def.id, CheckJson::own(&state, row, newest))
-            })
+            .map(|row| (&*row.def.id, CheckJson::own(&state, row)))
             .collect()
     })?;
     Ok(response::json(&rows, call.pretty()))

@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use remora_health::Deadlines;
-use remora_model::{CheckKind, Health};
+use remora_model::{CheckKind, Health, Source};
 
-use super::deferred_output::DeferredOutput;
+use super::latest_results::LatestResults;
 use super::local_state::Check;
 
 /// If only the output of a check changes, it is written once, and then not again for this time. An
@@ -38,7 +38,9 @@ pub(super) struct CheckTimers {
     output_writes: BTreeMap<Arc<str>, u8>,
     /// Checks that have had another status than critical since they were registered.
     ever_healthy: BTreeSet<Arc<str>>,
-    deferred: DeferredOutput,
+    /// Checks whose latest output waits for the end of their pause.
+    deferred: BTreeSet<Arc<str>>,
+    pub(super) latest: LatestResults,
 }
 
 /// The timers that have expired.
@@ -53,16 +55,15 @@ pub(super) struct Due {
 }
 
 impl CheckTimers {
-    /// Creates the timers. Deferred outputs can be read in `deferred`.
-    pub(super) fn new(deferred: DeferredOutput) -> CheckTimers {
-        CheckTimers { deferred, ..CheckTimers::default() }
-    }
-
     /// Starts the timers of a check that was registered, for the first time or again. Its app may
     /// just have started.
     pub(super) fn watch(&mut self, check: &Check, now: Instant) {
         let id = &check.def.id;
         self.ever_healthy.remove(id);
+        // Only the cluster can tell whether this agent's heartbeats arrive.
+        if check.source != Source::System && !self.deferred.contains(id) {
+            self.latest.put(id, check.status, &check.output);
+        }
         match check.def.kind {
             CheckKind::Ttl { ttl } => {
                 self.ttls.set(id, now + ttl);
@@ -89,7 +90,8 @@ impl CheckTimers {
         }
         self.ever_healthy.remove(id);
         self.output_writes.remove(id);
-        self.deferred.take(id);
+        self.deferred.remove(id);
+        self.latest.remove(id);
     }
 
     /// Restarts the TTL after a report of the app.
@@ -107,15 +109,15 @@ impl CheckTimers {
     ) -> bool {
         let id = check.def.id.clone();
         self.record_status(&id, status);
+        self.latest.put(&id, status, &output);
+        self.deferred.remove(&id);
         if check.status != status {
-            self.deferred.take(&id);
             check.status = status;
             check.output = output;
             self.update_deregistration(check, now);
             return true;
         }
         if check.output == output {
-            self.deferred.take(&id);
             return false;
         }
         if !self.output_pauses.contains(&id) {
@@ -125,18 +127,17 @@ impl CheckTimers {
         let max_writes = if status == Health::Passing { 1 } else { FAILURE_OUTPUTS };
         let writes = self.output_writes.entry(id.clone()).or_default();
         if *writes >= max_writes {
-            self.deferred.put(id, output);
+            self.deferred.insert(id);
             return false;
         }
         *writes += 1;
-        self.deferred.take(&id);
         check.output = output;
         true
     }
 
     /// Returns the newest output of a check, whether it is deferred or not.
     pub(super) fn newest(&self, check: &Check) -> String {
-        self.deferred.newest(&check.def.id).unwrap_or_else(|| check.output.clone())
+        self.latest.output(&check.def.id).unwrap_or_else(|| check.output.clone())
     }
 
     pub(super) fn next(&self) -> Option<Instant> {
@@ -152,7 +153,7 @@ impl CheckTimers {
             expired: self.ttls.take_due(now),
             to_deregister: self.deregistrations.take_due(now),
             released_outputs: released_outputs
-                .filter_map(|id| Some((id.clone(), self.deferred.take(&id)?)))
+                .filter_map(|id| self.deferred.take(&id).zip(self.latest.output(&id)))
                 .collect(),
         }
     }

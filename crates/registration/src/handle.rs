@@ -8,10 +8,11 @@ use tokio::sync::{mpsc, oneshot};
 use remora_cluster::ProposeError;
 use remora_health::{ProbeTime, ProbeTimes, TlsTable, truncate_note};
 use remora_lifecycle::{Backoff, Gate, ReadinessGates};
-use remora_model::{CheckDef, Health, ServiceDef};
+use remora_model::{CheckDef, Folded, Health, ServiceDef};
+use remora_state::State;
 
 use super::RegistrationError;
-use super::deferred_output::DeferredOutput;
+use super::latest_results::LatestResults;
 use super::plan::LocalRequest;
 use super::restart::RestartPhase;
 
@@ -35,7 +36,8 @@ pub(super) enum Request {
 #[derive(Debug, Clone)]
 pub struct Registration {
     pub(super) requests: mpsc::Sender<Request>,
-    pub(super) deferred_output: DeferredOutput,
+    pub(super) node: Folded,
+    pub(super) latest: LatestResults,
     pub(super) probe_times: ProbeTimes,
     pub(super) check_tls: TlsTable,
     pub(super) readiness_gates: ReadinessGates,
@@ -52,9 +54,10 @@ impl Registration {
         self.probe_times.status()
     }
 
-    /// Returns the latest output of a check of this agent, if the catalog does not have it yet.
-    pub fn newest_output(&self, check: &str) -> Option<String> {
-        self.deferred_output.newest(check)
+    /// Returns the state with the latest results of this agent's checks. Whatever reports on them
+    /// must read this: schedulers kill apps by it, also while there is no leader.
+    pub fn with_latest(&self, state: Arc<State>) -> Arc<State> {
+        self.latest.overlay(&self.node, state)
     }
 
     /// Registers an instance on this node. It replaces the whole definition: fields that are left

@@ -6,12 +6,12 @@ mod catalog_update;
 mod check_ids;
 mod check_timers;
 mod config;
-mod deferred_output;
 mod error;
 mod first_probes;
 mod former_instances;
 mod handle;
 mod heartbeat;
+mod latest_results;
 mod local_state;
 mod metrics;
 mod persist;
@@ -75,19 +75,20 @@ pub fn start(
     let missed = registration_metrics.missed_beats.clone();
     let beats =
         heartbeat::beat(cluster.clone(), heartbeat_context, presence_ttl, gone.clone(), missed);
-    let deferred_output = deferred_output::DeferredOutput::default();
+    let node = local.folded.clone();
     let inputs = worker::Inputs { requests: received, findings, gone };
     let worker = worker::Worker::new(
         cluster,
         context.clone(),
         (local, persisted),
         runner,
-        (registration_metrics, deferred_output.clone()),
+        registration_metrics,
     );
+    let latest = worker.timers.latest.clone();
     context.tasks.spawn("presence-heartbeat", beats);
     context.tasks.spawn("presence", async move {
         worker.run(inputs).await;
         stop_heartbeats.begin();
     });
-    Ok(Registration { requests, deferred_output, probe_times, check_tls, readiness_gates })
+    Ok(Registration { requests, node, latest, probe_times, check_tls, readiness_gates })
 }

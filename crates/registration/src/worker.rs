@@ -3,6 +3,7 @@
 mod no_space;
 mod node_key;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,6 @@ use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
 
 use super::catalog_update::{CatalogUpdate, Pending};
 use super::check_timers::CheckTimers;
-use super::deferred_output::DeferredOutput;
 use super::handle::{Answer, Request};
 use super::local_state::{Check, Edit, LocalState};
 use super::metrics::RegistrationMetrics;
@@ -55,7 +55,7 @@ pub(super) struct Worker {
     context: TaskContext,
     local: LocalState,
     persisted: PersistedState,
-    timers: CheckTimers,
+    pub(super) timers: CheckTimers,
     runner: Runner,
     queue: VecDeque<Pending>,
     /// The number of requests that are sent one by one, because a command with several was
@@ -77,14 +77,14 @@ impl Worker {
         context: TaskContext,
         (local, persisted): (LocalState, PersistedState),
         runner: Runner,
-        (metrics, deferred_output): (RegistrationMetrics, DeferredOutput),
+        metrics: RegistrationMetrics,
     ) -> Worker {
         let mut worker = Worker {
             cluster,
             context,
             local,
             persisted,
-            timers: CheckTimers::new(deferred_output),
+            timers: CheckTimers::default(),
             runner,
             queue: VecDeque::new(),
             one_by_one: 0,
@@ -117,6 +117,9 @@ impl Worker {
             // The select below may poll the command in flight before the shutdown.
             if shutdown.has_begun() {
                 return;
+            }
+            if !self.unsent.checks.is_empty() {
+                self.update_aliases();
             }
             if in_flight.is_none() {
                 in_flight = self.next_update();
@@ -182,7 +185,8 @@ impl Worker {
 
     /// Updates the alias checks from the current state.
     fn update_aliases(&mut self) {
-        let (state, own) = (self.cluster.snapshot(), &self.local.folded);
+        let own = &self.local.folded;
+        let state = LazyCell::new(|| self.timers.latest.overlay(own, self.cluster.snapshot()));
         let evaluate = |check: &Check| {
             let (status, output) = alias_check::evaluate(check, own, &state);
             (check.def.id.clone(), status, output)
@@ -404,6 +408,7 @@ impl Worker {
             self.edit(edit);
         }
         self.sync.compared = true;
+        self.update_aliases();
         // From now on, checks are persisted before they are sent to the catalog.
         self.local.approved_checks.complete |= self.persisted.has_disk();
         if node_create.is_some() && has_all_api_rows(&self.local, state, &scope) {
@@ -543,6 +548,7 @@ impl Worker {
         for edit in catalog_update.edits {
             self.edit(self.local.updated(edit));
         }
+        self.update_aliases();
         if catalog_update.repairs {
             self.sync.forced = false;
             self.sync.is_dirty = true;
@@ -580,7 +586,6 @@ impl Worker {
         for id in self.local.edit(edit) {
             self.update_check(&id);
         }
-        self.update_aliases();
         let services = i64::try_from(self.local.service_count()).unwrap_or(i64::MAX);
         self.metrics.services.set(services);
     }

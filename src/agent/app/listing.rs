@@ -32,9 +32,13 @@ impl Listing {
         app_instances(&self.cluster.snapshot(), &self.cluster.name().folded()).is_empty()
     }
 
-    /// Returns false while a check of the app is critical.
+    /// Returns false while a check of the app is critical. With a leader the catalog decides, so
+    /// that a rolling update stops no other replica before clients can find this one.
     pub(in crate::agent) fn is_healthy(&self) -> bool {
-        let state = self.cluster.snapshot();
+        let mut state = self.cluster.snapshot();
+        if self.cluster.cluster_status().leader.is_none() {
+            state = self.registration.with_latest(state);
+        }
         let own = app_instances(&state, &self.cluster.name().folded());
         own.iter().flat_map(|view| view.checks).all(|check| check.status != Health::Critical)
     }

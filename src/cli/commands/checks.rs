@@ -65,6 +65,13 @@ type Failing = (Vec<Document<Check>>, Visibility);
 /// filtered it.
 async fn failing_in_cluster(api: &Client) -> Result<Failing> {
     let mut checks = visibility::note_age(api, api.failing_checks().await?);
+    let mut own = visibility::own_checks(api).await?;
+    // A row of the catalog has more fields, so it stays if it is current.
+    checks.items.retain(|row| match own.get(&row.id).filter(|it| it.node == row.node) {
+        Some(latest) => latest.status == row.status && own.remove(&row.id).is_some(),
+        None => true,
+    });
+    checks.items.extend(own.into_values().filter(|check| check.status != Health::Passing));
     // Rights alone do not prove the list complete: an edge with policies holds only a part of it.
     if checks.visibility == Visibility::Complete {
         checks.visibility = visibility::of_catalog(api, checks.visibility).await;
@@ -77,7 +84,7 @@ async fn failing_in_cluster(api: &Client) -> Result<Failing> {
 }
 
 async fn failing_of_service(api: &Client, service: &str) -> Result<Failing> {
-    let Listing { items, visibility, .. } = visibility::instances(api, service, None).await?;
+    let Listing { items, visibility, .. } = visibility::latest_instances(api, service).await?;
     if items.is_empty() {
         return Err(anyhow!("there is no service {service:?}").into());
     }

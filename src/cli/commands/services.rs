@@ -80,7 +80,7 @@ pub(super) fn table(services: &[ServiceSummary], now: SystemTime) -> String {
 }
 
 async fn list_instances(api: &Client, name: &str, form: OutputArgs) -> Result {
-    let instances = visibility::instances(api, name, None).await?.items;
+    let instances = visibility::latest_instances(api, name).await?.items;
     if instances.is_empty() {
         return Err(anyhow!("there is no service {name:?}").into());
     }

@@ -1,12 +1,13 @@
 //! Tells the user when a list is stale, or ACLs may have filtered it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use http::StatusCode;
 
 use remora_admin_api::Permission;
-use remora_client::{Client, Consistency, Document, Listing, ServiceEntry, Visibility};
+use remora_client::{Check, Client, Consistency, Document, Listing, ServiceEntry, Visibility};
 
 use crate::cli::Result;
 
@@ -73,6 +74,27 @@ pub(in crate::cli) async fn instances(
     instances.visibility = check_instances(api, service, &instances).await?;
     warn("instances", instances.visibility);
     Ok(note_age(api, instances))
+}
+
+/// Like [`instances`], with the latest results of the agent's own checks.
+pub(in crate::cli) async fn latest_instances(api: &Client, service: &str) -> Result<Instances> {
+    let (mut instances, own) = (instances(api, service, None).await?, own_checks(api).await?);
+    for entry in &mut instances.items {
+        let mut json = entry.json();
+        for (at, check) in entry.checks.iter().enumerate() {
+            if let Some(latest) = own.get(&check.id).filter(|it| it.node == check.node) {
+                json["Checks"][at]["Status"] = latest.status.as_str().into();
+                json["Checks"][at]["Output"] = latest.output.as_str().into();
+            }
+        }
+        *entry = serde_json::from_str(&json.to_string())?;
+    }
+    Ok(instances)
+}
+
+/// Returns the agent's checks by id. Without a leader, the catalog lacks their latest results.
+pub(in crate::cli) async fn own_checks(api: &Client) -> Result<BTreeMap<String, Document<Check>>> {
+    Ok(if api.datacenter().is_some() { BTreeMap::new() } else { api.local_checks().await?.items })
 }
 
 /// Warns if the catalog of another datacenter is stale.

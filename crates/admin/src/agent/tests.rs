@@ -66,6 +66,10 @@ impl Frontends for Recorder {
         false
     }
 
+    fn with_latest(&self, state: Arc<remora_state::State>) -> Arc<remora_state::State> {
+        state
+    }
+
     fn render(&self, file: &str) -> bool {
         file == "/f"
     }

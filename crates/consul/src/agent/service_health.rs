@@ -1,6 +1,5 @@
 //! `/v1/agent/health/service`: health of this agent's instances as an HTTP status.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -9,12 +8,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde::Serialize;
 
 use remora_access::{Level, RequiredPermission, Resource};
-use remora_cluster::Consistency;
 use remora_model::Health;
-use remora_registration::Registration;
 use remora_state::{CheckRow, InstanceRow, State};
 
-use super::{is_registered, own};
+use super::{is_registered, own, read_latest};
 use crate::catalog::json::{AgentServiceJson, node_and_instance};
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
@@ -79,7 +76,7 @@ struct AgentCheckJson<'a> {
     name: &'a str,
     status: Health,
     notes: &'a str,
-    output: Cow<'a, str>,
+    output: &'a str,
     #[serde(rename = "ServiceID")]
     service_id: &'a str,
     service_name: &'a str,
@@ -91,16 +88,15 @@ struct AgentCheckJson<'a> {
 }
 
 impl<'a> AgentCheckJson<'a> {
-    fn new(state: &'a State, row: &'a CheckRow, registration: &Registration) -> Self {
+    fn new(state: &'a State, row: &'a CheckRow) -> Self {
         let (node, instance) = node_and_instance(state, row);
-        let newest = registration.newest_output(&row.def.id);
         AgentCheckJson {
             node,
             check_id: &row.def.id,
             name: &row.def.name,
             status: row.status,
             notes: &row.def.notes,
-            output: newest.map_or(Cow::Borrowed(row.output.as_str()), Cow::Owned),
+            output: &row.output,
             service_id: row.def.service_id.as_deref().unwrap_or_default(),
             service_name: instance.map_or("", |def| &def.name),
             service_tags: instance.map(|def| &*def.tags).filter(|tags| !tags.is_empty()),
@@ -155,8 +151,7 @@ fn report<'a>(
     let condition = Condition::of(&rows);
     // The node's checks count in any case, because load balancers act on the status.
     rows.retain(|row| call.acl_filter(state).is_ok_and(|filter| filter.own_check(row)));
-    let registration = &call.frontend.registration;
-    let checks = rows.into_iter().map(|row| AgentCheckJson::new(state, row, registration));
+    let checks = rows.into_iter().map(|row| AgentCheckJson::new(state, row));
     let report = Report {
         aggregated_status: condition.word(),
         service: Some(AgentServiceJson::new(row, &call.frontend.config.datacenter)),
@@ -170,7 +165,7 @@ pub async fn by_id(call: ConsulRequest<'_>) -> HttpResult {
     if id.is_empty() {
         return Err(ConsulError::internal("Bad request: Missing serviceID"));
     }
-    let state = call.frontend.cluster.read(Consistency::Local).await?;
+    let state = read_latest(&call).await?;
     let Some(row) = own(&state, &call.node(), &id) else {
         let nothing = Report { aggregated_status: "critical", service: None, checks: None };
         let reason = format!("ServiceId {id} not found");
@@ -186,7 +181,7 @@ pub async fn by_name(call: ConsulRequest<'_>) -> HttpResult {
     if name.is_empty() {
         return Err(ConsulError::internal("Bad request: Missing service Name"));
     }
-    let state = call.frontend.cluster.read(Consistency::Local).await?;
+    let state = read_latest(&call).await?;
     let node = call.node();
     let rows = state.instances_on_node(&node);
     let rows = rows.filter(|row| is_registered(row.source) && *row.def.name == *name);

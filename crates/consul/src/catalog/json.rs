@@ -284,19 +284,16 @@ pub struct CheckJson<'a> {
     instance: Option<&'a ServiceDef>,
     /// True if the indexes are encoded. In an agent's own list they are 0.
     indexed: bool,
-    /// The output, if the agent has a newer one than the catalog.
-    newest: Option<String>,
 }
 
 impl<'a> CheckJson<'a> {
     pub fn new(row: &'a CheckRow, node: &'a str, instance: Option<&'a ServiceDef>) -> Self {
-        CheckJson { row, node, instance, indexed: true, newest: None }
+        CheckJson { row, node, instance, indexed: true }
     }
 
-    /// Returns a check for the agent's own list. `newest`: the output, if it is newer than the
-    /// catalog's.
-    pub fn own(state: &'a State, row: &'a CheckRow, newest: Option<String>) -> CheckJson<'a> {
-        CheckJson { indexed: false, newest, ..CheckJson::of(state, row) }
+    /// Returns a check for the agent's own list.
+    pub fn own(state: &'a State, row: &'a CheckRow) -> CheckJson<'a> {
+        CheckJson { indexed: false, ..CheckJson::of(state, row) }
     }
 
     /// Looks up the node and the instance of the check.
@@ -327,7 +324,7 @@ impl Serialize for CheckJson<'_> {
         fields.serialize_field("Name", &*def.name)?;
         fields.serialize_field("Status", status)?;
         fields.serialize_field("Notes", &def.notes)?;
-        fields.serialize_field("Output", self.newest.as_ref().unwrap_or(output))?;
+        fields.serialize_field("Output", output)?;
         fields.serialize_field("ServiceID", def.service_id.as_deref().unwrap_or_default())?;
         fields.serialize_field("ServiceName", self.instance.map_or("", |def| &def.name))?;
         let tags = self.instance.map_or(&[][..], |def| &def.tags);

@@ -7,7 +7,8 @@ use remora_model::{Endpoint, Folded, Health, Index, Locality, fold, host_of};
 
 use super::{InstanceEntry, NodeEntry, ServiceEntry};
 use crate::State;
-use crate::rows::{CheckRow, InstanceKey, InstanceRow, NodeRow};
+use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
+use crate::topic::Touch;
 
 /// An instance with its node and all checks that affect its health.
 #[derive(Debug, Clone, Copy)]
@@ -124,6 +125,21 @@ impl State {
     pub fn catalog_only(&self) -> State {
         let (catalog, view) = (self.catalog.clone(), self.view.clone());
         State { index: self.index, catalog, view, ..State::default() }
+    }
+
+    /// Changes a check's result in a reader's own copy, which is made only if the result differs.
+    pub fn override_result(
+        state: &mut Arc<State>,
+        node: &Folded,
+        id: &str,
+        status: Health,
+        output: &str,
+    ) {
+        let row = state.check(node, id).filter(|row| row.status != status || row.output != output);
+        let Some(row) = row else { return };
+        let row = Arc::new(CheckRow { status, output: output.to_owned(), ..CheckRow::clone(row) });
+        let touch = &mut Touch::at(state.index);
+        Arc::make_mut(state).catalog.apply_check(&CheckKey::new(node, id), Some(&row), touch);
     }
 
     /// Returns the folded names of all services, in order.
