@@ -171,6 +171,7 @@ async fn start(
         check_tls: Vec::new(),
         peer_port: 8300,
         exec_checks: false,
+        supervises_app: false,
         data_dir: None,
     };
     let registration =

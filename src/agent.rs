@@ -8,22 +8,21 @@ mod insecure_listeners;
 mod kubernetes_sync;
 mod listeners;
 mod port_users;
+mod shutdown;
 mod signals;
 mod temp_data_dir;
 mod token_gate;
 mod trace_exporter;
 mod unit_state;
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use axum::Router;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use remora_admin::ui;
 use remora_admin_api::ListenerInfo;
@@ -37,10 +36,9 @@ use remora_lifecycle::{
     AgentControl, Gate, PendingRequest, Shutdown, Signal, TaskContext, process, run_blocking,
 };
 use remora_link::Links;
-use remora_model::Source;
 use remora_proxy::{Listen, Proxy};
-use remora_registration::{Registration, is_drained};
-use remora_telemetry::{Logs, Metrics, flush_outputs, register_output_metrics};
+use remora_registration::Registration;
+use remora_telemetry::{Logs, Metrics, register_output_metrics};
 
 use app::{ForwardedSignals, Listing};
 use control_loop::{Stop, app_port_warning, report_app_port};
@@ -56,15 +54,6 @@ pub use control_loop::ConfigSource;
 pub use signals::Signals;
 pub use temp_data_dir::TempDataDir;
 
-/// The time for open requests to end when the agent stops, before they are cut off. It includes the
-/// time in which the upstreams drain, but at least `DRAIN_MIN` is left after that.
-const DRAIN: Duration = Duration::from_secs(10);
-const DRAIN_MIN: Duration = Duration::from_secs(1);
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a sidecar without upstreams waits for its app to exit.
-const APP_EXIT_TIMEOUT: Duration = Duration::from_secs(8);
-/// Interval at which a sidecar checks whether its app has exited.
-const APP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a start may continue after a signal, so that it ends with an orderly stop.
 const START_GRACE: Duration = Duration::from_millis(250);
 
@@ -299,121 +288,6 @@ impl Agent {
     pub async fn ready(&self) {
         for gate in Gate::ALL {
             self.core.readiness_gates.wait(gate).await;
-        }
-    }
-
-    /// Stops the agent. It withdraws its registrations at once, so that no new clients come. It
-    /// goes on serving while local apps may still work and call upstreams. Then it closes
-    /// everything in reverse order. A second signal ends it at once.
-    pub async fn stop(self) {
-        self.stop_once(true).await;
-    }
-
-    /// Replaces this process by a new agent, unless a signal stops it first. Nothing that the agent
-    /// holds, such as indexes, ids and certificates, is valid in another cluster.
-    async fn restart(mut self, signals: &mut Signals) -> Result<u8> {
-        tracing::warn!("the servers were reinstalled: restarting to join the new cluster");
-        self.withdraws = false;
-        let closed = async {
-            self.close(false).await;
-            process::stop_all_trees();
-            run_blocking(flush_outputs).await
-        };
-        if signals.or(closed).await.is_none() {
-            return Ok(0);
-        }
-        let mut command = std::process::Command::new(std::env::current_exe()?);
-        command.args(std::env::args_os().skip(1)).env(REJOINING, "1");
-        Err(command.exec()).context("cannot restart the agent")
-    }
-
-    /// `has_clients` is false once the app has exited: no client of the upstreams is left to wait
-    /// for.
-    async fn stop_once(self, has_clients: bool) {
-        self.unit_state.stopping();
-        let mut again = match Signals::listen() {
-            Ok(signals) => signals,
-            Err(_) => return self.close(has_clients).await,
-        };
-        if again.or(self.close(has_clients)).await.is_none() {
-            tracing::warn!("second stop signal: closing open connections");
-        }
-    }
-
-    async fn close(self, has_clients: bool) {
-        let begun = Instant::now();
-        let app_ports = self.app_ports();
-        let drained = async {
-            if has_clients {
-                self.upstreams.drained(|| port_users::are_used(&app_ports)).await;
-                while port_users::are_used(&app_ports) && begun.elapsed() < APP_EXIT_TIMEOUT {
-                    sleep(APP_POLL_INTERVAL).await;
-                }
-            }
-        };
-        if self.ends_with_pod() {
-            // No new clients come anyway, and the app keeps its locks for as long as it may work.
-            drained.await;
-            self.withdraw(true).await;
-        } else {
-            // `drained` has to run first: it makes the upstreams keep the instances that `withdraw`
-            // removes.
-            tokio::join!(drained, self.withdraw(false));
-        }
-        self.frontends.shutdown.begin();
-        let rest = DRAIN.saturating_sub(begun.elapsed()).max(DRAIN_MIN);
-        if !self.frontends.tasks.join(rest).await {
-            tracing::warn!("requests still running after {rest:?} were aborted");
-        }
-        self.core.shutdown.begin();
-        if !self.core.tasks.join(CLOSE_TIMEOUT).await {
-            tracing::warn!("the cluster's tasks did not stop in {CLOSE_TIMEOUT:?}");
-        }
-        self.traces.stop().await;
-        tracing::info!("stopped");
-    }
-
-    /// Returns the ports of the apps that a sidecar waits for at shutdown, because a pod's
-    /// containers are stopped together. Empty if the agent is not PID 1 of a container. Such an
-    /// agent may be restarted alone, while its apps keep running.
-    fn app_ports(&self) -> BTreeSet<u16> {
-        if std::process::id() != 1 {
-            return BTreeSet::new();
-        }
-        let (node, state) = (self.cluster.name().folded(), self.cluster.snapshot());
-        let apps = state.instances_on_node(&node).filter(|row| row.source != Source::System);
-        apps.filter_map(|row| u16::try_from(row.def.port).ok()).filter(|port| *port > 0).collect()
-    }
-
-    /// Returns whether the agent's pod is being deleted, so that its name never returns.
-    fn ends_with_pod(&self) -> bool {
-        self.is_sidecar
-            && self.cluster.cluster_status().role.follows()
-            && is_drained(&self.cluster.snapshot(), &self.cluster.name().folded())
-    }
-
-    /// Withdraws the registrations. Unless it `is_final`, those of the API stay for the next start.
-    async fn withdraw(&self, is_final: bool) {
-        if !self.withdraws || self.core.shutdown.has_begun() {
-            return;
-        }
-        let withdrawal = async {
-            if is_final {
-                self.core.readiness_gates.open(Gate::Withdrawing);
-                self.registration.leave().await
-            } else {
-                self.registration.withdraw().await
-            }
-        };
-        tokio::select! {
-            withdrawn = withdrawal => if let Err(error) = withdrawn {
-                let text = "cannot withdraw the registrations: the node will expire";
-                tracing::warn!(%error, "{text}");
-            },
-            // If a whole cluster is stopped, its last server and the edges find no leader.
-            () = self.cluster.until_cut_off() => {
-                tracing::info!("stopping without leaving the cluster: no quorum");
-            }
         }
     }
 }

@@ -5,22 +5,31 @@ use std::fs;
 
 /// The tables of the agent's network namespace, which a sidecar shares with its app.
 const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
+const LISTEN: &str = "0A";
+/// With ESTABLISHED and CLOSE_WAIT. No program holds a socket in any other state.
+const IN_USE: [&str; 3] = ["01", "08", LISTEN];
 
 /// Returns whether a program listens on one of the ports, or has open connections there.
 pub(super) fn are_used(ports: &BTreeSet<u16>) -> bool {
-    let used = |table| fs::read_to_string(table).is_ok_and(|text| has_socket_in_use(&text, ports));
+    has_socket(ports, &IN_USE)
+}
+
+pub(super) fn have_listener(ports: &BTreeSet<u16>) -> bool {
+    has_socket(ports, &[LISTEN])
+}
+
+fn has_socket(ports: &BTreeSet<u16>, states: &[&str]) -> bool {
+    let used = |table| fs::read_to_string(table).is_ok_and(|text| lists(&text, ports, states));
     !ports.is_empty() && TABLES.into_iter().any(used)
 }
 
-/// Returns whether a table of proc_net_tcp(5) has a socket in use on one of the ports.
-fn has_socket_in_use(table: &str, ports: &BTreeSet<u16>) -> bool {
+/// Returns whether a table of proc_net_tcp(5) has a socket in one of the states on one of the ports.
+fn lists(table: &str, ports: &BTreeSet<u16>, states: &[&str]) -> bool {
     table.lines().skip(1).any(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let (Some(local), Some(state)) = (fields.next(), fields.nth(1)) else { return false };
         let port = local.rsplit_once(':').map(|(_, port)| u16::from_str_radix(port, 16));
-        // ESTABLISHED, CLOSE_WAIT, LISTEN. No program holds a socket in any other state.
-        let in_use = matches!(state, "01" | "08" | "0A");
-        in_use && matches!(port, Some(Ok(port)) if ports.contains(&port))
+        states.contains(&state) && matches!(port, Some(Ok(port)) if ports.contains(&port))
     })
 }
 
@@ -43,8 +52,8 @@ mod tests {
             ("1F90", "06", false),
             ("1F91", "0A", false),
         ] {
-            assert_eq!(has_socket_in_use(&table(port, state), &ports), used, "{port} {state}");
+            assert_eq!(lists(&table(port, state), &ports, &IN_USE), used, "{port} {state}");
         }
-        assert!(!has_socket_in_use("", &ports));
+        assert!(!lists("", &ports, &IN_USE));
     }
 }

@@ -101,6 +101,7 @@ impl Agent {
             peer_port: 8300,
             check_tls: Vec::new(),
             exec_checks: false,
+            supervises_app: false,
             data_dir: None,
         };
         let registration =

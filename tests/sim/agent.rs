@@ -58,6 +58,7 @@ impl Agent {
             peer_port: config.advertise.port(),
             check_tls: Vec::new(),
             exec_checks: false,
+            supervises_app: false,
             // Registrations would be persisted on the real disk.
             data_dir: None,
         };

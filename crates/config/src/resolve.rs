@@ -77,13 +77,15 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     listeners::check(&file.http, &file.upstreams)?;
     let etcd = etcd(&file.limits)?;
     let dns = super::dns::dns(file.dns.clone(), &flags.dns, datacenter.clone())?;
-    let (cluster, registration) = members(&file, flags, node, previous.as_ref())?;
+    let (cluster, mut registration) = members(&file, flags, node, previous.as_ref())?;
     let http = listeners::resolve(&file.http, &cluster)?;
     let may_be_server = cluster.data_dir.is_some()
         && !matches!(cluster.role, ConfiguredRole::Edge | ConfiguredRole::Relay);
+    let app = super::run::app(file.run.take(), flags.run.clone(), &http.listen)?;
+    registration.supervises_app = app.as_ref().is_some_and(|app| !app.command.is_empty());
     let resolved = Resolved {
         links: file.datacenters.resolve(&datacenter, file.translate_wan_addrs, may_be_server)?,
-        app: super::run::app(file.run.take(), flags.run.clone(), &http.listen)?,
+        app,
         registration,
         consul: remora_consul::Config {
             datacenter: datacenter.clone(),
@@ -337,6 +339,7 @@ fn members(
         peer_port: advertise.port(),
         check_tls: super::check_tls::resolve(&file.check_tls)?,
         exec_checks: file.exec_checks,
+        supervises_app: false,
         data_dir: data_dir.clone(),
     };
     let auto_tls = file.http.tls.as_ref().filter(|tls| tls.auto);

@@ -115,6 +115,7 @@ impl Api {
                 peer_port: 8300,
                 check_tls: Vec::new(),
                 exec_checks: true,
+                supervises_app: false,
                 data_dir: None,
             },
             cluster.clone(),

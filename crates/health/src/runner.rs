@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, broadcast, mpsc};
 use tokio::time::Instant;
 
 use remora_lifecycle::{Shutdown, TaskContext, Tasks};
@@ -63,6 +63,20 @@ struct Shared {
     probes: Counter,
     status_changes: Counter,
     times: ProbeTimes,
+    trigger: ProbeTrigger,
+}
+
+/// Runs probes ahead of their schedule. Each holds the sender that it receives until it has reported.
+#[derive(Debug, Clone)]
+pub struct ProbeTrigger(broadcast::Sender<mpsc::Sender<()>>);
+
+impl ProbeTrigger {
+    /// Returns once every probe has run again, and sent what it has found.
+    pub async fn run_all(&self) {
+        let (running, mut done) = mpsc::channel(1);
+        drop(self.0.send(running));
+        done.recv().await;
+    }
 }
 
 impl Runner {
@@ -88,6 +102,7 @@ impl Runner {
                 Counter::default(),
             ),
             times: ProbeTimes::default(),
+            trigger: ProbeTrigger(broadcast::Sender::new(1)),
         };
         let service_permits = BTreeMap::new();
         Ok((Runner { running: BTreeMap::new(), service_permits, starts: 0, shared }, received))
@@ -96,6 +111,10 @@ impl Runner {
     /// Returns the times of the last and next run of each check.
     pub fn times(&self) -> ProbeTimes {
         self.shared.times.clone()
+    }
+
+    pub fn trigger(&self) -> ProbeTrigger {
+        self.shared.trigger.clone()
     }
 
     /// Runs a check from now on. A check that already runs with the same definition isn't
@@ -177,8 +196,9 @@ async fn watch(shared: Shared, running: Running, probe: Probe) {
     let mut starting = true;
     let mut next = started;
     let mut gap = early;
+    let mut trigger = shared.trigger.0.subscribe();
     loop {
-        tokio::time::sleep_until(next).await;
+        let _triggered = tokio::time::timeout_at(next, trigger.recv()).await;
         // The semaphores are never closed.
         let permits = (service_permits.acquire().await, shared.permits.acquire().await);
         let probed = Instant::now();

@@ -95,7 +95,7 @@ impl CatalogUpdate {
             };
             let subjects = subjects(&edits);
             let leaves = matches!(pending.request, LocalRequest::Leave);
-            let stops = matches!(pending.request, LocalRequest::Withdraw);
+            let stops = pending.request.is_last() && !leaves;
             // Leaving and stopping concern every row.
             let conflicts = ((leaves || stops) && self.touched != RowIds::default())
                 || !subjects.services.is_disjoint(&self.touched.services)
@@ -114,8 +114,11 @@ impl CatalogUpdate {
             if leaves && (registers || state.node(local.folded.as_str()).is_some()) {
                 self.push(CatalogOp::RemoveNode(local.folded.clone()));
             }
-            if stops && state.sessions_on(&local.folded).next().is_some() {
-                let presence_ttl = local.node.presence_ttl.max(limits::AGENT_RESTART_GRACE);
+            // Even an unchanged node is written, because the command also releases the name.
+            if stops {
+                let grace =
+                    state.sessions_on(&local.folded).next().map(|_| limits::AGENT_RESTART_GRACE);
+                let presence_ttl = local.node.presence_ttl.max(grace.unwrap_or_default());
                 self.push(CatalogOp::PutNode(NodeDef { presence_ttl, ..local.node.clone() }));
             }
         }

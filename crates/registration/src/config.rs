@@ -35,6 +35,8 @@ pub struct Config {
     pub peer_port: u16,
     /// True if checks that are registered by API may run programs on this host.
     pub exec_checks: bool,
+    /// True if the app starts and stops with the agent.
+    pub supervises_app: bool,
     /// Where services registered by API are persisted; none: they are not.
     pub data_dir: Option<PathBuf>,
 }
@@ -62,7 +64,7 @@ impl Config {
             presence_ttl: self.presence_ttl,
         };
         let mut local = LocalState::new(node, self.peer_port, self.exec_checks);
-        local.node_id = self.node_id;
+        (local.node_id, local.supervises_app) = (self.node_id, self.supervises_app);
         let presence = Check::new(presence_check(), Source::System);
         local.edit(Edit::PutCheck(presence.with_result(Health::Passing, PRESENT)));
         for edit in configure(&local, &State::default(), &self.services, &self.checks)? {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
-use remora_cluster::ProposeError;
-use remora_health::{ProbeTime, ProbeTimes, TlsTable, truncate_note};
+use remora_cluster::{Cluster, KeepAlive, ProposeError};
+use remora_health::{ProbeTime, ProbeTimes, ProbeTrigger, TlsTable, truncate_note};
 use remora_lifecycle::{Backoff, Gate, ReadinessGates};
 use remora_model::{CheckDef, Folded, Health, ServiceDef};
 use remora_state::State;
@@ -18,6 +18,8 @@ use super::restart::RestartPhase;
 
 /// How long a clean stop waits for the update of the catalog.
 const WITHDRAW_DEADLINE: Duration = Duration::from_secs(5);
+/// How long a stop waits for the last probes, and for the last heartbeat.
+const LAST_ROUND_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The channel on which the worker responds to a request.
 pub(super) type Answer = oneshot::Sender<Result<(), RegistrationError>>;
@@ -39,6 +41,7 @@ pub struct Registration {
     pub(super) node: Folded,
     pub(super) latest: LatestResults,
     pub(super) probe_times: ProbeTimes,
+    pub(super) probes: ProbeTrigger,
     pub(super) check_tls: TlsTable,
     pub(super) readiness_gates: ReadinessGates,
 }
@@ -141,6 +144,17 @@ impl Registration {
     pub async fn withdraw(&self) -> Result<(), RegistrationError> {
         self.readiness_gates.open(Gate::Withdrawing);
         self.end(LocalRequest::Withdraw).await
+    }
+
+    /// Like [`Self::withdraw`], but the apps keep their health until the node's TTL expires. They are
+    /// probed once more, in case they have stopped just before the agent.
+    pub async fn suspend(&self, cluster: &Cluster) -> Result<(), RegistrationError> {
+        self.readiness_gates.open(Gate::Withdrawing);
+        let _ = tokio::time::timeout(LAST_ROUND_TIMEOUT, self.probes.run_all()).await;
+        // The next process gets the whole TTL.
+        let _ =
+            tokio::time::timeout(LAST_ROUND_TIMEOUT, cluster.keep_alive(KeepAlive::Presence)).await;
+        self.end(LocalRequest::Suspend).await
     }
 
     /// Removes the node and everything on it from the catalog, whatever registered it. Nothing can

@@ -65,7 +65,7 @@ pub fn start(
     let mut local = config.local_state()?;
     local.approved_checks = persisted.approved_checks();
     let (runner, findings) = Runner::new(check_tls.clone(), &context, metrics)?;
-    let probe_times = runner.times();
+    let (probe_times, probes) = (runner.times(), runner.trigger());
     let (requests, received) = mpsc::channel(limits::REGISTRATION_QUEUE);
     let gone = Arc::new(Notify::new());
     // The heartbeats stop with the worker. After a withdrawal nothing may register the node again.
@@ -90,5 +90,5 @@ pub fn start(
         worker.run(inputs).await;
         stop_heartbeats.begin();
     });
-    Ok(Registration { requests, node, latest, probe_times, check_tls, readiness_gates })
+    Ok(Registration { requests, node, latest, probe_times, probes, check_tls, readiness_gates })
 }

@@ -52,6 +52,7 @@ pub(super) struct LocalState {
     pub(super) node_id: Option<Uuid>,
     /// True if checks that were registered by API may run programs.
     pub(super) exec_checks: bool,
+    pub(super) supervises_app: bool,
     pub(super) approved_checks: ApprovedChecks,
     /// Encrypts the credentials of checks. None until it is requested.
     pub(super) key: Option<Arc<SetOnce<SealingKey>>>,
@@ -85,6 +86,7 @@ impl LocalState {
             node_id: None,
             exec_checks,
             approved_checks: ApprovedChecks::default(),
+            supervises_app: false,
             key: None,
             former_instances: FormerInstances::default(),
             folded: Folded::new(&node.name),

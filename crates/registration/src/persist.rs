@@ -273,7 +273,7 @@ impl PersistedServices {
         let allowed = |def: &CheckDef| local.exec_checks || !runs_program(def);
         let checks = self.checks.into_iter().filter(|def| local.check(&def.id).is_none());
         let checks = checks.filter(allowed).map(|def| match state.check(&local.folded, &def.id) {
-            Some(row) if row.source == Source::Api => adopted_check(def, row, state),
+            Some(row) if row.source == Source::Api => adopted_check(local, def, row, state),
             _ => Check::new(def, Source::Api),
         });
         edits.extend(checks.map(Edit::PutCheck));

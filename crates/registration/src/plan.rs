@@ -38,8 +38,16 @@ pub(super) enum LocalRequest {
     DrainUntilStop,
     Restart(RestartPhase),
     Withdraw,
+    /// The agent stops, and its apps keep running.
+    Suspend,
     /// Removes the node from the catalog, with everything on it.
     Leave,
+}
+
+impl LocalRequest {
+    pub(super) fn is_last(&self) -> bool {
+        matches!(self, LocalRequest::Withdraw | LocalRequest::Suspend | LocalRequest::Leave)
+    }
 }
 
 /// Returns the edits for a request, in the order in which the catalog has to apply them.
@@ -95,6 +103,10 @@ fn edits_for(
         LocalRequest::DrainUntilStop => Ok(vec![drain(DRAINED)]),
         LocalRequest::Restart(phase) => Ok(restart::edits(*phase)),
         LocalRequest::Withdraw => Ok(withdraw(local, state)),
+        LocalRequest::Suspend => {
+            let own = local.services().filter(|service| service.source == Source::System);
+            Ok(own.map(|service| Edit::RemoveService(service.def.id.clone())).collect())
+        }
         // The local state needs no edit, because the agent stops.
         LocalRequest::Leave => Ok(Vec::new()),
     }
@@ -211,7 +223,7 @@ pub fn is_drained(state: &State, node: &Folded) -> bool {
     checks.any(|row| row.source == Source::System)
 }
 
-/// Returns the edits for a clean stop. The node and everything on it are no longer healthy. Only
+/// Returns the edits for a stop together with the apps. Nothing on the node stays healthy. Only
 /// the rows that were registered by API stay, for the next start. A server is expected to return:
 /// it may be silent for as long as any agent, so that an upgrade loses no locks of sessions on its
 /// node. The same holds for an agent with sessions of apps. These depend on its heartbeat and on

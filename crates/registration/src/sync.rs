@@ -65,7 +65,7 @@ pub(super) fn adopt_catalog(local: &LocalState, state: &State, scope: &Scope) ->
 }
 
 /// Returns edits that restore the last status of checks of the config file that have no result yet,
-/// if sessions depend on them or if they replace checks that were mirrored from Consul.
+/// if it still holds or if they replace checks that were mirrored from Consul.
 pub(super) fn restore_statuses(local: &LocalState, state: &State) -> Vec<Edit> {
     let node = &local.folded;
     let fresh =
@@ -74,10 +74,7 @@ pub(super) fn restore_statuses(local: &LocalState, state: &State) -> Vec<Edit> {
         if let Some(status) = check.mirrored_status(node, state) {
             return Some(Check { status, ..check.clone() });
         }
-        if !has_dependent_session(state, node, &check.def.id) {
-            return None;
-        }
-        let row = state.check(node, &check.def.id)?;
+        let row = state.check(node, &check.def.id).filter(|row| still_holds(local, row, state))?;
         Some(check.clone().with_result(row.status, &row.output))
     });
     resumed.map(Edit::PutCheck).collect()
@@ -111,7 +108,7 @@ fn adopt(local: &LocalState, state: &State, scope: &Scope, edits: &mut Vec<Edit>
             && local.check(&row.def.id).is_none()
             && let Some(def) = runnable_def(local, row)
         {
-            edits.push(Edit::PutCheck(adopted_check(def, row, state)));
+            edits.push(Edit::PutCheck(adopted_check(local, def, row, state)));
         }
     }
 }
@@ -124,17 +121,34 @@ fn runnable_def(local: &LocalState, row: &CheckRow) -> Option<CheckDef> {
 }
 
 /// Returns a check of an earlier run. It is critical until its first result. It keeps its status if
-/// no agent runs it, if a session depends on it, or if it has a TTL, which then starts anew.
-pub(super) fn adopted_check(def: CheckDef, row: &CheckRow, state: &State) -> Check {
+/// no agent runs it, if that status still holds, or if it has a TTL, which then starts anew.
+pub(super) fn adopted_check(
+    local: &LocalState,
+    def: CheckDef,
+    row: &CheckRow,
+    state: &State,
+) -> Check {
     let keeps_status = matches!(
         def.kind,
         CheckKind::Static | CheckKind::Maintenance | CheckKind::Presence | CheckKind::Ttl { .. }
     );
     let check = Check::new(def, row.source);
-    if keeps_status || has_dependent_session(state, &row.node, &row.def.id) {
+    if keeps_status || still_holds(local, row, state) {
         return check.with_result(row.status, &row.output);
     }
     check.with_result(Health::Critical, NOT_CHECKED_YET)
+}
+
+/// Returns whether a result of the agent's last run counts until the next one. It does if the apps
+/// have stayed in service meanwhile, or if a session would end otherwise.
+fn still_holds(local: &LocalState, row: &CheckRow, state: &State) -> bool {
+    let mut of_node = state.checks_of(&row.node, "").iter();
+    let was_down = of_node.any(|it| it.source == Source::System && it.status == Health::Critical);
+    !was_down
+        && !local.supervises_app
+        && row.source != Source::Catalog
+        && row.def.kind != CheckKind::Static
+        || has_dependent_session(state, &row.node, &row.def.id)
 }
 
 /// Returns the operations that make the catalog match the local state; none if it does.

@@ -150,6 +150,10 @@ impl Worker {
                     if heard == 0 {
                         return;
                     }
+                    // A stop must not overtake the last results.
+                    while let Ok(finding) = inputs.findings.try_recv() {
+                        self.handle_finding(finding);
+                    }
                     requests.drain(..).for_each(|request| self.handle_request(request));
                 }
                 _ = inputs.findings.recv_many(&mut findings, MAX_BATCH) => {
@@ -609,9 +613,8 @@ impl Worker {
 
     fn reject_all(&mut self, error: &RegistrationError) {
         for pending in std::mem::take(&mut self.queue) {
-            let ends = matches!(pending.request, LocalRequest::Withdraw | LocalRequest::Leave);
             // An agent that is refused its name has nothing in the catalog to withdraw.
-            if ends && matches!(error, RegistrationError::Refused(_)) {
+            if pending.request.is_last() && matches!(error, RegistrationError::Refused(_)) {
                 self.withdrawn = true;
                 pending.answer(Ok(()));
             } else {

@@ -163,6 +163,12 @@ pub enum NameChange {
 #[derive(Default)]
 pub struct SeenClaims(OrdMap<NodeId, Arc<NameClaim>>);
 
+impl SeenClaims {
+    pub fn is_released(&self, id: NodeId) -> bool {
+        self.0.get(&id).is_some_and(|claim| claim.released)
+    }
+}
+
 /// The tables of claims, of service limits, and of the tokens that members joined with.
 #[derive(Clone, Default)]
 pub(super) struct Names {
@@ -228,6 +234,10 @@ impl State {
 
     pub fn claim(&self, id: NodeId) -> Option<&Arc<NameClaim>> {
         self.names.claims.get(&id)
+    }
+
+    pub fn seen_claims(&self) -> SeenClaims {
+        SeenClaims(self.names.claims.clone())
     }
 
     /// Returns the members whose claims differ from `seen`, and advances it to this state. The time

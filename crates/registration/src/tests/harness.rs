@@ -31,6 +31,7 @@ pub(super) fn config(services: Vec<(ServiceDef, Vec<CheckDef>)>) -> Config {
         peer_port: 8300,
         check_tls: Vec::new(),
         exec_checks: false,
+        supervises_app: false,
         data_dir: None,
     }
 }

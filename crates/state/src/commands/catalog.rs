@@ -5,15 +5,17 @@ use std::sync::Arc;
 use remora_model::{CheckDef, Folded, Health, NodeId, ServiceDef, Source};
 
 use super::change_set::ChangeSet;
-use super::{capacity, members, node_ids, take_over};
+use super::{capacity, members, names, node_ids, take_over};
 use crate::State;
-use crate::catalog::agent_health::{ABSENT, PRESENCE_CHECK, presence_check};
+use crate::catalog::agent_health::{ABSENT, LEFT, PRESENCE_CHECK, presence_check};
 use crate::change::Change;
 use crate::command::{CatalogOp, CommandRejected, Outcome};
 use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef, NodeRow};
 
 /// The feature level from which on a removed member cannot register its node again.
 const REMOVED_MEMBER_LEVEL: u32 = 5;
+/// The feature level from which on the expiry of a stopped agent withdraws its configured services.
+const LATE_WITHDRAWAL_LEVEL: u32 = 7;
 
 pub(super) fn apply_op(
     change_set: &mut ChangeSet<'_>,
@@ -223,7 +225,9 @@ pub(super) fn mark_failed(
     agents: &[NodeId],
 ) -> Result<Outcome, CommandRejected> {
     for node in nodes_of(change_set, agents) {
-        if change_set.state().check(&node, PRESENCE_CHECK).is_some() {
+        if has_stopped(change_set.state(), &node) {
+            withdraw(change_set, &node);
+        } else if change_set.state().check(&node, PRESENCE_CHECK).is_some() {
             report(change_set, &node, PRESENCE_CHECK, Health::Critical, ABSENT);
         } else {
             let def = presence_check();
@@ -231,6 +235,26 @@ pub(super) fn mark_failed(
         }
     }
     Ok(Outcome::Done)
+}
+
+fn has_stopped(state: &State, node: &Folded) -> bool {
+    let claim = state.node(node.as_str()).and_then(|row| state.claim(row.def.agent?));
+    state.identity.level >= LATE_WITHDRAWAL_LEVEL
+        && claim.is_some_and(|claim| claim.released)
+        && state.check(node, PRESENCE_CHECK).is_some()
+}
+
+/// Withdraws what an agent has left in service at a clean stop, from which it has not returned.
+fn withdraw(change_set: &mut ChangeSet<'_>, node: &Folded) {
+    let base = change_set.base();
+    report(change_set, node, PRESENCE_CHECK, Health::Critical, LEFT);
+    for row in base.instances_on_node(node).filter(|row| row.source == Source::Config) {
+        remove_instance(change_set, node, &row.def.id);
+    }
+    for row in base.checks_of(node, "").iter().filter(|row| row.source == Source::Config) {
+        remove_check(change_set, node, &row.def.id);
+    }
+    names::remove_if_empty(change_set, node);
 }
 
 /// Removes the nodes of failed agents from the catalog. Edges also leave the members until they

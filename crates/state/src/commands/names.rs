@@ -194,20 +194,22 @@ fn write(
     }
     catalog::apply_op(change_set, ops)?;
     if releases {
-        // An empty node would only be a critical check that nobody can fix.
-        if is_empty(change_set.state(), &node) {
-            catalog::remove_node(change_set, &node);
-        }
+        remove_if_empty(change_set, &node);
         put(change_set, id, NameClaim { released: true, challenge: None, ..row });
     }
     Ok(Outcome::Done)
 }
 
-/// Returns true if the node has nothing that its agent's next run would need.
-fn is_empty(state: &State, node: &Folded) -> bool {
-    state.instances_on_node(node).next().is_none()
+/// Removes a node that has nothing which its agent's next run would need. It would only be a critical
+/// check that nobody can fix.
+pub(super) fn remove_if_empty(change_set: &mut ChangeSet<'_>, node: &Folded) {
+    let state = change_set.state();
+    if state.instances_on_node(node).next().is_none()
         && state.sessions_on(node).next().is_none()
         && state.checks_on_node(node).all(|row| row.source == Source::System)
+    {
+        catalog::remove_node(change_set, node);
+    }
 }
 
 fn claim_of(state: &State, id: NodeId) -> NameClaim {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use remora_model::{Index, LeaseId, NodeId, SessionId};
 use remora_raft::StatusSignal;
+use remora_state::names::SeenClaims;
 use remora_state::{Command, EXPIRE_GRANT_LEVEL, Key, LivenessRows, State};
 
 use super::expiry_pause::{ExpiryPause, Presence};
@@ -181,6 +182,7 @@ pub struct TtlTable {
     me: NodeId,
     servers: BTreeSet<NodeId>,
     pause: ExpiryPause,
+    claims: SeenClaims,
 }
 
 impl TtlTable {
@@ -226,7 +228,8 @@ impl TtlTable {
             }),
             _ => None,
         });
-        agents.filter(|agent| agent.id != self.me).collect()
+        // The silence of a stopped agent is no sign of a partition.
+        agents.filter(|agent| agent.id != self.me && !self.claims.is_released(agent.id)).collect()
     }
 
     /// Ends the pause for a subject that was renewed, or is gone.
@@ -244,6 +247,7 @@ impl TtlTable {
     /// Updates the table from the state. New and changed subjects get their full TTL from now on.
     /// Only what has changed since the last call is looked at.
     pub fn sync(&mut self, state: &State, now: Moment) {
+        self.claims = state.seen_claims();
         let old = std::mem::replace(&mut self.rows, state.liveness_rows());
         let mut subjects = changed_subjects(state, &old);
         if self.settings != ttl_settings(state) {
