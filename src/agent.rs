@@ -237,6 +237,7 @@ impl Agent {
                 registration: registration.clone(),
                 dns: dns.clone(),
                 listing: listing.clone(),
+                was_healthy: false.into(),
             }),
             has_ui: http.has_ui,
             api_issuer,

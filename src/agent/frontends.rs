@@ -1,6 +1,7 @@
 //! Connects the admin endpoints to this agent's other frontends, which `admin` does not depend on.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -11,6 +12,7 @@ use remora_access::{Resource, Visibility};
 use remora_admin_api::{InstanceName, UpstreamInstance, UpstreamTotal};
 use remora_dns::QueryTotals;
 use remora_files::{Progress, Renders};
+use remora_lifecycle::Gate;
 use remora_proxy::{Proxy, Traffic};
 use remora_registration::Registration;
 use remora_state::State;
@@ -25,6 +27,8 @@ pub(super) struct Frontends {
     pub(super) registration: Registration,
     pub(super) dns: remora_dns::Handle,
     pub(super) listing: Listing,
+    /// A later failure must not make the pod unready: for its Services, its own probes decide.
+    pub(super) was_healthy: AtomicBool,
 }
 
 fn json(rows: impl Serialize) -> Value {
@@ -87,6 +91,11 @@ impl remora_admin::Frontends for Frontends {
 
     fn with_latest(&self, state: Arc<State>) -> Arc<State> {
         self.registration.with_latest(state)
+    }
+
+    fn has_been_healthy(&self) -> bool {
+        let is_healthy = self.listing.gates.is_open(Gate::Registered) && self.listing.is_healthy();
+        self.was_healthy.fetch_or(is_healthy, Ordering::Relaxed) || is_healthy
     }
 
     fn dns(&self, service: &str, reader: Visibility) -> Vec<String> {

@@ -141,6 +141,11 @@ pub async fn ready(
     // etcd's learners serve no reads and are not ready. A standby serves everything, so it is
     // ready.
     checks.push(("non_learner", None));
+    // Only on request: the agent must be ready before its app can start.
+    if only.as_ref().is_some_and(|Path(only)| only == "instances") {
+        let failure = || "a check of this agent's instances has not passed yet".to_owned();
+        checks.push(("instances", (!parts.frontends.has_been_healthy()).then(failure)));
+    }
     let corrupt = parts.cluster.snapshot().has_alarm(AlarmKind::Corrupt);
     checks.push(("data_corruption", corrupt.then(|| "alarm activated: CORRUPT".to_owned())));
     respond(&parts, checks, only, &request)

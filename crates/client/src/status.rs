@@ -13,6 +13,8 @@ pub enum Probe {
     /// Everything that needs no leader.
     WithoutLeader,
     Registered,
+    /// The agent's instances have been healthy since its start.
+    Instances,
     /// The agent has everything that was acknowledged before. This needs a quorum.
     LinearizableRead,
 }
@@ -86,6 +88,7 @@ impl Client {
         let path = match probe {
             Probe::WithoutLeader => "/readyz?exclude=linearizable_read",
             Probe::Registered => "/readyz/registered",
+            Probe::Instances => "/readyz/instances",
             Probe::LinearizableRead => "/readyz/linearizable_read",
         };
         self.fetch(path).await?.check()

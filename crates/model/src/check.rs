@@ -240,6 +240,8 @@ impl CheckDef {
     pub const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
     /// The id of the check that takes a node out of service while its agent stops the app.
     pub const DRAINING: &str = "agentDraining";
+    /// The same after `remora drain`, which precedes the stop of an app by its scheduler.
+    pub const DRAINED: &str = "agentDrained";
 
     /// Returns whether this is a maintenance check. An agent other than the node's own registers
     /// such a check through the catalog. The catalog has no check kinds, so the id is tested too.

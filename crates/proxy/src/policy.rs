@@ -229,7 +229,7 @@ pub(crate) enum Standing {
     Failing,
     /// Its agent is unreachable, which says nothing about the instance.
     AgentLost,
-    /// Its agent is stopping it, and ends its connections by killing it after its grace period.
+    /// Its agent or scheduler is stopping it, and kills it after its grace period.
     Stopping,
     /// It is deregistered or in maintenance, or has lost the tag or changed its address.
     Left,

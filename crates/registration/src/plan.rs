@@ -15,7 +15,7 @@ use super::{RegistrationError, validate};
 /// The check that takes a node out of service while the agent's app shuts down.
 pub(super) const DRAINING: &str = CheckDef::DRAINING;
 /// The same on a client's request. Unlike `DRAINING`, it outlasts a restart of the app.
-const DRAINED: &str = "agentDrained";
+const DRAINED: &str = CheckDef::DRAINED;
 /// The check that makes a node critical while its agent is stopped and expected to return.
 const STOPPED: &str = "agentStopped";
 

@@ -24,6 +24,9 @@ pub(in crate::cli) struct Args {
         value_parser = crate::cli::flags::duration
     )]
     wait: Option<Duration>,
+    /// Also require that the agent's instances have become healthy, as a pod's readiness probe
+    #[arg(long)]
+    instances: bool,
     #[command(flatten)]
     api: ApiArgs,
 }
@@ -44,7 +47,8 @@ async fn check(args: &Args) -> Result {
     let api = args.api.open()?;
     // The agent can serve its app even while the cluster has no leader. A server passes the first
     // probe before it has registered.
-    for probe in [Probe::WithoutLeader, Probe::Registered] {
+    let instances = args.instances.then_some(Probe::Instances);
+    for probe in [Probe::WithoutLeader, Probe::Registered].into_iter().chain(instances) {
         if let Some(failed) = api.probe_failures(probe).await? {
             return Err(anyhow!("not ready: {}", failed.join("; ")).into());
         }

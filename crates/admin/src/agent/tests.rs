@@ -70,6 +70,10 @@ impl Frontends for Recorder {
         state
     }
 
+    fn has_been_healthy(&self) -> bool {
+        true
+    }
+
     fn render(&self, file: &str) -> bool {
         file == "/f"
     }

@@ -158,7 +158,8 @@ pub(crate) fn standing(
             .is_some_and(|now| EndpointKey::of(&now) == EndpointKey::of(endpoint));
     let failing = || view.all_checks().filter(|check| check.status == Health::Critical);
     let is_agent_lost = failing().any(|check| check.def.kind == CheckKind::Presence);
-    if is_member && !is_agent_lost && failing().any(|check| &*check.def.id == CheckDef::DRAINING) {
+    let drains = [CheckDef::DRAINING, CheckDef::DRAINED];
+    if is_member && !is_agent_lost && failing().any(|check| drains.contains(&&*check.def.id)) {
         Standing::Stopping
     } else if !is_member || failing().any(|check| check.def.is_maintenance()) {
         Standing::Left
