@@ -185,11 +185,13 @@ impl Agent {
         if let Some(issuer) = &api_issuer {
             cluster.share_authority(issuer);
         }
+        let is_sync = resolved.kubernetes_sync.is_some();
+        if is_sync {
+            resolved.registration.meta.insert(remora_admin::SYNC_META.into(), "true".into());
+        }
         let (own, context) = (cluster.clone(), frontends.clone());
         let registration =
             remora_registration::start(resolved.registration, own, context, &metrics)?;
-        // The synced pods outlive the agent. Its successor adopts their instances.
-        let withdraws = resolved.kubernetes_sync.is_none();
         if let Some(namespaces) = resolved.kubernetes_sync {
             let api_server = ApiServer::of_this_pod().context("kubernetes_sync")?;
             let (cluster, registration, context) =
@@ -241,6 +243,7 @@ impl Agent {
             }),
             has_ui: http.has_ui,
             api_issuer,
+            is_sync,
         };
         let (agent_control, control_requests) = AgentControl::new();
         let consul = with_addresses(resolved.consul, &http, &dns);
@@ -275,7 +278,8 @@ impl Agent {
             listeners,
             traces,
             control_requests,
-            withdraws,
+            // The synced pods outlive the agent. Its successor adopts their instances.
+            withdraws: !is_sync,
             is_sidecar: resolved.sidecar,
         })
     }

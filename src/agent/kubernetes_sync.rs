@@ -10,9 +10,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use remora_cluster::Cluster;
-use remora_kubernetes::{ApiServer, Instance, Instances, NAMESPACE_META, SliceWatch};
+use remora_kubernetes::{
+    ALL_NAMESPACES, ApiServer, Instance, Instances, NAMESPACE_META, SliceWatch,
+};
 use remora_lifecycle::{Gate, Level, TaskContext};
-use remora_model::{CheckDef, CheckKind, Folded};
+use remora_model::{CheckDef, CheckKind, Folded, limits};
 use remora_registration::{Registration, RegistrationError, SERVERS};
 use remora_state::State;
 
@@ -49,14 +51,14 @@ impl KubernetesSync {
     async fn follow(&self, namespace: &str, wanted: &watch::Sender<Namespaces>) {
         let subject = format!("{SUBJECT}/{namespace}");
         let report = |result| match result {
-            Ok(instances) => {
-                self.context.status_board.clear(&subject);
+            Ok((instances, problem)) => {
+                self.report(&subject, problem);
                 wanted.send_modify(|all| drop(all.insert(namespace.to_owned(), Some(instances))));
             }
             Err(error) => {
                 let text =
                     format!("the Services of the namespace {namespace} may be stale: {error}");
-                self.warn(&subject, text);
+                self.report(&subject, Some(text));
             }
         };
         SliceWatch { api_server: &self.api_server, namespace }.run(report).await;
@@ -66,11 +68,8 @@ impl KubernetesSync {
         self.context.readiness_gates.wait(Gate::Registered).await;
         let node = self.cluster.name().folded();
         loop {
-            let updates = plan(&self.cluster.snapshot(), &node, &wanted.borrow_and_update());
-            match self.apply(&updates).await {
-                Ok(()) => self.context.status_board.clear(SUBJECT),
-                Err(text) => self.warn(SUBJECT, text),
-            }
+            let (updates, cut) = plan(&self.cluster.snapshot(), &node, &wanted.borrow_and_update());
+            self.report(SUBJECT, cut.or(self.apply(&updates).await.err()));
             let _ = timeout(RESYNC, wanted.changed()).await;
         }
     }
@@ -119,8 +118,9 @@ impl KubernetesSync {
         Ok(())
     }
 
-    fn warn(&self, subject: &str, text: String) {
+    fn report(&self, subject: &str, problem: Option<String>) {
         let board = &self.context.status_board;
+        let Some(text) = problem else { return board.clear(subject) };
         if !board.contains(subject) {
             tracing::warn!("{text}");
         }
@@ -137,19 +137,38 @@ fn is_unready(state: &State, node: &Folded, id: &str) -> bool {
     state.check(node, &unready_check(id).id).is_some()
 }
 
-/// Returns the updates that make the catalog match. New instances come before removals, so that a
-/// service whose pods were replaced is never empty.
-fn plan(state: &State, node: &Folded, wanted: &Namespaces) -> Vec<Update> {
-    let changed = wanted.values().flatten().flatten().filter(|(id, instance)| {
+/// Returns the instances that fit on one node, and a warning if that is not all. Services take
+/// turns, so only the largest lose instances.
+fn select(wanted: &Namespaces) -> (BTreeMap<&str, &Instance>, Option<String>) {
+    let mut all = Vec::from_iter(wanted.values().flatten().flat_map(Instances::values));
+    all.sort_by_key(|it| (&it.def.name, !it.is_ready));
+    let services = all.chunk_by(|a, b| a.def.name == b.def.name);
+    let mut ranked =
+        Vec::from_iter(services.flat_map(|service| service.iter().copied().enumerate()));
+    ranked.sort_by_key(|(rank, _)| *rank);
+    let max = limits::INSTANCES_PER_AGENT;
+    let warning = ranked.iter().skip(max).next_back().map(|(_, largest)| {
+        format!("{} lacks instances: an agent syncs at most {max}", largest.def.name)
+    });
+    (ranked.into_iter().take(max).map(|(_, it)| (&*it.def.id, it)).collect(), warning)
+}
+
+/// Returns the updates that make the catalog match, and a warning. New instances come before
+/// removals, so that a service whose pods were replaced is never empty.
+fn plan(state: &State, node: &Folded, wanted: &Namespaces) -> (Vec<Update>, Option<String>) {
+    let (selected, warning) = select(wanted);
+    let changed = selected.iter().filter(|(id, instance)| {
         state.instance(node, id).is_none_or(|row| row.def != instance.def)
             || instance.is_ready == is_unready(state, node, id)
     });
+    let is_listed = |name: &str| wanted.get(name).is_none_or(Option::is_some);
     let gone = state.instances_on_node(node).filter(|row| {
-        row.def.meta.get(NAMESPACE_META).is_some_and(|namespace| match wanted.get(namespace) {
-            Some(listed) => listed.as_ref().is_some_and(|all| !all.contains_key(&row.def.id)),
-            None => true,
-        })
+        row.def
+            .meta
+            .get(NAMESPACE_META)
+            .is_some_and(|it| is_listed(it) && is_listed(ALL_NAMESPACES))
+            && !selected.contains_key(&*row.def.id)
     });
-    let puts = changed.map(|(_, instance)| Update::Put(instance.clone()));
-    puts.chain(gone.map(|row| Update::Remove(row.def.id.clone()))).collect()
+    let puts = changed.map(|(_, instance)| Update::Put(Instance::clone(instance)));
+    (puts.chain(gone.map(|row| Update::Remove(row.def.id.clone()))).collect(), warning)
 }

@@ -5,14 +5,19 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use remora_admin_api::{AgentStatus, Level, Problem};
+use remora_admin_api::{AgentStatus, Kind, Level, Problem};
 use remora_cluster::{Cluster, MAX_REPORT, REPORT_TTL};
+use remora_lifecycle::Gate;
 use remora_model::limits;
 use remora_telemetry::{Reading, Value};
 
 use super::{AdminParts, diagnosis, status};
 
 const INTERVAL: Duration = Duration::from_secs(3);
+/// Marks the node of a sync. Its TTL is long, so it reports even while all is well, and its silence is
+/// a problem.
+pub const SYNC_META: &str = "remora-kubernetes-sync";
+const NO_PROBLEMS: &[u8] = b"[]";
 
 pub(super) fn start(parts: &Arc<AdminParts>) {
     parts.context.spawn_until_shutdown("problem reports", report(parts.clone()));
@@ -22,41 +27,52 @@ pub(super) fn start(parts: &Arc<AdminParts>) {
 
 /// Sends nothing while all is well. What an earlier process has reported expires.
 async fn report(parts: Arc<AdminParts>) {
-    let mut sent = Vec::new();
-    let mut sent_at = Instant::now();
+    let idle = if parts.is_sync { NO_PROBLEMS } else { &[] };
+    let (mut report, mut sent, mut sent_at) = (idle.to_vec(), Vec::new(), Instant::now());
+    if parts.is_sync {
+        parts.context.readiness_gates.wait(Gate::Synced).await;
+    }
     while parts.cluster.require_server().is_err() {
-        sleep(INTERVAL).await;
-        let board = Some(status::status_board(&parts));
-        let upstreams = Some(parts.frontends.upstreams());
-        let report =
-            encode(diagnosis::find_own(AgentStatus { upstreams, board, ..Default::default() }));
         let is_due = report != sent || !report.is_empty() && sent_at.elapsed() >= REPORT_TTL / 4;
         if is_due && parts.cluster.report_problems(report.clone().into()).await {
             (sent, sent_at) = (report, Instant::now());
         }
+        sleep(INTERVAL).await;
+        let board = Some(status::status_board(&parts));
+        let upstreams = Some(parts.frontends.upstreams());
+        let problems = diagnosis::find_own(AgentStatus { upstreams, board, ..Default::default() });
+        report = encode(problems).unwrap_or(idle.to_vec());
     }
 }
 
 /// Encodes the first problems, as many as fit.
-fn encode(mut problems: Vec<Problem>) -> Vec<u8> {
+fn encode(mut problems: Vec<Problem>) -> Option<Vec<u8>> {
     problems.truncate(limits::EDGE_PROBLEMS);
     let mut reports =
         (1..=problems.len()).rev().flat_map(|len| serde_json::to_vec(&problems[..len]));
-    reports.find(|report| report.len() <= MAX_REPORT).unwrap_or_default()
+    reports.find(|report| report.len() <= MAX_REPORT)
 }
 
 /// Returns the reported problems by the name of their agent.
-pub(super) fn read(cluster: &Cluster) -> impl Iterator<Item = (String, Vec<Problem>)> + use<> {
+pub(super) fn read(cluster: &Cluster) -> Vec<(String, Vec<Problem>)> {
+    let Some((reports, is_complete)) = cluster.reported_problems() else { return Vec::new() };
     let state = cluster.snapshot();
-    cluster.reported_problems().into_iter().filter_map(move |(agent, report)| {
-        let member = state.member(agent).filter(|member| !state.has_left(member))?;
-        Some((member.name.to_string(), serde_json::from_slice(&report).ok()?))
-    })
+    let followers = state.members().filter(|it| it.role.follows() && !state.has_left(it));
+    let problems = followers.filter_map(|member| {
+        let name = member.name.as_str();
+        if let Some(report) = reports.get(&member.id) {
+            return Some((name.to_owned(), serde_json::from_slice(report).ok()?));
+        }
+        state.node(name)?.def.meta.get(SYNC_META).filter(|_| is_complete)?;
+        let text = "the sync is unreachable, so its instances may be stale".to_owned();
+        Some((name.to_owned(), vec![Problem::new(Level::Warning, Kind::Agent, "kubernetes", text)]))
+    });
+    problems.collect()
 }
 
 fn readings(cluster: &Cluster) -> Vec<Reading> {
     let levels: Vec<_> =
-        read(cluster).map(|(_, all)| all.iter().map(|it| it.level).max()).collect();
+        read(cluster).iter().map(|(_, all)| all.iter().map(|it| it.level).max()).collect();
     let gauges = [
         ("remora_edges_critical", "Edges and relays with a critical problem", Level::Critical),
         ("remora_edges_warning", "Edges and relays with only warnings", Level::Warning),

@@ -51,6 +51,7 @@ use remora_telemetry::{Format, Metrics, prometheus};
 
 pub use agent::Frontends;
 pub use credentials::TokenParam;
+pub use edge_problems::SYNC_META;
 pub use probes::closed_reason;
 
 /// What the HTTP server must know about these endpoints.
@@ -79,6 +80,8 @@ pub struct AdminParts {
     pub frontends: Box<dyn Frontends>,
     /// True if the agent serves the web UI. Browsers are then redirected to it from `/`.
     pub has_ui: bool,
+    /// True if this agent syncs Kubernetes Services. Its node must then have [`SYNC_META`].
+    pub is_sync: bool,
     /// Set if this server issues the certificate of its API.
     pub api_issuer: Option<Arc<ApiIssuer>>,
 }

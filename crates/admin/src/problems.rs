@@ -43,7 +43,7 @@ pub async fn show(
                         .is_ok()
         };
         catalog.reported =
-            edge_problems::read(&parts.cluster).filter(|it| may_read(&it.0)).collect();
+            edge_problems::read(&parts.cluster).into_iter().filter(|it| may_read(&it.0)).collect();
         catalog.is_filtered |=
             state.members().any(|it| it.role.follows() && !may_read(it.name.as_str()));
     }

@@ -38,6 +38,7 @@ pub(super) fn pages_with(cluster: Cluster, frontends: Recorder) -> (Router, Task
     let listener = super::ListenerInfo::new("http", "127.0.0.1:8500".to_owned(), false);
     let parts = super::AdminParts {
         api_issuer: None,
+        is_sync: false,
         datacenter: "dc1".to_owned(),
         forwarder: remora_forward::Forwarder::new(&cluster, &context),
         cluster,

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::Deserialize;
 
 use remora_cluster::{ConfiguredRole, JoinLogin};
-use remora_kubernetes::parse_name;
+use remora_kubernetes::parse_namespace;
 use remora_model::Digest;
 
 use super::error::ConfigError;
@@ -60,7 +60,7 @@ impl SyncSection {
     /// Returns the namespaces.
     pub(super) fn resolve(&self) -> Result<BTreeSet<String>, ConfigError> {
         let parse = |(i, name): (usize, &String)| {
-            parse_name(name).map_err(|why| {
+            parse_namespace(name).map_err(|why| {
                 ConfigError::setting(format!("kubernetes_sync.namespaces[{i}]"), why)
             })
         };

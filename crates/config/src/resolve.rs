@@ -32,6 +32,8 @@ use super::value_types::{Advertise, HttpListen, Listen};
 /// authenticate with a certificate of the cluster.
 const PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8300);
 const PRESENCE_TTL: Duration = Duration::from_secs(5);
+/// The loss of a sync says nothing about the pods that it has registered.
+const SYNC_PRESENCE_TTL: Duration = Duration::from_hours(24);
 
 /// The settings of the command line and of the environment. They take precedence over the file.
 #[derive(Debug, Clone, Default)]
@@ -322,7 +324,8 @@ fn members(
     }
     check_role(role, data_dir.is_some(), join)?;
     let expect = expect(section, join)?;
-    let presence_ttl = section.presence_ttl.map_or(PRESENCE_TTL, |period| period.0);
+    let default_ttl = if file.kubernetes_sync.is_some() { SYNC_PRESENCE_TTL } else { PRESENCE_TTL };
+    let presence_ttl = section.presence_ttl.map_or(default_ttl, |period| period.0);
     if presence_ttl < Duration::from_secs(1) {
         return Err(ConfigError::setting("cluster.presence_ttl", "must be at least 1s"));
     }

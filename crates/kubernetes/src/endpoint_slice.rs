@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use remora_model::{NamedPort, ServiceDef};
+use remora_model::{NamedPort, ServiceDef, TaggedAddress};
 
 /// The label of a Service that names it in the catalog. Kubernetes copies it to the slices.
 pub(crate) const SERVICE_LABEL: &str = "remora.io/service";
+/// The label of a Service that names its default port.
+const PORT_LABEL: &str = "remora.io/port";
 const OWNER_LABEL: &str = "kubernetes.io/service-name";
 /// The key in an instance's metadata that marks it as synced.
 pub const NAMESPACE_META: &str = "kubernetes-namespace";
@@ -31,6 +33,8 @@ pub(crate) struct EndpointSlice {
     pub metadata: Metadata,
     endpoints: Option<Vec<Endpoint>>,
     ports: Option<Vec<Port>>,
+    #[serde(skip)]
+    is_too_large: bool,
 }
 
 /// The metadata of an object or of a list.
@@ -38,6 +42,7 @@ pub(crate) struct EndpointSlice {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Metadata {
     pub name: String,
+    namespace: Option<String>,
     pub resource_version: String,
     pub r#continue: String,
     labels: BTreeMap<String, String>,
@@ -46,6 +51,7 @@ pub(crate) struct Metadata {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Endpoint {
+    #[serde(default)]
     addresses: Vec<String>,
     #[serde(default)]
     conditions: Conditions,
@@ -67,7 +73,8 @@ struct Conditions {
 #[derive(Deserialize)]
 struct Port {
     name: Option<String>,
-    port: Option<u16>,
+    /// Kubernetes does not check its range.
+    port: Option<i32>,
 }
 
 fn strings_size<'a>(strings: impl IntoIterator<Item = &'a String>) -> usize {
@@ -77,7 +84,7 @@ fn strings_size<'a>(strings: impl IntoIterator<Item = &'a String>) -> usize {
 impl EndpointSlice {
     /// Estimates the memory of the slice and its instances, each of which copies its names and ports.
     pub(crate) fn expanded_size(&self) -> usize {
-        let Metadata { name, labels, resource_version, r#continue } = &self.metadata;
+        let Metadata { name, labels, resource_version, r#continue, .. } = &self.metadata;
         let names = [Some(name), labels.get(OWNER_LABEL), labels.get(SERVICE_LABEL)];
         let mut copied = INSTANCE_BYTES + strings_size(names.into_iter().flatten());
         for port in self.ports.iter().flatten() {
@@ -92,15 +99,40 @@ impl EndpointSlice {
         size
     }
 
-    fn instance(&self, namespace: &str, endpoint: &Endpoint) -> Option<Instance> {
+    /// Returns the namespace and the name.
+    pub(crate) fn key(&self) -> String {
+        format!("{}/{}", self.metadata.namespace.as_deref().unwrap_or_default(), self.metadata.name)
+    }
+
+    /// Drops the content. Returns false if that has happened before.
+    pub(crate) fn discard(&mut self) -> bool {
+        (self.endpoints, self.ports, self.metadata.labels) = Default::default();
+        !std::mem::replace(&mut self.is_too_large, true)
+    }
+
+    /// Returns why the slice yields no instances.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let has_endpoints = self.endpoints.iter().flatten().next().is_some();
+        let has_ports = self.ports.iter().flatten().any(|it| it.port.is_some());
+        let why = if self.is_too_large {
+            "it is too large"
+        } else if has_endpoints && has_ports && !self.ports().iter().any(|it| it.default) {
+            "it has no valid port, or none with the name in its label remora.io/port"
+        } else {
+            return None;
+        };
+        Some(format!("the EndpointSlice {} is not synced: {why}", self.key()))
+    }
+
+    /// Returns an instance, and a key that is equal for both addresses of a dual-stack pod.
+    fn instance(&self, namespace: &str, endpoint: &Endpoint) -> Option<(String, Instance)> {
+        let namespace = self.metadata.namespace.as_deref().unwrap_or(namespace);
         let Metadata { name, labels, .. } = &self.metadata;
         let address = endpoint.addresses.first()?;
         let (owner, ports) = (labels.get(OWNER_LABEL).unwrap_or(name), self.ports());
         // Pods in the host's network share an address. Unlike the port, a pod's name never changes.
-        let suffix = match &endpoint.target_ref {
-            Some(target) if !target.name.is_empty() => target.name.clone(),
-            _ => ports.first().map_or(0, |it| it.port).to_string(),
-        };
+        let pod = endpoint.target_ref.as_ref().map(|it| &it.name).filter(|name| !name.is_empty());
+        let suffix = pod.cloned().unwrap_or(ports.first().map_or(0, |it| it.port).to_string());
         let id = format!("{owner}.{namespace}.{address}.{suffix}");
         let mut def = ServiceDef::new(&id, labels.get(SERVICE_LABEL)?);
         def.address = address.as_str().into();
@@ -111,31 +143,46 @@ impl EndpointSlice {
             ports => def.set_ports(ports),
         }
         let Conditions { ready, terminating } = endpoint.conditions;
-        Some(Instance { def, is_ready: ready != Some(false) && terminating != Some(true) })
+        let key = pod.map_or(id, |pod| format!("{owner}/{namespace}/{pod}"));
+        Some((key, Instance { def, is_ready: ready != Some(false) && terminating != Some(true) }))
     }
 
-    /// The first port by name is the default, because Kubernetes does not keep their order.
+    /// Without a label, the first port by name is the default: Kubernetes does not keep their order.
     fn ports(&self) -> Vec<NamedPort> {
         let ports = self.ports.iter().flatten();
-        let ports: BTreeMap<_, _> =
-            ports.filter_map(|it| Some((it.name.clone().unwrap_or_default(), it.port?))).collect();
-        let ports = ports.into_iter().enumerate();
-        ports.map(|(i, (name, port))| NamedPort { name, port, default: i == 0 }).collect()
+        let valid =
+            |it: &Port| Some((it.name.clone().unwrap_or_default(), it.port?.try_into().ok()?));
+        let ports: BTreeMap<String, u16> = ports.filter_map(valid).collect();
+        let default = self.metadata.labels.get(PORT_LABEL).or(ports.keys().next()).cloned();
+        let named =
+            |(name, port)| NamedPort { default: default.as_ref() == Some(&name), name, port };
+        ports.into_iter().map(named).collect()
     }
 }
 
 /// Returns one instance per Service and endpoint. An endpoint is in two slices while it moves, and
-/// the ready one counts then.
+/// the ready one counts then. The IPv6 address of a dual-stack pod becomes a tagged address.
 pub(crate) fn instances<'a>(
     namespace: &str,
     slices: impl Iterator<Item = &'a EndpointSlice>,
 ) -> Instances {
-    let mut all = Instances::new();
-    for slice in slices {
-        for new in slice.endpoints.iter().flatten().filter_map(|it| slice.instance(namespace, it)) {
-            if all.get(&new.def.id).is_none_or(|known| !known.is_ready) {
-                all.insert(new.def.id.clone(), new);
+    let mut found = Vec::new();
+    for slice in slices.filter(|slice| slice.problem().is_none()) {
+        found.extend(
+            slice.endpoints.iter().flatten().filter_map(|it| slice.instance(namespace, it)),
+        );
+    }
+    let is_ipv6 = |instance: &Instance| instance.def.address.contains(':');
+    found.sort_by_key(|(_, it)| (is_ipv6(it), !it.is_ready));
+    let (mut all, mut first_ids) = (Instances::new(), BTreeMap::new());
+    for (key, new) in found {
+        match all.get_mut(first_ids.entry(key).or_insert(new.def.id.clone())) {
+            Some(first) if is_ipv6(&new) && !is_ipv6(first) => {
+                let tagged =
+                    TaggedAddress { address: new.def.address.to_string(), port: new.def.port };
+                first.def.tagged_addresses.insert("lan_ipv6".to_owned(), tagged);
             }
+            _ => _ = all.entry(new.def.id.clone()).or_insert(new),
         }
     }
     all

@@ -88,6 +88,13 @@ pub fn parse_name(text: &str) -> Result<String, &'static str> {
     Err("a name in Kubernetes has lower-case letters, digits, '-' and '.'")
 }
 
+pub const ALL_NAMESPACES: &str = "*";
+
+/// Like [`parse_name`], but also accepts [`ALL_NAMESPACES`].
+pub fn parse_namespace(text: &str) -> Result<String, &'static str> {
+    if text == ALL_NAMESPACES { Ok(text.to_owned()) } else { parse_name(text) }
+}
+
 /// The API server of this pod.
 #[derive(Debug)]
 pub struct ApiServer {

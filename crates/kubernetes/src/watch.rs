@@ -14,7 +14,7 @@ use remora_model::limits::{KUBERNETES_RESPONSE, PEM_FILE};
 use remora_model::{check_json_size, check_json_tree};
 
 use super::endpoint_slice::{EndpointSlice, Instances, Metadata, SERVICE_LABEL, instances};
-use super::{ApiServer, ApiServerError, REQUEST_TIMEOUT, append_chunk, read_body};
+use super::{ALL_NAMESPACES, ApiServer, ApiServerError, REQUEST_TIMEOUT, append_chunk, read_body};
 
 /// This many slices with the maximum of 1,000 endpoints are within the limits of a JSON body.
 const PAGE_SIZE: &str = "8";
@@ -51,9 +51,9 @@ impl Slices {
     fn add_page(&mut self, body: &[u8]) -> Result<String, ApiServerError> {
         check_json_size(body)?;
         let Page { metadata, items } = serde_json::from_slice(body)?;
-        self.by_name.extend(items.into_iter().flatten().map(|it| (it.metadata.name.clone(), it)));
+        self.by_name.extend(items.into_iter().flatten().map(|it| (it.key(), it)));
         self.version = metadata.resource_version;
-        self.check_size()?;
+        self.limit_size()?;
         Ok(metadata.r#continue)
     }
 
@@ -65,25 +65,34 @@ impl Slices {
                 self.apply(event?)?;
             }
         }
-        self.check_size()
+        self.limit_size()
     }
 
-    fn check_size(&self) -> Result<(), ApiServerError> {
-        let size: usize = self.by_name.values().map(EndpointSlice::expanded_size).sum();
-        if size > KUBERNETES_RESPONSE {
-            return Err(ApiServerError::TooManyEndpoints(KUBERNETES_RESPONSE));
+    /// Discards the largest slices until the others fit.
+    fn limit_size(&mut self) -> Result<(), ApiServerError> {
+        while self.by_name.values().map(EndpointSlice::expanded_size).sum::<usize>()
+            > KUBERNETES_RESPONSE
+        {
+            let largest = self.by_name.values_mut().max_by_key(|slice| slice.expanded_size());
+            if !largest.is_some_and(EndpointSlice::discard) {
+                return Err(ApiServerError::TooManyEndpoints(KUBERNETES_RESPONSE));
+            }
         }
         Ok(())
+    }
+
+    fn problem(&self) -> Option<String> {
+        self.by_name.values().find_map(EndpointSlice::problem)
     }
 
     fn apply(&mut self, event: Event) -> Result<(), ApiServerError> {
         match event {
             Event::Added(slice) | Event::Modified(slice) => {
                 self.version.clone_from(&slice.metadata.resource_version);
-                self.by_name.insert(slice.metadata.name.clone(), slice);
+                self.by_name.insert(slice.key(), slice);
             }
             Event::Deleted(slice) => {
-                self.by_name.remove(&slice.metadata.name);
+                self.by_name.remove(&slice.key());
                 self.version = slice.metadata.resource_version;
             }
             Event::Bookmark(slice) => self.version = slice.metadata.resource_version,
@@ -104,12 +113,13 @@ pub struct SliceWatch<'a> {
 }
 
 impl SliceWatch<'_> {
-    /// Reports all instances after each change, and each failure. Never reports a partial list, and
-    /// never returns.
-    pub async fn run(&self, report: impl Fn(Result<Instances, ApiServerError>)) {
+    /// Reports all instances and the first unusable slice after each change, and each failure. Never
+    /// reports a partial list, and never returns.
+    pub async fn run(&self, report: impl Fn(Result<(Instances, Option<String>), ApiServerError>)) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-        let publish =
-            |slices: &Slices| report(Ok(instances(self.namespace, slices.by_name.values())));
+        let publish = |slices: &Slices| {
+            report(Ok((instances(self.namespace, slices.by_name.values()), slices.problem())))
+        };
         let mut last = None;
         loop {
             let next = match last.take() {
@@ -162,8 +172,10 @@ impl SliceWatch<'_> {
     }
 
     async fn get(&self, query: &[(&str, &str)]) -> Result<Response, ApiServerError> {
-        let path =
-            format!("/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices", self.namespace);
+        let path = match self.namespace {
+            ALL_NAMESPACES => "/apis/discovery.k8s.io/v1/endpointslices".to_owned(),
+            name => format!("/apis/discovery.k8s.io/v1/namespaces/{name}/endpointslices"),
+        };
         let request = self.api_server.request(Method::GET, &path, REQUEST_TIMEOUT).await?;
         let response =
             request.query(&[("labelSelector", SERVICE_LABEL)]).query(query).send().await?;
@@ -187,8 +199,8 @@ mod tests {
         for (service, port, endpoints, expected) in [
             ("web", "http", 1000, None),
             ("web", "http", 70_000, Some("objects")),
-            (long.as_str(), "http", 1000, Some("take more than")),
-            ("web", long.as_str(), 1000, Some("take more than")),
+            (long.as_str(), "http", 1000, Some("is not synced")),
+            ("web", long.as_str(), 1000, Some("is not synced")),
         ] {
             let slice = json!({
                 "metadata": { "labels": { SERVICE_LABEL: service } },
@@ -197,12 +209,15 @@ mod tests {
             });
             let page = format!(r#"{{"metadata":{{}},"items":[{slice}]}}"#);
             let event = format!("{{\"type\":\"ADDED\",\"object\":{slice}}}\n");
-            for error in [
-                Slices::default().add_page(page.as_bytes()).err(),
-                Slices::default().apply_lines(event.as_bytes()).err(),
-            ] {
+            let (mut listed, mut watched) = (Slices::default(), Slices::default());
+            let errors = [
+                listed.add_page(page.as_bytes()).err(),
+                watched.apply_lines(event.as_bytes()).err(),
+            ];
+            for (error, slices) in errors.into_iter().zip([listed, watched]) {
+                let error = error.map(|error| error.to_string()).or(slices.problem());
                 match expected {
-                    Some(text) => assert!(error.unwrap().to_string().contains(text), "{text}"),
+                    Some(text) => assert!(error.unwrap().contains(text), "{text}"),
                     None => assert!(error.is_none(), "{error:?}"),
                 }
             }

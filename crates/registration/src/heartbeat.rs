@@ -1,4 +1,4 @@
-//! Sends this agent's heartbeat at a third of its TTL.
+//! Sends this agent's heartbeat at a third of its TTL, and at least once a minute.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub(super) async fn beat(
     gone: Arc<Notify>,
     missed: Counter,
 ) {
-    let interval = ttl / 3;
+    let interval = (ttl / 3).min(Duration::from_mins(1));
     let mut backoff = Backoff::new((interval / 8).min(Duration::from_secs(1)), interval);
     // The first heartbeat is sent at once: after a restart the agent's TTL may be about to expire.
     let mut wait = Duration::ZERO;

@@ -36,6 +36,7 @@ pub(super) fn harness() -> Harness {
     let (context, metrics) = (TaskContext::default(), Metrics::default());
     let parts = crate::AdminParts {
         api_issuer: None,
+        is_sync: false,
         datacenter: "dc1".to_owned(),
         cluster: cluster.clone(),
         forwarder: remora_forward::Forwarder::new(&cluster, &context),

@@ -43,15 +43,23 @@ impl Cluster {
 
     /// Replaces the problems of this edge or relay at the servers. Returns whether one has them.
     pub async fn report_problems(&self, report: Bytes) -> bool {
-        let is_known = self.snapshot().servers().all(|server| server.level >= REPORTS_LEVEL);
-        let Some(edge) = self.backend_slot.edge().filter(|_| is_known) else { return false };
+        let Some(edge) = self.backend_slot.edge().filter(|_| self.takes_reports()) else {
+            return false;
+        };
         let call = calls::report_problems(edge.id(), report, true);
         edge.call(&call, limits::LEADER_TIMEOUT).await.is_some()
     }
 
-    /// Returns what edges and relays have reported, if this agent is a server.
-    pub fn reported_problems(&self) -> Vec<(NodeId, Bytes)> {
-        self.backend_slot.server().map(|it| it.edge_reports.lock().current()).unwrap_or_default()
+    /// Returns what edges and relays have reported, if this agent is a server, and whether every
+    /// report has had time to arrive.
+    pub fn reported_problems(&self) -> Option<(BTreeMap<NodeId, Bytes>, bool)> {
+        let server = self.backend_slot.server()?;
+        let is_complete = self.takes_reports() && server.report().uptime >= crate::REPORT_TTL;
+        Some((server.edge_reports.lock().current().into_iter().collect(), is_complete))
+    }
+
+    fn takes_reports(&self) -> bool {
+        self.snapshot().servers().all(|server| server.level >= REPORTS_LEVEL)
     }
 
     /// Returns the seconds by which each wrong clock is ahead of the servers'; negative if it is
