@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use remora_access::{Acl, Template};
 use remora_model::Folded;
@@ -9,6 +10,9 @@ use remora_state::names::JoinGrant;
 
 use super::binding::Binding;
 use super::claims::{RawClaims, find};
+
+/// A pod chooses the lifetime of its own JWT, which must not outlast the pod by more than this.
+const MAX_AGE_SECONDS: f64 = 600.0;
 
 /// Returns the rights of the agent `node`, which has shown a JWT with these verified claims and
 /// wants to register `wanted`. The error explains a refusal.
@@ -18,6 +22,7 @@ pub fn grant_join(
     binding: Option<&Binding>,
     node: &str,
     wanted: &[Arc<str>],
+    now: Duration,
 ) -> Result<JoinGrant, String> {
     let claim = |path| find(claims, &format!("/kubernetes.io/{path}"))?.as_str();
     let [Some(namespace), Some(account), Some(pod)] =
@@ -27,6 +32,10 @@ pub fn grant_join(
     };
     if !claims.contains_key("exp") {
         return Err("the JWT never expires: use a projected service account token".into());
+    }
+    let issued = claims.get("iat").and_then(|it| it.as_f64());
+    if issued.is_some_and(|issued| now.as_secs_f64() - issued > MAX_AGE_SECONDS) {
+        return Err("the JWT was issued over 10 minutes ago: set expirationSeconds to 600".into());
     }
     if node != format!("{pod}.{namespace}") {
         return Err(format!("the JWT is for the node {pod}.{namespace}, not for {node}"));

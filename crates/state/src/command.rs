@@ -629,7 +629,9 @@ pub enum CommandRejected {
     NameHeld { name: NodeName, addr: IpAddr },
     #[error("the name {0} is in use by an external node, registered through the catalog API")]
     ExternalNode(Arc<str>),
-    #[error("Permission denied: the join token of {agent} does not allow the service {service:?}")]
+    #[error(
+        "Permission denied: the join token or login of {agent} does not allow the service {service:?}"
+    )]
     ServiceNotAllowed { agent: NodeName, service: Arc<str> },
     #[error(
         "the transaction examines more than {0} keys ({base} plus {passes} times the stored \

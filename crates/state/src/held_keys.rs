@@ -33,7 +33,9 @@ pub enum KeyGrant {
 pub enum NotHeld {
     #[error("{0} has not arrived from the servers yet")]
     Pending(String),
-    #[error("the policies of this agent's join token do not let it read {0}")]
+    #[error(
+        "this agent's policies do not let it read {0} (see its join token, or the chart's sidecar.keys)"
+    )]
     Denied(String),
     #[error("{0} does not fit: an agent with policies holds at most {max} bytes of keys",
         max = limits::HELD_KEYS)]

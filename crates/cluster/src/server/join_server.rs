@@ -8,11 +8,11 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use remora_identity::{CertificateAuthority, IdentityError, requested_spki, verify_proof};
-use remora_lifecycle::Repeats;
+use remora_lifecycle::{Repeats, rng};
 use remora_model::{NodeId, Role, TokenId};
 use remora_rpc::{Peer, PeerCaller};
 use remora_state::names::{JoinGrant, NameCommand};
-use remora_state::{Admission, Command, CommandRejected, Outcome, State};
+use remora_state::{Admission, Command, CommandRejected, Outcome, State, TokenDef, TokenPut};
 
 use super::Server;
 use super::join_limit::JoinRateLimiter;
@@ -240,8 +240,15 @@ async fn propose(
     peer: Option<Peer>,
 ) -> Result<(NodeId, u128), JoinRefusal> {
     let admit = join_command(&server.replica.snapshot(), admission, grant, peer)?;
-    let mut outcome =
-        acquire(server, &server.replica, &admit).await.map_err(JoinRefusal::NotYet)?;
+    let outcome = match &admit {
+        Command::Name(NameCommand::LoginJoin(_, grant))
+            if server.replica.snapshot().identity().level < admit.min_level() =>
+        {
+            join_by_temporary_token(server, admission, grant).await
+        }
+        _ => acquire(server, &server.replica, &admit).await,
+    };
+    let mut outcome = outcome.map_err(JoinRefusal::NotYet)?;
     if matches!(outcome, Outcome::Refused(CommandRejected::NameTaken(_))) {
         if admission.role == Role::Server {
             replace_dead_server(server, admission).await?;
@@ -256,6 +263,30 @@ async fn propose(
         Outcome::Refused(refusal) => Err(refusal.into()),
         _ => denied("the cluster gave an unexpected response type"),
     }
+}
+
+/// Admits a pod with commands that older releases know. It may be replacing the sidecar that keeps the
+/// feature level down. The token has no key, so nobody else can use it.
+async fn join_by_temporary_token(
+    server: &Server,
+    admission: &Admission,
+    grant: &JoinGrant,
+) -> Result<Outcome, ProposeError> {
+    if let Err(refusal) = server.replica.snapshot().check_no_host(admission.name.as_str()) {
+        return Ok(Outcome::Refused(refusal));
+    }
+    let id = TokenId(rng::random());
+    let def = TokenDef { id, role: Role::Edge, public: Bytes::new() };
+    let token = TokenPut { def, ttl: Some(Duration::from_mins(1)), uses: None };
+    let JoinGrant { policies, services } = grant.clone();
+    let put = Command::Name(NameCommand::TokenPut { token, policies: Some(policies), services });
+    if let refused @ Outcome::Refused(_) = retry::propose(server, &put).await?.0.outcome {
+        return Ok(refused);
+    }
+    let join = NameCommand::Join(Admission { token: Some(id), ..admission.clone() });
+    let outcome = acquire(server, &server.replica, &Command::Name(join)).await;
+    retry::propose(server, &Command::TokenRetire(id)).await?;
+    outcome
 }
 
 /// Returns the command that admits an agent. `peer` is the member whose certificate it has shown.

@@ -10,7 +10,7 @@ use remora_access::{AclCommand, AclRow, AclTokenPut, AuthMethod, AuthMethodComma
 use remora_auth_method::{Binding, Claims, Config, JwtRejected, RawClaims, bind, grant_join};
 use remora_lifecycle::rng;
 use remora_model::{AclId, Role, unix_nanos};
-use remora_state::names::{JoinGrant, LOGIN_JOIN_LEVEL};
+use remora_state::names::{JoinGrant, NAMES_LEVEL};
 use remora_state::{Command, Outcome};
 
 use super::Server;
@@ -46,11 +46,12 @@ impl Server {
         if join.admission.role != Role::Edge {
             return Err(JwtLoginError::Wrong("it admits only edges".to_owned()));
         }
-        if state.identity().level < LOGIN_JOIN_LEVEL {
-            let why = format!("joins need feature level {LOGIN_JOIN_LEVEL}: upgrade all servers");
+        if !state.has_claims() {
+            let why = format!("joins need feature level {NAMES_LEVEL}: upgrade all agents first");
             return Err(JwtLoginError::Wrong(why));
         }
-        grant_join(state.acl(), &claims, binding.as_ref(), node, &join.services)
+        let now = self.authenticator.now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        grant_join(state.acl(), &claims, binding.as_ref(), node, &join.services, now)
             .map_err(JwtLoginError::Wrong)
     }
 

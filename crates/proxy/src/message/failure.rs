@@ -29,7 +29,7 @@ pub(crate) enum Failure {
     #[error("this agent has not synced with the cluster yet")]
     NotSynced,
     /// The service is outside the view of this agent, which has policies.
-    #[error("the policies of this agent's join token do not let it read the service")]
+    #[error("this agent's policies do not let it read the service")]
     NotHeld,
     /// The catalog of a target in another datacenter is unreadable, and no other has an instance.
     #[error("no path to the datacenter: see `remora status`")]

@@ -78,13 +78,8 @@ fn join(
     let services = admission.token.and_then(|token| base.token_services(token));
     let services = grant.map(|grant| &grant.services).or(services);
     base.check_not_external_for(admission.name.as_str(), services)?;
-    // Whoever creates a pod chooses its name, which must not cost a restarting host its node.
-    if let Some(owner) = holder.or_else(|| base.lost_member_named(admission.name.as_str()))
-        && grant.is_some()
-        && has_joined_by_token(base, owner.id)
-        && base.node(admission.name.as_str()).is_some()
-    {
-        return Err(CommandRejected::name_held(owner));
+    if grant.is_some() {
+        base.check_no_host(admission.name.as_str())?;
     }
     let Some(holder) = holder else { return Ok(admitted) };
     let (key, addr) = (admission.nonce, admission.peer_addr.ip());
@@ -98,9 +93,17 @@ fn join(
     Ok(admitted)
 }
 
-/// The token of an old member is not recorded, but a login always limits the services.
-fn has_joined_by_token(state: &State, id: NodeId) -> bool {
-    state.names.member_tokens.contains_key(&id) || state.member_services(id).is_none()
+impl State {
+    /// Fails if the node is that of an agent with a join token. Whoever creates a pod chooses its name,
+    /// which must not cost a restarting host its node.
+    pub fn check_no_host(&self, name: &str) -> Result<(), CommandRejected> {
+        // The token of an old member is not recorded, but a login always limits the services.
+        let has_token =
+            |id| self.names.member_tokens.contains_key(&id) || self.member_services(id).is_none();
+        let owner = self.member_named(name).or_else(|| self.lost_member_named(name));
+        let host = owner.filter(|owner| has_token(owner.id) && self.node(name).is_some());
+        host.map_or(Ok(()), |host| Err(CommandRejected::name_held(host)))
+    }
 }
 
 fn claim(change_set: &mut ChangeSet<'_>, term: u64, id: NodeId, claimant: Rival) -> Decision {

@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use serde_json::{Value, json};
 
 use remora_client::{Client, Object, ObjectKind};
-use remora_kubernetes::parse_name;
+use remora_kubernetes::{ALL_NAMESPACES, parse_namespace};
 use remora_model::limits::ACL_POLICY_NAME;
 
 use super::parse_qualified_name;
@@ -28,8 +28,8 @@ node_prefix "" { policy = "read" }
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
     /// Namespace in which each service account may look up all services, and register the one with
-    /// its own name; may be repeated
-    #[arg(long = "namespace", value_name = "NAME", value_parser = parse_name)]
+    /// its own name; `*` for all; may be repeated
+    #[arg(long = "namespace", value_name = "NAME", value_parser = parse_namespace)]
     namespaces: Vec<String>,
     /// Keys that the sidecars of a service account may read; may be repeated
     #[arg(long, value_name = "NAMESPACE/ACCOUNT=PREFIX", value_parser = parse_keys)]
@@ -62,14 +62,17 @@ fn plan(args: &Args) -> Result<Plan> {
     let mut policies = BTreeMap::from([(NAME.to_owned(), CATALOG_RULES.to_owned())]);
     let mut rules = BTreeSet::new();
     for namespace in &args.namespaces {
-        let selector = format!("value.namespace == {namespace:?}");
+        let selector = match namespace.as_str() {
+            ALL_NAMESPACES => r#"value.namespace != """#.to_owned(),
+            _ => format!("value.namespace == {namespace:?}"),
+        };
         // `consul` is the service of the servers, and a service identity cannot have a dot.
         let named = format!(r#"{selector} and value.name != "consul" and "." not in value.name"#);
         rules.insert([named, "service".into(), "${value.name}".into()]);
         rules.insert([selector, "policy".into(), NAME.into()]);
     }
     for ((namespace, account), prefix) in &args.keys {
-        if !args.namespaces.contains(namespace) {
+        if !args.namespaces.iter().any(|it| it == namespace || it == ALL_NAMESPACES) {
             return Err(CliError::usage(anyhow!("--keys: no --namespace lists {namespace}")));
         }
         let name = format!("{NAME}_{namespace}_{account}").replace('.', "_");
