@@ -128,3 +128,33 @@ pub(super) fn evaluate(check: &Check, own: &Folded, state: &State) -> (Health, S
 fn failing(row: &Arc<CheckRow>) -> String {
     format!("Aliased check {:?} failing: {}", &*row.def.name, row.output)
 }
+
+#[cfg(test)]
+mod tests {
+    use remora_access::{AclCommand, DefaultPolicy};
+    use remora_cluster::Cluster;
+    use remora_model::{Applied, ClusterTime, NodeName, Source};
+    use remora_state::{Change, Command, Proposal};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn below_the_rights_level_only_a_local_alias_may_precede_its_target() {
+        let mut state = State::clone(&Cluster::solo(NodeName::new("own").unwrap()).snapshot());
+        let command = Command::Acl(AclCommand::Enable { default: DefaultPolicy::Deny, created: 0 });
+        let at = Applied { term: 1, index: state.applied().index + 1 };
+        let (_, mut changes) = state.apply(at, &Proposal { stamp: ClusterTime(at.index), command });
+        let mut identity = state.identity().clone();
+        identity.level = RIGHTS_LEVEL - 1;
+        changes.rows.push(Change::Identity(identity));
+        state.apply_changes(&changes);
+        let own = Folded::new("own");
+        for node in [None, Some("other")] {
+            let kind = CheckKind::Alias { node: node.map(Arc::from), service: Some("db".into()) };
+            let mut def = CheckDef::new("alias", "alias", kind.clone());
+            let result = restrict_alias(&mut def, &Caller::Nobody, &own, &state);
+            assert_eq!((result.is_ok(), &def.kind), (node.is_none(), &kind));
+            assert_eq!(evaluate(&Check::new(def, Source::Api), &own, &state).0, Health::Critical);
+        }
+    }
+}
