@@ -80,7 +80,8 @@ impl Agent {
         let can_suspend = !follows || self.cluster.snapshot().has_claims();
         let may_stay = has_clients && !is_drained && can_suspend && !self.listing.is_empty();
         // Ports that are closed from the start may be in another network namespace.
-        let sees_apps = !app_ports.is_empty() && (self.is_sidecar || port_users::are_used(&app_ports));
+        let sees_apps =
+            !app_ports.is_empty() && (self.is_sidecar || port_users::are_used(&app_ports));
         let apps_run = || may_stay && (!sees_apps || port_users::have_listener(&app_ports));
         let mut drained = std::pin::pin!(maybe_done(drained));
         // The upstreams must keep the instances that a withdrawal removes.

@@ -54,7 +54,9 @@ impl Objects {
         if let Some(status) = self.failures.pop() {
             return (status, String::new());
         }
-        if path.contains("/prod/endpointslices?labelSelector=remora.io%2Fservice") {
+        if ["prod", "v1"].iter().any(|scope| {
+            path.contains(&format!("/{scope}/endpointslices?labelSelector=remora.io%2Fservice"))
+        }) {
             return self.slices.respond(path);
         }
         if head.starts_with("PATCH /api/v1/namespaces/shop/configmaps/") {

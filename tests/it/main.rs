@@ -70,6 +70,7 @@ mod resize;
 mod restarts;
 mod run_command;
 mod run_process;
+mod scheduled_apps;
 mod server_faults;
 mod server_pods;
 mod setup;

@@ -194,6 +194,38 @@ mod tests {
 
     use super::*;
 
+    fn slice(address: &str, port_label: Option<&str>) -> EndpointSlice {
+        let mut slice = json!({
+            "metadata": { "labels": { SERVICE_LABEL: "db", OWNER_LABEL: "pg" } },
+            "ports": [{ "name": "sql", "port": 1 }, { "name": "metrics", "port": 2 }],
+            "endpoints": [{ "addresses": [address], "targetRef": { "name": "a" } }],
+        });
+        if let Some(name) = port_label {
+            slice["metadata"]["labels"][PORT_LABEL] = name.into();
+        }
+        serde_json::from_value(slice).unwrap()
+    }
+
+    #[test]
+    fn a_label_selects_the_default_port() {
+        for (label, port) in [(None, Some(2)), (Some("sql"), Some(1)), (Some("sequel"), None)] {
+            let slice = slice("127.0.0.1", label);
+            let first = instances("prod", [&slice].into_iter()).pop_first();
+            assert_eq!(first.map(|(_, it)| it.def.port), port);
+            assert_eq!(slice.problem().is_some(), port.is_none());
+        }
+    }
+
+    #[test]
+    fn a_dual_stack_pod_is_one_instance() {
+        for addresses in [["127.0.0.1", "::1"], ["::1", "127.0.0.1"]] {
+            let all = instances("prod", addresses.map(|it| slice(it, None)).iter());
+            assert_eq!(all.len(), 1);
+            let tagged = all["pg.prod.127.0.0.1.a"].def.tagged_addresses.get("lan_ipv6");
+            assert_eq!(tagged.unwrap().address, "::1");
+        }
+    }
+
     #[test]
     fn the_id_of_a_pod_does_not_depend_on_its_ports() {
         let pod = |name| json!({ "addresses": ["127.0.0.1"], "targetRef": { "name": name } });

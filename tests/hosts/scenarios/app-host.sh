@@ -1,7 +1,17 @@
 # shellcheck shell=bash disable=SC2016 # The backticks are those of Markdown.
 # An app's host serves again after a reboot. Its replacement is empty and has the same address.
 production_cluster
+
+# A restart of the agent changes no check, but a shutdown of the host drains it.
+scp -r app-web web1.example:
+on web1.example 'sed -i "s/^cluster:/&\n  presence_ttl: 1m/" app-web/remora.yaml; app-web/install'
+await remora lookup web
+before=$(curl -fs https://s1.example:8501/v1/health/node/web1)
+on web1.example 'systemctl restart remora; remora ready --wait'
+[ "$(curl -fs https://s1.example:8501/v1/health/node/web1)" = "$before" ]
+ssh web1.example 'mkdir -p /var/log/journal && journalctl --flush'
 reboot_host web1.example
+ssh web1.example journalctl -u remora | grep 'drained: this node'
 await ssh web1.example curl -fs localhost:9000
 scp web1.example:/etc/web/web.conf .
 grep -x 'color = blue' web.conf

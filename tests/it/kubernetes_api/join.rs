@@ -89,6 +89,7 @@ fn a_join_is_refused_unless_everything_matches() {
         (SAME, ("p.shop", "q.shop"), "is for the node p.shop, not for q.shop"),
         (("\"pod\"", "\"secret\""), SAME, "not bound to a pod"),
         (("\"exp\"", "\"other\""), SAME, "never expires"),
+        (("\"iat\"", "\"iat\":1,\"other\""), SAME, "over 10 minutes ago"),
         (SAME, ("web:1", "db:1"), "to the service account shop/web"),
         (("remora-join", "remora"), ("remora-sidecars", "kubernetes"), "AllowJoin is not set"),
         (SAME, (&root, &other_root), "cluster.login.root is of another cluster"),
@@ -201,4 +202,13 @@ fn a_pod_does_not_take_the_node_of_a_host() {
     pod.wait_for_log("revoke --undo p.shop");
     setup.remora("revoke --undo p.shop");
     pod.wait_ready();
+}
+
+#[test]
+fn a_login_for_all_namespaces_keeps_the_keys_of_each_account() {
+    let setup = Setup::new();
+    setup.remora("kubernetes login --namespace '*' --keys shop/web=web/");
+    wait_for_color(&setup.sidecar(&setup.jwt(SAME), SAME), "blue");
+    let other = ("shop", "other");
+    setup.sidecar(&setup.jwt(other), other).wait_for_log("do not let it read the key");
 }

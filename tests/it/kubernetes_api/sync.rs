@@ -50,7 +50,6 @@ fn start(mock: &Mock, list: Vec<Value>) -> (Agent, Agent) {
     mock.objects.lock().slices.list = list;
     let server = Agent::start(AgentSpec::server("server"));
     let edge = AgentSpec::edge("sync", vec![format!("{}:8300", server.spec.loopback.0)])
-        .with_cluster("presence_ttl: 60s")
         .with("kubernetes_sync: { namespaces: [prod] }");
     let before = format!("export {}", mock.environment().join(" "));
     (server, Agent::start(AgentSpec { before, ..edge }))
@@ -155,4 +154,52 @@ fn a_silent_watch_is_replaced() {
     wait_for(&server, &[(1, true)]);
     mock.objects.lock().slices.list = vec![slice("a", &[(2, true)])];
     wait_for(&server, &[(2, true)]);
+}
+
+#[test]
+fn an_odd_slice_affects_only_itself() {
+    let many =
+        (0..5000).map(|n| json!({ "addresses": [format!("127.1.{}.{}", n / 256, n % 256)] }));
+    for (field, value, warning) in [
+        ("/ports", json!([{ "port": 70000 }]), "/odd is not synced"),
+        ("/ports", json!([{ "port": -1 }]), "/odd is not synced"),
+        ("/ports/0/name", "x".repeat(200_000).into(), "it is too large"),
+        ("/endpoints", many.collect(), "big lacks instances"),
+    ] {
+        let mut odd = slice("odd", &Vec::from_iter((100..200).map(|n| (n, true))));
+        odd["metadata"]["labels"] = json!({ "remora.io/service": "big" });
+        *odd.pointer_mut(field).unwrap() = value;
+        let mock = Mock::start();
+        let (server, edge) = start(&mock, vec![odd, slice("a", &[(1, true)])]);
+        wait_for(&server, &[(1, true)]);
+        edge.wait_for_log(warning);
+        send(&mock, "MODIFIED", &slice("a", &[(1, true), (2, true)]));
+        wait_for(&server, &[(1, true), (2, true)]);
+    }
+}
+
+#[test]
+fn a_lost_sync_shows_at_the_servers_and_its_successor_follows_all_namespaces() {
+    let mock = Mock::start();
+    let in_namespace = |name: &str, n| {
+        let mut slice = slice("a", &[(n, true)]);
+        slice["metadata"]["namespace"] = name.into();
+        slice
+    };
+    let (server, mut edge) = start(&mock, vec![in_namespace("prod", 1)]);
+    wait_for(&server, &[(1, true)]);
+    let wait_for_warning = |expected| {
+        eventually("the status", Duration::from_secs(90), || {
+            let text = server.client().get("/status/problems")?.text();
+            if text.contains("sync is unreachable") == expected { Ok(()) } else { Err(text) }
+        });
+    };
+    edge.kill();
+    wait_for_warning(true);
+    assert_eq!(endpoints(&server), [(1, true)]);
+    mock.objects.lock().slices.list.push(in_namespace("test", 2));
+    edge.spec.extra = "kubernetes_sync: { namespaces: ['*'] }".into();
+    edge.start_again();
+    wait_for_warning(false);
+    wait_for(&server, &[(1, true), (2, true)]);
 }

@@ -34,7 +34,7 @@ enum Step {
     RemoveNode,
     BeginMaintenance,
     EndMaintenance,
-    StopApp,
+    StopApp(&'static str),
     LoseTag,
     ChangeAddress,
     Deregister,
@@ -68,9 +68,7 @@ impl Step {
                 put_critical(def)
             }
             EndMaintenance => CatalogOp::RemoveCheck { node, id: "maintenance".into() },
-            StopApp => {
-                put_critical(CheckDef::new(CheckDef::DRAINING, "stop", CheckKind::Maintenance))
-            }
+            StopApp(check) => put_critical(CheckDef::new(check, "stop", CheckKind::Maintenance)),
             LoseTag => {
                 let mut def = ServiceDef::new("one", "api");
                 def.port = port.into();
@@ -122,10 +120,14 @@ async fn only_an_instance_that_has_left_is_drained() {
         (&[Deregister][..], Drained),
         (&[RemoveNode][..], Drained),
         (&[BeginMaintenance][..], Drained),
-        (&[StopApp][..], Kept),
-        (&[StopApp, FailCheck][..], Kept),
-        (&[StopApp, Wait, LoseAgent][..], Drained),
-        (&[StopApp, Wait, Deregister][..], Drained),
+        (&[StopApp(CheckDef::DRAINING)][..], Kept),
+        (&[StopApp(CheckDef::DRAINED)][..], Kept),
+        (&[StopApp(CheckDef::DRAINING), FailCheck][..], Kept),
+        (&[StopApp(CheckDef::DRAINED), FailCheck][..], Kept),
+        (&[StopApp(CheckDef::DRAINING), Wait, LoseAgent][..], Drained),
+        (&[StopApp(CheckDef::DRAINED), Wait, LoseAgent][..], Drained),
+        (&[StopApp(CheckDef::DRAINING), Wait, Deregister][..], Drained),
+        (&[StopApp(CheckDef::DRAINED), Wait, Deregister][..], Drained),
         (&[LoseTag][..], Drained),
         (&[ChangeAddress][..], Drained),
         (&[FailCheck, Deregister][..], Drained),

@@ -1,0 +1,140 @@
+//! Apps that a scheduler runs: they outlive their agent, which reports on them without its servers.
+
+use std::net::TcpListener;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use remora_testkit::{Agent, AgentSpec, eventually, fails, run_ok};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const NODE_CHECKS: &str = "/v1/health/node/host";
+
+/// Returns a server, an edge with a data directory, and one without.
+fn hosts(server: &Agent) -> [AgentSpec; 3] {
+    let edge = || AgentSpec::edge("host", vec![server.spec.loopback.peer()]);
+    [AgentSpec::server("host"), AgentSpec { server: true, role: "edge", ..edge() }, edge()]
+}
+
+fn put(agent: &Agent, path: &str, body: &Value) {
+    let answer = agent.client().put(&format!("/v1/agent/{path}"), body.to_string()).unwrap();
+    assert_eq!(answer.status, 200, "{path}: {}", answer.text());
+}
+
+fn get(agent: &Agent, path: &str) -> String {
+    agent.client().get(path).unwrap().text()
+}
+
+fn wait_until(agent: &Agent, path: &str, holds: impl Fn(&str) -> bool) {
+    eventually(path, TIMEOUT, || {
+        let text = get(agent, path);
+        if holds(&text) { Ok(()) } else { Err(text) }
+    });
+}
+
+/// Registers `web` with a TCP check, and returns its listener.
+fn start_app(agent: &Agent, interval: &str) -> TcpListener {
+    let app = TcpListener::bind((agent.spec.loopback.0, 8080)).unwrap();
+    let check = json!({ "TCP": app.local_addr().unwrap(), "Interval": interval });
+    put(agent, "service/register", &json!({ "Name": "web", "Port": 8080, "Check": check }));
+    wait_until(agent, "/v1/health/service/web?passing", |rows| rows.contains("8080"));
+    app
+}
+
+#[test]
+fn a_clean_restart_changes_no_check() {
+    for kind in 0..3 {
+        let server = Agent::start(AgentSpec::server("server"));
+        // The program is slower than the agent's start.
+        let checks = json!([{ "ttl": "1h" }, { "args": ["sleep", "1"], "interval": "1h" }]);
+        let config = format!("exec_checks: true\nservices: [{{ name: a, checks: {checks} }}]");
+        let spec = hosts(&server)[kind].clone().with_cluster("presence_ttl: 1m").with(&config);
+        let mut host = Agent::start(spec);
+        put(&host, "service/register", &json!({ "Name": "b", "Checks": checks }));
+        let alias = json!({ "Name": "c", "Check": { "AliasService": "a" } });
+        put(&host, "service/register", &alias);
+        let _app = start_app(&host, "1h");
+        for check in ["service:a:1", "service:b:1"] {
+            put(&host, &format!("check/pass/{check}"), &Value::Null);
+        }
+        wait_until(&host, NODE_CHECKS, |checks| !checks.contains("critical"));
+        // Each row has the index of its last change.
+        let before = get(&host, NODE_CHECKS);
+        assert!(host.stop().success());
+        host.start_again();
+        assert_eq!(get(&host, NODE_CHECKS), before, "kind {kind}");
+    }
+}
+
+#[test]
+fn stopped_agents_expire_even_if_they_are_the_majority() {
+    let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 1h"));
+    let edges = ["a", "b", "c"].map(|name| {
+        let spec = AgentSpec::edge(name, vec![server.spec.loopback.peer()]);
+        Agent::start(spec.with("services: [{ name: web, port: 1 }]"))
+    });
+    edges.iter().for_each(|edge| edge.signal("TERM"));
+    wait_until(&server, "/v1/catalog/services", |services| !services.contains("web"));
+    run_ok(&server, "remora status --check && remora checks --check");
+}
+
+#[test]
+fn an_app_that_stops_before_its_agent_does_not_wait_for_the_ttl() {
+    for is_drained in [false, true] {
+        let server = Agent::start(AgentSpec::server("server"));
+        let [.., edge] = hosts(&server);
+        let mut host = Agent::start(edge.with_cluster("presence_ttl: 1h"));
+        let app = start_app(&host, "24h");
+        if is_drained {
+            run_ok(&host, "remora drain");
+        } else {
+            drop(app);
+        }
+        assert!(host.stop().success());
+        assert_eq!(get(&server, "/v1/health/service/web?passing").trim(), "[]");
+    }
+}
+
+#[test]
+fn every_report_has_the_latest_result_without_a_leader() {
+    let mut server = Agent::start(AgentSpec::server("server"));
+    let [.., edge] = hosts(&server);
+    let host = Agent::start(edge);
+    let mut app = Some(start_app(&host, "1s"));
+    put(&host, "service/register", &json!({ "Name": "c", "Check": { "AliasService": "web" } }));
+    // First the catalog has a passing check, then a critical one.
+    for fails in [true, false] {
+        let has_failed = |text: &str| text.contains("refused");
+        wait_until(&host, NODE_CHECKS, |checks| has_failed(checks) != fails);
+        server.kill();
+        drop(app.take());
+        app = (!fails).then(|| TcpListener::bind((host.spec.loopback.0, 8080)).unwrap());
+        for path in [
+            "/v1/agent/checks",
+            "/v1/agent/checks?filter=Status==critical",
+            "/v1/agent/health/service/id/web",
+            "/v1/agent/health/service/name/web",
+            "/v1/agent/health/service/id/c",
+            "/status/catalog/instances?service=web",
+        ] {
+            let is_current = |text: &str| (has_failed(text) && text.contains("critical")) == fails;
+            wait_until(&host, path, is_current);
+        }
+        for command in ["checks", "checks web", "services web", "services web --json", "services"] {
+            let output = run_ok(&host, &format!("remora {command}"));
+            assert_eq!(output.contains("critical"), fails, "{command}: {output}");
+        }
+        server.start_again();
+    }
+}
+
+#[test]
+fn a_pod_is_ready_from_the_first_time_that_its_instances_pass() {
+    let spec = AgentSpec::server("host").with("services: [{ name: a, checks: [{ ttl: 1h }] }]");
+    let host = Agent::start(spec);
+    assert!(fails(&host, "remora ready --instances").1.contains("has not passed yet"));
+    for report in ["pass", "fail"] {
+        put(&host, &format!("check/{report}/service:a"), &Value::Null);
+        run_ok(&host, "remora ready --instances");
+    }
+}
