@@ -172,6 +172,7 @@ async fn start(
         peer_port: 8300,
         exec_checks: false,
         supervises_app: false,
+        recovery: Duration::ZERO,
         data_dir: None,
     };
     let registration =

@@ -1,6 +1,7 @@
 //! Apps that a scheduler runs: they outlive their agent, which reports on them without its servers.
 
-use std::net::TcpListener;
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -137,4 +138,30 @@ fn a_pod_is_ready_from_the_first_time_that_its_instances_pass() {
         put(&host, &format!("check/{report}/service:a"), &Value::Null);
         run_ok(&host, "remora ready --instances");
     }
+}
+
+#[test]
+fn calls_reach_an_only_instance_that_has_restarted_or_is_drained() {
+    let spec = AgentSpec::server("host").with_args(&["--sidecar"]);
+    let ip = spec.loopback.0;
+    let upstream =
+        json!({ "service": "web", "listen": format!("{ip}:9000"), "connect_timeout": "1m" });
+    let host = Agent::start(spec.with(&format!("upstreams: [{upstream}]")));
+    let call = |app: &TcpListener| {
+        let mut client = TcpStream::connect((ip, 9000)).unwrap();
+        client.write_all(b"x").unwrap();
+        app.set_nonblocking(true).unwrap();
+        eventually("the call", TIMEOUT, || {
+            // Probes send nothing.
+            app.accept()
+                .and_then(|(mut it, _)| it.read_exact(&mut [0]))
+                .map_err(|it| it.to_string())
+        });
+    };
+    call(&start_app(&host, "3s"));
+    wait_until(&host, "/status", |status| status.contains("no healthy instance"));
+    let app = TcpListener::bind((ip, 8080)).unwrap();
+    call(&app);
+    run_ok(&host, "remora drain");
+    call(&app);
 }

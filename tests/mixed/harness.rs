@@ -102,6 +102,7 @@ impl Agent {
             check_tls: Vec::new(),
             exec_checks: false,
             supervises_app: false,
+            recovery: Duration::ZERO,
             data_dir: None,
         };
         let registration =

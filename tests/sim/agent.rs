@@ -59,6 +59,7 @@ impl Agent {
             check_tls: Vec::new(),
             exec_checks: false,
             supervises_app: false,
+            recovery: Duration::ZERO,
             // Registrations would be persisted on the real disk.
             data_dir: None,
         };

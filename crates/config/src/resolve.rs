@@ -32,6 +32,9 @@ use super::value_types::{Advertise, HttpListen, Listen};
 /// authenticate with a certificate of the cluster.
 const PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8300);
 const PRESENCE_TTL: Duration = Duration::from_secs(5);
+/// Kubernetes restarts a crashed app, and its Service may notice that before a regular check does. So
+/// for this long, the app's sidecar probes often, and those of its callers wait for the result.
+const POD_RECOVERY: Duration = Duration::from_mins(1);
 /// The loss of a sync says nothing about the pods that it has registered.
 const SYNC_PRESENCE_TTL: Duration = Duration::from_hours(24);
 
@@ -85,6 +88,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
         && !matches!(cluster.role, ConfiguredRole::Edge | ConfiguredRole::Relay);
     let app = super::run::app(file.run.take(), flags.run.clone(), &http.listen)?;
     registration.supervises_app = app.as_ref().is_some_and(|app| !app.command.is_empty());
+    let recovery = registration.recovery;
     let resolved = Resolved {
         links: file.datacenters.resolve(&datacenter, file.translate_wan_addrs, may_be_server)?,
         app,
@@ -109,6 +113,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
             upstreams(file.upstreams, &datacenter)?,
             &file.services,
             cluster.advertise.ip(),
+            recovery,
         ),
         files: remora_files::Config {
             data_dir: data_dir.cloned(),
@@ -134,8 +139,10 @@ fn proxy(
     mut upstreams: Vec<remora_proxy::UpstreamConfig>,
     services: &[Service],
     node: IpAddr,
+    recovery: Duration,
 ) -> remora_proxy::Config {
     for upstream in &mut upstreams {
+        upstream.timeouts.recovery = recovery;
         services.iter().for_each(|service| upstream.add_configured(&service.def, node));
     }
     remora_proxy::Config { upstreams }
@@ -343,6 +350,7 @@ fn members(
         check_tls: super::check_tls::resolve(&file.check_tls)?,
         exec_checks: file.exec_checks,
         supervises_app: false,
+        recovery: if flags.sidecar { POD_RECOVERY } else { Duration::ZERO },
         data_dir: data_dir.clone(),
     };
     let auto_tls = file.http.tls.as_ref().filter(|tls| tls.auto);

@@ -116,6 +116,7 @@ impl Api {
                 check_tls: Vec::new(),
                 exec_checks: true,
                 supervises_app: false,
+                recovery: Duration::ZERO,
                 data_dir: None,
             },
             cluster.clone(),

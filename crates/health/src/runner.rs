@@ -64,6 +64,7 @@ struct Shared {
     status_changes: Counter,
     times: ProbeTimes,
     trigger: ProbeTrigger,
+    recovery: Duration,
 }
 
 /// Runs probes ahead of their schedule. Each holds the sender that it receives until it has reported.
@@ -102,6 +103,7 @@ impl Runner {
                 Counter::default(),
             ),
             times: ProbeTimes::default(),
+            recovery: Duration::ZERO,
             trigger: ProbeTrigger(broadcast::Sender::new(1)),
         };
         let service_permits = BTreeMap::new();
@@ -111,6 +113,11 @@ impl Runner {
     /// Returns the times of the last and next run of each check.
     pub fn times(&self) -> ProbeTimes {
         self.shared.times.clone()
+    }
+
+    /// Makes later checks run every second, for this long after they turn critical.
+    pub fn set_recovery(&mut self, recovery: Duration) {
+        self.shared.recovery = recovery;
     }
 
     pub fn trigger(&self) -> ProbeTrigger {
@@ -193,7 +200,7 @@ async fn watch(shared: Shared, running: Running, probe: Probe) {
     let mut reported: Option<(Health, String)> = None;
     let early = probe.interval().mul_f64(rand::random_range(0.0..1.0));
     let started = Instant::now();
-    let mut starting = true;
+    let (mut starting, mut failed_at) = (true, None);
     let mut next = started;
     let mut gap = early;
     let mut trigger = shared.trigger.0.subscribe();
@@ -212,6 +219,7 @@ async fn watch(shared: Shared, running: Running, probe: Probe) {
         let to_report = match filter.observe(result) {
             FlapOutcome::Changed(status) => {
                 starting &= status == Health::Critical;
+                failed_at = (status == Health::Critical).then_some(probed);
                 shared.status_changes.inc();
                 log_status_change(
                     &def.id,
@@ -226,6 +234,9 @@ async fn watch(shared: Shared, running: Running, probe: Probe) {
             }
             FlapOutcome::BelowThreshold => None,
         };
+        if failed_at.is_some_and(|at| probed - at < shared.recovery) {
+            gap = gap.min(STARTUP_INTERVAL);
+        }
         next = probed + if starting { gap.min(startup_interval(started.elapsed())) } else { gap };
         gap = probe.interval();
         shared.times.ran(&def.id, next);

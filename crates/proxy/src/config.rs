@@ -292,6 +292,8 @@ pub struct Timeouts {
     pub drain: Duration,
     /// The age at which an HTTP connection gets no further request, and any other one is closed.
     pub max_age: Option<Duration>,
+    /// For this long after the last instance has failed, each client waits up to `connect` for one.
+    pub recovery: Duration,
 }
 
 impl Default for Timeouts {
@@ -301,6 +303,7 @@ impl Default for Timeouts {
             handshake: Duration::from_secs(60),
             response: Duration::from_secs(60),
             attempt: None,
+            recovery: Duration::ZERO,
             // Connection pools of databases keep idle connections for a long time.
             idle: Duration::from_secs(3600),
             head: limits::HTTP_HEADER_TIMEOUT,

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwapOption, Guard};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use remora_lifecycle::Shutdown;
@@ -68,6 +69,8 @@ struct InstanceSet {
     current: ArcSwapOption<PrioritySet<WeightedTarget>>,
     /// Clients need not wait for the first checks of a starting agent.
     settled: AtomicBool,
+    /// Since when all registered instances have been unhealthy, after one was healthy.
+    failed_at: Mutex<Option<Instant>>,
     /// Why a target may have healthy instances that the set lacks.
     unreadable: ArcSwapOption<Failure>,
 }
@@ -152,14 +155,17 @@ impl Upstream {
     }
 
     /// Waits until there has been an instance, but no longer than the timeout of a connection. A
-    /// client that comes while the agent starts then gets a response instead of an error.
+    /// client that comes while the agent starts, or the only instance restarts, then gets a response.
     pub(crate) async fn settled(&self) {
         if self.set.settled.load(Ordering::Relaxed) {
             return;
         }
-        let begun = Instant::now();
+        let (begun, recovery) = (Instant::now(), self.config.timeouts.recovery);
+        let may_recover = || self.set.failed_at.lock().is_some_and(|at| at.elapsed() < recovery);
         while !self.set.settled.load(Ordering::Relaxed)
-            && (self.set.current.load().is_none() || self.epoch.elapsed() < STARTUP_GRACE)
+            && (self.set.current.load().is_none()
+                || self.epoch.elapsed() < STARTUP_GRACE
+                || may_recover())
             && begun.elapsed() < self.config.timeouts.connect
         {
             Box::pin(sleep(STARTUP_POLL)).await;
@@ -295,11 +301,16 @@ impl Upstream {
         self.meter.endpoints.set(i64::try_from(set.len()).unwrap_or(i64::MAX));
         // At the start, a fallback may only have been checked sooner than the upstream's own target.
         let has_own = set.levels().any(|level| level.priority == 0);
-        if has_own || !self.config.fallback.is_empty() {
-            self.set.settled.store(has_own, Ordering::Relaxed);
-        }
+        let has_failed =
+            set.is_empty() && !registered.is_empty() && !self.config.timeouts.recovery.is_zero();
         self.set.unreadable.store(instances.unreadable().map(Arc::new));
         self.set.current.store(Some(Arc::new(set)));
+        if !has_failed || !old.is_empty() {
+            *self.set.failed_at.lock() = has_failed.then(Instant::now);
+        }
+        if has_own || has_failed || !self.config.fallback.is_empty() {
+            self.set.settled.store(has_own, Ordering::Relaxed);
+        }
         self.serve_queue();
     }
 

@@ -37,6 +37,8 @@ pub struct Config {
     pub exec_checks: bool,
     /// True if the app starts and stops with the agent.
     pub supervises_app: bool,
+    /// For how long a check that has turned critical runs every second.
+    pub recovery: Duration,
     /// Where services registered by API are persisted; none: they are not.
     pub data_dir: Option<PathBuf>,
 }

@@ -62,9 +62,11 @@ pub fn start(
     let (presence_ttl, readiness_gates) = (config.presence_ttl, context.readiness_gates.clone());
     let persisted = persist::PersistedState::open(config.data_dir.clone(), &context);
     let check_tls = TlsTable::load(&config.check_tls)?;
+    let recovery = config.recovery;
     let mut local = config.local_state()?;
     local.approved_checks = persisted.approved_checks();
-    let (runner, findings) = Runner::new(check_tls.clone(), &context, metrics)?;
+    let (mut runner, findings) = Runner::new(check_tls.clone(), &context, metrics)?;
+    runner.set_recovery(recovery);
     let (probe_times, probes) = (runner.times(), runner.trigger());
     let (requests, received) = mpsc::channel(limits::REGISTRATION_QUEUE);
     let gone = Arc::new(Notify::new());

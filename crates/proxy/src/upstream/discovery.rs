@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
 use remora_lifecycle::{Level, Shutdown, StatusBoard};
-use remora_model::{Endpoint, Folded, Health, Locality};
+use remora_model::{CheckDef, Endpoint, Folded, Health, Locality};
 use remora_replica::Watch;
 use remora_state::{NotHeld, State, Topic};
 
@@ -148,7 +148,7 @@ pub(crate) fn healthy_instances(
     }
     let own = state.node(own_node.as_str()).and_then(|node| Locality::of(&node.def.meta));
     let targets = upstream.targets();
-    let mut instances = Instances::default();
+    let (mut instances, mut drained) = (Instances::default(), Vec::new());
     for (priority, target) in targets.iter().enumerate() {
         let remote = match linked_catalog(state, target) {
             Ok(remote) => remote,
@@ -168,13 +168,16 @@ pub(crate) fn healthy_instances(
             let tier = Tier { priority, distance: distance(own, view.locality()) };
             *instances.registered.entry(tier).or_default() += 1;
             let is_local = remote.is_none() && view.instance.node == *own_node;
-            if view.health() != Health::Critical
+            let is_healthy = view.health() != Health::Critical;
+            let mut failing = view.all_checks().filter(|it| it.status == Health::Critical);
+            if (is_healthy || failing.all(|it| &*it.def.id == CheckDef::DRAINED))
                 && let Some(mut endpoint) = view.endpoint(is_local)
             {
                 if remote.is_some() {
                     endpoint.node = format!("{}{suffix}", endpoint.node).into();
                 }
-                instances.endpoints.push((tier, endpoint));
+                let list = if is_healthy { &mut instances.endpoints } else { &mut drained };
+                list.push((tier, endpoint));
             }
         }
         // It may have healthy instances, so no later target replaces it.
@@ -182,6 +185,10 @@ pub(crate) fn healthy_instances(
             instances.denied = Some(target.clone());
             break;
         }
+    }
+    // As kube-proxy does: a terminating pod that still serves is better than none.
+    if instances.endpoints.is_empty() {
+        instances.endpoints = drained;
     }
     Some(instances)
 }

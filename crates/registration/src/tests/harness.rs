@@ -32,6 +32,7 @@ pub(super) fn config(services: Vec<(ServiceDef, Vec<CheckDef>)>) -> Config {
         check_tls: Vec::new(),
         exec_checks: false,
         supervises_app: false,
+        recovery: Duration::ZERO,
         data_dir: None,
     }
 }
