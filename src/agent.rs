@@ -131,6 +131,7 @@ pub fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
     process::raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
+        .on_thread_park(crate::allocator::collect)
         .max_io_events_per_tick(IO_EVENTS_PER_TICK)
         .build()
         .context("cannot start the runtime")?;

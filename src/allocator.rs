@@ -1,6 +1,8 @@
 //! mimalloc, without its path for aligned blocks where every block is aligned anyway.
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::cell::Cell;
+use std::time::{Duration, Instant};
 
 use libmimalloc_sys::{mi_malloc, mi_zalloc};
 use mimalloc::MiMalloc;
@@ -44,6 +46,22 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         unsafe { MiMalloc.realloc(block, layout, size) }
+    }
+}
+
+/// Frees the calling thread's empty pages, at most once per second. mimalloc does that only after
+/// 10,000 slow allocations. Until then each size class of large blocks keeps a page of up to 4 MiB,
+/// which `scripts/soak` shows as growth.
+#[expect(unsafe_code, reason = "the crate declares this function only with a further dependency")]
+pub(crate) fn collect() {
+    // SAFETY: this is the signature in mimalloc.h, and any thread may call it at any time.
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    thread_local!(static LAST: Cell<Instant> = Cell::new(Instant::now()));
+    if LAST.get().elapsed() >= Duration::from_secs(1) {
+        LAST.set(Instant::now());
+        mi_collect(false);
     }
 }
 
