@@ -94,7 +94,11 @@ impl remora_admin::Frontends for Frontends {
     }
 
     fn has_been_healthy(&self) -> bool {
-        let is_healthy = self.listing.gates.is_open(Gate::Registered) && self.listing.is_healthy();
+        let Listing { cluster, gates, .. } = &self.listing;
+        let (is_registered, state) = (gates.is_open(Gate::Registered), cluster.snapshot());
+        let is_healthy = is_registered
+            && !state.is_failed(&cluster.name().folded())
+            && self.listing.passes_in(&state);
         self.was_healthy.fetch_or(is_healthy, Ordering::Relaxed) || is_healthy
     }
 

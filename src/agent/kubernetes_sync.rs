@@ -69,8 +69,13 @@ impl KubernetesSync {
         let node = self.cluster.name().folded();
         loop {
             let (updates, cut) = plan(&self.cluster.snapshot(), &node, &wanted.borrow_and_update());
+            let count = || self.cluster.snapshot().instances_on_node(&node).count();
+            let before = count();
             self.report(SUBJECT, cut.or(self.apply(&updates).await.err()));
-            let _ = timeout(RESYNC, wanted.changed()).await;
+            // Removals may have made room for refused instances.
+            if count() >= before {
+                let _ = timeout(RESYNC, wanted.changed()).await;
+            }
         }
     }
 
@@ -146,9 +151,11 @@ fn select(wanted: &Namespaces) -> (BTreeMap<&str, &Instance>, Option<String>) {
     let mut ranked =
         Vec::from_iter(services.flat_map(|service| service.iter().copied().enumerate()));
     ranked.sort_by_key(|(rank, _)| *rank);
-    let max = limits::INSTANCES_PER_AGENT;
+    // A full node must still have room for the new pods of the smaller services.
+    let limit = limits::INSTANCES_PER_AGENT;
+    let max = if ranked.len() > limit { limit - BATCH } else { limit };
     let warning = ranked.iter().skip(max).next_back().map(|(_, largest)| {
-        format!("{} lacks instances: an agent syncs at most {max}", largest.def.name)
+        format!("{} lacks instances: an agent syncs at most {limit}", largest.def.name)
     });
     (ranked.into_iter().take(max).map(|(_, it)| (&*it.def.id, it)).collect(), warning)
 }

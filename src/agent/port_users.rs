@@ -4,23 +4,25 @@ use std::collections::BTreeSet;
 use std::fs;
 
 /// The tables of the agent's network namespace, which a sidecar shares with its app.
-const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
+const TCP: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
+const UDP: [&str; 2] = ["/proc/self/net/udp", "/proc/self/net/udp6"];
+const UNCONNECTED: &str = "07";
 const LISTEN: &str = "0A";
 /// With ESTABLISHED and CLOSE_WAIT. No program holds a socket in any other state.
 const IN_USE: [&str; 3] = ["01", "08", LISTEN];
 
 /// Returns whether a program listens on one of the ports, or has open connections there.
 pub(super) fn are_used(ports: &BTreeSet<u16>) -> bool {
-    has_socket(ports, &IN_USE)
+    has_socket(TCP, ports, &IN_USE)
 }
 
 pub(super) fn have_listener(ports: &BTreeSet<u16>) -> bool {
-    has_socket(ports, &[LISTEN])
+    has_socket(TCP, ports, &[LISTEN]) || has_socket(UDP, ports, &[UNCONNECTED])
 }
 
-fn has_socket(ports: &BTreeSet<u16>, states: &[&str]) -> bool {
+fn has_socket(tables: [&str; 2], ports: &BTreeSet<u16>, states: &[&str]) -> bool {
     let used = |table| fs::read_to_string(table).is_ok_and(|text| lists(&text, ports, states));
-    !ports.is_empty() && TABLES.into_iter().any(used)
+    !ports.is_empty() && tables.into_iter().any(used)
 }
 
 /// Returns whether a table of proc_net_tcp(5) has a socket in one of the states on one of the ports.
@@ -36,6 +38,12 @@ fn lists(table: &str, ports: &BTreeSet<u16>, states: &[&str]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_udp_socket_is_a_listener() {
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        assert!(have_listener(&[socket.local_addr().unwrap().port()].into()));
+    }
 
     #[test]
     fn only_sockets_held_by_a_process_count() {

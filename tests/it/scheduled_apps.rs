@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use remora_testkit::{Agent, AgentSpec, eventually, fails, run_ok};
+use remora_testkit::{Agent, AgentSpec, Cluster, eventually, fails, run_ok};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const NODE_CHECKS: &str = "/v1/health/node/host";
@@ -28,7 +28,7 @@ fn get(agent: &Agent, path: &str) -> String {
 
 fn wait_until(agent: &Agent, path: &str, holds: impl Fn(&str) -> bool) {
     eventually(path, TIMEOUT, || {
-        let text = get(agent, path);
+        let text = agent.client().get(path)?.text();
         if holds(&text) { Ok(()) } else { Err(text) }
     });
 }
@@ -62,6 +62,12 @@ fn a_clean_restart_changes_no_check() {
         // Each row has the index of its last change.
         let before = get(&host, NODE_CHECKS);
         assert!(host.stop().success());
+        if kind > 0 {
+            assert!(
+                !get(&server, "/status/catalog/instances?service=web")
+                    .contains(r#""status":"left""#)
+            );
+        }
         host.start_again();
         assert_eq!(get(&host, NODE_CHECKS), before, "kind {kind}");
     }
@@ -164,4 +170,44 @@ fn calls_reach_an_only_instance_that_has_restarted_or_is_drained() {
     call(&app);
     run_ok(&host, "remora drain");
     call(&app);
+}
+
+#[test]
+fn an_edge_that_restarts_without_a_leader_runs_its_checks() {
+    let mut cluster = Cluster::of(3);
+    let spec = AgentSpec { server: true, role: "edge", ..AgentSpec::edge("host", cluster.peers()) };
+    let mut host = Agent::start(spec.with_cluster("presence_ttl: 1m"));
+    let app = start_app(&host, "1s");
+    wait_until(&cluster.servers[0], "/v1/health/service/web?passing", |rows| rows.contains("8080"));
+    cluster.servers[1..].iter_mut().for_each(Agent::kill);
+    host.stop();
+    drop(app);
+    host.launch_again();
+    wait_until(&host, "/v1/agent/checks", |checks| checks.contains("refused"));
+}
+
+#[test]
+fn a_service_with_a_new_port_does_not_inherit_its_health() {
+    let service =
+        |port| format!("services: [{{ name: a, port: {port}, checks: [{{ ttl: 1h }}] }}]");
+    let mut host = Agent::start(AgentSpec::server("host").with(&service(1)));
+    put(&host, "check/pass/service:a", &Value::Null);
+    host.stop();
+    host.spec.extra = service(2);
+    host.start_again();
+    assert!(get(&host, NODE_CHECKS).contains("critical"));
+}
+
+#[test]
+fn an_agent_with_a_long_ttl_holds_up_neither_its_successor_nor_the_expiry_pause() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let edge = |name| AgentSpec::edge(name, vec![server.spec.loopback.peer()]);
+    let mut first = Agent::start(edge("sync").with_cluster("presence_ttl: 24h"));
+    let second = Agent::launch(edge("sync").with_cluster("presence_ttl: 24h"));
+    second.wait_for_log("give each agent its own");
+    first.kill();
+    second.wait_ready();
+    let others = ["a", "b"].map(|name| Agent::start(edge(name)));
+    others.iter().for_each(Agent::pause);
+    wait_until(&server, "/status", |status| status.contains(r#""paused_expiries":2"#));
 }

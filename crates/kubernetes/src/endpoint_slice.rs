@@ -117,7 +117,7 @@ impl EndpointSlice {
         let why = if self.is_too_large {
             "it is too large"
         } else if has_endpoints && has_ports && !self.ports().iter().any(|it| it.default) {
-            "it has no valid port, or none with the name in its label remora.io/port"
+            "it has no valid port, or none that matches its label remora.io/port"
         } else {
             return None;
         };
@@ -153,7 +153,11 @@ impl EndpointSlice {
         let valid =
             |it: &Port| Some((it.name.clone().unwrap_or_default(), it.port?.try_into().ok()?));
         let ports: BTreeMap<String, u16> = ports.filter_map(valid).collect();
-        let default = self.metadata.labels.get(PORT_LABEL).or(ports.keys().next()).cloned();
+        let label = self.metadata.labels.get(PORT_LABEL);
+        let chosen = ports
+            .iter()
+            .find(|(name, port)| label.is_none_or(|it| it == *name || *it == port.to_string()));
+        let default = chosen.map(|(name, _)| name.clone());
         let named =
             |(name, port)| NamedPort { default: default.as_ref() == Some(&name), name, port };
         ports.into_iter().map(named).collect()
@@ -208,7 +212,9 @@ mod tests {
 
     #[test]
     fn a_label_selects_the_default_port() {
-        for (label, port) in [(None, Some(2)), (Some("sql"), Some(1)), (Some("sequel"), None)] {
+        for (label, port) in
+            [(None, Some(2)), (Some("sql"), Some(1)), (Some("1"), Some(1)), (Some("sequel"), None)]
+        {
             let slice = slice("127.0.0.1", label);
             let first = instances("prod", [&slice].into_iter()).pop_first();
             assert_eq!(first.map(|(_, it)| it.def.port), port);

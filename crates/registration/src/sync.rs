@@ -144,7 +144,12 @@ pub(super) fn adopted_check(
 fn still_holds(local: &LocalState, row: &CheckRow, state: &State) -> bool {
     let mut of_node = state.checks_of(&row.node, "").iter();
     let was_down = of_node.any(|it| it.source == Source::System && it.status == Health::Critical);
-    !was_down
+    let id = row.def.service_id.as_deref().unwrap_or_default();
+    let has_moved =
+        local.service(id).zip(state.instance(&row.node, id)).is_some_and(|(new, old)| {
+            (&new.def.address, new.def.port) != (&old.def.address, old.def.port)
+        });
+    !(was_down || has_moved)
         && !local.supervises_app
         && row.source != Source::Catalog
         && row.def.kind != CheckKind::Static

@@ -26,7 +26,7 @@ use super::local_state::{Check, Edit, LocalState};
 use super::metrics::RegistrationMetrics;
 use super::persist::PersistedState;
 use super::plan::LocalRequest;
-use super::scope::LastComparison;
+use super::scope::{LastComparison, Scope};
 use super::sync::{adopt_catalog, check_op, diff, drop_denied, has_all_api_rows, restore_statuses};
 use super::sync_state::{SyncState, UnsentUpdates};
 use super::{RegistrationError, alias_check, restart};
@@ -341,6 +341,10 @@ impl Worker {
         }
         let cluster = self.cluster.clone();
         if !cluster.holds_name() {
+            // The claim needs a leader, but the apps of the last run need their checks meanwhile.
+            if !self.sync.compared && cluster_status.leader.is_none() {
+                self.adopt(&cluster.snapshot());
+            }
             let held = async move { cluster.wait_for_name().await };
             return Some((CatalogUpdate::default(), Box::pin(held)));
         }
@@ -390,8 +394,8 @@ impl Worker {
         });
     }
 
-    /// Adds the differences between the local state and the catalog to the command.
-    fn compare(&mut self, catalog_update: &mut CatalogUpdate, state: &State, now: Instant) {
+    /// Updates the local state from the catalog. Returns what was compared, and the node's create index.
+    fn adopt(&mut self, state: &State) -> (Scope, Option<Index>) {
         let node_create = state.node(self.local.folded.as_str()).map(|row| row.create);
         if let Some(kept) = self.persisted.take_previous(node_create, state) {
             self.local.history = kept.history;
@@ -413,6 +417,12 @@ impl Worker {
         }
         self.sync.compared = true;
         self.update_aliases();
+        (scope, node_create)
+    }
+
+    /// Adds the differences between the local state and the catalog to the command.
+    fn compare(&mut self, catalog_update: &mut CatalogUpdate, state: &State, now: Instant) {
+        let (scope, node_create) = self.adopt(state);
         // From now on, checks are persisted before they are sent to the catalog.
         self.local.approved_checks.complete |= self.persisted.has_disk();
         if node_create.is_some() && has_all_api_rows(&self.local, state, &scope) {

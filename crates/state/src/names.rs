@@ -36,6 +36,8 @@ pub const EXCLUSION_LEVEL: u32 = 7;
 /// Time in which the holder of a name must answer a challenge. It covers a change of the holder's
 /// upstream, and is what a restart after a crash takes.
 pub const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// From this TTL on, as that of a sync, the health of a node does not tell whether its agent runs.
+pub const LONG_PRESENCE_TTL: Duration = Duration::from_hours(1);
 /// Timeout of a challenge for an agent that has just joined. It has to receive the state first.
 const FIRST_CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 

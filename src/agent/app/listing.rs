@@ -32,14 +32,14 @@ impl Listing {
         app_instances(&self.cluster.snapshot(), &self.cluster.name().folded()).is_empty()
     }
 
-    /// Returns false while a check of the app is critical. With a leader the catalog decides, so
-    /// that a rolling update stops no other replica before clients can find this one.
+    /// Returns false while the latest result of one of the app's checks is critical.
     pub(in crate::agent) fn is_healthy(&self) -> bool {
-        let mut state = self.cluster.snapshot();
-        if self.cluster.cluster_status().leader.is_none() {
-            state = self.registration.with_latest(state);
-        }
-        let own = app_instances(&state, &self.cluster.name().folded());
+        self.passes_in(&self.registration.with_latest(self.cluster.snapshot()))
+    }
+
+    /// Another replica may stop only once this holds in the catalog, where clients look.
+    pub(in crate::agent) fn passes_in(&self, state: &State) -> bool {
+        let own = app_instances(state, &self.cluster.name().folded());
         own.iter().flat_map(|view| view.checks).all(|check| check.status != Health::Critical)
     }
 
@@ -109,7 +109,7 @@ impl Listing {
     pub(super) async fn resume(self, max_wait: Duration) {
         self.record(RestartPhase::Started).await;
         // A check that goes on failing has logged that.
-        let _ = timeout(max_wait, self.until(|_| self.is_healthy())).await;
+        let _ = timeout(max_wait, self.until(|state| self.passes_in(state))).await;
         self.record(RestartPhase::Finished).await;
         self.gates.close(Gate::Restarting);
     }

@@ -139,7 +139,8 @@ pub fn checks_status<'a>(checks: impl IntoIterator<Item = &'a Arc<CheckRow>>) ->
 
 pub fn instance_status(state: &State, view: InstanceView<'_>) -> Status {
     let agent = view.node.def.agent.and_then(|id| state.member(id));
-    if agent.is_some_and(|agent| state.has_left(agent)) {
+    let is_withdrawn = view.node_checks.iter().any(|check| check.status == Health::Critical);
+    if is_withdrawn && agent.is_some_and(|agent| state.has_left(agent)) {
         return Status::Left;
     }
     checks_status(view.all_checks())

@@ -13,8 +13,12 @@ use crate::catalog::agent_health::PRESENCE_CHECK;
 use crate::change::Change;
 use crate::command::{Admission, CatalogOp, CommandRejected, Outcome};
 use crate::names::{
-    CHALLENGE_TIMEOUT, Challenge, JoinGrant, NAMES_LEVEL, NameChange, NameClaim, NameCommand, Rival,
+    CHALLENGE_TIMEOUT, Challenge, JoinGrant, LONG_PRESENCE_TTL, NAMES_LEVEL, NameChange, NameClaim,
+    NameCommand, Rival,
 };
+
+/// The feature level from which on a refused rival need not wait for a long TTL.
+const RECHALLENGE_LEVEL: u32 = 7;
 
 type Decision = Result<Outcome, CommandRejected>;
 
@@ -170,9 +174,11 @@ fn has_failed(state: &State, holder: NodeId, row: &NameClaim) -> bool {
     checks.any(|check| check.status == Health::Critical && check.modified > row.index)
 }
 
-/// Returns true if the leader monitors the holder's heartbeats, or the holder has just answered.
+/// Returns true if the leader would soon notice the holder's failure, or the holder has just answered.
 fn is_alive(state: &State, holder: NodeId, row: &NameClaim, now: ClusterTime) -> bool {
-    state.living_agent(holder).is_some() || now.since(row.confirmed) < CHALLENGE_TIMEOUT
+    let is_monitored = |ttl| ttl < LONG_PRESENCE_TTL || state.identity.level < RECHALLENGE_LEVEL;
+    state.living_agent(holder).is_some_and(|it| is_monitored(it.ttl))
+        || now.since(row.confirmed) < CHALLENGE_TIMEOUT
 }
 
 fn write(

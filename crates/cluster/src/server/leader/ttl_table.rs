@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use remora_model::{Index, LeaseId, NodeId, SessionId};
 use remora_raft::StatusSignal;
-use remora_state::names::SeenClaims;
+use remora_state::names::{LONG_PRESENCE_TTL, SeenClaims};
 use remora_state::{Command, EXPIRE_GRANT_LEVEL, Key, LivenessRows, State};
 
 use super::expiry_pause::{ExpiryPause, Presence};
@@ -228,6 +228,7 @@ impl TtlTable {
             }),
             _ => None,
         });
+        let agents = agents.filter(|agent| agent.ttl < LONG_PRESENCE_TTL);
         // The silence of a stopped agent is no sign of a partition.
         agents.filter(|agent| agent.id != self.me && !self.claims.is_released(agent.id)).collect()
     }
