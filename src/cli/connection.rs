@@ -153,10 +153,10 @@ impl ApiArgs {
             parse_endpoint(&address, ssl).map_err(|why| CliError::usage(anyhow!(why)))?;
         if let Some(Token { from, .. }) = &token
             && from.ends_with("_TOKEN_FILE")
-            && self.leaves_cluster(&endpoint, env_var)
+            && leaves_cluster(from, &endpoint, &files, env_var)
         {
             let text = anyhow!(
-                "{from} is not sent to {address}, which the environment's CA does not verify: use --token-file"
+                "{from} is not sent to {address}, which its cluster's CA does not verify: use --token-file"
             );
             return Err(CliError::usage(text));
         }
@@ -171,14 +171,6 @@ impl ApiArgs {
             },
         };
         Ok(Client::new(config).context("cannot set up the HTTP client")?)
-    }
-
-    /// Returns whether the environment identifies its cluster by a CA, and the agent need not have
-    /// a certificate of that CA. An agent on this host may belong to any cluster.
-    fn leaves_cluster(&self, endpoint: &Endpoint, env_var: Environment) -> bool {
-        let Some(ca) = env_var("REMORA_CACERT") else { return false };
-        !endpoint.base.starts_with("https:")
-            || self.ca_file.as_ref().is_some_and(|file| fs::read(file).ok() != fs::read(&ca).ok())
     }
 
     /// Returns the given flags as arguments, for a child process that connects to the same agent.
@@ -242,6 +234,25 @@ impl ApiArgs {
         };
         Ok(ClientFiles { ca, pair, skip_verify: false })
     }
+}
+
+/// Returns whether a CA identifies the cluster of the token file in `variable`, and the agent need not
+/// have a certificate of that CA. An agent on this host may belong to any cluster.
+fn leaves_cluster(
+    variable: &str,
+    to: &Endpoint,
+    files: &ClientFiles,
+    env_var: Environment,
+) -> bool {
+    // `remora init` puts the CA beside the token, which no other variable can change.
+    let token = env_var(variable).map(PathBuf::from).filter(|it| it.ends_with("management-token"));
+    let beside = token.map(|it| it.with_file_name("ca.crt")).filter(|it| it.exists());
+    let Some(ca) = beside.or(env_var("REMORA_CACERT").map(PathBuf::from)) else { return false };
+    !to.base.starts_with("https:")
+        || files
+            .ca
+            .as_ref()
+            .is_none_or(|(_, used)| *used != ca && fs::read(used).ok() != fs::read(&ca).ok())
 }
 
 fn default_address() -> String {

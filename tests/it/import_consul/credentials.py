@@ -93,8 +93,12 @@ def check_all():
             if "is not sent" not in (done := shell(f"{line} {flags}")).stderr:
                 yield f"{line} {flags}: {done.stderr}"
 
+    for line in (f"unset ${{!REMORA_@}}; CONSUL_HTTP_ADDR={other}", "REMORA_CACERT=second/cluster/admin/ca.crt"):
+        if "is not sent" not in (done := shell(f"{line} remora kv get a")).stderr:
+            yield f"{line}: {done.stderr}"
+
     Path("stubs").mkdir()
-    for program, flag, variable in (("consul", "-http-addr", "CONSUL_HTTP_TOKEN"), ("etcdctl", "--endpoints", "ETCDCTL_USER")):
+    for program, flag, variable in (("consul", "-http-addr", "(cat ${CONSUL_HTTP_TOKEN_FILE:-/dev/null})"), ("etcdctl", "--endpoints", "ETCDCTL_USER")):
         Path("stubs", program).write_text(f"#!/bin/sh\necho ${variable}\n")
         Path("stubs", program).chmod(0o700)
         for line, expected in (

@@ -23,15 +23,17 @@ reaches_cluster() (
 )
 
 if [ "${0##*/}" = consul ]; then
-    remora_file=${CONSUL_HTTP_TOKEN_FILE:-}
-    if [ "$remora_file" = "${remora_admin:-}/management-token" ]; then
-        reaches_cluster http-addr "${CONSUL_HTTP_ADDR:-}" "$@" || remora_file=''
+    if [ "${CONSUL_HTTP_TOKEN_FILE:-}" = "${remora_admin:-}/management-token" ]; then
+        # consul would prefer the token file to the token that a call specifies.
+        [ -z "${CONSUL_HTTP_TOKEN:-}" ] && reaches_cluster http-addr "${CONSUL_HTTP_ADDR:-}" "$@" || unset CONSUL_HTTP_TOKEN_FILE
+        for remora_argument; do
+            case $remora_argument in -token | --token | -token=* | --token=*) unset CONSUL_HTTP_TOKEN_FILE ;; esac
+        done
     fi
-    # consul would prefer the token file to the token that a call specifies.
-    CONSUL_HTTP_TOKEN=${CONSUL_HTTP_TOKEN:-$(cat "${remora_file:-/dev/null}")}
-    export CONSUL_HTTP_TOKEN CONSUL_HTTP_TOKEN_FILE=''
 else
-    case ${ETCDCTL_USER:-} in token:*) reaches_cluster endpoints "${ETCDCTL_ENDPOINTS:-}" "$@" || unset ETCDCTL_USER ;; esac
+    if [ "${ETCDCTL_USER:-}" = "${remora_user:-}" ]; then
+        reaches_cluster endpoints "${ETCDCTL_ENDPOINTS:-}" "$@" || unset ETCDCTL_USER
+    fi
     # etcdctl rejects a flag whose variable is set.
     for remora_argument; do
         case $remora_argument in
