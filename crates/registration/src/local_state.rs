@@ -38,6 +38,16 @@ pub(super) struct Check {
     pub(super) output: String,
 }
 
+/// A result that the catalog lacked at the agent's stop. The app of a TTL check may not repeat it soon.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(super) struct UnsentResult {
+    pub(super) check: Arc<str>,
+    pub(super) status: Health,
+    pub(super) output: String,
+    /// The modify index of the row that it supersedes.
+    pub(super) after: Index,
+}
+
 /// The node, instances and checks that this agent keeps in the catalog.
 #[derive(Debug, Clone)]
 pub(super) struct LocalState {
@@ -53,6 +63,7 @@ pub(super) struct LocalState {
     /// True if checks that were registered by API may run programs.
     pub(super) exec_checks: bool,
     pub(super) supervises_app: bool,
+    pub(super) unsent_results: Vec<UnsentResult>,
     pub(super) approved_checks: ApprovedChecks,
     /// Encrypts the credentials of checks. None until it is requested.
     pub(super) key: Option<Arc<SetOnce<SealingKey>>>,
@@ -87,6 +98,7 @@ impl LocalState {
             exec_checks,
             approved_checks: ApprovedChecks::default(),
             supervises_app: false,
+            unsent_results: Vec::new(),
             key: None,
             former_instances: FormerInstances::default(),
             folded: Folded::new(&node.name),
@@ -225,6 +237,20 @@ impl LocalState {
         };
         self.changed.checks.extend(checks.iter().cloned());
         checks
+    }
+
+    pub(super) fn record_unsent_results(&mut self, state: &State) {
+        let unsent = self.checks().filter_map(|Check { def, status, output, .. }| {
+            let row = state.check(&self.folded, &def.id).filter(|row| row.status != *status)?;
+            let (check, output) = (def.id.clone(), output.clone());
+            matches!(def.kind, CheckKind::Ttl { .. }).then_some(UnsentResult {
+                check,
+                status: *status,
+                output,
+                after: row.modified,
+            })
+        });
+        self.unsent_results = unsent.collect();
     }
 
     /// Records edits that may or may not reach the catalog.

@@ -22,7 +22,7 @@ use remora_model::{CheckDef, CheckKind, Digest, Index, ServiceDef, Source};
 use remora_state::{HistoryMark, State};
 
 use super::approved_checks::ApprovedChecks;
-use super::local_state::{Check, Edit, LocalState, Service};
+use super::local_state::{Check, Edit, LocalState, Service, UnsentResult};
 use super::plan::runs_program;
 use super::scope::{RowIds, Scope};
 use super::sync::adopted_check;
@@ -47,9 +47,11 @@ pub(super) struct PersistedServices {
     pub(super) node_create: Option<Index>,
     services: Vec<ServiceDef>,
     checks: Vec<CheckDef>,
-    /// As in [`LocalState`]. It must stay last: earlier releases neither write nor read it.
+    /// As in [`LocalState`]. Earlier releases neither write nor read this and what follows.
     #[serde(deserialize_with = "remora_cluster::if_sent")]
     pub(super) history: Option<HistoryMark>,
+    #[serde(deserialize_with = "remora_cluster::if_sent")]
+    results: Vec<UnsentResult>,
 }
 
 /// Schedules the writes of the registrations file, and holds its content from the previous run.
@@ -109,6 +111,10 @@ impl PersistedState {
             kept.node_create != node_create
                 || kept.history.is_some_and(|it| state.is_recovered_since(it))
         })
+    }
+
+    pub(super) fn previous_results(&self) -> Vec<UnsentResult> {
+        self.previous.iter().flat_map(|kept| kept.results.clone()).collect()
     }
 
     /// Returns the checks that the previous run was asked for. A new disk has no such list, like an
@@ -236,6 +242,7 @@ impl PersistedServices {
         PersistedServices {
             node_create: local.node_create,
             history: local.history,
+            results: local.unsent_results.clone(),
             services: services.map(|service| service.def.clone()).collect(),
             checks: checks.map(|check| check.def.clone()).collect(),
         }

@@ -149,8 +149,7 @@ fn still_holds(local: &LocalState, row: &CheckRow, state: &State) -> bool {
         local.service(id).zip(state.instance(&row.node, id)).is_some_and(|(new, old)| {
             (&new.def.address, new.def.port) != (&old.def.address, old.def.port)
         });
-    !(was_down || has_moved)
-        && !local.supervises_app
+    !(was_down || has_moved || local.supervises_app)
         && row.source != Source::Catalog
         && row.def.kind != CheckKind::Static
         || has_dependent_session(state, &row.node, &row.def.id)

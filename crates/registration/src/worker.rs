@@ -1,5 +1,6 @@
 //! The task that updates the catalog: one command at a time.
 
+mod adoption;
 mod no_space;
 mod node_key;
 
@@ -26,8 +27,8 @@ use super::local_state::{Check, Edit, LocalState};
 use super::metrics::RegistrationMetrics;
 use super::persist::PersistedState;
 use super::plan::LocalRequest;
-use super::scope::{LastComparison, Scope};
-use super::sync::{adopt_catalog, check_op, diff, drop_denied, has_all_api_rows, restore_statuses};
+use super::scope::LastComparison;
+use super::sync::{check_op, diff, drop_denied, has_all_api_rows};
 use super::sync_state::{SyncState, UnsentUpdates};
 use super::{RegistrationError, alias_check, restart};
 
@@ -104,6 +105,7 @@ impl Worker {
     /// Runs until the shutdown, or until a withdrawal is in the catalog.
     pub(super) async fn run(mut self, inputs: Inputs) {
         self.serve(inputs).await;
+        self.local.record_unsent_results(&self.cluster.snapshot());
         self.persisted.save(&self.local);
     }
 
@@ -392,32 +394,6 @@ impl Worker {
             }
             _ => true,
         });
-    }
-
-    /// Updates the local state from the catalog. Returns what was compared, and the node's create index.
-    fn adopt(&mut self, state: &State) -> (Scope, Option<Index>) {
-        let node_create = state.node(self.local.folded.as_str()).map(|row| row.create);
-        if let Some(kept) = self.persisted.take_previous(node_create, state) {
-            self.local.history = kept.history;
-            self.local.node_create = kept.node_create;
-            for edit in kept.edits(&self.local, state) {
-                self.edit(edit);
-            }
-        }
-        if !self.sync.compared {
-            for edit in restore_statuses(&self.local, state) {
-                self.edit(edit);
-            }
-        }
-        let scope = std::mem::take(&mut self.sync.last).into_scope(&mut self.local, state);
-        #[cfg(test)]
-        super::tests::scale::count_compared(&scope, &self.local);
-        for edit in adopt_catalog(&self.local, state, &scope) {
-            self.edit(edit);
-        }
-        self.sync.compared = true;
-        self.update_aliases();
-        (scope, node_create)
     }
 
     /// Adds the differences between the local state and the catalog to the command.

@@ -294,3 +294,19 @@ async fn a_damaged_file_is_kept_and_reported_and_the_services_stay() {
         assert!(file.is_file(), "it is written again");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_report_without_a_leader_survives_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut harness =
+        start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    harness.registration.register(service("a"), vec![ttl(3600)], false).await.unwrap();
+    for status in [Health::Passing, Health::Critical] {
+        harness.cluster.cut(true);
+        harness.registration.report("service:a", status, String::new()).await.unwrap_err();
+        let cluster = harness.end().await;
+        cluster.cut(false);
+        harness = start_with_disk(dir.path(), cluster).await;
+        assert_eq!(harness.status("service:a"), Some(status));
+    }
+}
