@@ -104,13 +104,8 @@ fn summary(listing: &Listing, context: &TaskContext) -> String {
     let leader = state.servers().find(|server| status.leader == Some(server.id));
     let leader = leader.map_or("none", |leader| leader.name.as_str());
     let line = format!("{}; leader: {leader}", status.role.as_str());
-    match context
-        .status_board
-        .entries()
-        .iter()
-        .filter(|(_, entry)| entry.level != Level::Ok)
-        .count()
-    {
+    let entries = context.status_board.entries();
+    match entries.iter().filter(|(_, entry)| entry.level != Level::Ok).count() {
         0 => line,
         problems => format!("{line}; {}, see `remora status`", count(problems, "problem")),
     }

@@ -8,24 +8,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::Request;
 use serde::Deserialize;
 use serde_json::Value;
 
 use remora_access::{Caller, Level, RequiredPermission, Resource, Visibility};
-use remora_admin_api::{EjectRequest, InstanceName, UpstreamInstance, UpstreamTotal};
+use remora_admin_api::{
+    DrainResponse, EjectRequest, InstanceName, UpstreamInstance, UpstreamTotal,
+};
 use remora_dns::QueryTotals;
 use remora_proxy::Traffic;
 
 use super::cluster::{ApiError, parse, respond};
 use super::credentials::Reader;
 use super::request_body::RequestBody;
-use super::{AdminParts, json, traffic};
+use super::{AdminParts, AdminState, json, traffic};
 
 /// Default duration of an ejection.
 const DEFAULT_EJECTION: Duration = Duration::from_secs(600);
@@ -78,16 +81,17 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
         .route("/admin/agent/eject", post(eject))
         .route("/admin/agent/readmit", post(readmit))
         .route("/admin/agent/render", post(render))
+        .route("/admin/agent/drain", post(drain))
         .route("/status/dns/{service}", get(dns))
 }
 
 /// Requires `agent:read` on this agent. The handler finds the caller in the request's extensions.
 async fn authorize_read(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     reader: Reader,
     mut request: Request<Body>,
     next: Next,
-) -> Response<Body> {
+) -> Response {
     let caller = parts.caller(&reader.credential).await;
     request.extensions_mut().insert(caller.clone());
     let need =
@@ -98,13 +102,13 @@ async fn authorize_read(
     }
 }
 
-async fn files(State(parts): State<Arc<AdminParts>>, caller: Extension<Caller>) -> Response<Body> {
+async fn files(parts: AdminState, caller: Extension<Caller>) -> Response {
     let state = parts.cluster.snapshot();
     let rights = state.authorizer_or_anonymous(&caller.0).map_err(ApiError::from);
     respond(&parts, rights.map(|it| parts.frontends.files(&|kind, name| it.sees(kind, name))))
 }
 
-async fn checks(State(parts): State<Arc<AdminParts>>, caller: Extension<Caller>) -> Response<Body> {
+async fn checks(parts: AdminState, caller: Extension<Caller>) -> Response {
     let state = parts.cluster.snapshot();
     let rights = state.authorizer_or_anonymous(&caller.0).ok();
     let rows = parts.frontends.checks(&|id| {
@@ -115,16 +119,12 @@ async fn checks(State(parts): State<Arc<AdminParts>>, caller: Extension<Caller>)
 }
 
 /// Responds with the SRV records of the service's instances that the caller may see.
-async fn dns(
-    State(parts): State<Arc<AdminParts>>,
-    Path(service): Path<String>,
-    reader: Reader,
-) -> Response<Body> {
+async fn dns(parts: AdminState, Path(service): Path<String>, reader: Reader) -> Response {
     let visibility = reader.visibility(&parts, &parts.cluster.snapshot()).await;
     json(&parts, &parts.frontends.dns(&service, visibility))
 }
 
-async fn eject(State(parts): State<Arc<AdminParts>>, body: RequestBody) -> Response<Body> {
+async fn eject(parts: AdminState, body: RequestBody) -> Response {
     let done = || {
         let EjectRequest { service, id, node, period } = parse(&body)?;
         let instance = InstanceName { service, id, node };
@@ -142,7 +142,7 @@ async fn eject(State(parts): State<Arc<AdminParts>>, body: RequestBody) -> Respo
     respond(&parts, done())
 }
 
-async fn readmit(State(parts): State<Arc<AdminParts>>, body: RequestBody) -> Response<Body> {
+async fn readmit(parts: AdminState, body: RequestBody) -> Response {
     let done = parse(&body)
         .and_then(|instance| parts.frontends.readmit(&instance).map_err(ApiError::Conflict));
     respond(&parts, done)
@@ -154,11 +154,17 @@ struct RenderRequest {
     file: String,
 }
 
-async fn render(State(parts): State<Arc<AdminParts>>, body: RequestBody) -> Response<Body> {
+async fn render(parts: AdminState, body: RequestBody) -> Response {
     let done =
         parse(&body).and_then(|RenderRequest { file }| match parts.frontends.render(&file) {
             true => Ok(()),
             false => Err(ApiError::NotFound(format!("this agent does not write {file:?}"))),
         });
     respond(&parts, done)
+}
+
+/// Takes this agent's instances out of service before their app stops.
+async fn drain(parts: AdminState) -> Response {
+    let drained = parts.frontends.drain().await.map_err(ApiError::Failed);
+    respond(&parts, drained.map(|confirmed| DrainResponse { confirmed }))
 }

@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::extract::{Query, Request, State};
+use axum::extract::{Query, Request};
 use axum::middleware::Next;
-use axum::response::IntoResponse as _;
+use axum::response::{IntoResponse as _, Response};
 use http::header::CACHE_CONTROL;
-use http::{HeaderValue, Method, Response};
+use http::{HeaderValue, Method};
 
 use remora_access::{ANONYMOUS, Caller, Denied, Level, RequiredPermission, Resource};
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
@@ -16,7 +15,7 @@ use remora_http::TrustedLocalClient;
 
 use super::cluster::{ApiError, respond};
 use super::credentials::TokenParam;
-use super::{AdminParts, reject_forwarded};
+use super::{AdminParts, AdminState, reject_forwarded};
 
 /// What a route requires. Among etcd's users, only the role root has any of these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,11 +65,7 @@ impl Right {
 }
 
 /// The layer around all routes. The handler finds the caller in the request's extensions.
-pub(super) async fn authorize_request(
-    State(parts): State<Arc<AdminParts>>,
-    request: Request,
-    next: Next,
-) -> Response<Body> {
+pub(super) async fn authorize_request(parts: AdminState, request: Request, next: Next) -> Response {
     let Some(right) = Right::of(request.method(), request.uri().path()) else {
         return next.run(request).await;
     };
@@ -87,7 +82,7 @@ async fn admit(
     parts: &AdminParts,
     right: Right,
     request: Request,
-) -> Result<Request, Box<Response<Body>>> {
+) -> Result<Request, Box<Response>> {
     let mut request = reject_forwarded(request).await.map_err(|why| why.into_response())?;
     // A sidecar registers its pod's services without a token, so its pod has none to send.
     if right == Right::Drain && request.extensions().get::<TrustedLocalClient>().is_some() {

@@ -1,18 +1,14 @@
 //! `/status/caller`: who the caller is and what it may do, so that a client can tell "not
 //! permitted" from "empty". It depends on rules alone, and reveals nothing about what exists.
 
-use std::sync::Arc;
-
-use axum::body::Body;
-use axum::extract::State;
+use axum::response::Response;
 use bytes::Bytes;
-use http::Response;
 
 use remora_access::{Authorizer, Caller, Denied, Level, RequiredPermission, Resource};
 use remora_admin_api::{CallerInfo, Permission};
 use remora_model::KeyRange;
 
-use super::AdminParts;
+use super::AdminState;
 use super::cluster::{ApiError, parse, respond};
 use super::credentials::Reader;
 use super::request_body::RequestBody;
@@ -22,7 +18,7 @@ const MAX_CHECKS: usize = 500;
 /// The resources whose lists are filtered by permissions.
 const LISTED: [Resource; 4] = [Resource::Service, Resource::Node, Resource::Key, Resource::Session];
 
-pub async fn describe(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Response<Body> {
+pub async fn describe(parts: AdminState, reader: Reader) -> Response {
     let requester = parts.cluster.authenticate(&reader.credential).await;
     let state = parts.cluster.snapshot();
     let description = requester.map(|requester| description(&state, &requester.caller));
@@ -54,11 +50,7 @@ fn is_for_admin_routes(permission: &Permission) -> bool {
 }
 
 /// Responds with one boolean for each permission in the body.
-pub async fn check(
-    State(parts): State<Arc<AdminParts>>,
-    reader: Reader,
-    body: RequestBody,
-) -> Response<Body> {
+pub async fn check(parts: AdminState, reader: Reader, body: RequestBody) -> Response {
     let results = async {
         let permissions: Vec<Permission> = parse(&body)?;
         if permissions.len() > MAX_CHECKS {

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::State;
 use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
 use axum::routing::{MethodRouter, delete, get, post, put};
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{Request, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -26,7 +26,7 @@ use remora_cluster::{AdminError, ProposeError, ReadError};
 use remora_model::check_json_size;
 
 use super::request_body::RequestBody;
-use super::{AdminParts, TEXT, build_response, import, snapshot};
+use super::{AdminParts, AdminState, JSON, TEXT, build_response, import, snapshot};
 
 pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     let add = |router: Router<Arc<AdminParts>>, (path, handler)| router.route(path, handler);
@@ -53,11 +53,7 @@ fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 11] {
 }
 
 /// Adds a live server to the response of an agent that is none.
-async fn refer_to_server(
-    State(parts): State<Arc<AdminParts>>,
-    request: Request<Body>,
-    next: Next,
-) -> Response<Body> {
+async fn refer_to_server(parts: AdminState, request: Request<Body>, next: Next) -> Response {
     let mut response = next.run(request).await;
     if response.status() == StatusCode::MISDIRECTED_REQUEST {
         referral::add(&parts.cluster, &mut response).await;
@@ -82,6 +78,8 @@ pub(super) enum ApiError {
     Conflict(String),
     #[error("{0}")]
     Failed(String),
+    #[error("too many snapshots are in progress on this agent")]
+    TooManySnapshots,
 }
 
 impl ApiError {
@@ -97,6 +95,7 @@ impl ApiError {
             ApiError::Operator(AdminError::Propose(
                 ProposeError::NoLeader | ProposeError::NotSynced | ProposeError::Busy(_),
             )) => StatusCode::SERVICE_UNAVAILABLE,
+            ApiError::TooManySnapshots => StatusCode::TOO_MANY_REQUESTS,
             ApiError::Access(_) => StatusCode::FORBIDDEN,
             ApiError::Read(_) => StatusCode::SERVICE_UNAVAILABLE,
             ApiError::Request(_) => StatusCode::BAD_REQUEST,
@@ -115,20 +114,12 @@ fn denied(denied: &Denied) -> String {
 }
 
 /// Responds with the value as JSON, or with the error as one line of text.
-pub(super) fn respond<T: Serialize>(
-    parts: &AdminParts,
-    done: Result<T, ApiError>,
-) -> Response<Body> {
+pub(super) fn respond<T: Serialize>(parts: &AdminParts, done: Result<T, ApiError>) -> Response {
     let encoded = done.and_then(|value| {
         serde_json::to_vec(&value).map_err(|error| ApiError::Failed(error.to_string()))
     });
     match encoded {
-        Ok(body) => build_response(
-            parts,
-            StatusCode::OK,
-            HeaderValue::from_static("application/json"),
-            body,
-        ),
+        Ok(body) => build_response(parts, StatusCode::OK, JSON, body),
         Err(api_error) => build_response(parts, api_error.status(), TEXT, format!("{api_error}\n")),
     }
 }

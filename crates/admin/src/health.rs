@@ -11,17 +11,16 @@ mod tests;
 
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::Query;
+use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
-use http::Response;
 use serde::Deserialize;
 
 use remora_model::fold;
 
 use super::credentials::Reader;
-use super::{AdminParts, json, problems};
+use super::{AdminParts, AdminState, json, problems};
 
 pub(super) use changes::HealthChanges;
 use instances::{Instance, instances_on};
@@ -44,10 +43,10 @@ pub fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
 }
 
 async fn list_services(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     Extension(changes): Extension<HealthChanges>,
     reader: Reader,
-) -> Response<Body> {
+) -> Response {
     let state = parts.frontends.with_latest(parts.cluster.snapshot());
     let visibility = reader.visibility(&parts, &state).await;
     let mut rows = services::summaries(&state, &visibility, &changes.of_services());
@@ -60,11 +59,11 @@ async fn list_services(
 }
 
 async fn page_services(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     Extension(changes): Extension<HealthChanges>,
     reader: Reader,
     Query(selection): Query<Selection>,
-) -> Response<Body> {
+) -> Response {
     let state = parts.frontends.with_latest(parts.cluster.snapshot());
     let visibility = reader.visibility(&parts, &state).await;
     let rows = services::summaries(&state, &visibility, &changes.of_services());
@@ -81,11 +80,11 @@ enum InstanceOwner {
 }
 
 async fn page_instances(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     reader: Reader,
     Query(owner): Query<InstanceOwner>,
     Query(selection): Query<Selection>,
-) -> Response<Body> {
+) -> Response {
     let unreachable = parts.cluster.silent().await;
     let state = parts.frontends.with_latest(parts.cluster.snapshot());
     let visibility = reader.visibility(&parts, &state).await;
@@ -117,11 +116,11 @@ struct NodeScope {
 }
 
 async fn page_nodes(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     reader: Reader,
     Query(scope): Query<NodeScope>,
     Query(selection): Query<Selection>,
-) -> Response<Body> {
+) -> Response {
     let cluster = &parts.cluster;
     let unreachable = cluster.silent().await;
     let state = parts.frontends.with_latest(cluster.snapshot());
@@ -139,10 +138,10 @@ async fn page_nodes(
 }
 
 async fn list_changes(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     Extension(changes): Extension<HealthChanges>,
     reader: Reader,
-) -> Response<Body> {
+) -> Response {
     let state = parts.cluster.snapshot();
     let visibility = reader.visibility(&parts, &state).await;
     let mut changes = changes.last();

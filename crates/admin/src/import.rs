@@ -1,14 +1,13 @@
 //! `/admin/import/etcd`: imports etcd's keys, leases, users and roles.
 
 use std::pin::pin;
-use std::sync::Arc;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::State;
+use axum::response::Response;
 use bytes::Bytes;
 use futures::StreamExt as _;
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{Request, StatusCode};
 
 use remora_access::DefaultPolicy;
 use remora_admin_api::ImportParams;
@@ -18,19 +17,20 @@ use remora_model::limits;
 use remora_state::{Command, CommandRejected, ImportRejected};
 
 use super::cluster::acl::enable_acls;
+use super::cluster::respond;
 use super::snapshot::{Limiter, admit, text_response};
-use super::{AdminParts, build_response};
+use super::{AdminState, JSON, build_response};
 
 /// Imports the data in the body, either completely or not at all.
 pub async fn etcd(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     Extension(limiter): Limiter,
     Extension(requester): Extension<AuthenticatedCaller>,
     request: Request<Body>,
-) -> Response<Body> {
+) -> Response {
     let _permit = match admit(&parts, limiter) {
         Ok(permit) => permit,
-        Err(refused) => return *refused,
+        Err(error) => return respond::<()>(&parts, Err(error)),
     };
     let Some(ImportParams { force, dry_run, stale, source }) = parse_params(request.uri().query())
     else {
@@ -65,8 +65,7 @@ pub async fn etcd(
         }
         Err(error) => return text_response(&parts, status_of(&error), &error),
     };
-    let kind = HeaderValue::from_static("application/json");
-    build_response(&parts, status, kind, serde_json::json!(summary).to_string())
+    build_response(&parts, status, JSON, serde_json::json!(summary).to_string())
 }
 
 /// etcd's authentication does not cover the catalog, whose health checks make an agent fetch any URL.

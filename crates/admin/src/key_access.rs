@@ -1,8 +1,9 @@
 //! What the routes about keys share: who asks, and which agent can answer.
 
 use axum::body::Body;
+use axum::response::Response;
 use http::request::Parts;
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{HeaderValue, Request, StatusCode};
 
 use remora_access::{Authorizer, Caller, RequiredPermission};
 use remora_cluster::Credential;
@@ -18,7 +19,7 @@ pub enum Admission {
     /// This agent holds all keys, and answers the caller itself.
     Local(Caller),
     /// The response of a server, or an error.
-    Answered(Response<Body>),
+    Answered(Response),
 }
 
 /// Authenticates a request, or forwards it if this agent is an edge with policies.

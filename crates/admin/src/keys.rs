@@ -7,15 +7,14 @@ mod listing;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::Query;
+use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use http::StatusCode;
 use http::request::Parts;
-use http::{Response, StatusCode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -30,7 +29,7 @@ use remora_state::{Key, KeyRow, Topic};
 
 use super::credentials::Reader;
 use super::key_access::{self, Admission, may_read, may_write};
-use super::{AdminParts, TEXT, build_response, json};
+use super::{AdminParts, AdminState, TEXT, build_response, json};
 use listing::{Entry, Selection};
 
 /// Maximum time for which a request with `wait` is held.
@@ -111,12 +110,12 @@ struct KeyDetails {
 
 /// Responds with the keys that the caller may read.
 pub async fn list(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     reader: Reader,
     Query(WaitParam { wait }): Query<WaitParam>,
     Query(selection): Query<Selection>,
     head: Parts,
-) -> Response<Body> {
+) -> Response {
     let target = Target::parse(head.uri.query().unwrap_or_default());
     let lifetime = if wait.is_some() { Lifetime::Long } else { Lifetime::Short };
     let caller = match key_access::admit(&parts, reader, head, lifetime).await {

@@ -6,7 +6,6 @@ mod caller;
 mod cluster;
 mod credentials;
 pub mod diagnosis;
-mod drain;
 mod edge_problems;
 mod health;
 mod import;
@@ -32,10 +31,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{from_fn_with_state, map_request};
-use axum::routing::{any, get, post};
+use axum::response::Response;
+use axum::routing::{any, get};
 use axum::{Extension, Router};
 use http::header::{ACCEPT, LOCATION};
-use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::Serialize;
 use tokio::sync::watch;
 
@@ -86,6 +86,9 @@ pub struct AdminParts {
     pub api_issuer: Option<Arc<ApiIssuer>>,
 }
 
+/// Extracts the [`AdminParts`] for a handler, and dereferences to them.
+type AdminState = State<Arc<AdminParts>>;
+
 impl AdminParts {
     /// Authenticates a credential. An invalid credential counts as none.
     async fn caller(&self, credential: &Credential) -> Caller {
@@ -112,7 +115,6 @@ pub fn router(parts: AdminParts) -> Router {
         .route("/status/caller", get(caller::describe).post(caller::check))
         .route("/status/stream", get(status_stream::stream))
         .merge(syntax::routes(parts.has_ui))
-        .route("/admin/agent/drain", post(drain::drain))
         .merge(agent::routes(&parts))
         .merge(health::routes(&parts))
         .merge(cluster::routes(&parts))
@@ -134,8 +136,9 @@ async fn reject_forwarded(request: Request) -> Result<Request, (StatusCode, &'st
 }
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-async fn home(State(parts): State<Arc<AdminParts>>, headers: HeaderMap) -> Response<Body> {
+async fn home(parts: AdminState, headers: HeaderMap) -> Response {
     let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if parts.has_ui && accepted.contains("text/html") {
         let mut response =
@@ -148,7 +151,7 @@ async fn home(State(parts): State<Arc<AdminParts>>, headers: HeaderMap) -> Respo
 }
 
 /// Responds with the certificate that clients of the API trust, in PEM.
-async fn api_authority(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
+async fn api_authority(parts: AdminState) -> Response {
     let (status, text) = match parts.api_issuer.as_deref().map(ApiIssuer::authority) {
         Some(Ok(authority)) => (StatusCode::OK, authority.certificate_pem().to_owned()),
         Some(Err(error)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
@@ -161,7 +164,7 @@ async fn api_authority(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
 }
 
 /// Returns all metrics in the format that the scraper prefers.
-async fn metrics(State(parts): State<Arc<AdminParts>>, headers: HeaderMap) -> Response<Body> {
+async fn metrics(parts: AdminState, headers: HeaderMap) -> Response {
     let accept = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let format = Format::accepted(&accept.collect::<Vec<_>>().join(","));
     let text = parts.metrics.encode();
@@ -169,13 +172,13 @@ async fn metrics(State(parts): State<Arc<AdminParts>>, headers: HeaderMap) -> Re
     build_response(&parts, StatusCode::OK, HeaderValue::from_static(format.content_type()), text)
 }
 
-fn json(parts: &AdminParts, rows: &impl Serialize) -> Response<Body> {
+fn json(parts: &AdminParts, rows: &impl Serialize) -> Response {
     let encode = |out: &mut BodyWriter| _ = serde_json::to_writer(out, rows);
     let Some(body) = encode_body_within(max_response_size(), encode) else {
         let text = "the response is too large for this agent's memory";
         return build_response(parts, StatusCode::INTERNAL_SERVER_ERROR, TEXT, text);
     };
-    build_response(parts, StatusCode::OK, HeaderValue::from_static("application/json"), body)
+    build_response(parts, StatusCode::OK, JSON, body)
 }
 
 fn build_response(
@@ -183,7 +186,7 @@ fn build_response(
     status: StatusCode,
     kind: HeaderValue,
     body: impl Into<Body>,
-) -> Response<Body> {
+) -> Response {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
     response.headers_mut().insert(http::header::CONTENT_TYPE, kind);

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::extract::State;
+use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use http::HeaderValue;
 use http::request::Parts;
-use http::{HeaderValue, Response};
 use serde::Serialize;
 
 use remora_access::{Authorizer, Level, RequiredPermission, Resource};
@@ -18,13 +17,13 @@ use remora_state::{Behavior, Key, KeyRight, KeyRow};
 
 use super::credentials::Reader;
 use super::key_access::{self, Admission, may_read};
-use super::{AdminParts, json};
+use super::{AdminState, json};
 
 /// A response header: `false` if the caller may not read all keys, so that locks may be hidden.
 const COMPLETE: &str = "x-remora-complete";
 
 /// A lock of a session, or the queue of an etcd lock or election.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct LockSummary {
     name: String,
     /// The exact name of the holder's key, in base64.
@@ -65,11 +64,7 @@ struct ReleaseEffect {
 }
 
 /// Responds with the locks whose keys the caller may read.
-pub async fn list(
-    State(parts): State<Arc<AdminParts>>,
-    reader: Reader,
-    head: Parts,
-) -> Response<Body> {
+pub async fn list(parts: AdminState, reader: Reader, head: Parts) -> Response {
     let caller = match key_access::admit(&parts, reader, head, Lifetime::Short).await {
         Admission::Local(caller) => caller,
         Admission::Answered(response) => return response,
@@ -110,10 +105,9 @@ fn of_sessions(state: &remora_state::State, authorizer: &Authorizer<'_>) -> Vec<
             holder: if is_visible { def.name.clone() } else { String::new() },
             node: is_visible.then(|| def.node.clone()),
             session: Some(def.id.to_string()),
-            lease: None,
-            waiting: None,
             ttl: def.ttl.filter(|_| is_visible).map(|ttl| ttl.as_secs()),
             release,
+            ..LockSummary::default()
         })
     });
     held.collect()
@@ -149,12 +143,11 @@ fn of_leases(state: &remora_state::State, authorizer: &Authorizer<'_>) -> Vec<Lo
             key64: STANDARD.encode(key),
             fence: u64::try_from(*created).unwrap_or_default(),
             holder: text(&row.value),
-            node: None,
-            session: None,
             lease: Some(row.lease.0.to_string()),
             waiting: Some(queue.len() - 1),
             ttl: state.lease(row.lease).map(|lease| lease.ttl.as_secs()),
             release,
+            ..LockSummary::default()
         })
     });
     held.collect()

@@ -1,20 +1,20 @@
 //! `/livez` and `/readyz`: liveness and readiness of this process.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::Path;
+use axum::response::Response;
 use http::header::{ALLOW, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, StatusCode};
 use tokio::time::Instant;
 
 use remora_cluster::{Cluster, Consistency, OTHER_CLUSTER, ReadError};
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_state::AlarmKind;
 
-use super::{AdminParts, TEXT, build_response};
+use super::{AdminParts, AdminState, TEXT, build_response};
 
 /// How long a probe waits for a leader.
 const LINEARIZABLE_TIMEOUT: Duration = Duration::from_secs(7);
@@ -69,10 +69,10 @@ fn startup_need(has_leader: bool, may_waive: bool) -> LeaderNeed {
 }
 
 pub async fn live(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     only: Option<Path<String>>,
     request: Request<Body>,
-) -> Response<Body> {
+) -> Response {
     // An agent that waits for its cluster has no state to read yet, and a restart would not help.
     // etcd does not listen at all until then.
     let failure = match parts.cluster.read(Consistency::Local).await {
@@ -84,11 +84,11 @@ pub async fn live(
 }
 
 pub async fn ready(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     Extension(Started(started)): Extension<Started>,
     only: Option<Path<String>>,
     request: Request<Body>,
-) -> Response<Body> {
+) -> Response {
     let status = parts.cluster.cluster_status();
     let is_server = status.raft.is_some();
     let is_startup = parameters(&request).any(|(name, _)| name == "startup");
@@ -217,7 +217,7 @@ fn respond(
     mut checks: Vec<Check>,
     only: Option<Path<String>>,
     request: &Request<Body>,
-) -> Response<Body> {
+) -> Response {
     match *request.method() {
         Method::GET => {}
         Method::OPTIONS => {
@@ -263,13 +263,13 @@ fn render(checks: &[Check], verbose: bool) -> (StatusCode, String) {
     }
 }
 
-fn not_allowed(parts: &AdminParts) -> Response<Body> {
+fn not_allowed(parts: &AdminParts) -> Response {
     let mut response = plain_text(parts, StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
     response
 }
 
-fn plain_text(parts: &AdminParts, status: StatusCode, text: impl Into<Body>) -> Response<Body> {
+fn plain_text(parts: &AdminParts, status: StatusCode, text: impl Into<Body>) -> Response {
     let mut response = build_response(parts, status, TEXT, text);
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response

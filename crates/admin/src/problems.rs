@@ -6,9 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use axum::Extension;
-use axum::body::Body;
-use axum::extract::State;
-use http::Response;
+use axum::response::Response;
 
 use remora_access::{Caller, Level, RequiredPermission, Resource, Visibility};
 use remora_admin_api::check_title;
@@ -17,14 +15,14 @@ use remora_state::{CheckRow, NodeRow};
 
 use super::credentials::Reader;
 use super::health::HealthChanges;
-use super::{AdminParts, edge_problems, json, status};
+use super::{AdminState, edge_problems, json, status};
 use crate::diagnosis::{self, Catalog, FailingInstance, Failure, Service};
 
 pub async fn show(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     Extension(changes): Extension<HealthChanges>,
     reader: Reader,
-) -> Response<Body> {
+) -> Response {
     let caller = parts.caller(&reader.credential).await;
     // Reading the page itself keeps one place that decides what of it a caller may see.
     let status = status::read(&parts, &caller).await;
@@ -36,11 +34,8 @@ pub async fn show(
     {
         // A server's control socket reads all that the server holds.
         let may_read = |node: &str| {
-            matches!(caller, Caller::Host(_))
-                || visibility.node(node)
-                    && rights
-                        .may(RequiredPermission::Rule(Resource::Agent, node, Level::Read))
-                        .is_ok()
+            let read = RequiredPermission::Rule(Resource::Agent, node, Level::Read);
+            matches!(caller, Caller::Host(_)) || visibility.node(node) && rights.may(read).is_ok()
         };
         catalog.reported =
             edge_problems::read(&parts.cluster).into_iter().filter(|it| may_read(&it.0)).collect();

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::State;
+use axum::response::Response;
 use http::header::CONTENT_LENGTH;
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{HeaderValue, Request, StatusCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use remora_admin_api::RestoreResponse;
@@ -15,7 +15,8 @@ use remora_consul::{UploadError, unpack_upload};
 use remora_http::{BodyError, pieces};
 use remora_model::limits;
 
-use super::{AdminParts, TEXT, build_response, json};
+use super::cluster::{ApiError, respond};
+use super::{AdminParts, AdminState, TEXT, build_response, json};
 
 /// Limit of snapshots that one agent receives at the same time.
 const MAX_CONCURRENT: usize = 2;
@@ -29,9 +30,9 @@ pub(super) type Limiter = Extension<Arc<Semaphore>>;
 
 /// Streams a backup with everything that was acknowledged before the request.
 pub async fn save(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     Extension(requester): Extension<AuthenticatedCaller>,
-) -> Response<Body> {
+) -> Response {
     if let Err(error) = parts.cluster.require_server() {
         return text_response(&parts, StatusCode::MISDIRECTED_REQUEST, &error);
     }
@@ -48,14 +49,14 @@ pub async fn save(
 
 /// Restores the backup in the body, either completely or not at all.
 pub async fn restore(
-    State(parts): State<Arc<AdminParts>>,
+    parts: AdminState,
     Extension(limiter): Limiter,
     Extension(requester): Extension<AuthenticatedCaller>,
     request: Request<Body>,
-) -> Response<Body> {
+) -> Response {
     let _permit = match admit(&parts, limiter) {
         Ok(permit) => permit,
-        Err(refused) => return *refused,
+        Err(error) => return respond::<()>(&parts, Err(error)),
     };
     let mut query = request.uri().query().unwrap_or_default().split('&');
     let allow_open = query.any(|pair| matches!(pair, "allow_open" | "allow_open=true"));
@@ -70,7 +71,7 @@ pub async fn restore(
     }
 }
 
-fn failed(parts: &AdminParts, error: &RestoreError) -> Response<Body> {
+fn failed(parts: &AdminParts, error: &RestoreError) -> Response {
     let status = match error {
         RestoreError::Backup(_) | RestoreError::Refused(_) => StatusCode::BAD_REQUEST,
         RestoreError::Staging(_) => StatusCode::SERVICE_UNAVAILABLE,
@@ -83,7 +84,7 @@ pub(super) fn text_response(
     parts: &AdminParts,
     status: StatusCode,
     what: &dyn std::fmt::Display,
-) -> Response<Body> {
+) -> Response {
     build_response(parts, status, TEXT, format!("{what}\n"))
 }
 
@@ -92,12 +93,7 @@ pub(super) fn text_response(
 pub(super) fn admit(
     parts: &AdminParts,
     limiter: Arc<Semaphore>,
-) -> Result<OwnedSemaphorePermit, Box<Response<Body>>> {
-    if let Err(error) = parts.cluster.require_server() {
-        return Err(Box::new(text_response(parts, StatusCode::MISDIRECTED_REQUEST, &error)));
-    }
-    limiter.try_acquire_owned().map_err(|_| {
-        let text = "too many snapshots are in progress on this agent";
-        Box::new(text_response(parts, StatusCode::TOO_MANY_REQUESTS, &text))
-    })
+) -> Result<OwnedSemaphorePermit, ApiError> {
+    parts.cluster.require_server()?;
+    limiter.try_acquire_owned().map_err(|_| ApiError::TooManySnapshots)
 }

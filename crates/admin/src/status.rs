@@ -1,11 +1,6 @@
 //! `/status`: one JSON page about this agent, its readiness, and the cluster's members.
 
-use std::sync::Arc;
-use std::time::SystemTime;
-
-use axum::body::Body;
-use axum::extract::State;
-use http::Response;
+use axum::response::Response;
 
 use remora_access::{Caller, RequiredPermission, Resource, Visibility};
 use remora_admin_api::{AgentStatus, BoardEntry, LinkStatus, ListenerInfo, Member};
@@ -14,10 +9,10 @@ use remora_lifecycle::{Gate, Level};
 use remora_model::{Folded, NodeId, Role};
 
 use super::credentials::Reader;
-use super::{AdminParts, CLUSTER, json, storage};
+use super::{AdminParts, AdminState, CLUSTER, json, storage};
 
 /// Responds even before the state is synced. ACLs restrict the page once the state defines them.
-pub async fn show(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Response<Body> {
+pub async fn show(parts: AdminState, reader: Reader) -> Response {
     json(&parts, &read(&parts, &parts.caller(&reader.credential).await).await)
 }
 
@@ -54,6 +49,7 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
         visibility.node(&instance.node)
             && known.map_or(sees_all, |it| visibility.service(&it.def.name))
     });
+    let expiry = cluster.certificate_expiry().map(humantime::format_rfc3339_seconds);
     let gates = &parts.context.readiness_gates;
     AgentStatus {
         node: node.to_owned(),
@@ -66,7 +62,7 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
         last_contact_ms: u64::try_from(status.last_contact.as_millis()).unwrap_or(u64::MAX),
         source: status.upstream,
         insecure: parts.listeners.borrow().iter().any(|listener| listener.insecure),
-        certificate_ends: cluster.certificate_expiry().map(date),
+        certificate_ends: expiry.map(|date| date.to_string()),
         cluster_id: format!("{:032x}", state.identity().cluster),
         history_id: format!("{:016x}", state.identity().lineage),
         imported_source: state.imported_source(),
@@ -123,10 +119,6 @@ fn listeners(parts: &AdminParts, cluster_status: &ClusterStatus) -> Vec<Listener
     let closed = cluster_status.role == Role::Edge;
     let open = |listener: &&ListenerInfo| !closed || listener.name != CLUSTER;
     parts.listeners.borrow().iter().filter(open).cloned().collect()
-}
-
-fn date(at: SystemTime) -> String {
-    humantime::format_rfc3339_seconds(at).to_string()
 }
 
 fn describe(

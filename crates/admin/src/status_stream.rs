@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::State;
-use axum::response::IntoResponse as _;
+use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::stream;
 use http::header::CACHE_CONTROL;
-use http::{HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode};
 use serde_json::{Map, Value};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
@@ -18,7 +17,7 @@ use remora_access::{Denied, Resource};
 use remora_cluster::{Credential, TooManyWaiters};
 
 use super::credentials::Reader;
-use super::{AdminParts, build_response, status};
+use super::{AdminParts, AdminState, build_response, status};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Tells proxies such as nginx not to buffer the stream.
@@ -36,7 +35,7 @@ struct StatusStream {
 }
 
 /// Streams until the client disconnects, its token becomes invalid, or the agent stops.
-pub async fn stream(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Response<Body> {
+pub async fn stream(parts: AdminState, reader: Reader) -> Response {
     let caller = parts.caller(&reader.credential).await;
     let Ok(waiter) = parts.cluster.admit_waiter(&caller, &Resource::ALL, 1) else {
         return (StatusCode::TOO_MANY_REQUESTS, TooManyWaiters.to_string()).into_response();
@@ -46,7 +45,7 @@ pub async fn stream(State(parts): State<Arc<AdminParts>>, reader: Reader) -> Res
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let credential = reader.credential;
     let sent = Map::new();
-    let status = StatusStream { parts: parts.clone(), credential, was_valid: false, ticks, sent };
+    let status = StatusStream { parts: parts.0.clone(), credential, was_valid: false, ticks, sent };
     let lines = stream::unfold((status, waiter), |(mut status, waiter)| async move {
         let shutdown = status.parts.context.shutdown.clone();
         let line = shutdown.or(status.next()).await??;

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Body;
-use axum::extract::State;
+use axum::response::Response;
 use axum::routing::post;
-use http::Response;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::Mutex;
@@ -14,9 +12,9 @@ use tokio::sync::Mutex;
 use remora_lifecycle::run_blocking;
 use remora_model::{check_json_tree, limits};
 
-use super::AdminParts;
 use super::cluster::{ApiError, respond};
 use super::request_body::RequestBody;
+use super::{AdminParts, AdminState};
 
 /// The route needs no permission, so all its callers share one thread, and the memory of one parse.
 static TURN: Mutex<()> = Mutex::const_new(());
@@ -40,10 +38,7 @@ pub(super) fn routes(has_ui: bool) -> Router<Arc<AdminParts>> {
     if has_ui { Router::new().route("/status/syntax", post(check)) } else { Router::new() }
 }
 
-async fn check(
-    State(parts): State<Arc<AdminParts>>,
-    RequestBody(text): RequestBody,
-) -> Response<Body> {
+async fn check(parts: AdminState, RequestBody(text): RequestBody) -> Response {
     let syntax = async {
         let turn = TURN.lock().await;
         let parsed = run_blocking(move || {
@@ -96,6 +91,7 @@ fn is_structured(value: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use axum::body::Body;
     use tower::ServiceExt as _;
 
     use super::*;

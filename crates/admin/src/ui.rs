@@ -9,25 +9,23 @@ use std::io::Write as _;
 use std::sync::LazyLock;
 
 use axum::Router;
-use axum::body::Body;
-use axum::response::{IntoResponse as _, Redirect};
+use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::get;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use http::HeaderMap;
 use http::header::{
     ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE,
     REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS,
 };
-use http::{HeaderMap, HeaderValue, Response};
 
 use remora_http::HttpMetrics;
 
 /// The content security policy: no resources of other origins, no inline code, and no framing.
-const SECURITY_POLICY: HeaderValue = HeaderValue::from_static(
-    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
-     img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
-);
+const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    connect-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'";
 
 const HTML: &str = "text/html; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
@@ -109,7 +107,7 @@ static COMPRESSED: LazyLock<Vec<Bytes>> =
 
 /// Returns the web UI as a router without a fallback.
 pub fn router(requests: &HttpMetrics) -> Router {
-    let counted = |requests: &HttpMetrics, response: Response<Body>| {
+    let counted = |requests: &HttpMetrics, response: Response| {
         requests.count("web", response.status());
         response
     };
@@ -128,27 +126,23 @@ pub fn router(requests: &HttpMetrics) -> Router {
     router.route("/ui", index)
 }
 
-fn file(at: usize, headers: &HeaderMap) -> Response<Body> {
+fn file(at: usize, headers: &HeaderMap) -> Response {
     let Some(asset) = ASSETS.get(at) else { return Response::default() };
     let accepted = headers.get(ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
     let compressed = COMPRESSED.get(at).filter(|_| accepted.is_some_and(|c| c.contains("gzip")));
-    let body = match compressed {
-        Some(compressed) => Body::from(compressed.clone()),
-        None => Body::from(asset.text),
-    };
-    let mut response = Response::new(body);
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(asset.kind));
-    headers.insert(CONTENT_SECURITY_POLICY, SECURITY_POLICY);
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
-    // The agent may be upgraded, so browsers must revalidate the files.
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-    headers.insert(VARY, HeaderValue::from_static("accept-encoding"));
-    if compressed.is_some() {
-        headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    let headers = [
+        (CONTENT_TYPE, asset.kind),
+        (CONTENT_SECURITY_POLICY, SECURITY_POLICY),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (REFERRER_POLICY, "no-referrer"),
+        // The agent may be upgraded, so browsers must revalidate the files.
+        (CACHE_CONTROL, "no-cache"),
+        (VARY, "accept-encoding"),
+    ];
+    match compressed {
+        Some(body) => (headers, [(CONTENT_ENCODING, "gzip")], body.clone()).into_response(),
+        None => (headers, asset.text).into_response(),
     }
-    response
 }
 
 fn gzip(text: &str) -> Bytes {

@@ -35,13 +35,9 @@ pub(super) async fn run(
 }
 
 fn substitute(argument: &str, staged: Option<&Path>) -> String {
-    match staged {
-        Some(path) => {
-            // The path is made absolute, because programs resolve relative ones in directories of
-            // their own.
-            let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-            argument.replace("{staged}", &path.to_string_lossy())
-        }
-        None => argument.to_owned(),
-    }
+    let Some(path) = staged else { return argument.to_owned() };
+    // The path is made absolute, because programs resolve relative ones in directories of
+    // their own.
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    argument.replace("{staged}", &path.to_string_lossy())
 }

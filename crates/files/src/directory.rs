@@ -127,15 +127,11 @@ impl Directory {
             });
         }
         let destination = self.root.join(file);
-        match fs::symlink_metadata(&destination) {
-            Ok(there) if there.is_symlink() => {
-                return Err(StageError::Refused(LayoutError::Foreign));
-            }
-            // This also applies if the content is equal: the file is not Remora's to update later.
-            Ok(there) if !self.owned.files.contains(file) && there.is_file() => {
-                return Err(StageError::Refused(LayoutError::Foreign));
-            }
-            _ => {}
+        // This also applies if the content is equal: the file is not Remora's to update later.
+        if let Ok(there) = fs::symlink_metadata(&destination)
+            && (there.is_symlink() || (there.is_file() && !self.owned.files.contains(file)))
+        {
+            return Err(StageError::Refused(LayoutError::Foreign));
         }
         atomic_write::stage(&destination, value, required, self.scratch_dir.as_deref())
             .map_err(|error| StageError::Problem(error.to_string()))

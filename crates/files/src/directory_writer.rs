@@ -69,10 +69,8 @@ impl DirectoryWriter {
         let (scratch_dir, directory) = (self.scratch_dir.clone(), self.directory.take());
         writers::run(move || {
             let required = RequiredAttributes::find(&attributes)?;
-            let mut directory = match directory {
-                Some(directory) => directory,
-                None => Directory::open(&root, scratch_dir)?,
-            };
+            let mut directory =
+                directory.map_or_else(|| Directory::open(&root, scratch_dir), Ok)?;
             let prepared = directory.prepare(cluster, layout(), required);
             Ok((directory, prepared))
         })

@@ -177,7 +177,7 @@ impl FileJob for ForEachJob {
     }
 
     fn may_name_instances(&self) -> bool {
-        manifest::exists(&self.writer.root)
+        manifest::path(&self.writer.root).exists()
     }
 
     async fn act(&mut self, state: &Arc<State>, stop: &Shutdown) -> Option<RunReport> {

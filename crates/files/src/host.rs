@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use remora_lifecycle::process;
 use remora_model::limits;
 use remora_render::{Host, HostAddress};
+use remora_text::errors::reason;
 
 use super::config::Attributes;
 
@@ -58,8 +59,7 @@ impl LocalHost {
 impl Host for LocalHost {
     fn read_file(&self, path: &str) -> Result<Vec<u8>, String> {
         self.note(Path::new(path));
-        read(Path::new(path))
-            .map_err(|error| format!("cannot read {path}: {}", remora_text::errors::reason(&error)))
+        read(Path::new(path)).map_err(|error| format!("cannot read {path}: {}", reason(&error)))
     }
 
     fn exists(&self, path: &str) -> bool {
@@ -77,10 +77,7 @@ impl Host for LocalHost {
             return Err(format!("there is no time zone {name:?}"));
         }
         fs::read(Path::new(TIME_ZONES).join(name)).map_err(|error| {
-            format!(
-                "cannot read the time zone {name} in {TIME_ZONES}: {}",
-                remora_text::errors::reason(&error)
-            )
+            format!("cannot read the time zone {name} in {TIME_ZONES}: {}", reason(&error))
         })
     }
 
@@ -100,9 +97,7 @@ impl Host for LocalHost {
         let program = argv.first().map_or("", String::as_str);
         let most = limits::RENDERED_FILE;
         let ended = blocking(process::output(argv, limits::CHECK_TIMEOUT, most))?;
-        let ended = ended.map_err(|error| {
-            format!("cannot run {program}: {}", remora_text::errors::reason(&error))
-        })?;
+        let ended = ended.map_err(|error| format!("cannot run {program}: {}", reason(&error)))?;
         match ended.status {
             Some(status) if status.success() && !ended.said.is_cut() => Ok(ended.said.into_bytes()),
             Some(status) if status.success() => {

@@ -32,12 +32,9 @@ impl Layout {
     pub(super) fn is_obstructed_by(&self, old: &str) -> bool {
         let below = format!("{old}/");
         let mut parents = old.match_indices('/').filter_map(|(end, _)| old.get(..end));
+        let next = self.files.range(below.clone()..).next();
         parents.any(|parent| self.files.contains_key(parent))
-            || self
-                .files
-                .range(below.clone()..)
-                .next()
-                .is_some_and(|(new, _)| new.starts_with(&below))
+            || next.is_some_and(|(new, _)| new.starts_with(&below))
     }
 }
 
@@ -80,11 +77,8 @@ pub(super) fn lay_out<'a>(
         if path.is_empty() || path.ends_with(b"/") {
             continue;
         }
-        let checked = match std::str::from_utf8(path) {
-            Ok(path) => check_path(&layout, path).map(|()| path.to_owned()),
-            Err(_) => Err(LayoutError::NotText),
-        };
-        match checked {
+        let path = std::str::from_utf8(path).map_err(|_| LayoutError::NotText);
+        match path.and_then(|path| check_path(&layout, path).map(|()| path.to_owned())) {
             Ok(path) => {
                 layout.files.insert(path, value.clone());
             }

@@ -174,22 +174,15 @@ impl Files {
 
     fn run(&mut self, definition: Definition) -> Running {
         let stop = self.context.shutdown.child();
-        let scratch_dir = |check: &Option<Argv>| check.as_ref().map(|_| self.scratch_dir.clone());
         let ended = match &definition {
             Definition::Template(spec, template) => {
                 let rollback = spec.reload.as_ref().is_some_and(|reload| reload.rollback);
                 let pending_reload =
                     PendingReload::for_file(&spec.destination, &self.scratch_dir, rollback);
                 let marked = spec.reload.as_ref().map(|_| pending_reload.clone());
-                let (scratch_dir, environment) =
-                    (scratch_dir(&spec.check), self.environment.clone());
-                let job = TemplateJob::new(
-                    spec.clone(),
-                    template.clone(),
-                    environment,
-                    marked,
-                    scratch_dir,
-                );
+                let scratch_dir = spec.check.as_ref().map(|_| self.scratch_dir.clone());
+                let environment = self.environment.clone();
+                let job = TemplateJob::new(spec, template, environment, marked, scratch_dir);
                 let reload_handle = self.reloads.handle(spec.reload.as_ref(), pending_reload);
                 let runner = self.runner(&spec.destination, spec.wait, reload_handle, &stop);
                 self.spawn("files-template", runner, job)

@@ -63,10 +63,6 @@ fn damaged(path: &Path, why: impl fmt::Display) -> WriteError {
     WriteError::io("understand", path)(io::Error::other(what))
 }
 
-pub(super) fn exists(root: &Path) -> bool {
-    root.join(NAME).exists()
-}
-
 /// Stores the manifest. This happens before the first new file is written, so that a crash never
 /// leaves a file that is not listed.
 pub(super) fn store(directory: &Path, manifest: &Manifest) -> Result<(), WriteError> {
@@ -75,9 +71,7 @@ pub(super) fn store(directory: &Path, manifest: &Manifest) -> Result<(), WriteEr
     let content = ManifestFile { version: VERSION, cluster, files };
     let text = serde_json::to_vec_pretty(&content)
         .map_err(|error| WriteError::io("write", &path)(error.into()))?;
-    match atomic_write::stage(&path, &checksum::append(text), RequiredAttributes::default(), None)?
-    {
-        Some(staged) => staged.commit().map(|_| ()),
-        None => Ok(()),
-    }
+    let text = checksum::append(text);
+    let staged = atomic_write::stage(&path, &text, RequiredAttributes::default(), None)?;
+    staged.map_or(Ok(()), |staged| staged.commit().map(drop))
 }

@@ -35,12 +35,8 @@ pub(super) struct FileMetric {
 
 impl FileMetrics {
     pub(super) fn new(metrics: &Metrics) -> FileMetrics {
-        let counters = |name: &str, help: &str| {
-            metrics.register(name, help, Family::<Labels, Counter>::default())
-        };
-        let gauges = |name: &str, help: &str| {
-            metrics.register(name, help, Family::<Labels, Gauge>::default())
-        };
+        let counters = |name: &str, help: &str| metrics.register(name, help, Family::default());
+        let gauges = |name: &str, help: &str| metrics.register(name, help, Family::default());
         FileMetrics {
             renders: counters("files_renders", "Template renders"),
             writes: counters("files_writes", "File writes"),

@@ -112,12 +112,10 @@ fn old_text_of(mark: &Path) -> PathBuf {
 }
 
 fn remove(mark: &Path) {
-    match fs::remove_file(mark) {
-        Ok(()) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => {
-            tracing::warn!(mark = %mark.display(), %error, "cannot remove the mark of a pending reload");
-        }
+    if let Err(error) = fs::remove_file(mark)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(mark = %mark.display(), %error, "cannot remove the mark of a pending reload");
     }
 }
 

@@ -4,7 +4,6 @@
 //! `remora lock` have it. So `remora lock` with the same name holds reloads back. The agents with
 //! the oldest keys have a slot.
 
-use std::future::Future;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};

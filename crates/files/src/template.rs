@@ -70,15 +70,15 @@ pub(super) enum WriteOutcome {
 
 impl TemplateJob {
     pub(super) fn new(
-        spec: TemplateSpec,
-        template: Arc<Template>,
+        spec: &TemplateSpec,
+        template: &Arc<Template>,
         environment: Arc<BTreeMap<String, String>>,
         pending_reload: Option<PendingReload>,
         scratch_dir: Option<PathBuf>,
     ) -> TemplateJob {
         TemplateJob {
-            spec: Arc::new(spec),
-            template,
+            spec: Arc::new(spec.clone()),
+            template: template.clone(),
             environment,
             pending_reload,
             scratch_dir,

@@ -1,7 +1,6 @@
 //! The loop of one template or prefix: wait for a change, render, report.
 
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -254,12 +253,6 @@ impl Runner {
             if due.is_some_and(|due| due <= Instant::now()) {
                 return None;
             }
-            let sleep = async {
-                match due {
-                    Some(due) => sleep_until(due).await,
-                    None => std::future::pending().await,
-                }
-            };
             let mut is_wanted = false;
             tokio::select! {
                 () = watch.changed() => {}
@@ -283,7 +276,7 @@ impl Runner {
                     }
                     is_wanted = true;
                 }
-                () = sleep => return None,
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => return None,
                 () = self.render.wanted.notified() => is_wanted = true,
                 rollback = rollback_request(&mut self.reload_handle) => return Some(rollback),
             }
@@ -371,10 +364,9 @@ impl Runner {
         self.metrics.waiting.set(i64::from(waits));
         let (level, text) = match &report.result {
             RunResult::Done => (Level::Ok, "up to date"),
-            RunResult::Warned(text) => (Level::Warning, text.as_str()),
-            RunResult::Waiting(text) | RunResult::Held { why: text, .. } => {
-                (Level::Warning, text.as_str())
-            }
+            RunResult::Warned(text)
+            | RunResult::Waiting(text)
+            | RunResult::Held { why: text, .. } => (Level::Warning, text.as_str()),
             RunResult::Failed(text) => (Level::Failed, text.as_str()),
         };
         self.status_board.set(&self.subject, level, text);

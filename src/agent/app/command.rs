@@ -74,13 +74,10 @@ pub(super) fn check_program(command: &Command, keys: &KeyVariables) -> anyhow::R
 
 pub(super) async fn start(command: Command) -> Result<Tree, StartError> {
     let program = command.argv.first().cloned().unwrap_or_default();
-    match Tree::start(command).await {
-        Ok(tree) => {
-            tracing::info!(%program, pid = tree.pid(), "command started");
-            Ok(tree)
-        }
-        Err(error) => Err(StartError { program, error }),
-    }
+    let tree = Tree::start(command).await;
+    let tree = tree.map_err(|error| StartError { program: program.clone(), error })?;
+    tracing::info!(%program, pid = tree.pid(), "command started");
+    Ok(tree)
 }
 
 /// Logs the tokens in the agent's environment that the app does not get.

@@ -93,11 +93,10 @@ pub(super) fn variables(
         result.add_folder(state, &readable_folder(state, prefix)?, names);
     }
     // Checked last, because a later prefix may replace a value that is too large.
-    let too_large = result.sizes().find(|(size, _)| *size > MAX_VARIABLE);
-    match too_large.map(|(size, key)| EnvError::VariableTooLarge { key: key.clone(), size }) {
-        Some(error) => Err(error),
-        None => Ok(result),
+    if let Some((size, key)) = result.sizes().find(|(size, _)| *size > MAX_VARIABLE) {
+        return Err(EnvError::VariableTooLarge { key: key.clone(), size });
     }
+    Ok(result)
 }
 
 impl KeyVariables {

@@ -1,11 +1,8 @@
 //! `/admin/acl`: shows, enables and disables ACLs in the whole cluster.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
-use axum::body::Body;
-use axum::extract::State;
-use http::Response;
+use axum::response::Response;
 
 use remora_access::{AclCommand, DefaultPolicy};
 use remora_admin_api::{AclRequest, AclSettings, DefaultPolicyParam};
@@ -14,10 +11,10 @@ use remora_model::unix_nanos;
 use remora_state::Command;
 
 use super::{ApiError, parse, respond};
-use crate::AdminParts;
 use crate::request_body::RequestBody;
+use crate::{AdminParts, AdminState};
 
-pub(super) async fn show(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
+pub(super) async fn show(parts: AdminState) -> Response {
     respond(&parts, current_settings(&parts).await)
 }
 
@@ -37,10 +34,7 @@ async fn current_settings(parts: &AdminParts) -> Result<AclSettings, ApiError> {
     })
 }
 
-pub(super) async fn switch(
-    State(parts): State<Arc<AdminParts>>,
-    body: RequestBody,
-) -> Response<Body> {
+pub(super) async fn switch(parts: AdminState, body: RequestBody) -> Response {
     let done = async {
         let request: AclRequest = parse(&body)?;
         if let Some(command) = request.key_list_policy.map(AclCommand::KeyListPolicy) {

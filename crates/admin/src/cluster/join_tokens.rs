@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::extract::{Path, State};
-use http::Response;
+use axum::extract::Path;
+use axum::response::Response;
 
 use remora_admin_api::{JoinTokenRequest, JoinTokenSummary, NewJoinToken, RetireResponse};
 use remora_cluster::{Cluster, Consistency};
@@ -16,8 +15,8 @@ use remora_state::names::{NameCommand, ServiceNames};
 use remora_state::{Command, TokenDef, TokenPut, TokenRow};
 
 use super::{ApiError, parse, respond};
-use crate::AdminParts;
 use crate::request_body::RequestBody;
+use crate::{AdminParts, AdminState};
 
 /// Default TTL of a server's join token, which is meant to be used soon.
 const SERVER_TTL: Duration = Duration::from_secs(24 * 3600);
@@ -26,10 +25,7 @@ const SERVER_USES: u64 = 1;
 const MAX_LISTED_SPENT: usize = 20;
 const MAX_TTL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-pub(super) async fn create(
-    State(parts): State<Arc<AdminParts>>,
-    body: RequestBody,
-) -> Response<Body> {
+pub(super) async fn create(parts: AdminState, body: RequestBody) -> Response {
     let made = async { create_token(&parts, parse(&body)?).await };
     respond(&parts, made.await)
 }
@@ -180,7 +176,7 @@ fn ttl_and_uses(request: &JoinTokenRequest) -> Result<(Option<Duration>, Option<
     Ok((ttl, request.uses.or(is_server.then_some(SERVER_USES))))
 }
 
-pub(super) async fn list(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
+pub(super) async fn list(parts: AdminState) -> Response {
     respond(&parts, list_tokens(&parts).await)
 }
 
@@ -215,10 +211,7 @@ fn describe(
     }
 }
 
-pub(super) async fn retire(
-    State(parts): State<Arc<AdminParts>>,
-    Path(id): Path<String>,
-) -> Response<Body> {
+pub(super) async fn retire(parts: AdminState, Path(id): Path<String>) -> Response {
     respond(&parts, retired(&parts, &id).await)
 }
 

@@ -1,7 +1,7 @@
 //! Refers an operator from an edge or relay to a server that is alive.
 
 use axum::body::Body;
-use http::Response;
+use axum::response::Response;
 
 use remora_admin_api::{REFERRAL_HEADER, Referral};
 use remora_cluster::Cluster;
@@ -10,7 +10,7 @@ const NO_SERVER: &str = "this request needs a server, and this agent reaches non
                          servers, or check the network; `remora status` shows the cause\n";
 
 /// Adds a referral to the response, or reports in its body that no server is alive.
-pub(super) async fn add(cluster: &Cluster, response: &mut Response<Body>) {
+pub(super) async fn add(cluster: &Cluster, response: &mut Response) {
     let unreachable = cluster.silent().await;
     let state = cluster.snapshot();
     let alive = state.servers().filter(|server| !unreachable.contains(&server.id));

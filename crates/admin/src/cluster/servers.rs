@@ -1,11 +1,9 @@
 //! `/admin/` endpoints for servers: list, number of voters, leadership transfer, removal.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::extract::{Path, State};
-use http::Response;
+use axum::extract::Path;
+use axum::response::Response;
 
 use remora_admin_api::{
     ClusterSettings, RemoveResponse, RevokeResponse, Server, ServerList, SettingsRequest,
@@ -19,9 +17,9 @@ use remora_text::units::{human_bytes, human_duration};
 
 use super::{ApiError, parse, respond};
 use crate::request_body::RequestBody;
-use crate::{AdminParts, status};
+use crate::{AdminParts, AdminState, status};
 
-pub(super) async fn list(State(parts): State<Arc<AdminParts>>) -> Response<Body> {
+pub(super) async fn list(parts: AdminState) -> Response {
     respond(&parts, list_servers(&parts).await)
 }
 
@@ -41,10 +39,7 @@ async fn list_servers(parts: &AdminParts) -> Result<ServerList, ApiError> {
     Ok(ServerList { settings, servers: servers.collect(), join: parts.cluster.join.to_vec() })
 }
 
-pub(super) async fn transfer_leader(
-    State(parts): State<Arc<AdminParts>>,
-    body: RequestBody,
-) -> Response<Body> {
+pub(super) async fn transfer_leader(parts: AdminState, body: RequestBody) -> Response {
     let done = async {
         let to = match parse::<TransferRequest>(&body)?.id {
             None => None,
@@ -73,7 +68,7 @@ fn describe(settings: &Settings) -> ClusterSettings {
     ClusterSettings { voters, standbys, quota, history: history.as_secs() }
 }
 
-pub(super) async fn set(State(parts): State<Arc<AdminParts>>, body: RequestBody) -> Response<Body> {
+pub(super) async fn set(parts: AdminState, body: RequestBody) -> Response {
     let done = async { change(&parts, &parse(&body)?).await };
     respond(&parts, done.await)
 }
@@ -117,10 +112,7 @@ async fn change(parts: &AdminParts, wanted: &SettingsRequest) -> Result<ClusterS
     Ok(agreed)
 }
 
-pub(super) async fn remove(
-    State(parts): State<Arc<AdminParts>>,
-    Path(id): Path<String>,
-) -> Response<Body> {
+pub(super) async fn remove(parts: AdminState, Path(id): Path<String>) -> Response {
     let done = async {
         parts.cluster.require_server()?;
         // A server that only Raft's membership still contains has no name, so its id is not looked
@@ -135,10 +127,7 @@ pub(super) async fn remove(
     respond(&parts, done.await)
 }
 
-pub(super) async fn revoke(
-    State(parts): State<Arc<AdminParts>>,
-    Path(node): Path<String>,
-) -> Response<Body> {
+pub(super) async fn revoke(parts: AdminState, Path(node): Path<String>) -> Response {
     let done = async {
         let id = parts.cluster.revoke(&node).await?;
         Ok(RevokeResponse { revoked: id.0, excluded: parts.cluster.excludes_removed() })
@@ -146,10 +135,7 @@ pub(super) async fn revoke(
     respond(&parts, done.await)
 }
 
-pub(super) async fn undo_revoke(
-    State(parts): State<Arc<AdminParts>>,
-    Path(node): Path<String>,
-) -> Response<Body> {
+pub(super) async fn undo_revoke(parts: AdminState, Path(node): Path<String>) -> Response {
     let done = async {
         parts.cluster.require_server()?;
         let name = Folded::new(&node);

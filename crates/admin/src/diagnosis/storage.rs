@@ -58,13 +58,9 @@ fn replica(status: &AgentStatus) -> Option<Problem> {
 
 fn disks(status: &AgentStatus) -> impl Iterator<Item = Problem> {
     let servers = status.storage.low_disks.iter().filter_map(|id| status.member(*id));
+    let summary = "its disk is almost full";
     servers.filter(|server| server.alive && server.fault.is_none()).map(|server| Problem {
         advice: "Delete other files on the volume of its data_dir, or enlarge it.".to_owned(),
-        ..Problem::new(
-            Level::Warning,
-            Kind::Node,
-            &server.name,
-            "its disk is almost full".to_owned(),
-        )
+        ..Problem::new(Level::Warning, Kind::Node, &server.name, summary.to_owned())
     })
 }

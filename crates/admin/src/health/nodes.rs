@@ -72,7 +72,8 @@ impl<'a> NodeSources<'a> {
             version: Some(&member.version),
             address: member.peer_addr.ip().to_string(),
             cluster_address: cluster_port(member).map(|_| member.peer_addr.to_string()),
-            ..Node::external(member.name.as_str())
+            name: member.name.as_str(),
+            ..Node::default()
         }
     }
 
@@ -81,7 +82,7 @@ impl<'a> NodeSources<'a> {
         let member = row.def.agent.and_then(|id| state.agent(id));
         let node = match member {
             Some(member) => self.describe_member(member),
-            None => Node::external(&row.def.name),
+            None => Node { role: "external", ..Node::default() },
         };
         let checks = state.checks_of(&Folded::of(&row.def.name), "");
         let mut instances = InstanceCounts::default();
@@ -100,12 +101,6 @@ impl<'a> NodeSources<'a> {
             checks: checks.iter().map(Check::new).collect(),
             ..node
         }
-    }
-}
-
-impl<'a> Node<'a> {
-    fn external(name: &'a str) -> Self {
-        Node { name, status: Status::Passing, role: "external", ..Node::default() }
     }
 }
 

@@ -180,5 +180,5 @@ async fn edited_and_deleted_destinations_are_reported_until_a_reload_restores_th
         ["right"; 4]
     );
     assert_eq!(world.read("d/.remora-files"), manifest);
-    assert!(crate::manifest::exists(&world.path("emptied")));
+    assert!(crate::manifest::path(&world.path("emptied")).exists());
 }
