@@ -18,6 +18,7 @@ from kubernetes_tests import (
     injection,
     installation,
     page,
+    parity,
     recipes,
     removal,
     security,
@@ -32,6 +33,7 @@ from kubernetes_tests.runner import Scenario, run_scenarios
 
 # The longest first, so that the jobs finish at about the same time.
 SCENARIOS: dict[str, Scenario] = {
+    "parity": parity.parity,
     "docs": page.docs,
     "scaling": servers.scaling,
     "inject": injection.inject,
@@ -57,6 +59,7 @@ SCENARIOS: dict[str, Scenario] = {
 }
 QUICK: dict[str, Scenario] = {
     "inject": injection.inject,
+    "parity": parity.sample,
     "docs": page.first_sections,
     **{name: SCENARIOS[name] for name in ("rolling-servers", "rolling-app", "closed")},
 }
@@ -72,7 +75,7 @@ def parse_arguments() -> argparse.Namespace:
     )
     binary = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/remora"
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help="default: all")
-    parser.add_argument("--quick", action="store_true", help=f"the round of CI: {', '.join(QUICK)}; docs only in part")
+    parser.add_argument("--quick", action="store_true", help=f"the round of CI: {', '.join(QUICK)}; parity and docs in part")
     parser.add_argument("--binary", type=Path, default=binary, metavar="FILE", help="default: the debug build")
     parser.add_argument("--jobs", type=int, default=2, metavar="N", help="scenarios at a time; default: 2")
     parser.add_argument("--keep", action="store_true", help="use a running local cluster, and leave it running")

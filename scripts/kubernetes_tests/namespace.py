@@ -53,8 +53,9 @@ class Namespace:
         return "team-a" if self.name == "default" else f"{self.name}-a"
 
     def delete(self) -> None:
-        if self.kubectl("delete", "namespace", self.apps_name(), "--ignore-not-found", "--wait=false"):
-            # The admission policies are in no namespace.
+        self.kubectl("delete", "namespace", self.apps_name(), "--ignore-not-found", "--wait=false")
+        # The admission policies are in no namespace.
+        if self.kubectl("get", "validatingadmissionpolicy", f"remora-remora.{self.name}", "--ignore-not-found"):
             self.helm("uninstall", "remora", "--ignore-not-found")
         if self.name == "default":
             self.kubectl("delete", "deployments,statefulsets,cronjobs,jobs,pods", "--all", "--wait=false")

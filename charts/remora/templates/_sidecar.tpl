@@ -75,6 +75,11 @@ The app starts once the agent has joined. The agent's API listens on loopback on
     - {{ toJson . }}
     {{- end }}
   startupProbe: { exec: { command: [/remora, ready] }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 300 }
+  {{- /*
+  An update keeps the old pods until callers find the new ones. --wait reports that at once, in spite of the long period.
+  The threshold is never reached: no later trouble of the agent may take a serving pod out of its Kubernetes Services.
+  */}}
+  readinessProbe: { exec: { command: [/remora, ready, --instances, --wait=30s] }, periodSeconds: 30, timeoutSeconds: 35, failureThreshold: 1000000 }
   lifecycle: { preStop: { exec: { command: [/remora, drain] } } }
   resources: {{ toJson $v.sidecar.resources }}
   securityContext: {{ toJson $security }}

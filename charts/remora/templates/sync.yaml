@@ -25,7 +25,7 @@ spec:
       serviceAccountName: {{ $name }}
       {{- include "remora.pod" $v | nindent 6 }}
       volumes: {{- include "remora.sidecarVolumes" . | nindent 8 }}
-      containers: {{- omit $edge "restartPolicy" "lifecycle" | list | toYaml | nindent 8 }}
+      containers: {{- omit $edge "restartPolicy" "lifecycle" "readinessProbe" | list | toYaml | nindent 8 }}
 ---
 apiVersion: v1
 kind: ServiceAccount
