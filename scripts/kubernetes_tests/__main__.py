@@ -43,6 +43,7 @@ SCENARIOS: dict[str, Scenario] = {
     "rolling-servers": servers.rolling_servers,
     "no-quorum": servers.no_quorum,
     "stopping-server": servers.stopping_server,
+    "lost-sync": sync.lost_sync,
     "removed": removal.removed,
     "backup": backups.backup,
     "recover": recipes.recover,

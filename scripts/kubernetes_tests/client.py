@@ -9,6 +9,8 @@ from kubernetes_tests.namespace import Json, Namespace
 
 POD_SECURITY = {"runAsNonRoot": True, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}}
 CONTAINER_SECURITY = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
+# The agent's process, in a pod with shareProcessNamespace. Its own image has no shell to signal it.
+AGENT_PID = """$(ps -o pid,args | awk '$3 == "agent" { print $1 }')"""
 
 # Runs each request once per round, and never repeats a failed one. It logs one line for each.
 LOOP = """

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from kubernetes_tests.client import POD_SECURITY, Client, busybox
+from kubernetes_tests.client import AGENT_PID, POD_SECURITY, Client, busybox
 from kubernetes_tests.commands import expect, wait_for
 from kubernetes_tests.injection import annotated_pod
 from kubernetes_tests.namespace import Json, Namespace
@@ -53,7 +53,6 @@ class App:
         pod = {
             "serviceAccountName": self.name,
             "securityContext": POD_SECURITY,
-            # The agent's image has no shell, so the app signals it.
             "shareProcessNamespace": True,
             "terminationGracePeriodSeconds": 60,
             "containers": [container],
@@ -149,7 +148,7 @@ def kill_app(app: App) -> None:
 
 
 def restart_sidecar(app: App) -> None:
-    restart_container(app, "initContainerStatuses", "kill $(ps -o pid,args | awk '$3 == \"agent\" { print $1 }')")
+    restart_container(app, "initContainerStatuses", f"kill {AGENT_PID}")
 
 
 def stop_servers(apps: Sequence[App]) -> None:

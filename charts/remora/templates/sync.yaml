@@ -5,16 +5,29 @@
 {{- $_ := set $v.sidecar "auth" "token" }}
 {{- with $v.sync.tokenSecret }}{{ $_ := set $v.names "edgeSecret" . }}{{ $_ := set $v.tokens "edgeSecret" . }}{{ end }}
 {{- /* The instances stay healthy while this pod is replaced. */}}
-{{- $config := dict "cluster" (dict "presence_ttl" "2m") "kubernetes_sync" (pick $v.sync "namespaces") }}
+{{- $config := dict "cluster" (dict "presence_ttl" "24h") "kubernetes_sync" (pick $v.sync "namespaces") }}
 {{- $env := list (dict "name" "REMORA_CONFIG_YAML" "value" (toJson $config)) }}
 {{- $edge := include "remora.edge" (dict "v" $v "node" (printf "kubernetes-%s" $v.sync.cluster) "env" $env "volumes" true) | fromYamlArray | first }}
+{{- /* A hung agent does not react to SIGTERM either. */}}
+{{- $_ := set $edge "livenessProbe" (dict "exec" (dict "command" (list "/remora" "ready"))
+  "periodSeconds" 15 "timeoutSeconds" 10 "failureThreshold" 4 "terminationGracePeriodSeconds" 5) }}
+{{- /* In place of Kubernetes' 300 s. They come first, because the first toleration that matches a taint counts. */}}
+{{- $tolerated := list }}
+{{- range $v.tolerations }}{{ $tolerated = append $tolerated .key }}{{ end }}
+{{- range list "node.kubernetes.io/not-ready" "node.kubernetes.io/unreachable" }}
+  {{- if not (has . $tolerated) }}
+    {{- $toleration := dict "key" . "operator" "Exists" "effect" "NoExecute" "tolerationSeconds" 10 }}
+    {{- $_ := set $v "tolerations" (prepend ($v.tolerations | default list) $toleration) }}
+  {{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 {{ include "remora.metadata" (dict "v" $v "name" $name) }}
 spec:
   # Only one agent can have the node's name.
   replicas: 1
-  strategy: { type: Recreate }
+  # Recreate would wait for a pod on a lost node, which never finishes terminating.
+  strategy: { type: RollingUpdate, rollingUpdate: { maxSurge: 0, maxUnavailable: 1 } }
   selector:
     matchLabels: {{- toYaml $selector | nindent 6 }}
   template:
