@@ -26,6 +26,7 @@ from kubernetes_tests import (
     sidecars,
     store,
     sync,
+    teams,
 )
 from kubernetes_tests.cluster import Cluster, local_cluster, other_cluster
 from kubernetes_tests.commands import ROOT, Failure
@@ -44,6 +45,9 @@ SCENARIOS: dict[str, Scenario] = {
     "no-quorum": servers.no_quorum,
     "stopping-server": servers.stopping_server,
     "lost-sync": sync.lost_sync,
+    "teams": teams.teams,
+    "labelled": teams.labelled,
+    "namespace-rights": teams.namespace_rights,
     "removed": removal.removed,
     "backup": backups.backup,
     "recover": recipes.recover,
@@ -111,12 +115,14 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     start = time.monotonic()
     if arguments.kubeconfig and not selected:
-        scenarios = {name: run for name, run in scenarios.items() if name not in ("kubeadm", "store")}
+        scenarios = {name: run for name, run in scenarios.items() if name not in ("kubeadm", "store", "labelled")}
     # `store` stops the API server, so it gets a cluster of its own.
     alone = {"store": scenarios.pop("store")} if "store" in scenarios else {}
+    # `labelled` denies the JWTs of all other scenarios' sidecars.
+    labelled = {"labelled": scenarios.pop("labelled")} if "labelled" in scenarios else {}
     failed = []
     try:
-        for group, etcd_members in ((scenarios, 1), (alone, 3)):
+        for group, etcd_members in ((scenarios, 1), (labelled, 1), (alone, 3)):
             if group:
                 with open_cluster(arguments, etcd_members) as cluster:
                     failed += run_scenarios(cluster, group, arguments.jobs, arguments.keep)

@@ -1,7 +1,5 @@
 """The scenario of sidecars that an annotation injects, and that join by service account."""
 
-from dataclasses import replace
-
 from kubernetes_tests import requests
 from kubernetes_tests.client import POD_SECURITY, Client, busybox
 from kubernetes_tests.commands import expect, expect_equal, expect_failure, wait_for
@@ -34,9 +32,7 @@ def inject(namespace: Namespace) -> None:
     """One annotation gives an app registration, an upstream and a file. Updates fail no request."""
     run_page(namespace, "Inject the sidecar")
     release = Release(namespace)
-    apps = replace(namespace, name=namespace.apps_name(), directory=namespace.directory / "apps")
-    apps.directory.mkdir()
-    apps.write_kubeconfig()
+    apps = namespace.for_apps()
     expect_equal("the Secrets of the app's namespace", apps.get("secrets")["items"], [])
 
     apps.apply(annotated_pod("client", "upstreams", "api:9000", initContainers=[busybox(UPSTREAM) | {"name": "init"}]))

@@ -4,7 +4,7 @@ import json
 import os
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -51,6 +51,13 @@ class Namespace:
     def apps_name(self) -> str:
         """Returns the name of a second namespace, which the guide creates for injected apps."""
         return "team-a" if self.name == "default" else f"{self.name}-a"
+
+    def for_apps(self) -> "Namespace":
+        """Returns that second namespace, without creating it."""
+        apps = replace(self, name=self.apps_name(), directory=self.directory / "apps")
+        apps.directory.mkdir()
+        apps.write_kubeconfig()
+        return apps
 
     def delete(self) -> None:
         self.kubectl("delete", "namespace", self.apps_name(), "--ignore-not-found", "--wait=false")

@@ -231,8 +231,11 @@ sync:
   enabled: false
   # The instances belong to the node kubernetes-CLUSTER. Each Kubernetes cluster needs its own name.
   cluster: ""
-  # Empty: the release's namespace.
+  # Empty: the release's namespace. ["*"]: all.
   namespaces: []
+  # A ClusterRole in place of a Role in each namespace, so that they may be created later.
+  # ["*"] implies it, and so does `inject.enabled` if other namespaces are listed.
+  clusterRole: false
   # A Secret whose key `token` holds a join token, which may limit the names. Empty: the edges'.
   tokenSecret: ""
 
@@ -240,9 +243,11 @@ sync:
 sidecar:
   # How the template's sidecars join: `token` or `serviceAccount`. Injected ones use the latter.
   auth: token
-  # Where a service account may join, and register the service of its name. They must exist.
+  # Where a service account may join, and register the service of its name.
   # Empty: the release's namespace.
   namespaces: []
+  # A label selector in place of that list: `{matchLabels: {remora: enabled}}`. It needs `inject.enabled`.
+  namespaceSelector: {}
   # The key prefixes that an account's sidecars may read: `{shop/web: [web/, shared/]}`.
   keys: {}
   # The ConfigMap in the pod's namespace that identifies the servers. Empty: FULLNAME-root.

@@ -6,7 +6,7 @@ app.kubernetes.io/instance: {{ .names.release | quote }}
 
 {{/*
 An object's metadata. Takes `v` and `name`, and optionally `labels`, `annotations`, `namespace` or
-`clusterScoped`, and `hook` (Helm's events) with `weight`.
+`clusterScoped`, and `hook` (Helm's events) with `weight`. A `lasting` hook stays after it has run.
 */}}
 {{- define "remora.metadata" -}}
 {{- $own := include "remora.selector" .v | fromYaml -}}
@@ -17,7 +17,7 @@ An object's metadata. Takes `v` and `name`, and optionally `labels`, `annotation
   {{- $_ := set $annotations "helm.sh/hook" .hook -}}
   {{- $_ := set $annotations "helm.sh/hook-weight" (.weight | default 0) -}}
   {{- /* A failed Job stays, for its log. */ -}}
-  {{- $_ := set $annotations "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" -}}
+  {{- $_ := set $annotations "helm.sh/hook-delete-policy" (empty .lasting | ternary "before-hook-creation,hook-succeeded" "before-hook-creation") -}}
 {{- end -}}
 metadata:
   name: {{ .name | quote }}
@@ -48,18 +48,19 @@ metadata:
 {{- if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end -}}
 {{- end -}}
 
-{{/* A Role with `rules`, bound to `account`. Also takes the arguments of `remora.metadata`. */}}
+{{/* A Role or ClusterRole with `rules`, bound to `account`. Also takes the arguments of `remora.metadata`. */}}
 {{- define "remora.role" -}}
+{{- $kind := empty .clusterScoped | ternary "Role" "ClusterRole" -}}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
+kind: {{ $kind }}
 {{ include "remora.metadata" (set . "weight" -20) }}
 rules: {{ toJson .rules }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
+kind: {{ $kind }}Binding
 {{ include "remora.metadata" (set . "weight" -15) }}
-roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .name }} }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ .name }} }
 subjects:
   - { kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote .v.names.namespace }} }
 {{- end -}}

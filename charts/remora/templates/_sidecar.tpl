@@ -27,8 +27,9 @@ The app starts once the agent has joined. The agent's API listens on loopback on
     sources: [{ serviceAccountToken: { audience: remora-join, expirationSeconds: 600, path: token } }]
 {{- end -}}
 
-{{- define "remora.sidecarNamespaces" -}}
-{ matchExpressions: [{ key: kubernetes.io/metadata.name, operator: In, values: {{ toJson .sidecar.namespaces }} }] }
+{{/* The annotations by which a pod asks for a sidecar. */}}
+{{- define "remora.injectAnnotations" -}}
+["remora.io/services", "remora.io/upstreams", "remora.io/config"]
 {{- end -}}
 
 {{/* `remora.sidecar`, with the values as `v`, and optionally a `node`. */}}

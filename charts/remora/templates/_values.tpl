@@ -20,6 +20,14 @@ Every other template reads them through this one.
 {{- $_ := set $v "replicas" (int $v.replicas) -}}
 {{- $_ := set $v "login" (or $v.inject.enabled (eq $v.sidecar.auth "serviceAccount")) -}}
 {{- if $v.login }}{{ $_ := set $v.acl "serviceAccountLogin" true }}{{ end -}}
+{{- with $v.sidecar.namespaceSelector -}}
+  {{- if $v.sidecar.namespaces }}{{ fail "set either sidecar.namespaces or sidecar.namespaceSelector" }}{{ end -}}
+  {{- if not $v.inject.enabled }}{{ fail "sidecar.namespaceSelector needs inject.enabled" }}{{ end -}}
+  {{- if not (or .matchExpressions (include "remora.strings" (list .matchLabels) | fromYaml)) -}}
+    {{- fail "sidecar.namespaceSelector would admit every namespace: add a label or an expression" -}}
+  {{- end -}}
+  {{- $_ := set $v.sidecar "namespaces" (list "*") -}}
+{{- end -}}
 {{- range list $v.sidecar $v.sync }}{{ $_ := set . "namespaces" (.namespaces | default (list $.Release.Namespace)) }}{{ end -}}
 {{- /* Only beside the default requests: others may exceed these limits. */ -}}
 {{- with and (eq (toJson $v.jobs.resources) $defaultJobs) ($v.resources | default dict).limits -}}
@@ -79,11 +87,11 @@ Every other template reads them through this one.
   {{- if and .login .insecure -}}
     {{- fail "inject.enabled and sidecar.auth=serviceAccount need ACLs: remove insecure=true" -}}
   {{- end -}}
-  {{- if and .sidecarExample.enabled (eq .sidecar.auth "serviceAccount") (not (has .names.namespace .sidecar.namespaces)) -}}
+  {{- if and .sidecarExample.enabled (eq .sidecar.auth "serviceAccount") (not (or .sidecar.namespaceSelector (has .names.namespace .sidecar.namespaces))) -}}
     {{- fail "sidecarExample.enabled needs the release's namespace in sidecar.namespaces" -}}
   {{- end -}}
   {{- range $account, $prefixes := .sidecar.keys -}}
-    {{- if and $prefixes (not (and $.login (has (dir $account) $.sidecar.namespaces))) -}}
+    {{- if and $prefixes (not (and $.login (or $.sidecar.namespaceSelector (has (dir $account) $.sidecar.namespaces)))) -}}
       {{- fail (printf "sidecar.keys: %s needs its namespace in sidecar.namespaces, and inject.enabled or sidecar.auth=serviceAccount" $account) -}}
     {{- end -}}
   {{- end -}}

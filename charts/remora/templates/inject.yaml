@@ -14,7 +14,7 @@ matchConstraints:
   resourceRules: [{ apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods] }]
 matchConditions:
   - name: annotated
-    expression: object.metadata.?annotations.orValue({}).exists(key, key in ["remora.io/services", "remora.io/upstreams", "remora.io/config"])
+    expression: object.metadata.?annotations.orValue({}).exists(key, key in {{ include "remora.injectAnnotations" . }})
 {{- end }}
 
 {{- $v := include "remora.values" . | fromJson }}
@@ -42,6 +42,7 @@ spec:
   {{- include "remora.annotatedPods" $v | nindent 2 }}
     - name: without-agent
       expression: '!object.spec.?initContainers.orValue([]).exists(c, c.name == "remora") && !object.spec.containers.exists(c, c.name == "remora")'
+  variables: {{- include "remora.resourceVariables" $v | nindent 4 }}
   # One JSONPatch: an ApplyConfiguration cannot set `args`, and an empty list is lost between two patches.
   mutations:
     - patchType: JSONPatch
@@ -67,6 +68,7 @@ spec:
             : JSONPatch{op: "add", path: "/spec/containers/" + string(i) + "/lifecycle", value: {"preStop": {"sleep": {"seconds": 5}}}}) +
           // First, so that the other init containers have files and upstreams.
           [JSONPatch{op: "add", path: "/spec/initContainers/0", value: {{ include "remora.edge" (dict "v" $v "env" $env) | fromYamlArray | first | include "remora.cel" }}}] +
+          {{- include "remora.resourcePatches" $v | trim | nindent 10 }}
           // The agent has the pod's user, unless that is root.
           (object.spec.?securityContext.?runAsUser.orValue(1) != 0 ? [] :
             [JSONPatch{op: "add", path: "/spec/initContainers/0/securityContext/runAsUser", value: 65534}]) +
@@ -87,9 +89,48 @@ spec:
   validations:
     - expression: "!object.spec.?hostNetwork.orValue(false)"
       message: "Remora injects no sidecar into a pod with hostNetwork: the whole node would share its ports"
+    {{- range include "remora.resourceAnnotations" . | fromJsonArray }}
+    - expression: isQuantity(object.metadata.annotations[?{{ quote . }}].orValue("0"))
+      message: the annotation {{ . }} must be a quantity, such as {{ contains "cpu" . | ternary "100m" "64Mi" }}
+    {{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 {{ $metadata }}
 spec: { policyName: {{ quote $name }}, validationActions: [Deny] }
+{{- if $v.servers.enabled }}
+{{- $name = printf "%s.root" $name }}
+{{- $metadata = include "remora.metadata" (dict "v" $v "name" $name "clusterScoped" true "annotations" (dict "helm.sh/resource-policy" "keep")) }}
+---
+# Replaces a sidecar's reference to the root ConfigMap with the value, so that a new namespace needs no copy of it.
+# If this fails, the reference stays, and the pod waits for a copy. Other pods are never held up.
+# It is kept, because an API server stops watching ConfigMaps for good once no binding has one as its parameter:
+# https://github.com/kubernetes/kubernetes/issues/130887
+apiVersion: {{ $version }}
+kind: MutatingAdmissionPolicy
+{{ $metadata }}
+spec:
+  # Policies run in no fixed order. Without matchConditions, this one runs again after the injection.
+  reinvocationPolicy: IfNeeded
+  failurePolicy: Ignore
+  paramKind: { apiVersion: v1, kind: ConfigMap }
+  matchConstraints:
+    namespaceSelector: {{ include "remora.sidecarNamespaces" $v }}
+    resourceRules: [{ apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods] }]
+  mutations:
+    - patchType: JSONPatch
+      jsonPatch:
+        expression: |
+          object.spec.?initContainers.orValue([]).transformList(i, c, c.name == "remora",
+            c.?env.orValue([]).transformList(j, variable, variable.?valueFrom.?configMapKeyRef.?name.orValue("") == {{ quote $v.names.root }} && variable.name == "LOGIN_ROOT",
+              JSONPatch{op: "replace", path: "/spec/initContainers/" + string(i) + "/env/" + string(j), value: {"name": "LOGIN_ROOT", "value": string(params.data.root)}})
+          )[?0].orValue([])
+---
+apiVersion: {{ $version }}
+kind: MutatingAdmissionPolicyBinding
+{{ $metadata }}
+spec:
+  policyName: {{ quote $name }}
+  paramRef: { name: {{ quote $v.names.root }}, namespace: {{ quote $v.names.namespace }}, parameterNotFoundAction: Allow }
+{{- end }}
 {{- end }}

@@ -27,7 +27,13 @@ kind: ServiceAccount
 {{- if $v.login }}
 {{- /* It can for a server-side apply. */}}
 {{- $rules = list (dict "apiGroups" (list "") "resources" (list "configmaps") "verbs" (list "create" "patch") "resourceNames" (list $v.names.root)) }}
-{{- range $v.sidecar.namespaces }}
+{{- $namespaces := list $v.names.namespace }}
+{{- range without $v.sidecar.namespaces $v.names.namespace "*" }}
+  {{- $state := include "remora.namespaceState" . }}
+  {{- /* With injection, a policy provides the value, and the copy is only a fallback. */}}
+  {{- if or (eq $state "present") (and (eq $state "unknown") (not $v.inject.enabled)) }}{{ $namespaces = append $namespaces . }}{{ end }}
+{{- end }}
+{{- range $namespaces }}
 {{- $args = append $args (printf "--root=%s/%s" . $v.names.root) }}
 {{ include "remora.role" (dict "v" $v "name" $v.names.root "namespace" . "account" $name "hook" $account.hook "rules" $rules) }}
 {{- end }}

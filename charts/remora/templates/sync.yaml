@@ -44,7 +44,19 @@ apiVersion: v1
 kind: ServiceAccount
 {{ include "remora.metadata" (dict "v" $v "name" $name) }}
 {{- $rules := list (dict "apiGroups" (list "discovery.k8s.io") "resources" (list "endpointslices") "verbs" (list "list" "watch")) }}
+{{- $role := dict "v" $v "account" $name "rules" $rules }}
+{{- $qualified := printf "%s.%s" $name $v.names.namespace }}
+{{- /* Roles are deleted with their namespace. But only with injection is the installer known to have cluster-wide rights. */}}
+{{- if or $v.sync.clusterRole (has "*" $v.sync.namespaces) (and $v.inject.enabled (without $v.sync.namespaces $v.names.namespace)) }}
+{{ include "remora.role" (merge (dict "name" $qualified "clusterScoped" true) $role) }}
+{{- else }}
 {{- range $v.sync.namespaces }}
-{{ include "remora.role" (dict "v" $v "name" $name "namespace" . "account" $name "rules" $rules) }}
+{{- if eq . $v.names.namespace }}
+{{ include "remora.role" (merge (dict "name" $name) $role) }}
+{{- else if ne (include "remora.namespaceState" .) "absent" }}
+{{- /* As hooks, because a rollback creates all other objects of its revision, and fails if their namespace is gone. */}}
+{{ include "remora.role" (merge (dict "name" $qualified "namespace" . "hook" "pre-install,pre-upgrade" "lasting" true) $role) }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- end }}
