@@ -20,6 +20,7 @@ from kubernetes_tests import (
     page,
     parity,
     recipes,
+    released_sidecars,
     removal,
     security,
     servers,
@@ -48,6 +49,7 @@ SCENARIOS: dict[str, Scenario] = {
     "teams": teams.teams,
     "labelled": teams.labelled,
     "namespace-rights": teams.namespace_rights,
+    "old-sidecars": released_sidecars.released_sidecars,
     "removed": removal.removed,
     "backup": backups.backup,
     "recover": recipes.recover,
@@ -62,6 +64,8 @@ SCENARIOS: dict[str, Scenario] = {
     "kubeadm": store.kubeadm,
     "store": store.store,
 }
+# They change the node or the whole cluster.
+LOCAL_ONLY = ("kubeadm", "store", "labelled", "old-sidecars")
 QUICK: dict[str, Scenario] = {
     "inject": injection.inject,
     "parity": parity.sample,
@@ -115,7 +119,7 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     start = time.monotonic()
     if arguments.kubeconfig and not selected:
-        scenarios = {name: run for name, run in scenarios.items() if name not in ("kubeadm", "store", "labelled")}
+        scenarios = {name: run for name, run in scenarios.items() if name not in LOCAL_ONLY}
     # `store` stops the API server, so it gets a cluster of its own.
     alone = {"store": scenarios.pop("store")} if "store" in scenarios else {}
     # `labelled` denies the JWTs of all other scenarios' sidecars.

@@ -57,7 +57,7 @@ def local_cluster(binary: Path, keep: bool, etcd_members: int) -> Iterator[Clust
             run([KUBE, "down"])
 
 
-def import_image(binary: Path) -> None:
+def import_image(binary: Path, image: str = LOCAL_IMAGE) -> None:
     """Imports an image like the Dockerfile's, with the libraries that a debug build needs."""
     with tempfile.TemporaryDirectory(prefix="remora-image-") as name:
         root = Path(name)
@@ -74,4 +74,4 @@ def import_image(binary: Path) -> None:
             os.chown(root / path, 65534, 65534)
         (root / "usr/local/bin").mkdir(parents=True)
         (root / "usr/local/bin/etcd").symlink_to("/remora")
-        run([KUBE, "image", LOCAL_IMAGE, root, '{"Entrypoint":["/remora"],"User":"65534:65534"}'])
+        run([KUBE, "image", image, root, '{"Entrypoint":["/remora"],"User":"65534:65534"}'])

@@ -1,6 +1,7 @@
 """Scenarios about the ways to install the chart."""
 
 import shutil
+from pathlib import Path
 
 from kubernetes_tests import requests
 from kubernetes_tests.client import Client, run_remora
@@ -37,12 +38,15 @@ def reinstall(namespace: Namespace) -> None:
     expect_equal("a report in the log", "another cluster" in log, True)
 
 
+def extract_chart(namespace: Namespace, commit: str) -> Path:
+    archive = namespace.directory / "chart.tar"
+    run(["git", "-C", ROOT, "archive", f"--output={archive}", commit, "charts/remora"])
+    run(["tar", "-C", namespace.directory, "-xf", archive])
+    return namespace.directory / "charts/remora"
+
+
 def released_chart(namespace: Namespace) -> None:
     """A release of the first chart upgrades with its values and keeps its data, and can then be closed."""
-    archive = namespace.directory / "chart.tar"
-    run(["git", "-C", ROOT, "archive", f"--output={archive}", RELEASED, "charts/remora"])
-    run(["tar", "-C", namespace.directory, "-xf", archive])
-
     output = run_remora(namespace, "tokens", "join-token", "--offline")
     server_token, edge_token = [word for word in output.split() if word.startswith("rmr1-")]
     namespace.kubectl("create", "secret", "generic", "server", f"--from-literal=token={server_token}")
@@ -50,7 +54,7 @@ def released_chart(namespace: Namespace) -> None:
 
     release = Release(namespace)
     tokens = {"serverSecret": "server", "edgeSecret": "edge"}
-    release.install(chart=namespace.directory / "charts/remora", insecure=True, tokens=tokens)
+    release.install(chart=extract_chart(namespace, RELEASED), insecure=True, tokens=tokens)
     release.remora("kv", "put", "color", "blue")
     release.deploy("upgrade", CHART, {}, "--reuse-values")
     release.wait_for_voters(3)
