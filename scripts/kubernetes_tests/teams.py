@@ -65,6 +65,14 @@ def check_warnings(apps: Namespace, unlisted: Namespace) -> None:
     expect_failure("an annotated workload", partial(admit, apps, job | {"metadata": metadata}), "or its template")
 
 
+def check_metrics(apps: Namespace) -> None:
+    """With the documented config, a sidecar serves its metrics where the PodMonitor scrapes them."""
+    pod = annotated_pod("scraped", "upstreams", "first:9000")
+    pod["metadata"]["annotations"]["remora.io/config"] = 'http: { metrics_listen: ["*:8502"], insecure: true }'
+    apps.apply(pod)
+    Client(apps, "scraped").wait_for_success("wget -qO- http://$(hostname -i):8502/metrics | grep ^remora_proxy_endpoints")
+
+
 def start_app(release: Release, apps: Namespace, name: str) -> None:
     """Starts a pod, and waits until its sidecar and the sync have both registered it."""
     apps.kubectl("create", "serviceaccount", name)
@@ -93,6 +101,7 @@ def teams(namespace: Namespace) -> None:
     check_resources(apps)
     check_warnings(apps, namespace)
     start_app(release, apps, "first")
+    check_metrics(apps)
     release.upgrade()
 
     namespace.kubectl("delete", "namespace", apps.name)

@@ -20,6 +20,28 @@ spec:
         serverName: {{ quote $v.names.host }}
         ca: { secret: { name: {{ quote $v.tls.existingSecret }}, key: ca.crt } }
       {{- end }}
+---
+# A sidecar listens on loopback, unless its pod sets http.metrics_listen. The label says that it does.
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+{{ include "remora.metadata" (dict "v" $v "name" (printf "%s-sidecars" $v.names.full) "labels" $v.metrics.podMonitor.labels) }}
+spec:
+  {{- if $v.sidecar.namespaceSelector }}
+  namespaceSelector: { any: true }
+  {{- else }}
+  namespaceSelector: { matchNames: {{ toJson $v.sidecar.namespaces }} }
+  {{- end }}
+  selector:
+    matchLabels: { remora.io/metrics: "true" }
+  podMetricsEndpoints:
+    - path: /metrics
+      interval: {{ $v.metrics.podMonitor.interval }}
+      relabelings:
+        - { action: keep, sourceLabels: [__meta_kubernetes_pod_container_name], regex: remora }
+        # The container declares no port. One rule is for IPv4, the other for IPv6.
+        - { action: replace, sourceLabels: [__meta_kubernetes_pod_ip], regex: "([^:]+)", targetLabel: __address__, replacement: "$1:8502" }
+        - { action: replace, sourceLabels: [__meta_kubernetes_pod_ip], regex: "(.*:.*)", targetLabel: __address__, replacement: "[$1]:8502" }
+        - { action: replace, targetLabel: job, replacement: remora }
 {{- end }}
 {{- if $v.metrics.prometheusRule.enabled }}
 ---
