@@ -6,11 +6,12 @@ The rule: an upstream loses no call that the Service delivers.
 import json
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from kubernetes_tests.client import AGENT_PID, POD_SECURITY, Client, busybox
-from kubernetes_tests.commands import expect, wait_for
+from kubernetes_tests.commands import Failure, expect, wait_for
 from kubernetes_tests.injection import annotated_pod
 from kubernetes_tests.namespace import Json, Namespace
 from kubernetes_tests.release import Release
@@ -139,7 +140,9 @@ def restart_container(app: App, statuses: str, command: str) -> None:
         return int(app.namespace.get("pod", pod)["status"][statuses][0]["restartCount"])
 
     before = count_restarts()
-    Client(app.namespace, pod).shell(command)
+    # The command may die with its container. The restart shows whether it has worked.
+    with suppress(Failure):
+        Client(app.namespace, pod).shell(command)
     wait_for("the container's restart", lambda: count_restarts() > before, True)
 
 

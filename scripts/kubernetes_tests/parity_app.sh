@@ -21,10 +21,21 @@ END
 chmod +x /tmp/www/cgi-bin/slow
 cp /tmp/www/cgi-bin/slow /tmp/www/cgi-bin/stream
 
+# Closes the listener, and waits for the requests, of which each is a process. Nobody reaps those any more.
+# With `crash`, it waits only for the short ones, which could not be listed as dropped.
+stop () {
+    kill "$listener"
+    while :; do
+        running=$(ps -o stat,comm | awk '$1 !~ /Z/ && $2 == "httpd"' | wc -l)
+        [ "$1" != crash ] || [ "$running" -gt "$(find /state/open -type f | wc -l)" ] || exit 1
+        [ "$running" != 0 ] || exit 0
+        sleep 0.2
+    done
+}
+
 sleep "${START_SECONDS:?}"
 httpd -f -p 8080 -h /tmp/www &
 listener=$!
-# httpd forks for each request. A crash waits for the short ones, which are not listed as open.
-trap 'kill $listener; while [ "$(pidof httpd | wc -w)" -gt "$(ls /state/open | wc -l)" ]; do :; done; exit 1' USR1
-trap 'kill $listener; while pidof httpd > /dev/null; do sleep 1; done; exit 0' TERM
+trap 'stop crash' USR1
+trap 'stop gracefully' TERM
 wait
