@@ -63,13 +63,13 @@ def lost_sync(namespace: Namespace) -> None:
         wait_for(f"the port {port}", lambda: f":{port}" in release.remora("lookup", "db"), True)
 
     def is_reported() -> bool:
-        return any("kubernetes-test" in problem["text"] for problem in release.remora_json("status")["board"])
+        return "on kubernetes-test: the sync is unreachable" in release.remora("status")
 
     lookup = requests.http(f"http://{release.fullname}:8500/v1/health/service/db?passing") + " | grep kubernetes-test"
     with client.count_requests("freezing the sync", {"lookup": lookup}):
         pod.shell(f"kill -STOP {AGENT_PID}")
         change_port("1002")
-    release.wait_until_healthy()
+    wait_for("the end of the warning", is_reported, False)
     with client.count_requests("losing the sync", {"lookup": lookup}):
         # As on a lost node, the agent cannot announce its end.
         pod.shell(f"kill -STOP {AGENT_PID}")
@@ -77,4 +77,4 @@ def lost_sync(namespace: Namespace) -> None:
         wait_for("the servers' warning", is_reported, True)
         namespace.kubectl("scale", deployment, "--replicas=1")
         change_port("1003")
-    release.wait_until_healthy()
+    wait_for("the end of the warning", is_reported, False)
