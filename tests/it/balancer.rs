@@ -380,6 +380,7 @@ fn a_stopping_agent_prefers_other_instances_to_its_own() {
     agent.client().put("/v1/catalog/register", spare.to_string()).unwrap();
     let connect = || TcpStream::connect((ip, 9000)).unwrap();
     let _open = (connect(), own.accept().unwrap());
+    agent.client().post("/admin/agent/drain", "").unwrap();
     agent.signal("-TERM");
     agent.wait_for_log("uses a fallback");
     let _new = (connect(), other.accept().unwrap());

@@ -41,7 +41,7 @@ fn a_dead_agents_instances_leave_lookups_until_it_returns() {
 }
 
 #[test]
-fn an_agent_that_stops_cleanly_is_gone_at_once() {
+fn a_stopped_agent_leaves_its_instances_unless_it_was_drained() {
     let cluster = Cluster::of(1);
     let client = cluster.servers[0].client();
     // The TTL cannot end during the test.
@@ -49,7 +49,11 @@ fn an_agent_that_stops_cleanly_is_gone_at_once() {
     let mut edge = Agent::start(spec.with(SERVICE));
     eventually("registered", TIMEOUT, || expect(1, &client));
     assert!(edge.stop().success());
-    eventually("withdrawn", TIMEOUT, || expect(0, &client));
+    expect(1, &client).unwrap();
+    edge.start_again();
+    remora_testkit::run_ok(&edge, "remora drain");
+    assert!(edge.stop().success());
+    assert!(!client.get("/v1/catalog/nodes").unwrap().text().contains("edge"));
 }
 
 #[test]
@@ -64,12 +68,15 @@ fn an_apps_session_outlives_a_restart_of_its_agent() {
         let found = client.get(&format!("/v1/session/info/{session}")).unwrap().json();
         assert_eq!(found.as_array().map(Vec::len), Some(1), "{found}");
     };
-    assert!(edge.stop().success());
-    lives();
-    eventually("withdrawn", TIMEOUT, || expect(0, &client));
-    edge.start_again();
-    eventually("back", TIMEOUT, || expect(1, &client));
-    lives();
+    for (command, healthy) in [("true", 1), ("remora drain", 0)] {
+        remora_testkit::run_ok(&edge, command);
+        assert!(edge.stop().success());
+        lives();
+        expect(healthy, &client).unwrap();
+        edge.start_again();
+        eventually("back", TIMEOUT, || expect(1, &client));
+        lives();
+    }
 }
 
 #[test]

@@ -51,6 +51,12 @@ fn a_clean_restart_changes_no_check() {
         let config = format!("exec_checks: true\nservices: [{{ name: a, checks: {checks} }}]");
         let spec = hosts(&server)[kind].clone().with_cluster("presence_ttl: 1m").with(&config);
         let mut host = Agent::start(spec);
+        // Without a data directory, an agent runs no program that it finds in the catalog.
+        let checks = if host.spec.server {
+            checks
+        } else {
+            json!([checks[0], { "ttl": "1h", "status": "passing" }])
+        };
         put(&host, "service/register", &json!({ "Name": "b", "Checks": checks }));
         let alias = json!({ "Name": "c", "Check": { "AliasService": "a" } });
         put(&host, "service/register", &alias);
@@ -80,7 +86,7 @@ fn stopped_agents_expire_even_if_they_are_the_majority() {
         let spec = AgentSpec::edge(name, vec![server.spec.loopback.peer()]);
         Agent::start(spec.with("services: [{ name: web, port: 1 }]"))
     });
-    edges.iter().for_each(|edge| edge.signal("TERM"));
+    edges.iter().for_each(|edge| edge.signal("-TERM"));
     wait_until(&server, "/v1/catalog/services", |services| !services.contains("web"));
     run_ok(&server, "remora status --check && remora checks --check");
 }
