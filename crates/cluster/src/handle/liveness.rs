@@ -11,6 +11,7 @@ use remora_model::{NodeId, limits};
 use super::Cluster;
 use crate::peer::calls;
 use crate::peer::messages::health::Liveness;
+use crate::server::edge_reports::REPORT_TTL;
 use crate::server::liveness::{liveness, reaches_quorum};
 use crate::server::rolling_update;
 
@@ -54,7 +55,7 @@ impl Cluster {
     /// report has had time to arrive.
     pub fn reported_problems(&self) -> Option<(BTreeMap<NodeId, Bytes>, bool)> {
         let server = self.backend_slot.server()?;
-        let is_complete = self.takes_reports() && server.report().uptime >= crate::REPORT_TTL;
+        let is_complete = self.takes_reports() && server.report().uptime >= REPORT_TTL;
         Some((server.edge_reports.lock().current().into_iter().collect(), is_complete))
     }
 

@@ -302,10 +302,11 @@ async fn a_report_without_a_leader_survives_a_restart() {
         start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
     harness.registration.register(service("a"), vec![ttl(3600)], false).await.unwrap();
     for status in [Health::Passing, Health::Critical] {
-        harness.cluster.cut(true);
-        harness.registration.report("service:a", status, String::new()).await.unwrap_err();
+        let outage = harness.cluster.hold().await;
+        let report = harness.registration.report("service:a", status, String::new());
+        tokio::time::timeout(Duration::from_secs(1), report).await.unwrap_err();
         let cluster = harness.end().await;
-        cluster.cut(false);
+        drop(outage);
         harness = start_with_disk(dir.path(), cluster).await;
         assert_eq!(harness.status("service:a"), Some(status));
     }
