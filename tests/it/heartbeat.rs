@@ -174,3 +174,16 @@ fn an_edge_answers_and_balances_without_a_cluster_and_says_how_stale_it_is() {
     let response = holder.join().unwrap().expect("an answer before others can have the lock");
     assert_eq!((response.status, response.text()), (500, "No cluster leader".to_owned()));
 }
+
+#[test]
+fn the_instances_of_a_stopped_agent_expire_before_its_sessions() {
+    let cluster = Cluster::of(1);
+    let client = cluster.servers[0].client();
+    let mut edge = Agent::start(AgentSpec::edge("edge", cluster.peers()).with(SERVICE));
+    edge.client().put("/v1/session/create", "").unwrap();
+    let has_session = || client.get("/v1/session/list").unwrap().text().contains("edge");
+    assert!(edge.stop().success());
+    eventually("withdrawn", TIMEOUT, || expect(0, &client));
+    assert!(has_session());
+    eventually("invalidated", TIMEOUT, || (!has_session()).then_some(()).ok_or(String::new()));
+}

@@ -9,7 +9,7 @@ use remora_state::{CatalogOp, NodeDef, State};
 use super::RegistrationError;
 use super::handle::Answer;
 use super::local_state::{Edit, LocalState};
-use super::plan::{LocalRequest, changes, plan, weight};
+use super::plan::{LocalRequest, changes, defers_grace, plan, weight};
 use super::scope::RowIds;
 
 /// A request in the queue. Requests of the agent itself have no client to answer.
@@ -96,6 +96,8 @@ impl CatalogUpdate {
             let subjects = subjects(&edits);
             let leaves = matches!(pending.request, LocalRequest::Leave);
             let stops = pending.request.is_last() && !leaves;
+            let is_deferred =
+                matches!(pending.request, LocalRequest::Suspend) && defers_grace(local, state);
             // Leaving and stopping concern every row.
             let conflicts = ((leaves || stops) && self.touched != RowIds::default())
                 || !subjects.services.is_disjoint(&self.touched.services)
@@ -115,7 +117,7 @@ impl CatalogUpdate {
                 self.push(CatalogOp::RemoveNode(local.folded.clone()));
             }
             // Even an unchanged node is written, because the command also releases the name.
-            if stops {
+            if stops && !is_deferred {
                 let grace =
                     state.sessions_on(&local.folded).next().map(|_| limits::AGENT_RESTART_GRACE);
                 let presence_ttl = local.node.presence_ttl.max(grace.unwrap_or_default());

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use remora_lifecycle::memory;
-use remora_model::{CheckDef, CheckKind, Folded, Health, ServiceDef, Source, Target};
-use remora_state::{CatalogOp, CheckKey, LEFT, State};
+use remora_model::{CheckDef, CheckKind, Folded, Health, ServiceDef, Source, Target, limits};
+use remora_state::{CatalogOp, CheckKey, LATE_WITHDRAWAL_LEVEL, LEFT, STOPPED_CHECK, State};
 
 use super::check_ids::name_checks;
 use super::local_state::{Check, Edit, LocalState, SERVERS, Service};
@@ -16,8 +16,6 @@ use super::{RegistrationError, validate};
 pub(super) const DRAINING: &str = CheckDef::DRAINING;
 /// The same on a client's request. Unlike `DRAINING`, it outlasts a restart of the app.
 const DRAINED: &str = CheckDef::DRAINED;
-/// The check that makes a node critical while its agent is stopped and expected to return.
-const STOPPED: &str = "agentStopped";
 
 /// A request that changes the local state.
 #[derive(Debug, Clone)]
@@ -105,7 +103,10 @@ fn edits_for(
         LocalRequest::Withdraw => Ok(withdraw(local, state)),
         LocalRequest::Suspend => {
             let own = local.services().filter(|service| service.source == Source::System);
-            Ok(own.map(|service| Edit::RemoveService(service.def.id.clone())).collect())
+            let removals = own.map(|service| Edit::RemoveService(service.def.id.clone()));
+            Ok(removals
+                .chain(defers_grace(local, state).then(|| stopped(Health::Passing)))
+                .collect())
         }
         // The local state needs no edit, because the agent stops.
         LocalRequest::Leave => Ok(Vec::new()),
@@ -234,9 +235,7 @@ fn withdraw(local: &LocalState, state: &State) -> Vec<Edit> {
     let returns = has_sessions || local.service(SERVERS).is_some();
     let mut edits = Vec::new();
     if has_sessions {
-        let def = CheckDef::new(STOPPED, "Agent stopped", CheckKind::Static);
-        let stopped = Check::new(def, Source::System).with_result(Health::Critical, LEFT);
-        edits.push(Edit::PutCheck(stopped));
+        edits.push(stopped(Health::Critical));
     }
     let has_session = |check: &Check| has_dependent_session(state, &local.folded, &check.def.id);
     for check in local.checks().filter(|check| own(check.source)) {
@@ -263,6 +262,18 @@ fn withdraw(local: &LocalState, state: &State) -> Vec<Edit> {
     });
     edits.extend(services.map(|service| Edit::RemoveService(service.def.id.clone())));
     edits
+}
+
+fn stopped(status: Health) -> Edit {
+    let def = CheckDef::new(STOPPED_CHECK, "Agent stopped", CheckKind::Static);
+    Edit::PutCheck(Check::new(def, Source::System).with_result(status, LEFT))
+}
+
+/// Returns whether the node's sessions get their grace time from the servers, after its TTL.
+pub(super) fn defers_grace(local: &LocalState, state: &State) -> bool {
+    state.sessions_on(&local.folded).next().is_some()
+        && local.node.presence_ttl < limits::AGENT_RESTART_GRACE
+        && state.identity().level >= LATE_WITHDRAWAL_LEVEL
 }
 
 /// Returns whether a session ends when that check turns critical.

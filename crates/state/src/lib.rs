@@ -66,7 +66,8 @@ pub use authorize::KeyRight;
 pub use autopilot::{Autopilot, AutopilotRow};
 pub use capacity::{Bounds, CAPACITY_LEVEL, Capacity, Resource};
 pub use catalog::agent_health::{
-    ABSENT, AgentHealth, LEFT, PRESENCE_CHECK, PRESENT, presence_check,
+    ABSENT, AgentHealth, LATE_WITHDRAWAL_LEVEL, LEFT, PRESENCE_CHECK, PRESENT, STOPPED_CHECK,
+    presence_check,
 };
 pub use catalog::catalog_rows::CatalogRows;
 pub use catalog::health_view::InstanceView;

@@ -18,6 +18,13 @@ pub const ABSENT: &str = "Agent not live or unreachable";
 /// The check's output after a graceful shutdown of the agent. Consul has no such text.
 pub const LEFT: &str = "Agent has left";
 
+/// The check of a stopped agent whose node has sessions. It takes the instances out of service
+/// without ending those, at once or when the node's TTL expires.
+pub const STOPPED_CHECK: &str = "agentStopped";
+
+/// The feature level from which on the expiry of a stopped agent withdraws its instances.
+pub const LATE_WITHDRAWAL_LEVEL: u32 = 7;
+
 /// Returns the check that every agent registers for its own node.
 pub fn presence_check() -> CheckDef {
     let mut def = CheckDef::new(PRESENCE_CHECK, "Serf Health Status", CheckKind::Presence);

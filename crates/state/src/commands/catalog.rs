@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use remora_model::{CheckDef, Folded, Health, NodeId, ServiceDef, Source};
+use remora_model::{CheckDef, Folded, Health, NodeId, ServiceDef, Source, limits};
 
 use super::change_set::ChangeSet;
 use super::{capacity, members, names, node_ids, take_over};
 use crate::State;
-use crate::catalog::agent_health::{ABSENT, LEFT, PRESENCE_CHECK, presence_check};
+use crate::catalog::agent_health::{
+    ABSENT, LATE_WITHDRAWAL_LEVEL, LEFT, PRESENCE_CHECK, STOPPED_CHECK, presence_check,
+};
 use crate::change::Change;
 use crate::command::{CatalogOp, CommandRejected, Outcome};
 use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef, NodeRow};
 
 /// The feature level from which on a removed member cannot register its node again.
 const REMOVED_MEMBER_LEVEL: u32 = 5;
-/// The feature level from which on the expiry of a stopped agent withdraws its configured services.
-const LATE_WITHDRAWAL_LEVEL: u32 = 7;
 
 pub(super) fn apply_op(
     change_set: &mut ChangeSet<'_>,
@@ -225,7 +225,16 @@ pub(super) fn mark_failed(
     agents: &[NodeId],
 ) -> Result<Outcome, CommandRejected> {
     for node in nodes_of(change_set, agents) {
-        if has_stopped(change_set.state(), &node) {
+        let base = change_set.base();
+        // No earlier release has written this check as passing.
+        let stopped = base.check(&node, STOPPED_CHECK).filter(|it| it.source == Source::System);
+        if stopped.is_some_and(|it| it.status == Health::Passing)
+            && let Some(row) = base.node(node.as_str())
+        {
+            report(change_set, &node, STOPPED_CHECK, Health::Critical, LEFT);
+            let def = NodeDef { presence_ttl: limits::AGENT_RESTART_GRACE, ..row.def.clone() };
+            store_node(change_set, def);
+        } else if has_stopped(change_set.state(), &node) {
             withdraw(change_set, &node);
         } else if change_set.state().check(&node, PRESENCE_CHECK).is_some() {
             report(change_set, &node, PRESENCE_CHECK, Health::Critical, ABSENT);
