@@ -183,6 +183,12 @@ fn an_edge_that_restarts_without_a_leader_runs_its_checks() {
     let mut cluster = Cluster::of(3);
     let spec = AgentSpec { server: true, role: "edge", ..AgentSpec::edge("host", cluster.peers()) };
     let mut host = Agent::start(spec.with_cluster("presence_ttl: 1m"));
+    let url = format!("http://user:hunter2@{}/livez", cluster.servers[0].spec.loopback.http());
+    put(
+        &host,
+        "service/register",
+        &json!({ "Name": "b", "Check": { "HTTP": url, "Interval": "1h" } }),
+    );
     let app = start_app(&host, "1s");
     wait_until(&cluster.servers[0], "/v1/health/service/web?passing", |rows| rows.contains("8080"));
     cluster.servers[1..].iter_mut().for_each(Agent::kill);
@@ -190,6 +196,9 @@ fn an_edge_that_restarts_without_a_leader_runs_its_checks() {
     drop(app);
     host.launch_again();
     wait_until(&host, "/v1/agent/checks", |checks| checks.contains("refused"));
+    cluster.servers[1].start_again();
+    wait_until(&cluster.servers[0], NODE_CHECKS, |checks| checks.contains("refused"));
+    run_ok(&cluster.servers[0], "grep -rq refused data && ! grep -rq hunter2 data");
 }
 
 #[test]
@@ -216,4 +225,19 @@ fn an_agent_with_a_long_ttl_holds_up_neither_its_successor_nor_the_expiry_pause(
     let others = ["a", "b"].map(|name| Agent::start(edge(name)));
     others.iter().for_each(Agent::pause);
     wait_until(&server, "/status", |status| status.contains(r#""paused_expiries":2"#));
+}
+
+#[test]
+fn a_restart_does_not_bypass_the_threshold_of_a_check() {
+    let spec = AgentSpec::server("host");
+    let app = TcpListener::bind((spec.loopback.0, 8080)).unwrap();
+    let check = json!({ "tcp": app.local_addr().unwrap(), "interval": "1h", "failures_before_critical": 9 });
+    let mut host = Agent::start(spec.with(&format!("services: [{{ name: a, check: {check} }}]")));
+    put(&host, "service/register", &json!({ "Name": "b", "Check": check }));
+    wait_until(&host, NODE_CHECKS, |checks| !checks.contains("critical"));
+    drop(app);
+    host.stop();
+    host.start_again();
+    wait_until(&host, "/status/checks", |times| !times.contains("null"));
+    assert!(!get(&host, "/v1/agent/checks").contains("critical"));
 }

@@ -128,13 +128,30 @@ impl Runner {
     /// restarted. `service` is the name of its service, if it has one. Only a check that
     /// `is_configured` gets the rights of a local client at this agent's own listeners.
     pub fn put(&mut self, def: &CheckDef, service: Option<Folded>, is_configured: bool) {
-        let Some(probe) = Probe::of(def) else { return self.remove(&def.id) };
         if let Some(old) = self.running.get(&def.id)
             && (&old.def, &old.service, old.is_configured) == (def, &service, is_configured)
         {
             return;
         }
+        self.start(def, service, is_configured, None);
+    }
+
+    /// Restarts a probe as if it had reported this status. Returns false if there is none.
+    pub fn resume(&mut self, check: &str, status: Health) -> bool {
+        let Some(old) = self.running.get(check).cloned() else { return false };
+        self.start(&old.def, old.service, old.is_configured, Some(status));
+        true
+    }
+
+    fn start(
+        &mut self,
+        def: &CheckDef,
+        service: Option<Folded>,
+        is_configured: bool,
+        known: Option<Health>,
+    ) {
         self.remove(&def.id);
+        let Some(probe) = Probe::of(def) else { return };
         self.starts += 1;
         if self.service_permits.len() > 2 * self.running.len() {
             self.service_permits.retain(|_, permits| Arc::strong_count(permits) > 1);
@@ -154,7 +171,7 @@ impl Runner {
         let mut shared = self.shared.clone();
         shared.dialer.is_configured = is_configured;
         self.shared.tasks.spawn("probe", async move {
-            running.stop.clone().or(watch(shared, running, probe)).await;
+            running.stop.clone().or(watch(shared, running, probe, known)).await;
         });
     }
 
@@ -193,14 +210,17 @@ fn reason(output: &str) -> String {
 /// probe comes early by a random part of the interval, so that checks that were started together
 /// don't stay in step. Until the check is no longer critical for the first time, probes are more
 /// frequent.
-async fn watch(shared: Shared, running: Running, probe: Probe) {
+async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Health>) {
     let Running { def, service, service_permits, start, .. } = running;
     let mut filter = FlapFilter::new(def.flaps);
+    if let Some(status) = known {
+        filter.observe(status);
+    }
     // The current status, and the output that was reported with it.
-    let mut reported: Option<(Health, String)> = None;
+    let mut reported = known.map(|status| (status, String::new()));
     let early = probe.interval().mul_f64(rand::random_range(0.0..1.0));
     let started = Instant::now();
-    let (mut starting, mut failed_at) = (true, None);
+    let (mut starting, mut failed_at) = (known.is_none_or(|it| it == Health::Critical), None);
     let mut next = started;
     let mut gap = early;
     let mut trigger = shared.trigger.0.subscribe();

@@ -141,7 +141,7 @@ pub(super) fn adopted_check(
 
 /// Returns whether a result of the agent's last run counts until the next one. It does if the apps
 /// have stayed in service meanwhile, or if a session would end otherwise.
-fn still_holds(local: &LocalState, row: &CheckRow, state: &State) -> bool {
+pub(super) fn still_holds(local: &LocalState, row: &CheckRow, state: &State) -> bool {
     let mut of_node = state.checks_of(&row.node, "").iter();
     let was_down = of_node.any(|it| it.source == Source::System && it.status == Health::Critical);
     let id = row.def.service_id.as_deref().unwrap_or_default();

@@ -8,12 +8,13 @@ use remora_state::State;
 use super::Worker;
 use crate::local_state::UnsentResult;
 use crate::scope::Scope;
-use crate::sync::{adopt_catalog, restore_statuses};
+use crate::sync::{adopt_catalog, restore_statuses, still_holds};
 
 impl Worker {
     /// Updates the local state from the catalog. Returns what was compared, and the node's create index.
     pub(super) fn adopt(&mut self, state: &State) -> (Scope, Option<Index>) {
         let node_create = state.node(self.local.folded.as_str()).map(|row| row.create);
+        self.find_credentials(state);
         let results = self.persisted.previous_results();
         if let Some(kept) = self.persisted.take_previous(node_create, state) {
             self.local.history = kept.history;
@@ -39,8 +40,27 @@ impl Worker {
                 self.record_result(check, status, output, Instant::now());
             }
         }
-        self.sync.compared = true;
+        if !std::mem::replace(&mut self.sync.compared, true) {
+            self.resume_thresholds(state);
+        }
         self.update_aliases();
         (scope, node_create)
+    }
+
+    /// A probe's first result would become the status, however many its check requires.
+    fn resume_thresholds(&mut self, state: &State) {
+        for row in state.checks_on_node(&self.local.folded.clone()) {
+            if row.def.flaps.fall.max(row.def.flaps.rise) > 1
+                && still_holds(&self.local, row, state)
+                && self.runner.resume(&row.def.id, row.status)
+            {
+                self.record_result(
+                    row.def.id.clone(),
+                    row.status,
+                    row.output.clone(),
+                    Instant::now(),
+                );
+            }
+        }
     }
 }

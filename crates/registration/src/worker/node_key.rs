@@ -31,13 +31,18 @@ impl Worker {
         self.has_credentials && self.local.key.is_none()
     }
 
-    /// Requests the key if it is needed now, and returns what the next update must wait for.
-    pub(super) fn fetch_key(&mut self, state: &State) -> Option<PendingProposal> {
+    /// Notes whether the checks of the last run have credentials.
+    pub(super) fn find_credentials(&mut self, state: &State) {
         if !self.sync.compared {
             let mut rows = state.checks_on_node(&self.local.folded);
             self.has_credentials |= self.local.approved_checks.has_credentials()
                 || rows.any(|row| row.source == Source::Api && row.def.kind.has_credentials());
         }
+    }
+
+    /// Requests the key if it is needed now, and returns what the next update must wait for.
+    pub(super) fn fetch_key(&mut self, state: &State) -> Option<PendingProposal> {
+        self.find_credentials(state);
         if !self.lacks_key() || state.identity().level < RIGHTS_LEVEL {
             return None;
         }
