@@ -105,6 +105,9 @@ def check_all():
             (program, True),
             (f"{program} {flag} https://{ip}:8501", True),
             (f"{program} {flag} {ip}:8500", False),
+            (f"{program} {flag} {ip}:8501", program == "etcdctl"),
+            (f"CONSUL_HTTP_ADDR={other} ETCDCTL_ENDPOINTS={other} {program} lock a -- child {flag}=https://{ip}:8501", False),
+            (f"{program} lock a consul -token=b", True),
             (f"{program} {flag}={ip}:8501,{other}", False),
             (f"CONSUL_HTTP_ADDR={other} ETCDCTL_ENDPOINTS={other} {program}", False),
         ):

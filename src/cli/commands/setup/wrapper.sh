@@ -8,6 +8,7 @@ reaches_cluster() (
     flag=$1 default=$2 rest='' option=''
     shift 2
     for value; do
+        [ "$value" != -- ] || break
         case $option in -"$flag" | --"$flag") rest="$rest$value," ;; esac
         case $value in -"$flag"=* | --"$flag"=*) rest="$rest${value#*=}," ;; esac
         option=$value
@@ -15,6 +16,8 @@ reaches_cluster() (
     rest=${rest:-$default,}
     while [ -n "$rest" ]; do
         host=${rest%%,*}
+        # Without a scheme, consul uses no TLS.
+        [ "$flag" != http-addr ] || [ "$host" != "${host#https://}" ] || return 1
         host=${host#https://}
         host=${host%/}
         case " ${remora_servers:-} ${remora_selected:-} |$host" in *" ${host%:8501} "*:8501) ;; *) return 1 ;; esac
@@ -24,10 +27,15 @@ reaches_cluster() (
 
 if [ "${0##*/}" = consul ]; then
     if [ "${CONSUL_HTTP_TOKEN_FILE:-}" = "${remora_admin:-}/management-token" ]; then
+        # A flag after an argument may be a value or a child's, so the default address must match too.
+        reaches_cluster http-addr '' "-http-addr=${CONSUL_HTTP_ADDR:-}" "$@" || unset CONSUL_HTTP_TOKEN_FILE
         # consul would prefer the token file to the token that a call specifies.
-        [ -z "${CONSUL_HTTP_TOKEN:-}" ] && reaches_cluster http-addr "${CONSUL_HTTP_ADDR:-}" "$@" || unset CONSUL_HTTP_TOKEN_FILE
+        [ -z "${CONSUL_HTTP_TOKEN:-}" ] || unset CONSUL_HTTP_TOKEN_FILE
         for remora_argument; do
-            case $remora_argument in -token | --token | -token=* | --token=*) unset CONSUL_HTTP_TOKEN_FILE ;; esac
+            case $remora_argument in
+            consul | remora) [ "$1" != lock ] || break ;;
+            -token | --token | -token=* | --token=*) unset CONSUL_HTTP_TOKEN_FILE ;;
+            esac
         done
     fi
 else
@@ -37,6 +45,7 @@ else
     # etcdctl rejects a flag whose variable is set.
     for remora_argument; do
         case $remora_argument in
+        --) break ;;
         --user*) unset ETCDCTL_USER ;;
         --endpoints*) unset ETCDCTL_ENDPOINTS ;;
         --cacert*) unset ETCDCTL_CACERT ;;
