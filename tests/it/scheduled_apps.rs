@@ -241,3 +241,21 @@ fn a_restart_does_not_bypass_the_threshold_of_a_check() {
     wait_until(&host, "/status/checks", |times| !times.contains("null"));
     assert!(!get(&host, "/v1/agent/checks").contains("critical"));
 }
+
+#[test]
+fn a_drained_app_is_unhealthy_until_it_reports_to_the_next_agent() {
+    let mut host = Agent::start(AgentSpec::server("host"));
+    put(
+        &host,
+        "service/register",
+        &json!({ "Name": "a", "Check": { "TTL": "1h", "Status": "passing" } }),
+    );
+    let status = |host: &Agent| host.client().get("/v1/agent/health/service/id/a").unwrap().status;
+    run_ok(&host, "remora drain");
+    assert_eq!(status(&host), 503);
+    host.stop();
+    host.start_again();
+    assert_eq!(status(&host), 503);
+    put(&host, "check/pass/service:a", &Value::Null);
+    assert_eq!(status(&host), 200);
+}

@@ -238,6 +238,12 @@ fn withdraw(local: &LocalState, state: &State) -> Vec<Edit> {
         edits.push(stopped(Health::Critical));
     }
     let has_session = |check: &Check| has_dependent_session(state, &local.folded, &check.def.id);
+    // Drained apps stop, so their last reports must not count at the next start.
+    for check in local.checks().filter(|it| matches!(it.def.kind, CheckKind::Ttl { .. })) {
+        if local.check(DRAINED).is_some() && !has_session(check) {
+            edits.push(Edit::PutCheck(check.clone().with_result(Health::Critical, LEFT)));
+        }
+    }
     for check in local.checks().filter(|check| own(check.source)) {
         if &*check.def.id == RESTARTING {
             edits.push(Edit::RemoveCheck(check.def.id.clone()));

@@ -105,7 +105,9 @@ impl Worker {
     /// Runs until the shutdown, or until a withdrawal is in the catalog.
     pub(super) async fn run(mut self, inputs: Inputs) {
         self.serve(inputs).await;
-        self.local.record_unsent_results(&self.cluster.snapshot());
+        if !self.withdrawn {
+            self.local.record_unsent_results(&self.cluster.snapshot());
+        }
         self.persisted.save(&self.local);
     }
 

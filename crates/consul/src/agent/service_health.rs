@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde::Serialize;
 
 use remora_access::{Level, RequiredPermission, Resource};
-use remora_model::Health;
+use remora_model::{Health, Source};
 use remora_state::{CheckRow, InstanceRow, State};
 
 use super::{is_registered, own, read_latest};
@@ -136,8 +136,9 @@ struct EmptyDefinition {
 fn checks<'a>(state: &'a State, instance: &InstanceRow) -> Vec<&'a CheckRow> {
     let of_node = state.checks_of(&instance.node, "");
     let rows = of_node.iter().chain(state.checks_of(&instance.node, &instance.def.id));
+    let is_drain = |row: &CheckRow| row.source == Source::System && row.def.is_maintenance();
     let mut rows: Vec<&CheckRow> =
-        rows.map(|row| &**row).filter(|row| is_registered(row.source)).collect();
+        rows.map(|row| &**row).filter(|row| is_registered(row.source) || is_drain(row)).collect();
     rows.sort_by_key(|row| (row.def.is_maintenance(), &row.def.id));
     rows
 }
