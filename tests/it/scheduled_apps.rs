@@ -1,7 +1,7 @@
 //! Apps that a scheduler runs: they outlive their agent, which reports on them without its servers.
 
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -251,11 +251,37 @@ fn a_drained_app_is_unhealthy_until_it_reports_to_the_next_agent() {
         &json!({ "Name": "a", "Check": { "TTL": "1h", "Status": "passing" } }),
     );
     let status = |host: &Agent| host.client().get("/v1/agent/health/service/id/a").unwrap().status;
-    run_ok(&host, "remora drain");
-    assert_eq!(status(&host), 503);
+    for crashes in [false, true] {
+        run_ok(&host, "remora drain");
+        assert_eq!(status(&host), 503);
+        if crashes {
+            host.kill();
+        } else {
+            host.stop();
+        }
+        host.start_again();
+        assert_eq!(status(&host), 503);
+        put(&host, "check/pass/service:a", &Value::Null);
+        assert_eq!(status(&host), 200);
+    }
+}
+
+#[test]
+fn a_threshold_continues_from_a_result_that_the_catalog_lacks() {
+    let mut server = Agent::start(AgentSpec::server("server"));
+    let [_, edge, _] = hosts(&server);
+    let mut host = Agent::start(edge.with_cluster("presence_ttl: 1m"));
+    let address = SocketAddr::from((host.spec.loopback.0, 8080));
+    let app = TcpListener::bind(address).unwrap();
+    let check = json!({ "TCP": address, "Interval": "1s", "SuccessBeforePassing": 900 });
+    put(&host, "service/register", &json!({ "Name": "a", "Check": check }));
+    wait_until(&host, NODE_CHECKS, |checks| !checks.contains("critical"));
+    server.kill();
+    drop(app);
+    wait_until(&host, "/v1/agent/checks", |checks| checks.contains("critical"));
     host.stop();
+    let _app = TcpListener::bind(address).unwrap();
+    server.start_again();
     host.start_again();
-    assert_eq!(status(&host), 503);
-    put(&host, "check/pass/service:a", &Value::Null);
-    assert_eq!(status(&host), 200);
+    assert!(get(&host, NODE_CHECKS).contains("critical"));
 }

@@ -243,12 +243,8 @@ impl LocalState {
         let unsent = self.checks().filter_map(|Check { def, status, output, .. }| {
             let row = state.check(&self.folded, &def.id).filter(|row| row.status != *status)?;
             let (check, output) = (def.id.clone(), output.clone());
-            matches!(def.kind, CheckKind::Ttl { .. }).then_some(UnsentResult {
-                check,
-                status: *status,
-                output,
-                after: row.modified,
-            })
+            matches!(def.kind, CheckKind::Ttl { .. } | CheckKind::Probe { .. })
+                .then_some(UnsentResult { check, status: *status, output, after: row.modified })
         });
         self.unsent_results = unsent.collect();
     }

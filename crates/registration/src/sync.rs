@@ -128,10 +128,11 @@ pub(super) fn adopted_check(
     row: &CheckRow,
     state: &State,
 ) -> Check {
-    let keeps_status = matches!(
-        def.kind,
-        CheckKind::Static | CheckKind::Maintenance | CheckKind::Presence | CheckKind::Ttl { .. }
-    );
+    let keeps_status = match def.kind {
+        CheckKind::Static | CheckKind::Maintenance | CheckKind::Presence => true,
+        CheckKind::Ttl { .. } => state.check(&row.node, CheckDef::DRAINED).is_none(),
+        _ => false,
+    };
     let check = Check::new(def, row.source);
     if keeps_status || still_holds(local, row, state) {
         return check.with_result(row.status, &row.output);
@@ -141,7 +142,11 @@ pub(super) fn adopted_check(
 
 /// Returns whether a result of the agent's last run counts until the next one. It does if the apps
 /// have stayed in service meanwhile, or if a session would end otherwise.
-pub(super) fn still_holds(local: &LocalState, row: &CheckRow, state: &State) -> bool {
+fn still_holds(local: &LocalState, row: &CheckRow, state: &State) -> bool {
+    stayed_in_service(local, row, state) || has_dependent_session(state, &row.node, &row.def.id)
+}
+
+pub(super) fn stayed_in_service(local: &LocalState, row: &CheckRow, state: &State) -> bool {
     let mut of_node = state.checks_of(&row.node, "").iter();
     let was_down = of_node.any(|it| it.source == Source::System && it.status == Health::Critical);
     let id = row.def.service_id.as_deref().unwrap_or_default();
@@ -152,7 +157,6 @@ pub(super) fn still_holds(local: &LocalState, row: &CheckRow, state: &State) -> 
     !(was_down || has_moved || local.supervises_app)
         && row.source != Source::Catalog
         && row.def.kind != CheckKind::Static
-        || has_dependent_session(state, &row.node, &row.def.id)
 }
 
 /// Returns the operations that make the catalog match the local state; none if it does.

@@ -108,6 +108,7 @@ def check_all():
             (f"{program} {flag} {ip}:8501", program == "etcdctl"),
             (f"CONSUL_HTTP_ADDR={other} ETCDCTL_ENDPOINTS={other} {program} lock a -- child {flag}=https://{ip}:8501", False),
             (f"{program} lock a consul -token=b", True),
+            (f"{program} lock -name consul -token=b a true", program == "etcdctl"),
             (f"{program} {flag}={ip}:8501,{other}", False),
             (f"CONSUL_HTTP_ADDR={other} ETCDCTL_ENDPOINTS={other} {program}", False),
         ):

@@ -8,7 +8,7 @@ use remora_state::State;
 use super::Worker;
 use crate::local_state::UnsentResult;
 use crate::scope::Scope;
-use crate::sync::{adopt_catalog, restore_statuses, still_holds};
+use crate::sync::{adopt_catalog, restore_statuses, stayed_in_service};
 
 impl Worker {
     /// Updates the local state from the catalog. Returns what was compared, and the node's create index.
@@ -34,32 +34,27 @@ impl Worker {
         for edit in adopt_catalog(&self.local, state, &scope) {
             self.edit(edit);
         }
-        for UnsentResult { check, status, output, after } in results {
-            let row = state.check(&self.local.folded, &check).filter(|row| row.modified <= after);
-            if row.is_some() && !self.unsent.checks.contains(&check) && !self.local.supervises_app {
-                self.record_result(check, status, output, Instant::now());
-            }
-        }
         if !std::mem::replace(&mut self.sync.compared, true) {
-            self.resume_thresholds(state);
+            self.resume_results(state, &results);
         }
         self.update_aliases();
         (scope, node_create)
     }
 
-    /// A probe's first result would become the status, however many its check requires.
-    fn resume_thresholds(&mut self, state: &State) {
+    /// Continues with the results that the catalog lacks, and with the thresholds of probes, which
+    /// a first result would bypass.
+    fn resume_results(&mut self, state: &State, unsent: &[UnsentResult]) {
         for row in state.checks_on_node(&self.local.folded.clone()) {
-            if row.def.flaps.fall.max(row.def.flaps.rise) > 1
-                && still_holds(&self.local, row, state)
-                && self.runner.resume(&row.def.id, row.status)
-            {
-                self.record_result(
-                    row.def.id.clone(),
-                    row.status,
-                    row.output.clone(),
-                    Instant::now(),
-                );
+            let id = &row.def.id;
+            let newer = unsent.iter().find(|it| it.check == *id && row.modified <= it.after);
+            let (status, output) =
+                newer.map_or((row.status, &row.output), |it| (it.status, &it.output));
+            let is_valid = stayed_in_service(&self.local, row, state);
+            let has_thresholds = row.def.flaps.fall.max(row.def.flaps.rise) > 1;
+            let is_resumed = is_valid && has_thresholds && self.runner.resume(id, status);
+            let is_latest = newer.is_some() && !self.unsent.checks.contains(id);
+            if is_resumed || is_latest && !self.local.supervises_app {
+                self.record_result(id.clone(), status, output.clone(), Instant::now());
             }
         }
     }

@@ -33,9 +33,12 @@ if [ "${0##*/}" = consul ]; then
         [ -z "${CONSUL_HTTP_TOKEN:-}" ] || unset CONSUL_HTTP_TOKEN_FILE
         for remora_argument; do
             case $remora_argument in
-            consul | remora) [ "$1" != lock ] || break ;;
             -token | --token | -token=* | --token=*) unset CONSUL_HTTP_TOKEN_FILE ;;
+            -*) ;;
+            # Of two words in a row, the second is no flag's value, and the rest is the child's.
+            *) case $1${remora_previous:--} in lock[!-]*) break ;; esac ;;
             esac
+            remora_previous=$remora_argument
         done
     fi
 else
