@@ -26,6 +26,7 @@ pub(super) struct SyncState {
     /// The local state has been compared once. From then on it contains what apps registered in an
     /// earlier run.
     pub(super) compared: bool,
+    pub(super) has_awaited_log: bool,
     pub(super) last: LastComparison,
     /// The node's rows may have changed.
     pub(super) is_dirty: bool,
@@ -46,6 +47,7 @@ impl SyncState {
     pub(super) fn new(now: Instant) -> SyncState {
         SyncState {
             compared: false,
+            has_awaited_log: false,
             last: LastComparison::default(),
             is_dirty: true,
             forced: false,

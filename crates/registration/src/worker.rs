@@ -353,7 +353,7 @@ impl Worker {
             return Some((CatalogUpdate::default(), Box::pin(held)));
         }
         let state = self.cluster.snapshot();
-        if let Some(fetch) = self.fetch_key(&state) {
+        if let Some(fetch) = self.await_log().or_else(|| self.fetch_key(&state)) {
             return Some((CatalogUpdate::default(), fetch));
         }
         self.local.identify(state.identity().cluster, cluster_status.id, cluster_status.role);

@@ -1,16 +1,32 @@
 //! Takes over what the catalog and the data directory have of this agent's node.
 
-use tokio::time::Instant;
+use std::time::Duration;
 
+use tokio::time::{Instant, timeout};
+
+use remora_cluster::Consistency;
 use remora_model::Index;
-use remora_state::State;
+use remora_state::{Outcome, State};
 
-use super::Worker;
+use super::{PendingProposal, Worker};
 use crate::local_state::UnsentResult;
 use crate::scope::Scope;
 use crate::sync::{adopt_catalog, restore_statuses, stayed_in_service};
 
+const LOG_TIMEOUT: Duration = Duration::from_secs(3);
+
 impl Worker {
+    /// After a crash, a server's state lacks the last results until a leader commits its log again.
+    pub(super) fn await_log(&mut self) -> Option<PendingProposal> {
+        let is_first = !std::mem::replace(&mut self.sync.has_awaited_log, true);
+        let cluster =
+            (is_first && self.cluster.require_server().is_ok()).then(|| self.cluster.clone())?;
+        Some(Box::pin(async move {
+            let _ = timeout(LOG_TIMEOUT, cluster.read(Consistency::Linearizable)).await;
+            Ok(Outcome::Done)
+        }))
+    }
+
     /// Updates the local state from the catalog. Returns what was compared, and the node's create index.
     pub(super) fn adopt(&mut self, state: &State) -> (Scope, Option<Index>) {
         let node_create = state.node(self.local.folded.as_str()).map(|row| row.create);
