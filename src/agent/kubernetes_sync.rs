@@ -15,6 +15,7 @@ use remora_kubernetes::{
 };
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_model::{CheckDef, CheckKind, Folded, limits};
+use remora_proxy::TERMINATING;
 use remora_registration::{Registration, RegistrationError, SERVERS};
 use remora_state::State;
 
@@ -103,7 +104,8 @@ impl KubernetesSync {
         }
     }
 
-    async fn put(&self, Instance { def, is_ready }: &Instance) -> Result<(), RegistrationError> {
+    async fn put(&self, instance: &Instance) -> Result<(), RegistrationError> {
+        let Instance { def, is_ready, .. } = instance;
         let (state, node) = (self.cluster.snapshot(), self.cluster.name().folded());
         // If the new name is refused, the instance must not stay under the old one.
         if state.instance(&node, &def.id).is_some_and(|row| row.def.name != def.name) {
@@ -112,12 +114,12 @@ impl KubernetesSync {
         if def.name.eq_ignore_ascii_case(SERVERS) {
             return Err(RegistrationError::Reserved(SERVERS.to_owned()));
         }
-        let check = unready_check(&def.id);
+        let check = unready_check(instance);
         // Other checks stay, such as an operator's maintenance.
         self.registration
             .register(def.clone(), Vec::from_iter((!is_ready).then(|| check.clone())), false)
             .await?;
-        if *is_ready && is_unready(&self.cluster.snapshot(), &node, &def.id) {
+        if *is_ready && self.cluster.snapshot().check(&node, &check.id).is_some() {
             self.registration.deregister_check(&check.id).await?;
         }
         Ok(())
@@ -134,12 +136,9 @@ impl KubernetesSync {
 }
 
 /// Returns the critical check that an instance has while its endpoint is not ready.
-fn unready_check(id: &str) -> CheckDef {
-    CheckDef::new(&format!("kubernetes:{id}"), "Not ready in Kubernetes", CheckKind::Static)
-}
-
-fn is_unready(state: &State, node: &Folded, id: &str) -> bool {
-    state.check(node, &unready_check(id).id).is_some()
+fn unready_check(instance: &Instance) -> CheckDef {
+    let name = if instance.is_draining { TERMINATING } else { "Not ready in Kubernetes" };
+    CheckDef::new(&format!("kubernetes:{}", instance.def.id), name, CheckKind::Static)
 }
 
 /// Returns the instances that fit on one node, and a warning if that is not all. Services take
@@ -165,8 +164,10 @@ fn select(wanted: &Namespaces) -> (BTreeMap<&str, &Instance>, Option<String>) {
 fn plan(state: &State, node: &Folded, wanted: &Namespaces) -> (Vec<Update>, Option<String>) {
     let (selected, warning) = select(wanted);
     let changed = selected.iter().filter(|(id, instance)| {
+        let check = unready_check(instance);
+        let listed = state.check(node, &check.id).map(|row| &row.def.name);
         state.instance(node, id).is_none_or(|row| row.def != instance.def)
-            || instance.is_ready == is_unready(state, node, id)
+            || listed != (!instance.is_ready).then_some(&check.name)
     });
     let is_listed = |name: &str| wanted.get(name).is_none_or(Option::is_some);
     let gone = state.instances_on_node(node).filter(|row| {

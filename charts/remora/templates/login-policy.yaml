@@ -17,7 +17,7 @@ spec:
   validations:
     - expression: {{ include "remora.isSidecarNamespace" $v | quote }}
       reason: Forbidden
-      message: {{ printf "only namespaces that match sidecar.namespaceSelector may join Remora: %s" (toJson $v.sidecar.namespaceSelector) | quote }}
+      message: {{ printf "only namespaces that match sidecar.namespaceSelector may join Remora: %s. If the release no longer has a selector, delete this policy and its binding" (toJson $v.sidecar.namespaceSelector) | quote }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -23,6 +23,8 @@ const STRING_BYTES: usize = 32;
 pub struct Instance {
     pub def: ServiceDef,
     pub is_ready: bool,
+    /// The pod is terminating, but still passes its readiness probe.
+    pub is_draining: bool,
 }
 
 /// Instances by id.
@@ -67,6 +69,7 @@ struct Reference {
 #[derive(Default, Deserialize)]
 struct Conditions {
     ready: Option<bool>,
+    serving: Option<bool>,
     terminating: Option<bool>,
 }
 
@@ -142,9 +145,11 @@ impl EndpointSlice {
             [only] if only.name.is_empty() => def.port = only.port.into(),
             ports => def.set_ports(ports),
         }
-        let Conditions { ready, terminating } = endpoint.conditions;
+        let Conditions { ready, serving, terminating } = endpoint.conditions;
         let key = pod.map_or(id, |pod| format!("{owner}/{namespace}/{pod}"));
-        Some((key, Instance { def, is_ready: ready != Some(false) && terminating != Some(true) }))
+        let is_ready = ready != Some(false) && terminating != Some(true);
+        let is_draining = serving == Some(true) && terminating == Some(true);
+        Some((key, Instance { def, is_ready, is_draining }))
     }
 
     /// Without a label, the first port by name is the default: Kubernetes does not keep their order.

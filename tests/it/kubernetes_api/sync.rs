@@ -203,3 +203,24 @@ fn a_lost_sync_shows_at_the_servers_and_its_successor_follows_all_namespaces() {
     wait_for_warning(false);
     wait_for(&server, &[(1, true), (2, true)]);
 }
+
+#[test]
+fn an_upstream_uses_a_terminating_endpoint_only_while_it_serves() {
+    let mock = Mock::start();
+    let mut last = slice("a", &[(1, false)]);
+    let (server, _edge) = start(&mock, vec![last.clone()]);
+    wait_for(&server, &[(1, false)]);
+    let spec = AgentSpec::edge("caller", vec![server.spec.loopback.peer()]);
+    let upstream = format!("upstreams: [{{ service: db, listen: '{}:9000' }}]", spec.loopback.0);
+    let caller = Agent::start(spec.with(&upstream));
+    for serving in [true, false] {
+        last["endpoints"][0]["conditions"] =
+            json!({ "ready": false, "serving": serving, "terminating": true });
+        send(&mock, "MODIFIED", &last);
+        eventually("the upstream", Duration::from_secs(90), || {
+            let text = caller.client().get("/status")?.text();
+            if text.contains("balances over 1") == serving { Ok(()) } else { Err(text) }
+        });
+        assert_eq!(endpoints(&server), [(1, false)]);
+    }
+}

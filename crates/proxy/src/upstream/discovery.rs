@@ -17,6 +17,8 @@ use crate::balance::{Distance, Tier};
 use crate::config;
 use crate::message::failure::Failure;
 
+/// The name of the check of a synced pod that is drained, like a node with `CheckDef::DRAINED`.
+pub const TERMINATING: &str = "Terminating in Kubernetes";
 /// Interval at which the watch polls for the agent's sync.
 const SYNC_POLL: Duration = Duration::from_millis(100);
 /// Each this many instances add a millisecond to the time between two rebuilds of a set.
@@ -148,6 +150,7 @@ pub(crate) fn healthy_instances(
     }
     let own = state.node(own_node.as_str()).and_then(|node| Locality::of(&node.def.meta));
     let targets = upstream.targets();
+    let is_drain = |def: &CheckDef| &*def.id == CheckDef::DRAINED || &*def.name == TERMINATING;
     let (mut instances, mut drained) = (Instances::default(), Vec::new());
     for (priority, target) in targets.iter().enumerate() {
         let remote = match linked_catalog(state, target) {
@@ -170,7 +173,7 @@ pub(crate) fn healthy_instances(
             let is_local = remote.is_none() && view.instance.node == *own_node;
             let is_healthy = view.health() != Health::Critical;
             let mut failing = view.all_checks().filter(|it| it.status == Health::Critical);
-            if (is_healthy || failing.all(|it| &*it.def.id == CheckDef::DRAINED))
+            if (is_healthy || failing.all(|it| is_drain(&it.def)))
                 && let Some(mut endpoint) = view.endpoint(is_local)
             {
                 if remote.is_some() {
