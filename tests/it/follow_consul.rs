@@ -131,13 +131,16 @@ fn a_host_keeps_its_maintenance_mode_and_can_be_backed_out() {
     wait_until("maintenance has ended", is_served);
 
     // The node has a registration that the agent needs if it only restarts.
+    let has_expired = || checks(remora).contains("Agent has left");
     agent.stop();
+    wait_until("the node has expired", has_expired);
     assert!(follower.stop().unwrap_err().contains("remora force-leave vm"));
     agent.start_again();
     wait_until("the agent is back", is_served);
 
     put(&new, "/v1/agent/service/deregister/web", "");
     agent.stop();
+    wait_until("the node has expired", has_expired);
     let follower = setup.follow(TOKEN);
     wait_until("the mirror is back", is_served);
     follower.stop().unwrap();
