@@ -87,7 +87,7 @@ def check_all():
         yield f"a redirect to another port was followed: {done.stderr}"
 
     shell(f"mkdir second && cd second && remora init s1={ip}")
-    unverified = [(address, "") for address in ("0.0.0.0:1", other, "localhost:1", "unix:other.sock")]
+    unverified = [(address, "") for address in ("0.0.0.0:1", other, "localhost:1", "unix:/missing.sock")]
     for address, flags in (*unverified, (other.replace("http", "https"), "--ca-file second/cluster/admin/ca.crt")):
         for line in (f"remora kv get a --http-addr {address}", f"REMORA_HTTP_ADDR={address} remora kv get a"):
             if "is not sent" not in (done := shell(f"{line} {flags}")).stderr:
