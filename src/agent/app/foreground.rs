@@ -5,6 +5,8 @@ use std::pin::pin;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
 use remora_lifecycle::Signal;
 use remora_lifecycle::process::{self, Command, Stop, Tree};
 
@@ -32,17 +34,28 @@ pub(super) struct Foreground {
     pub(super) signals: ForwardedSignals,
     /// How the app is stopped.
     stop: Stop,
+    starting: Option<(BoxFuture<'static, Result<Tree, StartError>>, Role)>,
     running: Option<(Tree, Role)>,
 }
 
 impl Foreground {
     pub(super) fn new(signals: ForwardedSignals, stop: Stop) -> Foreground {
-        Foreground { signals, stop, running: None }
+        Foreground { signals, stop, starting: None, running: None }
     }
 
     pub(super) async fn start(&mut self, command: Command, role: Role) -> Result<(), StartError> {
-        self.running = Some((command::start(command).await?, role));
-        Ok(())
+        self.starting = Some((Box::pin(command::start(command)), role));
+        self.finish_start().await.map(drop)
+    }
+
+    /// Completes a start, also a cancelled one, whose command may already run. Returns whether it
+    /// was that of the app.
+    pub(super) async fn finish_start(&mut self) -> Result<bool, StartError> {
+        let Some((start, role)) = &mut self.starting else { return Ok(false) };
+        let (started, role) = (start.await, *role);
+        self.starting = None;
+        self.running = Some((started?, role));
+        Ok(role == Role::App)
     }
 
     pub(super) fn is_running(&self) -> bool {

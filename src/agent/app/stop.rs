@@ -32,6 +32,7 @@ impl Agent {
             () = watch_services(spec, &gates) => Ok(Termination::StopRequested),
         };
         self.unit_state.stopping();
+        supervisor.has_started |= supervisor.foreground.finish_start().await.unwrap_or(false);
         // The `after` steps are skipped if a `before` step failed, or if a stop came before the app
         // had started.
         let has_run = supervisor.has_started || matches!(termination, Ok(Termination::Exited(0)));
