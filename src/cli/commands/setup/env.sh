@@ -22,7 +22,8 @@ unalias consul etcdctl curl 2>/dev/null || true
 
 # The wrappers keep the token from other addresses. Scripts and programs such as `timeout` find them
 # in PATH, and this shell even after a change of PATH.
-export remora_admin remora_servers remora_selected remora_user="$ETCDCTL_USER"
+remora_user_sum=$(printf %s "$ETCDCTL_USER" | cksum)
+export remora_admin remora_servers remora_selected remora_user_sum
 [ "${PATH%%:*}" = "$remora_admin/bin" ] || PATH=$remora_admin/bin:$PATH
 consul() { sh "$remora_admin/bin/consul" "$@"; }
 etcdctl() { sh "$remora_admin/bin/etcdctl" "$@"; }

@@ -42,7 +42,7 @@ if [ "${0##*/}" = consul ]; then
         done
     fi
 else
-    if [ "${ETCDCTL_USER:-}" = "${remora_user:-}" ]; then
+    if [ "$(printf %s "${ETCDCTL_USER:-}" | cksum)" = "${remora_user_sum:-}" ]; then
         reaches_cluster endpoints "${ETCDCTL_ENDPOINTS:-}" "$@" || unset ETCDCTL_USER
     fi
     # etcdctl rejects a flag whose variable is set.
