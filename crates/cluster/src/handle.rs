@@ -19,6 +19,7 @@ pub mod restore;
 mod revocation;
 mod server_stability;
 pub(crate) mod shared_settings;
+mod staged_upload;
 pub mod unprivileged;
 
 use std::sync::Arc;

@@ -2,7 +2,6 @@
 //! with one command.
 
 use bytes::Bytes;
-use tokio::time::timeout;
 
 use remora_lifecycle::{rng, run_blocking};
 use remora_state::{
@@ -10,9 +9,8 @@ use remora_state::{
     ImportSummary, Outcome, REPLACE_LEVEL, Replacement, ReplacementSource, Safeguards, State,
 };
 
-use super::Cluster;
-use super::Consistency;
-use super::restore::{APPLY_TIMEOUT, staging_failure};
+use super::staged_upload::{StagedUpload, staging_failure};
+use super::{Cluster, Consistency};
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::{ProposeError, ReadError};
 
@@ -105,13 +103,14 @@ impl Cluster {
             self.unstage(id).await;
         }
         let ImportId(id) = ImportId::new(options.source, rng::random());
-        let result = self.stage_and_import(requester, id, data, options).await;
+        let mut upload = StagedUpload::new(self, requester, id);
+        let result = self.stage_and_import(&mut upload, data, options).await;
         match &result {
             Ok(ImportSummary { revision, keys, .. }) => {
                 let (added, replaced, deleted) = (keys.added, keys.replaced, keys.deleted);
                 tracing::info!(revision, added, replaced, deleted, "imported etcd's keys");
             }
-            Err(_) => self.unstage(id).await,
+            Err(_) => upload.discard().await,
         }
         result
     }
@@ -127,20 +126,14 @@ impl Cluster {
 
     async fn stage_and_import(
         &self,
-        requester: &AuthenticatedCaller,
-        id: u128,
+        upload: &mut StagedUpload<'_>,
         data: Vec<Bytes>,
         options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
-        let mut offset = 0;
         for piece in data {
-            let command = Command::Stage { id, offset, bytes: piece.clone() };
-            let staged = self.propose_for(requester, command).await;
-            if let Outcome::Refused(refusal) = staged.map_err(ImportError::Staging)? {
-                return Err(refusal.into());
-            }
-            offset += piece.len() as u64;
+            upload.push(piece).await.map_err(ImportError::Staging)??;
         }
+        let id = upload.id;
         let (lineage, force) = (rng::random(), options.force);
         let command = if self.snapshot().identity().level >= REPLACE_LEVEL {
             let source = ReplacementSource::Etcd { id, force };
@@ -149,22 +142,16 @@ impl Cluster {
         } else {
             Command::ImportEtcd { id, lineage, force }
         };
-        match self.propose_for(requester, command).await {
+        match self.propose_for(upload.requester, command).await {
             Ok(Outcome::Imported(summary)) => Ok(*summary),
             Ok(Outcome::Refused(refusal)) => Err(refusal.into()),
             Ok(_) => Err(ImportError::Unknown("an unexpected response type".to_owned())),
             Err(error) => {
-                self.await_import(id).await.ok_or_else(|| ImportError::Unknown(error.to_string()))
+                let state = self.await_committed().await;
+                let summary = state.and_then(|state| state.import_summary(id).cloned());
+                summary.ok_or_else(|| ImportError::Unknown(error.to_string()))
             }
         }
-    }
-
-    /// Returns the result of an import whose proposal failed, if it was committed nevertheless.
-    /// Applying a large import takes longer than a proposal waits.
-    async fn await_import(&self, id: u128) -> Option<ImportSummary> {
-        let committed = self.cluster_status().committed;
-        timeout(APPLY_TIMEOUT, self.replica.wait_for(committed)).await.ok()?;
-        self.snapshot().import_summary(id).cloned()
     }
 }
 

@@ -1,14 +1,10 @@
 //! Restores a backup: stages its pieces in the log, then replaces the state with one command.
-//!
-//! Nothing changes until that command is applied, whatever fails before. The staged pieces of an
-//! abandoned restore are deleted: at once if possible, otherwise by the leader after a while.
 
 use std::pin::pin;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
-use tokio::time::timeout;
 
 use remora_lifecycle::{rng, run_blocking};
 use remora_model::{Revision, limits};
@@ -18,12 +14,10 @@ use remora_state::{
 };
 
 use super::etcd_trailer::TrailerStripper;
+use super::staged_upload::{StagedUpload, staging_failure};
 use super::{Cluster, Consistency};
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::ProposeError;
-
-/// Maximum time for a server to apply the largest backup.
-pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// The reason why a backup was not restored. Only an unknown outcome may have changed anything.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -39,14 +33,6 @@ pub enum RestoreError {
     Cluster(#[from] ProposeError),
     #[error("an unexpected response type")]
     UnexpectedResponse,
-}
-
-/// Describes why a piece was not staged. Its own outcome may be unknown, but pieces change no data.
-pub(super) fn staging_failure(error: &ProposeError) -> String {
-    match error {
-        ProposeError::Unknown(why) => format!("the upload was interrupted: {why}"),
-        other => other.to_string(),
-    }
 }
 
 /// What the operator allows a restore to do.
@@ -66,19 +52,13 @@ pub struct Restored {
 
 /// A restore in progress, which takes pieces of any length. It buffers no more than one piece of
 /// the log.
-struct RestoreSession {
-    cluster: Cluster,
-    /// The caller, which is authorized again with every piece. The agent that accepted the request
-    /// may have had an older state than the log.
-    requester: AuthenticatedCaller,
-    id: u128,
+struct RestoreSession<'a> {
+    cluster: &'a Cluster,
+    upload: StagedUpload<'a>,
     /// The lineage that the restore starts.
     lineage: u64,
     stripper: TrailerStripper,
     gathered: BytesMut,
-    offset: u64,
-    /// True once a piece was proposed. It may be staged even if the proposal failed.
-    has_proposed: bool,
     options: RestoreOptions,
 }
 
@@ -93,14 +73,11 @@ impl Cluster {
         pieces: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<Result<Restored, RestoreError>, E> {
         let mut restoring = RestoreSession {
-            cluster: self.clone(),
-            requester: requester.clone(),
-            id: rng::random(),
+            cluster: self,
+            upload: StagedUpload::new(self, requester, rng::random()),
             lineage: rng::random(),
             stripper: TrailerStripper::default(),
             gathered: BytesMut::new(),
-            offset: 0,
-            has_proposed: false,
             options,
         };
         let mut pieces = pin!(pieces);
@@ -108,14 +85,14 @@ impl Cluster {
             let pushed = match piece {
                 Ok(piece) => restoring.push(&piece).await,
                 Err(error) => {
-                    restoring.abandon().await;
+                    restoring.upload.discard().await;
                     return Err(error);
                 }
             };
             if let Err(error) = pushed {
-                let is_uploading = restoring.offset > 0
+                let is_uploading = restoring.upload.offset > 0
                     && matches!(error, RestoreError::Refused(CommandRejected::Restore(_)));
-                restoring.abandon().await;
+                restoring.upload.discard().await;
                 // A client that is still sending would lose the response.
                 while is_uploading && pieces.next().await.is_some_and(|piece| piece.is_ok()) {}
                 return Ok(Err(error));
@@ -125,17 +102,13 @@ impl Cluster {
     }
 
     /// Returns the result of a restore whose proposal failed, if it was committed nevertheless.
-    /// Applying a large backup takes longer than a proposal waits.
     async fn await_restore(&self, lineage: u64) -> Option<Restored> {
-        let committed = self.cluster_status().committed;
-        timeout(APPLY_TIMEOUT, self.replica.wait_for(committed)).await.ok()?;
-        let state = self.snapshot();
+        let state = self.await_committed().await?;
         if state.identity().lineage != lineage {
             return None;
         }
         let revision = state.identity().restored;
         let keys = u64::try_from(state.key_count()).unwrap_or(u64::MAX);
-        tracing::warn!(revision, keys, "backup restored: it replaced all data");
         Some(Restored { revision, keys })
     }
 
@@ -149,16 +122,9 @@ impl Cluster {
             allow_open: false,
         }
     }
-
-    /// Deletes the pieces that were staged under this id, if that is possible now.
-    pub(super) async fn unstage(&self, id: u128) {
-        if let Err(error) = self.propose(Command::Unstage(id)).await {
-            tracing::debug!(%error, "cannot delete the staged backup yet");
-        }
-    }
 }
 
-impl RestoreSession {
+impl RestoreSession<'_> {
     /// Takes the next bytes of the file: a backup, or one that `etcdctl` has saved.
     async fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         let bytes = self.stripper.push(bytes);
@@ -181,16 +147,11 @@ impl RestoreSession {
     /// Replaces all data by the staged backup: either all of it or nothing.
     async fn finish(mut self) -> Result<Restored, RestoreError> {
         let done = self.commit().await;
-        if matches!(done, Err(RestoreError::Cluster(_)))
-            && let Some(restored) = self.cluster.await_restore(self.lineage).await
-        {
-            return Ok(restored);
-        }
-        if matches!(
-            done,
-            Err(RestoreError::Refused(_) | RestoreError::Backup(_) | RestoreError::Staging(_))
-        ) {
-            self.abandon().await;
+        match &done {
+            Ok(Restored { revision, keys }) => {
+                tracing::warn!(revision, keys, "backup restored: it replaced all data");
+            }
+            Err(_) => self.upload.discard().await,
         }
         done
     }
@@ -199,7 +160,7 @@ impl RestoreSession {
         let last = std::mem::take(&mut self.stripper).finish()?;
         self.gather(&last).await?;
         self.stage().await?;
-        let id = self.id;
+        let id = self.upload.id;
         let lineage = self.lineage;
         let allow_open = self.options.allow_open;
         let safeguards = Safeguards { allow_open, ..self.cluster.safeguards() };
@@ -212,13 +173,13 @@ impl RestoreSession {
             self.stage_result(replacement).await?;
             Command::Restore { id, lineage }
         };
-        match self.cluster.propose_for(&self.requester, command).await? {
-            Outcome::Restored { revision, keys } => {
-                tracing::warn!(revision, keys, "backup restored: it replaced all data");
-                Ok(Restored { revision, keys })
+        match self.cluster.propose_for(self.upload.requester, command).await {
+            Ok(Outcome::Restored { revision, keys }) => Ok(Restored { revision, keys }),
+            Ok(Outcome::Refused(refusal)) => Err(refusal.into()),
+            Ok(_) => Err(RestoreError::UnexpectedResponse),
+            Err(error) => {
+                self.cluster.await_restore(lineage).await.ok_or(RestoreError::Cluster(error))
             }
-            Outcome::Refused(refusal) => Err(refusal.into()),
-            _ => Err(RestoreError::UnexpectedResponse),
         }
     }
 
@@ -229,23 +190,14 @@ impl RestoreSession {
         let state = state.map_err(|_| RestoreError::Staging(ProposeError::NoLeader))?;
         let result = run_blocking(move || state.back_up_replaced(replacement)).await;
         let backup = result.map_err(|error| CommandRejected::Restore(error.to_string()))??;
-        self.cluster.unstage(self.id).await;
-        self.offset = 0;
+        self.upload.discard().await;
         self.gather(&backup).await?;
         self.stage().await
     }
 
-    /// Deletes the staged pieces, if that is possible now.
-    async fn abandon(self) {
-        // No other restore can have staged anything under this id.
-        if self.has_proposed {
-            self.cluster.unstage(self.id).await;
-        }
-    }
-
     async fn stage(&mut self) -> Result<(), RestoreError> {
         let bytes: Bytes = self.gathered.split().freeze();
-        if self.offset == 0 {
+        if self.upload.offset == 0 {
             // Data that is not a backup is rejected before it enters the log.
             BackupReader::for_restore(&self.cluster.snapshot()).push(&bytes)?;
             if bytes.is_empty() {
@@ -254,17 +206,7 @@ impl RestoreSession {
         } else if bytes.is_empty() {
             return Ok(());
         }
-        let (id, offset, len) = (self.id, self.offset, bytes.len() as u64);
-        let command = Command::Stage { id, offset, bytes };
-        self.has_proposed = true;
-        let staged = self.cluster.propose_for(&self.requester, command).await;
-        match staged.map_err(RestoreError::Staging)? {
-            Outcome::Refused(refusal) => Err(refusal.into()),
-            _ => {
-                self.offset += len;
-                Ok(())
-            }
-        }
+        Ok(self.upload.push(bytes).await.map_err(RestoreError::Staging)??)
     }
 }
 
