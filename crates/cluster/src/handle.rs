@@ -6,6 +6,7 @@ pub mod audit;
 mod audit_targets;
 mod authenticate;
 pub mod client_forwarding;
+mod contact;
 pub mod etcd_trailer;
 pub mod event_log;
 mod export;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 use http::HeaderMap;
-use tokio::time::sleep;
 
 use remora_cluster::Cluster;
 
@@ -13,10 +12,8 @@ use crate::error::{EtcdError, Result};
 
 pub(super) const GRPC_HEADER: &str = "hasleader";
 
-/// How often the leader is checked: an election in etcd may take as long.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Consecutive checks without a leader after which a stream ends.
-const MAX_MISSED_CHECKS: u32 = 3;
+/// Time without a leader after which a stream ends. It outlasts an election in etcd.
+const MAX_LEADERLESS: Duration = Duration::from_secs(2);
 
 /// What a call requires of the agent's cluster: a leader, or nothing.
 pub(super) struct LeaderRequirement(Option<Cluster>);
@@ -45,18 +42,8 @@ impl LeaderRequirement {
         self,
         answers: BoxStream<'static, Result<A>>,
     ) -> BoxStream<'static, Result<A>> {
-        if self.0.is_none() {
-            return answers;
-        }
-        until(answers, lost(move || self.check().is_ok())).boxed()
-    }
-}
-
-async fn lost(is_there: impl Fn() -> bool) {
-    let mut without = 0;
-    while without < MAX_MISSED_CHECKS {
-        sleep(CHECK_INTERVAL).await;
-        without = if is_there() { 0 } else { without + 1 };
+        let Some(cluster) = self.0 else { return answers };
+        until(answers, async move { cluster.until_leaderless(MAX_LEADERLESS).await }).boxed()
     }
 }
 
@@ -75,28 +62,18 @@ fn until<A: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering};
-
-    use tokio::time::Instant;
+    use tokio::time::{Instant, sleep};
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_ends_after_three_checks_without_a_leader() {
-        let there = Arc::new(AtomicBool::new(true));
-        let (looked, begun) = (there.clone(), Instant::now());
+    async fn a_stream_ends_once_the_leader_is_lost() {
+        let begun = Instant::now();
         let answers = stream::iter([Ok(1), Ok(2)]).chain(stream::pending()).boxed();
-        let lost = lost(move || looked.load(Ordering::Relaxed));
+        let lost = sleep(Duration::from_secs(20));
         let mut responses = std::pin::pin!(until(answers, lost));
         assert_eq!(responses.next().await, Some(Ok(1)));
         assert_eq!(responses.next().await, Some(Ok(2)));
-        // The leader is back before the third check.
-        for (after, is_there) in [(10_500, false), (2_000, true), (5_000, false)] {
-            let after = Duration::from_millis(after);
-            assert!(tokio::time::timeout(after, responses.next()).await.is_err());
-            there.store(is_there, Ordering::Relaxed);
-        }
         assert_eq!(responses.next().await, Some(Err(EtcdError::no_leader())));
         assert_eq!(responses.next().await, None);
         assert_eq!(begun.elapsed().as_secs(), 20);

@@ -36,7 +36,8 @@ pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) 
         let term = leader_term(&cluster);
         let outdated = async {
             while leader_term(&cluster) == term {
-                if links.is_empty() && cluster.snapshot().links().is_empty() {
+                let is_unused = links.is_empty() && cluster.snapshot().links().is_empty();
+                if is_unused || !cluster.may_lead() {
                     rows.changed().await;
                 } else {
                     sleep(POLL_INTERVAL).await;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use remora_lifecycle::{Level, Shutdown, StatusBoard};
 use remora_model::{CheckDef, Endpoint, Folded, Health, Locality};
@@ -19,8 +19,6 @@ use crate::message::failure::Failure;
 
 /// The name of the check of a synced pod that is drained, like a node with `CheckDef::DRAINED`.
 pub const TERMINATING: &str = "Terminating in Kubernetes";
-/// Interval at which the watch polls for the agent's sync.
-const SYNC_POLL: Duration = Duration::from_millis(100);
 /// Each this many instances add a millisecond to the time between two rebuilds of a set.
 const INSTANCES_PER_MILLISECOND: usize = 100;
 const MAX_REBUILD_INTERVAL: Duration = Duration::from_millis(200);
@@ -83,7 +81,7 @@ impl EndpointWatch {
             tokio::select! {
                 () = self.starter.context.shutdown.begun() => return,
                 () = self.watch.changed() => pace.wait(self.upstream.len()).await,
-                () = sleep(SYNC_POLL), if !synced => {}
+                () = self.starter.cluster.until_synced(), if !synced => {}
                 _ = prune.tick() => {
                     self.upstream.prune();
                     // Only this task still holds the upstream.
@@ -268,6 +266,8 @@ fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::sleep;
+
     use super::*;
 
     /// Returns the rebuilds in one second, if a change comes a millisecond after each.
