@@ -1,9 +1,10 @@
 //! Fetches a small JSON document, such as a key set, through the proxy of the environment.
 
 use reqwest::StatusCode;
+use reqwest::redirect::Policy;
 use url::{Host, Url};
 
-use remora_http::ACCEPT_JSON;
+use remora_http::{ACCEPT_JSON, client_builder, proxied_client_builder};
 use remora_model::limits;
 use remora_text::errors::{find_cause, os_error_text};
 use remora_tls::{Trust, client_tls, tls_error_text};
@@ -36,16 +37,14 @@ fn describe(error: &reqwest::Error) -> String {
 pub(super) async fn fetch_document(url: &str, ca: &str) -> Result<String, DocumentError> {
     let url = Url::parse(url)?;
     let tls = client_tls(if ca.is_empty() { Trust::System } else { Trust::Only(ca) });
-    let mut builder = reqwest::Client::builder()
-        .tls_backend_preconfigured(
-            tls.map_err(|error| DocumentError::Authorities(error.to_string()))?,
-        )
+    let tls = tls.map_err(|error| DocumentError::Authorities(error.to_string()))?;
+    let builder = if is_loopback(&url) { client_builder(tls) } else { proxied_client_builder(tls) };
+    let client = builder
+        .redirect(Policy::default())
         .https_only(url.scheme() == "https")
-        .user_agent("remora");
-    if is_loopback(&url) {
-        builder = builder.no_proxy();
-    }
-    let mut response = builder.build()?.get(url).header("accept", ACCEPT_JSON).send().await?;
+        .user_agent("remora")
+        .build()?;
+    let mut response = client.get(url).header("accept", ACCEPT_JSON).send().await?;
     if response.status() != StatusCode::OK {
         return Err(DocumentError::Status(response.status()));
     }

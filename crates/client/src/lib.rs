@@ -105,11 +105,9 @@ impl Client {
         // Agents treat the anonymous token as none, and do not tell it about hidden rows.
         let has_token = authorization.as_ref().is_some_and(|value| value != "Bearer anonymous");
         let headers = HeaderMap::from_iter(authorization.map(|value| (AUTHORIZATION, value)));
-        let mut builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
+        let mut builder = remora_http::client_builder(tls)
             .default_headers(headers)
             .redirect(Policy::custom(follow_within_agent))
-            .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_keepalive(KEEPALIVE)
             .timeout(REQUEST_TIMEOUT);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use http::header::{ACCEPT, CONTENT_TYPE, RETRY_AFTER};
 use http::{Method, StatusCode};
-use reqwest::{RequestBuilder, Response, redirect};
+use reqwest::{RequestBuilder, Response};
 use serde_json::Value;
 
 use remora_lifecycle::Backoff;
@@ -171,12 +171,7 @@ impl ApiServer {
     ) -> Result<RequestBuilder, ApiServerError> {
         let tls = client_tls(Trust::Only(&self.read("ca.crt").await?));
         let tls = tls.map_err(|_| ApiServerError::Invalid(self.directory.join("ca.crt")))?;
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .redirect(redirect::Policy::none())
-            .no_proxy()
-            .user_agent("remora")
-            .build()?;
+        let client = remora_http::client_builder(tls).user_agent("remora").build()?;
         Ok(client
             .request(method, format!("{}/{}", self.origin, path.trim_start_matches('/')))
             .header(ACCEPT, remora_http::ACCEPT_JSON)

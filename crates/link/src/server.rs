@@ -89,14 +89,10 @@ impl HttpServer {
         {
             return Err(InvalidServer::ServerName);
         }
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
+        let client = remora_http::client_builder(tls)
             .dns_resolver(FixedHost(host))
             .http1_only()
-            // A redirect would carry the token to another host.
-            .redirect(reqwest::redirect::Policy::none())
             .retry(reqwest::retry::never())
-            .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_keepalive(KEEPALIVE_TIME)
             .tcp_keepalive_interval(KEEPALIVE_INTERVAL)

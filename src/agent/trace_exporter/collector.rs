@@ -36,9 +36,8 @@ pub(super) struct Collector {
 
 impl Collector {
     pub(super) fn new(settings: &Settings, dropped: Counter) -> Result<Collector> {
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(settings.tls.config()?)
-            .no_proxy()
+        let client = remora_http::client_builder(settings.tls.config()?)
+            .redirect(reqwest::redirect::Policy::default())
             .timeout(settings.timeout)
             .build()
             .context("cannot set up the HTTP client for traces")?;

@@ -84,12 +84,8 @@ impl Consul {
         let Connection { endpoint, tls, token, server_name, basic_auth } = connection;
         let Endpoint { mut base, label, socket } = endpoint;
         let token = token.map(|token| (HeaderName::from_static("x-consul-token"), token));
-        let mut builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls.config().map_err(usage)?)
+        let mut builder = remora_http::client_builder(tls.config().map_err(usage)?)
             .default_headers(token.into_iter().collect())
-            // A redirect would carry the token to another host.
-            .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(REQUEST_TIMEOUT);
         if let Some(socket) = socket {

@@ -88,11 +88,8 @@ impl Channel {
     pub(super) fn new(url: &str, files: &ClientFiles) -> anyhow::Result<Channel> {
         let mut tls = files.config().map_err(usage)?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
-        let builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
+        let builder = remora_http::client_builder(tls)
             .http2_prior_knowledge()
-            .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(IDLE_TIMEOUT);
         let client = builder.build().context("cannot set up the HTTP client")?;
