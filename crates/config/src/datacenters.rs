@@ -145,12 +145,10 @@ impl LinkSection {
 
     fn servers(&self, section: &str) -> Result<Vec<Arc<dyn RemoteServer>>, ConfigError> {
         let named = |key: &str, path: &Option<PathBuf>| Some((key.to_owned(), path.clone()?));
-        let pair = match (named("cert_file", &self.cert_file), named("key_file", &self.key_file)) {
-            (Some(cert), Some(key)) => Some([cert, key]),
-            (None, None) => None,
-            _ => return Err(ConfigError::setting(section, "needs both cert_file and key_file")),
-        };
-        let files = ClientFiles { ca: named("ca_file", &self.ca_file), pair, skip_verify: false };
+        let cert = named("cert_file", &self.cert_file);
+        let key = named("key_file", &self.key_file);
+        let files = ClientFiles::new(named("ca_file", &self.ca_file), cert, key)
+            .ok_or_else(|| ConfigError::setting(section, "needs both cert_file and key_file"))?;
         let tls =
             files.config().map_err(|error| ConfigError::setting(section, error.to_string()))?;
         if self.http.is_empty() {

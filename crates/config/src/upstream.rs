@@ -290,21 +290,17 @@ impl UpstreamSection {
 
 impl InstanceTlsSection {
     pub(super) fn resolve(self, section: &str) -> Result<InstanceTls, ConfigError> {
-        let named = |key: &str, file: PathBuf| (format!("{section}.{key}"), file);
-        let pair = match (self.cert, self.key) {
-            (Some(cert), Some(key)) => Some([named("cert", cert), named("key", key)]),
-            (None, None) => None,
-            _ => {
-                let message = "cert and key belong together: set both";
-                return Err(ConfigError::setting(section, message));
-            }
+        let named = |key: &str, file: Option<PathBuf>| Some((format!("{section}.{key}"), file?));
+        let ca = named("ca", self.ca);
+        let files = ClientFiles::new(ca, named("cert", self.cert), named("key", self.key));
+        let Some(files) = files else {
+            return Err(ConfigError::setting(section, "cert and key belong together: set both"));
         };
-        if self.skip_verify && self.ca.is_some() {
+        if self.skip_verify && files.ca.is_some() {
             let message = "conflicts with `ca`: remove one of them";
             return Err(ConfigError::setting(format!("{section}.skip_verify"), message));
         }
-        let ca = self.ca.map(|file| named("ca", file));
-        let files = ClientFiles { ca, pair, skip_verify: self.skip_verify };
+        let files = ClientFiles { skip_verify: self.skip_verify, ..files };
         Ok(InstanceTls { files, server_name: self.server_name })
     }
 }

@@ -34,6 +34,20 @@ impl PartialEq for ClientFiles {
 impl Eq for ClientFiles {}
 
 impl ClientFiles {
+    /// Returns none if only one of `cert` and `key` is given.
+    pub fn new(
+        ca: Option<(String, PathBuf)>,
+        cert: Option<(String, PathBuf)>,
+        key: Option<(String, PathBuf)>,
+    ) -> Option<ClientFiles> {
+        let pair = match (cert, key) {
+            (Some(cert), Some(key)) => Some([cert, key]),
+            (None, None) => None,
+            _ => return None,
+        };
+        Some(ClientFiles { ca, pair, skip_verify: false })
+    }
+
     fn paths(&self) -> (Option<&PathBuf>, Option<[&PathBuf; 2]>) {
         let ca = self.ca.as_ref().map(|(_, path)| path);
         let pair = self.pair.as_ref().map(|[(_, cert), (_, key)]| [cert, key]);
@@ -61,5 +75,24 @@ impl ClientFiles {
         let (cert, key) = (Pem::read(cert_name, cert)?, Pem::read(key_name, key)?);
         let presented = SingleCertAndKey::from(cert.certified(&key, &provider)?);
         Ok(builder.with_client_cert_resolver(Arc::new(presented)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_and_its_key_belong_together() {
+        let cert = ("cert".to_owned(), PathBuf::from("cert.pem"));
+        let key = ("key".to_owned(), PathBuf::from("key.pem"));
+        for (cert, key, expected) in [
+            (None, None, Some(None)),
+            (Some(cert.clone()), None, None),
+            (None, Some(key.clone()), None),
+            (Some(cert.clone()), Some(key.clone()), Some(Some([cert, key]))),
+        ] {
+            assert_eq!(ClientFiles::new(None, cert, key).map(|files| files.pair), expected);
+        }
     }
 }
