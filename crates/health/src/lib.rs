@@ -19,7 +19,7 @@ mod udp;
 mod tests;
 
 pub use flap_filter::{FlapFilter, FlapOutcome};
-pub use output::{expired, truncate_note};
+pub use output::expired;
 pub use probe_times::{ProbeTime, ProbeTimes};
 pub use runner::{CheckUpdate, ProbeTrigger, Runner, log_status_change};
 pub use timers::Deadlines;

@@ -7,11 +7,10 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use remora_health::truncate_note;
 use remora_model::catalog_limits::{self, LimitError};
 use remora_model::{
     CheckDef, CheckKind, Folded, Health, JsonSize, Locality, Meta, NamedPort, ServiceDef,
-    SortedMap, TaggedAddress, Weights, given_meta, limits,
+    SortedMap, TaggedAddress, Weights, given_meta, limits, truncate_note,
 };
 use remora_state::{NodeDef, PRESENCE_CHECK};
 

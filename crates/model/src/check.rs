@@ -287,6 +287,17 @@ impl CheckDef {
     }
 }
 
+/// Truncates the note of an app's TTL update to its beginning, and appends the total size (Consul's
+/// format).
+pub fn truncate_note(note: String) -> String {
+    const MAX: usize = limits::CHECK_OUTPUT;
+    if note.len() <= MAX {
+        return note;
+    }
+    let head = note.get(..note.floor_char_boundary(MAX)).unwrap_or_default();
+    format!("{head} ... (captured {MAX} of {} bytes)", note.len())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -303,5 +314,17 @@ mod tests {
         ] {
             assert_eq!(HttpTarget::get(url).shown_url(), shown);
         }
+    }
+
+    #[test]
+    fn a_long_note_keeps_its_beginning_and_says_how_long_it_was() {
+        let short = "x".repeat(limits::CHECK_OUTPUT);
+        assert_eq!(truncate_note(short.clone()), short);
+        let cut = truncate_note("x".repeat(5000));
+        assert_eq!(cut, format!("{short} ... (captured 4096 of 5000 bytes)"));
+        // A character that the limit would split is removed as a whole.
+        let cut = truncate_note(format!("{}é", "x".repeat(limits::CHECK_OUTPUT - 1)));
+        assert!(cut.starts_with(&"x".repeat(limits::CHECK_OUTPUT - 1)));
+        assert!(cut.contains(" ... (captured"));
     }
 }

@@ -24,7 +24,7 @@ mod text;
 
 pub use attributes::{Locality, Meta, NamedPort, given_meta};
 pub use call_error::CallError;
-pub use check::{CheckDef, CheckKind, Flaps, HttpTarget, Target, TlsTarget};
+pub use check::{CheckDef, CheckKind, Flaps, HttpTarget, Target, TlsTarget, truncate_note};
 pub use cluster_time::ClusterTime;
 pub use digest::{Digest, TokenId, unhex};
 pub use health::Health;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 use remora_cluster::{Cluster, KeepAlive, ProposeError};
-use remora_health::{ProbeTime, ProbeTimes, ProbeTrigger, TlsTable, truncate_note};
+use remora_health::{ProbeTime, ProbeTimes, ProbeTrigger, TlsTable};
 use remora_lifecycle::{Backoff, Gate, ReadinessGates};
-use remora_model::{CheckDef, Folded, Health, ServiceDef};
+use remora_model::{CheckDef, Folded, Health, ServiceDef, truncate_note};
 use remora_state::State;
 
 use super::RegistrationError;

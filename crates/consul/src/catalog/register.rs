@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use http::StatusCode;
 
-use remora_health::truncate_note;
 use remora_model::catalog_limits::{self, LimitError};
 use remora_model::{
     CheckDef, CheckKind, Folded, Health, ServiceDef, SortedMap, Source, TaggedAddress, Weights,
-    limits,
+    limits, truncate_note,
 };
 use remora_state::{CatalogOp, NodeDef, State};
 

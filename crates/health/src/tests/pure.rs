@@ -10,7 +10,7 @@ use remora_lifecycle::process::Tail;
 use remora_model::Health::{self, Critical, Passing, Warning};
 use remora_model::{Flaps, limits};
 
-use crate::{Deadlines, FlapFilter, FlapOutcome, expired, truncate_note};
+use crate::{Deadlines, FlapFilter, FlapOutcome, expired};
 
 fn flaps(rise: u32, fall: u32) -> Flaps {
     Flaps { rise, warn: None, fall }
@@ -148,18 +148,6 @@ fn deadlines_move_and_come_in_order() {
     assert_eq!(deadlines.take_due(at(4)), [a.clone(), b]);
     assert_eq!(deadlines.next(), None);
     assert!(!deadlines.contains(&a));
-}
-
-#[test]
-fn a_long_note_keeps_its_beginning_and_says_how_long_it_was() {
-    let short = "x".repeat(limits::CHECK_OUTPUT);
-    assert_eq!(truncate_note(short.clone()), short);
-    let cut = truncate_note("x".repeat(5000));
-    assert_eq!(cut, format!("{short} ... (captured 4096 of 5000 bytes)"));
-    // A character that the limit would split is removed as a whole.
-    let cut = truncate_note(format!("{}é", "x".repeat(limits::CHECK_OUTPUT - 1)));
-    assert!(cut.starts_with(&"x".repeat(limits::CHECK_OUTPUT - 1)));
-    assert!(cut.contains(" ... (captured"));
 }
 
 #[test]
