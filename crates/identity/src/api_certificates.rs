@@ -29,7 +29,7 @@ impl ApiAuthority {
     /// The certificate follows from the key, except for its signature. Copies are interchangeable.
     pub fn new(key: Key) -> Result<ApiAuthority, IdentityError> {
         // Each key has its own name, so that clients can trust two during a rotation.
-        let params = key_params(format!("Remora API CA {:.16}", key.digest().to_string()), 0);
+        let params = key_params(format!("Remora API CA {}", fingerprint(&key)), 0);
         let pem = params.self_signed(&key).map_err(failed)?.pem();
         Ok(ApiAuthority { key, params, pem })
     }
@@ -40,7 +40,7 @@ impl ApiAuthority {
 
     /// Identifies the key, as the certificate's name does.
     pub fn fingerprint(&self) -> String {
-        format!("{:.16}", self.key.digest().to_string())
+        fingerprint(&self.key)
     }
 
     pub fn certificate_pem(&self) -> &str {
@@ -138,6 +138,10 @@ impl fmt::Debug for ApiIssuer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ApiIssuer({:?})", self.names)
     }
+}
+
+fn fingerprint(key: &Key) -> String {
+    format!("{:.16}", key.digest().to_string())
 }
 
 fn failed(error: impl fmt::Display) -> IdentityError {

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use remora_model::{Digest, NodeId, Role, limits};
 
 use super::join_token::JoinToken;
-use super::key::{Key, random, sha256};
+use super::key::{Key, digest_of, random};
 use super::spiffe::Holder;
 use super::{IdentityError, Lifetimes, Trust, verify_chain};
 
@@ -176,7 +176,7 @@ impl CertificateAuthority {
         let body = bytes.get_mut(1..).unwrap_or_default();
         let len = 1 + postcard::to_slice(&bundle, body).map_err(failed)?.len();
         bytes.truncate(len);
-        let checksum = sha256(&bytes);
+        let checksum = digest_of(&bytes).0;
         bytes.extend_from_slice(&checksum);
         Ok(bytes)
     }
@@ -190,7 +190,7 @@ impl CertificateAuthority {
         if *version != VERSION {
             return Err(damaged(&format!("has version {version}, unknown to this release")));
         }
-        if sha256(content) != checksum {
+        if digest_of(content).0 != checksum {
             return Err(damaged("is damaged"));
         }
         let bundle: Bundle<'_> =
@@ -212,16 +212,14 @@ impl CertificateAuthority {
     }
 
     /// Checks that the certificates which this authority issues lead up to its root.
-    fn self_test(&self) -> Result<(), String> {
+    fn self_test(&self) -> Result<(), Box<dyn std::error::Error>> {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000);
         let lifetimes = Lifetimes::default();
-        let request = self.signing.request().map_err(|error| error.to_string())?;
-        let chain = self
-            .issue(&request, Role::Server, NodeId(1), &lifetimes, now)
-            .map_err(|error| error.to_string())?;
+        let request = self.signing.request()?;
+        let chain = self.issue(&request, Role::Server, NodeId(1), &lifetimes, now)?;
         let chain: Vec<&[u8]> = chain.iter().map(Vec::as_slice).collect();
         let trust = Trust::Root { root: self.root(), cluster: self.cluster };
-        verify_chain(&chain, &trust, now, Duration::ZERO).map_err(|error| error.to_string())?;
+        verify_chain(&chain, &trust, now, Duration::ZERO)?;
         Ok(())
     }
 }
@@ -251,7 +249,7 @@ pub fn requested_spki(request: &[u8]) -> Result<Vec<u8>, IdentityError> {
 }
 
 fn requested_key(request: &[u8]) -> Result<rcgen::PublicKey, IdentityError> {
-    let refused = |why: String| IdentityError::Request(why);
+    let refused = IdentityError::Request;
     if request.len() > limits::CERTIFICATE {
         return Err(refused(format!("it has {} bytes", request.len())));
     }

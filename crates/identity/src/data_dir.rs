@@ -373,12 +373,7 @@ impl DataDir {
     fn forget(&self, names: &[&str]) -> Result<(), IdentityError> {
         for name in names {
             let path = self.dir.join(name);
-            match self.disk.remove(&path) {
-                Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                    return Err(IdentityError::File { path, source });
-                }
-                _ => {}
-            }
+            self.remove_if_present(&path).map_err(|source| IdentityError::File { path, source })?;
         }
         let path = self.dir.clone();
         self.disk.sync_dir(&self.dir).map_err(|source| IdentityError::File { path, source })
@@ -424,15 +419,19 @@ impl DataDir {
         self.disk.create_dir(&self.dir)?;
         let staged = path.with_added_extension("new");
         // A file that is left from before would keep its mode.
-        match self.disk.remove(&staged) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        self.remove_if_present(&staged)?;
         let file = self.disk.create(&staged)?;
         file.write_at(bytes, 0)?;
         file.sync()?;
         self.disk.rename(&staged, path)?;
         self.disk.sync_dir(&self.dir)
+    }
+
+    fn remove_if_present(&self, path: &Path) -> io::Result<()> {
+        match self.disk.remove(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -90,7 +90,9 @@ pub(super) fn is_signed(public: &[u8], message: &[u8], signature: &[u8]) -> bool
 
 /// Returns the SHA-256 digest. A public key is pinned by that of its X.509 SubjectPublicKeyInfo.
 pub fn digest_of(bytes: &[u8]) -> Digest {
-    Digest(sha256(bytes))
+    let mut sum = Sha256::default();
+    sum.update(bytes);
+    Digest(sum.finish())
 }
 
 /// Fills `bytes` with random bytes of the machine. In a simulation they come from its seed, so that
@@ -101,12 +103,6 @@ pub(super) fn random(bytes: &mut [u8]) -> Result<(), IdentityError> {
         return Ok(());
     }
     aws_lc_rs::rand::fill(bytes).map_err(|error| IdentityError::crypto("no random numbers", error))
-}
-
-pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
-    let mut sum = Sha256::default();
-    sum.update(bytes);
-    sum.finish()
 }
 
 impl PublicKeyData for Key {

@@ -19,10 +19,7 @@ pub type Salt = [u8; SALT];
 ///
 /// The result is `$argon2id$v=19$m=…,t=…,p=…$SALT$HASH`, as the reference implementation writes it.
 pub fn hash_password(password: &str, salt: &Salt) -> Option<String> {
-    let (memory, passes, lanes) = COST;
-    let hash = derive(password, salt, COST)?;
-    let (salt, hash) = (B64.encode(salt), B64.encode(hash.as_slice()));
-    Some(format!("$argon2id$v=19$m={memory},t={passes},p={lanes}${salt}${hash}"))
+    Some(encode(salt, derive(password, salt, COST)?.as_slice()))
 }
 
 /// Returns true if `hash` was made of this password. Takes as long as hashing. Returns false if
@@ -42,8 +39,12 @@ pub fn is_bcrypt_password(password: &str, hash: &str) -> bool {
 /// Returns a hash that no password matches. Logins of unknown users are checked against it, so that
 /// they take as long as those of known users.
 pub fn dummy_hash() -> String {
+    encode(&[0; SALT], &[0; HASH])
+}
+
+fn encode(salt: &Salt, hash: &[u8]) -> String {
     let (memory, passes, lanes) = COST;
-    let (salt, hash) = (B64.encode([0; SALT]), B64.encode([0; HASH]));
+    let (salt, hash) = (B64.encode(salt), B64.encode(hash));
     format!("$argon2id$v=19$m={memory},t={passes},p={lanes}${salt}${hash}")
 }
 
