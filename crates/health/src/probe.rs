@@ -9,11 +9,13 @@ use remora_net::dial::Dialer;
 
 use super::{exec, http, http2, udp};
 
+const GRPC_TIMEOUT: &str = "rpc error: code = DeadlineExceeded desc = context deadline exceeded";
+
 /// A check that this agent runs itself.
 #[derive(Debug, Clone)]
 pub(super) struct Probe {
     target: Target,
-    interval: Duration,
+    pub(super) interval: Duration,
     timeout: Duration,
     /// Most bytes of output that are kept.
     keep: usize,
@@ -31,61 +33,42 @@ impl Probe {
         })
     }
 
-    pub(super) fn interval(&self) -> Duration {
-        self.interval
-    }
-
-    /// Returns the output for a target that exceeded its timeout.
-    fn timeout_output(&self) -> String {
-        match &self.target {
-            Target::Tcp { address, .. }
-            | Target::Udp { address }
-            | Target::H2Ping { address, .. } => {
-                format!("dial tcp {address}: i/o timeout")
-            }
-            Target::Grpc { .. } => {
-                "rpc error: code = DeadlineExceeded desc = context deadline exceeded".to_owned()
-            }
-            Target::Http(_) | Target::Exec { .. } => exec::timed_out(self.timeout),
-        }
-    }
-
     /// Runs the probe, which ends within its timeout.
     pub(super) async fn run(&self, dialer: &Dialer) -> (Health, String) {
-        let until = Instant::now() + self.timeout;
-        let result = match &self.target {
-            // `exec` handles the timeout itself: it has to stop the program with all its children.
-            Target::Exec { argv } => return exec::run(argv, self.timeout, self.keep).await,
-            // Only the status has to arrive in time: the body may go on.
-            Target::Http(target) => http::run(dialer, target, self.keep, until).await,
-            _ => timeout_at(until, self.probe_network(dialer))
-                .await
-                .unwrap_or_else(|_| Err(self.timeout_output())),
-        };
-        result.unwrap_or_else(|output| (Health::Critical, output))
+        self.try_run(dialer).await.unwrap_or_else(|output| (Health::Critical, output))
     }
 
-    async fn probe_network(&self, dialer: &Dialer) -> Result<(Health, String), String> {
+    async fn try_run(&self, dialer: &Dialer) -> Result<(Health, String), String> {
+        let until = Instant::now() + self.timeout;
         match &self.target {
+            // `exec` handles the timeout itself: it has to stop the program with all its children.
+            Target::Exec { argv } => Ok(exec::run(argv, self.timeout, self.keep).await),
+            // Only the status has to arrive in time: the body may go on.
+            Target::Http(target) => http::run(dialer, target, self.keep, until).await,
             Target::Tcp { address, tls } => {
-                let opened = dialer.open(address, tls.as_ref(), &[]).await;
+                let open = dialer.open(address, tls.as_ref(), &[]);
+                let opened = timeout_at(until, open).await.map_err(|_| dial_timeout(address))?;
                 drop(opened.map_err(|error| error.to_string())?);
                 Ok((Health::Passing, format!("TCP connect {address}: Success")))
             }
             Target::Udp { address } => {
-                udp::run(address, self.timeout).await?;
+                let probe = udp::run(address, self.timeout);
+                timeout_at(until, probe).await.map_err(|_| dial_timeout(address))??;
                 Ok((Health::Passing, format!("UDP connect {address}: Success")))
             }
             Target::H2Ping { address, tls } => {
-                http2::ping(dialer, address, tls.as_ref()).await?;
+                let probe = http2::ping(dialer, address, tls.as_ref());
+                timeout_at(until, probe).await.map_err(|_| dial_timeout(address))??;
                 Ok((Health::Passing, "HTTP2 ping was successful".to_owned()))
             }
             Target::Grpc { address, service, tls } => {
-                http2::grpc(dialer, address, service, tls.as_ref()).await
-            }
-            Target::Http(_) | Target::Exec { .. } => {
-                Err("this check is not a network probe".to_owned())
+                let call = http2::grpc(dialer, address, service, tls.as_ref());
+                timeout_at(until, call).await.map_err(|_| GRPC_TIMEOUT.to_owned())?
             }
         }
     }
+}
+
+fn dial_timeout(address: &str) -> String {
+    format!("dial tcp {address}: i/o timeout")
 }

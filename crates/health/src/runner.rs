@@ -96,12 +96,8 @@ impl Runner {
             permits: Arc::new(Semaphore::new(limits::PROBES_IN_FLIGHT)),
             shutdown: context.shutdown.clone(),
             tasks: context.tasks.clone(),
-            probes: metrics.register("health_probes", "Health checks run", Counter::default()),
-            status_changes: metrics.register(
-                "health_turns",
-                "Health check status changes",
-                Counter::default(),
-            ),
+            probes: metrics.counter("health_probes", "Health checks run"),
+            status_changes: metrics.counter("health_turns", "Health check status changes"),
             times: ProbeTimes::default(),
             recovery: Duration::ZERO,
             trigger: ProbeTrigger(broadcast::Sender::new(1)),
@@ -218,7 +214,7 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
     }
     // The current status, and the output that was reported with it.
     let mut reported = known.map(|status| (status, String::new()));
-    let early = probe.interval().mul_f64(rand::random_range(0.0..1.0));
+    let early = probe.interval.mul_f64(rand::random_range(0.0..1.0));
     let started = Instant::now();
     let (mut starting, mut failed_at) = (known.is_none_or(|it| it == Health::Critical), None);
     let mut next = started;
@@ -258,7 +254,7 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
             gap = gap.min(STARTUP_INTERVAL);
         }
         next = probed + if starting { gap.min(startup_interval(started.elapsed())) } else { gap };
-        gap = probe.interval();
+        gap = probe.interval;
         shared.times.ran(&def.id, next);
         // The status may differ from the result: a bad result may cause only a warning.
         let Some(status) = to_report else { continue };
