@@ -525,13 +525,9 @@ impl Acl {
 
     fn check_links(&self, links: &Links, when: When) -> Result<(), AclError> {
         let Links { policies, services, nodes } = links;
-        for (what, len) in [
-            ("Policies", policies.len()),
-            ("ServiceIdentities", services.len()),
-            ("NodeIdentities", nodes.len()),
-        ] {
-            check_length(what, len, limits::ACL_LINKS)?;
-        }
+        check_length("Policies", policies.len(), limits::ACL_LINKS)?;
+        check_length("ServiceIdentities", services.len(), limits::ACL_LINKS)?;
+        check_length("NodeIdentities", nodes.len(), limits::ACL_LINKS)?;
         if let Some(unknown) = policies.iter().find(|id| self.policy(**id).is_none()) {
             return Err(E::NoPolicy(*unknown));
         }

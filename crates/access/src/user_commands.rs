@@ -110,7 +110,7 @@ impl UserTable {
     /// authorized.
     pub fn decide(&self, command: &UserCommand) -> Result<UserDecision, UserError> {
         let next = self.revision() + 1;
-        let (changes, password) = match command {
+        let (mut changes, password) = match command {
             UserCommand::Enable => return self.enable(),
             UserCommand::Disable if !self.enabled() => return Ok(UserDecision::default()),
             UserCommand::Disable => {
@@ -146,7 +146,6 @@ impl UserTable {
                 (vec![self.revoke_permission(role, range)?], None)
             }
         };
-        let mut changes = changes;
         changes.push(UserChange::Switch(AuthSwitch { revision: next, ..self.switch }));
         Ok(UserDecision { changes, password })
     }

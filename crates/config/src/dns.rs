@@ -74,8 +74,7 @@ fn forward(setting: Option<ForwardSetting>) -> Result<remora_dns::Forward, Confi
         ConfigError::setting("dns.forward", message)
     };
     let servers = match setting {
-        None => return Ok(remora_dns::Forward::Off),
-        Some(ForwardSetting::Switch(false)) => return Ok(remora_dns::Forward::Off),
+        None | Some(ForwardSetting::Switch(false)) => return Ok(remora_dns::Forward::Off),
         Some(ForwardSetting::Switch(true)) => return Err(invalid("on")),
         Some(ForwardSetting::Word(word)) if word == "off" => return Ok(remora_dns::Forward::Off),
         Some(ForwardSetting::Word(word)) if word == "system" => {

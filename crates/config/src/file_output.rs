@@ -24,13 +24,11 @@ pub(super) fn file_outputs(
     files: Vec<FilesSection>,
     reloads: BTreeMap<String, ReloadSection>,
 ) -> Result<Config, ConfigError> {
-    let named = reloads
-        .into_iter()
-        .map(|(name, section)| {
-            let spec = reload_spec(&format!("reloads.{name}"), Some(&name), section)?;
-            Ok((name, spec))
-        })
-        .collect::<Result<BTreeMap<String, ReloadSpec>, ConfigError>>()?;
+    let mut named = BTreeMap::new();
+    for (name, section) in reloads {
+        let spec = reload_spec(&format!("reloads.{name}"), Some(&name), section)?;
+        named.insert(name, spec);
+    }
     let mut config = Config::default();
     for (i, section) in templates.into_iter().enumerate() {
         config.templates.push(template(&format!("templates[{i}]"), section, &named)?);

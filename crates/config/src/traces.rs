@@ -28,11 +28,8 @@ impl<'de> Deserialize<'de> for Endpoint {
         let text = String::deserialize(from)?;
         let url = parse_collector_url(&text).map_err(|why| {
             let may_have_password = text.contains('@');
-            de::Error::custom(if may_have_password {
-                why.to_owned()
-            } else {
-                format!("{text:?} {why}")
-            })
+            let why = if may_have_password { why.to_owned() } else { format!("{text:?} {why}") };
+            de::Error::custom(why)
         })?;
         let root = text.trim_end_matches('/');
         Ok(Endpoint(if url.path() == "/" { format!("{root}{TRACES_PATH}") } else { text }))

@@ -19,8 +19,7 @@ use remora_tls::{Trust, client_tls, tls_error_text};
 
 use crate::{ConnectError, Connection, ListenAddr, Privilege, ResolveError, connect, resolve};
 
-pub use address::normalize_address;
-pub use address::with_default_host;
+pub use address::{normalize_address, with_default_host};
 
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]

@@ -267,9 +267,7 @@ pub(crate) async fn connect(
             None => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     };
-    let open = timeout(limits::PEER_CONNECT, open)
-        .await
-        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let open = timeout(limits::PEER_CONNECT, open).await?;
     open.inspect_err(|error| peer_tls.failed(addr, error))
 }
 

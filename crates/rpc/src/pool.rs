@@ -1,7 +1,6 @@
 //! Connection pool: one connection per address and channel.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -144,16 +144,14 @@ impl ServerTls {
                 "Reloads of the http.tls files by outcome",
                 Family::default(),
             ),
-            stale: metrics.register(
+            stale: metrics.gauge(
                 "http_tls_stale",
                 "1 while the http.tls files are invalid and the last good ones stay in use",
-                Gauge::default(),
             ),
             seconds: match files.certificate {
-                CertificateSource::Files { .. } => metrics.register(
+                CertificateSource::Files { .. } => metrics.gauge(
                     "http_tls_certificate_seconds",
                     "Seconds until the http.tls certificate expires; negative once expired",
-                    Gauge::default(),
                 ),
                 // Short lifetimes would keep every alert on this metric firing.
                 CertificateSource::Issuer(_) => Gauge::default(),
@@ -373,9 +371,7 @@ fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Fingerprint {
         context.update(part);
     }
     let mut print = Fingerprint::default();
-    for (to, from) in print.iter_mut().zip(context.finish().as_ref()) {
-        *to = *from;
-    }
+    print.copy_from_slice(context.finish().as_ref());
     print
 }
 

@@ -61,12 +61,9 @@ impl ConnectionGuard {
     /// Waits until the peer is no longer accepted.
     pub async fn revoked(&self) -> io::Error {
         self.cut.cancelled().await;
-        revoked()
+        let why = "the peer is no longer a member of the cluster";
+        io::Error::new(io::ErrorKind::PermissionDenied, why)
     }
-}
-
-fn revoked() -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, "the peer is no longer a member of the cluster")
 }
 
 impl Drop for ConnectionGuard {
