@@ -11,8 +11,6 @@ use std::time::Duration;
 
 use axum::extract::Query;
 use axum::response::Response;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use http::request::Parts;
 use serde::{Deserialize, Serialize};
@@ -25,12 +23,12 @@ use remora_forward::Lifetime;
 use remora_http::url;
 use remora_lifecycle::run_blocking;
 use remora_model::{KeyRange, Revision};
-use remora_state::{Key, KeyRow, Topic};
+use remora_state::{Key, Topic};
 
 use super::credentials::Reader;
 use super::key_access::{self, Admission, may_read, may_write};
 use super::{AdminParts, AdminState, TEXT, build_response, json};
-use listing::{Entry, Selection};
+use listing::{Listing, Selection};
 
 /// Maximum time for which a request with `wait` is held.
 const MAX_WAIT: Duration = Duration::from_secs(30);
@@ -74,38 +72,9 @@ struct Page {
     writable: bool,
     /// True if the caller may write the prefix itself as a key, or a readable key below it.
     partly_writable: bool,
-    /// The number of readable keys at any depth, and the size of their values in bytes.
-    keys: usize,
-    size: usize,
-    /// The number of entries on all pages.
-    total: usize,
-    offset: usize,
-    entries: Vec<EntryJson>,
-}
-
-#[derive(Serialize)]
-struct EntryJson {
-    /// The whole name. Bytes that are not UTF-8 are replaced; `key64` has the exact name.
-    key: String,
-    key64: String,
-    folder: bool,
-    keys: usize,
-    size: usize,
-    revision: Revision,
+    /// Counts and lists only the keys that the caller may read, at any depth.
     #[serde(flatten)]
-    details: Option<KeyDetails>,
-}
-
-/// What only a key has. Numbers of 64 bits are decimal strings, which JavaScript does not round.
-#[derive(Serialize)]
-struct KeyDetails {
-    created: Revision,
-    version: i64,
-    flags: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lease: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    session: Option<String>,
+    listing: Listing,
 }
 
 /// Responds with the keys that the caller may read.
@@ -248,41 +217,5 @@ fn read_page(
     let partly_writable = writable
         || may_write(&authorizer, target.name())
         || readable.iter().any(|part| may_write(&authorizer, &part.key));
-    Ok(Page {
-        marker: target.marker(state, caller),
-        complete,
-        writable,
-        partly_writable,
-        keys: listing.keys,
-        size: listing.size,
-        total: listing.total,
-        offset: listing.offset,
-        entries: listing.entries.iter().map(EntryJson::new).collect(),
-    })
-}
-
-impl EntryJson {
-    fn new(entry: &Entry<'_>) -> EntryJson {
-        EntryJson {
-            key: String::from_utf8_lossy(entry.name).into_owned(),
-            key64: STANDARD.encode(entry.name),
-            folder: entry.row.is_none(),
-            keys: entry.keys,
-            size: entry.size,
-            revision: entry.revision,
-            details: entry.row.map(KeyDetails::new),
-        }
-    }
-}
-
-impl KeyDetails {
-    fn new(row: &KeyRow) -> KeyDetails {
-        KeyDetails {
-            created: row.create,
-            version: row.version,
-            flags: row.flags.to_string(),
-            lease: (!row.lease.is_none()).then(|| row.lease.0.to_string()),
-            session: row.holder().map(|session| session.to_string()),
-        }
-    }
+    Ok(Page { marker: target.marker(state, caller), complete, writable, partly_writable, listing })
 }

@@ -1,6 +1,8 @@
 //! Groups keys into folders, then searches, sorts and pages them.
 
-use serde::Deserialize;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
 
 use remora_model::{KeyRange, Revision};
 use remora_state::{KeyRow, State};
@@ -37,28 +39,54 @@ enum Column {
 }
 
 /// A key, or a folder with the totals of the keys below it.
-pub struct Entry<'a> {
+struct Entry<'a> {
     /// The whole name. That of a folder ends in a slash.
-    pub name: &'a [u8],
+    name: &'a [u8],
     /// `None` for a folder.
-    pub row: Option<&'a KeyRow>,
-    pub keys: usize,
+    row: Option<&'a KeyRow>,
+    keys: usize,
     /// The size of the values in bytes.
-    pub size: usize,
+    size: usize,
     /// The revision of the newest write.
-    pub revision: Revision,
+    revision: Revision,
 }
 
 /// One page of entries.
-pub struct Listing<'a> {
+#[derive(Serialize)]
+pub struct Listing {
     /// The number of all keys, selected or not, and the size of their values in bytes.
-    pub keys: usize,
-    pub size: usize,
+    keys: usize,
+    size: usize,
     /// The number of entries on all pages.
-    pub total: usize,
+    total: usize,
     /// The position of the first entry. An offset past the end becomes that of the last page.
-    pub offset: usize,
-    pub entries: Vec<Entry<'a>>,
+    offset: usize,
+    entries: Vec<EntryJson>,
+}
+
+#[derive(Serialize)]
+struct EntryJson {
+    /// The whole name. Bytes that are not UTF-8 are replaced; `key64` has the exact name.
+    key: String,
+    key64: String,
+    folder: bool,
+    keys: usize,
+    size: usize,
+    revision: Revision,
+    #[serde(flatten)]
+    details: Option<KeyDetails>,
+}
+
+/// What only a key has. Numbers of 64 bits are decimal strings, which JavaScript does not round.
+#[derive(Serialize)]
+struct KeyDetails {
+    created: Revision,
+    version: i64,
+    flags: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session: Option<String>,
 }
 
 impl Selection {
@@ -104,14 +132,9 @@ impl<'a> Entry<'a> {
 }
 
 /// Returns one page of the keys in `ranges`, which are in order and all below `prefix`.
-pub fn list<'a>(
-    state: &'a State,
-    ranges: &[KeyRange],
-    prefix: &[u8],
-    selection: &Selection,
-) -> Listing<'a> {
+pub fn list(state: &State, ranges: &[KeyRange], prefix: &[u8], selection: &Selection) -> Listing {
     let separator: &[u8] = if selection.is_recursive() { b"" } else { b"/" };
-    let mut entries: Vec<Entry<'a>> = Vec::new();
+    let mut entries: Vec<Entry<'_>> = Vec::new();
     for range in ranges {
         for found in state.folder_entries(range, prefix.len(), separator) {
             if !selection.matches(found.name, found.name.get(prefix.len()..).unwrap_or_default()) {
@@ -145,8 +168,34 @@ pub fn list<'a>(
     let total = entries.len();
     let last_page = total.saturating_sub(1) / limit * limit;
     let offset = if selection.offset < total { selection.offset } else { last_page };
-    let entries = entries.into_iter().skip(offset).take(limit).collect();
+    let entries = entries.iter().skip(offset).take(limit).map(EntryJson::new).collect();
     let keys = ranges.iter().map(|range| state.count_in(range)).sum();
     let size = ranges.iter().map(|range| state.value_bytes_in(range)).sum();
     Listing { keys, size, total, offset, entries }
+}
+
+impl EntryJson {
+    fn new(entry: &Entry<'_>) -> EntryJson {
+        EntryJson {
+            key: String::from_utf8_lossy(entry.name).into_owned(),
+            key64: STANDARD.encode(entry.name),
+            folder: entry.row.is_none(),
+            keys: entry.keys,
+            size: entry.size,
+            revision: entry.revision,
+            details: entry.row.map(KeyDetails::new),
+        }
+    }
+}
+
+impl KeyDetails {
+    fn new(row: &KeyRow) -> KeyDetails {
+        KeyDetails {
+            created: row.create,
+            version: row.version,
+            flags: row.flags.to_string(),
+            lease: (!row.lease.is_none()).then(|| row.lease.0.to_string()),
+            session: row.holder().map(|session| session.to_string()),
+        }
+    }
 }
