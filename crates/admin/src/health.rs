@@ -23,6 +23,7 @@ use super::credentials::Reader;
 use super::{AdminParts, AdminState, json, problems};
 
 pub(super) use changes::HealthChanges;
+pub(super) use instances::has_left;
 use instances::{Instance, instances_on};
 use listing::Selection;
 use nodes::NodeSources;

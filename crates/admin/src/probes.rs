@@ -169,18 +169,14 @@ pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
             return entry.text.replace('\n', " ");
         }
     }
-    let unwritten: Vec<String> = context
-        .status_board
-        .entries()
-        .into_iter()
-        .filter(|(_, entry)| gate == Gate::Rendered && entry.level != Level::Ok)
-        .filter_map(|(subject, entry)| {
-            let file = subject.strip_prefix("files/")?;
+    let mut unwritten = Vec::new();
+    for (subject, entry) in context.status_board.entries() {
+        let Some(file) = subject.strip_prefix("files/") else { continue };
+        if gate == Gate::Rendered && entry.level != Level::Ok && !file.starts_with("reload/") {
             let seconds = entry.since.elapsed().as_secs();
-            (!file.starts_with("reload/"))
-                .then(|| format!("{file}: {} (for {seconds} s)", entry.text))
-        })
-        .collect();
+            unwritten.push(format!("{file}: {} (for {seconds} s)", entry.text));
+        }
+    }
     if unwritten.is_empty() {
         return "still in progress".to_owned();
     }

@@ -11,10 +11,10 @@ use axum::response::Response;
 use remora_access::{Caller, Level, RequiredPermission, Resource, Visibility};
 use remora_admin_api::check_title;
 use remora_model::{Folded, Health};
-use remora_state::{CheckRow, NodeRow};
+use remora_state::{CheckRow, State};
 
 use super::credentials::Reader;
-use super::health::HealthChanges;
+use super::health::{HealthChanges, has_left};
 use super::{AdminState, edge_problems, json, status};
 use crate::diagnosis::{self, Catalog, FailingInstance, Failure, Service};
 
@@ -46,11 +46,7 @@ pub async fn show(
 }
 
 /// Collects what does not pass, from the nodes and the services that have a failing check.
-fn read_catalog(
-    state: &remora_state::State,
-    visibility: &Visibility,
-    changes: &HealthChanges,
-) -> Catalog {
+fn read_catalog(state: &State, visibility: &Visibility, changes: &HealthChanges) -> Catalog {
     let mut catalog = Catalog { node_changes: node_changes(changes), ..Catalog::default() };
     for (key, node) in state.nodes() {
         let checks = state.checks_of(key, "");
@@ -76,7 +72,7 @@ fn read_catalog(
 }
 
 /// Returns the services with an instance whose own check, or whose node's, does not pass.
-fn failing_services(state: &remora_state::State) -> BTreeSet<Folded> {
+fn failing_services(state: &State) -> BTreeSet<Folded> {
     let mut services = BTreeSet::new();
     let mut nodes = BTreeSet::new();
     let statuses = [Health::Warning, Health::Critical].into_iter();
@@ -95,11 +91,7 @@ fn failing_services(state: &remora_state::State) -> BTreeSet<Folded> {
 }
 
 /// Returns none if every visible instance passes.
-fn read_service(
-    state: &remora_state::State,
-    name: &Folded,
-    visibility: &Visibility,
-) -> Option<Service> {
+fn read_service(state: &State, name: &Folded, visibility: &Visibility) -> Option<Service> {
     let mut service = Service::default();
     for view in state.instances(name.as_str()) {
         if !visibility.node(&view.node.def.name) || has_left(state, view.node) {
@@ -124,11 +116,6 @@ fn read_service(
         service.failing.push(FailingInstance { node, own_failure: worst_failure(view.checks) });
     }
     (!service.name.is_empty()).then_some(service)
-}
-
-/// The node of an agent that has stopped cleanly is kept for its next start, and has not failed.
-fn has_left(state: &remora_state::State, node: &NodeRow) -> bool {
-    node.def.agent.and_then(|id| state.member(id)).is_some_and(|agent| state.has_left(agent))
 }
 
 fn worst_failure(checks: &[Arc<CheckRow>]) -> Option<Failure> {

@@ -63,7 +63,7 @@ pub async fn restore(
     let pieces = unpack_upload(pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT));
     match parts.cluster.restore(&requester, RestoreOptions { allow_open }, pieces).await {
         Ok(Ok(Restored { revision, keys })) => json(&parts, &RestoreResponse { revision, keys }),
-        Ok(Err(error)) => failed(&parts, &error),
+        Ok(Err(error)) => text_response(&parts, status_of(&error), &error),
         Err(UploadError::Body(error @ BodyError::Slow(_))) => {
             text_response(&parts, StatusCode::REQUEST_TIMEOUT, &error)
         }
@@ -71,13 +71,12 @@ pub async fn restore(
     }
 }
 
-fn failed(parts: &AdminParts, error: &RestoreError) -> Response {
-    let status = match error {
+fn status_of(error: &RestoreError) -> StatusCode {
+    match error {
         RestoreError::Backup(_) | RestoreError::Refused(_) => StatusCode::BAD_REQUEST,
         RestoreError::Staging(_) => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    text_response(parts, status, error)
+    }
 }
 
 pub(super) fn text_response(

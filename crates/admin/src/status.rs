@@ -6,7 +6,7 @@ use remora_access::{Caller, RequiredPermission, Resource, Visibility};
 use remora_admin_api::{AgentStatus, BoardEntry, LinkStatus, ListenerInfo, Member};
 use remora_cluster::{ClusterStatus, Liveness, RaftRole};
 use remora_lifecycle::{Gate, Level};
-use remora_model::{Folded, NodeId, Role};
+use remora_model::{Folded, Role};
 
 use super::credentials::Reader;
 use super::{AdminParts, AdminState, CLUSTER, json, storage};
@@ -133,7 +133,7 @@ fn describe(
         id: member.id.0,
         name: member.name.to_string(),
         role: member.role.as_str().to_owned(),
-        raft: raft_role(cluster_status, member.id, member.role).map(str::to_owned),
+        raft: raft_role(cluster_status, member).map(str::to_owned),
         address: member.peer_addr.to_string(),
         host: member.peer_addr.ip().to_string(),
         port: cluster_port(member),
@@ -154,13 +154,12 @@ pub(super) fn cluster_port(member: &remora_model::Member) -> Option<u16> {
 
 pub(super) fn raft_role(
     cluster_status: &ClusterStatus,
-    id: NodeId,
-    role: Role,
+    member: &remora_model::Member,
 ) -> Option<&'static str> {
-    match role {
+    match member.role {
         Role::Edge | Role::Relay => None,
-        _ if cluster_status.leader == Some(id) => Some("leader"),
-        _ if cluster_status.voters.contains(&id) => Some("voter"),
+        _ if cluster_status.leader == Some(member.id) => Some("leader"),
+        _ if cluster_status.voters.contains(&member.id) => Some("voter"),
         Role::Server => Some("standby"),
     }
 }

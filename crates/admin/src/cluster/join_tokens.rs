@@ -12,7 +12,7 @@ use remora_cluster::{Cluster, Consistency};
 use remora_identity::JoinToken;
 use remora_model::{AclId, ClusterTime, Folded, Role, TokenId, limits, validate_service_name};
 use remora_state::names::{NameCommand, ServiceNames};
-use remora_state::{Command, TokenDef, TokenPut, TokenRow};
+use remora_state::{Command, State, TokenDef, TokenPut, TokenRow};
 
 use super::{ApiError, parse, respond};
 use crate::request_body::RequestBody;
@@ -71,10 +71,7 @@ async fn create_token(
 }
 
 /// Returns the services to which the request limits the token, if it does.
-fn services(
-    state: &remora_state::State,
-    request: &JoinTokenRequest,
-) -> Result<Option<ServiceNames>, ApiError> {
+fn services(state: &State, request: &JoinTokenRequest) -> Result<Option<ServiceNames>, ApiError> {
     let Some(names) = &request.services else { return Ok(None) };
     let invalid = |why: String| ApiError::Request(format!("services: {why}"));
     if names.is_empty() {
@@ -108,10 +105,7 @@ fn empty_list(field: &str) -> ApiError {
 }
 
 /// Returns the policies to which the request limits the token, if it does.
-fn policies(
-    state: &remora_state::State,
-    request: &JoinTokenRequest,
-) -> Result<Option<Arc<[AclId]>>, ApiError> {
+fn policies(state: &State, request: &JoinTokenRequest) -> Result<Option<Arc<[AclId]>>, ApiError> {
     let Some(names) = &request.policies else { return Ok(None) };
     if names.is_empty() {
         return Err(empty_list("policies"));
@@ -184,17 +178,11 @@ async fn list_tokens(parts: &AdminParts) -> Result<Vec<JoinTokenSummary>, ApiErr
     parts.cluster.require_server()?;
     let read = parts.cluster.read(Consistency::Linearizable).await;
     let state = read.map_err(|error| ApiError::Failed(error.to_string()))?;
-    let founding = state.identity().founding;
     let now = parts.cluster.now();
-    Ok(state.tokens().map(|row| describe(&state, row, now, founding)).collect())
+    Ok(state.tokens().map(|row| describe(&state, row, now)).collect())
 }
 
-fn describe(
-    state: &remora_state::State,
-    row: &TokenRow,
-    now: ClusterTime,
-    founding: Option<TokenId>,
-) -> JoinTokenSummary {
+fn describe(state: &State, row: &TokenRow, now: ClusterTime) -> JoinTokenSummary {
     let name = |id: &AclId| {
         state.acl().policy(*id).map_or_else(|| id.to_string(), |policy| policy.name.to_string())
     };
@@ -207,7 +195,7 @@ fn describe(
         expires_in_s: row.ends.map(|ends| ends.since(now).as_millis().div_ceil(1000) as u64),
         uses_left: row.left,
         offline: row.offline,
-        founding: founding == Some(row.def.id),
+        founding: state.identity().founding == Some(row.def.id),
     }
 }
 

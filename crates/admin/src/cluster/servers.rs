@@ -32,7 +32,7 @@ async fn list_servers(parts: &AdminParts) -> Result<ServerList, ApiError> {
         id: member.id.0,
         name: member.name.to_string(),
         address: member.peer_addr.to_string(),
-        raft: status::raft_role(&cluster_status, member.id, member.role).map(str::to_owned),
+        raft: status::raft_role(&cluster_status, member).map(str::to_owned),
         version: member.version.clone(),
         alive: Some(!silent.contains(&member.id)),
     });

@@ -138,9 +138,8 @@ pub fn checks_status<'a>(checks: impl IntoIterator<Item = &'a Arc<CheckRow>>) ->
 }
 
 pub fn instance_status(state: &State, view: InstanceView<'_>) -> Status {
-    let agent = view.node.def.agent.and_then(|id| state.member(id));
     let is_withdrawn = view.node_checks.iter().any(|check| check.status == Health::Critical);
-    if is_withdrawn && agent.is_some_and(|agent| state.has_left(agent)) {
+    if is_withdrawn && has_left(state, view.node) {
         return Status::Left;
     }
     checks_status(view.all_checks())
@@ -155,6 +154,11 @@ pub fn instances_on<'a>(state: &'a State, node: &'a Arc<NodeRow>) -> Vec<Instanc
         InstanceView { instance, node, node_checks, checks }
     });
     views.collect()
+}
+
+/// The node of an agent that has stopped cleanly is kept for its next start, and has not failed.
+pub fn has_left(state: &State, node: &NodeRow) -> bool {
+    node.def.agent.and_then(|id| state.member(id)).is_some_and(|agent| state.has_left(agent))
 }
 
 impl Row for Instance<'_> {

@@ -66,7 +66,7 @@ impl<'a> NodeSources<'a> {
         Node {
             status: node_status(Some(agent), Status::Passing),
             role: member.role.as_str(),
-            raft: raft_role(self.cluster_status, member.id, member.role),
+            raft: raft_role(self.cluster_status, member),
             id: Some(member.id.0),
             agent: Some(agent),
             version: Some(&member.version),
