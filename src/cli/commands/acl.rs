@@ -73,7 +73,9 @@ pub(super) async fn run(args: &Args) -> Result {
             enable(common, default_policy, *key_list_policy).await
         }
         Some(Command::Disable(common)) => {
-            set_mode(common, false, DefaultPolicyParam::Deny, None).await
+            let default_policy = DefaultPolicyParam::Deny;
+            let request = AclRequest { enabled: false, default_policy, key_list_policy: None };
+            set_mode(common, request).await
         }
         Some(Command::Bootstrap(common)) => {
             print_token(common, &common.api.open()?.bootstrap_acls(None).await?)
@@ -88,22 +90,16 @@ pub(super) async fn run(args: &Args) -> Result {
 /// Enables ACLs, and says so if that replaces the default policy of ACLs that were enabled already.
 async fn enable(common: &CommonArgs, policy: &str, key_list_policy: Option<bool>) -> Result {
     let before = common.api.open()?.acl_settings().await.ok();
-    let default =
+    let default_policy =
         if policy == "allow" { DefaultPolicyParam::Allow } else { DefaultPolicyParam::Deny };
-    set_mode(common, true, default, key_list_policy).await?;
+    set_mode(common, AclRequest { enabled: true, default_policy, key_list_policy }).await?;
     if let Some(before) = before.filter(|acl| acl.enabled && acl.default_policy != policy) {
         note!("the default policy was changed from {} to {policy}", before.default_policy);
     }
     Ok(())
 }
 
-async fn set_mode(
-    common: &CommonArgs,
-    enabled: bool,
-    default_policy: DefaultPolicyParam,
-    key_list_policy: Option<bool>,
-) -> Result {
-    let request = AclRequest { enabled, default_policy, key_list_policy };
+async fn set_mode(common: &CommonArgs, request: AclRequest) -> Result {
     print_status(common, &common.api.open()?.set_acl_settings(&request).await?)
 }
 

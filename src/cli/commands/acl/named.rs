@@ -5,6 +5,7 @@ use remora_client::{Client, Object};
 use super::entries::{Kind, Name};
 use super::links::add_text;
 use crate::cli::Result;
+use crate::cli::connection::ApiArgs;
 use crate::cli::console::output::CommonArgs;
 
 /// The flags with which `create` and `update` set the fields of one kind of entry.
@@ -13,10 +14,8 @@ pub(super) trait Fields: clap::Args {
     const READ_HELP: &'static str;
     const UPDATE_HELP: &'static str;
 
-    fn common(&self) -> &CommonArgs;
-
     /// Opens the API, and returns it with the fields that were given.
-    async fn prepare(&self) -> Result<(Client, Object)>;
+    async fn prepare(&self, api: &ApiArgs) -> Result<(Client, Object)>;
 }
 
 #[derive(clap::Subcommand)]
@@ -36,6 +35,8 @@ pub(super) enum Command<F: Fields> {
         name: String,
         #[command(flatten)]
         fields: F,
+        #[command(flatten)]
+        common: CommonArgs,
     },
     #[command(about = F::UPDATE_HELP)]
     Update {
@@ -43,6 +44,8 @@ pub(super) enum Command<F: Fields> {
         name: NameArgs,
         #[command(flatten)]
         fields: F,
+        #[command(flatten)]
+        common: CommonArgs,
     },
     #[command(
         about = format!("Delete a {}; tokens that have it lose its permissions", F::KIND.name())
@@ -85,15 +88,15 @@ pub(super) async fn run<F: Fields>(command: &Command<F>) -> Result {
         Command::List(common) => F::KIND.list(common).await,
         Command::Read { name, common } => F::KIND.read(common, &name.name()).await,
         Command::Delete { name, common } => F::KIND.delete(common, &name.name()).await,
-        Command::Create { name, fields } => {
-            let (api, mut entry) = fields.prepare().await?;
+        Command::Create { name, fields, common } => {
+            let (api, mut entry) = fields.prepare(&common.api).await?;
             add_text(&mut entry, "Name", Some(name));
-            F::KIND.create(fields.common(), &api, &entry).await
+            F::KIND.create(common, &api, &entry).await
         }
-        Command::Update { name, fields } => {
-            let (api, mut changes) = fields.prepare().await?;
+        Command::Update { name, fields, common } => {
+            let (api, mut changes) = fields.prepare(&common.api).await?;
             add_text(&mut changes, "Name", name.new_name());
-            F::KIND.update(fields.common(), &api, &name.name(), changes).await
+            F::KIND.update(common, &api, &name.name(), changes).await
         }
     }
 }

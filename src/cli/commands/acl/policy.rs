@@ -8,8 +8,8 @@ use remora_model::{decode_text, limits};
 use super::entries::Kind;
 use super::links::add_text;
 use super::named::Fields;
+use crate::cli::connection::ApiArgs;
 use crate::cli::console::input::read_value;
-use crate::cli::console::output::CommonArgs;
 use crate::cli::{CliError, Result};
 
 #[derive(clap::Args)]
@@ -20,8 +20,6 @@ pub(super) struct PolicyArgs {
     /// Rules in HCL or JSON; `-` reads them from standard input, `@FILE` from a file
     #[arg(long)]
     rules: Option<String>,
-    #[command(flatten)]
-    common: CommonArgs,
 }
 
 impl Fields for PolicyArgs {
@@ -29,16 +27,12 @@ impl Fields for PolicyArgs {
     const READ_HELP: &'static str = "Show a policy with its rules";
     const UPDATE_HELP: &'static str = "Change a policy";
 
-    fn common(&self) -> &CommonArgs {
-        &self.common
-    }
-
-    async fn prepare(&self) -> Result<(Client, Object)> {
+    async fn prepare(&self, api: &ApiArgs) -> Result<(Client, Object)> {
         let mut entry = Object::new();
         add_text(&mut entry, "Description", self.description.as_ref());
         let rules = self.rules.as_deref().map(rules).transpose()?;
         add_text(&mut entry, "Rules", rules.as_ref());
-        Ok((self.common.api.open()?, entry))
+        Ok((api.open()?, entry))
     }
 }
 

@@ -6,7 +6,7 @@ use super::entries::Kind;
 use super::links::{LinkArgs, add_text};
 use super::named::Fields;
 use crate::cli::Result;
-use crate::cli::console::output::CommonArgs;
+use crate::cli::connection::ApiArgs;
 
 #[derive(clap::Args)]
 pub(super) struct RoleArgs {
@@ -15,8 +15,6 @@ pub(super) struct RoleArgs {
     description: Option<String>,
     #[command(flatten)]
     links: LinkArgs,
-    #[command(flatten)]
-    common: CommonArgs,
 }
 
 impl Fields for RoleArgs {
@@ -25,12 +23,8 @@ impl Fields for RoleArgs {
     const READ_HELP: &'static str = "Show a role";
     const UPDATE_HELP: &'static str = "Change a role; a list that is given replaces the old one";
 
-    fn common(&self) -> &CommonArgs {
-        &self.common
-    }
-
-    async fn prepare(&self) -> Result<(Client, Object)> {
-        let api = self.common.api.open()?;
+    async fn prepare(&self, api: &ApiArgs) -> Result<(Client, Object)> {
+        let api = api.open()?;
         let mut entry = Object::new();
         add_text(&mut entry, "Description", self.description.as_ref());
         self.links.add_to(&mut entry, &api).await?;

@@ -99,8 +99,7 @@ pub(super) async fn run(command: &Command) -> Result {
         Command::List(common) => TOKEN.list(common).await,
         Command::Read { token, common } => {
             // Without an ID, `--self` was given.
-            let id = token.accessor_id.as_deref();
-            match id {
+            match &token.accessor_id {
                 Some(id) => TOKEN.read(common, &Name::Id(id)).await,
                 None => entries::show(common, &common.api.open()?.own_token().await?),
             }
