@@ -110,7 +110,8 @@ pub(super) enum Command {
     /// Run a command as the leader of an election
     Elect(lock::elect::Args),
     /// Save, restore and inspect a backup of the whole cluster
-    Snapshot(snapshot::Args),
+    #[command(subcommand)]
+    Snapshot(snapshot::Command),
     /// Recover from a lost quorum with one surviving server
     Recover(recover::Args),
     /// Render a template with the keys of the cluster or of a file

@@ -144,15 +144,12 @@ pub(super) fn config_failure(error: ConfigError) -> CliError {
 
 /// Extends an "address in use" error with the flag that sets the listener's address.
 pub(super) fn add_flag_hint(error: anyhow::Error) -> anyhow::Error {
-    let of_cluster = || match error.downcast_ref() {
-        Some(ClusterError::Bind(bind)) => Some(bind),
-        _ => None,
+    let bind = match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(ClusterError::Bind(bind)), _) | (_, Some(remora_dns::Error::Bind(bind))) => {
+            Some(bind)
+        }
+        _ => error.downcast_ref::<BindError>(),
     };
-    let of_dns = || match error.downcast_ref() {
-        Some(remora_dns::Error::Bind(bind)) => Some(bind),
-        _ => None,
-    };
-    let bind = error.downcast_ref::<BindError>().or_else(of_cluster).or_else(of_dns);
     let flag = match bind {
         Some(bind) if bind.source.kind() == io::ErrorKind::AddrInUse => match &*bind.setting {
             "http.listen" => "--http",

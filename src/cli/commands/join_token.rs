@@ -127,18 +127,13 @@ async fn retire(common: &CommonArgs, text: &str) -> Result {
             CliError::usage(anyhow!("a token's id has 16 hex digits: the fourth part of the token"))
         })?;
     let response = common.api.open()?.retire_join_token(id).await?;
-    if common.output.json {
-        return output::print_json(&response);
-    }
-    output::print(&format!(
-        "retired join token {id}; agents that have joined with it stay members"
-    ))?;
+    let mut report =
+        format!("retired join token {id}; agents that have joined with it stay members");
     if response.founding_key_ended {
-        output::print(
-            "the bootstrap key is retired: no agent can join with an offline token any more",
-        )?;
+        report +=
+            "\nthe bootstrap key is retired: no agent can join with an offline token any more";
     }
-    Ok(())
+    common.output.print(&response, &report)
 }
 
 #[cfg(test)]

@@ -30,14 +30,10 @@ pub(super) async fn run(args: &Args) -> Result {
     let in_maintenance = instances.iter().filter(|entry| entry.state() == "maintenance").count();
     instances.retain(|entry| entry.health() != Health::Critical);
     if args.common.output.json {
-        let rows: Vec<_> = instances
-            .iter()
-            .map(|entry| {
-                let (node, id) = (&entry.node.name, &entry.service.id);
-                json!({ "address": entry.endpoint(), "node": node, "id": id })
-            })
-            .collect();
-        output::print_json(&rows)?;
+        let rows = instances.iter().map(row);
+        let rows =
+            rows.map(|[address, node, id]| json!({ "address": address, "node": node, "id": id }));
+        output::print_json(&rows.collect::<Vec<_>>())?;
     } else if !instances.is_empty() {
         let rows = instances.iter().map(row).collect();
         output::print(&output::table(["ADDRESS", "NODE", "ID"], rows))?;

@@ -3,7 +3,7 @@
 use remora_text::printable;
 
 use crate::cli::Result;
-use crate::cli::console::output::{self, CommonArgs};
+use crate::cli::console::output::CommonArgs;
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
@@ -21,18 +21,15 @@ pub(super) async fn run(args: &Args) -> Result {
     let node = printable(&args.node);
     if args.undo {
         api.undo_revoke(&args.node).await?;
-        if args.common.output.json {
-            return output::print_json(&serde_json::json!({ "readmitted": args.node }));
-        }
-        return output::print(&format!("{node} may join again"));
+        let response = serde_json::json!({ "readmitted": args.node });
+        return args.common.output.print(&response, &format!("{node} may join again"));
     }
     let response = api.revoke(&args.node).await?;
     warn_unless_excluded(response.excluded);
     let hint =
         "if its host is compromised, also retire its join token: see `remora join-token list`";
-    args.common
-        .output
-        .print(&response, &format!("revoked {node} (id {}); {hint}", response.revoked))
+    let report = format!("revoked {node} (id {}); {hint}", response.revoked);
+    args.common.output.print(&response, &report)
 }
 
 pub(super) fn warn_unless_excluded(is_excluded: bool) {

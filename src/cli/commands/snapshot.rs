@@ -37,14 +37,8 @@ use crate::cli::polling::retry;
 use crate::cli::{CliError, Result};
 use target::{Target, is_stdio};
 
-#[derive(clap::Args)]
-pub(in crate::cli) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(clap::Subcommand)]
-enum Command {
+pub(in crate::cli) enum Command {
     /// Save everything in the cluster to a file
     Save {
         /// File to write, `-` for standard output
@@ -74,7 +68,7 @@ enum Command {
 }
 
 #[derive(clap::Args)]
-struct RestoreArgs {
+pub(in crate::cli) struct RestoreArgs {
     /// Backup to read, `-` for standard input, or a directory for its newest dated backup
     file: PathBuf,
     /// Succeed without restoring if the cluster has user data
@@ -95,8 +89,8 @@ struct RestoreArgs {
     api: ApiArgs,
 }
 
-pub(super) async fn run(args: Args) -> Result {
-    match args.command {
+pub(super) async fn run(command: Command) -> Result {
+    match command {
         Command::Save { dir: Some(dir), keep, api, .. } => save_dated(&dir, keep, &api).await,
         Command::Save { file, api, .. } => save(&file.unwrap_or_default(), &api).await,
         Command::Restore(args) => restore(&args).await,
@@ -325,14 +319,11 @@ fn inspect(file: &Path, output: OutputArgs) -> Result {
 }
 
 fn print_summary(value: &serde_json::Value, output: OutputArgs) -> Result {
-    if output.json {
-        return output::print_json(value);
-    }
     let rows = value.as_object().into_iter().flatten().map(|(name, value)| {
         let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         [name.clone(), value]
     });
-    output::print(&output::table(["FIELD", "VALUE"], rows.collect()))
+    output.print(value, &output::table(["FIELD", "VALUE"], rows.collect()))
 }
 
 /// A backup that has been verified.

@@ -97,14 +97,12 @@ impl Screen {
 
     /// Returns the next key press. Never returns if standard input is not a terminal.
     pub(in crate::cli) async fn key(&mut self) -> Key {
-        let key = match &mut self.keys {
-            Some(keys) => keys.typed.recv().await,
-            None => None,
-        };
-        match key {
-            Some(key) => key,
-            None => std::future::pending().await,
+        if let Some(keys) = &mut self.keys
+            && let Some(key) = keys.typed.recv().await
+        {
+            return key;
         }
+        std::future::pending().await
     }
 }
 

@@ -43,16 +43,14 @@ impl CheckArgs {
         }
         let (code, error) = match verdict {
             Err(failure) => (UNKNOWN, failure.error),
-            Ok(Verdict { level: Level::Passing, is_complete: true }) => return Ok(()),
-            Ok(Verdict { level: Level::Passing, .. }) => {
-                (UNKNOWN, anyhow!("the status is unknown: ACLs may hide a problem"))
-            }
-            Ok(Verdict { level: Level::Warning, .. }) => {
-                (WARNING, anyhow!("the status is warning"))
-            }
-            Ok(Verdict { level: Level::Critical, .. }) => {
-                (CRITICAL, anyhow!("the status is critical"))
-            }
+            Ok(verdict) => match verdict.level {
+                Level::Passing if verdict.is_complete => return Ok(()),
+                Level::Passing => {
+                    (UNKNOWN, anyhow!("the status is unknown: ACLs may hide a problem"))
+                }
+                Level::Warning => (WARNING, anyhow!("the status is warning")),
+                Level::Critical => (CRITICAL, anyhow!("the status is critical")),
+            },
         };
         Err(CliError { exit: Exit::Command(code), error })
     }

@@ -62,14 +62,13 @@ pub(super) fn section(settings: &Settings, name: &str, host: &impl Host) -> Resu
 
 /// Returns the names and addresses. A member with several URLs appears once for each.
 fn initial_members(settings: &Settings) -> Result<Vec<(&str, &str)>> {
-    let entries = settings.list("initial-cluster").into_iter();
-    entries
-        .map(|entry| {
-            let (name, url) =
-                entry.split_once('=').with_context(|| format!("{entry:?} is not NAME=URL"))?;
-            Ok((name, split_url(url)?.1))
-        })
-        .collect()
+    let mut members = Vec::new();
+    for entry in settings.list("initial-cluster") {
+        let (name, url) =
+            entry.split_once('=').with_context(|| format!("{entry:?} is not NAME=URL"))?;
+        members.push((name, split_url(url)?.1));
+    }
+    Ok(members)
 }
 
 /// Chooses the one peer listener: the advertised one, or else one that other hosts can reach.

@@ -94,11 +94,9 @@ pub(super) fn section(settings: &Settings, warnings: &mut Vec<String>) -> Result
         tls(settings)?
     } else {
         let is_set = |name: &&str| settings.text(name).is_some_and(|value| value != "false");
-        let unused = TLS_FLAGS.into_iter().filter(is_set);
-        warnings.extend(
-            unused
-                .map(|name| format!("--{name} has no effect: no client URL begins with https://")),
-        );
+        for name in TLS_FLAGS.into_iter().filter(is_set) {
+            warnings.push(format!("--{name} has no effect: no client URL begins with https://"));
+        }
         Value::Null
     };
     let advertise = settings.list("advertise-client-urls");
