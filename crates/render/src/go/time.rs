@@ -28,23 +28,6 @@ const EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
 const CYCLE_YEARS: i64 = 400;
 const CYCLE_SECONDS: i64 = 146_097 * 86_400;
 
-const MONTHS: [&str; 12] = [
-    "January",
-    "February",
-    "March",
-    "April",
-    "May",
-    "June",
-    "July",
-    "August",
-    "September",
-    "October",
-    "November",
-    "December",
-];
-const DAYS: [&str; 7] =
-    ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
-
 /// The length of the longest part of a layout.
 const MAX_PART_LEN: usize = "-07:00:00".len();
 
@@ -52,15 +35,6 @@ const MAX_PART_LEN: usize = "-07:00:00".len();
 fn first_of_month(year: i64, month: i64) -> Option<Date> {
     let year = i16::try_from(year.rem_euclid(CYCLE_YEARS)).ok()?;
     Date::new(year, i8::try_from(month).ok()?, 1).ok()
-}
-
-fn month_name(civil: DateTime) -> &'static str {
-    MONTHS.get(usize::from(civil.month().unsigned_abs()) - 1).copied().unwrap_or_default()
-}
-
-fn weekday_name(civil: DateTime) -> &'static str {
-    let since_sunday = civil.weekday().to_sunday_zero_offset();
-    DAYS.get(usize::from(since_sunday.unsigned_abs())).copied().unwrap_or_default()
 }
 
 impl Time {
@@ -114,12 +88,10 @@ impl Time {
         let mut out = String::new();
         let mut rest = layout;
         while let Some(c) = rest.chars().next() {
-            let part = part(rest);
-            let fraction = fraction_len(rest);
-            if let Some(len) = fraction {
+            if let Some(len) = fraction_len(rest) {
                 self.push_fraction(&mut out, rest.get(..len).unwrap_or_default());
                 rest = rest.get(len..).unwrap_or_default();
-            } else if let Some(part) = part {
+            } else if let Some(part) = part(rest) {
                 out.extend(Time::format_part(part, self.civil()));
                 rest = rest.get(part.len()..).unwrap_or_default();
             } else {
@@ -146,10 +118,10 @@ impl Time {
         let hour = civil.hour();
         let half_day = if hour % 12 == 0 { 12 } else { hour % 12 };
         Some(match part {
-            "January" => month_name(civil).to_owned(),
-            "Jan" => month_name(civil).chars().take(3).collect(),
-            "Monday" => weekday_name(civil).to_owned(),
-            "Mon" => weekday_name(civil).chars().take(3).collect(),
+            "January" => civil.strftime("%B").to_string(),
+            "Jan" => civil.strftime("%b").to_string(),
+            "Monday" => civil.strftime("%A").to_string(),
+            "Mon" => civil.strftime("%a").to_string(),
             "MST" => "UTC".to_owned(),
             "2006" => format!("{year:04}"),
             "_2006" => format!("_{year:04}"),
@@ -223,10 +195,10 @@ impl Time {
             "UnixNano" => Ok(Value::Int64(self.since(Time::from_seconds(0)))),
             "UnixMilli" => Ok(Value::Int64(self.since(Time::from_seconds(0)) / 1_000_000)),
             "Year" => int(year),
-            "Month" => Ok(Value::text(month_name(civil))),
+            "Month" => Ok(Value::text(self.format("January"))),
             "Day" => int(civil.day().into()),
             "YearDay" => int(civil.day_of_year().into()),
-            "Weekday" => Ok(Value::text(weekday_name(civil))),
+            "Weekday" => Ok(Value::text(self.format("Monday"))),
             "Hour" => int(civil.hour().into()),
             "Minute" => int(civil.minute().into()),
             "Second" => int(civil.second().into()),
@@ -314,11 +286,11 @@ impl ParsedTime {
     fn word<'a>(&mut self, part: &str, text: &'a str) -> Option<&'a str> {
         match part {
             "January" | "Jan" => {
-                let (at, rest) = name_at(&MONTHS, part.len() == 3, text)?;
-                self.month = i64::try_from(at).ok()? + 1;
+                let (month, rest) = strip_name(part, text)?;
+                self.month = month;
                 Some(rest)
             }
-            "Monday" | "Mon" => name_at(&DAYS, part.len() == 3, text).map(|(_, rest)| rest),
+            "Monday" | "Mon" => strip_name(part, text).map(|(_, rest)| rest),
             "PM" | "pm" => {
                 self.is_afternoon = Some(text.get(..2)?.eq_ignore_ascii_case("pm"));
                 text.get(2..)
@@ -358,12 +330,13 @@ impl ParsedTime {
     }
 }
 
-/// Returns the position of the name at the start of a text, and the rest.
-fn name_at<'a>(names: &[&str], is_short: bool, text: &'a str) -> Option<(usize, &'a str)> {
-    let len = |name: &str| if is_short { 3 } else { name.len() };
-    let fits = |name: &&str| name.get(..len(name)).is_some_and(|name| text.starts_with(name));
-    let at = names.iter().position(fits)?;
-    Some((at, text.get(len(names.get(at)?)..)?))
+/// Reads the name of a month or a weekday. Returns a month whose first day has that name, and the
+/// rest of the text. In any year, each weekday begins at least one month.
+fn strip_name<'a>(part: &str, text: &'a str) -> Option<(i64, &'a str)> {
+    (1..=12).find_map(|month| {
+        let name = Time::of_date(1970, month, 1, 0)?.format(part);
+        Some((month, text.strip_prefix(name.as_str())?))
+    })
 }
 
 impl fmt::Display for Time {
