@@ -50,12 +50,7 @@ fn general(value: f64, precision: Option<usize>) -> String {
     let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let exponent: i32 = exponent.parse().unwrap_or_default();
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count();
-    let most = match significant {
-        None => 6,
-        Some(significant) if significant > digits && int(digits) > exponent => int(digits),
-        Some(significant) => int(significant),
-    };
-    if exponent < -4 || exponent >= most {
+    if exponent < -4 || exponent >= significant.map_or(6, int) {
         return with_exponent(&text);
     }
     let decimals = (int(digits) - 1 - exponent).max(0);

@@ -22,7 +22,7 @@ fn write(out: &mut Output<'_>, engine: &mut Engine<'_, '_>, value: &Value) -> Re
     }
     match value.kind() {
         ValueKind::Bool | ValueKind::None | ValueKind::Seq | ValueKind::Map => {
-            write!(out, "{:?}", JsonLiterals(value))?;
+            write!(out, "{:?}", JsonLiterals(value.clone()))?;
         }
         _ => escape_formatter(out, engine, value)?,
     }
@@ -61,9 +61,9 @@ fn json_literal(value: &Value) -> Option<&'static str> {
 }
 
 /// A list or map as the engine writes it, but with JSON's `true`, `false` and `null`.
-struct JsonLiterals<'a>(&'a Value);
+struct JsonLiterals(Value);
 
-impl fmt::Debug for JsonLiterals<'_> {
+impl fmt::Debug for JsonLiterals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let JsonLiterals(value) = self;
         if let Some(literal) = json_literal(value) {
@@ -71,18 +71,12 @@ impl fmt::Debug for JsonLiterals<'_> {
         }
         match (value.kind(), value.as_object()) {
             (ValueKind::Seq, Some(list)) if !value.is_tuple() => {
-                let mut written = f.debug_list();
-                for item in list.try_iter().into_iter().flatten() {
-                    written.entry(&JsonLiterals(&item));
-                }
-                written.finish()
+                let items = list.try_iter().into_iter().flatten();
+                f.debug_list().entries(items.map(JsonLiterals)).finish()
             }
             (ValueKind::Map, Some(map)) => {
-                let mut written = f.debug_map();
-                for (key, value) in map.try_iter_pairs().into_iter().flatten() {
-                    written.entry(&key, &JsonLiterals(&value));
-                }
-                written.finish()
+                let pairs = map.try_iter_pairs().into_iter().flatten();
+                f.debug_map().entries(pairs.map(|(key, item)| (key, JsonLiterals(item)))).finish()
             }
             _ => fmt::Debug::fmt(value, f),
         }

@@ -10,7 +10,7 @@ use remora_go::regexp::GoRegex;
 use remora_model::limits;
 
 use super::builder::Builder;
-use super::print::{self, PrintContext};
+use super::print::{NO_VALUE, string_of};
 use super::regex_cache::RegexCache;
 use super::syntax::{Action, Block, Branch, Node, Tree};
 use super::types::{CHANNEL, DICT};
@@ -274,7 +274,10 @@ impl<'t> Machine<'t> {
         if value.kind() == Some(CHANNEL) {
             return Err("loop is only for range: it can't be written".into());
         }
-        let text = print::to_string(value, PrintContext::Output)?;
+        if matches!(value, Value::Nil) {
+            return self.write(NO_VALUE.as_bytes());
+        }
+        let text = string_of(value)?;
         self.out.record_origin(&text);
         self.write(text.as_bytes().unwrap_or_default())
     }

@@ -8,15 +8,6 @@ use super::machine::{Stop, check_text_len};
 use super::types::Type;
 use super::value::{List, Map, Value};
 
-/// The context in which a value is printed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum PrintContext {
-    /// By an action: a missing value is `<no value>`.
-    Output,
-    /// By a function: a missing value is `<nil>`.
-    Argument,
-}
-
 /// Maximum depth of nested lists and maps that can be written.
 pub(super) const NESTING: usize = 200;
 
@@ -47,13 +38,13 @@ impl Verb {
     }
 }
 
-/// Returns a value as a string.
-pub(super) fn to_string(value: &Value, printed: PrintContext) -> Result<Value, Stop> {
+/// What an action writes for a missing value. A function writes `<nil>`.
+pub(super) const NO_VALUE: &str = "<no value>";
+
+/// Returns a value as a string: strings as they are, others as `%v` writes them.
+pub(super) fn string_of(value: &Value) -> Result<Value, Stop> {
     if value.as_bytes().is_some() {
         return Ok(value.clone());
-    }
-    if let (Value::Nil, PrintContext::Output) = (value, printed) {
-        return Ok(Value::text("<no value>"));
     }
     let mut out = Builder::default();
     // An action and `print` write what a pointer points to.
@@ -78,7 +69,7 @@ pub(super) fn print(values: &[Value], always_spaced: bool) -> Result<Builder, St
 /// Writes values as an action does, for functions that escape text.
 pub(super) fn printed(values: &[Value]) -> Result<Value, Stop> {
     let shown = |value: &Value| match value {
-        Value::Nil => Value::text("<no value>"),
+        Value::Nil => Value::text(NO_VALUE),
         other => other.clone(),
     };
     print(&values.iter().map(shown).collect::<Vec<Value>>(), false).map(Builder::into_value)
@@ -274,21 +265,6 @@ fn write_float(out: &mut Builder, value: &Value, n: f64, verb: &Verb) {
 fn write_text(out: &mut Builder, value: &Value, text: &[u8], verb: &Verb) {
     let len = verb.precision.map_or(text.len(), |max| char_lens(text).take(max).sum());
     let cut = text.get(..len).unwrap_or(text);
-    let hex = |upper: bool| {
-        let between = if verb.space { " " } else { "" };
-        let prefix = match (verb.sharp, upper) {
-            (false, _) => "",
-            (true, false) => "0x",
-            (true, true) => "0X",
-        };
-        let byte = |b: u8| if upper { format!("{b:02X}") } else { format!("{b:02x}") };
-        let mut digits = prefix.to_owned();
-        for (at, b) in text.iter().take(verb.precision.unwrap_or(usize::MAX)).enumerate() {
-            digits.push_str(if at > 0 { between } else { "" });
-            digits.push_str(&byte(*b));
-        }
-        digits
-    };
     let quote = |text: &str| quoted(text, '"');
     let is_plain = |text: &str| !text.contains('`') && text.chars().all(is_printable);
     match verb.verb {
@@ -302,10 +278,19 @@ fn write_text(out: &mut Builder, value: &Value, text: &[u8], verb: &Verb) {
         }
         'q' if verb.plus => pad(out, &quote_bytes(cut, quoted_ascii), verb),
         'q' => pad(out, &quote_bytes(cut, quote), verb),
-        'x' => pad(out, &hex(false), verb),
-        'X' => pad(out, &hex(true), verb),
+        'x' => pad(out, &format_hex(text, verb), verb),
+        'X' => pad(out, &format_hex(text, verb).to_ascii_uppercase(), verb),
         _ => wrong_verb(out, value, verb),
     }
+}
+
+fn format_hex(bytes: &[u8], verb: &Verb) -> String {
+    let mut digits = String::from(if verb.sharp { "0x" } else { "" });
+    for (at, byte) in bytes.iter().take(verb.precision.unwrap_or(usize::MAX)).enumerate() {
+        digits.push_str(if at > 0 && verb.space { " " } else { "" });
+        digits.push_str(&format!("{byte:02x}"));
+    }
+    digits
 }
 
 /// Quotes a string with `quote`, and writes each invalid byte as `\xff`.

@@ -14,7 +14,7 @@ mod words;
 
 use super::{Function, missing};
 use crate::go::machine::Stop;
-use crate::go::print::{PrintContext, to_string};
+use crate::go::print::string_of;
 use crate::go::value::Value;
 
 pub(super) static TABLES: &[&[Function]] = &[
@@ -46,11 +46,6 @@ static MISSING: &[Function] = &[
         KEYS,
     ),
 ];
-
-/// Returns a value as a string: strings as they are, others as `%v` writes them.
-fn string_of(value: &Value) -> Result<Value, Stop> {
-    to_string(value, PrintContext::Argument)
-}
 
 /// Like [`string_of`], for a result that must be UTF-8.
 fn text_of(value: &Value) -> Result<String, Stop> {
