@@ -235,8 +235,6 @@ fn untyped(number: &Number) -> Result<Value, Stop> {
 fn typed(number: &Number, kind: Type) -> Result<Value, String> {
     let value = match kind {
         Type::Int => number.int.map(Value::Int),
-        Type::Int64 => number.int.map(Value::Int64),
-        Type::Uint64 => number.uint.map(Value::Uint64),
         Type::Float => number.float.map(Value::Float),
         Type::Any => untyped(number).ok(),
         _ => None,

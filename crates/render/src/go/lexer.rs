@@ -171,8 +171,8 @@ impl Lexer<'_> {
     }
 
     fn word(&mut self, first: char) -> Result<TokenKind, SyntaxError> {
-        let rest = self.rest;
-        let second = rest.chars().nth(1);
+        let second = self.rest.chars().nth(1);
+        let has_name = second.is_some_and(is_name_char);
         let is_digit = |c: Option<char>| c.is_some_and(|c| c.is_ascii_digit());
         let (len, word) = match first {
             '(' => (1, TokenKind::Open),
@@ -185,13 +185,9 @@ impl Lexer<'_> {
             '\'' => return self.character(),
             '0'..='9' => return self.number(),
             '.' | '+' | '-' if is_digit(second) => return self.number(),
-            '.' if second.is_some_and(is_name_char) => {
-                return Ok(TokenKind::Field(self.name(1)?));
-            }
+            '.' if has_name => return self.name(1).map(TokenKind::Field),
             '.' => (1, TokenKind::Dot),
-            '$' if second.is_some_and(is_name_char) => {
-                return Ok(TokenKind::Variable(self.name(1)?));
-            }
+            '$' if has_name => return self.name(1).map(TokenKind::Variable),
             '$' => (1, TokenKind::Variable("$".into())),
             c if is_name_char(c) => return Ok(TokenKind::Name(self.name(0)?)),
             c => return self.fail(format!("unexpected character `{c}` in an action")),

@@ -66,7 +66,6 @@ pub(super) fn of_character(c: char) -> Number {
     Number {
         text: format!("'{c}'").into(),
         int: Some(i64::from(code)),
-        uint: Some(u64::from(code)),
         float: Some(f64::from(code)),
         is_float: false,
     }
@@ -89,13 +88,12 @@ pub(super) fn number(text: &str) -> Result<Number, String> {
         let uint = u64::try_from(int).ok().filter(|_| !text.starts_with(['+', '-']));
         let int = i64::try_from(int).ok();
         let float = int.map(|int| int as f64).or(uint.map(|uint| uint as f64));
-        return Ok(Number { text: text.into(), int, uint, float, is_float });
+        return Ok(Number { text: text.into(), int, float, is_float });
     }
     let float: f64 = if is_hex { hex_float(text) } else { text.replace('_', "").parse().ok() }
         .ok_or_else(wrong)?;
     let whole = (float.fract() == 0.0 && float.abs() < 9.2e18).then_some(float as i64);
-    let uint = whole.and_then(|whole| u64::try_from(whole).ok());
-    Ok(Number { text: text.into(), int: whole, uint, float: Some(float), is_float })
+    Ok(Number { text: text.into(), int: whole, float: Some(float), is_float })
 }
 
 /// Parses `0x1.8p3`.

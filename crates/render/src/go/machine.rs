@@ -1,6 +1,5 @@
 //! Runs a parsed template: its blocks, loops and variables.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
@@ -37,7 +36,7 @@ pub(super) struct Machine<'t> {
     /// The line that is evaluated.
     line: usize,
     /// Maps that were changed. One of them may contain itself, so all are emptied at the end.
-    changed: RefCell<Vec<Rc<Map>>>,
+    changed: Vec<Rc<Map>>,
 }
 
 /// Why a rendering ended early.
@@ -98,21 +97,18 @@ impl<'t> Machine<'t> {
             regexes: RegexCache::default(),
             depth: 0,
             line: 1,
-            changed: RefCell::default(),
+            changed: Vec::new(),
         }
     }
 
     /// Runs the file. Returns the text, or the line that failed.
     pub(super) fn run(&mut self, dot: Value) -> Result<Builder, (usize, Stop)> {
         let result = self.template(&self.tree.main, dot);
-        for map in self.changed.take() {
-            let entries = std::mem::take(&mut *map.entries.borrow_mut());
-            drop(entries);
+        for map in self.changed.drain(..) {
+            drop(map.entries.take());
         }
-        match result {
-            Ok(()) => Ok(std::mem::take(&mut self.out)),
-            Err(stop) => Err((self.line, stop)),
-        }
+        result.map_err(|stop| (self.line, stop))?;
+        Ok(std::mem::take(&mut self.out))
     }
 
     /// Runs another parsed template on this rendering's fuel, and returns its text.
@@ -212,13 +208,12 @@ impl<'t> Machine<'t> {
     }
 
     /// Remembers a map whose entries are changed.
-    pub(super) fn will_change(&self, map: &Rc<Map>) -> Result<(), Stop> {
+    pub(super) fn will_change(&mut self, map: &Rc<Map>) -> Result<(), Stop> {
         if map.is_nil {
             return Err("a map without a value can't be changed".into());
         }
-        let mut changed = self.changed.borrow_mut();
-        if !changed.last().is_some_and(|last| Rc::ptr_eq(last, map)) {
-            changed.push(map.clone());
+        if !self.changed.last().is_some_and(|last| Rc::ptr_eq(last, map)) {
+            self.changed.push(map.clone());
         }
         Ok(())
     }

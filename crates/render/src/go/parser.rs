@@ -68,17 +68,13 @@ impl Tokens {
         self.rest.pop_front_if(|token| token.word == *word).is_some()
     }
 
-    fn next_keyword(&mut self, keyword: &str) -> bool {
-        self.next_if(&TokenKind::Name(keyword.into()))
+    fn reject<T>(&self, word: &TokenKind, context: &str) -> Result<T> {
+        fail(self.line, format!("unexpected {} in {context}", token_text(word)))
     }
 
     fn finish(mut self, after: &str) -> Result<()> {
-        match self.next() {
-            None => Ok(()),
-            Some(word) => {
-                fail(self.line, format!("unexpected {} after {after}", token_text(&word)))
-            }
-        }
+        let Some(word) = self.next() else { return Ok(()) };
+        fail(self.line, format!("unexpected {} after {after}", token_text(&word)))
     }
 }
 
@@ -218,16 +214,12 @@ impl Parser {
         let is_blank = |block: &Block| {
             block.iter().all(|node| matches!(&node.action, Action::Text(t) if is_space(t)))
         };
-        match self.defined.get(&name) {
-            Some(before) if !is_blank(before) && !is_blank(&body) => {
-                fail(line, format!("the template {name:?} is defined twice"))
-            }
-            Some(before) if !is_blank(before) => Ok(()),
-            _ => {
-                self.defined.insert(name, body);
-                Ok(())
-            }
+        if self.defined.get(&name).is_none_or(is_blank) {
+            self.defined.insert(name, body);
+        } else if !is_blank(&body) {
+            return fail(line, format!("the template {name:?} is defined twice"));
         }
+        Ok(())
     }
 
     fn branch(&mut self, line: usize, keyword: &str, mut tokens: Tokens) -> Result<Action> {
@@ -261,7 +253,7 @@ impl Parser {
         continues: Option<&str>,
     ) -> Result<Block> {
         if let Some(keyword) = continues
-            && tokens.next_keyword(keyword)
+            && tokens.next_if(&TokenKind::Name(keyword.into()))
         {
             self.depth += 1;
             if self.depth > limits::TEMPLATE_DEPTH {
@@ -286,8 +278,7 @@ impl Parser {
         loop {
             let command = self.command(tokens, context)?;
             if !commands.is_empty() && !may_take_argument(&command.first) {
-                let what = "only a function can follow `|`".to_owned();
-                return fail(tokens.line, what);
+                return fail(tokens.line, "only a function can follow `|`");
             }
             commands.push(command);
             match tokens.rest.front().map(|token| &token.word) {
@@ -298,12 +289,7 @@ impl Parser {
                     }
                 }
                 Some(TokenKind::Separator(")")) if context == "(" => break,
-                Some(word) => {
-                    return fail(
-                        tokens.line,
-                        format!("unexpected {} in {context}", token_text(word)),
-                    );
-                }
+                Some(word) => return tokens.reject(word, context),
                 None => break,
             }
         }
@@ -347,18 +333,15 @@ impl Parser {
 
     fn command(&mut self, tokens: &mut Tokens, context: &str) -> Result<Command> {
         let Some(first) = self.operand(tokens)? else {
-            let what = match tokens.rest.front() {
-                Some(token) => format!("unexpected {} in {context}", token_text(&token.word)),
-                None => format!("there is no value for {context}"),
+            return match tokens.rest.front() {
+                Some(token) => tokens.reject(&token.word, context),
+                None => fail(tokens.line, format!("there is no value for {context}")),
             };
-            return fail(tokens.line, what);
         };
         let mut arguments = Vec::new();
         while tokens.rest.front().is_some_and(|token| token.is_spaced) {
-            match self.operand(tokens)? {
-                Some(operand) => arguments.push(operand),
-                None => break,
-            }
+            let Some(operand) = self.operand(tokens)? else { break };
+            arguments.push(operand);
         }
         if !arguments.is_empty() && !may_take_argument(&first) {
             return fail(tokens.line, "only a function takes arguments");

@@ -83,7 +83,6 @@ pub(super) enum Operand {
 pub(super) struct Number {
     pub(super) text: Box<str>,
     pub(super) int: Option<i64>,
-    pub(super) uint: Option<u64>,
     pub(super) float: Option<f64>,
     /// True if the literal is a float where any type is allowed.
     pub(super) is_float: bool,
