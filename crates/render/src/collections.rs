@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use minijinja::value::{Kwargs, ValueKind};
-use minijinja::{Environment, Error, ErrorKind, State as Engine, Value, functions};
+use minijinja::{Environment, Error, State as Engine, Value, functions};
+
+use super::error::fail;
 
 pub(super) fn install(engine: &mut Environment<'static>) {
     engine.add_function("dict", dict);
@@ -19,10 +21,8 @@ fn dict(engine: &Engine, entries: Option<Value>, more: Kwargs) -> Result<Value, 
     let mut map = BTreeMap::new();
     for pair in list.try_iter()? {
         let parts: Vec<Value> = pair.try_iter()?.take(3).collect();
-        let [name, value] = <[Value; 2]>::try_from(parts).map_err(|_| {
-            let what = format!("dict: expected pairs of a name and a value, got {pair}");
-            Error::new(ErrorKind::InvalidOperation, what)
-        })?;
+        let [name, value] = <[Value; 2]>::try_from(parts)
+            .map_err(|_| fail(format!("dict: expected pairs of a name and a value, got {pair}")))?;
         // The texts of pairs are copied here. The engine counts only the map.
         let copied = value.as_str().map_or(0, str::len) / 64;
         engine.consume_fuel(1 + copied as u64)?;

@@ -37,15 +37,12 @@ fn python_method(
     method: &str,
     args: &[Value],
 ) -> Result<Value, Error> {
-    let Some(text) = value.as_str() else {
-        return unknown_method_callback(engine, value, method, args);
-    };
-    match method {
-        "removeprefix" => {
+    match (value.as_str(), method) {
+        (Some(text), "removeprefix") => {
             let (prefix,): (&str,) = from_args(args)?;
             Ok(Value::from(text.strip_prefix(prefix).unwrap_or(text)))
         }
-        "removesuffix" => {
+        (Some(text), "removesuffix") => {
             let (suffix,): (&str,) = from_args(args)?;
             Ok(Value::from(text.strip_suffix(suffix).unwrap_or(text)))
         }

@@ -60,10 +60,8 @@ impl Folder {
             }
             rest = behind;
         }
-        match folder
-            .0
-            .insert(rest.to_owned(), Entry::Key(found.key.clone(), found.row.value.clone()))
-        {
+        let entry = Entry::Key(found.key.clone(), found.row.value.clone());
+        match folder.0.insert(rest.to_owned(), entry) {
             None => Ok(()),
             Some(_) => Err(NestingError::KeyAndFolder(name.to_owned())),
         }

@@ -48,17 +48,11 @@ impl ForEach {
     /// `owner` is what errors call the template's entry in the config.
     pub fn compile(owner: &str, list: &str, file_name: &str) -> Result<ForEach, Error> {
         let source = format!("{{% for item in {list} %}}{{{{ files.add(item) }}}}{{% endfor %}}");
+        let list_label = format!("for_each of {owner}");
+        let name_label = format!("file_name of {owner}");
         Ok(ForEach {
-            list: Template::compile_jinja(
-                &format!("for_each of {owner}"),
-                source.as_bytes(),
-                false,
-            )?,
-            file_name: Template::compile_jinja(
-                &format!("file_name of {owner}"),
-                file_name.as_bytes(),
-                false,
-            )?,
+            list: Template::compile_jinja(&list_label, source.as_bytes(), false)?,
+            file_name: Template::compile_jinja(&name_label, file_name.as_bytes(), false)?,
         })
     }
 

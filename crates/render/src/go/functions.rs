@@ -107,6 +107,10 @@ impl Arguments {
         self.get(at).as_text().map_or("", |text| text)
     }
 
+    fn texts(&self, from: usize) -> Vec<&str> {
+        (from..self.len()).map(|at| self.text(at)).collect()
+    }
+
     fn bytes(&self, at: usize) -> &[u8] {
         self.get(at).as_bytes().unwrap_or_default()
     }

@@ -38,12 +38,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
 ];
 
-/// Joins the arguments to one query, as consul-template does.
-fn joined(a: &Arguments, between: &str) -> String {
-    let texts: Vec<&str> = (0..a.len()).map(|at| a.text(at)).collect();
-    texts.join(between)
-}
-
 /// Parses a status filter into the statuses that it accepts.
 fn accepted(filter: Option<&str>) -> Result<Vec<&str>, Stop> {
     let words = filter.unwrap_or("passing").split(',').map(str::trim).filter(|w| !w.is_empty());
@@ -72,7 +66,8 @@ fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     if a.text(0).is_empty() {
         return Ok(Value::list_of(INSTANCES, Vec::new()));
     }
-    let text = joined(a, "|");
+    // consul-template joins the arguments to one query.
+    let text = a.texts(0).join("|");
     let query = Query::parse(&text)?;
     let accepted = accepted(query.filter)?;
     let (tag, name) = match query.name.rsplit_once('.') {
@@ -101,7 +96,7 @@ fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 }
 
 fn services(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
-    let text = joined(a, "");
+    let text = a.texts(0).concat();
     let mut services =
         m.session.read(Query::parse(&text)?.datacenter, Dependency::Services)?.services();
     services.sort();
@@ -115,7 +110,7 @@ fn services(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 }
 
 fn nodes(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
-    let text = joined(a, "");
+    let text = a.texts(0).concat();
     let datacenter = Query::parse(&text)?.datacenter;
     let state = m.session.read(datacenter, Dependency::Nodes)?;
     let mut rows: Vec<_> = state.nodes().map(|(_, row)| row.clone()).collect();
@@ -128,7 +123,7 @@ fn nodes(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 
 /// Returns a node with its services. Without a name it is the agent's own one.
 fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
-    let text = joined(a, "");
+    let text = a.texts(0).concat();
     let query = Query::parse(&text)?;
     let session = m.session;
     let own = session.environment.get(OWN_NODE).map_or("", String::as_str);

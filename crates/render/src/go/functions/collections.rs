@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::catalog::{INSTANCES, SNIPPET};
-use super::keys::PAIRS;
+use super::keys::{PAIR, PAIRS};
 use super::records::PlainRecord;
 use super::scratch::SCRATCH;
 use super::{Arguments, Function, function};
@@ -28,28 +28,17 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("containsNone", &[LIST, ANY], |m, a| Ok(Value::Bool(!has_item(m, a, true)?))),
     function("containsNotAll", &[LIST, ANY], |m, a| Ok(Value::Bool(has_item(m, a, false)?))),
     function("explode", &[PAIRS], |m, a| {
-        let entry = |pair: &Value| match pair {
-            Value::Record(pair) => (pair.field(KEY), pair.field(VALUE)),
-            _ => (Value::Nil, Value::Nil),
-        };
-        explode(m, a.items(0).iter().map(entry))
+        explode(m, a.items(0).iter().map(|pair| (field(pair, "Key"), field(pair, "Value"))))
     }),
     function("explodeMap", &[DICT], |m, a| explode(m, a.map(0)?.pairs().into_iter())),
-    function("mergeMap", &[DICT, DICT], |m, a| {
-        merge(m, a.map(0)?, a.map(1)?, false)?;
-        Ok(a.get(0).clone())
-    }),
-    function("mergeMapWithOverride", &[DICT, DICT], |m, a| {
-        merge(m, a.map(0)?, a.map(1)?, true)?;
-        Ok(a.get(0).clone())
-    }),
+    function("mergeMap", &[DICT, DICT], |m, a| merge_all(m, a, false)),
+    function("mergeMapWithOverride", &[DICT, DICT], |m, a| merge_all(m, a, true)),
     function("join", &[TEXT, TEXTS], |m, a| join(m, a.text(0), a.items(1))),
     function("loop", &[], count).and(ANY),
 ];
 
-/// Positions among the fields of a pair.
+/// The position of the name among the fields of a pair.
 const KEY: usize = 1;
-const VALUE: usize = 2;
 /// The memory of a map with one entry.
 const BYTES_PER_MAP: usize = 640;
 
@@ -88,7 +77,6 @@ impl Record for NestedPair {
 }
 
 fn by_key(m: &mut Machine<'_>, pairs: &[Value]) -> Result<Value, Stop> {
-    const PAIR: Type = Type::Pointer("dependency.KeyPair");
     const INNER: Type = Type::Map(&Type::Text, &PAIR);
     let mut groups: BTreeMap<Key, BTreeMap<Key, Value>> = BTreeMap::new();
     for pair in pairs {
@@ -254,13 +242,20 @@ fn explode(
     Ok(whole)
 }
 
-/// Merges `from` into `into`, and maps within both. An existing value stays unless `overrides`.
-pub(super) fn merge(
+/// Merges the other arguments into the first one, and returns it.
+pub(super) fn merge_all(
     m: &mut Machine<'_>,
-    into: &Rc<Map>,
-    from: &Rc<Map>,
+    a: &Arguments,
     overrides: bool,
-) -> Result<(), Stop> {
+) -> Result<Value, Stop> {
+    for at in 1..a.len() {
+        merge(m, a.map(0)?, a.map(at)?, overrides)?;
+    }
+    Ok(a.get(0).clone())
+}
+
+/// Merges `from` into `into`, and maps within both. An existing value stays unless `overrides`.
+fn merge(m: &mut Machine<'_>, into: &Rc<Map>, from: &Rc<Map>, overrides: bool) -> Result<(), Stop> {
     if Rc::ptr_eq(into, from) {
         return Ok(());
     }

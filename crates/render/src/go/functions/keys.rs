@@ -13,7 +13,7 @@ use crate::go::machine::{Machine, Stop};
 use crate::go::types::{TEXT, Type};
 use crate::go::value::Value;
 
-const PAIR: Type = Type::Pointer("dependency.KeyPair");
+pub(super) const PAIR: Type = Type::Pointer("dependency.KeyPair");
 /// The result type of `ls` and `tree`.
 pub(super) const PAIRS: Type = Type::List(&PAIR);
 

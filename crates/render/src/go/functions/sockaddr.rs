@@ -19,9 +19,9 @@ const ADDRESS: Type = Type::Struct("sockaddr.IfAddr");
 const ADDRESSES: Type = Type::List(&ADDRESS);
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    function("GetAllInterfaces", &[], |m, _| Ok(to_value(&all(m)?))),
+    function("GetAllInterfaces", &[], |m, _| Ok(to_value(&m.session.host.addresses()?))),
     function("GetDefaultInterfaces", &[], |m, _| {
-        let all = all(m)?;
+        let all = m.session.host.addresses()?;
         let name = all.iter().find(|address| address.is_default).map(|a| a.interface.clone());
         let of_it = all.into_iter().filter(|address| Some(&address.interface) == name.as_ref());
         Ok(to_value(&of_it.collect::<Vec<HostAddress>>()))
@@ -67,16 +67,11 @@ pub(super) static FUNCTIONS: &[Function] = &[
 
 /// Evaluates the arguments as one expression.
 pub(super) fn sockaddr(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
-    let words: Vec<&str> = (0..a.len()).map(|at| a.text(at)).collect();
-    let source = format!("{{{{ {} }}}}", words.join(" "));
+    let source = format!("{{{{ {} }}}}", a.texts(0).join(" "));
     let tree = parse(&escape::encode(source.as_bytes()), &Delimiters::default(), Dialect::Sockaddr);
     let tree = tree.map_err(|error| error.what)?;
     m.spend(source.len() * 64)?;
     m.run_nested(&tree)
-}
-
-fn all(m: &Machine<'_>) -> Result<Vec<HostAddress>, Stop> {
-    Ok(m.session.host.addresses()?)
 }
 
 fn to_value(addresses: &[HostAddress]) -> Value {
@@ -141,7 +136,7 @@ fn is_private(ip: IpAddr) -> bool {
 
 /// Returns the private or public addresses: those of the default route first.
 fn of_scope(m: &Machine<'_>, wants_private: bool) -> Result<Vec<HostAddress>, Stop> {
-    let mut found = all(m)?;
+    let mut found = m.session.host.addresses()?;
     found.retain(|a| is_forwardable(a.ip) && is_private(a.ip) == wants_private);
     found.sort_by_key(|a| (!a.is_default, a.ip.is_ipv6(), a.prefix_len));
     Ok(found)
@@ -149,7 +144,7 @@ fn of_scope(m: &Machine<'_>, wants_private: bool) -> Result<Vec<HostAddress>, St
 
 fn of_interface(m: &mut Machine<'_>, a: &Arguments) -> Result<Vec<HostAddress>, Stop> {
     let pattern = m.regex(a.text(0))?;
-    let mut found = all(m)?;
+    let mut found = m.session.host.addresses()?;
     found.retain(|address| pattern.matches(&address.interface) && is_forwardable(address.ip));
     found.sort_by_key(|address| (address.ip.is_ipv6(), address.prefix_len));
     Ok(found)

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::text_of;
-use crate::go::functions::{Arguments, Function, collections, function, scratch};
+use crate::go::functions::collections::merge_all;
+use crate::go::functions::{Arguments, Function, function, scratch};
 use crate::go::machine::{Machine, Stop};
 use crate::go::print::check_nesting;
 use crate::go::types::{ANY, DICT, TEXT};
@@ -59,14 +60,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     function("pick", &[DICT], |m, a| chosen(m, a, true)).and(TEXT),
     function("omit", &[DICT], |m, a| chosen(m, a, false)).and(TEXT),
-    function("merge mustMerge", &[DICT], |m, a| merged(m, a, false)).and(DICT),
-    function("mergeOverwrite mustMergeOverwrite", &[DICT], |m, a| merged(m, a, true)).and(DICT),
+    function("merge mustMerge", &[DICT], |m, a| merge_all(m, a, false)).and(DICT),
+    function("mergeOverwrite mustMergeOverwrite", &[DICT], |m, a| merge_all(m, a, true)).and(DICT),
     function("dig", &[ANY, ANY, ANY], dig).and(ANY),
     function("deepCopy mustDeepCopy", &[ANY], |m, a| copied(m, a.get(0), 0)),
 ];
 
 fn chosen(m: &mut Machine<'_>, a: &Arguments, keeps: bool) -> Result<Value, Stop> {
-    let named: Vec<&str> = (1..a.len()).map(|at| a.text(at)).collect();
+    let named = a.texts(1);
     let mut kept = BTreeMap::new();
     for (key, value) in a.map(0)?.entries.borrow().iter() {
         m.spend(0)?;
@@ -76,13 +77,6 @@ fn chosen(m: &mut Machine<'_>, a: &Arguments, keeps: bool) -> Result<Value, Stop
         }
     }
     Ok(Value::dict(kept))
-}
-
-fn merged(m: &mut Machine<'_>, a: &Arguments, overrides: bool) -> Result<Value, Stop> {
-    for at in 1..a.len() {
-        collections::merge(m, a.map(0)?, a.map(at)?, overrides)?;
-    }
-    Ok(a.get(0).clone())
 }
 
 /// `dig "a" "b" default dict` reads `dict.a.b`.

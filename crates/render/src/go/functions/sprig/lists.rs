@@ -29,10 +29,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("last mustLast", ONE, |_, a| {
         Ok(items(a.get(0))?.last().cloned().unwrap_or(Value::Nil))
     }),
-    function("rest mustRest", ONE, |m, a| without_end(m, a, |items| items.get(1..))),
-    function("initial mustInitial", ONE, |m, a| {
-        without_end(m, a, |items| items.get(..items.len() - 1))
-    }),
+    function("rest mustRest", ONE, |m, a| without_end(m, a, 1)),
+    function("initial mustInitial", ONE, |m, a| without_end(m, a, 0)),
     function("uniq mustUniq", ONE, uniq),
     function("without mustWithout", ONE, without).and(ANY),
     function("has mustHas", TWO, has),
@@ -70,17 +68,14 @@ fn changed(
     Ok(Value::list(items))
 }
 
-fn without_end(
-    m: &mut Machine<'_>,
-    a: &Arguments,
-    part: fn(&[Value]) -> Option<&[Value]>,
-) -> Result<Value, Stop> {
+/// Returns all items but one, beginning at `from`.
+fn without_end(m: &mut Machine<'_>, a: &Arguments, from: usize) -> Result<Value, Stop> {
     let items = items(a.get(0))?;
     if items.is_empty() {
         return Ok(Value::nil_list(LIST));
     }
     m.spend(items.len() * 16)?;
-    Ok(Value::list(part(items).unwrap_or_default().to_vec()))
+    Ok(Value::list(items.iter().skip(from).take(items.len() - 1).cloned().collect()))
 }
 
 fn is_among(m: &mut Machine<'_>, items: &[Value], wanted: &Value) -> Result<bool, Stop> {
@@ -142,10 +137,7 @@ fn concat(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
         m.spend(items.len() * 16)?;
         all.extend_from_slice(items);
     }
-    match all.is_empty() {
-        true => Ok(Value::nil_list(LIST)),
-        false => Ok(Value::list(all)),
-    }
+    Ok(if all.is_empty() { Value::nil_list(LIST) } else { Value::list(all) })
 }
 
 fn chunk(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {

@@ -1,7 +1,5 @@
 //! Sprig's functions for URLs and host names.
 
-use std::collections::BTreeMap;
-
 use crate::go::functions::{Function, function};
 use crate::go::types::{DICT, Type};
 use crate::go::value::{Key, Value};
@@ -69,7 +67,5 @@ fn parse(url: &str) -> Value {
         ("fragment", fragment),
         ("userinfo", user),
     ];
-    let entries: BTreeMap<Key, Value> =
-        parts.into_iter().map(|(name, part)| (Key::text(name), Value::text(part))).collect();
-    Value::dict(entries)
+    Value::dict(parts.map(|(name, part)| (Key::text(name), Value::text(part))).into())
 }
