@@ -34,7 +34,7 @@ use super::error::{MembershipError, OpenError, ProposeError, ReadIndexError};
 use super::feature_level::FeatureLevelGuard;
 use super::leader_lease::LeaderLease;
 use super::maintenance::Maintenance;
-use super::metrics::{RaftMetrics, publish_status};
+use super::metrics::publish_status;
 use super::network::client::{Network, Transport};
 use super::network::lost_log::AckTracker;
 use super::network::server::RaftService;
@@ -92,7 +92,7 @@ impl PreparedRaft {
                 Some(why) => OpenError::Outdated(why),
                 None => OpenError::Raft(error.to_string()),
             })?;
-        let status = publish_status(&core, &replica, RaftMetrics::new(metrics));
+        let status = publish_status(&core, &replica, metrics);
         let lease = LeaderLease::new(core.clone(), config.election_max);
         tokio::spawn(run_elections(core.clone(), lease.clone()));
         register_log_times(metrics, &opened);
@@ -216,9 +216,7 @@ impl RaftHandle {
             Err(RaftError::APIError(error)) => {
                 return Err(MembershipError::Refused(error.to_string()));
             }
-            Err(RaftError::Fatal(fatal)) => {
-                return Err(MembershipError::Stopped(fatal.to_string()));
-            }
+            Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
         }
         let mut status = self.watch_status();
         let led = status.wait_for(|status| status.leader.is_some());
@@ -317,8 +315,7 @@ impl RaftHandle {
             let index = members.log_id().as_ref().map_or(0, |entry| entry.index);
             (index, members.membership().get_joint_config().len() > 1)
         });
-        let (index, is_joint) =
-            last_change.await.map_err(|fatal| MembershipError::Stopped(fatal.to_string()))?;
+        let (index, is_joint) = last_change.await.map_err(stopped)?;
         // A leader may start the second half only after it has committed an entry of its own term.
         let is_committed = |status: &Status| {
             let committed = status.committed.unwrap_or_default();
@@ -364,7 +361,7 @@ impl RaftHandle {
                 ChangeMembershipError::InProgress(_),
             ))) => Err(MembershipError::Busy),
             Err(RaftError::APIError(error)) => Err(MembershipError::Refused(error.to_string())),
-            Err(RaftError::Fatal(fatal)) => Err(MembershipError::Stopped(fatal.to_string())),
+            Err(RaftError::Fatal(fatal)) => Err(stopped(fatal)),
         }
     }
 
@@ -376,8 +373,7 @@ impl RaftHandle {
 
     /// Asks another voter to take over the leadership. `status` shows whether it does.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MembershipError> {
-        let requested = self.inner.core.trigger().transfer_leader(to.0).await;
-        requested.map_err(|fatal| MembershipError::Stopped(fatal.to_string()))
+        self.inner.core.trigger().transfer_leader(to.0).await.map_err(stopped)
     }
 
     /// Returns the servers that have lost entries which they had acknowledged to this one. This
@@ -532,4 +528,8 @@ fn settings(config: &Config) -> Result<openraft::Config, OpenError> {
         ..openraft::Config::default()
     };
     settings.validate().map_err(|error| OpenError::Raft(error.to_string()))
+}
+
+fn stopped(fatal: Fatal<Types>) -> MembershipError {
+    MembershipError::Stopped(fatal.to_string())
 }

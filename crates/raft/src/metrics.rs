@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -20,35 +19,16 @@ use super::status_watch::StatusWatch;
 /// batch.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Raft's metrics.
-pub(super) struct RaftMetrics {
-    term: Gauge,
-    applied: Gauge,
-    leader_changes: Counter,
-}
-
-impl RaftMetrics {
-    pub(super) fn new(metrics: &Metrics) -> RaftMetrics {
-        RaftMetrics {
-            term: metrics.gauge("raft_term", "Raft's current term"),
-            applied: metrics.gauge("raft_applied_index", "Index of the last applied log entry"),
-            leader_changes: metrics.register_unprefixed(
-                "etcd_server_leader_changes_seen",
-                "Leader changes seen by this server",
-                Counter::default(),
-            ),
-        }
-    }
-
-    fn update(&self, status: &Status) {
-        let gauge = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        self.term.set(gauge(status.term));
-        self.applied.set(gauge(status.applied.map_or(0, |applied| applied.index)));
-    }
-}
-
 /// Publishes the status for as long as Raft runs.
-pub(super) fn publish_status(core: &Core, replica: &Replica, gauges: RaftMetrics) -> StatusWatch {
+pub(super) fn publish_status(core: &Core, replica: &Replica, metrics: &Metrics) -> StatusWatch {
+    let term = metrics.gauge("raft_term", "Raft's current term");
+    let applied = metrics.gauge("raft_applied_index", "Index of the last applied log entry");
+    let leader_changes: Counter = metrics.register_unprefixed(
+        "etcd_server_leader_changes_seen",
+        "Leader changes seen by this server",
+        Counter::default(),
+    );
+
     let (server, data) = (core.server_metrics(), core.data_metrics());
     let replica = replica.clone();
     // openraft has already replayed everything that was known to be committed.
@@ -62,9 +42,10 @@ pub(super) fn publish_status(core: &Core, replica: &Replica, gauges: RaftMetrics
         });
         synced |= status.leader.is_some() && caught_up;
         status.synced = synced;
-        gauges.update(&status);
+        term.set(i64::try_from(status.term).unwrap_or(i64::MAX));
+        applied.set(status.applied.map_or(0, |at| i64::try_from(at.index).unwrap_or(i64::MAX)));
         if status.leader.is_some() && std::mem::replace(&mut led, status.leader) != status.leader {
-            gauges.leader_changes.inc();
+            leader_changes.inc();
         }
         status
     };

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{self, CodecError, PlainId, PlainVote};
 use super::lost_log::LogExtent;
-use crate::storage::wal::Position;
 use crate::types::{LogId, Types, Vote, position};
 
 /// The first byte of every message. A change of the messages needs a new version.
@@ -183,10 +182,9 @@ impl TryFrom<Append> for AppendEntriesRequest<Types> {
     type Error = CodecError;
 
     fn try_from(append: Append) -> Result<Self, CodecError> {
-        let decoded = append.entries.into_iter().map(|(id, payload)| {
-            let Position { index, term } = position(&LogId::from(id));
-            codec::decode_entry(Position { index, term }, payload)
-        });
+        let entries = append.entries.into_iter();
+        let decoded =
+            entries.map(|(id, payload)| codec::decode_entry(position(&id.into()), payload));
         Ok(AppendEntriesRequest {
             vote: append.vote.into(),
             prev_log_id: append.prev.map(LogId::from),
@@ -286,11 +284,7 @@ impl From<&TransferLeaderRequest<Types>> for Transfer {
 
 impl From<Transfer> for TransferLeaderRequest<Types> {
     fn from(transfer: Transfer) -> Self {
-        TransferLeaderRequest::new(
-            transfer.from.into(),
-            transfer.to,
-            transfer.last.map(LogId::from),
-        )
+        Self::new(transfer.from.into(), transfer.to, transfer.last.map(LogId::from))
     }
 }
 

@@ -16,15 +16,14 @@ use super::codec::{CodecError, PlainVote};
 use super::commit_lag::CommitLag;
 use super::lost_log::LogExtent;
 use super::messages::{self, Append, Chunk, ChunkReply, Request, Response, SnapshotId};
+use crate::handle::Core;
 use crate::leader_lease::LeaderLease;
 use crate::storage::log_store::LogStore;
 use crate::storage::open::Storage;
 use crate::storage::snapshot_store::SnapshotStore;
-use crate::storage::state_machine::{SnapshotSource, StateMachine};
+use crate::storage::state_machine::SnapshotSource;
 use crate::storage::wal::FillLevel;
 use crate::types::{Snapshot, SnapshotMeta, Types};
-
-type Core = openraft::Raft<Types, StateMachine>;
 
 /// Why a request failed. Its sender receives the text in `Response::Failed`.
 #[derive(Debug, thiserror::Error)]

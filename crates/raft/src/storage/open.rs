@@ -70,14 +70,8 @@ pub fn open(disk: &Arc<dyn Disk>, config: &Config) -> Result<Storage, OpenError>
     let log = LogStore::new(wal, recovered, lock, config.sizes.cache_bytes)
         .map_err(|error| OpenError::Entries { dir: wal_dir, why: error.to_string() })?;
     let disk_usage = DiskUsage::measure(&**disk, dir, config.sizes.segment_bytes);
-    Ok(Storage {
-        incarnation: mark.incarnation,
-        log,
-        pressure,
-        snapshots,
-        disk: disk.clone(),
-        disk_usage,
-    })
+    let incarnation = mark.incarnation;
+    Ok(Storage { incarnation, log, pressure, snapshots, disk: disk.clone(), disk_usage })
 }
 
 /// Checks that the log continues the snapshot, and that both together reach everything that this
