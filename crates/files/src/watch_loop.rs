@@ -28,8 +28,8 @@ use super::writers;
 
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// Polling interval while the agent waits for its own instances.
-const INSTANCES_POLL: Duration = Duration::from_millis(50);
+/// Polling interval while the agent waits for its first sync or its own instances.
+const SYNC_POLL: Duration = Duration::from_millis(50);
 /// Without a leader, a server writes its files from its own state after this time.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which to check whether an operator has removed a file that the shrink guard holds.
@@ -327,7 +327,9 @@ impl Runner {
     /// Waits for the first sync. A state that was never received must not be taken for an empty
     /// one.
     async fn synced(&self) {
-        self.cluster.until_synced().await;
+        while self.cluster.read(Consistency::Local).await.is_err() {
+            tokio::time::sleep(SYNC_POLL).await;
+        }
         // After a crash, a server's state can be older than its files until there is a leader.
         if self.cluster.cluster_status().raft.is_some() {
             let current = self.cluster.read(Consistency::Linearizable);
@@ -339,7 +341,7 @@ impl Runner {
         self.readiness_gates.wait(Gate::Registered).await;
         let node = Folded::new(self.cluster.name().as_str());
         while !have_probes_run(&node, &self.cluster.snapshot()) {
-            tokio::time::sleep(INSTANCES_POLL).await;
+            tokio::time::sleep(SYNC_POLL).await;
         }
     }
 
