@@ -190,6 +190,9 @@ fn every_tree_is_killed_when_the_agent_is_killed() {
         eventually("the tree has ended", TIMEOUT, || {
             if case.has_tree_ended() { Ok(()) } else { Err(case.agent.read("log")) }
         });
-        case.assert_signalled(&[]);
+        // A watch has a keeper of its own, which may begin an orderly stop before it is killed too.
+        if *config != WATCH {
+            case.assert_signalled(&[]);
+        }
     });
 }
