@@ -30,6 +30,7 @@ mod stand_in;
 mod template;
 #[cfg(test)]
 mod tests;
+mod tried_commands;
 mod watch_loop;
 mod writers;
 
@@ -54,6 +55,7 @@ use prefix::PrefixJob;
 use readiness::Readiness;
 use reload::{ReloadHandle, Reloads};
 use template::TemplateJob;
+use tried_commands::TriedCommands;
 use watch_loop::{FileJob, Runner};
 
 pub use config::{
@@ -76,6 +78,7 @@ pub struct Files {
     scratch_dir: PathBuf,
     readiness: Readiness,
     reloads: Reloads,
+    tried: TriedCommands,
     running: BTreeMap<PathBuf, Running>,
     progress: watch::Sender<Progress>,
     renders: Renders,
@@ -108,6 +111,7 @@ pub fn start(
         readiness: Readiness::new(&context.readiness_gates, &context.shutdown),
         reloads: Reloads::new(cluster, context, &file_metrics, &progress),
         context: context.clone(),
+        tried: TriedCommands::open(config.data_dir.as_deref()),
         file_metrics,
         environment: Arc::new(environment_of(cluster, config.datacenter)),
         scratch_dir: config.data_dir.unwrap_or_else(std::env::temp_dir),
@@ -116,6 +120,7 @@ pub fn start(
         renders: Renders::default(),
     };
     files.run_all(wanted);
+    files.tried.is_first_start = false;
     Ok(files)
 }
 
@@ -183,8 +188,15 @@ impl Files {
                 let scratch_dir = spec.check.as_ref().map(|_| self.scratch_dir.clone());
                 let environment = self.environment.clone();
                 let job = TemplateJob::new(spec, template, environment, marked, scratch_dir);
-                let reload_handle = self.reloads.handle(spec.reload.as_ref(), pending_reload);
-                let runner = self.runner(&spec.destination, spec.wait, reload_handle, &stop);
+                let reload_handle =
+                    self.reload_handle(&spec.destination, spec.reload.as_ref(), pending_reload);
+                let runner = self.runner(
+                    &spec.destination,
+                    spec.wait,
+                    spec.check.as_ref(),
+                    reload_handle,
+                    &stop,
+                );
                 self.spawn("files-template", runner, job)
             }
             Definition::ForEach(spec, each, content) => {
@@ -197,14 +209,26 @@ impl Files {
                     environment: self.environment.clone(),
                     min_instances: spec.guard.min_instances,
                 };
-                let runner = self.runner(&spec.destination, spec.wait, reload_handle, &stop);
+                let runner = self.runner(
+                    &spec.destination,
+                    spec.wait,
+                    spec.check.as_ref(),
+                    reload_handle,
+                    &stop,
+                );
                 self.spawn("files-for-each", runner, ForEachJob { templates, writer })
             }
             Definition::Prefix(spec) => {
                 let PrefixSpec { directory, attributes, check, reload, .. } = spec.clone();
                 let (writer, reload_handle) =
                     self.writer(directory, attributes, check, reload.as_ref());
-                let runner = self.runner(&spec.directory, spec.wait, reload_handle, &stop);
+                let runner = self.runner(
+                    &spec.directory,
+                    spec.wait,
+                    spec.check.as_ref(),
+                    reload_handle,
+                    &stop,
+                );
                 self.spawn("files-prefix", runner, PrefixJob::new(&spec.prefix, writer))
             }
         };
@@ -219,26 +243,45 @@ impl Files {
         reload: Option<&ReloadSpec>,
     ) -> (DirectoryWriter, Option<ReloadHandle>) {
         let pending_reload = PendingReload::for_directory(&root, &self.scratch_dir);
+        let reload_handle = self.reload_handle(&root, reload, pending_reload.clone());
         let writer = DirectoryWriter {
-            pending_reload: reload.map(|_| pending_reload.clone()),
+            pending_reload: reload.map(|_| pending_reload),
             scratch_dir: check.as_ref().map(|_| self.scratch_dir.clone()),
             directory: None,
             root,
             attributes,
             check,
         };
-        (writer, self.reloads.handle(reload, pending_reload))
+        (writer, reload_handle)
+    }
+
+    /// A new reload is due at once. Its mark keeps it due until it succeeds.
+    fn reload_handle(
+        &mut self,
+        path: &Path,
+        spec: Option<&ReloadSpec>,
+        pending: PendingReload,
+    ) -> Option<ReloadHandle> {
+        if let Some(untried) = self.tried.untried(path, "reload", &spec?.action.describe())
+            && (!path.exists() || pending.mark(None).is_ok())
+        {
+            untried.record();
+        }
+        self.reloads.handle(spec, pending)
     }
 
     fn runner(
         &self,
         path: &Path,
         wait: Wait,
+        check: Option<&Argv>,
         reload_handle: Option<ReloadHandle>,
         stop: &Shutdown,
     ) -> Runner {
         let file = path.display().to_string();
+        let untried = check.and_then(|argv| self.tried.untried(path, "check", &argv.join(" ")));
         Runner {
+            new_check: check.cloned().zip(untried),
             subject: subject(&file),
             wait,
             cluster: self.cluster.clone(),

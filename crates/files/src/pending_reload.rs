@@ -13,7 +13,7 @@ use super::old_text;
 
 /// Marks that a reload is pending: a hidden file beside the one that changed. It holds the checksum
 /// of the old text, or nothing. It is not synced: a power loss that removes it has also restarted the
-/// app that would be reloaded. The installer creates marks too, to have a changed command run.
+/// app that would be reloaded.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PendingReload {
     beside: PathBuf,

@@ -51,12 +51,15 @@ fn send(signal: Signal, pid_file: &Path) -> Result<String, CommandError> {
 impl ReloadSpec {
     /// Returns the title of the reload in `status`: its name, its command or its pid file.
     pub(super) fn title(&self) -> String {
-        match (&self.name, &self.action) {
-            (Some(name), _) => name.clone(),
-            (None, ReloadAction::Command(argv)) => argv.join(" "),
-            (None, ReloadAction::Signal { signal, pid_file }) => {
-                format!("{signal} {}", pid_file.display())
-            }
+        self.name.clone().unwrap_or_else(|| self.action.describe())
+    }
+}
+
+impl ReloadAction {
+    pub(super) fn describe(&self) -> String {
+        match self {
+            ReloadAction::Command(argv) => argv.join(" "),
+            ReloadAction::Signal { signal, pid_file } => format!("{signal} {}", pid_file.display()),
         }
     }
 }

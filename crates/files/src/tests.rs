@@ -14,6 +14,7 @@ mod replacement;
 mod rollback;
 mod start;
 mod template;
+mod tried_commands;
 mod update;
 
 use std::fs;

@@ -10,12 +10,12 @@ use tokio::time::{Instant, sleep_until};
 
 use remora_cluster::{Cluster, Consistency};
 use remora_lifecycle::{Backoff, Gate, Level, ReadinessGates, Shutdown, StatusBoard};
-use remora_model::Folded;
+use remora_model::{Folded, limits};
 use remora_registration::{app_instances, have_probes_run};
 use remora_replica::Watch;
 use remora_state::{State, Topic};
 
-use super::config::{Attributes, Wait};
+use super::config::{Argv, Attributes, Wait};
 use super::debounce::Debounce;
 use super::error::WriteError;
 use super::host::{Destinations, ReadFiles};
@@ -24,7 +24,8 @@ use super::progress::{Obstacle, OpenUpdate, Outdated, Progress};
 use super::readiness::ReadinessGuard;
 use super::reload::{PendingWrite, ReloadHandle, Rollback};
 use super::renders::Render;
-use super::writers;
+use super::tried_commands::Untried;
+use super::{command, writers};
 
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -117,6 +118,7 @@ pub(super) struct Runner {
     /// Held until the job has succeeded once.
     pub(super) unwritten: Option<ReadinessGuard>,
     pub(super) reload_handle: Option<ReloadHandle>,
+    pub(super) new_check: Option<(Argv, Untried)>,
     pub(super) progress: watch::Sender<Progress>,
     pub(super) update: Option<OpenUpdate>,
     pub(super) render: Arc<Render>,
@@ -152,7 +154,10 @@ impl Runner {
         loop {
             let Some(state) = stop.or(self.state(&topics)).await else { return };
             let begun = Instant::now();
-            let Some(report) = job.act(&state, &stop).await else { return };
+            let Some(mut report) = job.act(&state, &stop).await else { return };
+            if self.new_check.is_some() && report.result.outdated().is_none() {
+                stop.or(self.try_new_check(job.destinations().0, &mut report)).await;
+            }
             self.metrics.durations.observe(begun.elapsed().as_secs_f64());
             self.destinations = Destinations::default();
             if report.result.outdated().is_none() || job.writes_partially() {
@@ -201,6 +206,21 @@ impl Runner {
                 return;
             }
         }
+    }
+
+    /// Runs a new check on one of the files, unless it has just accepted new text.
+    async fn try_new_check(&mut self, files: Vec<PathBuf>, report: &mut RunReport) {
+        let Some(((check, untried), file)) = self.new_check.as_ref().zip(files.first()) else {
+            return;
+        };
+        if report.written == 0
+            && let Err(error) = command::run(check, Some(file), limits::CHECK_TIMEOUT).await
+        {
+            report.result = RunResult::Failed(format!("the new check refused the file: {error}"));
+            return;
+        }
+        untried.record();
+        self.new_check = None;
     }
 
     async fn record_destinations(&mut self, (paths, attributes): (Vec<PathBuf>, Attributes)) {

@@ -188,35 +188,6 @@ destinations() { # CONFIG
     section templates "$1" | sed -n 's#^[ -]*destination: /#/#p'
 }
 
-# Prints each rendered file or directory that has a reload, a tab, and the settings of that reload.
-reloads() { # CONFIG
-    { section reloads "$1" && section 'templates|files' "$1"; } | awk '
-        function flush() {
-            if (path && reload) print path "\t" reload named[name]
-            path = reload = name = ""
-        }
-        /^[a-z]/ { flush(); is_named = /^reloads/; indent = 0; next }
-        !NF { next }
-        { match($0, is_named ? "^ *" : "^ *(- +)?"); if (!indent) indent = RLENGTH; text = substr($0, RLENGTH + 1) }
-        RLENGTH == indent { if ($1 == "-") flush(); key = value = text; sub(/:.*/, "", key); sub(/^[^:]*: */, "", value) }
-        is_named { named[key] = named[key] " " text; next }
-        key ~ /^(destination|directory)$/ { path = value }
-        key == "reload" { reload = reload " " text; name = value }
-        END { flush() }'
-}
-
-# A mistake in a new command must not wait for the next change of its file. The agent runs the reloads
-# that have this mark, and would return to the text in the copy.
-mark_changed_reloads() {
-    # shellcheck disable=SC2016 # The inner shell expands it.
-    reloads remora.yaml | grep -vxFe "$(reloads $etc/remora.yaml)" | cut -f 1 | runuser -u remora -- sh -c '
-        while IFS= read -r path; do
-            mark=${path%/*}/.${path##*/}.remora-reload
-            [ ! -d "$path" ] || touch "$path/.remora-reload"
-            [ ! -f "$path" ] || [ -e "$mark" ] || { cp -p "$path" "$mark-old" && touch "$mark"; }
-        done' || echo "a changed command is not tried until its file changes" >&2
-}
-
 # The copy outlasts an interrupted run, whose files may be the broken ones.
 save_previous() {
     [ ! -d $previous ] || return 0
@@ -345,7 +316,6 @@ was_running=
 ! is_running || was_running=yes
 # shellcheck disable=SC2086 # $secrets is a list.
 if [ -n "$was_running" ] && any_differs $secrets templates/* remora.yaml; then save_previous; fi
-mark_changed_reloads
 copy_files
 update_polkit
 systemctl is-enabled --quiet remora || systemctl enable --quiet remora
