@@ -36,6 +36,7 @@ from kubernetes_tests.runner import Scenario, run_scenarios
 # The longest first, so that the jobs finish at about the same time.
 SCENARIOS: dict[str, Scenario] = {
     "parity": parity.parity,
+    "restart-alone": parity.restart_alone,
     "docs": page.docs,
     "scaling": servers.scaling,
     "inject": injection.inject,

@@ -218,6 +218,18 @@ def parity(namespace: Namespace) -> None:
     run_table(namespace, (1, 3), list(DISRUPTIONS))
 
 
+def restart_alone(namespace: Namespace) -> None:
+    """A pod stays in its Service if its sidecar restarts while the servers are down."""
+    release = Release(namespace)
+    release.install(replicas=1, inject={"enabled": True})
+    app = App(namespace, 1)
+    app.create()
+    app.wait_for_pods(1)
+    release.scale(0)
+    restart_sidecar(app)
+    app.wait_for_pods(1)
+
+
 def sample(namespace: Namespace) -> None:
     """The row that needs both the sidecar's readiness probe and the draining of open requests."""
     run_table(namespace, (1,), ["roll to a slow start"])

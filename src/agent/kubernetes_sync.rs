@@ -15,7 +15,6 @@ use remora_kubernetes::{
 };
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_model::{CheckDef, CheckKind, Folded, limits};
-use remora_proxy::TERMINATING;
 use remora_registration::{Registration, RegistrationError, SERVERS};
 use remora_state::State;
 
@@ -137,7 +136,7 @@ impl KubernetesSync {
 
 /// Returns the critical check that an instance has while its endpoint is not ready.
 fn unready_check(instance: &Instance) -> CheckDef {
-    let name = if instance.is_draining { TERMINATING } else { "Not ready in Kubernetes" };
+    let name = if instance.is_draining { CheckDef::TERMINATING } else { "Not ready in Kubernetes" };
     CheckDef::new(&format!("kubernetes:{}", instance.def.id), name, CheckKind::Static)
 }
 

@@ -153,6 +153,20 @@ fn a_pod_is_ready_from_the_first_time_that_its_instances_pass() {
 }
 
 #[test]
+fn a_latch_keeps_only_its_own_pod_ready_through_a_restart_without_servers() {
+    let mut server = Agent::start(AgentSpec::server("server"));
+    let mut pod = Agent::start(AgentSpec::edge("pod", vec![server.spec.loopback.peer()]));
+    let probe = |uid| format!("POD_UID={uid} remora ready --instances --latch latch");
+    run_ok(&pod, &(probe(1) + " --wait"));
+    server.kill();
+    pod.kill();
+    fails(&pod, &probe(1));
+    pod.launch_again();
+    run_ok(&pod, &(probe(1) + " --wait"));
+    assert!(fails(&pod, &probe(2)).1.contains("not ready"));
+}
+
+#[test]
 fn calls_reach_an_only_instance_that_has_restarted_or_is_drained() {
     let spec = AgentSpec::server("host").with_args(&["--sidecar"]);
     let ip = spec.loopback.0;

@@ -72,15 +72,22 @@ The app starts once the agent has joined. The agent's API listens on loopback on
     {{- else }}
     - { name: REMORA_JOIN_TOKEN, valueFrom: { secretKeyRef: { name: {{ quote $v.names.edgeSecret }}, key: token } } }
     {{- end }}
+    - { name: POD_UID, valueFrom: { fieldRef: { fieldPath: metadata.uid } } }
     {{- range $env }}
     - {{ toJson . }}
     {{- end }}
+  {{- if regexMatch `:v?0\.[0-2](\.[^/]*)?$` (include "remora.image" $v.image) }}
+  {{- /* These releases lack the flags below. */}}
   startupProbe: { exec: { command: [/remora, ready] }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 300 }
+  {{- else }}
+  {{- /* The latches outlast a restart of the container, after which the servers may be unreachable. */}}
+  startupProbe: { exec: { command: [/remora, ready, --latch=/dev/shm/remora-started] }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 300 }
   {{- /*
   An update keeps the old pods until callers find the new ones. --wait reports that at once, in spite of the long period.
   The threshold is never reached: no later trouble of the agent may take a serving pod out of its Kubernetes Services.
   */}}
-  readinessProbe: { exec: { command: [/remora, ready, --instances, --wait=30s] }, periodSeconds: 30, timeoutSeconds: 35, failureThreshold: 1000000 }
+  readinessProbe: { exec: { command: [/remora, ready, --instances, --wait=30s, --latch=/dev/shm/remora-ready] }, periodSeconds: 30, timeoutSeconds: 35, failureThreshold: 1000000 }
+  {{- end }}
   lifecycle: { preStop: { exec: { command: [/remora, drain] } } }
   resources: {{ toJson $v.sidecar.resources }}
   securityContext: {{ toJson $security }}

@@ -242,6 +242,13 @@ impl CheckDef {
     pub const DRAINING: &str = "agentDraining";
     /// The same after `remora drain`, which precedes the stop of an app by its scheduler.
     pub const DRAINED: &str = "agentDrained";
+    /// The name of the same check for a pod that is synced from Kubernetes.
+    pub const TERMINATING: &str = "Terminating in Kubernetes";
+
+    /// Returns whether this check withdraws an app that still serves until its scheduler stops it.
+    pub fn is_drained(&self) -> bool {
+        &*self.id == CheckDef::DRAINED || &*self.name == CheckDef::TERMINATING
+    }
 
     /// Returns whether this is a maintenance check. An agent other than the node's own registers
     /// such a check through the catalog. The catalog has no check kinds, so the id is tested too.

@@ -45,5 +45,4 @@ pub use config::{
 pub use listener::services::DnsZone;
 pub use manager::{BoundUpstreams, EjectionError, Error, ListenerResources, Proxy, bind, start};
 pub use message::head::is_reserved_header;
-pub use upstream::discovery::TERMINATING;
 pub use upstream::traffic::Traffic;

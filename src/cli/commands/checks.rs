@@ -61,11 +61,11 @@ fn state(check: &Check) -> &'static str {
 /// The checks that don't pass, and whether ACLs may have hidden some.
 type Failing = (Vec<Document<Check>>, Visibility);
 
-/// Returns the failing checks of the whole cluster. Fails if the list is empty and ACLs may have
-/// filtered it.
+/// Returns the failing checks of the whole cluster. Fails if ACLs may have hidden every check.
 async fn failing_in_cluster(api: &Client) -> Result<Failing> {
     let mut checks = visibility::note_age(api, api.failing_checks().await?);
     let mut own = visibility::own_checks(api).await?;
+    let sees_own_checks = !own.is_empty();
     // A row of the catalog has more fields, so it stays if it is current.
     checks.items.retain(|row| match own.get(&row.id).filter(|it| it.node == row.node) {
         Some(latest) => latest.status == row.status && own.remove(&row.id).is_some(),
@@ -76,7 +76,9 @@ async fn failing_in_cluster(api: &Client) -> Result<Failing> {
     if checks.visibility == Visibility::Complete {
         checks.visibility = visibility::of_catalog(api, checks.visibility).await;
     }
-    if let Some(why) = checks.visibility.why().filter(|_| checks.items.is_empty()) {
+    if let Some(why) =
+        checks.visibility.why().filter(|_| checks.items.is_empty() && !sees_own_checks)
+    {
         return Err(anyhow!("no checks are shown: {why}").into());
     }
     visibility::warn("failing checks", checks.visibility);

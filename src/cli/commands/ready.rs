@@ -1,6 +1,8 @@
 //! `remora ready`: reports through its exit code whether the agent is ready.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use std::{env, fs};
 
 use anyhow::anyhow;
 use tokio::time::sleep;
@@ -27,6 +29,10 @@ pub(in crate::cli) struct Args {
     /// Also require that the agent's instances have become healthy, as a pod's readiness probe
     #[arg(long)]
     instances: bool,
+    /// Record the first success of the pod `$POD_UID` in this file. From then on, only require that the
+    /// agent responds
+    #[arg(long, value_name = "FILE")]
+    latch: Option<PathBuf>,
     #[command(flatten)]
     api: ApiArgs,
 }
@@ -45,6 +51,12 @@ pub(super) async fn run(args: &Args) -> Result {
 /// Polls the agent once.
 async fn check(args: &Args) -> Result {
     let api = args.api.open()?;
+    // Pods with `hostIPC` share /dev/shm, so the file alone proves nothing.
+    let pod = env::var("POD_UID").unwrap_or_default();
+    if args.latch.as_ref().is_some_and(|file| fs::read_to_string(file).is_ok_and(|it| it == pod)) {
+        api.probe_failures(Probe::WithoutLeader).await?;
+        return Ok(());
+    }
     // The agent can serve its app even while the cluster has no leader. A server passes the first
     // probe before it has registered.
     let instances = args.instances.then_some(Probe::Instances);
@@ -52,6 +64,11 @@ async fn check(args: &Args) -> Result {
         if let Some(failed) = api.probe_failures(probe).await? {
             return Err(anyhow!("not ready: {}", failed.join("; ")).into());
         }
+    }
+    if let Some(file) = &args.latch
+        && let Err(error) = fs::write(file, pod)
+    {
+        note!("remora: cannot write {}: {error}", file.display());
     }
     Ok(())
 }

@@ -79,10 +79,11 @@ pub(in crate::cli) async fn instances(
 /// Like [`instances`], with the latest results of the agent's own checks.
 pub(in crate::cli) async fn latest_instances(api: &Client, service: &str) -> Result<Instances> {
     let (mut instances, own) = (instances(api, service, None).await?, own_checks(api).await?);
-    for entry in &mut instances.items {
+    let node = own.values().next().map(|check| &check.node);
+    for entry in instances.items.iter_mut().filter(|entry| Some(&entry.node.name) == node) {
         let mut json = entry.json();
         for (at, check) in entry.checks.iter().enumerate() {
-            if let Some(latest) = own.get(&check.id).filter(|it| it.node == check.node) {
+            if let Some(latest) = own.get(&check.id) {
                 json["Checks"][at]["Status"] = latest.status.as_str().into();
                 json["Checks"][at]["Output"] = latest.output.as_str().into();
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use remora_lifecycle::{Level, Shutdown, StatusBoard};
-use remora_model::{CheckDef, Endpoint, Folded, Health, Locality};
+use remora_model::{Endpoint, Folded, Health, Locality};
 use remora_replica::Watch;
 use remora_state::{NotHeld, State, Topic};
 
@@ -17,8 +17,6 @@ use crate::balance::{Distance, Tier};
 use crate::config;
 use crate::message::failure::Failure;
 
-/// The name of the check of a synced pod that is drained, like a node with `CheckDef::DRAINED`.
-pub const TERMINATING: &str = "Terminating in Kubernetes";
 /// Each this many instances add a millisecond to the time between two rebuilds of a set.
 const INSTANCES_PER_MILLISECOND: usize = 100;
 const MAX_REBUILD_INTERVAL: Duration = Duration::from_millis(200);
@@ -148,7 +146,6 @@ pub(crate) fn healthy_instances(
     }
     let own = state.node(own_node.as_str()).and_then(|node| Locality::of(&node.def.meta));
     let targets = upstream.targets();
-    let is_drain = |def: &CheckDef| &*def.id == CheckDef::DRAINED || &*def.name == TERMINATING;
     let (mut instances, mut drained) = (Instances::default(), Vec::new());
     for (priority, target) in targets.iter().enumerate() {
         let remote = match linked_catalog(state, target) {
@@ -171,7 +168,7 @@ pub(crate) fn healthy_instances(
             let is_local = remote.is_none() && view.instance.node == *own_node;
             let is_healthy = view.health() != Health::Critical;
             let mut failing = view.all_checks().filter(|it| it.status == Health::Critical);
-            if (is_healthy || failing.all(|it| is_drain(&it.def)))
+            if (is_healthy || failing.all(|it| it.def.is_drained()))
                 && let Some(mut endpoint) = view.endpoint(is_local)
             {
                 if remote.is_some() {
