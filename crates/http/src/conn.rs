@@ -7,6 +7,7 @@ pub mod h2_authority;
 pub mod h2_path;
 mod h2_rewrite;
 pub mod inline_executor;
+mod linger;
 mod read_buffer;
 pub mod timeouts;
 pub mod work;

@@ -303,6 +303,7 @@ where
             }
         }
     }
+    timer.stop();
     both.connection.as_mut().graceful_shutdown();
     work.finish(&mut both).await
 }

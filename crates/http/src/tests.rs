@@ -218,6 +218,36 @@ async fn an_unread_body_is_drained_and_the_connection_reused() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_early_response_reaches_a_client_that_reads_only_after_sending() {
+    let _hold = hold_clock();
+    let (addr, _context) = serving(Limits { header_bytes: 8192, ..Limits::default() }).await;
+    let body = vec![b'x'; 32 << 20];
+    let framings = [
+        format!("Content-Length: {}\r\n\r\n", body.len()),
+        format!("Expect: 100-continue\r\nContent-Length: {}\r\n\r\n", body.len()),
+        format!("Transfer-Encoding: chunked\r\n\r\n{:x}\r\n", body.len()),
+    ];
+    for (headers, status) in [
+        ("Host: localhost", 200),
+        ("Host: localhost\r\nOrigin: http://other.example", 403),
+        ("Host: other.example", 421),
+        ("Host: a\r\nHost: b", 400),
+        ("not a header", 400),
+        (&format!("X: {}", "x".repeat(20_000)), 431),
+    ] {
+        for framing in &framings {
+            let mut stream = TcpStream::connect(addr).await.unwrap();
+            let head = format!("PUT /a HTTP/1.1\r\n{headers}\r\n{framing}");
+            stream.write_all(head.as_bytes()).await.unwrap();
+            stream.write_all(&body).await.unwrap_or_else(|why| panic!("{status} {framing}: {why}"));
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            assert!(response.contains(&format!("HTTP/1.1 {status}")), "{framing}: {response}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn incomplete_and_oversized_headers_close_the_connection() {
     let limits = Limits { header_timeout: Duration::from_millis(100), ..Limits::default() };

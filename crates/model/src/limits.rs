@@ -174,6 +174,8 @@ pub const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for draining an unread request body before the response is sent. In the proxy, it is the
 /// longest pause in such a body after the upstream has responded.
 pub const REJECTED_BODY_DRAIN: Duration = Duration::from_millis(250);
+/// The longest pause of a client that goes on sending after its last response.
+pub const HTTP_LINGER: Duration = Duration::from_secs(2);
 /// Grace period for HTTP requests in flight when the agent shuts down.
 pub const HTTP_DRAIN: Duration = Duration::from_secs(5);
 /// Grace period at shutdown for an HTTP connection on which no request is being processed: for

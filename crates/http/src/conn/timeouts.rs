@@ -16,6 +16,7 @@ use remora_model::limits;
 use remora_net::Connection;
 
 use super::h2_authority::Reader;
+use super::linger::Linger;
 use super::read_buffer::{Arrival, ReadBuffer};
 use super::write_buffer::WriteBuffer;
 use crate::target::Targets;
@@ -51,6 +52,8 @@ struct State {
     multiplexed: bool,
     /// The connection is closed as soon as the client does not keep up.
     is_evicted: bool,
+    /// The connection is closed without waiting for a client that may still be sending.
+    closes_at_once: bool,
     /// Woken at the end of a request, and by an eviction.
     waker: Option<Waker>,
 }
@@ -67,6 +70,7 @@ impl ConnectionTimer {
             quiet_since: now,
             multiplexed: false,
             is_evicted: false,
+            closes_at_once: false,
             waker: None,
         })))
     }
@@ -115,6 +119,12 @@ impl ConnectionTimer {
         }
         state.waker = Some(cx.waker().clone());
         Poll::Pending
+    }
+
+    /// Records that the agent stops. An idle connection must not delay that.
+    pub fn stop(&self) {
+        let mut state = self.0.lock();
+        state.closes_at_once = state.requests == 0 || state.multiplexed;
     }
 
     /// Makes a blocked write fail, which closes the connection and frees its unsent response.
@@ -187,6 +197,7 @@ pub struct TimedStream {
     /// Set if the client closes its side while a request is in flight. hyper sees the end of the
     /// stream when this timer fires, or earlier.
     half_closed: Option<Pin<Box<Sleep>>>,
+    linger: Option<Linger>,
 }
 
 impl TimedStream {
@@ -200,6 +211,7 @@ impl TimedStream {
             timer,
             last_read: Instant::now(),
             half_closed: None,
+            linger: None,
         }
     }
 
@@ -267,9 +279,15 @@ impl AsyncWrite for TimedStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let TimedStream { stream, write_buffer, .. } = self.get_mut();
-        ready!(write_buffer.poll_out(stream, cx))?;
-        Pin::new(stream).poll_shutdown(cx)
+        let TimedStream { stream, write_buffer, timer, linger, .. } = self.get_mut();
+        if linger.is_none() {
+            ready!(write_buffer.poll_out(stream, cx))?;
+            ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
+        }
+        if timer.0.lock().closes_at_once {
+            return Poll::Ready(Ok(()));
+        }
+        linger.get_or_insert_with(Linger::begin).poll(stream, cx).map(Ok)
     }
 
     /// With vectored writes, h2 flushes before the end of a response whose message has 256 bytes or
