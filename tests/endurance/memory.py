@@ -79,8 +79,9 @@ class Pools:
             self.stall("GET", "/livez")
 
     def block_queries(self):
+        index = self.agent.call("GET", "/v1/kv/missing").headers.get("x-consul-index", 1)
         for number in range(400):
-            self.hold("GET", f"/v1/kv/{number}{'k' * 8 * KIB}?index={1 << 60}&wait=10m")
+            self.hold("GET", f"/v1/kv/{number}{'k' * 8 * KIB}?index={index}&wait=10m")
 
     def open_watches(self):
         for stream in range(16):

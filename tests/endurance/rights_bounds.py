@@ -83,12 +83,18 @@ def hold_requests(method, path, body, agent, token):
     wait_until("it is admitted again", lambda: agent.must("GET", short, token=token))
 
 
+def hold_blocking_queries(agent, token):
+    path = "/v1/catalog/nodes"
+    index = agent.must("GET", path, token=token).headers["x-consul-index"]
+    hold_requests("GET", f"{path}?index={index}", None, agent, token)
+
+
 LOADS = {
     # First, because the next two leave their tables full.
     "log": write_to_log,
     "leases": grant_leases,
     "queries": create_queries,
-    "blocking": partial(hold_requests, "GET", "/v1/catalog/nodes?index=999999", None),
+    "blocking": hold_blocking_queries,
     "watch": partial(hold_requests, "GET", "/v1/watch?service=db", None),
     "status": partial(hold_requests, "GET", "/status/stream", None),
     "keys": partial(hold_requests, "GET", "/status/keys?prefix=a&wait=0", None),

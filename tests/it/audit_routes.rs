@@ -330,7 +330,11 @@ fn abandoned_requests_have_lines() {
     for agent in fixture.both() {
         let address = agent.spec.loopback.http();
         let key = format!("web/waited/{}", agent.spec.name);
-        let query = sample("GET", &format!("/v1/kv/{key}?index=99999999"), &Value::Null);
+        let client = agent.client().with_token(app);
+        client.put(&format!("/v1/kv/{key}"), "").unwrap();
+        let current = client.get(&format!("/v1/kv/{key}")).unwrap();
+        let index = current.header("x-consul-index").unwrap();
+        let query = sample("GET", &format!("/v1/kv/{key}?index={index}"), &Value::Null);
         let waiting = query.open(&address, app);
         for number in 0..40 {
             let key = format!("web/left/{}/{number}", agent.spec.name);
@@ -344,7 +348,8 @@ fn abandoned_requests_have_lines() {
             reset(connection);
         }
         reset(waiting);
-        let line = fixture.line(agent, |line| line["keys"] == json!([key]));
+        let line =
+            fixture.line(agent, |line| line["keys"] == json!([key]) && line["status"] != 200);
         assert_eq!((&line["status"], &line["abandoned"]), (&json!(499), &json!(true)), "{line}");
     }
     let written = server.client().with_token(manager).get("/v1/kv/web/left/?keys").unwrap().json();

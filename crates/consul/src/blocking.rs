@@ -16,7 +16,7 @@ pub mod rights;
 #[cfg(test)]
 mod tests;
 
-use std::future::Future;
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +45,9 @@ pub use cached_query::QueryIndex;
 /// How long catalog and health queries wait for a leader before they use the local state. They keep
 /// waiting while the agent is in contact with a leader.
 const CATALOG_LEADER_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a query waits for an index that it has from an agent that is ahead.
+const CATCH_UP: Duration = Duration::from_secs(2);
 
 /// How a read behaves without a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,10 +131,27 @@ pub async fn read(
         }
         state.identity().lineage != lineage || (now.index > asked && !still_missing)
     };
-    let state = wait(frontend, &mut watch, End::new(class, options), done).await?;
+    let state = tokio::select! {
+        state = wait(frontend, &mut watch, End::new(class, options), done) => state?,
+        () = until_caught_up(&frontend.cluster, first, options) => frontend.cluster.snapshot(),
+    };
     let known_leader = frontend.cluster.cluster_status().leader.is_some();
     let freshness = freshness(frontend, class, options, mark(&state).index, known_leader);
     Ok(View { state, freshness })
+}
+
+/// Ends the wait of a client whose index is above the `current` one, once this agent is known not to
+/// lag. That index may be from Consul or a reinstalled cluster, and never be reached. A lower index in
+/// the response makes the client start over.
+async fn until_caught_up(cluster: &Cluster, current: QueryIndex, options: &Options) {
+    // An index of 0 is sent as 1.
+    if current.index.max(1) >= options.index {
+        return pending().await;
+    }
+    sleep(CATCH_UP).await;
+    while Box::pin(cluster.read(Consistency::Linearizable)).await.is_err() {
+        sleep(CATCH_UP).await;
+    }
 }
 
 /// Like [`read`], but ignores `?index`: it never waits for a change.

@@ -106,6 +106,7 @@ pub async fn read(
         tokio::select! {
             waited = wait(frontend, &entry, seen, options.index, end) => waited?,
             () = wait_for_rights(frontend, &entry, seen, &mut rights) => {}
+            () = super::until_caught_up(&frontend.cluster, seen.mark, options) => {}
         }
         cache_hit = false;
         evaluated = frontend.cache.newest(&entry)?;

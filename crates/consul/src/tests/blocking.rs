@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, advance, sleep};
+use tokio::time::{Instant, sleep};
 
 use super::{Api, TestResponse};
 
@@ -70,17 +70,33 @@ async fn a_query_gives_up_after_its_wait_and_a_sixteenth_at_most() {
     let api = Api::new();
     api.put("/v1/kv/a", "1").await;
     let index = api.get("/v1/kv/a").await.index();
-    for (asked, answered) in [(index, index), (index + 1000, index)] {
-        let path = format!("/v1/kv/a?index={asked}&wait=16s");
-        let task = waiting(&api, path).await;
-        advance(Duration::from_secs(20)).await;
-        let (reply, took) = task.await.expect("no panic");
-        assert_eq!((reply.status, reply.index()), (200, answered));
-        assert!(took >= Duration::from_secs(16), "{took:?}");
-    }
+    let task = waiting(&api, format!("/v1/kv/a?index={index}&wait=16s")).await;
+    let (reply, took) = task.await.expect("no panic");
+    assert_eq!((reply.status, reply.index()), (200, index));
+    assert!(took >= Duration::from_secs(16), "{took:?}");
     assert_eq!(crate::blocking::jittered(Duration::from_secs(16), 1.0).as_secs(), 17);
     let at_once = api.get(&format!("/v1/kv/a?index={}&wait=60s", index - 1)).await;
     assert_eq!(at_once.index(), index);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_index_of_another_cluster_returns_once_the_agent_is_known_to_be_current() {
+    let api = Api::new();
+    api.put("/v1/kv/a", "1").await;
+    let routes = "kv/a? kv/missing? kv/?recurse& health/service/web? health/state/any? catalog/nodes? \
+                  catalog/services? catalog/node/n? session/list? query?";
+    for route in routes.split(' ') {
+        for mode in ["stale&", "consistent&", ""] {
+            let task = waiting(&api, format!("/v1/{route}{mode}index=5000000")).await;
+            api.cluster.cut(true);
+            sleep(Duration::from_secs(3)).await;
+            assert!(!task.is_finished(), "{route}{mode}: the agent may only lag");
+            api.cluster.cut(false);
+            let (reply, took) = task.await.unwrap();
+            assert!(reply.index() < 100 && took.as_secs() < 15, "{route}{mode}: {took:?}");
+            sleep(Duration::from_secs(2)).await;
+        }
+    }
 }
 
 fn instance(port: u16, status: &str) -> String {
@@ -148,8 +164,6 @@ async fn leader_loss_ends_queries_that_need_a_leader() {
     ] {
         led.push(kv_query(&api, path).await.1);
     }
-    // The index is from another agent, which is ahead of this one.
-    led.push(waiting(&api, "/v1/kv/lock?index=1000&wait=60s".to_owned()).await);
     for path in ["/v1/kv/lock?stale", "/v1/catalog/nodes"] {
         alone.push(kv_query(&api, path).await.1);
     }
