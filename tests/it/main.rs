@@ -55,6 +55,7 @@ mod logging;
 mod logins;
 mod membership;
 mod names;
+mod nomad_requests;
 mod open_streams;
 mod operate;
 mod peer_auth;

@@ -35,7 +35,7 @@ pub fn bind(
         names.extend(compute_name(rule, claims)?.map(|name| (rule.bind_type.word(), name)));
     }
     let mut binding = Binding::default();
-    for (kind, name) in names {
+    for (kind, name) in names.clone() {
         let links = &mut binding.links;
         match BindType::of(kind) {
             Some(BindType::Service | BindType::TemplatedPolicy) => {
@@ -53,7 +53,11 @@ pub fn bind(
             None => {}
         }
     }
-    Ok((binding != Binding::default()).then_some(binding))
+    let is_bound = binding != Binding::default();
+    if !is_bound && !names.is_empty() {
+        tracing::warn!(method, missing = ?names, "a login is bound only to what does not exist");
+    }
+    Ok(is_bound.then_some(binding))
 }
 
 /// Returns the name that a rule binds to, or `None` if a claim in it is absent or empty: without

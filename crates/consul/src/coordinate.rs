@@ -54,7 +54,7 @@ pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let node = fields.string(&["Node"])?;
     fields.string(&["Segment"])?;
     let coordinate = fields.object(&["Coord"], "coordinate.Coordinate")?;
-    fields.skip(&["Partition", "WriteRequest"]);
+    fields.skip(&["WriteRequest"]);
     fields.finish()?;
     let Some(mut coordinate) = coordinate else {
         return Err(ConsulError::bad("Missing coordinate"));

@@ -1,5 +1,5 @@
 //! Attributes of instances and nodes that were added after the storage format was fixed: named
-//! ports, a locality, a unix socket.
+//! ports, a locality, a unix socket, a kind.
 //!
 //! Agents of all releases replicate the same log, so a stored form never changes. These attributes
 //! are stored in the metadata, under keys that Consul reserves for itself. An older agent keeps
@@ -12,6 +12,7 @@ const PORTS: &str = "consul-ports";
 const REGION: &str = "consul-locality-region";
 const ZONE: &str = "consul-locality-zone";
 const SOCKET_PATH: &str = "consul-socket-path";
+const KIND: &str = "consul-kind";
 
 /// The metadata of an instance or a node.
 pub type Meta = SortedMap<String>;
@@ -50,6 +51,11 @@ impl<'a> Locality<'a> {
 
 /// Returns the metadata that a client gave, without the attributes.
 pub fn given_meta(meta: &Meta) -> impl Iterator<Item = (&String, &String)> {
+    counted_meta(meta).filter(|(key, _)| *key != KIND)
+}
+
+/// Returns the pairs that count toward the limits of metadata. All releases must agree on them.
+pub(crate) fn counted_meta(meta: &Meta) -> impl Iterator<Item = (&String, &String)> {
     let attributes = [PORTS, REGION, ZONE, SOCKET_PATH];
     meta.iter().filter(move |(key, _)| !attributes.contains(&key.as_str()))
 }
@@ -91,6 +97,15 @@ impl ServiceDef {
     /// Returns the path of the unix socket that the instance listens on, or an empty string.
     pub fn socket_path(&self) -> &str {
         self.meta.get(SOCKET_PATH).map_or("", String::as_str)
+    }
+
+    /// Returns Consul's `Kind`, which has no effect. Nomad registers again until it is returned.
+    pub fn kind(&self) -> &str {
+        self.meta.get(KIND).map_or("", String::as_str)
+    }
+
+    pub fn set_kind(&mut self, kind: String) {
+        put(&mut self.meta, KIND, kind);
     }
 
     pub fn set_socket_path(&mut self, path: String) {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -42,6 +43,21 @@ pub fn passing(client: &Client, service: &str) -> usize {
 
 pub fn wait_until(what: &str, holds: impl Fn() -> bool) {
     eventually(what, TIMEOUT, || if holds() { Ok(()) } else { Err(String::new()) });
+}
+
+/// Creates an auth method with one binding rule, and returns the body of a valid login.
+pub fn add_auth_method(client: &Client, bind_type: &str, bind_name: &str) -> String {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let config =
+        json!({ "JWTValidationPubKeys": [key.public_key_pem()], "JWTSupportedAlgs": ["ES256"] });
+    put(client, "/v1/acl/auth-method", json!({ "Name": "tasks", "Type": "jwt", "Config": config }));
+    let rule = json!({ "AuthMethod": "tasks", "BindType": bind_type, "BindName": bind_name });
+    put(client, "/v1/acl/binding-rule", rule);
+    let now = jsonwebtoken::get_current_timestamp();
+    let claims = json!({ "iat": now, "nbf": now, "exp": now + 3600 });
+    let key = EncodingKey::from_ec_der(&key.serialize_der());
+    let jwt = jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &key).unwrap();
+    json!({ "AuthMethod": "tasks", "BearerToken": jwt }).to_string()
 }
 
 fn consul_program() -> PathBuf {

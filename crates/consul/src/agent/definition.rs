@@ -55,6 +55,7 @@ pub fn service(body: &[u8]) -> DefinitionResult<DecodedService> {
 pub fn service_of(mut fields: Fields) -> DefinitionResult<DecodedService> {
     let attributes = Attributes::read(&mut fields)?;
     let (mut def, weights, checks) = read_service(&mut fields)?;
+    let kind = fields.string(&["Kind"])?;
     let dropped_upstreams = mesh_upstreams::take(&mut fields, &def.name);
     fields.finish()?;
     if def.name.is_empty() {
@@ -67,6 +68,7 @@ pub fn service_of(mut fields: Fields) -> DefinitionResult<DecodedService> {
         def.weights = parse_weights(passing, warning)?;
     }
     check_meta(&def.meta)?;
+    def.set_kind(kind);
     attributes.put(&mut def).map_err(ConsulError::bad)?;
     catalog_limits::check_count(checks.len()).map_err(ConsulError::from)?;
     checks.iter().try_for_each(RawCheck::reconcile)?;
@@ -100,7 +102,7 @@ fn read_service(
     for check in given.into_iter().filter(|check| !check.is_blank(&DURATIONS)) {
         checks.push(RawCheck::read(check)?);
     }
-    fields.skip(&["Kind", "Token"]);
+    fields.skip(&["Token"]);
     Ok((def, weights, checks))
 }
 

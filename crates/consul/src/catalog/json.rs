@@ -163,6 +163,8 @@ impl Serialize for ServiceJson<'_> {
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct AgentServiceJson<'a> {
+    #[serde(skip_serializing_if = "str::is_empty")]
+    kind: &'a str,
     #[serde(rename = "ID")]
     id: &'a str,
     service: &'a str,
@@ -189,6 +191,7 @@ impl<'a> AgentServiceJson<'a> {
     pub fn new(row: &'a InstanceRow, datacenter: &'a str) -> AgentServiceJson<'a> {
         let def = &row.def;
         AgentServiceJson {
+            kind: def.kind(),
             id: &def.id,
             service: &def.name,
             tags: &def.tags,

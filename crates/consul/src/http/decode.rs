@@ -480,7 +480,10 @@ impl Fields {
 
     /// Returns an error if any member is left, also a blank one.
     pub fn finish_exactly(self) -> Result<()> {
-        match self.members.first() {
+        // Any other partition than the default one has been refused already.
+        let is_known =
+            |name: &str| !self.source.is_file() && name.eq_ignore_ascii_case("Partition");
+        match self.members.iter().find(|(name, _)| !is_known(name)) {
             None => Ok(()),
             Some((name, _)) if self.source.is_file() => {
                 Err(self.at(&format!("{}{name}", self.path), UNKNOWN_KEY))

@@ -96,7 +96,7 @@ fn key(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     };
     let index = fields.unsigned(&["Index"])?;
     let session = fields.string(&["Session"])?;
-    fields.skip(&["Namespace", "Partition"]);
+    fields.skip(&["Namespace"]);
     fields.finish()?;
     let op = match key_op(&verb, put, index, &session) {
         _ if name.is_empty() && verb != "delete-tree" => Err(InvalidOp::early("Must provide key")),
@@ -161,7 +161,7 @@ fn node(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     fields.finish()?;
     let def = register::node_def(&mut of, "Meta")?;
     let index = of.unsigned(&["ModifyIndex"])?;
-    of.skip(&["Datacenter", "CreateIndex", "Partition", "PeerName"]);
+    of.skip(&["Datacenter", "CreateIndex", "PeerName"]);
     of.finish()?;
     let name = def.name.to_string();
     let flaw = match register::node_id_error(&def.uuid) {
@@ -181,10 +181,9 @@ fn instance(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     let verb = fields.text_of(&["Verb"], "api.ServiceOp")?;
     let name = fields.string(&["Node"])?;
     let mut of = fields.object(&["Service"], "api.AgentService")?.unwrap_or_default();
-    fields.skip(&["Partition"]);
     fields.finish()?;
     let index = of.unsigned(&["ModifyIndex"])?;
-    of.skip(&["ContentHash", "Datacenter", "Namespace", "Partition"]);
+    of.skip(&["ContentHash", "Datacenter", "Namespace"]);
     let def = register::service(of)?;
     let flaw = match &*def.address {
         _ if verb == "get" => None,
@@ -206,7 +205,7 @@ fn check(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     let mut of = fields.object(&["Check"], "api.HealthCheck")?.unwrap_or_default();
     fields.finish()?;
     let index = of.unsigned(&["ModifyIndex"])?;
-    of.skip(&["Namespace", "Partition"]);
+    of.skip(&["Namespace"]);
     let register::Check { def, node, status, output } = register::check(of)?;
     let key = CheckKey::new(&Folded::new(&node), &def.id);
     let check_limits = |put: &CheckPut| catalog_limits::check_health_check(&put.def);
