@@ -1,6 +1,7 @@
 //! The catalog of `remora import consul`, and `--follow`, against real Consul agents.
 
 mod clients;
+mod model;
 pub(super) mod setup;
 
 use std::fs;

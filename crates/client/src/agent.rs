@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use http::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use remora_admin_api::{TemplateAgent, TemplateData};
-use remora_model::{CheckDef, ServiceDef};
+use remora_model::{CheckDef, Health, ServiceDef};
 
 use crate::stream::NO_TIMEOUT;
 use crate::{BodyStream, Check, Client, Listing, Result, escape, registration};
@@ -53,6 +53,13 @@ impl Client {
     pub async fn register_check(&self, def: &CheckDef) -> Result {
         let body = registration::check(def);
         self.send_json(Method::PUT, "/v1/agent/check/register", &body).await?.check()
+    }
+
+    /// Reports the result of a TTL check.
+    pub async fn update_check(&self, id: &str, status: Health, output: &str) -> Result {
+        let path = format!("/v1/agent/check/update/{}", escape(id));
+        let body = json!({ "Status": status.as_str(), "Output": output });
+        self.send_json(Method::PUT, &path, &body).await?.check()
     }
 
     pub async fn deregister_service(&self, id: &str) -> Result {

@@ -91,7 +91,7 @@ pub use links::{
     Freshness, LINK_LEVEL, LinkChange, LinkError, LinkErrorKind, LinkRow, LinkUpdate,
     LinkedServices, NoPath,
 };
-pub use mirror::{IMPORT_MARK, MIRRORED};
+pub use mirror::{IMPORT_MARK, MIRRORED, MIRRORED_NODE_CHECK};
 pub use mvcc::folder::FolderEntry;
 pub use mvcc::hash::KeyHash;
 pub use mvcc::history::{History, KeyEvent};

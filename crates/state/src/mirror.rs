@@ -17,6 +17,8 @@ use super::rows::{CheckRow, InstanceRow, NodeRow};
 pub use remora_model::catalog_limits::IMPORT_MARK;
 /// The value of [`IMPORT_MARK`] on what belongs to a Consul agent.
 pub const MIRRORED: &str = "mirror";
+/// Begins the id of the check by which a mirrored instance on an agent's node fails with its node in Consul.
+pub const MIRRORED_NODE_CHECK: &str = "consul-node:";
 
 fn has_mark(meta: &Meta) -> bool {
     meta.get(IMPORT_MARK).is_some_and(|value| value == MIRRORED)
@@ -54,6 +56,10 @@ impl State {
             return self.check(node, &check.id).map(|row| row.status);
         };
         self.instance(node, id).filter(|row| self.is_mirrored_instance(row))?;
+        // Consul's agent may be gone, and then has no verdict.
+        if self.check(node, &format!("{MIRRORED_NODE_CHECK}{id}")).is_some() {
+            return None;
+        }
         let checks = self.checks_of(node, id).iter().chain(self.checks_of(node, ""));
         let mirrored = checks.filter(|row| is_copied_result(row));
         Some(mirrored.map(|row| row.status).max().unwrap_or(Health::Passing))

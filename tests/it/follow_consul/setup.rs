@@ -22,6 +22,7 @@ pub struct Setup {
     pub server: Agent,
     pub consul: Client,
     pub remora: Client,
+    pub consul_has_acls: bool,
 }
 
 pub fn put(client: &Client, path: &str, body: impl ToString) -> Value {
@@ -82,7 +83,7 @@ impl Setup {
         put(&server.client(), "/v1/acl/bootstrap", json!({ "BootstrapSecret": REMORA_TOKEN }));
         let remora = server.client().with_token(REMORA_TOKEN);
         let consul = Client::new(&address.http()).with_token(TOKEN);
-        Setup { dir, address, server, consul, remora }
+        Setup { dir, address, server, consul, remora, consul_has_acls: true }
     }
 
     /// Starts Consul's server, without any data.
@@ -102,7 +103,7 @@ impl Setup {
             "ca_file": "consul-agent-ca.pem", "verify_incoming_https": true,
             "cert_file": "dc1-server-consul-0.pem", "key_file": "dc1-server-consul-0-key.pem",
             "acl": {
-                "enabled": true, "default_policy": "deny", "enable_key_list_policy": true,
+                "enabled": self.consul_has_acls, "default_policy": "deny", "enable_key_list_policy": true,
                 "tokens": { "master": TOKEN, "agent": TOKEN },
             },
         });

@@ -288,7 +288,9 @@ pub(super) async fn compare(
         }
     }
     for item in selection.copied {
-        if !matches!(present.action(&item), Action::Keep(_)) {
+        if origins.is_logged_out(&item, &present) {
+            report.skip(item.label(), "it has logged out in Remora");
+        } else if !matches!(present.action(&item), Action::Keep(_)) {
             let reason =
                 rejections.get(&(item.kind, item.id.clone())).map_or(CHANGED, String::as_str);
             report.differ(item.label(), reason);

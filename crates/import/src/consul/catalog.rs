@@ -3,6 +3,7 @@
 mod diff;
 mod read;
 mod rows;
+mod takeovers;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use diff::{Diff, Overwrite};
 use read::Nodes;
 
 pub(super) use read::{ALL_NODES, Source, read_names, read_source};
+pub(super) use takeovers::Takeovers;
 pub(super) use write::Failure;
 
 /// The services of instances, by node (in lower case) and instance id. The empty id has the
@@ -39,19 +41,17 @@ fn contains(inventory: &Inventory, node: &str, id: &str) -> bool {
     inventory.get(node).is_some_and(|instances| instances.contains_key(id))
 }
 
-/// Compares the named nodes. Only what is in `removable` is removed.
-fn diff_nodes<'a>(
-    names: impl IntoIterator<Item = &'a String>,
-    source: &Nodes,
-    present: &Nodes,
-    overwrite: Overwrite,
-    removable: &Inventory,
-) -> Diff {
+pub(super) fn merge(inventory: &mut Inventory, more: Inventory) {
+    for (node, instances) in more {
+        inventory.entry(node).or_default().extend(instances);
+    }
+}
+
+/// Compares Consul's nodes with Remora's, and removes nothing.
+fn diff_nodes(source: &Nodes, present: &Nodes, overwrite: Overwrite) -> Diff {
     let mut diff = Diff::default();
-    for name in names {
-        diff.add(source.get(name), present.get(name), overwrite, |id| {
-            contains(removable, name, id)
-        });
+    for (name, node) in source {
+        diff.add(Some(node), present.get(name), overwrite, |_| false);
     }
     diff
 }
@@ -77,11 +77,8 @@ pub(super) async fn plan(
         }
     }
     let present = read::read_all(target).await?;
-    let compare = |overwrite| {
-        diff_nodes(source.nodes.keys(), &source.nodes, &present, overwrite, &Inventory::new())
-    };
-    obstacles.conflicts.extend(compare(Overwrite::Mirrored).conflicts);
-    let diff = compare(Overwrite::All);
+    obstacles.conflicts.extend(diff_nodes(&source.nodes, &present, Overwrite::Mirrored).conflicts);
+    let diff = diff_nodes(&source.nodes, &present, Overwrite::All);
     report.tally("nodes and instances", diff.writes.len(), diff.unchanged);
     source.report_omissions(report);
     for write in &diff.writes {
@@ -95,9 +92,7 @@ pub(super) async fn plan(
         report.skip(name, "a Remora agent has registered the node or the instance");
     }
     let mut known = inventory(&mirrored_part(present));
-    for (node, instances) in source.inventory() {
-        known.entry(node).or_default().extend(instances);
-    }
+    merge(&mut known, source.inventory());
     Ok(Plan { diff, inventory: known })
 }
 
@@ -128,9 +123,7 @@ pub(super) async fn compare(
 ) -> Result<()> {
     let source = read_source(consul, false).await?;
     let present = read::read_nodes(target, source.nodes.keys()).await?;
-    let names = source.nodes.keys();
-    let diff = diff_nodes(names, &source.nodes, &present, Overwrite::All, &Inventory::new());
-    for write in diff.writes {
+    for write in diff_nodes(&source.nodes, &present, Overwrite::All).writes {
         report.differ(write.name, "it differs in Remora; --follow copies later changes");
     }
     Ok(())
@@ -144,19 +137,37 @@ impl Source {
 
 /// Makes Remora's nodes match `source`, and removes what is `removable` and gone from there. With
 /// `previous`, a source that was copied completely, only the nodes that differ from it are compared.
+/// `save` gets the takeovers before and after the writes.
 pub(super) async fn synchronize(
     target: &Target<'_>,
     source: &Source,
     previous: Option<&Source>,
     removable: &Inventory,
+    takeovers: Takeovers,
+    save: impl Fn(&Takeovers) -> Result<()>,
 ) -> Result<Vec<Failure>> {
     let mut names: BTreeSet<&String> = source.nodes.keys().chain(removable.keys()).collect();
     if let Some(previous) = previous {
         names.retain(|name| previous.nodes.get(*name) != source.nodes.get(*name));
     }
     let present = read::read_nodes(target, names.iter().copied()).await?;
-    let mut diff = diff_nodes(names, &source.nodes, &present, Overwrite::Imported, removable);
+    // After the nodes, so that what a restore has just removed does not pass for deregistered.
+    let history = target.identity().await?.history;
+    let mut diff = Diff { takeovers, ..Diff::default() };
+    names.retain(|name| {
+        let (source, present, count) =
+            (source.nodes.get(*name), present.get(*name), diff.writes.len());
+        diff.takeovers.observe(name, source, present, &history);
+        diff.add(source, present, Overwrite::Imported, |id| contains(removable, name, id));
+        diff.writes.len() > count
+    });
+    save(&diff.takeovers)?;
     let mut failures = write::apply(target, &diff.writes).await?;
+    let written = read::read_nodes(target, names.iter().copied()).await?;
+    for name in names {
+        diff.takeovers.observe(name, source.nodes.get(name), written.get(name), &history);
+    }
+    save(&diff.takeovers)?;
     failures.extend(diff.conflicts.drain(..).map(|name| Failure {
         name,
         refusal: Some("a client has registered it with other content".to_owned()),
@@ -174,11 +185,15 @@ pub(super) async fn synchronize(
 /// Removes all mirrored nodes and instances, and returns their names. Copies of external nodes stay.
 pub async fn remove_mirror(target: &Target<'_>, dry_run: bool) -> Result<Vec<String>> {
     let present = mirrored_part(read::read_all(target).await?);
-    let removable = inventory(&present);
-    let diff = diff_nodes(present.keys(), &Nodes::new(), &present, Overwrite::Mirrored, &removable);
+    let mut diff = Diff::default();
+    present.values().for_each(|node| diff.add(None, Some(node), Overwrite::Mirrored, |_| true));
     if !dry_run && let Some(failure) = write::apply(target, &diff.writes).await?.first() {
         let why = printable(&format!("{}: {}", failure.name, failure.reason()));
         return Err(anyhow!("cannot remove {why}; stop the importer, and try again"));
+    }
+    if !dry_run {
+        // It exists only if the importer was killed.
+        let _ = target.api.deregister_service(super::follow::progress::SERVICE).await;
     }
     Ok(diff.writes.into_iter().map(|write| write.name).collect())
 }

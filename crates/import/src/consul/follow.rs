@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod compare;
+pub(super) mod progress;
 mod rights;
 mod rounds;
 
@@ -15,6 +16,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use remora_model::Health;
 use remora_text::printable;
 
 use super::client::Consul;
@@ -95,6 +97,7 @@ impl<'a> Follower<'a> {
             checkpoint: RefCell::new(checkpoint),
             written: Cell::new(0),
             lost: RefCell::default(),
+            progress: progress::Progress::default(),
         };
         // The last comparison records a new one.
         origins.baseline = None;
@@ -143,7 +146,8 @@ async fn follow(
         Ok(Round { index, failures, is_contended: false })
     };
     // The comparison reports what the last round of ACLs has missed.
-    let (_, last_keys, last_catalog) = futures::join!(
+    let ((), _, last_keys, last_catalog) = futures::join!(
+        rounds.progress.publish(rounds.target, stop.clone()),
         repeat(rounds, "ACLs and queries", scope.watched(), stop.clone(), copy_acls),
         repeat(rounds, "keys", TOP_KEYS, stop.clone(), async || rounds.copy_keys().await),
         repeat(rounds, "the catalog", catalog::ALL_NODES, stop.clone(), copy_catalog),
@@ -178,12 +182,13 @@ async fn follow(
 /// starts after the request to stop.
 async fn repeat(
     rounds: &Rounds<'_>,
-    what: &str,
+    what: &'static str,
     path: &str,
     mut stop: watch::Receiver<bool>,
     mut round: impl AsyncFnMut() -> Result<Round>,
 ) -> Result<Round> {
     let mut reported = BTreeSet::new();
+    rounds.progress.record(what, Health::Passing);
     loop {
         let is_last = *stop.borrow();
         let result = round().await;
@@ -204,6 +209,8 @@ async fn repeat(
         if problems.is_empty() && !reported.is_empty() {
             rounds.target.console.note(&format!("following {what} again"));
         }
+        let health = if problems.is_empty() { Health::Passing } else { Health::Warning };
+        rounds.progress.record(what, if result.is_ok() { health } else { Health::Critical });
         reported = problems;
         let change = async {
             match &result {

@@ -10,7 +10,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::client::Consul;
-use super::items::Item;
+use super::items::{Item, Kind, Present};
 use super::state_file;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -93,6 +93,12 @@ impl Origins {
     /// Returns whether Consul's item is as it was last copied.
     pub(super) fn is_current(&self, item: &Item) -> bool {
         self.versions.get(&name(item)) == Some(&version(item))
+    }
+
+    /// Returns whether Consul's item is the token of a login that has ended in Remora.
+    pub(super) fn is_logged_out(&self, item: &Item, in_remora: &Present<'_>) -> bool {
+        let is_login = item.kind == Kind::Token && !item.text("AuthMethod").is_empty();
+        is_login && self.is_current(item) && in_remora.find(item).is_none()
     }
 
     pub(super) fn was_copied(&self, item: &Item) -> bool {

@@ -103,7 +103,7 @@ pub(in crate::consul) async fn plan(
         report.note(DNS_NEEDS_TOKEN);
     }
 
-    if origins.enter_history(history) && mode.follows() {
+    if origins.enter_history(history) {
         planner.review_after_restore(origins);
     }
     let (writes, unchanged) = planner.plan_writes(origins, obstacles);
@@ -214,9 +214,12 @@ impl Planner<'_> {
             if !origins.is_current(item) || self.is_equal(item) {
                 continue;
             }
-            if gains::narrows(item, &self.present, self.items, copied, allows) {
+            // A login that the restore has removed must not pass for logged out.
+            if origins.is_logged_out(item, &self.present)
+                || gains::narrows(item, &self.present, self.items, copied, allows)
+            {
                 origins.set_outdated(item);
-            } else {
+            } else if self.mode.follows() {
                 self.note(&format!("Remora was restored, and {} differs: {CHANGED}", item.label()));
             }
         }
@@ -230,7 +233,9 @@ impl Planner<'_> {
     ) -> (Vec<(Item, Action)>, Vec<Kind>) {
         let (mut writes, mut unchanged) = (Vec::new(), Vec::new());
         for item in &self.selection.copied {
-            if self.mode.follows() && !self.may_follow(item, origins, obstacles) {
+            if origins.is_logged_out(item, &self.present)
+                || self.mode.follows() && !self.may_follow(item, origins, obstacles)
+            {
                 continue;
             }
             origins.add(item);

@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use remora_model::fold;
 use remora_state::MIRRORED;
 
 use super::rows::{Node, Row, Subject};
+use super::takeovers::Takeovers;
 
 /// Which differing rows may be replaced. Those of a Remora agent never are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +31,8 @@ pub(super) struct Write {
 
 #[derive(Debug, Default)]
 pub(super) struct Diff {
+    /// What is not mirrored again.
+    pub(super) takeovers: Takeovers,
     pub(super) writes: Vec<Write>,
     pub(super) unchanged: usize,
     /// What differs in Remora and may not be replaced.
@@ -89,9 +93,7 @@ impl Diff {
         let is_gone = |id: &str, instance: &Subject| {
             instance.row.mark().is_some() && !wanted.contains_key(id) && may_remove(id)
         };
-        let agent =
-            target.filter(|target| target.own.row.mark().is_none() && target.has_heartbeat());
-        match (source, target, agent) {
+        match (source, target, target.filter(|target| target.has_remora_agent())) {
             (Some(source), _, Some(agent)) => {
                 let is_up = source.own.row.mark() == Some(MIRRORED) && !source.is_down();
                 if is_up && agent.is_vacated() {
@@ -140,25 +142,27 @@ impl Diff {
     }
 
     /// Mirrors the instances that the host's new agent has not registered yet. The node's checks
-    /// would affect the agent's instances too, so a critical one withdraws the mirrored instances.
-    /// One in maintenance stays, so that it is still in maintenance when the agent registers it.
+    /// would affect the agent's instances too, so a critical one fails each mirrored instance.
     fn add_beside_agent(&mut self, source: &Node, agent: &Node) {
         let node = agent.name();
         self.moved.push(Place { node, instance: None }.name());
-        let is_served = |instance: &Subject| {
-            source.own.row.mark() == Some(MIRRORED)
-                && (!source.own.is_critical() || instance.is_in_maintenance())
-        };
         let subjects = agent.instances.values().chain([&agent.own]);
         let own: Vec<&Subject> = subjects.filter(|subject| subject.row.mark().is_none()).collect();
         let is_taken =
             |check: &String| own.iter().any(|subject| subject.checks.contains_key(check));
         for (id, instance) in &source.instances {
             let place = Place { node, instance: Some(id) };
+            let is_served = source.own.row.mark() == Some(MIRRORED)
+                && !self.takeovers.has(&fold(node), id)
+                && !instance.checks.keys().any(is_taken);
             match agent.instances.get(id) {
                 Some(present) if present.row.mark().is_none() => self.moved.push(place.name()),
-                present if is_served(instance) && !instance.checks.keys().any(is_taken) => {
-                    self.put(place, instance, present, Overwrite::Imported);
+                present if is_served => {
+                    let mut instance = instance.clone();
+                    if source.own.is_critical() {
+                        instance.add_node_failure();
+                    }
+                    self.put(place, &instance, present, Overwrite::Imported);
                 }
                 Some(present) => self.remove(place, present),
                 None => self.moved.push(place.name()),
@@ -245,9 +249,8 @@ mod tests {
         let moved = node(None, "passing", &[("web", None), ("db", MARK)]);
         let consul = |heartbeat| node(MARK, heartbeat, &[("web", MARK), ("db", MARK)]);
         assert!(writes(Some(&consul("passing")), &moved, true).is_empty());
-        for source in [Some(&consul("critical")), None] {
-            assert_eq!(writes(source, &moved, true), ["delete-cas instance db on vm"]);
-        }
+        assert_eq!(writes(Some(&consul("critical")), &moved, true), ["cas instance db on vm"]);
+        assert_eq!(writes(None, &moved, true), ["delete-cas instance db on vm"]);
     }
 
     #[test]

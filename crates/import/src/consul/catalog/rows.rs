@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use remora_client::is_maintenance;
 use remora_model::{CheckDef, CheckKind, Meta, ServiceDef, TaggedAddress, catalog_limits, limits};
-use remora_state::{IMPORT_MARK, LEFT, PRESENCE_CHECK};
+use remora_state::{IMPORT_MARK, LEFT, MIRRORED_NODE_CHECK, PRESENCE_CHECK};
 
 use crate::consul::items::is_blank;
 
@@ -62,6 +61,7 @@ pub(super) struct Subject {
 pub(super) struct Node {
     pub(super) own: Subject,
     pub(super) instances: BTreeMap<String, Subject>,
+    pub(super) created: u64,
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -149,14 +149,19 @@ impl Subject {
         self.checks.values().any(|check| check.text("Status") == "critical")
     }
 
-    pub(super) fn is_in_maintenance(&self) -> bool {
-        self.checks.keys().any(|id| is_maintenance(id))
+    /// Gives an instance a critical check in place of those of its node.
+    pub(super) fn add_node_failure(&mut self) {
+        let instance = self.row.text("ID");
+        let id = format!("{MIRRORED_NODE_CHECK}{instance}");
+        let check = json!({ "CheckID": id, "Name": "The node in Consul", "ServiceID": instance });
+        self.checks.insert(id, Row::of_check(&check));
     }
 }
 
 impl Node {
     pub(super) fn new(dump: NodeDump) -> Node {
         let subject = |row| Subject { row, checks: BTreeMap::new() };
+        let created = dump.node.get("CreateIndex").and_then(Value::as_u64).unwrap_or_default();
         let mut own = subject(Row::new(&Value::Object(dump.node), &NODE_FIELDS));
         let rows = dump.services.iter().flatten().map(Row::of_instance);
         let mut instances: BTreeMap<String, Subject> =
@@ -170,7 +175,7 @@ impl Node {
                 subject.checks.insert(check.text("CheckID").to_owned(), check);
             }
         }
-        Node { own, instances }
+        Node { own, instances, created }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -179,6 +184,14 @@ impl Node {
 
     pub(super) fn has_heartbeat(&self) -> bool {
         self.own.checks.contains_key(PRESENCE_CHECK)
+    }
+
+    pub(super) fn has_remora_agent(&self) -> bool {
+        self.own.row.mark().is_none() && self.has_heartbeat()
+    }
+
+    pub(super) fn mirrors(&self, id: &str) -> bool {
+        self.instances.get(id).is_some_and(|instance| instance.row.mark().is_some())
     }
 
     pub(super) fn heartbeat(&self) -> Option<&Row> {

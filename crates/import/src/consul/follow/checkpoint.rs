@@ -8,7 +8,7 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::super::catalog::Inventory;
+use super::super::catalog::{Inventory, Takeovers};
 use super::super::keys::{Entry, Keys};
 use super::super::state_file;
 
@@ -47,6 +47,8 @@ pub(in crate::consul) struct Checkpoint {
     pub(super) misses: BTreeMap<String, Miss>,
     pub(super) keys: Copied<Digests>,
     pub(super) catalog: Copied<Inventory>,
+    #[serde(default)]
+    pub(super) takeovers: Takeovers,
 }
 
 pub(super) fn digest(entry: &Entry) -> u64 {
@@ -75,6 +77,7 @@ impl Checkpoint {
             misses: BTreeMap::new(),
             keys,
             catalog: Copied { index: 0, items: catalog },
+            takeovers: Takeovers::default(),
         }
     }
 

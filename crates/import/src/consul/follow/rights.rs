@@ -50,6 +50,10 @@ pub(super) async fn check_readable(consul: &Consul, items: &[Item<'_>]) -> Resul
         let response = consul
             .request(http::Method::POST, AUTHORIZE, serde_json::to_vec(&questions)?.into())
             .await?;
+        // Without ACLs, Consul hides nothing.
+        if response.body.trim_ascii().ends_with(b"ACL support disabled") {
+            return Ok(());
+        }
         let mut verdicts = consul.decode::<Vec<Verdict>>(AUTHORIZE, &response)?.into_iter();
         let denied = items.iter().find(|_| verdicts.next().is_none_or(|verdict| !verdict.allow));
         if let Some((resource, name)) = denied {

@@ -9,11 +9,16 @@ use anyhow::Result;
 
 use remora_model::limits;
 
+use super::super::catalog::{Inventory, Takeovers};
 use super::super::client::Consul;
 use super::super::target::Target;
 use super::super::{catalog, keys};
 use super::checkpoint::{Checkpoint, Copied, Miss, digest, digests};
+use super::progress::Progress;
 use super::rights;
+
+/// No value has this digest, so the next round copies or deletes the key.
+const DUE: u64 = 0;
 
 pub(super) struct Rounds<'a> {
     pub(super) consul: &'a Consul,
@@ -23,7 +28,8 @@ pub(super) struct Rounds<'a> {
     /// Number of keys that the rounds have written or deleted.
     pub(super) written: Cell<usize>,
     /// The nodes and instances that Consul had whenever it lost its history during this run.
-    pub(super) lost: RefCell<catalog::Inventory>,
+    pub(super) lost: RefCell<Inventory>,
+    pub(super) progress: Progress,
 }
 
 /// The result of a round.
@@ -67,8 +73,7 @@ impl Rounds<'_> {
                     round
                         .failures
                         .insert(format!("key {key}"), "it exceeds Remora's limits".into());
-                    // No value has this digest, so the key stays due.
-                    now.items.insert(key, 0);
+                    now.items.insert(key, DUE);
                 } else {
                     changed.keys.insert(key, entry);
                 }
@@ -80,6 +85,10 @@ impl Rounds<'_> {
         if !changed.keys.is_empty() || !deleted.is_empty() {
             let present = keys::read_target(self.target).await?;
             let plan = keys::diff(&changed, &present, |key| deleted.contains(key));
+            // If the round is interrupted, Consul may undo these changes before the next one.
+            let due = plan.changes.iter().map(|change| (change.key.clone(), DUE));
+            self.checkpoint.borrow_mut().keys.items.extend(due);
+            self.checkpoint.borrow().save(self.path)?;
             let contended = keys::apply(self.target, &plan.changes).await?;
             self.written.set(self.written.get() + plan.changes.len() - contended.len());
             for key in contended.iter().chain(&plan.locked) {
@@ -108,44 +117,45 @@ impl Rounds<'_> {
     ) -> Result<Round> {
         let previous_source = previous.take();
         let source = catalog::read_source(self.consul, true).await?;
-        let mut items = source.inventory();
-        let removable = {
+        let items = source.inventory();
+        let mut removable = {
             let before = &self.checkpoint.borrow().catalog;
             if source.index < before.index {
                 self.note_lost_history("nodes and instances");
-                let mut lost = self.lost.borrow_mut();
-                for (node, instances) in &before.items {
-                    lost.entry(node.clone()).or_default().extend(instances.clone());
-                }
-                catalog::Inventory::new()
+                catalog::merge(&mut self.lost.borrow_mut(), before.items.clone());
+                Inventory::new()
             } else {
                 before.items.clone()
             }
         };
         rights::check_readable(self.consul, &rights::missing(&removable, &items)).await?;
+        // Recorded before the writes, so that what an interrupted round has copied can be removed.
+        catalog::merge(&mut removable, items.clone());
+        let save = |it: &Takeovers| self.save_catalog(source.index, &removable, it);
+        let (known, last) = (self.checkpoint.borrow().takeovers.clone(), previous_source.as_ref());
         let failures =
-            catalog::synchronize(self.target, &source, previous_source.as_ref(), &removable)
-                .await?;
+            catalog::synchronize(self.target, &source, last, &removable, known, save).await?;
         let round = Round {
             index: source.index,
             failures: failures.iter().map(|it| (it.name.clone(), it.reason().to_owned())).collect(),
             is_contended: failures.iter().any(|failure| failure.refusal.is_none()),
         };
+        // A removal may be among the failures.
         if failures.is_empty() {
+            let takeovers = self.checkpoint.borrow().takeovers.clone();
+            self.save_catalog(source.index, &items, &takeovers)?;
             *previous = Some(source);
-        } else {
-            // A removal may be among the failures.
-            for (node, mut instances) in removable {
-                instances.extend(items.remove(&node).unwrap_or_default());
-                items.insert(node, instances);
-            }
-        }
-        let now = Copied { index: round.index, items };
-        let mut checkpoint = self.checkpoint.borrow_mut();
-        if checkpoint.catalog != now {
-            checkpoint.catalog = now;
-            checkpoint.save(self.path)?;
         }
         Ok(round)
+    }
+
+    fn save_catalog(&self, index: u64, items: &Inventory, takeovers: &Takeovers) -> Result<()> {
+        let now = Copied { index, items: items.clone() };
+        let mut checkpoint = self.checkpoint.borrow_mut();
+        if checkpoint.catalog == now && checkpoint.takeovers == *takeovers {
+            return Ok(());
+        }
+        (checkpoint.catalog, checkpoint.takeovers) = (now, takeovers.clone());
+        checkpoint.save(self.path)
     }
 }

@@ -1,0 +1,186 @@
+//! Random changes on both sides, while hosts move one by one and the importer is restarted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::json;
+
+use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, eventually};
+
+use super::setup::{Setup, TIMEOUT, TOKEN, add_auth_method, passing, put, value, wait_until};
+
+struct Host {
+    name: &'static str,
+    _consul: Process,
+    old: Client,
+    remora: Option<Agent>,
+    /// The agent that the scheduler uses.
+    current: Client,
+    tasks: Vec<String>,
+}
+
+struct Model<'a> {
+    setup: &'a Setup,
+    rng: StdRng,
+    hosts: [Host; 2],
+    keys: BTreeMap<String, Option<String>>,
+    login: Option<String>,
+    /// The valid secrets, and whether Consul has issued them.
+    tokens: Vec<(String, bool)>,
+    revoked: Vec<String>,
+    /// The tasks that have left Remora.
+    stopped: BTreeSet<String>,
+}
+
+fn register(agent: &Client, id: &str) {
+    put(agent, "/v1/agent/service/register", json!({ "Name": "task", "ID": id }));
+}
+
+impl Host {
+    fn start(setup: &Setup, name: &'static str) -> Host {
+        let address = Loopback::new();
+        let args = ["-data-dir", name, "-retry-join", &setup.address.0.to_string()];
+        let _consul = setup.start_agent(name, address, &args);
+        let old = setup.consul.at(&address.http());
+        wait_until("the host has joined", || {
+            old.get(&format!("/v1/health/node/{name}"))
+                .is_ok_and(|it| it.text().contains("serfHealth"))
+                && old.get("/v1/agent/self").is_ok_and(|it| it.status == 200)
+        });
+        Host { name, _consul, current: old.clone(), old, remora: None, tasks: Vec::new() }
+    }
+
+    fn move_to(&mut self, setup: &Setup) {
+        let agent =
+            Agent::start(AgentSpec::edge(self.name, vec![setup.server.spec.loopback.peer()]));
+        self.current = setup.remora.at(&agent.spec.loopback.http());
+        self.tasks.iter().for_each(|id| register(&self.current, id));
+        self.remora = Some(agent);
+    }
+}
+
+impl Model<'_> {
+    fn step(&mut self, id: String) {
+        let in_consul = self.rng.random_bool(0.5);
+        let side = if in_consul { &self.setup.consul } else { &self.setup.remora };
+        let key = format!("{in_consul}/{}", self.rng.random_range(0..3));
+        let host = &mut self.hosts[self.rng.random_range(0..2)];
+        match (self.rng.random_range(0..10), &self.login) {
+            (0 | 1, _) if !host.tasks.is_empty() => {
+                let id = host.tasks.remove(0);
+                put(&host.current, &format!("/v1/agent/service/deregister/{id}"), "");
+                self.stopped.extend(host.remora.is_some().then_some(id));
+            }
+            (2, _) => {
+                put(side, &format!("/v1/kv/{key}"), &id);
+                self.keys.insert(key, Some(id));
+            }
+            (3, _) => {
+                side.delete(&format!("/v1/kv/{key}")).unwrap();
+                self.keys.insert(key, None);
+            }
+            (4 | 5, Some(login)) => {
+                let token = side.with_token("").post("/v1/acl/login", login).unwrap().json();
+                self.tokens.push((token["SecretID"].as_str().unwrap().to_owned(), in_consul));
+            }
+            (6, _) if !self.tokens.is_empty() => {
+                let (secret, is_consuls) = self.tokens.remove(0);
+                wait_until("the login is copied", || self.is_valid(&secret));
+                let side = if is_consuls { side } else { &self.setup.remora };
+                assert_eq!(
+                    side.with_token(&secret).post("/v1/acl/logout", "").unwrap().status,
+                    200
+                );
+                self.revoked.push(secret);
+            }
+            _ => {
+                register(&host.current, &id);
+                host.tasks.push(id);
+            }
+        }
+        assert!(self.listed().is_disjoint(&self.stopped), "a stopped task has returned");
+    }
+
+    fn is_valid(&self, secret: &str) -> bool {
+        self.setup.remora.with_token(secret).get("/v1/acl/token/self").unwrap().status == 200
+    }
+
+    fn listed(&self) -> BTreeSet<String> {
+        let rows = self.setup.remora.get("/v1/catalog/service/task").unwrap().json();
+        rows.as_array()
+            .unwrap()
+            .iter()
+            .map(|row| row["ServiceID"].as_str().unwrap().into())
+            .collect()
+    }
+
+    fn compare(&self) -> Result<(), String> {
+        let tasks: BTreeSet<_> = self.hosts.iter().flat_map(|host| host.tasks.clone()).collect();
+        let mut wrong: Vec<_> = self.listed().symmetric_difference(&tasks).cloned().collect();
+        let differs = |key: &&String| value(&self.setup.remora, key) != self.keys[*key];
+        wrong.extend(self.keys.keys().filter(differs).cloned());
+        wrong.extend(self.tokens.iter().map(|it| it.0.clone()).filter(|it| !self.is_valid(it)));
+        wrong.extend(self.revoked.iter().filter(|it| self.is_valid(it)).cloned());
+        if wrong.is_empty() { Ok(()) } else { Err(wrong.join(" ")) }
+    }
+
+    /// The markers make the importer look at each node again.
+    fn converge(&self, marker: &str) {
+        for host in &self.hosts {
+            put(&host.old, "/v1/agent/service/register", json!({ "Name": marker }));
+        }
+        wait_until("the markers are mirrored", || passing(&self.setup.remora, marker) == 2);
+        eventually("both sides match the model", TIMEOUT, || self.compare());
+    }
+}
+
+fn run(consul_has_acls: bool) {
+    let seed = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let setup = &Setup { consul_has_acls, ..Setup::new() };
+    let consul = setup.start_consul();
+    let mut model = Model {
+        setup,
+        rng: StdRng::seed_from_u64(seed),
+        hosts: ["a", "b"].map(|name| Host::start(setup, name)),
+        keys: BTreeMap::new(),
+        login: consul_has_acls.then(|| add_auth_method(&setup.consul, "service", "task")),
+        tokens: Vec::new(),
+        revoked: Vec::new(),
+        stopped: BTreeSet::new(),
+    };
+    let mut follower = setup.follow(TOKEN);
+    for phase in 0..8 {
+        if phase == 2 || phase == 5 {
+            model.hosts[phase / 5].move_to(setup);
+        }
+        (0..25).for_each(|step| model.step(format!("{phase}-{step}")));
+        if phase % 2 == 1 {
+            drop(follower);
+            follower = setup.follow(TOKEN);
+        }
+        model.converge(&format!("marker-{phase}"));
+    }
+    follower.stop().unwrap();
+    model.compare().unwrap();
+
+    let has_problem =
+        || setup.remora.get("/status/problems").unwrap().text().contains("no progress");
+    let follower = setup.follow(TOKEN);
+    wait_until("the importer reports", || passing(&setup.remora, "remora-import") == 1);
+    assert!(!has_problem());
+    drop(consul);
+    wait_until("the status shows the stall", has_problem);
+    follower.stop().unwrap_err();
+    model.compare().unwrap();
+}
+
+#[test]
+fn a_busy_consul_with_acls_is_followed() {
+    run(true);
+}
+
+#[test]
+fn a_busy_consul_without_acls_is_followed() {
+    run(false);
+}
