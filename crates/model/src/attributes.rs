@@ -51,12 +51,7 @@ impl<'a> Locality<'a> {
 
 /// Returns the metadata that a client gave, without the attributes.
 pub fn given_meta(meta: &Meta) -> impl Iterator<Item = (&String, &String)> {
-    counted_meta(meta).filter(|(key, _)| *key != KIND)
-}
-
-/// Returns the pairs that count toward the limits of metadata. All releases must agree on them.
-pub(crate) fn counted_meta(meta: &Meta) -> impl Iterator<Item = (&String, &String)> {
-    let attributes = [PORTS, REGION, ZONE, SOCKET_PATH];
+    let attributes = [PORTS, REGION, ZONE, SOCKET_PATH, KIND];
     meta.iter().filter(move |(key, _)| !attributes.contains(&key.as_str()))
 }
 

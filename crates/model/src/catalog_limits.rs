@@ -2,9 +2,7 @@
 //! it proposes a change. Stored rows are never checked: earlier versions accepted larger ones.
 
 use super::SortedMap;
-use super::{
-    CheckDef, CheckKind, Meta, ServiceDef, Target, TlsTarget, attributes::counted_meta, limits,
-};
+use super::{CheckDef, CheckKind, Meta, ServiceDef, Target, TlsTarget, given_meta, limits};
 
 /// The key in the metadata of imported rows. It does not count, or full metadata could not be imported.
 pub const IMPORT_MARK: &str = "remora-import";
@@ -63,10 +61,10 @@ pub fn check_count(checks: usize) -> Result<(), LimitError> {
 }
 
 pub fn check_meta(meta: &Meta) -> Result<(), LimitError> {
-    let pairs = counted_meta(meta).count() - usize::from(meta.contains_key(IMPORT_MARK));
+    let pairs = given_meta(meta).count() - usize::from(meta.contains_key(IMPORT_MARK));
     check_entries("meta", pairs, limits::META_PAIRS)?;
     let mut attributes: usize = meta.values().map(String::len).sum();
-    for (key, value) in counted_meta(meta) {
+    for (key, value) in given_meta(meta) {
         attributes -= value.len();
         check_bytes("a key in meta", key.len(), limits::META_KEY)?;
         check_bytes("a value in meta", value.len(), limits::META_VALUE)?;
