@@ -138,13 +138,11 @@ const fn route(
     Route { path, methods, endpoint, right, change: None }
 }
 
-const fn tokens(
-    path: &'static str,
-    methods: Methods,
-    of: AclPath,
-    right: RoutePermission,
-) -> Route {
-    route(path, methods, Endpoint::Acl(of), right)
+const READ_ACL: RoutePermission = reads(Resource::Acl, Path);
+
+/// Returns a route that reads the ACL tables with GET, and writes them with any other method.
+const fn acl(path: &'static str, methods: Methods, of: AclPath) -> Route {
+    route(path, methods, Endpoint::Acl(of), READ_ACL).changed_by(writes(Resource::Acl, Path))
 }
 
 const fn part(
@@ -162,10 +160,7 @@ const fn registration(path: &'static str, endpoint: Endpoint) -> Route {
 }
 
 const fn operator(path: &'static str, methods: Methods, of: Operator) -> Route {
-    let right = match methods {
-        Methods::Delete | Methods::Post => writes(Resource::Operator, Path),
-        _ => reads(Resource::Operator, Path),
-    };
+    let right = reads(Resource::Operator, Path);
     route(path, methods, Endpoint::Operator(of), right).changed_by(writes(Resource::Operator, Path))
 }
 
@@ -356,45 +351,40 @@ pub const ROUTES: &[Route] = &[
     route("/v1/session/info/", M::Get, E::SessionInfo, Rows(R::Session)),
     route("/v1/session/node/", M::Get, E::SessionNode, Rows(R::Session)),
     route("/v1/session/list", M::Get, E::SessionList, Rows(R::Session)),
-    tokens("/v1/acl/bootstrap", M::Put, P::Bootstrap, ValidToken),
-    tokens("/v1/acl/tokens", M::Get, P::Tokens, reads(R::Acl, Path)),
-    tokens("/v1/acl/token", M::Put, P::TokenNew, writes(R::Acl, Path)),
-    tokens("/v1/acl/token/self", M::Get, P::TokenSelf, ValidToken),
-    tokens("/v1/acl/token/", M::GetPutDelete, P::Token, reads(R::Acl, Path))
-        .changed_by(writes(R::Acl, Path)),
-    tokens("/v1/acl/policies", M::Get, P::Policies, reads(R::Acl, Path)),
-    tokens("/v1/acl/templated-policies", M::Get, P::Templates, reads(R::Acl, Path)),
-    tokens("/v1/acl/templated-policy/name/", M::Get, P::Template, reads(R::Acl, Path)),
-    tokens("/v1/acl/templated-policy/preview/", M::Post, P::TemplatePreview, reads(R::Acl, Path)),
-    tokens("/v1/acl/policy", M::Put, P::PolicyNew, writes(R::Acl, Path)),
-    tokens("/v1/acl/policy/name/", M::Get, P::PolicyNamed, reads(R::Acl, Path)),
-    tokens("/v1/acl/policy/", M::GetPutDelete, P::Policy, reads(R::Acl, Path))
-        .changed_by(writes(R::Acl, Path)),
-    tokens("/v1/acl/roles", M::Get, P::Roles, reads(R::Acl, Path)),
-    tokens("/v1/acl/role", M::Put, P::RoleNew, writes(R::Acl, Path)),
-    tokens("/v1/acl/role/name/", M::Get, P::RoleNamed, reads(R::Acl, Path)),
-    tokens("/v1/acl/role/", M::GetPutDelete, P::Role, reads(R::Acl, Path))
-        .changed_by(writes(R::Acl, Path)),
-    tokens("/v1/acl/auth-methods", M::Get, P::AuthMethods, reads(R::Acl, Path)),
-    tokens("/v1/acl/auth-method", M::Put, P::AuthMethod, writes(R::Acl, Path)),
-    tokens("/v1/acl/auth-method/", M::GetPutDelete, P::AuthMethod, reads(R::Acl, Path))
-        .changed_by(writes(R::Acl, Path)),
-    tokens("/v1/acl/binding-rules", M::Get, P::BindingRules, reads(R::Acl, Path)),
-    tokens("/v1/acl/binding-rule", M::Put, P::BindingRule, writes(R::Acl, Path)),
-    tokens("/v1/acl/binding-rule/", M::GetPutDelete, P::BindingRule, reads(R::Acl, Path))
-        .changed_by(writes(R::Acl, Path)),
-    tokens("/v1/acl/login", M::Post, P::Login, ValidToken),
-    tokens("/v1/acl/logout", M::Post, P::Logout, ValidToken),
-    tokens("/v1/acl/replication", M::Get, P::Replication, ValidToken),
-    tokens("/v1/acl/list", M::Get, P::Legacy, reads(R::Acl, Path)),
-    tokens("/v1/acl/info/", M::Get, P::Legacy, reads(R::Acl, Path)),
-    tokens("/v1/acl/create", M::Put, P::Legacy, writes(R::Acl, Path)),
-    tokens("/v1/acl/update", M::Put, P::Legacy, writes(R::Acl, Path)),
-    tokens("/v1/acl/destroy/", M::Put, P::Legacy, writes(R::Acl, Path)),
-    tokens("/v1/acl/clone/", M::Put, P::Legacy, writes(R::Acl, Path)),
-    tokens("/v1/acl/rules/translate", M::Post, P::Legacy, reads(R::Acl, Path)),
-    tokens("/v1/acl/rules/translate/", M::Get, P::Legacy, reads(R::Acl, Path)),
-    tokens("/v1/agent/token/", M::Put, P::AgentToken, writes(R::Agent, Agent)),
+    route("/v1/acl/bootstrap", M::Put, E::Acl(P::Bootstrap), ValidToken),
+    acl("/v1/acl/tokens", M::Get, P::Tokens),
+    acl("/v1/acl/token", M::Put, P::TokenNew),
+    route("/v1/acl/token/self", M::Get, E::Acl(P::TokenSelf), ValidToken),
+    acl("/v1/acl/token/", M::GetPutDelete, P::Token),
+    acl("/v1/acl/policies", M::Get, P::Policies),
+    acl("/v1/acl/templated-policies", M::Get, P::Templates),
+    acl("/v1/acl/templated-policy/name/", M::Get, P::Template),
+    route("/v1/acl/templated-policy/preview/", M::Post, E::Acl(P::TemplatePreview), READ_ACL),
+    acl("/v1/acl/policy", M::Put, P::PolicyNew),
+    acl("/v1/acl/policy/name/", M::Get, P::PolicyNamed),
+    acl("/v1/acl/policy/", M::GetPutDelete, P::Policy),
+    acl("/v1/acl/roles", M::Get, P::Roles),
+    acl("/v1/acl/role", M::Put, P::RoleNew),
+    acl("/v1/acl/role/name/", M::Get, P::RoleNamed),
+    acl("/v1/acl/role/", M::GetPutDelete, P::Role),
+    acl("/v1/acl/auth-methods", M::Get, P::AuthMethods),
+    acl("/v1/acl/auth-method", M::Put, P::AuthMethod),
+    acl("/v1/acl/auth-method/", M::GetPutDelete, P::AuthMethod),
+    acl("/v1/acl/binding-rules", M::Get, P::BindingRules),
+    acl("/v1/acl/binding-rule", M::Put, P::BindingRule),
+    acl("/v1/acl/binding-rule/", M::GetPutDelete, P::BindingRule),
+    route("/v1/acl/login", M::Post, E::Acl(P::Login), ValidToken),
+    route("/v1/acl/logout", M::Post, E::Acl(P::Logout), ValidToken),
+    route("/v1/acl/replication", M::Get, E::Acl(P::Replication), ValidToken),
+    acl("/v1/acl/list", M::Get, P::Legacy),
+    acl("/v1/acl/info/", M::Get, P::Legacy),
+    acl("/v1/acl/create", M::Put, P::Legacy),
+    acl("/v1/acl/update", M::Put, P::Legacy),
+    acl("/v1/acl/destroy/", M::Put, P::Legacy),
+    acl("/v1/acl/clone/", M::Put, P::Legacy),
+    route("/v1/acl/rules/translate", M::Post, E::Acl(P::Legacy), READ_ACL),
+    acl("/v1/acl/rules/translate/", M::Get, P::Legacy),
+    route("/v1/agent/token/", M::Put, E::Acl(P::AgentToken), writes(R::Agent, Agent)),
     route("/v1/watch", M::Get, E::Watch, reads(R::Key, Message)),
     route("/v1/agent/template-data", M::Get, E::TemplateData, reads(R::Key, Message)),
     route("/v1/status/leader", M::Get, E::StatusLeader, Open),
