@@ -21,6 +21,7 @@ use http::{HeaderName, HeaderValue, StatusCode};
 
 use remora_access::{Denied, Level, RequiredPermission, Resource};
 use remora_cluster::Consistency;
+use remora_lifecycle::ControlRequest;
 use remora_model::{CheckDef, Folded, Health, Source, limits};
 use remora_registration::{RegistrationError, name_checks, restrict_alias};
 use remora_state::{CatalogOp, Command, InstanceRow, State, Topic};
@@ -40,14 +41,14 @@ pub async fn answer(call: ConsulRequest<'_>, part: AgentEndpoint) -> HttpResult 
         AgentEndpoint::HealthById => service_health::by_id(call).await,
         AgentEndpoint::HealthByName => service_health::by_name(call).await,
         AgentEndpoint::Host => host::answer(call).await,
-        AgentEndpoint::Version => Ok(agent_self::version(&call)),
+        AgentEndpoint::Version => agent_self::version(&call),
         AgentEndpoint::Metrics => metrics::answer(&call),
         AgentEndpoint::MetricsStream => metrics::stream(&call),
         AgentEndpoint::Monitor => monitor::answer(&call),
         AgentEndpoint::Join => control::join(call).await,
-        AgentEndpoint::Leave => control::leave(call).await,
+        AgentEndpoint::Leave => control::send(&call, ControlRequest::Leave).await,
         AgentEndpoint::ForceLeave => control::force_leave(call).await,
-        AgentEndpoint::Reload => control::reload(call).await,
+        AgentEndpoint::Reload => control::send(&call, ControlRequest::Reload).await,
     }
 }
 
@@ -195,7 +196,8 @@ pub async fn deregister(call: ConsulRequest<'_>) -> HttpResult {
     Ok(response::empty(StatusCode::OK))
 }
 
-fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
+/// Returns the item if there is exactly one.
+pub fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
     let first = items.next()?;
     items.next().is_none().then_some(first)
 }

@@ -336,18 +336,13 @@ fn look_up<'a>(state: &'a State, asked: &str) -> Option<(&'a Folded, &'a Arc<Nod
     if asked.len() < MIN_ID_PREFIX {
         return None;
     }
-    let mut with_id = state.nodes_with_id_prefix(asked);
-    let found = with_id.next()?;
-    with_id.next().is_none().then_some(found)
+    super::agent::only(state.nodes_with_id_prefix(asked))
 }
 
 pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
-    let ops = register::register(
-        &body,
-        &call.frontend.config.datacenter,
-        &call.frontend.cluster.snapshot(),
-    )?;
+    let datacenter = &call.frontend.config.datacenter;
+    let ops = register::register(&body, datacenter, &call.frontend.cluster.snapshot())?;
     call.propose(Command::Catalog(ops)).await?;
     Ok(response::json(&true, call.pretty()))
 }

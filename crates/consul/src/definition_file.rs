@@ -70,7 +70,9 @@ fn of(root: Map<String, Value>, lines: Lines) -> Result<DefinitionFile, DecodeEr
         add_service(&mut file, fields)?;
     }
     for fields in checks {
-        file.definitions.push(check(fields)?);
+        let line = fields.line();
+        let def = definition::check_of(fields).map_err(|error| placed(error, line))?;
+        file.definitions.push(Definition::Check(def));
     }
     Ok(file)
 }
@@ -93,11 +95,6 @@ fn add_service(file: &mut DefinitionFile, fields: Fields) -> Result<(), DecodeEr
     file.definitions.push(Definition::Service(def, checks));
     file.dropped_upstreams.extend(dropped_upstreams);
     Ok(())
-}
-
-fn check(fields: Fields) -> Result<Definition, DecodeError> {
-    let line = fields.line();
-    definition::check_of(fields).map(Definition::Check).map_err(|error| placed(error, line))
 }
 
 /// Converts an error. One about the definition as a whole gets the line on which it begins.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use axum::body::Body;
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
+use serde::Serialize;
 
 use remora_access::{Caller, RequiredPermission};
 use remora_cluster::Consistency;
@@ -17,7 +18,7 @@ use super::blocking::{self, Class};
 use super::catalog::json::KeyJson;
 use super::http::auth::AclFilter;
 use super::http::error::ConsulError;
-use super::http::go_json::{self, TooLarge};
+use super::http::go_json;
 use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, moved, whole};
 use super::http::response::{self, QueryMeta};
@@ -33,15 +34,7 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 
 async fn get(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options()?;
-    if call.rest.is_empty() && !is_listing(&call) {
-        return Err(ConsulError::bad("Missing key name"));
-    }
-    let key = Bytes::from(call.rest.to_vec());
-    if is_listing(&call) {
-        prefix(&call, &options, key, call.params.has("keys")).await
-    } else {
-        one(&call, &options, key).await
-    }
+    if is_listing(&call) { list(&call, &options).await } else { one(&call, &options).await }
 }
 
 /// Returns whether a read is for all keys with a prefix.
@@ -53,7 +46,8 @@ pub fn is_release(call: &ConsulRequest<'_>) -> bool {
     call.method == Method::PUT && call.params.has("release")
 }
 
-async fn one(call: &ConsulRequest<'_>, options: &Options, key: Key) -> HttpResult {
+async fn one(call: &ConsulRequest<'_>, options: &Options) -> HttpResult {
+    let key = key(call)?;
     let range = KeyRange::one(key.clone());
     let (raw, pretty) = (call.params.has("raw"), call.pretty());
     let query = OneKey { key, range, raw, pretty };
@@ -143,15 +137,12 @@ fn nothing(call: &ConsulRequest<'_>, options: &Options, key: &[u8]) -> Response<
     response::empty(StatusCode::NOT_FOUND)
 }
 
-async fn prefix(
-    call: &ConsulRequest<'_>,
-    options: &Options,
-    prefix: Key,
-    lists: bool,
-) -> HttpResult {
+async fn list(call: &ConsulRequest<'_>, options: &Options) -> HttpResult {
+    let prefix = Bytes::from(call.rest.to_vec());
+    let names_only = call.params.has("keys");
     let range = KeyRange::prefix(&prefix);
     let separator = call.params.get("separator").or_else(|| call.params.get("seperator"));
-    let separator = lists.then(|| separator.unwrap_or_default().as_bytes().to_vec());
+    let separator = names_only.then(|| separator.unwrap_or_default().as_bytes().to_vec());
     let caller = call.requester.caller.clone();
     let query = Keys { caller, prefix: prefix.clone(), range, separator, pretty: call.pretty() };
     query.admit(&call.acl_filter(&call.frontend.cluster.snapshot())?)?;
@@ -191,16 +182,9 @@ impl CacheableQuery for Keys {
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody, ConsulError> {
-        let mut omitted = 0;
-        let body = match &self.separator {
-            Some(separator) => self.names(acl_filter, separator, &mut omitted),
-            None => self.rows(acl_filter, &mut omitted),
-        };
-        Ok(match body {
-            Some(Ok(body)) => CachedBody::Whole { body: body.into(), omitted },
-            Some(Err(error)) => CachedBody::TooLarge(error),
-            None if omitted == 0 => CachedBody::Nothing { omitted },
-            None => CachedBody::Whole { body: Bytes::from_static(b"[]"), omitted },
+        Ok(match &self.separator {
+            Some(separator) => self.names(acl_filter, separator),
+            None => self.rows(acl_filter),
         })
     }
 }
@@ -215,30 +199,32 @@ fn holds(state: &State, range: &KeyRange) -> Result<(), ConsulError> {
 }
 
 impl Keys {
-    /// Encodes all rows. Returns `None` if there are none.
-    fn rows(
-        &self,
-        acl_filter: &AclFilter<'_>,
-        omitted: &mut u64,
-    ) -> Option<Result<Vec<u8>, TooLarge>> {
+    fn encode(&self, items: &impl Serialize, has_items: bool, omitted: u64) -> CachedBody {
+        match has_items.then(|| go_json::to_vec(items, self.pretty)) {
+            Some(Ok(body)) => CachedBody::Whole { body: body.into(), omitted },
+            Some(Err(error)) => CachedBody::TooLarge(error),
+            None if omitted == 0 => CachedBody::Nothing { omitted },
+            None => CachedBody::Whole { body: Bytes::from_static(b"[]"), omitted },
+        }
+    }
+
+    /// Encodes all rows.
+    fn rows(&self, acl_filter: &AclFilter<'_>) -> CachedBody {
+        let mut omitted = 0;
         let mut rows = Vec::new();
         let parts = acl_filter.visible_keys(&self.range);
         for (key, row) in parts.iter().flat_map(|part| acl_filter.state.keys_in(part)) {
             match std::str::from_utf8(key) {
                 Ok(key) => rows.push(KeyJson { key, row }),
-                Err(_) => *omitted += 1,
+                Err(_) => omitted += 1,
             }
         }
-        (!rows.is_empty()).then(|| go_json::to_vec(&rows, self.pretty))
+        self.encode(&rows, !rows.is_empty(), omitted)
     }
 
     /// Encodes the names, each cut after the first separator that follows the prefix.
-    fn names(
-        &self,
-        acl_filter: &AclFilter<'_>,
-        separator: &[u8],
-        omitted: &mut u64,
-    ) -> Option<Result<Vec<u8>, TooLarge>> {
+    fn names(&self, acl_filter: &AclFilter<'_>, separator: &[u8]) -> CachedBody {
+        let mut omitted = 0;
         let mut names: BTreeSet<&str> = BTreeSet::new();
         let state = acl_filter.state;
         for part in acl_filter.visible_keys(&self.range) {
@@ -247,12 +233,12 @@ impl Keys {
                     Ok(name) => {
                         names.insert(name);
                     }
-                    Err(_) if entry.key.is_some() => *omitted += 1,
-                    Err(_) => *omitted += state.count_in(&part.within_prefix(entry.name)) as u64,
+                    Err(_) if entry.key.is_some() => omitted += 1,
+                    Err(_) => omitted += state.count_in(&part.within_prefix(entry.name)) as u64,
                 }
             }
         }
-        (!names.is_empty() || self.prefix.is_empty()).then(|| go_json::to_vec(&names, self.pretty))
+        self.encode(&names, !names.is_empty() || self.prefix.is_empty(), omitted)
     }
 }
 
@@ -260,9 +246,7 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     // The options have no effect on a write, but invalid ones are rejected as in a read.
     call.options()?;
     let key = key(&call)?;
-    if conflicting(&call, &["cas", "acquire", "release"]) {
-        return Err(conflict(&call));
-    }
+    check_exclusive(&call, &["cas", "acquire", "release"])?;
     let flags = call.params.number("flags")?.unwrap_or_default();
     let cas = cas(&call)?;
     let value = read_value(body, call.frontend.config.kv_value_limit).await?;
@@ -323,9 +307,7 @@ async fn delete(call: ConsulRequest<'_>) -> HttpResult {
     // The options have no effect on a write, but invalid ones are rejected as in a read.
     call.options()?;
     if call.params.has("recurse") {
-        if call.params.has("cas") {
-            return Err(conflict(&call));
-        }
+        check_exclusive(&call, &["recurse", "cas"])?;
         let prefix = Bytes::from(call.rest.to_vec());
         return write(&call, KvCommand::DeleteTree { prefix }).await;
     }
@@ -356,12 +338,12 @@ fn cas(call: &ConsulRequest<'_>) -> Result<Option<Revision>, ConsulError> {
     Ok(asked.map(|asked| Revision::try_from(asked).unwrap_or(Revision::MAX)))
 }
 
-fn conflicting(call: &ConsulRequest<'_>, flags: &[&str]) -> bool {
-    flags.iter().filter(|flag| call.params.has(flag)).count() > 1
-}
-
-fn conflict(call: &ConsulRequest<'_>) -> ConsulError {
-    ConsulError::bad(format!("Conflicting flags: {}\n", call.params.sorted()))
+/// Rejects a request that has more than one of these parameters.
+fn check_exclusive(call: &ConsulRequest<'_>, flags: &[&str]) -> Result<(), ConsulError> {
+    if flags.iter().filter(|flag| call.params.has(flag)).count() > 1 {
+        return Err(ConsulError::bad(format!("Conflicting flags: {}\n", call.params.sorted())));
+    }
+    Ok(())
 }
 
 fn index(revision: Revision) -> u64 {

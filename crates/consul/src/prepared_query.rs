@@ -83,22 +83,20 @@ async fn import(call: &ConsulRequest<'_>, read: body::RawQuery) -> HttpResult {
 /// Handles `/v1/query/:id`, with `execute` and `explain` below it.
 pub async fn one(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let name = call.name().into_owned();
-    if *call.method == Method::GET {
-        if let Some(asked) = name.strip_suffix(EXECUTE) {
-            return execute(&call, asked).await;
-        }
-        if let Some(asked) = name.strip_suffix(EXPLAIN) {
-            return explain(&call, asked).await;
-        }
-    }
     match *call.method {
         Method::PUT => replace(&call, &name, body).await,
         Method::DELETE => delete(&call, &name).await,
-        _ => show(&call, &name).await,
+        _ => get(&call, &name).await,
     }
 }
 
-async fn show(call: &ConsulRequest<'_>, name: &str) -> HttpResult {
+async fn get(call: &ConsulRequest<'_>, name: &str) -> HttpResult {
+    if let Some(name) = name.strip_suffix(EXECUTE) {
+        return execute(call, name).await;
+    }
+    if let Some(name) = name.strip_suffix(EXPLAIN) {
+        return explain(call, name).await;
+    }
     let id = QueryId::parse(name).ok_or_else(|| ConsulError::internal(NO_UUID).with_index())?;
     shown(call, Some(id)).await
 }
@@ -175,12 +173,10 @@ fn not_found() -> ConsulError {
 
 /// Checks that the caller may read a query. For one without a name, knowing its id is sufficient.
 fn may_read(acl_filter: &AclFilter<'_>, row: &QueryRow) -> Result<()> {
-    match row.def.is_named() && !acl_filter.manages() {
-        true => {
-            acl_filter.may(RequiredPermission::Rule(Resource::Query, &row.def.name, Level::Read))
-        }
-        false => Ok(()),
+    if !row.def.is_named() || acl_filter.manages() {
+        return Ok(());
     }
+    acl_filter.may(RequiredPermission::Rule(Resource::Query, &row.def.name, Level::Read))
 }
 
 /// Reads the state without waiting for an index, because clients cannot wait for another result of

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use axum::response::Response;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -57,7 +56,7 @@ struct ConfigJson<'a> {
 }
 
 /// Groups of statistics, whose values are all text.
-type Stats = BTreeMap<&'static str, BTreeMap<&'static str, String>>;
+type Stats = BTreeMap<&'static str, Value>;
 
 pub async fn itself(call: ConsulRequest<'_>) -> HttpResult {
     let cluster = &call.frontend.cluster;
@@ -142,7 +141,6 @@ fn debug_config(call: &ConsulRequest<'_>, state: &State, cluster_status: &Cluste
 }
 
 fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus) -> Stats {
-    let words = |words: &[(&'static str, String)]| words.iter().cloned().collect();
     let node = call.node();
     let checks: Vec<_> =
         state.checks_on_node(&node).filter(|row| is_registered(row.source)).collect();
@@ -155,40 +153,27 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
     let failed = count_failed(state);
     let critical = checks.iter().filter(|row| row.status == Health::Critical).count();
     let leader = cluster_status.leader_addr.map(|addr| addr.to_string()).unwrap_or_default();
+    let agent = json!({
+        "check_monitors": probes.count().to_string(),
+        "check_ttls": ttls.to_string(),
+        "checks": checks.len().to_string(),
+        "checks_critical": critical.to_string(),
+        "services": services.to_string(),
+    });
+    let consul = json!({
+        "acl": if state.acl().enabled() { "enabled" } else { "disabled" },
+        "known_datacenters": (1 + state.links().len()).to_string(),
+        "known_servers": cluster_status.voters.len().to_string(),
+        "leader": leads.to_string(),
+        "leader_addr": leader,
+        "server": server.to_string(),
+    });
     let mut stats = BTreeMap::from([
-        (
-            "agent",
-            words(&[
-                ("check_monitors", probes.count().to_string()),
-                ("check_ttls", ttls.to_string()),
-                ("checks", checks.len().to_string()),
-                ("checks_critical", critical.to_string()),
-                ("services", services.to_string()),
-            ]),
-        ),
-        (
-            "build",
-            words(&[("revision", REVISION.to_owned()), ("version", CONSUL_VERSION.to_owned())]),
-        ),
-        (
-            "consul",
-            words(&[
-                ("acl", if state.acl().enabled() { "enabled" } else { "disabled" }.to_owned()),
-                ("known_datacenters", (1 + state.links().len()).to_string()),
-                ("known_servers", cluster_status.voters.len().to_string()),
-                ("leader", leads.to_string()),
-                ("leader_addr", leader),
-                ("server", server.to_string()),
-            ]),
-        ),
-        (
-            "runtime",
-            words(&[
-                ("arch", std::env::consts::ARCH.to_owned()),
-                ("os", std::env::consts::OS.to_owned()),
-            ]),
-        ),
-        ("serf_lan", words(&[("failed", failed.to_string()), ("members", members.to_string())])),
+        ("agent", agent),
+        ("build", json!({ "revision": REVISION, "version": CONSUL_VERSION })),
+        ("consul", consul),
+        ("runtime", json!({ "arch": std::env::consts::ARCH, "os": std::env::consts::OS })),
+        ("serf_lan", json!({ "failed": failed.to_string(), "members": members.to_string() })),
     ]);
     if let Some(role) = cluster_status.raft {
         let part = match role {
@@ -197,29 +182,27 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
             RaftRole::Learner => "NonVoter",
         };
         let peers = cluster_status.voters.iter().filter(|id| **id != cluster_status.id).count();
-        stats.insert(
-            "raft",
-            words(&[
-                ("applied_index", state.applied().index.to_string()),
-                ("commit_index", cluster_status.committed.to_string()),
-                ("last_contact", duration::format(cluster_status.last_contact)),
-                ("num_peers", peers.to_string()),
-                ("state", part.to_owned()),
-                ("term", cluster_status.term.to_string()),
-            ]),
-        );
+        let raft = json!({
+            "applied_index": state.applied().index.to_string(),
+            "commit_index": cluster_status.committed.to_string(),
+            "last_contact": duration::format(cluster_status.last_contact),
+            "num_peers": peers.to_string(),
+            "state": part,
+            "term": cluster_status.term.to_string(),
+        });
+        stats.insert("raft", raft);
     }
     stats
 }
 
-pub fn version(call: &ConsulRequest<'_>) -> Response {
+pub fn version(call: &ConsulRequest<'_>) -> HttpResult {
     let version = json!({
         "SHA": REVISION,
         "BuildDate": BUILD_DATE,
         "HumanVersion": CONSUL_VERSION,
         "FIPS": "",
     });
-    response::json(&version, call.pretty())
+    Ok(response::json(&version, call.pretty()))
 }
 
 /// Returns the number of members that have failed, without those that have stopped cleanly.

@@ -15,19 +15,10 @@ use crate::operator::failed;
 /// The port on which agents listen for each other, for addresses without a port.
 const DEFAULT_PEER_PORT: u16 = 8300;
 
-pub async fn leave(call: ConsulRequest<'_>) -> HttpResult {
-    ordered(&call, ControlRequest::Leave).await
-}
-
-pub async fn reload(call: ConsulRequest<'_>) -> HttpResult {
-    ordered(&call, ControlRequest::Reload).await
-}
-
-async fn ordered(call: &ConsulRequest<'_>, order: ControlRequest) -> HttpResult {
-    match call.frontend.agent_control.send(order).await {
-        Ok(()) => Ok(response::empty(StatusCode::OK)),
-        Err(why) => Err(ConsulError::internal(why)),
-    }
+/// Handles `leave` and `reload`.
+pub async fn send(call: &ConsulRequest<'_>, order: ControlRequest) -> HttpResult {
+    call.frontend.agent_control.send(order).await.map_err(ConsulError::internal)?;
+    Ok(response::empty(StatusCode::OK))
 }
 
 /// Checks whether the agent at an address belongs to this cluster. There is nothing else to do:

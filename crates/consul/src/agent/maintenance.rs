@@ -3,7 +3,7 @@
 use http::StatusCode;
 
 use remora_go::strconv::parse_bool;
-use remora_model::{CheckDef, CheckKind, Folded, Health};
+use remora_model::{CheckDef, CheckKind, Health};
 use remora_registration::RegistrationError;
 use remora_state::CheckRow;
 
@@ -16,21 +16,19 @@ use crate::http::response;
 pub async fn of_service(call: ConsulRequest<'_>) -> HttpResult {
     let enable = enable(&call)?;
     let id = call.required("Missing service ID")?;
-    let node = call.frontend.cluster.name().folded();
-    if own(&call.frontend.cluster.snapshot(), &node, &id).is_none() {
+    if own(&call.frontend.cluster.snapshot(), &call.node(), &id).is_none() {
         return done(Err(RegistrationError::UnknownService(id.to_string())));
     }
     let mut def = check(&format!("{}{id}", CheckDef::SERVICE_MAINTENANCE), "Service", &call);
     def.service_id = Some((&*id).into());
-    set(&call, &node, enable, def).await
+    set(&call, enable, def).await
 }
 
 /// Handles `agent/maintenance`.
 pub async fn of_node(call: ConsulRequest<'_>) -> HttpResult {
     let enable = enable(&call)?;
-    let node = call.frontend.cluster.name().folded();
     let def = check(CheckDef::NODE_MAINTENANCE, "Node", &call);
-    set(&call, &node, enable, def).await
+    set(&call, enable, def).await
 }
 
 fn enable(call: &ConsulRequest<'_>) -> Result<bool> {
@@ -55,10 +53,10 @@ fn check(id: &str, subject: &str, call: &ConsulRequest<'_>) -> CheckDef {
 
 /// Enables or disables maintenance mode. Enabling it again keeps the first reason. Disabling it
 /// while it is off is no error.
-async fn set(call: &ConsulRequest<'_>, node: &Folded, enable: bool, def: CheckDef) -> HttpResult {
+async fn set(call: &ConsulRequest<'_>, enable: bool, def: CheckDef) -> HttpResult {
     call.may_check(&def)?;
     let registration = &call.frontend.registration;
-    let known = call.frontend.cluster.snapshot().check(node, &def.id).cloned();
+    let known = call.frontend.cluster.snapshot().check(&call.node(), &def.id).cloned();
     if let Some(known) = known {
         if enable && is_in_effect(&known, &def) {
             return Ok(response::empty(StatusCode::OK));

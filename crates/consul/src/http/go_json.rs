@@ -33,21 +33,18 @@ fn to_vec_within<T: Serialize>(value: &T, pretty: bool, max: usize) -> Result<Ve
     let body = encode_body_within(max, |out| {
         if pretty {
             let indented = Escaping::html(PrettyFormatter::with_indent(b"    "));
-            write(value, &mut Serializer::with_formatter(&mut *out, indented));
+            write(value, out, indented);
             out.put(b"\n");
         } else {
-            write(
-                value,
-                &mut Serializer::with_formatter(&mut *out, Escaping::html(CompactFormatter)),
-            );
+            write(value, out, Escaping::html(CompactFormatter));
         }
     });
     body.ok_or(TooLarge { max })
 }
 
-fn write<T: Serialize, F: Formatter>(value: &T, into: &mut Serializer<&mut BodyWriter, F>) {
+fn write<T: Serialize, F: Formatter>(value: &T, out: &mut BodyWriter, formatter: F) {
     // The writer fails only beyond its limit, which `encode_body_within` reports.
-    if let Err(error) = value.serialize(into)
+    if let Err(error) = value.serialize(&mut Serializer::with_formatter(out, formatter))
         && !error.is_io()
     {
         unreachable!("responses have string keys: {error}");

@@ -1,7 +1,5 @@
 //! `/v1/operator/keyring`: empty, because Remora has no gossip to encrypt.
 
-use std::fmt::Write as _;
-
 use axum::body::Body;
 use http::Method;
 
@@ -27,21 +25,17 @@ pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
             }
         }
     }
-    let (node, datacenter) = (call.frontend.cluster.name(), &call.frontend.config.datacenter);
+    let datacenter = &call.frontend.config.datacenter;
     if *call.method == Method::GET {
         let local = call.params.get("local-only").is_some_and(|value| value != "false");
-        let why = "Keyring is empty (encryption not enabled)";
-        return Err(failed(node.as_str(), datacenter, why, local));
+        return Err(failed(call, "Keyring is empty (encryption not enabled)", local));
     }
     let body = whole(body, limits::HTTP_BODY).await?;
     let undecodable = |error: DecodeError| bad(format!("Request decode failed: {error}"));
     let mut fields = decode::object(&body, "").map_err(undecodable)?;
     let key = fields.string(&["Key"]).map_err(undecodable)?;
     match STANDARD.decode(&key) {
-        Ok(_) => {
-            let why = "No keyring to modify (encryption not enabled)";
-            Err(failed(node.as_str(), datacenter, why, false))
-        }
+        Ok(_) => Err(failed(call, "No keyring to modify (encryption not enabled)", false)),
         Err(error) => Err(ConsulError::internal(format!(
             "2 errors occurred:\n\t* WAN error: {error}\n\t* {datacenter} (LAN) error: {error}\n\n"
         ))),
@@ -49,17 +43,14 @@ pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 /// Returns the error text of a Consul agent with a LAN and a WAN pool, neither of them encrypted.
-fn failed(node: &str, datacenter: &str, why: &str, local: bool) -> ConsulError {
-    let mut text = format!("{} errors occurred:\n", if local { 2 } else { 4 });
-    if !local {
-        _ = write!(
-            text,
-            "\t* WAN error: 1/1 nodes reported failure\n\t* {node}.{datacenter}: {why}\n"
-        );
+fn failed(call: &ConsulRequest<'_>, why: &str, local: bool) -> ConsulError {
+    let node = call.frontend.cluster.name().as_str();
+    let datacenter = &call.frontend.config.datacenter;
+    let lan =
+        format!("\t* {datacenter} (LAN) error: 1/1 nodes reported failure\n\t* {node}: {why}");
+    if local {
+        return ConsulError::internal(format!("2 errors occurred:\n{lan}\n\n"));
     }
-    _ = write!(
-        text,
-        "\t* {datacenter} (LAN) error: 1/1 nodes reported failure\n\t* {node}: {why}\n\n"
-    );
-    ConsulError::internal(text)
+    let wan = format!("\t* WAN error: 1/1 nodes reported failure\n\t* {node}.{datacenter}: {why}");
+    ConsulError::internal(format!("4 errors occurred:\n{wan}\n{lan}\n\n"))
 }

@@ -24,7 +24,8 @@ pub fn decode(body: &[u8], node: &str, ttl_min: Duration) -> Result<SessionDef> 
     // Only this endpoint accepts an empty body as an empty object.
     let body = if body.is_empty() { b"{}" } else { body };
     let mut fields = decode::object_of_type(body, "", TYPE)?;
-    let RawSession { mut def, behavior } = read(&mut fields, node)?;
+    let mut def = read(&mut fields, node)?;
+    let behavior = fields.text_of(&["Behavior"], "structs.SessionBehavior")?;
     if def.node.is_empty() {
         return Err(ConsulError::internal("Must provide Node"));
     }
@@ -37,12 +38,7 @@ pub fn decode(body: &[u8], node: &str, ttl_min: Duration) -> Result<SessionDef> 
     Ok(def)
 }
 
-struct RawSession {
-    def: SessionDef,
-    behavior: String,
-}
-
-fn read(fields: &mut Fields, node: &str) -> Result<RawSession, DecodeError> {
+fn read(fields: &mut Fields, node: &str) -> Result<SessionDef, DecodeError> {
     let named = |names: Vec<String>| names.into_iter().map(Arc::from).collect::<Vec<Arc<str>>>();
     let older = fields.strings_if_named("Checks")?.map(named);
     let newer = fields.strings_if_named("NodeChecks")?.map(named);
@@ -52,7 +48,7 @@ fn read(fields: &mut Fields, node: &str) -> Result<RawSession, DecodeError> {
         let (id, namespace) = (fields.string(&["ID"])?, fields.string(&["Namespace"])?);
         Ok(ServiceCheck { id: id.into(), namespace })
     };
-    let def = SessionDef {
+    Ok(SessionDef {
         id: SessionId::NOBODY,
         name: fields.string(&["Name"])?,
         node: fields.string_if_given(&["Node"])?.map_or_else(|| node.into(), Arc::from),
@@ -65,8 +61,7 @@ fn read(fields: &mut Fields, node: &str) -> Result<RawSession, DecodeError> {
             .map(|checks| checks.into_iter().map(service_check).collect())
             .transpose()?,
         checks,
-    };
-    Ok(RawSession { def, behavior: fields.text_of(&["Behavior"], "structs.SessionBehavior")? })
+    })
 }
 
 /// Returns the checks for the older field `Checks` and the newer `NodeChecks`. If either list is

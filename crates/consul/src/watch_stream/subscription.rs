@@ -11,7 +11,7 @@ use remora_state::State;
 
 use super::cursor::Cursor;
 use crate::blocking::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};
-use crate::catalog::health;
+use crate::catalog::health::ServiceHealthQuery;
 use crate::catalog::service_query::ServiceSelector;
 use crate::filter::Filter;
 use crate::http::error::ConsulError;
@@ -30,15 +30,10 @@ pub enum SubscriptionKind {
 
 impl SubscriptionKind {
     fn of(parameter: &str) -> Option<SubscriptionKind> {
-        match parameter {
-            "service" => Some(SubscriptionKind::Service),
-            "key" => Some(SubscriptionKind::Key),
-            "prefix" => Some(SubscriptionKind::Prefix),
-            _ => None,
-        }
+        [Self::Service, Self::Key, Self::Prefix].into_iter().find(|kind| kind.word() == parameter)
     }
 
-    /// Returns the name of its events.
+    /// Returns the name of its parameter and of its events.
     pub fn word(self) -> &'static str {
         match self {
             SubscriptionKind::Service => "service",
@@ -101,23 +96,15 @@ pub fn all(call: &ConsulRequest<'_>) -> Result<Vec<Subscription>, ConsulError> {
                 "A stream can watch at most {most} services, keys and prefixes"
             )));
         }
-        subscriptions.push(subscribe(call, kind, name)?);
+        let key = key(kind, name, &call.requester.caller);
+        let entry = call.frontend.cache.entry(key, || Ok(query(call, kind, name)))?;
+        let name = name.to_owned();
+        subscriptions.push(Subscription { kind, name, entry, seen: None, sent_digest: None });
     }
     match subscriptions.is_empty() {
         true => Err(ConsulError::bad("Missing what to watch: ?service=, ?key= or ?prefix=")),
         false => Ok(subscriptions),
     }
-}
-
-fn subscribe(
-    call: &ConsulRequest<'_>,
-    kind: SubscriptionKind,
-    name: &str,
-) -> Result<Subscription, ConsulError> {
-    let entry = call.frontend.cache.entry(key(kind, name, &call.requester.caller), || {
-        Ok(query(call, kind, name.to_owned()))
-    })?;
-    Ok(Subscription { kind, name: name.to_owned(), entry, seen: None, sent_digest: None })
 }
 
 /// Returns the cache key that a single read of the same data has.
@@ -131,20 +118,12 @@ fn key(kind: SubscriptionKind, name: &str, caller: &Caller) -> CacheKey {
     CacheKey::new(path, name.as_bytes(), [""; 2], &params, caller)
 }
 
-fn query(
-    call: &ConsulRequest<'_>,
-    kind: SubscriptionKind,
-    name: String,
-) -> Box<dyn CacheableQuery> {
-    let bytes = Bytes::from(name.clone());
+fn query(call: &ConsulRequest<'_>, kind: SubscriptionKind, name: &str) -> Box<dyn CacheableQuery> {
+    let bytes = Bytes::copy_from_slice(name.as_bytes());
     match kind {
         SubscriptionKind::Service => {
-            let wanted = ServiceSelector::all(name, call.frontend.config.datacenter.clone());
-            Box::new(health::ServiceHealthQuery {
-                wanted,
-                passing: false,
-                filter: Filter::default(),
-            })
+            let wanted = ServiceSelector::all(name.into(), call.frontend.config.datacenter.clone());
+            Box::new(ServiceHealthQuery { wanted, passing: false, filter: Filter::default() })
         }
         SubscriptionKind::Key => {
             let range = KeyRange::one(bytes.clone());
