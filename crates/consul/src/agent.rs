@@ -107,7 +107,7 @@ pub async fn service(call: ConsulRequest<'_>) -> HttpResult {
     let node = call.frontend.cluster.name().folded();
     let datacenter = call.frontend.config.datacenter.clone();
     let mut state = call.frontend.cluster.read(Consistency::Local).await?;
-    if let Some(asked) = call.params.get("hash").filter(|hash| !hash.is_empty()) {
+    if let Some(asked) = call.params.non_empty("hash") {
         let changed = |state: &State| {
             let row = own(state, &node, &id);
             row.is_none_or(|row| content_hash(row, &datacenter) != asked)

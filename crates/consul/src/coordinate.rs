@@ -11,7 +11,7 @@ use remora_state::State;
 use super::blocking::{self, Class, QueryIndex};
 use super::http::decode;
 use super::http::error::ConsulError;
-use super::http::params::{self, Options};
+use super::http::params;
 use super::http::request::{ConsulRequest, HttpResult, whole};
 use super::http::response;
 
@@ -27,9 +27,7 @@ pub fn datacenters(call: &ConsulRequest<'_>) -> HttpResult {
 /// Returns no coordinates, like a cluster before its first measurement.
 pub async fn nodes(call: ConsulRequest<'_>) -> HttpResult {
     // The only read in Consul's API that ignores namespaces.
-    let datacenter = &call.frontend.config.datacenter;
-    let options = Options::parse(&call.params, call.cache_control(), datacenter)
-        .map_err(ConsulError::with_index)?;
+    let options = call.options_in_any_namespace().map_err(ConsulError::with_index)?;
     let mark = |_: &State| QueryIndex { index: 1, found: false };
     let view = blocking::read(call.frontend, Class::Keys, &options, Vec::new, mark)
         .await
@@ -48,9 +46,7 @@ pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = whole(body, limits::HTTP_BODY).await?;
     let mut fields = decode::object(&body, "structs.CoordinateUpdateRequest")?;
     let datacenter = fields.string(&["Datacenter"])?;
-    if !datacenter.is_empty() && datacenter != call.frontend.config.datacenter {
-        return Err(params::no_path());
-    }
+    params::check_datacenter(&datacenter, &call.frontend.config.datacenter)?;
     let node = fields.string(&["Node"])?;
     fields.string(&["Segment"])?;
     let coordinate = fields.object(&["Coord"], "coordinate.Coordinate")?;

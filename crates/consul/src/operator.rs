@@ -71,20 +71,23 @@ fn configuration(call: &ConsulRequest<'_>) -> HttpResult {
 }
 
 /// Finds a server by Consul's id, by its name, or by the cluster's id.
-fn by_id(state: &State, asked: &str) -> Option<NodeId> {
+fn by_id(state: &State, asked: &str) -> Result<NodeId, ConsulError> {
     let is = |member: &&Member| {
         id(state, member) == asked
             || member.name.as_str() == asked
             || member.id.to_string() == asked
     };
-    servers(state).find(is).map(|member| member.id)
+    servers(state).find(is).map(|member| member.id).ok_or_else(|| unknown_server("id", asked))
+}
+
+fn unknown_server(what: &str, value: &str) -> ConsulError {
+    ConsulError::internal(format!("{what} {value:?} was not found in the Raft configuration"))
 }
 
 async fn remove(call: &ConsulRequest<'_>) -> HttpResult {
-    let given = |name| call.params.get(name).filter(|text| !text.is_empty());
     let state = call.frontend.cluster.snapshot();
     let bad = |why: &str| ConsulError::bad(format!("Bad request: {why}"));
-    let found = match (given("id"), given("address")) {
+    let server = match (call.params.non_empty("id"), call.params.non_empty("address")) {
         (None, None) => {
             return Err(bad(
                 "Must specify either ?id with the server's ID or ?address with IP:port of peer to \
@@ -92,29 +95,21 @@ async fn remove(call: &ConsulRequest<'_>) -> HttpResult {
             ));
         }
         (Some(_), Some(_)) => return Err(bad("Must specify only one of ?id or ?address")),
-        (Some(asked), None) => by_id(&state, asked).ok_or(("id", asked)),
+        (Some(asked), None) => by_id(&state, asked)?,
         (None, Some(asked)) => servers(&state)
             .find(|member| member.peer_addr.to_string() == asked)
             .map(|member| member.id)
-            .ok_or(("address", asked)),
+            .ok_or_else(|| unknown_server("address", asked))?,
     };
-    let server = found.map_err(|(what, asked)| {
-        ConsulError::internal(format!("{what} {asked:?} was not found in the Raft configuration"))
-    })?;
-    call.frontend
-        .cluster
-        .admin_request(AdminRequest::RemoveServer(server))
-        .await
-        .map_err(failed)?;
+    let request = AdminRequest::RemoveServer(server);
+    call.frontend.cluster.admin_request(request).await.map_err(failed)?;
     Ok(response::empty(StatusCode::OK))
 }
 
 async fn transfer(call: &ConsulRequest<'_>) -> HttpResult {
-    let to = match call.params.get("id").filter(|id| !id.is_empty()) {
+    let to = match call.params.non_empty("id") {
         None => None,
-        Some(asked) => Some(by_id(&call.frontend.cluster.snapshot(), asked).ok_or_else(|| {
-            ConsulError::internal(format!("id {asked:?} was not found in the Raft configuration"))
-        })?),
+        Some(asked) => Some(by_id(&call.frontend.cluster.snapshot(), asked)?),
     };
     call.frontend.cluster.admin_request(AdminRequest::TransferLeader(to)).await.map_err(failed)?;
     Ok(response::json(&json!({ "Success": true }), call.pretty()))

@@ -11,7 +11,7 @@ use rand::seq::SliceRandom as _;
 
 use remora_access::{Level, RequiredPermission, Resource};
 use remora_go::strconv::{atoi, parse_bool};
-use remora_model::{Folded, QueryId, limits, nanos};
+use remora_model::{Folded, QueryId, limits};
 use remora_state::{
     Command, CommandRejected, InstanceView, Outcome, QueryRejected, QueryRow, QueryTarget, State,
     Topic,
@@ -24,9 +24,9 @@ use super::catalog::json::HealthJson;
 use super::http::auth::AclFilter;
 use super::http::error::{ConsulError, Result};
 use super::http::request::{ConsulRequest, HttpResult, whole};
-use super::http::response::{self, Created, QueryMeta};
+use super::http::response::{self, BodyMeta, Created};
 use crate::routes::{EXECUTE, EXPLAIN};
-use json::{BodyMeta, Dns, ExecuteResponse, ExplainResponse, QueryJson};
+use json::{Dns, ExecuteResponse, ExplainResponse, QueryJson};
 
 /// The number of random ids that are tried, in case some are taken.
 const ID_ATTEMPTS: usize = 8;
@@ -188,16 +188,6 @@ async fn read_state(call: &ConsulRequest<'_>) -> Result<View> {
         .map_err(ConsulError::with_index)
 }
 
-fn inline(freshness: &QueryMeta) -> BodyMeta {
-    BodyMeta {
-        index: 0,
-        last_contact: nanos(freshness.last_contact),
-        known_leader: freshness.known_leader,
-        consistency_level: freshness.effective.unwrap_or("leader"),
-        not_modified: false,
-    }
-}
-
 fn found(state: &State, asked: &str) -> Result<Arc<QueryRow>> {
     state.find_query(asked).ok_or_else(|| match QueryId::parse(asked) {
         Some(id) if state.query(id).is_some() => ConsulError::internal(BY_ID).with_index(),
@@ -216,7 +206,8 @@ async fn explain(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
     let acl_filter = call.acl_filter(&view.state)?;
     may_read(&acl_filter, &row)?;
     let query = QueryJson::new(&row);
-    let explained = ExplainResponse { query, inline: inline(&view.freshness) };
+    let explained =
+        ExplainResponse { query, inline: BodyMeta::new(&view.freshness), not_modified: false };
     Ok(view.respond(call, &explained))
 }
 
@@ -256,7 +247,8 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
         dns: Dns { ttl: &row.def.ttl_text },
         datacenter,
         failovers: failover.attempts,
-        inline: inline(&view.freshness),
+        inline: BodyMeta::new(&view.freshness),
+        not_modified: false,
     };
     Ok(view.respond(call, &executed))
 }
@@ -275,7 +267,7 @@ fn visible_instances<'a>(
 
 /// Returns whether only instances in a service mesh are requested, of which there are none.
 fn wants_mesh(call: &ConsulRequest<'_>) -> Result<bool> {
-    match call.params.get("connect").filter(|text| !text.is_empty()) {
+    match call.params.non_empty("connect") {
         None => Ok(false),
         Some(text) => parse_bool(text)
             .map_err(|why| ConsulError::internal(format!("Error parsing 'connect' value: {why}"))),
@@ -284,13 +276,13 @@ fn wants_mesh(call: &ConsulRequest<'_>) -> Result<bool> {
 
 /// Returns the node to sort by. The request takes precedence over the query.
 fn near(call: &ConsulRequest<'_>, wanted: &str) -> Option<Folded> {
-    let asked = call.params.get("near").filter(|near| !near.is_empty());
+    let asked = call.params.non_empty("near");
     remora_state::near(asked.unwrap_or(wanted), call.frontend.cluster.name())
 }
 
 /// Parses the limit. A number that is not above zero means no limit.
 fn limit(call: &ConsulRequest<'_>) -> Result<usize> {
-    let Some(text) = call.params.get("limit").filter(|text| !text.is_empty()) else {
+    let Some(text) = call.params.non_empty("limit") else {
         return Ok(usize::MAX);
     };
     let number =

@@ -68,7 +68,7 @@ pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResu
             }
         }
         Mesh::IntentionMatch => {
-            let name = call.params.get("name").filter(|name| !name.is_empty());
+            let name = call.params.non_empty("name");
             let name =
                 name.ok_or_else(|| ConsulError::bad("required query parameter 'name' not set"))?;
             let matched = serde_json::Map::from_iter([(name.to_owned(), serde_json::Value::Null)]);

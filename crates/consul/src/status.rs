@@ -1,18 +1,10 @@
 //! `/v1/status`: the leader and the voters.
 
-use super::http::error::Result;
-use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult};
 use super::http::response;
 
-/// Validates the options of a read. Namespaces are ignored.
-fn check_options(call: &ConsulRequest<'_>) -> Result<()> {
-    Options::parse(&call.params, call.cache_control(), &call.frontend.config.datacenter)?;
-    Ok(())
-}
-
 pub fn leader(call: &ConsulRequest<'_>) -> HttpResult {
-    check_options(call)?;
+    call.options_in_any_namespace()?;
     let leader = call.frontend.cluster.cluster_status().leader_addr;
     let leader = leader.map(|addr| addr.to_string()).unwrap_or_default();
     Ok(response::json(&leader, call.pretty()))
@@ -20,7 +12,7 @@ pub fn leader(call: &ConsulRequest<'_>) -> HttpResult {
 
 /// Returns the addresses at which agents reach the voters.
 pub fn peers(call: &ConsulRequest<'_>) -> HttpResult {
-    check_options(call)?;
+    call.options_in_any_namespace()?;
     let state = call.frontend.cluster.snapshot();
     let voters = call.frontend.cluster.cluster_status().voters;
     let members = voters.iter().filter_map(|id| state.member(*id));

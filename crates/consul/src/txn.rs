@@ -10,7 +10,6 @@ use serde::Serialize;
 use remora_access::Denied;
 use remora_cluster::{AuditOps, Consistency};
 use remora_http::AuditEntry;
-use remora_model::nanos;
 use remora_state::{
     Command, CommandRejected, ConsulTxnOp, ConsulTxnRow, OpError, OpFailure, Outcome, State,
 };
@@ -20,7 +19,7 @@ use super::catalog::json::{CheckJson, KeyJson, NodeJson, ServiceJson};
 use super::http::error::ConsulError;
 use super::http::params::Options;
 use super::http::request::{ConsulRequest, HttpResult, whole};
-use super::http::response::{self, QueryMeta};
+use super::http::response::{self, BodyMeta, QueryMeta};
 use body::DecodedOp;
 
 pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
@@ -139,17 +138,7 @@ struct TxnResponse<'a> {
     results: Option<Vec<Row<'a>>>,
     errors: Option<&'a [TxnError]>,
     #[serde(flatten)]
-    meta: Option<Meta>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Meta {
-    index: u64,
-    /// Nanoseconds.
-    last_contact: u64,
-    known_leader: bool,
-    consistency_level: &'static str,
+    meta: Option<BodyMeta>,
 }
 
 #[derive(Serialize)]
@@ -167,12 +156,7 @@ fn respond(
     done: TxnResult,
     freshness: Option<&QueryMeta>,
 ) -> Response<Body> {
-    let meta = freshness.map(|freshness| Meta {
-        index: 0,
-        last_contact: nanos(freshness.last_contact),
-        known_leader: freshness.known_leader,
-        consistency_level: "",
-    });
+    let meta = freshness.map(BodyMeta::new);
     let (results, errors) = match &done {
         Ok(shown) => {
             (Some(shown.iter().filter_map(|shown| row_of(call, state, shown)).collect()), None)

@@ -98,7 +98,7 @@ fn check(event: &EventDef) -> Result<()> {
 /// the newest visible event does.
 pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options()?;
-    let name = call.params.get("name").filter(|name| !name.is_empty());
+    let name = call.params.non_empty("name");
     let matching_events = |state: &State| -> Result<Vec<NumberedEvent>> {
         call.frontend.user_events.collect_new(state, call.frontend.cluster.name());
         let acl_filter = call.acl_filter(state)?;

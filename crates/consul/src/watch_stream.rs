@@ -99,7 +99,7 @@ fn resume_position(call: &ConsulRequest<'_>) -> Result<Option<Cursor>, ConsulErr
 
 /// Returns the time at which the stream ends, or `None` if it lasts until the client disconnects.
 pub fn until(call: &ConsulRequest<'_>) -> Result<Option<Instant>, ConsulError> {
-    let Some(text) = call.params.get("wait").filter(|text| !text.is_empty()) else {
+    let Some(text) = call.params.non_empty("wait") else {
         return Ok(None);
     };
     let wait = duration::parse(text).ok().and_then(duration::positive);

@@ -57,7 +57,7 @@ impl<'a> BindingRuleJson<'a> {
 
 /// Lists the binding rules; with `authmethod`, only those of one auth method.
 pub(super) async fn list(call: &ConsulRequest<'_>) -> HttpResult {
-    let method = call.params.get("authmethod").filter(|method| !method.is_empty());
+    let method = call.params.non_empty("authmethod");
     let (method, pretty) = (method.map(str::to_owned), call.pretty());
     listed(call, move |acl| {
         let known = acl.auth_methods();

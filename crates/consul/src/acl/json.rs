@@ -5,14 +5,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use remora_access::{Acl, AclPolicy, AclRole, AclToken, Links, Template};
 use remora_model::{AclId, Index};
 
 use super::templated::link_json;
 
-/// A policy in a response, with its rules.
+/// A policy in a response.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct PolicyJson<'a> {
@@ -20,9 +20,12 @@ pub(super) struct PolicyJson<'a> {
     id: String,
     name: &'a str,
     description: &'a str,
-    rules: &'a str,
-    #[serde(skip_serializing_if = "<[String]>::is_empty")]
-    datacenters: &'a [String],
+    /// Omitted in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules: Option<&'a str>,
+    /// Without datacenters, it is `null` in lists and omitted elsewhere.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    datacenters: Option<Value>,
     hash: String,
     create_index: Index,
     modify_index: Index,
@@ -34,35 +37,17 @@ impl<'a> PolicyJson<'a> {
             id: policy.id.to_string(),
             name: &policy.name,
             description: &policy.description,
-            rules: &policy.text,
-            datacenters: &policy.datacenters,
+            rules: Some(&policy.text),
+            datacenters: (!policy.datacenters.is_empty()).then(|| json!(policy.datacenters)),
             hash: hash(&(&policy.name, &policy.description, &policy.text, &policy.datacenters)),
             create_index: policy.create,
             modify_index: policy.modified,
         }
     }
-}
 
-/// A policy in a list, without its rules.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct PolicyStub<'a> {
-    #[serde(rename = "ID")]
-    id: String,
-    name: &'a str,
-    description: &'a str,
-    datacenters: Option<&'a [String]>,
-    hash: String,
-    create_index: Index,
-    modify_index: Index,
-}
-
-impl<'a> PolicyStub<'a> {
-    pub fn new(policy: &'a AclPolicy) -> PolicyStub<'a> {
-        let PolicyJson { id, name, description, hash, create_index, modify_index, .. } =
-            PolicyJson::new(policy);
-        let datacenters = (!policy.datacenters.is_empty()).then_some(&policy.datacenters[..]);
-        PolicyStub { id, name, description, datacenters, hash, create_index, modify_index }
+    pub fn listed(policy: &'a AclPolicy) -> PolicyJson<'a> {
+        let full = PolicyJson::new(policy);
+        PolicyJson { rules: None, datacenters: full.datacenters.or(Some(Value::Null)), ..full }
     }
 }
 
@@ -172,8 +157,8 @@ impl<'a> RoleJson<'a> {
 pub(super) struct TokenJson<'a> {
     #[serde(rename = "AccessorID")]
     accessor: String,
-    #[serde(rename = "SecretID", skip_serializing_if = "Option::is_none")]
-    secret: Option<String>,
+    #[serde(rename = "SecretID")]
+    secret: String,
     #[serde(skip_serializing_if = "str::is_empty")]
     name: &'a str,
     description: &'a str,
@@ -193,7 +178,7 @@ pub(super) struct TokenJson<'a> {
 
 impl<'a> TokenJson<'a> {
     /// `secret`: the token's secret, or `HIDDEN` if the caller may not see it.
-    pub fn new(acl: &'a Acl, token: &'a AclToken, secret: Option<String>) -> TokenJson<'a> {
+    pub fn new(acl: &'a Acl, token: &'a AclToken, secret: String) -> TokenJson<'a> {
         let date = |at| humantime::format_rfc3339_nanos(at).to_string();
         TokenJson {
             accessor: token.accessor.to_string(),

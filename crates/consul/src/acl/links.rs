@@ -14,7 +14,7 @@ use crate::http::error::{ConsulError, Result};
 /// roles, which [`roles`] reads.
 pub(super) fn take(fields: &mut Fields, write: &Write<'_>, kind: &'static str) -> Result<Links> {
     let wrong = |error: DecodeError| undecoded(kind, &error);
-    let policies = named(fields, "Policies", kind)?;
+    let policies = named(fields, "Policies").map_err(wrong)?;
     let policies = resolve(policies, "policy", |name| Some(write.acl.policy_named(name)?.id))?;
     let mut services = Vec::new();
     for mut item in
@@ -65,7 +65,7 @@ pub(super) fn take(fields: &mut Fields, write: &Write<'_>, kind: &'static str) -
 }
 
 pub(super) fn roles(fields: &mut Fields, acl: &Acl) -> Result<Vec<AclId>> {
-    let roles = named(fields, "Roles", "Token")?;
+    let roles = named(fields, "Roles").map_err(|error| undecoded("Token", &error))?;
     resolve(roles, "role", |name| Some(acl.role_named(name)?.id))
 }
 
@@ -90,17 +90,11 @@ fn resolve(
 }
 
 /// Reads pairs of an id and a name, one of which the client gives.
-fn named(
-    fields: &mut Fields,
-    list: &'static str,
-    kind: &'static str,
-) -> Result<Vec<(String, String)>> {
-    let wrong = |error: DecodeError| undecoded(kind, &error);
+fn named(fields: &mut Fields, list: &str) -> Result<Vec<(String, String)>, DecodeError> {
     let mut links = Vec::new();
-    for mut item in fields.objects(&[list], "structs.ACLLink").map_err(wrong)? {
-        let link = item.string(&["ID"]).map_err(wrong)?;
-        links.push((link, item.string(&["Name"]).map_err(wrong)?));
-        item.finish().map_err(wrong)?;
+    for mut item in fields.objects(&[list], "structs.ACLLink")? {
+        links.push((item.string(&["ID"])?, item.string(&["Name"])?));
+        item.finish()?;
     }
     Ok(links)
 }

@@ -44,7 +44,7 @@ pub(super) async fn login(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
         other => ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, other.to_string()),
     })?;
     let (state, secret) = (cluster.snapshot(), logged_in.secret().to_owned());
-    let token = TokenJson::new(state.acl(), &logged_in.token, Some(secret));
+    let token = TokenJson::new(state.acl(), &logged_in.token, secret);
     Ok(response::json(&token, call.pretty()))
 }
 

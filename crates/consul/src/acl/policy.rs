@@ -1,11 +1,13 @@
 //! `/v1/acl/policy`: creates, reads, updates and deletes policies.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use http::{Method, StatusCode};
 
-use remora_access::{AclCommand, AclRow, PolicyPut};
+use remora_access::{AclCommand, AclPolicy, AclRow, PolicyPut};
 
-use super::json::{PolicyJson, PolicyStub};
+use super::json::PolicyJson;
 use super::{Write, change, delete, fields, id, id_of, links, listed, read, undecoded};
 use crate::blocking::View;
 use crate::blocking::cached_query::CachedBody;
@@ -19,7 +21,7 @@ const KIND: &str = "Policy";
 pub(super) async fn list(call: &ConsulRequest<'_>) -> HttpResult {
     let pretty = call.pretty();
     listed(call, move |acl| {
-        let rows: Vec<_> = acl.policies().map(|policy| PolicyStub::new(policy)).collect();
+        let rows: Vec<_> = acl.policies().map(|policy| PolicyJson::listed(policy)).collect();
         CachedBody::json(&rows, pretty)
     })
     .await
@@ -33,10 +35,7 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
         _ => {
             let id = id(&name, "policy").map_err(ConsulError::with_index)?;
             let view = read(call).await?;
-            match view.state.acl().policy(id) {
-                Some(policy) => Ok(view.respond(call, &PolicyJson::new(policy))),
-                None => missing(&view),
-            }
+            respond(call, &view, view.state.acl().policy(id))
         }
     }
 }
@@ -44,13 +43,13 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
 pub(super) async fn named(call: &ConsulRequest<'_>) -> HttpResult {
     let name = call.required("Bad request: Missing policy Name")?;
     let view = read(call).await?;
-    match view.state.acl().policy_named(&name) {
-        Some(policy) => Ok(view.respond(call, &PolicyJson::new(policy))),
-        None => missing(&view),
-    }
+    respond(call, &view, view.state.acl().policy_named(&name))
 }
 
-fn missing(view: &View) -> HttpResult {
+fn respond(call: &ConsulRequest<'_>, view: &View, policy: Option<&Arc<AclPolicy>>) -> HttpResult {
+    if let Some(policy) = policy {
+        return Ok(view.respond(call, &PolicyJson::new(policy)));
+    }
     let text = "Requested policy does not exist: ACL not found";
     let response = ConsulError::new(StatusCode::NOT_FOUND, text).into_response();
     Ok(response::with_freshness(response, &view.freshness))

@@ -17,7 +17,7 @@ const KIND: &str = "Role";
 
 /// Lists the roles; with `policy`, only those that are linked to it.
 pub(super) async fn list(call: &ConsulRequest<'_>) -> HttpResult {
-    let policy = call.params.get("policy").filter(|policy| !policy.is_empty());
+    let policy = call.params.non_empty("policy");
     let (policy, pretty) = (policy.map(str::to_owned), call.pretty());
     listed(call, move |acl| {
         let has = |links: &Links, asked: &String| {

@@ -46,8 +46,8 @@ struct TokenRequest {
 
 /// Lists all tokens, or those that match one filter.
 pub(super) async fn list(call: &ConsulRequest<'_>) -> HttpResult {
-    let asked = |name: &str| call.params.get(name).filter(|asked| !asked.is_empty());
-    let filters = [asked("policy"), asked("role"), asked("servicename"), asked("authmethod")];
+    let filters =
+        ["policy", "role", "servicename", "authmethod"].map(|name| call.params.non_empty(name));
     if filters.iter().flatten().count() > 1 {
         let why = "can only filter by one of policy, role, serviceName, or methodName at a time";
         return Err(ConsulError::internal(why).with_index());
@@ -77,8 +77,7 @@ pub(super) async fn list(call: &ConsulRequest<'_>) -> HttpResult {
     let secrets = stream::iter(ids).map(|id| secret(call, &view.state, id));
     let secrets: Vec<String> = secrets.buffered(SECRETS_AT_ONCE).collect().await;
     let rows = tokens.into_iter().zip(secrets);
-    let rows: Vec<_> =
-        rows.map(|(token, secret)| TokenJson::new(acl, token, Some(secret))).collect();
+    let rows: Vec<_> = rows.map(|(token, secret)| TokenJson::new(acl, token, secret)).collect();
     Ok(view.respond(call, &rows))
 }
 
@@ -90,7 +89,7 @@ pub(super) async fn read_self(call: &ConsulRequest<'_>) -> HttpResult {
         return missing(&view);
     };
     let secret = call.secret.clone().unwrap_or_else(|| HIDDEN.to_owned());
-    Ok(view.respond(call, &TokenJson::new(view.state.acl(), token, Some(secret))))
+    Ok(view.respond(call, &TokenJson::new(view.state.acl(), token, secret)))
 }
 
 pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
@@ -119,7 +118,7 @@ async fn get(call: &ConsulRequest<'_>, id: AclId) -> HttpResult {
     let Some(token) = acl.token(id).filter(|token| !acl.has_expired(token)) else {
         return missing(&view);
     };
-    let json = TokenJson::new(acl, token, Some(secret(call, &view.state, id).await));
+    let json = TokenJson::new(acl, token, secret(call, &view.state, id).await);
     if !call.params.has("expanded") {
         return Ok(view.respond(call, &json));
     }
@@ -259,7 +258,7 @@ pub(super) async fn bootstrap(call: &ConsulRequest<'_>, body: Body) -> HttpResul
     };
     tracing::warn!("ACL bootstrap: created the first management token");
     let state = call.frontend.cluster.snapshot();
-    let token = TokenJson::new(state.acl(), &token, Some(secret.to_string()));
+    let token = TokenJson::new(state.acl(), &token, secret.to_string());
     Ok(response::json(&Bootstrapped { id: secret.to_string(), token }, call.pretty()))
 }
 
@@ -276,7 +275,7 @@ async fn respond(
         Some(known) => known.to_string(),
         None => secret(call, &state, token.accessor).await,
     };
-    Ok(response::json(&TokenJson::new(state.acl(), &token, Some(shown)), call.pretty()))
+    Ok(response::json(&TokenJson::new(state.acl(), &token, shown), call.pretty()))
 }
 
 /// Returns the secret that the client chose, or a random one. A chosen secret must be a UUID, like

@@ -48,7 +48,7 @@ impl CheckRequest {
         let udp = fields.string(&["UDP"])?;
         let ping = fields.string(&["H2PING"])?;
         // The only kind that uses TLS by default.
-        let plain = fields.is_false(&["H2PingUseTLS"])?;
+        let ping_tls = with(fields.boolean_if_given(&["H2PingUseTLS"])?.unwrap_or(true));
         let argv = match fields.strings(&["Args"])? {
             none if none.is_empty() => fields.strings(&["ScriptArgs"])?,
             argv => argv,
@@ -75,7 +75,7 @@ impl CheckRequest {
         } else if !argv.is_empty() {
             CheckRequest::Probe(Target::Exec { argv })
         } else if !ping.is_empty() {
-            CheckRequest::Probe(Target::H2Ping { address: ping, tls: with(!plain) })
+            CheckRequest::Probe(Target::H2Ping { address: ping, tls: ping_tls })
         } else if !system.is_empty() {
             CheckRequest::Unsupported("OSService")
         } else {
@@ -89,7 +89,7 @@ pub struct CheckFieldsWriter<M>(pub M);
 
 impl<M: SerializeMap> CheckFieldsWriter<M> {
     pub fn span(&mut self, name: &str, span: Duration) -> Result<(), M::Error> {
-        self.put(name, !span.is_zero(), &duration::format(span))
+        self.put(name, !span.is_zero(), duration::format(span))
     }
 
     pub fn asked(&mut self, kind: &CheckKind) -> Result<(), M::Error> {
@@ -130,32 +130,27 @@ impl<M: SerializeMap> CheckFieldsWriter<M> {
         self.text("Method", &http.method)?;
         self.put("Header", !http.headers.is_empty(), &http.headers)?;
         self.text("Body", &http.body)?;
-        self.put("DisableRedirects", !http.redirects, &true)?;
+        self.put("DisableRedirects", !http.redirects, true)?;
         self.trust(&http.tls)
     }
 
     fn tls(&mut self, name: &str, tls: Option<&TlsTarget>) -> Result<(), M::Error> {
         let Some(tls) = tls else { return Ok(()) };
-        self.put(name, true, &true)?;
+        self.put(name, true, true)?;
         self.trust(tls)
     }
 
     fn trust(&mut self, tls: &TlsTarget) -> Result<(), M::Error> {
         self.text("TLSServerName", tls.server_name.as_deref().unwrap_or_default())?;
-        self.put("TLSSkipVerify", tls.skip_verify, &true)
+        self.put("TLSSkipVerify", tls.skip_verify, true)
     }
 
     fn text(&mut self, name: &str, text: &str) -> Result<(), M::Error> {
         self.put(name, !text.is_empty(), text)
     }
 
-    fn put<T: Serialize + ?Sized>(
-        &mut self,
-        name: &str,
-        is_set: bool,
-        value: &T,
-    ) -> Result<(), M::Error> {
-        if is_set { self.0.serialize_entry(name, value) } else { Ok(()) }
+    fn put(&mut self, name: &str, is_set: bool, value: impl Serialize) -> Result<(), M::Error> {
+        if is_set { self.0.serialize_entry(name, &value) } else { Ok(()) }
     }
 }
 

@@ -10,7 +10,7 @@ use remora_model::{
 
 use super::check_target::CheckRequest;
 use crate::attributes::Attributes;
-use crate::catalog::register::service_def;
+use crate::catalog::register::{read_weights, service_def};
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::{ConsulError, Result};
 use crate::mesh_upstreams::{self, DroppedUpstream};
@@ -54,7 +54,10 @@ pub fn service(body: &[u8]) -> DefinitionResult<DecodedService> {
 /// registered.
 pub fn service_of(mut fields: Fields) -> DefinitionResult<DecodedService> {
     let attributes = Attributes::read(&mut fields)?;
-    let (mut def, weights, checks) = read_service(&mut fields)?;
+    let mut def = service_def(&mut fields, "Name")?;
+    let weights = read_weights(&mut fields)?;
+    let checks = read_checks(&mut fields)?;
+    fields.skip(&["Token"]);
     let kind = fields.string(&["Kind"])?;
     let dropped_upstreams = mesh_upstreams::take(&mut fields, &def.name);
     fields.finish()?;
@@ -64,7 +67,7 @@ pub fn service_of(mut fields: Fields) -> DefinitionResult<DecodedService> {
     if matches!(&*def.address, "0.0.0.0" | "::" | "[::]") {
         return Err(ConsulError::bad("Invalid service address").into());
     }
-    if let Some((passing, warning)) = weights {
+    if let Some([passing, warning]) = weights {
         def.weights = parse_weights(passing, warning)?;
     }
     check_meta(&def.meta)?;
@@ -81,29 +84,10 @@ pub fn service_of(mut fields: Fields) -> DefinitionResult<DecodedService> {
     Ok((def, verified, dropped_upstreams))
 }
 
-type RawWeights = Option<(i64, i64)>;
-
-fn read_service(
-    fields: &mut Fields,
-) -> Result<(ServiceDef, RawWeights, Vec<RawCheck>), DecodeError> {
-    let def = service_def(fields, "Name")?;
-    let weights = match fields.object(&["Weights"], "structs.Weights")? {
-        None => None,
-        Some(mut given) => {
-            let passing = given.integer(&["Passing"])?.unwrap_or_default();
-            let warning = given.integer(&["Warning"])?.unwrap_or_default();
-            given.finish()?;
-            Some((passing, warning))
-        }
-    };
+fn read_checks(fields: &mut Fields) -> Result<Vec<RawCheck>, DecodeError> {
     let mut given = fields.objects(&["Checks"], "structs.CheckType")?;
     given.extend(fields.object_or_blocks(&["Check"], "structs.CheckType")?);
-    let mut checks = Vec::new();
-    for check in given.into_iter().filter(|check| !check.is_blank(&DURATIONS)) {
-        checks.push(RawCheck::read(check)?);
-    }
-    fields.skip(&["Token"]);
-    Ok((def, weights, checks))
+    given.into_iter().filter(|check| !check.is_blank(&DURATIONS)).map(RawCheck::read).collect()
 }
 
 fn check_meta(meta: &SortedMap<String>) -> Result<()> {

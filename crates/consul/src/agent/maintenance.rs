@@ -40,7 +40,7 @@ fn enable(call: &ConsulRequest<'_>) -> Result<bool> {
 fn check(id: &str, subject: &str, call: &ConsulRequest<'_>) -> CheckDef {
     let name = format!("{subject} Maintenance Mode");
     let mut def = CheckDef::new(id, &name, CheckKind::Maintenance);
-    def.notes = match call.params.get("reason").filter(|reason| !reason.is_empty()) {
+    def.notes = match call.params.non_empty("reason") {
         Some(reason) => reason.to_owned(),
         None => format!(
             "Maintenance mode is enabled for this {}, but no reason was provided. This is a \

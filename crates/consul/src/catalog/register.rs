@@ -121,9 +121,7 @@ impl Entry {
     }
 
     fn check(&self, datacenter: &str) -> Result<()> {
-        if !self.datacenter.is_empty() && self.datacenter != datacenter {
-            return Err(params::no_path());
-        }
+        params::check_datacenter(&self.datacenter, datacenter)?;
         if self.node.name.is_empty() {
             return Err(ConsulError::internal("Must provide node"));
         }
@@ -197,11 +195,8 @@ pub fn node_id_error(id: &str) -> Option<&'static str> {
 pub fn service(mut fields: Fields) -> Result<ServiceDef, DecodeError> {
     let attributes = Attributes::read(&mut fields)?;
     let mut def = service_def(&mut fields, "Service")?;
-    if let Some(mut weights) = fields.object(&["Weights"], "structs.Weights")? {
-        let share = |number: Option<i64>| number.unwrap_or_default().clamp(0, 65_535) as u16;
-        let passing = share(weights.integer(&["Passing"])?);
-        let warning = share(weights.integer(&["Warning"])?);
-        weights.finish()?;
+    if let Some(weights) = read_weights(&mut fields)? {
+        let [passing, warning] = weights.map(|weight| weight.clamp(0, 65_535) as u16);
         // Go's clients send two zeros if they were given no weights.
         if (passing, warning) != (0, 0) {
             def.weights = Weights { passing, warning };
@@ -226,6 +221,15 @@ pub fn service_def(fields: &mut Fields, name_field: &str) -> Result<ServiceDef, 
     def.enable_tag_override = fields.boolean(&["EnableTagOverride"])?;
     def.tagged_addresses = tagged_addresses(fields)?;
     Ok(def)
+}
+
+/// Takes the weights for passing and for warning, as the client sent them.
+pub fn read_weights(fields: &mut Fields) -> Result<Option<[i64; 2]>, DecodeError> {
+    let Some(mut given) = fields.object(&["Weights"], "structs.Weights")? else { return Ok(None) };
+    let passing = given.integer(&["Passing"])?.unwrap_or_default();
+    let warning = given.integer(&["Warning"])?.unwrap_or_default();
+    given.finish()?;
+    Ok(Some([passing, warning]))
 }
 
 /// Returns the port as the client sent it, limited to the range of an `i32`.
@@ -295,9 +299,7 @@ pub fn deregister(body: &[u8], datacenter: &str) -> Result<CatalogOp> {
     text(&["Address"])?;
     fields.skip(&["WriteRequest", "Token"]);
     fields.finish().map_err(undecodable)?;
-    if !asked.is_empty() && asked != datacenter {
-        return Err(params::no_path());
-    }
+    params::check_datacenter(&asked, datacenter)?;
     if node.is_empty() {
         return Err(ConsulError::internal("Must provide node"));
     }

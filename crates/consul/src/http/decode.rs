@@ -302,16 +302,11 @@ impl Fields {
         }
     }
 
-    /// Returns whether a boolean is given and false.
-    pub fn is_false(&mut self, names: &[&str]) -> Result<bool> {
-        Ok(self.boolean_if_given(names)? == Some(false))
-    }
-
     pub fn boolean(&mut self, names: &[&str]) -> Result<bool> {
         Ok(self.boolean_if_given(names)?.unwrap_or_default())
     }
 
-    fn boolean_if_given(&mut self, names: &[&str]) -> Result<Option<bool>> {
+    pub fn boolean_if_given(&mut self, names: &[&str]) -> Result<Option<bool>> {
         let Some(value) = self.take_as(names, Shape::Bool) else { return Ok(None) };
         value.as_bool().map(Some).ok_or_else(|| self.mismatch(&value, first(names), "bool"))
     }

@@ -52,16 +52,13 @@ impl ConsulError {
     /// Converts an error about a body. `option` is the option in Consul's manual that limits its
     /// size. `advice` follows Consul's text, which clients search for.
     pub fn of_body(error: BodyError, option: &str, advice: &str) -> ConsulError {
-        match error {
-            BodyError::TooLarge { len, max } => ConsulError::new(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                format!(
-                    "Request body({len} bytes) too large, max size: {max} bytes. \
-                     See https://www.consul.io/docs/agent/options.html#{option}.{advice}"
-                ),
-            ),
-            other => other.into(),
+        let is_too_large = matches!(error, BodyError::TooLarge { .. });
+        let mut failure = ConsulError::from(error);
+        if is_too_large {
+            let manual = "https://www.consul.io/docs/agent/options.html";
+            failure.text = format!("{} See {manual}#{option}.{advice}", failure.text).into();
         }
+        failure
     }
 
     /// Adds index headers to a failed read of the catalog.
@@ -193,9 +190,7 @@ impl From<CommandRejected> for ConsulError {
             CommandRejected::Acl(error @ AclError::Bootstrapped(_)) => {
                 ConsulError::new(StatusCode::FORBIDDEN, error.to_string())
             }
-            CommandRejected::Acl(AclError::Disabled) => {
-                ConsulError::new(StatusCode::UNAUTHORIZED, AclError::Disabled.to_string())
-            }
+            CommandRejected::Acl(AclError::Disabled) => crate::acl::disabled(),
             other => ConsulError::internal(other.to_string()),
         }
     }

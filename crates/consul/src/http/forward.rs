@@ -117,7 +117,7 @@ fn near(call: &ConsulRequest<'_>) -> String {
         let row = call.frontend.cluster.snapshot().find_query(name)?;
         (call.route.endpoint == Endpoint::Query).then(|| row.def.target.near.clone())
     };
-    let of_request = call.params.get("near").filter(|near| !near.is_empty());
+    let of_request = call.params.non_empty("near");
     of_request.map(str::to_owned).or_else(of_query).unwrap_or_default()
 }
 

@@ -28,6 +28,11 @@ impl<'a> Params<'a> {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_ref())
     }
 
+    /// Returns the first value, unless it is empty.
+    pub fn non_empty(&self, name: &str) -> Option<&str> {
+        self.get(name).filter(|value| !value.is_empty())
+    }
+
     /// Returns the name and value of each parameter in order.
     pub fn iter(&self) -> impl Iterator<Item = &(Cow<'a, str>, Cow<'a, str>)> {
         self.0.iter()
@@ -121,7 +126,7 @@ impl Options {
 }
 
 pub fn consistency(params: &Params<'_>) -> Result<(Mode, Option<Duration>)> {
-    let max_stale = match params.get("max_stale").filter(|text| !text.is_empty()) {
+    let max_stale = match params.non_empty("max_stale") {
         None => None,
         Some(text) => match duration::parse(text) {
             Ok(nanoseconds) => Some(duration::positive(nanoseconds).unwrap_or_default()),
@@ -144,7 +149,7 @@ pub fn consistency(params: &Params<'_>) -> Result<(Mode, Option<Duration>)> {
 
 /// Returns the datacenter that the request names.
 pub fn datacenter<'a>(params: &'a Params<'_>) -> Option<&'a str> {
-    ["datacenter", "dc"].into_iter().find_map(|name| params.get(name).filter(|it| !it.is_empty()))
+    ["datacenter", "dc"].into_iter().find_map(|name| params.non_empty(name))
 }
 
 pub fn no_path() -> ConsulError {
@@ -153,10 +158,12 @@ pub fn no_path() -> ConsulError {
 
 /// Rejects any datacenter other than the cluster's own.
 pub fn same_datacenter(params: &Params<'_>, own: &str) -> Result<()> {
-    match datacenter(params) {
-        Some(requested) if requested != own => Err(no_path()),
-        _ => Ok(()),
-    }
+    check_datacenter(datacenter(params).unwrap_or_default(), own)
+}
+
+/// Like [`same_datacenter`], for a name in a body. An empty name means the own datacenter.
+pub fn check_datacenter(requested: &str, own: &str) -> Result<()> {
+    if requested.is_empty() || requested == own { Ok(()) } else { Err(no_path()) }
 }
 
 /// Validates the header. A valid one has no effect, because responses are made from the state in
@@ -175,7 +182,7 @@ fn check_cache_control(header: Option<&str>) -> Result<()> {
 }
 
 fn waiting(params: &Params<'_>) -> Result<(u64, Duration)> {
-    let wait = match params.get("wait").filter(|text| !text.is_empty()) {
+    let wait = match params.non_empty("wait") {
         None => WAIT_DEFAULT,
         Some(text) => match duration::parse(text).ok().or_else(|| seconds(text)) {
             Some(nanoseconds) => duration::positive(nanoseconds).unwrap_or(WAIT_DEFAULT),
@@ -183,7 +190,7 @@ fn waiting(params: &Params<'_>) -> Result<(u64, Duration)> {
         },
     };
     let wait = wait.min(limits::WAIT_MAX);
-    let index = match params.get("index").filter(|text| !text.is_empty()) {
+    let index = match params.non_empty("index") {
         None => 0,
         Some(text) if text.bytes().all(|b| b.is_ascii_digit()) => {
             text.parse().map_err(|_| ConsulError::bad("Invalid index"))?

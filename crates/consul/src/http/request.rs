@@ -52,7 +52,7 @@ pub struct ConsulRequest<'a> {
 
 impl ConsulRequest<'_> {
     pub fn options(&self) -> Result<Options> {
-        let options = Options::parse(&self.params, self.cache_control(), self.datacenter())?;
+        let options = self.options_in_any_namespace()?;
         super::scope::check_options(&self.params)?;
         Ok(options)
     }
@@ -83,8 +83,10 @@ impl ConsulRequest<'_> {
         params::same_datacenter(&self.params, &self.frontend.config.datacenter)
     }
 
-    pub fn cache_control(&self) -> Option<&str> {
-        self.headers.get(CACHE_CONTROL).and_then(|value| value.to_str().ok())
+    /// Like [`Self::options`], for the endpoints that ignore namespaces.
+    pub fn options_in_any_namespace(&self) -> Result<Options> {
+        let cache_control = self.headers.get(CACHE_CONTROL).and_then(|value| value.to_str().ok());
+        Options::parse(&self.params, cache_control, self.datacenter())
     }
 
     pub fn pretty(&self) -> bool {

@@ -7,6 +7,7 @@ use http::header::{CONTENT_TYPE, VARY};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use serde::Serialize;
 
+use remora_model::nanos;
 use remora_state::LinkRow;
 
 use super::error::ConsulError;
@@ -42,6 +43,28 @@ impl QueryMeta {
         if let Some(age) = link.and_then(LinkRow::age) {
             self.known_leader = false;
             self.last_contact = self.last_contact.max(age);
+        }
+    }
+}
+
+/// The freshness that the results of prepared queries and transactions have in their body.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct BodyMeta {
+    index: u64,
+    /// Nanoseconds.
+    last_contact: u64,
+    known_leader: bool,
+    consistency_level: &'static str,
+}
+
+impl BodyMeta {
+    pub fn new(freshness: &QueryMeta) -> BodyMeta {
+        BodyMeta {
+            index: 0,
+            last_contact: nanos(freshness.last_contact),
+            known_leader: freshness.known_leader,
+            consistency_level: freshness.effective.unwrap_or_default(),
         }
     }
 }

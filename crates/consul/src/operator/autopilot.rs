@@ -114,7 +114,7 @@ struct Server<'a> {
     address: String,
     version: &'a str,
     #[serde(skip)]
-    alive: bool,
+    liveness: &'static str,
     #[serde(skip)]
     leader: bool,
     #[serde(skip)]
@@ -146,7 +146,7 @@ async fn all<'a>(
             name: member.name.as_str(),
             address: member.peer_addr.to_string(),
             version: &member.version,
-            alive,
+            liveness: if alive { "alive" } else { "failed" },
             leader: cluster_status.leader == Some(member.id),
             voter: cluster_status.voters.contains(&member.id),
             last_contact: duration::format(last_contact),
@@ -186,7 +186,7 @@ pub(super) async fn health(call: &ConsulRequest<'_>) -> HttpResult {
         .iter()
         .map(|server| ServerHealth {
             server,
-            serf_status: status(server),
+            serf_status: server.liveness,
             leader: server.leader,
             voter: server.voter,
         })
@@ -197,10 +197,6 @@ pub(super) async fn health(call: &ConsulRequest<'_>) -> HttpResult {
         response::set_status(&mut response, StatusCode::TOO_MANY_REQUESTS);
     }
     Ok(response)
-}
-
-fn status(server: &Server<'_>) -> &'static str {
-    if server.alive { "alive" } else { "failed" }
 }
 
 #[derive(Serialize)]
@@ -229,7 +225,7 @@ pub(super) async fn state(call: &ConsulRequest<'_>) -> HttpResult {
         let node = state.node(server.name);
         json!(ServerState {
             server,
-            node_status: self::status(server),
+            node_status: server.liveness,
             read_replica: false,
             status,
             meta: node.map(|row| row.def.meta.clone()).unwrap_or_default(),

@@ -13,7 +13,7 @@ use crate::http::request::{ConsulRequest, HttpResult, whole};
 
 pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let bad = |why: String| ConsulError::bad(format!("Bad request: {why}"));
-    if let Some(factor) = call.params.get("relay-factor").filter(|factor| !factor.is_empty()) {
+    if let Some(factor) = call.params.non_empty("relay-factor") {
         match strconv::atoi(factor) {
             Ok(0..=5) => {}
             Ok(_) => {

@@ -9,6 +9,7 @@ use remora_state::QueryRow;
 
 use crate::acl::HIDDEN;
 use crate::catalog::json::HealthJson;
+use crate::http::response::BodyMeta;
 
 /// The definition of a prepared query in a response.
 #[derive(Serialize)]
@@ -115,18 +116,6 @@ impl<'a> QueryJson<'a> {
     }
 }
 
-/// The freshness that the results of queries have in their body.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct BodyMeta {
-    pub index: u64,
-    /// Nanoseconds.
-    pub last_contact: u64,
-    pub known_leader: bool,
-    pub consistency_level: &'static str,
-    pub not_modified: bool,
-}
-
 /// The response of `query/:id/execute`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -139,6 +128,7 @@ pub struct ExecuteResponse<'a> {
     pub failovers: u32,
     #[serde(flatten)]
     pub inline: BodyMeta,
+    pub not_modified: bool,
 }
 
 /// The response of `query/:id/explain`.
@@ -148,4 +138,5 @@ pub struct ExplainResponse<'a> {
     pub query: QueryJson<'a>,
     #[serde(flatten)]
     pub inline: BodyMeta,
+    pub not_modified: bool,
 }
