@@ -26,7 +26,7 @@ use super::blocking::{self, Class, QueryIndex, View};
 use super::http::auth::AclFilter;
 use super::http::decode::{self, DecodeError, Fields};
 use super::http::error::{ConsulError, Result, plain};
-use super::http::request::{ConsulRequest, HttpResult, whole};
+use super::http::request::{ConsulRequest, HttpResult, read_body};
 use super::http::response;
 use super::routes::Endpoint;
 use crate::routes::AclPath;
@@ -81,7 +81,7 @@ pub async fn answer(call: ConsulRequest<'_>, path: AclPath, body: Body) -> HttpR
         AclPath::TemplatePreview => templated::preview(&call, body).await,
         AclPath::Login => login::login(&call, body).await,
         AclPath::Logout => login::logout(&call).await,
-        AclPath::Replication => Ok(response::json(&replication_disabled(), call.pretty())),
+        AclPath::Replication => call.json(&replication_disabled()),
         AclPath::Legacy => {
             let why = "This endpoint of the legacy ACL system was removed in Consul 1.11.";
             Ok(plain(StatusCode::GONE, why))
@@ -105,7 +105,7 @@ fn check_length(what: &str, len: usize, max: usize) -> Result<()> {
 
 /// Decodes a body that must be an object. The error has Consul's text.
 async fn fields(body: Body, kind: &'static str) -> Result<Fields> {
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     decode::object(&body, "").map_err(|error| undecoded(kind, &error))
 }
 
@@ -223,7 +223,7 @@ fn check_level(command: &AclCommand, level: u32) -> Result<()> {
 /// Deletes an item. Deleting a missing item succeeds.
 async fn delete(call: &ConsulRequest<'_>, command: AclCommand) -> HttpResult {
     call.propose(Command::Acl(command)).await?;
-    Ok(response::json(&true, call.pretty()))
+    call.json(&true)
 }
 
 fn replication_disabled() -> serde_json::Value {
@@ -257,7 +257,7 @@ async fn agent_token(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
             return Err(ConsulError::new(StatusCode::NOT_FOUND, why));
         }
     };
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let mut fields = decode::object(&body, "")?;
     let token = fields.string(&["Token"])?;
     fields.finish()?;

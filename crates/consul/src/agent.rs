@@ -22,7 +22,7 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use remora_access::{Denied, Level, RequiredPermission, Resource};
 use remora_cluster::Consistency;
 use remora_lifecycle::ControlRequest;
-use remora_model::{CheckDef, Folded, Health, Source, limits};
+use remora_model::{CheckDef, Folded, Health, Source};
 use remora_registration::{RegistrationError, name_checks, restrict_alias};
 use remora_state::{CatalogOp, Command, InstanceRow, State, Topic};
 
@@ -32,7 +32,7 @@ use super::filter::rows::{Check, Service};
 use super::filter::{Filter, schema};
 use super::http::error::ConsulError;
 use super::http::params::Options;
-use super::http::request::{ConsulRequest, HttpResult, whole};
+use super::http::request::{ConsulRequest, HttpResult, read_body};
 use super::http::{go_json, response};
 use crate::routes::AgentEndpoint;
 
@@ -76,7 +76,7 @@ pub async fn services(call: ConsulRequest<'_>) -> HttpResult {
             .map(|row| (&*row.def.id, AgentServiceJson::new(row, datacenter)))
             .collect()
     })?;
-    Ok(response::json(&rows, call.pretty()))
+    call.json(&rows)
 }
 
 async fn read_latest(call: &ConsulRequest<'_>) -> Result<Arc<State>, ConsulError> {
@@ -97,7 +97,7 @@ pub async fn checks(call: ConsulRequest<'_>) -> HttpResult {
             .map(|row| (&*row.def.id, CheckJson::own(&state, row)))
             .collect()
     })?;
-    Ok(response::json(&rows, call.pretty()))
+    call.json(&rows)
 }
 
 /// Returns one instance. With `hash`, waits until its definition has another hash.
@@ -145,7 +145,7 @@ fn content_hash(row: &InstanceRow, datacenter: &str) -> String {
 }
 
 pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let (def, checks, dropped_upstreams) = definition::service(&body)?;
     let replace = call.params.get("replace-existing-checks");
     let replace = replace.is_some_and(|value| matches!(value, "" | "true"));
@@ -203,7 +203,7 @@ pub fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
 }
 
 pub async fn register_check(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let mut def = definition::check(&body)?;
     call.may_check(&def)?;
     restrict_to_caller(&call, &mut def)?;
@@ -232,7 +232,7 @@ pub async fn report(call: ConsulRequest<'_>, status: Health) -> HttpResult {
 }
 
 pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let (status, output) = definition::update(&body)?;
     report_status(&call, status, output).await
 }

@@ -13,7 +13,7 @@ use axum::body::Body;
 use serde::Serialize;
 
 use remora_access::Resource;
-use remora_model::{Folded, limits};
+use remora_model::Folded;
 use remora_state::{Command, InstanceRow, InstanceView, NodeRow, State, Topic};
 
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
@@ -21,8 +21,8 @@ use super::filter::rows::{Node, Service, ServiceNode};
 use super::filter::{Filter, schema};
 use super::http::auth::AclFilter;
 use super::http::error::Result;
-use super::http::request::{ConsulRequest, HttpResult, whole};
-use super::http::{params, response};
+use super::http::params;
+use super::http::request::{ConsulRequest, HttpResult, read_body};
 use json::{NodeJson, ServiceJson, ServiceNodeJson};
 use service_query::{ServiceSelector, matches_meta, near};
 
@@ -32,7 +32,7 @@ pub fn datacenters(call: &ConsulRequest<'_>) -> HttpResult {
     let state = call.frontend.cluster.snapshot();
     let mut names = vec![call.datacenter()];
     names.extend(state.links().into_iter().map(|(name, _)| &**name));
-    Ok(response::json(&names, call.pretty()))
+    call.json(&names)
 }
 
 pub async fn nodes(call: &ConsulRequest<'_>) -> HttpResult {
@@ -340,16 +340,16 @@ fn look_up<'a>(state: &'a State, asked: &str) -> Option<(&'a Folded, &'a Arc<Nod
 }
 
 pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let datacenter = &call.frontend.config.datacenter;
     let ops = register::register(&body, datacenter, &call.frontend.cluster.snapshot())?;
     call.propose(Command::Catalog(ops)).await?;
-    Ok(response::json(&true, call.pretty()))
+    call.json(&true)
 }
 
 pub async fn deregister(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let op = register::deregister(&body, &call.frontend.config.datacenter)?;
     call.propose(Command::Catalog(vec![op])).await?;
-    Ok(response::json(&true, call.pretty()))
+    call.json(&true)
 }

@@ -5,14 +5,13 @@ use http::StatusCode;
 use serde_json::json;
 
 use remora_access::{Level, RequiredPermission, Resource};
-use remora_model::limits;
 use remora_state::State;
 
 use super::blocking::{self, Class, QueryIndex};
 use super::http::decode;
 use super::http::error::ConsulError;
 use super::http::params;
-use super::http::request::{ConsulRequest, HttpResult, whole};
+use super::http::request::{ConsulRequest, HttpResult, read_body};
 use super::http::response;
 
 /// The number of dimensions of Consul's coordinates.
@@ -21,7 +20,7 @@ const DIMENSIONS: usize = 8;
 pub fn datacenters(call: &ConsulRequest<'_>) -> HttpResult {
     let datacenter = &call.frontend.config.datacenter;
     let own = json!([{ "Datacenter": datacenter, "AreaID": "wan", "Coordinates": [] }]);
-    Ok(response::json(&own, call.pretty()))
+    call.json(&own)
 }
 
 /// Returns no coordinates, like a cluster before its first measurement.
@@ -43,7 +42,7 @@ pub fn node(call: &ConsulRequest<'_>) -> HttpResult {
 
 /// Validates a client's measurements and discards them.
 pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let mut fields = decode::object(&body, "structs.CoordinateUpdateRequest")?;
     let datacenter = fields.string(&["Datacenter"])?;
     params::check_datacenter(&datacenter, &call.frontend.config.datacenter)?;

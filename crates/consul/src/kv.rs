@@ -321,7 +321,7 @@ async fn write(call: &ConsulRequest<'_>, command: KvCommand) -> HttpResult {
         Outcome::Kv(held) => held,
         other => return Err(ConsulError::internal(format!("unexpected outcome {other:?}"))),
     };
-    Ok(response::json(&held, call.pretty()))
+    call.json(&held)
 }
 
 fn key(call: &ConsulRequest<'_>) -> Result<Key, ConsulError> {

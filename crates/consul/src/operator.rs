@@ -67,7 +67,7 @@ fn configuration(call: &ConsulRequest<'_>) -> HttpResult {
     });
     let rows: Vec<_> = rows.collect();
     let body = json!({ "Servers": rows, "Index": cluster_status.membership });
-    Ok(response::json(&body, call.pretty()))
+    call.json(&body)
 }
 
 /// Finds a server by Consul's id, by its name, or by the cluster's id.
@@ -112,7 +112,7 @@ async fn transfer(call: &ConsulRequest<'_>) -> HttpResult {
         Some(asked) => Some(by_id(&call.frontend.cluster.snapshot(), asked)?),
     };
     call.frontend.cluster.admin_request(AdminRequest::TransferLeader(to)).await.map_err(failed)?;
-    Ok(response::json(&json!({ "Success": true }), call.pretty()))
+    call.json(&json!({ "Success": true }))
 }
 
 pub fn failed(error: AdminError) -> ConsulError {
@@ -139,5 +139,5 @@ fn usage(call: &ConsulRequest<'_>) -> HttpResult {
     });
     let datacenter = call.frontend.config.datacenter.clone();
     let of = serde_json::Map::from_iter([(datacenter, usage)]);
-    Ok(response::json(&json!({ "Usage": of }), call.pretty()))
+    call.json(&json!({ "Usage": of }))
 }

@@ -23,7 +23,7 @@ use super::blocking::{self, Class, QueryIndex, View};
 use super::catalog::json::HealthJson;
 use super::http::auth::AclFilter;
 use super::http::error::{ConsulError, Result};
-use super::http::request::{ConsulRequest, HttpResult, whole};
+use super::http::request::{ConsulRequest, HttpResult, read_body};
 use super::http::response::{self, BodyMeta, Created};
 use crate::routes::{EXECUTE, EXPLAIN};
 use json::{Dns, ExecuteResponse, ExplainResponse, QueryJson};
@@ -44,7 +44,7 @@ pub async fn all(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 
 async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     call.check_scope()?;
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let read = body::read(&body)?;
     if is_import(&call) {
         return import(&call, read).await;
@@ -59,7 +59,7 @@ async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         match call.frontend.cluster.propose_for(&call.requester, command).await? {
             Outcome::Refused(CommandRejected::Query(QueryRejected::Exists(_))) => {}
             Outcome::Refused(refusal) => return Err(refusal.into()),
-            _ => return Ok(response::json(&Created { id: def.id.to_string() }, call.pretty())),
+            _ => return call.json(&Created { id: def.id.to_string() }),
         }
     }
     Err(ConsulError::internal("cannot find an unused id for the prepared query"))
@@ -77,7 +77,7 @@ async fn import(call: &ConsulRequest<'_>, read: body::RawQuery) -> HttpResult {
     let mut def = read.check(state.identity().level)?;
     def.id = id;
     call.propose(Command::QueryPut { def, new: true }).await?;
-    Ok(response::json(&Created { id: id.to_string() }, call.pretty()))
+    call.json(&Created { id: id.to_string() })
 }
 
 /// Handles `/v1/query/:id`, with `execute` and `explain` below it.
@@ -146,7 +146,7 @@ impl CacheableQuery for Queries {
 
 async fn replace(call: &ConsulRequest<'_>, name: &str, body: Body) -> HttpResult {
     call.check_scope()?;
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let read = body::read(&body)?;
     // An invalid id is reported before the body is validated.
     let id = known(name)?;

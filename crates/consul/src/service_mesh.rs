@@ -4,14 +4,14 @@ use axum::body::Body;
 use http::StatusCode;
 
 use remora_access::DefaultPolicy;
-use remora_model::{QueryId, limits};
+use remora_model::QueryId;
 use remora_state::State;
 
 use super::blocking::{self, Class, QueryIndex};
 use super::filter::Filter;
 use super::http::decode;
 use super::http::error::{ConsulError, Result};
-use super::http::request::{ConsulRequest, HttpResult, whole};
+use super::http::request::{ConsulRequest, HttpResult, read_body};
 use super::http::response::{self, QueryMeta};
 use crate::routes::Mesh;
 
@@ -58,7 +58,7 @@ pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResu
         Mesh::Disabled(false) => Err(ConsulError::internal(DISABLED)),
         Mesh::Config => config(call, body).await,
         Mesh::Authorize => {
-            let body = whole(body, limits::HTTP_BODY).await?;
+            let body = read_body(body).await?;
             let bad = |why: &str| ConsulError::bad(format!("Bad request: {why}"));
             let mut fields = decode::object(&body, "")
                 .map_err(|error| bad(&format!("Request decode failed: {error}")))?;
@@ -72,13 +72,13 @@ pub async fn answer(call: ConsulRequest<'_>, mesh: Mesh, body: Body) -> HttpResu
             let name =
                 name.ok_or_else(|| ConsulError::bad("required query parameter 'name' not set"))?;
             let matched = serde_json::Map::from_iter([(name.to_owned(), serde_json::Value::Null)]);
-            Ok(response::json(&matched, call.pretty()))
+            call.json(&matched)
         }
         Mesh::IntentionCheck => {
             // Without intentions, the default ACL policy decides, as in Consul.
             let switch = call.frontend.cluster.snapshot().acl().switch();
             let allowed = !switch.enabled || switch.default == DefaultPolicy::Allow;
-            Ok(response::json(&serde_json::json!({ "Allowed": allowed }), call.pretty()))
+            call.json(&serde_json::json!({ "Allowed": allowed }))
         }
         Mesh::Intention => Err(match QueryId::parse(&call.name()) {
             Some(_) => ConsulError::new(StatusCode::NOT_FOUND, "Intention not found"),
@@ -124,10 +124,8 @@ async fn config(call: ConsulRequest<'_>, body: Body) -> HttpResult {
             Ok(response::with_freshness(response, &freshness))
         }
         // Deleting a missing entry succeeds.
-        (false, _) if *call.method == http::Method::DELETE => {
-            Ok(response::json(&serde_json::json!({}), call.pretty()))
-        }
-        (false, _) => Err(refused(&whole(body, limits::HTTP_BODY).await?)),
+        (false, _) if *call.method == http::Method::DELETE => call.json(&serde_json::json!({})),
+        (false, _) => Err(refused(&read_body(body).await?)),
     }
 }
 

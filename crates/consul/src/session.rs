@@ -8,7 +8,7 @@ use http::StatusCode;
 use uuid::Uuid;
 
 use remora_cluster::{Consistency, KeepAlive, TtlStatus};
-use remora_model::{Folded, SessionId, limits};
+use remora_model::{Folded, SessionId};
 use remora_state::{Command, CommandRejected, Outcome, State, Topic};
 
 use super::blocking::Class;
@@ -16,8 +16,8 @@ use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex
 use super::http::auth::AclFilter;
 use super::http::error::{ConsulError, Result};
 use super::http::params::Options;
-use super::http::request::{ConsulRequest, HttpResult, whole};
-use super::http::response::{self, Created};
+use super::http::request::{ConsulRequest, HttpResult, read_body};
+use super::http::response::Created;
 use json::SessionJson;
 
 /// The number of random ids that are tried, in case some are taken.
@@ -35,7 +35,7 @@ pub fn id(text: &str) -> Result<SessionId, &'static str> {
 
 pub async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     call.check_scope()?;
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let name = call.frontend.cluster.name();
     let mut def = body::decode(&body, name.as_str(), call.frontend.config.session_ttl_min)?;
     for _ in 0..ID_ATTEMPTS {
@@ -47,7 +47,7 @@ pub async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
                 Err(ConsulError::internal("Missing node registration"))
             }
             Outcome::Refused(refusal) => Err(refusal.into()),
-            _ => Ok(response::json(&Created { id: def.id.to_string() }, call.pretty())),
+            _ => call.json(&Created { id: def.id.to_string() }),
         };
     }
     Err(ConsulError::internal("cannot find an unused id for the session"))
@@ -58,7 +58,7 @@ pub async fn destroy(call: ConsulRequest<'_>) -> HttpResult {
     call.check_scope()?;
     let id = named(&call)?;
     call.propose(Command::SessionDestroy(id)).await?;
-    Ok(response::json(&true, call.pretty()))
+    call.json(&true)
 }
 
 /// Renews a session: its TTL starts again.
@@ -77,7 +77,7 @@ pub async fn renew(call: ConsulRequest<'_>) -> HttpResult {
     {
         return Err(gone());
     }
-    Ok(response::json(&[SessionJson::new(session)], call.pretty()))
+    call.json(&[SessionJson::new(session)])
 }
 
 pub async fn info(call: ConsulRequest<'_>) -> HttpResult {

@@ -1,13 +1,12 @@
 //! `/v1/status`: the leader and the voters.
 
 use super::http::request::{ConsulRequest, HttpResult};
-use super::http::response;
 
 pub fn leader(call: &ConsulRequest<'_>) -> HttpResult {
     call.options_in_any_namespace()?;
     let leader = call.frontend.cluster.cluster_status().leader_addr;
     let leader = leader.map(|addr| addr.to_string()).unwrap_or_default();
-    Ok(response::json(&leader, call.pretty()))
+    call.json(&leader)
 }
 
 /// Returns the addresses at which agents reach the voters.
@@ -17,5 +16,5 @@ pub fn peers(call: &ConsulRequest<'_>) -> HttpResult {
     let voters = call.frontend.cluster.cluster_status().voters;
     let members = voters.iter().filter_map(|id| state.member(*id));
     let peers: Vec<String> = members.map(|member| member.peer_addr.to_string()).collect();
-    Ok(response::json(&peers, call.pretty()))
+    call.json(&peers)
 }

@@ -77,7 +77,7 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
         let links = state.links().into_iter();
         let links =
             links.map(|(name, _)| (name.clone(), state.in_datacenter(name).is_ok())).collect();
-        return Ok(response::json(&TemplateAgent { node, datacenter, links }, call.pretty()));
+        return call.json(&TemplateAgent { node, datacenter, links });
     };
     // Without a leader, the agent's own templates read the local keys, too.
     let blocking::View { state, mut freshness } =

@@ -9,13 +9,12 @@ use uuid::Uuid;
 use remora_access::Resource;
 use remora_cluster::Consistency;
 use remora_go::regexp::PatternBudget;
-use remora_model::limits;
 use remora_state::{Command, CommandRejected, EventDef, Outcome, State, Topic};
 
 use super::agent::user_events::NumberedEvent;
 use super::blocking;
 use super::http::error::{ConsulError, Result};
-use super::http::request::{ConsulRequest, HttpResult, whole};
+use super::http::request::{ConsulRequest, HttpResult, read_body};
 use super::http::response;
 
 #[derive(Serialize)]
@@ -52,7 +51,7 @@ impl<'a> EventJson<'a> {
 pub async fn fire(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     call.check_scope()?;
     let name = call.required("Missing name")?.into_owned();
-    let payload = whole(body, limits::HTTP_BODY).await?;
+    let payload = read_body(body).await?;
     let filter = |name: &str| call.params.get(name).unwrap_or_default().to_owned();
     let event = EventDef {
         id: crate::random_uuid(),
@@ -76,7 +75,7 @@ pub async fn fire(call: ConsulRequest<'_>, body: Body) -> HttpResult {
             )))
         }
         Outcome::Refused(refusal) => Err(refusal.into()),
-        _ => Ok(response::json(&EventJson::new(&event, 0), call.pretty())),
+        _ => call.json(&EventJson::new(&event, 0)),
     }
 }
 

@@ -122,9 +122,7 @@ async fn put(call: &ConsulRequest<'_>, path: &str, body: Body) -> HttpResult {
     let put = requested(&name, fields, old.as_ref())?;
     let command = AclCommand::AuthMethod(AuthMethodCommand::Put(Box::new(put)));
     match change(call, command).await? {
-        AclRow::AuthMethod(method) => {
-            Ok(response::json(&AuthMethodJson::new(&method), call.pretty()))
-        }
+        AclRow::AuthMethod(method) => call.json(&AuthMethodJson::new(&method)),
         _ => Err(ConsulError::internal(format!(
             "unexpected outcome of writing auth method {name:?}"
         ))),

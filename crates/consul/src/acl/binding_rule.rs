@@ -98,9 +98,7 @@ async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpRe
     let state = call.frontend.cluster.read(Consistency::Linearizable).await?;
     let command = decode_put(&Write::new(call, &state, path), fields)?;
     match change(call, command).await? {
-        AclRow::BindingRule(rule) => {
-            Ok(response::json(&BindingRuleJson::new(&rule), call.pretty()))
-        }
+        AclRow::BindingRule(rule) => call.json(&BindingRuleJson::new(&rule)),
         _ => Err(ConsulError::internal("unexpected outcome of writing a binding rule")),
     }
 }

@@ -6,17 +6,15 @@ use http::StatusCode;
 use remora_access::{AclCommand, AuthMethodCommand, Denied};
 use remora_cluster::{JwtLogin, JwtLoginError};
 use remora_http::AuditEntry;
-use remora_model::limits;
 use remora_state::Command;
 
 use super::json::TokenJson;
 use crate::http::decode::{self, DecodeError};
 use crate::http::error::ConsulError;
-use crate::http::request::{ConsulRequest, HttpResult, whole};
-use crate::http::response;
+use crate::http::request::{ConsulRequest, HttpResult, read_body};
 
 pub(super) async fn login(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let wrong = |error: DecodeError| {
         ConsulError::bad(format!("Bad request: Failed to decode request body: {error}"))
     };
@@ -45,7 +43,7 @@ pub(super) async fn login(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     })?;
     let (state, secret) = (cluster.snapshot(), logged_in.secret().to_owned());
     let token = TokenJson::new(state.acl(), &logged_in.token, secret);
-    Ok(response::json(&token, call.pretty()))
+    call.json(&token)
 }
 
 pub(super) async fn logout(call: &ConsulRequest<'_>) -> HttpResult {
@@ -53,5 +51,5 @@ pub(super) async fn logout(call: &ConsulRequest<'_>) -> HttpResult {
     let own = call.authorizer(&state)?.token().filter(|_| call.secret.is_some());
     let own = own.ok_or(Denied::Token)?;
     call.propose(Command::Acl(AclCommand::AuthMethod(AuthMethodCommand::Logout(own)))).await?;
-    Ok(response::json(&true, call.pretty()))
+    call.json(&true)
 }

@@ -61,7 +61,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
     let state = call.frontend.cluster.snapshot();
     let command = decode_put(&Write::new(call, &state, path), fields)?;
     match change(call, command).await? {
-        AclRow::Policy(policy) => Ok(response::json(&PolicyJson::new(&policy), call.pretty())),
+        AclRow::Policy(policy) => call.json(&PolicyJson::new(&policy)),
         other => {
             Err(ConsulError::internal(format!("unexpected outcome of writing a policy: {other:?}")))
         }

@@ -67,7 +67,7 @@ pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body
         return Err(ConsulError::internal("unexpected outcome of writing a role"));
     };
     let state = call.frontend.cluster.snapshot();
-    Ok(response::json(&RoleJson::new(state.acl(), &role), call.pretty()))
+    call.json(&RoleJson::new(state.acl(), &role))
 }
 
 pub(super) fn decode_put(write: &Write<'_>, mut fields: Fields) -> Result<AclCommand> {

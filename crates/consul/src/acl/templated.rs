@@ -10,7 +10,6 @@ use super::{fields, undecoded};
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::{ConsulError, Result};
 use crate::http::request::{ConsulRequest, HttpResult};
-use crate::http::response;
 
 const SCHEMA: &str = r#"{"type":"object","properties":{"name":{"type":"string","minLength":1}},"required":["name"]}"#;
 
@@ -19,11 +18,11 @@ pub(super) fn list(call: &ConsulRequest<'_>) -> HttpResult {
         .iter()
         .map(|template| (template.name.to_owned(), describe(template)))
         .collect();
-    Ok(response::json(&all, call.pretty()))
+    call.json(&all)
 }
 
 pub(super) fn one(call: &ConsulRequest<'_>) -> HttpResult {
-    Ok(response::json(&describe(find(&call.name())?), call.pretty()))
+    call.json(&describe(find(&call.name())?))
 }
 
 pub(super) async fn preview(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
@@ -32,7 +31,7 @@ pub(super) async fn preview(call: &ConsulRequest<'_>, body: Body) -> HttpResult 
     let rules = checked(&call.name(), &variable)?.text(&variable);
     let id = remora_identity::digest_of(rules.as_bytes()).to_string();
     let policy = json!({ "ID": id, "Name": format!("synthetic-policy-{id}"), "Rules": rules });
-    Ok(response::json(&policy, call.pretty()))
+    call.json(&policy)
 }
 
 fn describe(template: &Template) -> Value {

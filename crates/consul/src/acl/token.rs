@@ -19,8 +19,7 @@ use super::json::{Bootstrapped, Expanded, TokenJson, ends};
 use super::{Write, change, delete, draw, fields, id, links, missing, read, undecoded};
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::{ConsulError, Result};
-use crate::http::request::{ConsulRequest, HttpResult, whole};
-use crate::http::response;
+use crate::http::request::{ConsulRequest, HttpResult, read_body};
 
 const KIND: &str = "Token";
 /// The number of secrets that are requested from other agents at once.
@@ -236,7 +235,7 @@ async fn clone(call: &ConsulRequest<'_>, original: &str, body: Body) -> HttpResu
 /// Creates the bootstrap token for the first client that requests it. Operators should therefore
 /// request it as soon as ACLs are enabled.
 pub(super) async fn bootstrap(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let wrong = |error: DecodeError| undecoded("Bootstrap", &error);
     let mut fields = if body.is_empty() {
         Fields::default()
@@ -259,7 +258,7 @@ pub(super) async fn bootstrap(call: &ConsulRequest<'_>, body: Body) -> HttpResul
     tracing::warn!("ACL bootstrap: created the first management token");
     let state = call.frontend.cluster.snapshot();
     let token = TokenJson::new(state.acl(), &token, secret.to_string());
-    Ok(response::json(&Bootstrapped { id: secret.to_string(), token }, call.pretty()))
+    call.json(&Bootstrapped { id: secret.to_string(), token })
 }
 
 async fn respond(
@@ -275,7 +274,7 @@ async fn respond(
         Some(known) => known.to_string(),
         None => secret(call, &state, token.accessor).await,
     };
-    Ok(response::json(&TokenJson::new(state.acl(), &token, shown), call.pretty()))
+    call.json(&TokenJson::new(state.acl(), &token, shown))
 }
 
 /// Returns the secret that the client chose, or a random one. A chosen secret must be a UUID, like

@@ -14,7 +14,6 @@ use remora_state::State;
 use super::is_registered;
 use super::members::{CONSUL_VERSION, MemberJson, member};
 use crate::http::request::{ConsulRequest, HttpResult};
-use crate::http::response;
 
 const REVISION: &str = concat!("remora-", env!("CARGO_PKG_VERSION"));
 /// The build date. It is unknown, so this is Go's zero time.
@@ -91,7 +90,7 @@ pub async fn itself(call: ConsulRequest<'_>) -> HttpResult {
             "Ports": { "Plaintext": PORT_DISABLED, "TLS": PORT_DISABLED },
         }),
     };
-    Ok(response::json(&itself, call.pretty()))
+    call.json(&itself)
 }
 
 /// Returns those of Consul's many settings that clients read, with this agent's values.
@@ -202,7 +201,7 @@ pub fn version(call: &ConsulRequest<'_>) -> HttpResult {
         "HumanVersion": CONSUL_VERSION,
         "FIPS": "",
     });
-    Ok(response::json(&version, call.pretty()))
+    call.json(&version)
 }
 
 /// Returns the number of members that have failed, without those that have stopped cleanly.

@@ -10,7 +10,6 @@ use remora_lifecycle::run_blocking;
 
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
-use crate::http::response;
 
 pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let path =
@@ -19,7 +18,7 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
         run_blocking(move || collect(Path::new("/proc"), Path::new("/etc/os-release"), &path))
             .await;
     let info = info.map_err(|error| ConsulError::internal(error.to_string()))?;
-    Ok(response::json(&info, call.pretty()))
+    call.json(&info)
 }
 
 /// Collects the information. What cannot be read is left out and listed among the errors.

@@ -13,7 +13,6 @@ use remora_state::{PRESENCE_CHECK, State};
 use crate::filter::{Filter, schema};
 use crate::http::error::ConsulError;
 use crate::http::request::{ConsulRequest, HttpResult};
-use crate::http::response;
 
 /// The version of Consul whose API this is. Clients read it to learn which features they can use.
 pub const CONSUL_VERSION: &str = "1.21.0";
@@ -71,7 +70,7 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     let wan = call.params.has("wan");
     // Edges do not know the servers of the WAN pool, as in a Consul installation of one datacenter.
     if wan && call.frontend.cluster.cluster_status().role != Role::Server {
-        return Ok(response::json(&(), call.pretty()));
+        return call.json(&());
     }
     let silent = call.frontend.cluster.silent().await;
     let acl_filter = call.acl_filter(&state)?;
@@ -85,7 +84,7 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
         rows.iter_mut().for_each(|row| row.name = format!("{}.{datacenter}", row.name).into());
     }
     filter.apply(|filter| rows.retain(|row| filter.keeps(row)))?;
-    Ok(response::json(&rows, call.pretty()))
+    call.json(&rows)
 }
 
 /// Converts a member. `silent`: the members that do not respond at the moment.

@@ -8,6 +8,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
+use serde::Serialize;
 
 use remora_access::RequiredPermission;
 use remora_cluster::AuthenticatedCaller;
@@ -93,6 +94,11 @@ impl ConsulRequest<'_> {
         self.params.has("pretty")
     }
 
+    /// Responds with JSON, which is indented if the request has `?pretty`.
+    pub fn json(&self, value: &impl Serialize) -> HttpResult {
+        Ok(super::response::json(value, self.pretty()))
+    }
+
     /// Returns the rest of the path as text. Bytes that are not UTF-8 match nothing.
     pub fn name(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.rest)
@@ -135,6 +141,11 @@ impl ConsulRequest<'_> {
             outcome => Ok(outcome),
         }
     }
+}
+
+/// Reads the whole body of an endpoint that has no limit of its own.
+pub async fn read_body(body: Body) -> Result<Bytes, BodyError> {
+    whole(body, limits::HTTP_BODY).await
 }
 
 /// Reads the whole body, up to `max` bytes.

@@ -17,7 +17,7 @@ use remora_state::{Autopilot, Command, Outcome, State};
 use super::{id, servers};
 use crate::http::decode::{self, DecodeError};
 use crate::http::error::ConsulError;
-use crate::http::request::{ConsulRequest, HttpResult, whole};
+use crate::http::request::{ConsulRequest, HttpResult, read_body};
 use crate::http::response;
 
 #[derive(Serialize)]
@@ -53,13 +53,13 @@ pub(super) fn configuration(call: &ConsulRequest<'_>) -> HttpResult {
         create_index: 1,
         modify_index: modified,
     };
-    Ok(response::json(&shown, call.pretty()))
+    call.json(&shown)
 }
 
 /// Replaces all settings. A field that is missing becomes 0.
 pub(super) async fn configure(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let bad = |why: String| ConsulError::bad(format!("Bad request: {why}"));
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let undecodable = |error: DecodeError| bad(format!("Error parsing autopilot config: {error}"));
     let settings = read(&body).map_err(undecodable)?;
     let cas = call
@@ -69,12 +69,12 @@ pub(super) async fn configure(call: &ConsulRequest<'_>, body: Body) -> HttpResul
     // Settings that were never changed are shown with index 1 and stored with index 0.
     let untouched = call.frontend.cluster.snapshot().autopilot().modified == 0;
     let cas = match cas {
-        Some(0) if untouched => return Ok(response::json(&false, call.pretty())),
+        Some(0) if untouched => return call.json(&false),
         Some(1) if untouched => Some(0),
         cas => cas,
     };
     match call.propose(Command::Autopilot { settings, cas }).await? {
-        Outcome::Kv(taken) => Ok(response::json(&taken, call.pretty())),
+        Outcome::Kv(taken) => call.json(&taken),
         _ => Err(ConsulError::internal("unexpected outcome")),
     }
 }
@@ -244,5 +244,5 @@ pub(super) async fn state(call: &ConsulRequest<'_>) -> HttpResult {
         "Voters": voters,
         "ReadReplicas": [],
     });
-    Ok(response::json(&shown, call.pretty()))
+    call.json(&shown)
 }

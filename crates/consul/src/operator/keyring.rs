@@ -5,11 +5,10 @@ use http::Method;
 
 use remora_go::base64::STANDARD;
 use remora_go::strconv;
-use remora_model::limits;
 
 use crate::http::decode::{self, DecodeError};
 use crate::http::error::ConsulError;
-use crate::http::request::{ConsulRequest, HttpResult, whole};
+use crate::http::request::{ConsulRequest, HttpResult, read_body};
 
 pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let bad = |why: String| ConsulError::bad(format!("Bad request: {why}"));
@@ -30,7 +29,7 @@ pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
         let local = call.params.get("local-only").is_some_and(|value| value != "false");
         return Err(failed(call, "Keyring is empty (encryption not enabled)", local));
     }
-    let body = whole(body, limits::HTTP_BODY).await?;
+    let body = read_body(body).await?;
     let undecodable = |error: DecodeError| bad(format!("Request decode failed: {error}"));
     let mut fields = decode::object(&body, "").map_err(undecodable)?;
     let key = fields.string(&["Key"]).map_err(undecodable)?;
