@@ -28,6 +28,7 @@ use super::clock_offsets::ClockOffsets;
 use super::identity_store::IdentityStore;
 use crate::peer::config::{Clock, Config, JoinLogin};
 use crate::peer::error::ClusterError;
+use crate::peer::messages::join::JoinResponse;
 use follower_store::{FollowerRecord, FollowerStore};
 
 pub const NEEDS_OFFLINE_TOKEN: &str = "servers that bootstrap a cluster together need the server \
@@ -106,16 +107,6 @@ impl OwnCertificate {
             LocalCertificate { chain: leaf.chain().to_vec(), key: leaf.key().pkcs8()?.to_vec() };
         Ok(OwnCertificate { certificate: Arc::new(certificate), begins, ends, candidate })
     }
-}
-
-/// The id, role and certificates that a cluster grants to a joining agent.
-pub struct Membership {
-    pub cluster: u128,
-    pub id: NodeId,
-    pub role: Role,
-    pub chain: Vec<Vec<u8>>,
-    /// Only for servers: the authority that enables them to admit other agents.
-    pub authority: Option<CertificateAuthority>,
 }
 
 impl AgentCredentials {
@@ -359,35 +350,36 @@ impl AgentCredentials {
 
     /// Adopts the membership that a cluster granted, if all its parts match. A server's authority
     /// is durable on return.
-    pub fn adopt_membership(&self, membership: Membership) -> Result<(), IdentityError> {
+    pub fn adopt_membership(&self, role: Role, joined: JoinResponse) -> Result<(), IdentityError> {
+        let JoinResponse { id, cluster, chain, authority } = joined;
+        let authority = authority.map(|it| CertificateAuthority::from_bundle(&it)).transpose()?;
         let wrong = |why: &str| IdentityError::Crypto(format!("invalid join response: {why}"));
         let mut held = self.held.lock();
         let trust = held.trust.ok_or_else(|| wrong("this agent trusts no authority yet"))?;
-        let chain: Vec<&[u8]> = membership.chain.iter().map(Vec::as_slice).collect();
-        let verified = verify_chain(&chain, &trust, self.now(), Duration::ZERO)
+        let certificates: Vec<&[u8]> = chain.iter().map(Vec::as_slice).collect();
+        let verified = verify_chain(&certificates, &trust, self.now(), Duration::ZERO)
             .map_err(|rejection| wrong(&rejection.to_string()))?;
-        let asked =
-            Holder { cluster: membership.cluster, role: membership.role, node: membership.id };
+        let asked = Holder { cluster, role, node: id };
         let root = verified.root.ok_or_else(|| wrong("no root"))?;
         if verified.holder != asked {
             return Err(wrong("the certificate belongs to another agent"));
         }
-        match &membership.authority {
+        match &authority {
             Some(authority) if authority.root() != root => {
                 return Err(wrong("the authority does not match the certificate"));
             }
-            None if membership.role == Role::Server => {
+            None if role == Role::Server => {
                 return Err(wrong("no authority for a server"));
             }
             _ => {}
         }
-        let own = OwnCertificate::new(self.key(&mut held)?, membership.chain.clone(), false)?;
-        if let (Some(dir), Some(authority)) = (self.dir(), &membership.authority) {
+        let own = OwnCertificate::new(self.key(&mut held)?, chain, false)?;
+        if let (Some(dir), Some(authority)) = (self.dir(), &authority) {
             dir.store_authority(authority)?;
         }
-        held.trust = Some(Trust::Root { root, cluster: membership.cluster });
-        held.me = Some(Peer { id: membership.id, role: membership.role });
-        held.authority = membership.authority.map(Arc::new);
+        held.trust = Some(Trust::Root { root, cluster });
+        held.me = Some(Peer { id, role });
+        held.authority = authority.map(Arc::new);
         held.own = Some(own);
         drop(held);
         self.store_follower();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::seq::SliceRandom;
 
-use remora_identity::{CertificateAuthority, IdentityError, LocalMember, prove};
+use remora_identity::{IdentityError, LocalMember, prove};
 use remora_lifecycle::rng;
 use remora_model::{Role, limits};
 use remora_replica::Replica;
@@ -14,7 +14,7 @@ use remora_state::Admission;
 use remora_text::errors::os_error_text;
 
 use super::bootstrap_expect::Discovered;
-use super::credentials::{AgentCredentials, Membership};
+use super::credentials::AgentCredentials;
 use super::discovery::{connect_error_text, discover};
 use super::join_log::joined;
 use crate::peer::authorization::PeerKind;
@@ -24,7 +24,7 @@ use crate::peer::messages::PeerInfo;
 use crate::peer::messages::auth::JwtLogin;
 use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::{
-    AnyJoinRequest, JoinPreview, JoinRefusal, JoinRequest, JoinResponse, LoginJoinRequest,
+    AnyJoinRequest, JoinPreview, JoinRefusal, JoinRequest, LoginJoinRequest,
 };
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,7 +90,9 @@ pub async fn request_join(
 ) -> Result<LocalMember, JoinRejection> {
     let (mut connection, request) = prepare(agent_credentials, pool, addr, admission).await?;
     let joined = calls::join(request).send_over(&mut connection, limits::JOIN_TIMEOUT).await??;
-    adopt(agent_credentials, admission.role, joined)
+    let me = LocalMember { cluster: joined.cluster, node: joined.id, founder: false };
+    agent_credentials.adopt_membership(admission.role, joined)?;
+    Ok(me)
 }
 
 /// Asks the server at `addr` whether this agent's credential is valid.
@@ -202,20 +204,6 @@ async fn discover_servers(pool: &ConnectionPool, join: &[String]) -> Vec<SocketA
     addrs.sort();
     addrs.dedup();
     addrs
-}
-
-fn adopt(
-    agent_credentials: &AgentCredentials,
-    role: Role,
-    join_response: JoinResponse,
-) -> Result<LocalMember, JoinRejection> {
-    let JoinResponse { id, cluster, chain, authority } = join_response;
-    let authority = match authority {
-        Some(bundle) => Some(CertificateAuthority::from_bundle(&bundle)?),
-        None => None,
-    };
-    agent_credentials.adopt_membership(Membership { cluster, id, role, chain, authority })?;
-    Ok(LocalMember { cluster, node: id, founder: false })
 }
 
 /// Asks the server at `addr` for a new certificate for this member's key.
