@@ -21,6 +21,7 @@ use remora_state::{Admission, SnapshotScope};
 use remora_telemetry::Metrics;
 
 use crate::backend::BackendSlot;
+use crate::dispatch::authorizer::RequestAuthorizer;
 use crate::dispatch::handler::{PeerService, services};
 use crate::edge::passthrough::RelayedNetwork;
 use crate::handle::{Cluster, event_log, shared_settings};
@@ -32,9 +33,7 @@ use crate::membership::discovery::discover;
 use crate::membership::identity_store::IdentityStore;
 use crate::membership::join_client::{JoinRejection, join_any};
 use crate::membership::join_log::{JoinFailures, resumed};
-use crate::membership::password_hasher::PasswordHasher;
 use crate::membership::server_copy::CopyCheck;
-use crate::membership::token_cache::TokenCache;
 use crate::peer::config::{Config, ConfiguredRole};
 use crate::peer::error::ClusterError;
 use crate::peer::messages::PeerInfo;
@@ -42,6 +41,7 @@ use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::status::SUBJECT;
 use crate::replication::receiver_memory::ReceiverMemory;
+use crate::server::join_server::JoinServer;
 
 /// Starts the backend. Returns at once if other agents have to be asked first. Until they
 /// have answered, the handle reports that it has not synced.
@@ -89,7 +89,6 @@ pub async fn start(
     context.spawn_until_shutdown("shared settings", comparison);
     let renewal = CertRenewal {
         agent_credentials: agent_credentials.clone(),
-        tls: tls.clone(),
         pool: pool.clone(),
         replica: replica.clone(),
         join: config.join.clone(),
@@ -104,8 +103,7 @@ pub async fn start(
         peer_service,
         replica,
         backend_slot,
-        token_cache: cluster.token_cache.clone(),
-        password_hasher: cluster.password_hasher.clone(),
+        cluster: cluster.clone(),
         listening: closing.child(),
         closing,
     };
@@ -144,8 +142,7 @@ struct Startup {
     peer_service: Arc<PeerService>,
     replica: Replica,
     backend_slot: Arc<BackendSlot>,
-    token_cache: Arc<TokenCache>,
-    password_hasher: Arc<PasswordHasher>,
+    cluster: Cluster,
     /// Begins once the server's Raft has stopped, which needs the connections until then.
     closing: Shutdown,
     /// Stops only the listener for other agents, which an edge does not need.
@@ -174,12 +171,16 @@ impl Startup {
         let followers = self
             .metrics
             .gauge("cluster_followers", "Edges and relays that replicate from this agent");
-        let (credentials, tracer) = (&self.agent_credentials, &self.config.tracer);
         let memory = ReceiverMemory::default();
         let report = memory.clone().report(self.context.status_board.clone());
         self.context.spawn_until_shutdown("edges' memory", report);
-        let services =
-            services(&self.peer_service, credentials, &self.replica, followers, memory, tracer);
+        let authorizer = RequestAuthorizer {
+            peer_service: self.peer_service.clone(),
+            join_server: Arc::new(JoinServer::new(self.agent_credentials.clone())),
+            replica: self.replica.clone(),
+            tracer: self.config.tracer.clone(),
+        };
+        let services = services(Arc::new(authorizer), followers, memory);
         serve(listener, tls, services, &self.context.tasks, &self.listening);
     }
 
@@ -212,7 +213,7 @@ impl Startup {
                 return Ok(());
             }
         };
-        match self.open_log(&identity_store, me).await {
+        match identity_store.open(me, &self.config).await {
             Ok(ready) => self.serve(me, identity_store, ready, writer).await,
             Err(ClusterError::Log(damage)) if damage.is_damage() => {
                 if self.others(&identity_store).is_empty() {
@@ -350,8 +351,7 @@ impl Startup {
         let why = match (decide(me.as_ref(), met), identity_store) {
             (BootstrapDecision::Bootstrap, Some(identity_store)) => {
                 let me = self.bootstrap(identity_store)?;
-                let ready = self.open_log(identity_store, me).await?;
-                return Ok(JoinAttempt::Server(me, identity_store.clone(), Box::new(ready)));
+                return self.open_log(identity_store, me).await;
             }
             (BootstrapDecision::Promise(promise), Some(identity_store)) => {
                 identity_store.write(|identity| identity.promise = promise)?;
@@ -363,14 +363,13 @@ impl Startup {
             (BootstrapDecision::Join { addrs, wants_servers }, Some(identity_store))
                 if !*rejected_as_server && self.serves(identity_store, wants_servers) =>
             {
-                match self.join(identity_store, &addrs).await? {
+                // The nonce is durable before the request is sent, and the response before the log
+                // is opened.
+                let admission = self.config.admission(Role::Server, identity_store.nonce()?);
+                match join_any(&self.agent_credentials, &self.pool, &addrs, &admission).await {
                     Ok(me) => {
-                        let ready = self.open_log(identity_store, me).await?;
-                        return Ok(JoinAttempt::Server(
-                            me,
-                            identity_store.clone(),
-                            Box::new(ready),
-                        ));
+                        identity_store.admit(me)?;
+                        return self.open_log(identity_store, me).await;
                     }
                     Err(why) => {
                         let is_auto = self.config.role == ConfiguredRole::Auto;
@@ -438,35 +437,12 @@ impl Startup {
         Ok(self.config.admission(self.config.follower_role(), nonce))
     }
 
-    /// Asks to join as a server. The nonce is durable before the request is sent, and the response
-    /// before the log is opened.
-    async fn join(
-        &self,
-        identity_store: &IdentityStore,
-        addrs: &[SocketAddr],
-    ) -> Result<Result<LocalMember, JoinRejection>, ClusterError> {
-        let admission = self.config.admission(Role::Server, identity_store.nonce()?);
-        let asked = join_any(&self.agent_credentials, &self.pool, addrs, &admission).await;
-        if let Ok(admitted) = asked {
-            identity_store.admit(admitted)?;
-        }
-        Ok(asked)
-    }
-
     async fn open_log(
         &self,
-        identity_store: &IdentityStore,
+        store: &IdentityStore,
         me: LocalMember,
-    ) -> Result<remora_raft::PreparedRaft, ClusterError> {
-        let (timings, sizes, level) = (self.config.timings, self.config.sizes, self.config.level);
-        let shape = |config: &mut remora_raft::Config| {
-            config.heartbeat = timings.heartbeat;
-            config.sizes = sizes;
-            config.election_min = timings.election_min;
-            config.election_max = timings.election_max;
-            config.proposal_timeout = timings.proposal_timeout();
-            config.level = level;
-        };
-        identity_store.open(me, shape).await
+    ) -> Result<JoinAttempt, ClusterError> {
+        let ready = store.open(me, &self.config).await?;
+        Ok(JoinAttempt::Server(me, store.clone(), Box::new(ready)))
     }
 }

@@ -14,13 +14,11 @@ use remora_model::NodeId;
 use remora_replica::Replica;
 use remora_rpc::{BareService, CloseHandler, Handler, NotHandled, RpcChannel, Service};
 use remora_state::Command;
-use remora_telemetry::Tracer;
 
 use super::authorizer::RequestAuthorizer;
 use super::export_server::export_service;
 use crate::backend::{Backend, BackendSlot, Phase};
 use crate::edge::relay::Relay;
-use crate::membership::credentials::AgentCredentials;
 use crate::peer::export::ScanLimiter;
 use crate::peer::in_flight::WritesInFlight;
 use crate::peer::messages::auth::LoggedIn;
@@ -28,7 +26,6 @@ use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse, ReadIndex};
 use crate::replication::downstream::{UpstreamState, replication_service};
 use crate::replication::receiver_memory::ReceiverMemory;
-use crate::server::join_server::JoinServer;
 use crate::server::{Server, leader_probe};
 
 /// Dispatches authorized peer requests to this agent's server or relay.
@@ -217,19 +214,11 @@ fn not_joined() -> NotHandled {
 
 /// Returns the service of each RPC channel.
 pub fn services(
-    peer_service: &Arc<PeerService>,
-    agent_credentials: &Arc<AgentCredentials>,
-    replica: &Replica,
+    request_authorizer: Arc<RequestAuthorizer>,
     followers: Gauge,
     receiver_memory: ReceiverMemory,
-    tracer: &Tracer,
 ) -> BTreeMap<RpcChannel, Service> {
-    let request_authorizer = Arc::new(RequestAuthorizer {
-        peer_service: peer_service.clone(),
-        join_server: Arc::new(JoinServer::new(agent_credentials.clone())),
-        replica: replica.clone(),
-        tracer: tracer.clone(),
-    });
+    let RequestAuthorizer { peer_service, replica, .. } = &*request_authorizer;
     let (raft, follow) = (request_authorizer.clone(), peer_service.clone());
     let raft: Handler = Arc::new(move |caller, body| raft.take(caller, body));
     let follower = peer_service.clone();
@@ -245,6 +234,8 @@ pub fn services(
         (channel, Service::Calls(answer))
     };
     let upstream_state = move || follow.upstream_state();
+    let replication =
+        replication_service(replica.clone(), followers, receiver_memory, upstream_state);
     let clients = peer_service.clone();
     let client_service: BareService =
         Arc::new(move |caller, stream| match clients.client_service.get() {
@@ -267,15 +258,7 @@ pub fn services(
         (RpcChannel::Snapshot, Service::Calls(raft)),
         requests(RpcChannel::Control),
         requests(RpcChannel::Join),
-        (
-            RpcChannel::Replication,
-            Service::Stream(replication_service(
-                replica.clone(),
-                followers,
-                receiver_memory,
-                upstream_state,
-            )),
-        ),
+        (RpcChannel::Replication, Service::Stream(replication)),
         (RpcChannel::Export, Service::Stream(export_service(peer_service.clone()))),
     ])
 }

@@ -27,7 +27,6 @@ const RECHECK_PAUSE: Duration = Duration::from_millis(400);
 /// The tasks that renew this agent's certificate and disconnect removed members.
 pub struct CertRenewal {
     pub agent_credentials: Arc<AgentCredentials>,
-    pub tls: PeerTls,
     pub pool: ConnectionPool,
     pub replica: Replica,
     pub join: Vec<String>,
@@ -45,8 +44,8 @@ impl CertRenewal {
             "Seconds by which this agent's clock is ahead of the servers'; 0 within 30 s of them",
         );
         let context = self.context.clone();
-        let members =
-            recheck(self.tls.clone(), self.replica.clone(), self.agent_credentials.clone());
+        let tls = self.pool.peer_tls().clone();
+        let members = recheck(tls, self.replica.clone(), self.agent_credentials.clone());
         context.spawn_until_shutdown("members' certificates", members);
         context.spawn_until_shutdown("own certificate", self.run(left, clock_offset));
     }

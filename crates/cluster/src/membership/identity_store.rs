@@ -10,7 +10,7 @@ use remora_identity::{CertificateAuthority, DataDir, Identity, IdentityError, Ke
 use remora_lifecycle::disk::Disk;
 use remora_lifecycle::{StatusBoard, memory, rng, run_blocking};
 use remora_model::{LogMark, NodeId, NodeName, limits};
-use remora_raft::DiskUsage;
+use remora_raft::{DiskUsage, PreparedRaft};
 
 use super::lost_files;
 use crate::peer::config::Config;
@@ -210,10 +210,15 @@ impl IdentityStore {
     pub async fn open(
         &self,
         me: LocalMember,
-        shape: impl FnOnce(&mut remora_raft::Config),
-    ) -> Result<remora_raft::PreparedRaft, ClusterError> {
+        agent: &Config,
+    ) -> Result<PreparedRaft, ClusterError> {
         let mut config = remora_raft::Config::new(me.node, self.files.path());
-        shape(&mut config);
+        config.heartbeat = agent.timings.heartbeat;
+        config.election_min = agent.timings.election_min;
+        config.election_max = agent.timings.election_max;
+        config.proposal_timeout = agent.timings.proposal_timeout();
+        config.sizes = agent.sizes;
+        config.level = agent.level;
         config.mark = self.identity().and_then(|identity| identity.log);
         let identity_store = self.clone();
         config.marker = remora_raft::Marker(Arc::new(move |mark| identity_store.mark(mark)));

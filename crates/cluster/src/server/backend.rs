@@ -33,6 +33,7 @@ use super::liveness::{self, PeerContacts};
 use super::propagation::is_sent_everywhere;
 use super::refused_joins::RefusedJoins;
 use crate::peer::addresses::{PeerAddresses, has_room};
+use crate::peer::config::Config;
 use crate::peer::error::ProposeError;
 use crate::peer::messages::auth::Secret;
 use crate::peer::messages::denial::Denial;
@@ -98,17 +99,23 @@ pub struct ServerParts {
     pub initial_access: Option<InitialAccess>,
     pub may_be_updating: bool,
     pub sealed_authority: Bytes,
-    pub settings: SharedSettings,
-    pub max_expiry_pause: Duration,
-    pub metrics: Metrics,
 }
 
 impl Server {
-    pub fn start(parts: ServerParts, context: &TaskContext) -> Arc<Server> {
-        let ServerParts { me, raft, replica, max_expiry_pause, metrics, .. } = parts;
+    pub fn start(
+        parts: ServerParts,
+        config: &Config,
+        metrics: &Metrics,
+        context: &TaskContext,
+    ) -> Arc<Server> {
+        let ServerParts { me, raft, replica, .. } = parts;
         let peer_info = PeerInfo { cluster: me.cluster, id: me.node, ..parts.peer_info };
-        let leader_tasks =
-            LeaderTasks::new(raft.clone(), replica.clone(), max_expiry_pause, &metrics);
+        let leader_tasks = LeaderTasks::new(
+            raft.clone(),
+            replica.clone(),
+            config.timings.max_expiry_pause,
+            metrics,
+        );
         let server = Arc::new_cyclic(|server| Server {
             read_index_batcher: ReadIndexBatcher::start(
                 context,
@@ -124,7 +131,7 @@ impl Server {
             authenticator: parts.authenticator,
             initial_access: parts.initial_access,
             sealed_authority: parts.sealed_authority,
-            settings: parts.settings,
+            settings: config.shared_settings.clone(),
             contacts: PeerContacts::default(),
             probes: Mutex::default(),
             edge_reports: Mutex::default(),

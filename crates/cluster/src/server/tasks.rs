@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::sleep;
-use zeroize::Zeroizing;
 
 use remora_lifecycle::{Gate, Level, Shutdown, StatusBoard, TaskContext};
 use remora_model::NodeId;
@@ -26,11 +25,11 @@ use crate::membership::discovery::{discover, hello};
 use crate::membership::identity_store::IdentityStore;
 use crate::membership::member_row::contact;
 use crate::membership::server_copy::CopyCheck;
-use crate::peer::config::RaftTimings;
+use crate::peer::config::Config;
 use crate::peer::in_flight::WritesInFlight;
 use crate::peer::messages::PeerInfo;
 use crate::peer::retry;
-use crate::peer::settings_drift::{self, ConfiguredSettings};
+use crate::peer::settings_drift;
 use crate::peer::status::SUBJECT;
 
 const DISK: &str = "cluster/disk";
@@ -44,13 +43,7 @@ pub struct ServerTasks {
     /// Returns true while a new cluster waits for its voters.
     pub is_bootstrapping: Box<dyn Fn() -> bool + Send + Sync>,
     pub agent_credentials: Arc<AgentCredentials>,
-    /// This server's row in the member table, as it should be.
-    pub own: Admission,
-    pub join: Vec<String>,
-    pub configured_settings: ConfiguredSettings,
-    /// The password in `etcd.root_password_file`.
-    pub root_password: Option<Zeroizing<String>>,
-    pub timings: RaftTimings,
+    pub config: Config,
     pub identity_store: IdentityStore,
     /// 1 while the states of servers are known to differ.
     pub replicas_differ: Gauge,
@@ -60,16 +53,20 @@ pub struct ServerTasks {
 
 impl ServerTasks {
     pub fn spawn(self, closing: Shutdown) {
-        let ServerTasks { server, timings, identity_store, context, .. } = self;
+        let ServerTasks { server, config, identity_store, context, .. } = self;
+        // This server's row in the member table, as it should be.
+        let own = config.admission(remora_model::Role::Server, 0);
+        let Config { timings, join, configured_settings, .. } = config;
+        let root_password = config.access.root_password;
         let TaskContext { tasks, shutdown, readiness_gates, status_board } = context.clone();
         let expiry = server.clone();
         context.spawn_until_shutdown("deadlines", async move { expiry.leader_tasks.run().await });
         let membership = voters::run(server.clone(), timings, self.is_bootstrapping);
         context.spawn_until_shutdown("membership", membership);
         context.spawn_until_shutdown("connection check", connection_check::run(server.clone()));
-        let moved = detect_move(server.clone(), server_addresses(&server), self.own.peer_addr);
+        let moved = detect_move(server.clone(), server_addresses(&server), own.peer_addr);
         context.spawn_until_shutdown("moved servers", moved);
-        let announcements = announce(server.clone(), self.own, self.join, context.clone());
+        let announcements = announce(server.clone(), own, join, context.clone());
         context.spawn_until_shutdown("announce", announcements);
         context
             .spawn_until_shutdown("capacity", capacity::run(server.clone(), status_board.clone()));
@@ -83,7 +80,7 @@ impl ServerTasks {
         let tokens = expired_tokens::run(server.clone(), credentials);
         context.spawn_until_shutdown("expired tokens", tokens);
         let replica = server.replica.clone();
-        let drift = settings_drift::report(self.configured_settings, replica, status_board.clone());
+        let drift = settings_drift::report(configured_settings, replica, status_board.clone());
         context.spawn_until_shutdown("settings", drift);
         let checkpoints = consistency_check::propose(server.clone(), timings);
         context.spawn_until_shutdown("checkpoints", checkpoints);
@@ -99,7 +96,7 @@ impl ServerTasks {
                 // A ready server has closed the cluster, if it could. `run` reports a failure.
                 let _ = stop.or(close(&waiting)).await;
                 readiness_gates.open(Gate::Synced);
-                stop.or(closing::run(&waiting, self.root_password, &board)).await;
+                stop.or(closing::run(&waiting, root_password, &board)).await;
             }
         });
         let peers = save_peers(server.clone(), identity_store.clone());

@@ -17,54 +17,46 @@ use crate::server::Server;
 /// takes longer has probably failed.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 
-/// The task that waits until all servers that bootstrap a cluster together are voters.
-pub struct BootstrapWait {
-    pub server: Arc<Server>,
-    pub backend_slot: Arc<BackendSlot>,
-    pub identity_store: IdentityStore,
-    pub status_board: StatusBoard,
-}
-
-impl BootstrapWait {
-    pub async fn run(self) {
-        let mut status = self.server.raft.watch_status();
-        let warn_at = Instant::now() + WARN_AFTER;
-        let mut warned = false;
-        loop {
-            let now = status.get();
-            let needed = self.needed();
-            if self.server.is_synced() && now.settled_voters.len() >= needed {
-                break;
-            }
-            let text = format!(
-                "the cluster is bootstrapped, and serves once {needed} servers vote: {} do; start those \
-                 that are missing",
-                now.settled_voters.len()
-            );
-            if Instant::now() >= warn_at && !std::mem::replace(&mut warned, true) {
-                tracing::warn!("{text}");
-            }
-            self.status_board.set(SUBJECT, Level::Warning, text);
-            let changed = status.changed();
-            let changed = if warned {
-                changed.await
-            } else {
-                timeout_at(warn_at, changed).await.unwrap_or(Ok(()))
-            };
-            if changed.is_err() {
-                return;
-            }
+/// Waits until all servers that bootstrap a cluster together are voters.
+pub async fn run(
+    server: Arc<Server>,
+    backend_slot: Arc<BackendSlot>,
+    identity_store: IdentityStore,
+    status_board: StatusBoard,
+) {
+    let mut status = server.raft.watch_status();
+    let warn_at = Instant::now() + WARN_AFTER;
+    let mut warned = false;
+    loop {
+        let now = status.get();
+        // An operator may have reduced the number of voters.
+        let configured = server.replica.snapshot().identity().settings.voters;
+        let needed = identity_store.expects().min(configured) as usize;
+        if server.is_synced() && now.settled_voters.len() >= needed {
+            break;
         }
-        if let Err(error) = self.identity_store.write(|identity| identity.expects = 0) {
-            tracing::warn!(%error, "cannot save that the cluster is bootstrapped");
+        let text = format!(
+            "the cluster is bootstrapped, and serves once {needed} servers vote: {} do; start those \
+             that are missing",
+            now.settled_voters.len()
+        );
+        if Instant::now() >= warn_at && !std::mem::replace(&mut warned, true) {
+            tracing::warn!("{text}");
         }
-        self.status_board.clear(SUBJECT);
-        self.backend_slot.publish(Phase::Serving(Backend::Server(self.server)));
+        status_board.set(SUBJECT, Level::Warning, text);
+        let changed = status.changed();
+        let changed = if warned {
+            changed.await
+        } else {
+            timeout_at(warn_at, changed).await.unwrap_or(Ok(()))
+        };
+        if changed.is_err() {
+            return;
+        }
     }
-
-    /// Returns the number of voters to wait for. An operator may have reduced it.
-    fn needed(&self) -> usize {
-        let wanted = self.server.replica.snapshot().identity().settings.voters;
-        self.identity_store.expects().min(wanted) as usize
+    if let Err(error) = identity_store.write(|identity| identity.expects = 0) {
+        tracing::warn!(%error, "cannot save that the cluster is bootstrapped");
     }
+    status_board.clear(SUBJECT);
+    backend_slot.publish(Phase::Serving(Backend::Server(server)));
 }

@@ -52,7 +52,7 @@ impl Startup {
             self.replica.clone(),
             self.pool.clone(),
             receiver.selector.clone(),
-            self.token_cache.clone(),
+            self.cluster.token_cache.clone(),
             &self.context,
         );
         let backend = if relays {

@@ -9,7 +9,7 @@ use remora_replica::Writer;
 use remora_state::{CloseOn, ClusterBootstrap, Command, Effect, Outcome};
 
 use super::Startup;
-use super::bootstrap_wait::BootstrapWait;
+use super::bootstrap_wait;
 use crate::backend::{Backend, Phase};
 use crate::membership::foreign_token::report_foreign_token;
 use crate::membership::identity_store::IdentityStore;
@@ -38,8 +38,8 @@ impl Startup {
         let authenticator = Authenticator::new(
             self.agent_credentials.authority().as_deref(),
             self.config.environment.clock.clone(),
-            self.token_cache.clone(),
-            self.password_hasher.clone(),
+            self.cluster.token_cache.clone(),
+            self.cluster.password_hasher.clone(),
         )?
         .with_service_account(self.config.access.use_service_account);
         let initial_access = authenticator.initial_access(&self.config.access).await;
@@ -62,7 +62,6 @@ impl Startup {
         };
         let parts = ServerParts {
             sealed_authority: sealed_authority.into(),
-            settings: self.config.shared_settings.clone(),
             me,
             raft,
             replica: self.replica.clone(),
@@ -72,10 +71,8 @@ impl Startup {
             authenticator,
             initial_access,
             may_be_updating: is_new || identity_store.files().has_restart_mark(),
-            max_expiry_pause: self.config.timings.max_expiry_pause,
-            metrics: self.metrics.clone(),
         };
-        let server = Server::start(parts, &self.context);
+        let server = Server::start(parts, &self.config, &self.metrics, &self.context);
         self.backend_slot.publish(Phase::WaitingForVoters(server.clone()));
         if me.founder && !self.replica.snapshot().is_bootstrapped() {
             self.begin_cluster(&server).await?;
@@ -84,7 +81,6 @@ impl Startup {
         self.open(&server, &identity_store);
         watch_conflicts(&self.replica, &self.context);
         report_foreign_token(&self.agent_credentials, &self.context.status_board);
-        let own = self.config.admission(Role::Server, 0);
         let replicas_differ = self
             .metrics
             .gauge("cluster_replicas_differ", "1 while the servers' state checksums differ");
@@ -98,11 +94,7 @@ impl Startup {
             server,
             is_bootstrapping: Box::new(move || backend_slot.is_waiting_for_voters()),
             agent_credentials: self.agent_credentials,
-            own,
-            join: self.config.join,
-            configured_settings: self.config.configured_settings,
-            root_password: self.config.access.root_password,
-            timings: self.config.timings,
+            config: self.config,
             identity_store,
             replicas_differ,
             writes: self.peer_service.writes.clone(),
@@ -119,13 +111,10 @@ impl Startup {
             self.context.status_board.clear(SUBJECT);
             return;
         }
-        let bootstrap_wait = BootstrapWait {
-            server: server.clone(),
-            backend_slot: self.backend_slot.clone(),
-            identity_store: identity_store.clone(),
-            status_board: self.context.status_board.clone(),
-        };
-        self.context.spawn_until_shutdown("bootstrap", bootstrap_wait.run());
+        let slot = self.backend_slot.clone();
+        let status_board = self.context.status_board.clone();
+        let wait = bootstrap_wait::run(server.clone(), slot, identity_store.clone(), status_board);
+        self.context.spawn_until_shutdown("bootstrap", wait);
     }
 
     async fn begin_cluster(&self, server: &Server) -> Result<(), ClusterError> {
