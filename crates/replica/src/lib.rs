@@ -47,6 +47,7 @@ pub struct Checksum {
     pub sum: u32,
 }
 
+#[derive(Default)]
 struct Shared {
     root: ArcSwap<State>,
     frozen: ArcSwapOption<State>,
@@ -73,16 +74,8 @@ pub struct Writer {
 /// Creates an empty state, and returns its writer and its readers' side.
 pub fn new(part: SnapshotScope) -> (Writer, Replica) {
     let state = State::new(part);
-    let shared = Arc::new(Shared {
-        root: ArcSwap::from_pointee(state.clone()),
-        frozen: ArcSwapOption::empty(),
-        applied: watch::Sender::new(Applied::default()),
-        topics: Subscriptions::default(),
-        feed: Feed::default(),
-        checkpoint: watch::Sender::new(None),
-        agreed: watch::Sender::new(None),
-        views: ViewSubscriptions::default(),
-    });
+    let root = ArcSwap::from_pointee(state.clone());
+    let shared = Arc::new(Shared { root, ..Shared::default() });
     let (pending, touched) = (Vec::new(), BTreeSet::new());
     let writer = Writer {
         state,

@@ -154,7 +154,8 @@ impl Operations for Edge {
     }
 
     fn header_info(&self) -> HeaderInfo {
-        Edge::header_info(self)
+        let term = self.selector.upstream.borrow().as_ref().map_or(0, |source| source.status.term);
+        HeaderInfo { id: self.id(), term }
     }
 
     fn cluster_status(&self) -> ClusterStatus {

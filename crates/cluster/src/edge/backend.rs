@@ -34,7 +34,7 @@ use crate::peer::messages::{Forwarding, Heartbeat, ReadIndex, ReadIndexUnavailab
 use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency, route_through};
 use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
-use crate::peer::status::{ClusterStatus, HeaderInfo, LEADERLESS, SUBJECT};
+use crate::peer::status::{ClusterStatus, LEADERLESS, SUBJECT};
 use crate::replication::downstream::{SERVERS_REPLACED, SOURCE_LOST, UpstreamState};
 use crate::replication::messages::UpstreamStatus;
 
@@ -200,21 +200,11 @@ impl Edge {
     /// Returns once this agent has received a state.
     pub async fn until_synced(&self) {
         let mut applied = self.replica.applied();
-        while !self.replica.snapshot().is_bootstrapped() {
-            if applied.changed().await.is_err() {
-                return;
-            }
-        }
+        while !self.replica.snapshot().is_bootstrapped() && applied.changed().await.is_ok() {}
     }
 
     pub fn is_synced(&self) -> bool {
         self.replica.snapshot().is_bootstrapped() && self.outdated().is_none()
-    }
-
-    pub fn header_info(&self) -> HeaderInfo {
-        let term =
-            self.selector.upstream.borrow().as_ref().map_or(0, |upstream| upstream.status.term);
-        HeaderInfo { id: self.id(), term }
     }
 
     pub fn cluster_status(&self) -> ClusterStatus {

@@ -4,7 +4,6 @@
 //! server answers with the difference once a key, the policies or the ranges have changed.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -13,7 +12,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use remora_lifecycle::Backoff;
-use remora_replica::Replica;
 use remora_rpc::ConnectionPool;
 use remora_state::{HeldKeys, KEY_DIFF_LEVEL, KeyDiff, KnownKeys, Topic};
 
@@ -33,123 +31,113 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Keys that have arrived, and the channel that reports that readers see them.
 pub(super) type KeyUpdate = (KeyDiff, oneshot::Sender<()>);
 
-/// The task on an edge that polls a server for keys.
-pub(super) struct KeyFollower {
-    pub replica: Replica,
-    pub edge: Arc<Edge>,
-    pub arrived: mpsc::Sender<KeyUpdate>,
+/// Asks for keys for as long as this agent's policies restrict them.
+pub async fn run(edge: &Edge, arrived: mpsc::Sender<KeyUpdate>) {
+    let mut members = edge.replica.watch([Topic::Members]);
+    let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+    let (mut seen, mut lineage) = (0, 0);
+    let mut verified = Instant::now();
+    let own_pool = || edge.pool.with_network(edge.pool.network().clone());
+    let (mut pool, mut exposed) = (own_pool(), ExposedRanges::default());
+    loop {
+        let mut subscriptions = edge.replica.key_subscriptions();
+        let asked = edge.replica.subscribed_keys();
+        let state = edge.replica.snapshot();
+        let Some((mut known, held)) = state.known_keys(&asked).zip(state.held_ranges()) else {
+            drop((state, subscriptions));
+            // A new state wakes all subscribers.
+            members.changed().await;
+            continue;
+        };
+        // After a recovery with a clock that is behind, the log may be shorter than before.
+        if std::mem::replace(&mut lineage, state.identity().lineage) != lineage {
+            seen = 0;
+        }
+        seen = state.applied().index.max(seen);
+        let knows_diffs = state.identity().level >= KEY_DIFF_LEVEL;
+        let verifies = !knows_diffs || verified.elapsed() >= VERIFY_INTERVAL;
+        if verifies {
+            known.checksum = state.held_keys().map(|keys| keys.checksum());
+        }
+        // A snapshot would keep withdrawn values in memory.
+        drop(state);
+        if exposed.exceed(&held) {
+            (pool, exposed) = (own_pool(), ExposedRanges::default());
+        }
+        known.needs_grants |= exposed.is_uncertain();
+        if asked.is_empty() && !known.needs_grants {
+            tokio::select! {
+                () = members.changed() => {}
+                _ = subscriptions.changed() => {}
+            }
+            continue;
+        }
+        let request = async {
+            let poll = |server| poll(edge, &pool, server, &known, seen, knows_diffs);
+            edge.selector.attempt(Delivery::FROM_SERVER, poll).await.ok()
+        };
+        // A reader that subscribes to the same keys again does not cancel the request.
+        let wants_others = async {
+            while subscriptions.changed().await.is_ok() && edge.replica.subscribed_keys() == asked {
+            }
+        };
+        // The server that is being polled may have missed the restore.
+        let is_restored = async {
+            while edge.replica.snapshot().identity().lineage == lineage {
+                members.changed().await;
+            }
+        };
+        let is_obsolete = select(Box::pin(is_restored), Box::pin(wants_others)).map(drop);
+        let answer = tokio::select! {
+            biased;
+            () = is_obsolete => {
+                exposed.abandoned(asked);
+                continue;
+            }
+            answer = request => answer,
+        };
+        let Some((index, diff)) = answer else {
+            exposed.abandoned(asked);
+            sleep(backoff.next_delay()).await;
+            continue;
+        };
+        seen = index;
+        if verifies {
+            verified = Instant::now();
+        }
+        if !diff.is_empty() {
+            exposed.received(diff.held_ranges().unwrap_or(held));
+        }
+        let (published, is_published) = oneshot::channel();
+        if arrived.send((diff, published)).await.is_err() {
+            return;
+        }
+        let _ = is_published.await;
+        backoff.reset();
+    }
 }
 
-impl KeyFollower {
-    /// Asks for keys for as long as this agent's policies restrict them.
-    pub async fn run(self) {
-        let mut members = self.replica.watch([Topic::Members]);
-        let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-        let (mut seen, mut lineage) = (0, 0);
-        let mut verified = Instant::now();
-        let own_pool = || self.edge.pool.with_network(self.edge.pool.network().clone());
-        let (mut pool, mut exposed) = (own_pool(), ExposedRanges::default());
-        loop {
-            let mut subscriptions = self.replica.key_subscriptions();
-            let asked = self.replica.subscribed_keys();
-            let state = self.replica.snapshot();
-            let Some((mut known, held)) = state.known_keys(&asked).zip(state.held_ranges()) else {
-                drop((state, subscriptions));
-                // A new state wakes all subscribers.
-                members.changed().await;
-                continue;
-            };
-            // After a recovery with a clock that is behind, the log may be shorter than before.
-            if std::mem::replace(&mut lineage, state.identity().lineage) != lineage {
-                seen = 0;
-            }
-            seen = state.applied().index.max(seen);
-            let knows_diffs = state.identity().level >= KEY_DIFF_LEVEL;
-            let verifies = !knows_diffs || verified.elapsed() >= VERIFY_INTERVAL;
-            if verifies {
-                known.checksum = state.held_keys().map(|keys| keys.checksum());
-            }
-            // A snapshot would keep withdrawn values in memory.
-            drop(state);
-            if exposed.exceed(&held) {
-                (pool, exposed) = (own_pool(), ExposedRanges::default());
-            }
-            known.needs_grants |= exposed.is_uncertain();
-            if asked.is_empty() && !known.needs_grants {
-                tokio::select! {
-                    () = members.changed() => {}
-                    _ = subscriptions.changed() => {}
-                }
-                continue;
-            }
-            let request = async {
-                let poll = |server| self.poll(&pool, server, &known, seen, knows_diffs);
-                self.edge.selector.attempt(Delivery::FROM_SERVER, poll).await.ok()
-            };
-            // A reader that subscribes to the same keys again does not cancel the request.
-            let wants_others = async {
-                while subscriptions.changed().await.is_ok()
-                    && self.replica.subscribed_keys() == asked
-                {}
-            };
-            // The server that is being polled may have missed the restore.
-            let is_restored = async {
-                while self.replica.snapshot().identity().lineage == lineage {
-                    members.changed().await;
-                }
-            };
-            let is_obsolete = select(Box::pin(is_restored), Box::pin(wants_others)).map(drop);
-            let answer = tokio::select! {
-                biased;
-                () = is_obsolete => {
-                    exposed.abandoned(asked);
-                    continue;
-                }
-                answer = request => answer,
-            };
-            let Some((index, diff)) = answer else {
-                exposed.abandoned(asked);
-                sleep(backoff.next_delay()).await;
-                continue;
-            };
-            seen = index;
-            if verifies {
-                verified = Instant::now();
-            }
-            if !diff.is_empty() {
-                exposed.received(diff.held_ranges().unwrap_or(held));
-            }
-            let (published, is_published) = oneshot::channel();
-            if self.arrived.send((diff, published)).await.is_err() {
-                return;
-            }
-            let _ = is_published.await;
-            backoff.reset();
-        }
+/// Returns what has changed, with the log index at which the server has read it.
+async fn poll(
+    edge: &Edge,
+    pool: &ConnectionPool,
+    server: SocketAddr,
+    known: &KnownKeys,
+    seen: u64,
+    knows_diffs: bool,
+) -> Result<(u64, KeyDiff), RequestError> {
+    let (index, diff) = if knows_diffs {
+        calls::follow_key_diff(known.clone(), seen).offer(pool, server, REQUEST_TIMEOUT).await?
+    } else {
+        request_all_keys(pool, server, known, seen).await?
+    };
+    if diff.has_rows() {
+        // Keys must not be newer than the view, whose tokens and policies authorize their
+        // readers. Without a quorum, a relay may stay behind one server, but not behind its own.
+        let reached = timeout(REQUEST_TIMEOUT, edge.catch_up(&edge.replica, index)).await;
+        reached.map_err(|_| RequestError::Declined(server))?;
     }
-
-    /// Returns what has changed, with the log index at which the server has read it.
-    async fn poll(
-        &self,
-        pool: &ConnectionPool,
-        server: SocketAddr,
-        known: &KnownKeys,
-        seen: u64,
-        knows_diffs: bool,
-    ) -> Result<(u64, KeyDiff), RequestError> {
-        let (index, diff) = if knows_diffs {
-            calls::follow_key_diff(known.clone(), seen).offer(pool, server, REQUEST_TIMEOUT).await?
-        } else {
-            request_all_keys(pool, server, known, seen).await?
-        };
-        if diff.has_rows() {
-            // Keys must not be newer than the view, whose tokens and policies authorize their
-            // readers. Without a quorum, a relay may stay behind one server, but not behind its own.
-            let reached = timeout(REQUEST_TIMEOUT, self.edge.catch_up(&self.replica, index)).await;
-            reached.map_err(|_| RequestError::Declined(server))?;
-        }
-        Ok((index, diff))
-    }
+    Ok((index, diff))
 }
 
 /// Polls a server that may not know differences, and sends all keys after any change.

@@ -18,7 +18,7 @@ use remora_rpc::{ConnectionPool, PeerRejected, RpcChannel, StreamReceiver};
 use remora_text::units::human_bytes;
 
 use super::Edge;
-use super::followed_keys::{KeyFollower, KeyUpdate};
+use super::followed_keys::{self, KeyUpdate};
 use super::local_node::LocalNode;
 use super::selector::Selector;
 use crate::peer::status::{LEADERLESS, OTHER_CLUSTER, OUT_OF_MEMORY};
@@ -105,7 +105,6 @@ pub struct ReplicationReceiver {
     /// When an upstream without a leader may be replaced again.
     next_switch: Instant,
     switch_backoff: Backoff,
-    losses: u64,
     /// True if this agent has already left the leader for a less busy upstream. It does so only
     /// once: to move with every change of the leader would cost more than it saves.
     left_leader: bool,
@@ -142,7 +141,6 @@ impl ReplicationReceiver {
             begun_at: None,
             next_switch: Instant::now(),
             switch_backoff: Backoff::new(SWITCH_BACKOFF.0, SWITCH_BACKOFF.1),
-            losses: 0,
             left_leader: false,
             leaving: false,
             repeats: Repeats::default(),
@@ -154,10 +152,9 @@ impl ReplicationReceiver {
         let shutdown = self.context.shutdown.clone();
         let summing = compute_checksums(self.applier.replica(), self.applier.comparison().own());
         let (arrivals, arrived) = mpsc::channel(1);
-        let requests = edge.pool.clone();
-        let key_follower = KeyFollower { replica: self.applier.replica(), edge, arrived: arrivals };
+        let key_follower = followed_keys::run(&edge, arrivals);
         let all =
-            async { tokio::join!(self.replicate(arrived, &requests), summing, key_follower.run()) };
+            async { tokio::join!(self.replicate(arrived, &edge.pool), summing, key_follower) };
         shutdown.or(all).await;
     }
 
@@ -219,11 +216,10 @@ impl ReplicationReceiver {
 
     async fn mark_lost(&mut self, why: String) {
         let followed = self.upstream.borrow().as_ref().is_some_and(|upstream| !upstream.lost);
-        self.losses += u64::from(followed);
         self.upstream.send_modify(|upstream| {
             if let Some(upstream) = upstream {
                 upstream.lost = true;
-                upstream.losses = self.losses;
+                upstream.losses += u64::from(followed);
             }
         });
         if let Some(why) = self.me.outdated() {
@@ -385,15 +381,9 @@ impl ReplicationReceiver {
             self.next_switch = heard;
             self.switch_backoff.reset();
         }
-        let losses = self.losses;
-        self.upstream.send_replace(Some(Upstream {
-            addr,
-            status,
-            heard,
-            lost: false,
-            is_replaced: false,
-            losses,
-        }));
+        let losses = self.upstream.borrow().as_ref().map_or(0, |last| last.losses);
+        let upstream = Upstream { addr, status, heard, lost: false, is_replaced: false, losses };
+        self.upstream.send_replace(Some(upstream));
         if lost && heard >= self.next_switch {
             self.next_switch = heard + self.switch_backoff.next_delay();
             return Err(SessionError::Leaderless(LEADERLESS));

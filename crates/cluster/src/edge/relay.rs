@@ -44,10 +44,7 @@ impl Relay {
         match request {
             PeerRequest::Hello(_) => PeerResponse::Hello(self.peer_info(), None),
             PeerRequest::Propose { command, reach: Forwarding::Cluster } => {
-                match retry::propose(&*self.edge, &command).await {
-                    Ok((effect, index)) => PeerResponse::proposed(effect, index),
-                    Err(error) => PeerResponse::Failed(error),
-                }
+                retry::propose_for_peer(&*self.edge, &command).await
             }
             PeerRequest::ReadIndex { heartbeats, reach: Forwarding::Cluster } => {
                 self.edge.read_index_batcher.ask(heartbeats, Urgency::Merged).await.into()

@@ -14,7 +14,7 @@ use remora_state::{Command, Effect, Outcome, State};
 
 use super::calls::RequestError;
 use super::error::{ProposeError, ReadError};
-use super::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable, TtlVerdict};
+use super::messages::{Heartbeat, PeerResponse, ReadIndex, ReadIndexUnavailable, TtlVerdict};
 use super::status::TtlStatus;
 
 /// A leader without a quorum is not asked again if less than this is left before the deadline.
@@ -100,6 +100,14 @@ pub async fn propose(
     }
 }
 
+/// Like `propose`, for the command of another agent.
+pub async fn propose_for_peer(client: &impl LeaderClient, command: &Command) -> PeerResponse {
+    match propose(client, command).await {
+        Ok((effect, index)) => PeerResponse::proposed(effect, index),
+        Err(error) => PeerResponse::Failed(error),
+    }
+}
+
 /// Like `propose`, and waits until this agent has applied the command. Returns the key space's
 /// revision right after the command, because other clients may have written since.
 pub async fn propose_and_wait(
@@ -140,17 +148,6 @@ pub async fn read_until(
     timeout_at(deadline, read).await.unwrap_or(Err(ReadError::NoLeader))
 }
 
-/// Sends heartbeats to the leader. Returns one verdict for each.
-pub async fn confirm(
-    client: &impl LeaderClient,
-    heartbeats: &[Heartbeat],
-) -> Result<ReadIndex, ReadError> {
-    let deadline = Instant::now() + limits::LEADER_TIMEOUT;
-    timeout_at(deadline, confirmed(client, heartbeats, deadline))
-        .await
-        .unwrap_or(Err(ReadError::NoLeader))
-}
-
 /// Retries until a leader with a quorum answers. Gives up on a leader without a quorum if less than
 /// `LAST_TRY` is left.
 async fn confirmed(
@@ -180,7 +177,9 @@ pub async fn keep_alive(
     let deadline = Instant::now() + limits::LEADER_TIMEOUT;
     let mut pauses = pauses();
     loop {
-        let confirmed = confirm(client, &[heartbeat]).await?;
+        let until = Instant::now() + limits::LEADER_TIMEOUT;
+        let answer = timeout_at(until, confirmed(client, &[heartbeat], until)).await;
+        let confirmed = answer.map_err(|_| ReadError::NoLeader)??;
         match confirmed.verdicts.first() {
             Some(TtlVerdict::For(ttl)) => return Ok(TtlStatus::For(*ttl)),
             Some(TtlVerdict::Gone) => return Ok(TtlStatus::Gone),

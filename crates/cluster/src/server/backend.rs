@@ -167,10 +167,8 @@ impl Server {
     }
 
     pub fn peer_info(&self) -> PeerInfo {
-        let mut peer_info = self.peer_info.clone();
-        peer_info.wants_servers = self.wants_servers();
-        peer_info.others = self.peer_addresses.others(self.me.node);
-        peer_info
+        let others = self.peer_addresses.others(self.me.node);
+        PeerInfo { wants_servers: self.wants_servers(), others, ..self.peer_info.clone() }
     }
 
     /// Returns this server's report on itself, for the other servers.
@@ -283,10 +281,7 @@ impl Server {
             PeerRequest::Propose { command, reach: Forwarding::Cluster } => {
                 // Resolve the token before the command is forwarded: no token enters the log.
                 let command = self.authenticator.resolve(command);
-                match retry::propose(self, &command).await {
-                    Ok((effect, index)) => PeerResponse::proposed(effect, index),
-                    Err(error) => PeerResponse::Failed(error),
-                }
+                retry::propose_for_peer(self, &command).await
             }
             PeerRequest::ReadIndex { heartbeats, reach: Forwarding::Leader } => {
                 self.leader_tasks.batches.inc();

@@ -54,18 +54,13 @@ impl ChecksumReports {
         if current.as_ref().is_none_or(|current| current.at < report.at) {
             *current = Some(CheckpointReports { at: report.at, begun: now, sums: BTreeMap::new() });
         }
-        match current.as_mut().filter(|current| current.at == report.at) {
-            Some(current) => {
-                current.sums.insert(report.id, report.sum);
-                compare_checksums(
-                    &current.sums,
-                    servers,
-                    now.saturating_duration_since(current.begun) >= REPORT_TIMEOUT,
-                )
-            }
+        let Some(current) = current.as_mut().filter(|current| current.at == report.at) else {
             // The report is late: there has been another checkpoint since.
-            None => ChecksumVerdict::Unknown(vec![report.id]),
-        }
+            return ChecksumVerdict::Unknown(vec![report.id]);
+        };
+        current.sums.insert(report.id, report.sum);
+        let waited = now.saturating_duration_since(current.begun) >= REPORT_TIMEOUT;
+        compare_checksums(&current.sums, servers, waited)
     }
 }
 

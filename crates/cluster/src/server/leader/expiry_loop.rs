@@ -96,11 +96,14 @@ impl LeaderTasks {
             logged &= self.raft.propose(first).await.is_ok();
         }
         let mut deadlines = self.deadlines();
-        let taken =
-            (deadlines.logging_term() == Some(term)).then(|| self.take(&mut deadlines, heartbeats));
+        if deadlines.logging_term() != Some(term) {
+            return None;
+        }
+        let now = self.now();
+        let verdicts = heartbeats.iter().map(|it| deadlines.answer(*it, now)).collect();
         // If the log accepts no entry, the TTL is renewed all the same, but the heartbeat is not
         // acknowledged.
-        taken.filter(|_| logged)
+        logged.then_some(verdicts)
     }
 
     /// Returns the term in which this server accepts heartbeats, and the commands that must be
@@ -112,11 +115,6 @@ impl LeaderTasks {
         deadlines.sync(&self.replica.snapshot(), now);
         (deadlines.logging_term() == Some(term))
             .then(|| (term, deadlines.first_heartbeats(heartbeats)))
-    }
-
-    fn take(&self, deadlines: &mut TtlTable, heartbeats: &[Heartbeat]) -> Vec<TtlVerdict> {
-        let now = self.now();
-        heartbeats.iter().map(|heartbeat| deadlines.answer(*heartbeat, now)).collect()
     }
 
     /// Returns the term in which this server leads and has applied the first entry. Returns None if
