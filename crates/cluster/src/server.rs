@@ -10,7 +10,6 @@ mod file_check;
 pub mod followed_keys;
 pub mod force_recovery;
 pub mod health;
-pub mod history;
 pub mod join_limit;
 pub mod join_list;
 pub mod join_server;

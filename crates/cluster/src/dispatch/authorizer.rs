@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::ready;
 
-use remora_model::{NodeId, Role, TokenId};
+use remora_model::{NodeId, Role};
 use remora_replica::Replica;
 use remora_rpc::{NotHandled, PeerCaller, RpcChannel};
 use remora_state::Outcome;
@@ -21,7 +21,7 @@ use crate::peer::traced;
 use crate::replication::view_sender::advance_view;
 use crate::server::followed_keys::{changed_keys, next_key_diff};
 use crate::server::join_server::{JoinMode, JoinServer};
-use crate::server::token_comparison;
+use crate::server::{Server, token_comparison};
 
 /// Checks the permission of each peer request, and passes allowed ones to the [`PeerService`].
 pub struct RequestAuthorizer {
@@ -61,6 +61,7 @@ impl RequestAuthorizer {
             let refused = PeerResponse::proposed(Outcome::Refused(refusal).into(), 0);
             return ready(Ok(messages::encode(&refused))).boxed();
         }
+        let member = caller.peer.map(|peer| peer.id).unwrap_or_default();
         match request {
             PeerRequest::Hello(other) => self.introduce(caller, other),
             PeerRequest::Join(join) => {
@@ -86,8 +87,7 @@ impl RequestAuthorizer {
                 })
             }
             PeerRequest::AdvanceView(index) => {
-                let edge = caller.peer.map(|peer| peer.id).unwrap_or_default();
-                let sent = advance_view(self.replica.clone(), edge, index);
+                let sent = advance_view(self.replica.clone(), member, index);
                 sent.map(|sent| Ok(messages::encode(&PeerResponse::Replicated(sent)))).boxed()
             }
             PeerRequest::ReadNodeSecret => {
@@ -95,18 +95,18 @@ impl RequestAuthorizer {
                 let response = secret.map_or(PeerResponse::NotYet, PeerResponse::NodeSecret);
                 ready(Ok(messages::encode(&response))).boxed()
             }
-            PeerRequest::CompareToken(token) => self.compare_token(caller, token),
+            PeerRequest::CompareToken(token) => self.at_server(move |server| async move {
+                Ok(token_comparison::compare(&server, member, token).await)
+            }),
             request => self.peer_service.answer(caller.peer.map(|peer| peer.id), request),
         }
     }
 
     fn join(&self, caller: PeerCaller, request: AnyJoinRequest, mode: JoinMode) -> Answer {
-        let (server, join_server) = (self.peer_service.server(), self.join_server.clone());
-        let respond = async move {
-            let server = server?;
-            Ok(messages::encode(&join_server.respond(&server, caller, &request, mode).await))
-        };
-        respond.boxed()
+        let join_server = self.join_server.clone();
+        self.at_server(move |server| async move {
+            Ok(join_server.respond(&server, caller, &request, mode).await)
+        })
     }
 
     /// The certificate decides whose secret it is, so no relay can ask for that of an edge.
@@ -115,15 +115,15 @@ impl RequestAuthorizer {
         server.authenticator.node_secret(&self.replica.snapshot(), caller.peer?.id).map(Secret)
     }
 
-    /// Tells a member whether a join token has its policies and services.
-    fn compare_token(&self, caller: PeerCaller, token: TokenId) -> Answer {
-        let server = self.peer_service.server();
-        let member = caller.peer.map(|peer| peer.id).unwrap_or_default();
-        let compare = async move {
-            let server = server?;
-            Ok(messages::encode(&token_comparison::compare(&server, member, token).await))
-        };
-        compare.boxed()
+    /// Answers a request that only a server can handle.
+    fn at_server<F>(&self, respond: impl FnOnce(Arc<Server>) -> F) -> Answer
+    where
+        F: Future<Output = Result<PeerResponse, NotHandled>> + Send + 'static,
+    {
+        match self.peer_service.server() {
+            Ok(server) => respond(server).map(|it| Ok(messages::encode(&it?))).boxed(),
+            Err(refused) => ready(Err(refused)).boxed(),
+        }
     }
 
     /// Answers an edge with the keys that its policies let it hold.
@@ -135,10 +135,7 @@ impl RequestAuthorizer {
             let why = "an agent without a certificate has no policies".to_owned();
             return ready(Err(NotHandled(why))).boxed();
         };
-        if let Err(refused) = self.peer_service.server() {
-            return ready(Err(refused)).boxed();
-        }
-        poll(self.replica.clone(), edge).map(|response| Ok(messages::encode(&response?))).boxed()
+        self.at_server(|server| poll(server.replica.clone(), edge))
     }
 
     /// Records that the caller is alive, and so are the agents whose heartbeats it forwards.

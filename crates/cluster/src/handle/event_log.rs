@@ -1,6 +1,7 @@
 //! Logs each change of the cluster once: leader, quorum, silent members.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -163,7 +164,10 @@ impl EventLog {
     fn leadership(&mut self, view: &ClusterView, now: Instant) -> Option<Event> {
         let Some((leader, name)) = &view.leader else {
             let since = *self.leaderless_since.get_or_insert(now);
-            let worse = self.reported.is_none_or(|reported| rank(reported) < rank(view.outage));
+            // The number of voters that answer may change without making it another problem.
+            let is_other =
+                self.reported.as_ref().map(discriminant) != Some(discriminant(&view.outage));
+            let worse = is_other && self.reported < Some(view.outage);
             let lost = now.duration_since(since) >= LEADERLESS && worse;
             return lost.then(|| Event::Lost(*self.reported.insert(view.outage)));
         };
@@ -171,16 +175,6 @@ impl EventLog {
         let (after, before) = (self.reported.take(), self.leader.replace(*leader));
         let news = after.is_some() || before != Some(*leader);
         news.then(|| Event::NewLeader { leader: named(*leader, name), after })
-    }
-}
-
-/// Returns the severity of a problem. The number of voters that answer may change without making it
-/// another problem.
-fn rank(outage: Outage) -> u8 {
-    match outage {
-        Outage::Leaderless => 0,
-        Outage::QuorumLost { .. } => 1,
-        Outage::Isolated => 2,
     }
 }
 

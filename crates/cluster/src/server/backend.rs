@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use zeroize::Zeroizing;
 
 use remora_access::InitialAccess;
@@ -25,7 +25,6 @@ use remora_telemetry::{Metrics, Reading, Value};
 use super::authenticator::Authenticator;
 use super::edge_reports::EdgeReports;
 use super::health::ServerProbes;
-use super::history;
 use super::join_server::is_reachable;
 use super::leader::consistency_check;
 use super::leader::expiry_loop::LeaderTasks;
@@ -54,6 +53,8 @@ use crate::replication::propagation::is_sent;
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of one read-index request: three round trips between servers that are far apart.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time to apply as much of the log as a reader of past revisions has. The request is retried.
+const HISTORY_CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The backend of an agent that holds the Raft log.
 pub struct Server {
@@ -110,12 +111,8 @@ impl Server {
     ) -> Arc<Server> {
         let ServerParts { me, raft, replica, .. } = parts;
         let peer_info = PeerInfo { cluster: me.cluster, id: me.node, ..parts.peer_info };
-        let leader_tasks = LeaderTasks::new(
-            raft.clone(),
-            replica.clone(),
-            config.timings.max_expiry_pause,
-            metrics,
-        );
+        let max_pause = config.timings.max_expiry_pause;
+        let leader_tasks = LeaderTasks::new(raft.clone(), replica.clone(), max_pause, metrics);
         let server = Arc::new_cyclic(|server| Server {
             read_index_batcher: ReadIndexBatcher::start(
                 context,
@@ -297,7 +294,8 @@ impl Server {
                 self.confirm_with(heartbeats, Urgency::Merged).await.into()
             }
             PeerRequest::ReadHistory { query, seen } => {
-                history::read_history(&self.replica, &query, seen).await.into()
+                let reached = timeout(HISTORY_CATCH_UP, self.replica.wait_for(seen)).await;
+                reached.ok().map(|()| self.replica.snapshot().read_history(&query)).into()
             }
             PeerRequest::ResolveToken(token) => {
                 PeerResponse::TokenInfo(self.authenticator.resolve_token(&token.0))
