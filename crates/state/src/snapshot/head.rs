@@ -45,10 +45,9 @@ impl Head {
         state.revision = self.revision;
         state.floor = self.floor;
         state.identity = self.identity;
-        let [nodes, services, checks, lost_node, lost_service, sessions, queries] =
-            self.table_indexes;
+        let [catalog @ .., sessions, queries] = self.table_indexes;
         state.sessions.index = sessions;
         state.queries.index = queries;
-        state.catalog.indexes = TableIndexes { nodes, services, checks, lost_node, lost_service };
+        state.catalog.indexes = TableIndexes::from(catalog);
     }
 }

@@ -2,30 +2,26 @@
 
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
-use remora_access::{AclChange, EncryptedSecret, PasswordHash, UserChange};
-use remora_model::{AclId, Folded, Index, LeaseId, Member, NodeId, Revision, TokenId};
+use remora_access::{AclChange, UserChange};
+use remora_model::{Folded, Index, Member, NodeId, Revision, TokenId};
 
 use super::format::{SectionWriter, SnapshotError, SnapshotScope};
 use super::head::Head;
 use super::history_rows::{CurrentVersions, HistoryLoader, kept_rows};
 use super::restore_staging::{Piece, Staging};
 use crate::State;
-use crate::alarms::{Alarm, RaisedBy};
 use crate::autopilot::AutopilotRow;
 use crate::catalog::row_table::OnNode;
-use crate::catalog::user_events::EventDef;
 use crate::import::record::ImportRecord;
 use crate::links::LinkChange;
 use crate::mvcc::history::History;
 use crate::mvcc::recent_revisions::RecentRevisions;
-use crate::names::{NameChange, ServiceNames};
+use crate::names::NameChange;
 use crate::prepared_query::QueryRow;
-use crate::rows::{
-    CheckKey, CheckRow, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, LockDelay, NodeRow,
-    SessionRow, TokenRow, Tombstone,
-};
+use crate::rows::{CheckKey, InstanceKey, Key, KeyRow, LockDelay, SessionRow, Tombstone};
 use crate::topic::Touch;
 
 const HEAD: u8 = 1;
@@ -219,27 +215,17 @@ impl Tables {
                 each(rows, |(key, row): (Key, Arc<KeyRow>)| _ = state.put_key(&key, Some(&row)))
             }
             TOMBSTONES => each(rows, |(key, row): (Key, Tombstone)| state.add_tombstone(&key, row)),
-            LEASES => each(rows, |(id, row): (LeaseId, LeaseRow)| {
-                state.leases.insert(id, row);
-            }),
-            NODES => each(rows, |(name, row): (Folded, Arc<NodeRow>)| {
-                state.catalog.load_node(name, row);
-            }),
-            INSTANCES => each(rows, |(_, row): (InstanceKey, Arc<InstanceRow>)| {
-                state.catalog.load_instance(row);
-            }),
-            CHECKS => each(rows, |(_, row): (CheckKey, Arc<CheckRow>)| {
-                state.catalog.load_check(row);
-            }),
+            LEASES => load(rows, &mut state.leases),
+            NODES => each(rows, |(name, row)| state.catalog.load_node(name, row)),
+            INSTANCES => each(rows, |(_, row): (InstanceKey, _)| state.catalog.load_instance(row)),
+            CHECKS => each(rows, |(_, row): (CheckKey, _)| state.catalog.load_check(row)),
             NODE_INDEXES => each(rows, |(name, indexes): (Folded, [Index; 2])| {
                 state.catalog.load_node_indexes(&name, indexes);
             }),
             SERVICE_INDEXES => each(rows, |(name, indexes): (Folded, [Index; 3])| {
                 state.catalog.load_service_indexes(&name, indexes);
             }),
-            ALARMS => each(rows, |(alarm, by): (Alarm, RaisedBy)| {
-                state.alarms.insert(alarm, by);
-            }),
+            ALARMS => load(rows, &mut state.alarms),
             SESSIONS => each(rows, |row: Arc<SessionRow>| {
                 // A state under construction has no subscribers to wake.
                 state.sessions.apply_session(row.def.id, Some(&row), &mut Touch::default());
@@ -250,15 +236,11 @@ impl Tables {
             QUERIES => each(rows, |row: Arc<QueryRow>| {
                 state.queries.apply_query(row.def.id, Some(&row), &mut Touch::default());
             }),
-            EVENTS => each(rows, |(number, event): (u64, Arc<EventDef>)| {
-                state.events.insert(number, event);
-            }),
+            EVENTS => load(rows, &mut state.events),
             AUTOPILOT => each(rows, |row: AutopilotRow| state.autopilot = row),
             ACCOUNTS => each(rows, |row: UserChange| state.accounts.apply_change(&row)),
             ACL => each(rows, |row: AclChange| state.acl.apply_change(&row)),
-            MEMBER_POLICIES => each(rows, |(id, policies): (NodeId, Arc<[AclId]>)| {
-                state.member_policies.insert(id, policies);
-            }),
+            MEMBER_POLICIES => load(rows, &mut state.member_policies),
             NAMES => each(rows, |row: NameChange| state.names.apply(&row, &mut Touch::default())),
             LINKS => each(rows, |(name, row): (Arc<str>, LinkChange)| state.load_link(&name, row)),
             CAPACITIES => each(rows, |(server, row)| state.put_capacity(server, Some(row))),
@@ -270,53 +252,31 @@ impl Tables {
     /// Reads a section that only servers have.
     fn take_server_part(&mut self, kind: u8, rows: &[u8]) -> Result<(), RowError> {
         match kind {
-            SECRETS => each(rows, |(id, secret): (AclId, EncryptedSecret)| {
-                self.state.secrets.insert(id, secret);
-            }),
-            PASSWORDS => each(rows, |(user, hash): (Arc<str>, PasswordHash)| {
-                self.state.passwords.insert(user, hash);
-            }),
-            TOKENS => each(rows, |(id, row): (TokenId, TokenRow)| {
-                self.state.tokens.insert(id, row);
-            }),
-            TOKEN_POLICIES => each(rows, |(id, policies): (TokenId, Arc<[AclId]>)| {
-                self.state.token_policies.insert(id, policies);
-            }),
-            TOKEN_SERVICES => each(rows, |(id, services): (TokenId, ServiceNames)| {
-                self.state.names.token_services.insert(id, services);
-            }),
-            MEMBER_TOKENS => each(rows, |(id, token): (NodeId, TokenId)| {
-                self.state.names.member_tokens.insert(id, token);
-            }),
+            SECRETS => load(rows, &mut self.state.secrets),
+            PASSWORDS => load(rows, &mut self.state.passwords),
+            TOKENS => load(rows, &mut self.state.tokens),
+            TOKEN_POLICIES => load(rows, &mut self.state.token_policies),
+            TOKEN_SERVICES => load(rows, &mut self.state.names.token_services),
+            MEMBER_TOKENS => load(rows, &mut self.state.names.member_tokens),
             TRACKED_TOKENS => each(rows, |id: TokenId| {
                 self.state.names.tracked_tokens.insert(id);
             }),
-            LOST_AT => each(rows, |(id, index): (NodeId, Index)| {
-                self.state.names.lost_at.insert(id, index);
-            }),
-            EXCLUSIONS => {
-                each(rows, |(name, row)| _ = self.state.names.exclusions.insert(name, row))
-            }
-            TOKEN_INDEXES => {
-                each(rows, |(id, at)| _ = self.state.names.token_indexes.insert(id, at))
-            }
+            LOST_AT => load(rows, &mut self.state.names.lost_at),
+            EXCLUSIONS => load(rows, &mut self.state.names.exclusions),
+            TOKEN_INDEXES => load(rows, &mut self.state.names.token_indexes),
             IMPORT => each(rows, |head| self.import.get_or_insert_default().head = head),
             IMPORT_OWN_KEYS => each(rows, |key: Key| {
                 self.import.get_or_insert_default().own_keys.insert(key);
             }),
+            HISTORY => each(rows, |(compacted, before)| {
+                self.history = Some(HistoryLoader::new(History::since(compacted, before)));
+            }),
+            STAGED => each(rows, |piece: Piece| self.state.apply_piece(&piece)),
             _ => self.take_history(kind, rows),
         }
     }
 
     fn take_history(&mut self, kind: u8, rows: &[u8]) -> Result<(), RowError> {
-        if kind == HISTORY {
-            return each(rows, |(compacted, before)| {
-                self.history = Some(HistoryLoader::new(History::since(compacted, before)));
-            });
-        }
-        if kind == STAGED {
-            return each(rows, |piece: Piece| self.state.apply_piece(&piece));
-        }
         let Some(history) = &mut self.history else {
             return Err(RowError::Malformed("it comes before the history's header".to_owned()));
         };
@@ -338,6 +298,14 @@ impl Tables {
         state.recent = RecentRevisions::after(state.revision);
         Ok(state)
     }
+}
+
+/// Reads the rows of a table from which nothing is derived.
+fn load<K: Ord + Clone + DeserializeOwned, V: Clone + DeserializeOwned>(
+    rows: &[u8],
+    table: &mut OrdMap<K, V>,
+) -> Result<(), RowError> {
+    each(rows, |(key, row): (K, V)| _ = table.insert(key, row))
 }
 
 fn each<T: DeserializeOwned>(rows: &[u8], mut take: impl FnMut(T)) -> Result<(), RowError> {
