@@ -61,6 +61,12 @@ impl State {
         (outcome, change_set.finish())
     }
 
+    /// Fails unless this feature level is in force.
+    fn require_level(&self, asked: u32) -> Result<(), CommandRejected> {
+        let current = self.identity.level;
+        if current < asked { Err(CommandRejected::Level { asked, current }) } else { Ok(()) }
+    }
+
     /// Returns the changes of an entry without a command: a blank or a membership change.
     pub fn blank(&self, at: Applied) -> Changes {
         Changes {
@@ -113,8 +119,7 @@ fn evaluate(
         Command::Close(on, access) => close::close(change_set, on, access),
         Command::AddMember(admission) => members::add(change_set, admission, None),
         Command::UpdateMember { id, peer_addr, client_urls, version, level } => {
-            let update = members::MemberUpdate { peer_addr: *peer_addr, client_urls, version };
-            members::update(change_set, *id, &update, *level)
+            members::update(change_set, *id, *peer_addr, client_urls, version, *level)
         }
         Command::RemoveMember(id) => members::remove(change_set, *id),
         Command::Settings(new) => change_identity(change_set, |it| it.settings = new.clone()),

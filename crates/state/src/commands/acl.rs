@@ -29,8 +29,8 @@ pub(super) fn change(
         level: change_set.base().identity.level,
     };
     let AclDecision { changes, secrets, row } = change_set.state().acl.decide(command, when)?;
-    changes.into_iter().for_each(|change| change_set.push(Change::Acl(change)));
-    secrets.into_iter().for_each(|(id, secret)| change_set.push(Change::Secret(id, secret)));
+    change_set.extend(changes.into_iter().map(Change::Acl));
+    change_set.extend(secrets.into_iter().map(|(id, secret)| Change::Secret(id, secret)));
     Ok(row.map_or(Outcome::Done, Outcome::Acl))
 }
 
@@ -61,9 +61,7 @@ pub(super) fn restore(change_set: &mut ChangeSet<'_>, base: &State, backup: &Sta
     let methods_gone = methods_gone.map(|gone| AuthMethodChange::Method(gone.name.clone(), None));
     let rules_gone = methods.rules().filter(|rule| kept.rule(rule.id).is_none());
     let rules_gone = rules_gone.map(|gone| AuthMethodChange::Rule(gone.id, None));
-    for gone in methods_gone.chain(rules_gone) {
-        change_set.push(Change::Acl(AclChange::AuthMethod(gone)));
-    }
+    change_set.extend(methods_gone.chain(rules_gone).map(AclChange::AuthMethod).map(Change::Acl));
     for gone in then.changes_since(now) {
         if matches!(gone, AclChange::TokenName(_, None) | AclChange::KeyListPolicy(false)) {
             change_set.push(Change::Acl(gone));
@@ -79,10 +77,5 @@ pub(super) fn restore(change_set: &mut ChangeSet<'_>, base: &State, backup: &Sta
         };
         change_set.push(Change::Acl(row));
     }
-    for id in base.secrets.keys().filter(|id| !backup.secrets.contains_key(*id)) {
-        change_set.push(Change::Secret(*id, None));
-    }
-    for (id, secret) in &backup.secrets {
-        change_set.push(Change::Secret(*id, Some(secret.clone())));
-    }
+    change_set.replace_table(&base.secrets, &backup.secrets, Change::Secret);
 }

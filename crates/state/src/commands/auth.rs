@@ -14,12 +14,8 @@ pub(super) fn change(
     command: &UserCommand,
 ) -> Result<Outcome, CommandRejected> {
     let UserDecision { changes, password } = change_set.state().accounts.decide(command)?;
-    for change in changes {
-        change_set.push(Change::Account(change));
-    }
-    if let Some((user, hash)) = password {
-        change_set.push(Change::Password(user, hash));
-    }
+    change_set.extend(changes.into_iter().map(Change::Account));
+    change_set.extend(password.map(|(user, hash)| Change::Password(user, hash)));
     Ok(Outcome::Done)
 }
 
@@ -44,12 +40,7 @@ pub(super) fn restore(change_set: &mut ChangeSet<'_>, base: &State, backup: &Sta
         let user = User { generation: revision, ..User::clone(user) };
         change_set.push(Change::Account(UserChange::User(name.clone(), Some(Arc::new(user)))));
     }
-    for name in base.passwords.keys().filter(|name| !backup.passwords.contains_key(*name)) {
-        change_set.push(Change::Password(name.clone(), None));
-    }
-    for (name, hash) in &backup.passwords {
-        change_set.push(Change::Password(name.clone(), Some(hash.clone())));
-    }
+    change_set.replace_table(&base.passwords, &backup.passwords, Change::Password);
     let switch = AuthSwitch { enabled: then.enabled(), revision };
     change_set.push(Change::Account(UserChange::Switch(switch)));
 }

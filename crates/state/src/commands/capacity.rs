@@ -141,10 +141,6 @@ pub(super) fn settle(change_set: &mut ChangeSet<'_>) {
         return;
     }
     let step = STEP + 2 * rows.len();
-    if let Some(revision) = base.compaction_for_capacity(base.usage(), step) {
-        change_set.push(Change::Compacted(revision));
-    }
-    if let Some(floor) = base.floor_for_capacity(step) {
-        change_set.push(Change::Floor(floor));
-    }
+    change_set.extend(base.compaction_for_capacity(base.usage(), step).map(Change::Compacted));
+    change_set.extend(base.floor_for_capacity(step).map(Change::Floor));
 }

@@ -175,10 +175,8 @@ pub(super) fn report(
     if old.status == status && old.output == output {
         return;
     }
-    let mut row = CheckRow::clone(&old);
-    row.status = status;
-    row.output = output.to_owned();
-    row.modified = index;
+    let row =
+        CheckRow { status, output: output.to_owned(), modified: index, ..CheckRow::clone(&old) };
     change_set.push(Change::Check(key, Some(Arc::new(row))));
 }
 
@@ -186,12 +184,8 @@ pub(super) fn remove_node(change_set: &mut ChangeSet<'_>, node: &Folded) {
     let catalog = &change_set.state().catalog;
     let (checks, instances) = (catalog.checks_on(node), catalog.instances_on(node));
     let exists = catalog.nodes.contains_key(node);
-    for key in checks {
-        change_set.push(Change::Check(key, None));
-    }
-    for key in instances {
-        change_set.push(Change::Instance(key, None));
-    }
+    change_set.extend(checks.into_iter().map(|key| Change::Check(key, None)));
+    change_set.extend(instances.into_iter().map(|key| Change::Instance(key, None)));
     if exists {
         change_set.push(Change::Node(node.clone(), None));
     }
@@ -205,9 +199,7 @@ pub(super) fn remove_instance(change_set: &mut ChangeSet<'_>, node: &Folded, id:
     }
     let checks: Vec<CheckKey> =
         state.checks_of(node, id).iter().map(|row| CheckKey::new(node, &row.def.id)).collect();
-    for key in checks {
-        change_set.push(Change::Check(key, None));
-    }
+    change_set.extend(checks.into_iter().map(|key| Change::Check(key, None)));
     change_set.push(Change::Instance(key, None));
 }
 

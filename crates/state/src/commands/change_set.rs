@@ -1,5 +1,8 @@
 //! The changes that a command has made so far.
 
+use imbl::OrdMap;
+
+use remora_access::table_diff::puts;
 use remora_model::{Applied, ClusterTime, Index, Revision};
 
 use crate::State;
@@ -55,6 +58,21 @@ impl<'a> ChangeSet<'a> {
         // Most commands change one row, and a vector would allocate room for four.
         self.rows.reserve_exact(usize::from(self.rows.is_empty()));
         self.rows.push(change);
+    }
+
+    pub(super) fn extend(&mut self, changes: impl IntoIterator<Item = Change>) {
+        changes.into_iter().for_each(|change| self.push(change));
+    }
+
+    /// Deletes the rows that only `old` has, then puts all rows of `new`.
+    pub(super) fn replace_table<K: Ord + Clone, V: Clone>(
+        &mut self,
+        old: &OrdMap<K, V>,
+        new: &OrdMap<K, V>,
+        change: fn(K, Option<V>) -> Change,
+    ) {
+        let gone = old.keys().filter(|key| !new.contains_key(*key));
+        self.extend(gone.map(|key| change(key.clone(), None)).chain(puts(new, change)));
     }
 
     /// Replaces the changes collected so far.

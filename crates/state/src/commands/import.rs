@@ -17,16 +17,12 @@ pub(super) fn import_etcd(
     safeguards: Option<&Safeguards>,
 ) -> Result<Outcome, CommandRejected> {
     let base = change_set.base();
-    if base.identity.level < IMPORT_LEVEL {
-        return Err(CommandRejected::Level { asked: IMPORT_LEVEL, current: base.identity.level });
-    }
+    base.require_level(IMPORT_LEVEL)?;
     let staging = base.staging.as_ref().filter(|staging| staging.id == id);
     let staging = staging.ok_or_else(|| ImportRejected::Invalid("nothing was staged".into()))?;
     let source = staging.read(base).map_err(|error| ImportRejected::Invalid(error.to_string()))?;
     let Plan { summary, rows, rebase } = plan(base, &source, id, force, safeguards)?;
-    for row in rows {
-        change_set.push(row);
-    }
+    change_set.extend(rows);
     // The imported keys are no events of one revision. As after a restore, a new lineage makes
     // edges copy the state, and every watcher read again.
     if let Some(revision) = rebase {

@@ -87,10 +87,7 @@ pub(super) fn put_for(
     token: &TokenPut,
     policies: &Arc<[AclId]>,
 ) -> Result<Outcome, CommandRejected> {
-    let current = change_set.base().identity.level;
-    if current < TOKEN_POLICIES_LEVEL {
-        return Err(CommandRejected::Level { asked: TOKEN_POLICIES_LEVEL, current });
-    }
+    change_set.base().require_level(TOKEN_POLICIES_LEVEL)?;
     // A server has all keys.
     if !token.def.role.follows() {
         let (token, asked) = (Role::Edge, token.def.role);
@@ -152,9 +149,7 @@ pub(super) fn retire(
     // are useless without it.
     let offline: Vec<TokenId> =
         state.tokens.values().filter(|row| row.offline).map(|row| row.def.id).collect();
-    for id in offline {
-        change_set.push(Change::Token(id, None));
-    }
+    change_set.extend(offline.into_iter().map(|id| Change::Token(id, None)));
     change_identity(change_set, |identity| identity.founding = None)
 }
 

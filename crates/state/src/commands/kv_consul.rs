@@ -136,9 +136,7 @@ pub(super) fn delete(
 pub(super) fn delete_tree(change_set: &mut ChangeSet<'_>, prefix: &[u8]) {
     let gone: Vec<Key> =
         change_set.state().keys_with_prefix(prefix).map(|(key, _)| key.clone()).collect();
-    for key in gone {
-        change_set.push(Change::Key(key, None));
-    }
+    change_set.extend(gone.into_iter().map(|key| Change::Key(key, None)));
 }
 
 /// Returns the content of a write by Consul's API, which attaches no lease.

@@ -84,9 +84,7 @@ pub(super) fn delete_range(
     }
     let gone: Vec<(Key, Arc<KeyRow>)> =
         change_set.state().keys_in(&delete.range).map(|(k, r)| (k.clone(), r.clone())).collect();
-    for (key, _) in &gone {
-        change_set.push(Change::Key(key.clone(), None));
-    }
+    change_set.extend(gone.iter().map(|(key, _)| Change::Key(key.clone(), None)));
     let count = gone.len() as u64;
     let revision = if count > 0 { change_set.revision() } else { change_set.base().revision() };
     let prev = if delete.prev_kv { gone } else { Vec::new() };
@@ -126,7 +124,5 @@ pub(super) fn prune(change_set: &mut ChangeSet<'_>, tombstones: ClusterTime, his
     let past = state
         .history()
         .and_then(|past| past.last_before(history).filter(|revision| *revision > past.compacted()));
-    if let Some(revision) = past {
-        change_set.push(Change::Compacted(revision));
-    }
+    change_set.extend(past.map(Change::Compacted));
 }

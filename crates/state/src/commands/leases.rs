@@ -50,9 +50,7 @@ fn end(change_set: &mut ChangeSet<'_>, id: LeaseId) -> bool {
         return false;
     }
     let keys: Vec<Key> = state.lease_keys(id).cloned().collect();
-    for key in keys {
-        change_set.push(Change::Key(key, None));
-    }
+    change_set.extend(keys.into_iter().map(|key| Change::Key(key, None)));
     change_set.push(Change::Lease(id, None));
     true
 }

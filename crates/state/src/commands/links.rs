@@ -34,8 +34,6 @@ pub(super) fn update(
             op => _ = catalog::apply_op(&mut changes, slice::from_ref(op))?,
         }
     }
-    for change in changes.finish().rows.into_iter().filter_map(|change| change.in_link(name)) {
-        change_set.push(change);
-    }
+    change_set.extend(changes.finish().rows.into_iter().filter_map(|change| change.in_link(name)));
     Ok(Outcome::Done)
 }

@@ -194,30 +194,19 @@ fn forget(change_set: &mut ChangeSet<'_>, id: NodeId) {
     join_tokens::forget(change_set, id);
 }
 
-/// The new addresses and release of a member.
-pub(super) struct MemberUpdate<'a> {
-    pub peer_addr: SocketAddr,
-    pub client_urls: &'a [String],
-    pub version: &'a str,
-}
-
 pub(super) fn update(
     change_set: &mut ChangeSet<'_>,
     id: NodeId,
-    update: &MemberUpdate<'_>,
+    peer_addr: SocketAddr,
+    client_urls: &[String],
+    version: &str,
     level: u32,
 ) -> Result<Outcome, CommandRejected> {
-    let state = change_set.state();
-    let Some(known) = state.agent(id).cloned() else {
-        return Err(CommandRejected::NoMember(id));
-    };
+    let known = change_set.state().agent(id).cloned().ok_or(CommandRejected::NoMember(id))?;
     check_feature_level(change_set, level)?;
-    let mut updated = Member::clone(&known);
-    updated.peer_addr = update.peer_addr;
-    updated.client_urls = update.client_urls.to_vec();
-    updated.version = update.version.to_owned();
-    updated.level = level;
-    put(change_set, updated);
+    let client_urls = client_urls.to_vec();
+    let version = version.to_owned();
+    put(change_set, Member { peer_addr, client_urls, version, level, ..Member::clone(&known) });
     Ok(Outcome::Done)
 }
 

@@ -28,9 +28,7 @@ pub(super) fn evaluate(
     command: &NameCommand,
 ) -> Decision {
     let base = change_set.base();
-    if !base.has_claims() {
-        return Err(CommandRejected::Level { asked: NAMES_LEVEL, current: base.identity.level });
-    }
+    base.require_level(NAMES_LEVEL)?;
     let seen = change_set.stamp();
     let rival = |key: u128, addr: IpAddr| Rival { key, addr, seen, refused: false };
     match command {

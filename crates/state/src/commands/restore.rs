@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use remora_access::table_diff::puts;
 use remora_model::{
     Folded, Index, LeaseId, NodeId, Revision, Role, Source, lease_of_lock_key, limits,
 };
 
-use super::catalog::{remove_check, remove_instance};
+use super::catalog::{remove_check, remove_instance, remove_node};
 use super::change_set::ChangeSet;
 use super::{acl, auth, members, node_ids, sessions};
 use crate::State;
@@ -76,12 +77,7 @@ pub(super) fn read_staged(base: &State, id: u128) -> Result<State, CommandReject
     let staging =
         staging.ok_or_else(|| CommandRejected::Restore("nothing was staged".to_owned()))?;
     let backup = staging.read(base).map_err(|error| CommandRejected::Restore(error.to_string()))?;
-    if backup.identity.level > base.identity.level {
-        return Err(CommandRejected::Level {
-            asked: backup.identity.level,
-            current: base.identity.level,
-        });
-    }
+    base.require_level(backup.identity.level)?;
     Ok(backup)
 }
 
@@ -142,12 +138,7 @@ pub(crate) fn keeps_a_lock(base: &State, id: LeaseId) -> bool {
 /// Restores the prepared queries and autopilot's settings. Queries whose session wasn't restored
 /// are removed with it. User events aren't restored.
 fn queries(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
-    for id in base.queries.rows.keys().filter(|id| backup.query(**id).is_none()) {
-        change_set.push(Change::Query(*id, None));
-    }
-    for (id, row) in &backup.queries.rows {
-        change_set.push(Change::Query(*id, Some(row.clone())));
-    }
+    change_set.replace_table(&base.queries.rows, &backup.queries.rows, Change::Query);
     if backup.autopilot.modified > 0 {
         change_set.push(Change::Autopilot(backup.autopilot.clone()));
     }
@@ -164,12 +155,8 @@ fn sessions(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
     for key in ended.filter(|_| !with_locks) {
         change_set.push(Change::LockDelay(key.clone(), None));
     }
-    for (id, row) in &backup.sessions.rows {
-        change_set.push(Change::Session(*id, Some(row.clone())));
-    }
-    for (key, delay) in &backup.sessions.delays {
-        change_set.push(Change::LockDelay(key.clone(), Some(*delay)));
-    }
+    change_set.extend(puts(&backup.sessions.rows, Change::Session));
+    change_set.extend(puts(&backup.sessions.delays, Change::LockDelay));
     let state = change_set.state();
     let is_bound = |row: &&Arc<SessionRow>| sessions::check_bindings(state, &row.def).is_ok();
     let lost = state.sessions().filter(|row| !is_bound(row)).map(|row| row.def.id).collect();
@@ -200,13 +187,7 @@ fn catalog(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
         agent.is_some_and(|agent| base.members.contains_key(&agent))
     };
     for name in base.catalog.nodes.keys().filter(|name| !live(name)) {
-        for key in base.catalog.checks_on(name) {
-            change_set.push(Change::Check(key, None));
-        }
-        for key in base.catalog.instances_on(name) {
-            change_set.push(Change::Instance(key, None));
-        }
-        change_set.push(Change::Node(name.clone(), None));
+        remove_node(change_set, name);
     }
     for name in base.catalog.nodes.keys().filter(|name| live(name)) {
         clear(change_set, base, backup, name);

@@ -158,9 +158,7 @@ pub(super) fn end(change_set: &mut ChangeSet<'_>, ids: &BTreeSet<SessionId>) {
             change_set.push(Change::LockDelay(key, Some(LockDelay { lasts, index })));
         }
     }
-    for query in queries {
-        change_set.push(Change::Query(query, None));
-    }
+    change_set.extend(queries.into_iter().map(|query| Change::Query(query, None)));
     for session in ended {
         change_set.push(Change::Session(session.def.id, None));
         update_checks(change_set, &session.def);

@@ -18,9 +18,7 @@ pub(super) fn fire(
         return Err(CommandRejected::EventTooLarge { len, max });
     }
     let (number, gone) = change_set.state().next_event();
-    for number in gone {
-        change_set.push(Change::Event(number, None));
-    }
+    change_set.extend(gone.into_iter().map(|number| Change::Event(number, None)));
     change_set.push(Change::Event(number, Some(Arc::new(event.clone()))));
     Ok(Outcome::Done)
 }
