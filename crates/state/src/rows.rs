@@ -24,7 +24,7 @@ pub(crate) fn unshared(bytes: &Bytes) -> Bytes {
 }
 
 /// A key's current version, shared by both APIs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct KeyRow {
     pub value: Bytes,
     /// The revision that created the key.

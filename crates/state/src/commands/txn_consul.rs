@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use remora_access::{Authorizer, Caller, Denied, RequiredPermission, Resource};
-use remora_model::{Index, KeyRange, LeaseId, Source};
+use remora_model::{Index, KeyRange, Source};
 
 use super::change_set::ChangeSet;
 use super::response_budget::ResponseBudget;
@@ -52,39 +52,37 @@ fn perform(
     let base = change_set.base();
     // Without a caller, the command comes from an agent itself.
     let authorizer = caller.map(|caller| base.authorizer_or_anonymous(caller));
-    let failures = |early, found: Vec<(usize, OpError)>| {
-        found.into_iter().map(|(op, why)| OpFailure { op, early, why }).collect::<Vec<_>>()
-    };
     let mut steps = match &authorizer {
         Some(Ok(authorizer)) => Some(CatalogAuthorizer::new(base, authorizer)),
         _ => None,
     };
-    let early = ops.iter().enumerate();
-    let early =
-        early.filter_map(|(at, op)| Some((at, precheck(base, &authorizer, &mut steps, op)?)));
-    let early = early.collect();
-    let early = failures(true, early);
+    let early = ops.iter().enumerate().filter_map(|(at, op)| {
+        Some(OpFailure { op: at, early: true, why: precheck(base, &authorizer, &mut steps, op)? })
+    });
+    let early: Vec<OpFailure> = early.collect();
     if !early.is_empty() {
         return Err(early);
     }
-    let (mut shown, mut late, mut budget) = (Vec::new(), Vec::new(), ResponseBudget::new());
-    let mut scans = ScanBudget::new(base);
+    let (mut shown, mut late) = (Vec::new(), Vec::new());
+    let scans = ScanBudget::new(base);
+    let mut txn =
+        Evaluation { change_set, authorizer: &authorizer, budget: ResponseBudget::new(), scans };
     for (at, op) in ops.iter().enumerate() {
-        match apply_op(change_set, &authorizer, op, &mut budget, &mut scans) {
+        match txn.apply_op(op) {
             Ok(rows) => shown.extend(rows),
             Err(
                 why @ OpError::Refused(
                     CommandRejected::AnswerTooLarge(_) | CommandRejected::ScanTooLarge(_),
                 ),
             ) => {
-                late.push((at, why));
+                late.push(OpFailure { op: at, early: false, why });
                 // Stop here: the remaining operations could cost as much again, on every server.
                 break;
             }
-            Err(why) => late.push((at, why)),
+            Err(why) => late.push(OpFailure { op: at, early: false, why }),
         }
     }
-    if late.is_empty() { Ok(shown) } else { Err(failures(false, late)) }
+    if late.is_empty() { Ok(shown) } else { Err(late) }
 }
 
 type CallerAuthorizer<'a> = Option<Result<Authorizer<'a>, Denied>>;
@@ -182,144 +180,128 @@ fn is_visible(state: &State, authorizer: &CallerAuthorizer<'_>, shown: &ConsulTx
     }
 }
 
-fn apply_op(
-    change_set: &mut ChangeSet<'_>,
-    authorizer: &CallerAuthorizer<'_>,
-    op: &ConsulTxnOp,
-    budget: &mut ResponseBudget,
-    scans: &mut ScanBudget,
-) -> Result<Vec<ConsulTxnRow>, OpError> {
-    let shown = match op {
-        ConsulTxnOp::Key(key, op) => return key_op(change_set, authorizer, key, op, budget, scans),
-        ConsulTxnOp::Node(name, row_op) => {
-            let is = change_set.state().node(name.as_str()).map(|row| row.modified);
-            step(change_set, row_op, is, change(op))?;
-            change_set.state().node(name.as_str()).cloned().map(ConsulTxnRow::Node)
-        }
-        ConsulTxnOp::Instance(key, row_op) => {
-            let is = change_set.state().instance(&key.node, &key.id).map(|row| row.modified);
-            step(change_set, row_op, is, change(op))?;
-            change_set.state().instance(&key.node, &key.id).cloned().map(ConsulTxnRow::Instance)
-        }
-        ConsulTxnOp::Check(key, row_op) => {
-            let is = change_set.state().check(&key.node, &key.id).map(|row| row.modified);
-            step(change_set, row_op, is, change(op))?;
-            change_set.state().check(&key.node, &key.id).cloned().map(ConsulTxnRow::Check)
-        }
-    };
-    let state = change_set.state();
-    Ok(shown.into_iter().filter(|shown| is_visible(state, authorizer, shown)).collect())
+/// A transaction in progress, with what remains of its budgets.
+struct Evaluation<'a, 's> {
+    change_set: &'a mut ChangeSet<'s>,
+    authorizer: &'a CallerAuthorizer<'a>,
+    budget: ResponseBudget,
+    scans: ScanBudget<'s>,
 }
 
-/// Applies an operation to a row that was last changed at index `is`, and ends the sessions that
-/// depended on the row.
-fn step<T>(
-    change_set: &mut ChangeSet<'_>,
-    op: &RowOp<T>,
-    is: Option<Index>,
-    change: Option<CatalogOp>,
-) -> Result<(), OpError> {
-    match op {
-        RowOp::Get if is.is_none() => return Err(OpError::Missing),
-        RowOp::Cas(_, cas) if is.unwrap_or_default() != *cas => return Err(OpError::Stale),
-        RowOp::DeleteCas(cas) if is != Some(*cas) => return Err(OpError::Stale),
-        _ => {}
+impl Evaluation<'_, '_> {
+    fn apply_op(&mut self, op: &ConsulTxnOp) -> Result<Vec<ConsulTxnRow>, OpError> {
+        let state = self.change_set.state();
+        let shown = match op {
+            ConsulTxnOp::Key(key, op) => return self.key_op(key, op),
+            ConsulTxnOp::Node(name, row_op) => {
+                check_row(row_op, state.node(name.as_str()).map(|row| row.modified))?;
+                self.write(op)?.node(name.as_str()).cloned().map(ConsulTxnRow::Node)
+            }
+            ConsulTxnOp::Instance(key, row_op) => {
+                check_row(row_op, state.instance(&key.node, &key.id).map(|row| row.modified))?;
+                self.write(op)?.instance(&key.node, &key.id).cloned().map(ConsulTxnRow::Instance)
+            }
+            ConsulTxnOp::Check(key, row_op) => {
+                check_row(row_op, state.check(&key.node, &key.id).map(|row| row.modified))?;
+                self.write(op)?.check(&key.node, &key.id).cloned().map(ConsulTxnRow::Check)
+            }
+        };
+        let state = self.change_set.state();
+        Ok(shown.into_iter().filter(|shown| is_visible(state, self.authorizer, shown)).collect())
     }
-    let Some(change) = change else { return Ok(()) };
-    let earlier = change_set.rows().len();
-    catalog::apply_op(change_set, &[change]).map_err(OpError::Refused)?;
-    sessions::end_unbound_after(change_set, earlier);
-    Ok(())
-}
 
-fn key_op(
-    change_set: &mut ChangeSet<'_>,
-    authorizer: &CallerAuthorizer<'_>,
-    key: &Key,
-    op: &KeyOp,
-    budget: &mut ResponseBudget,
-    scans: &mut ScanBudget,
-) -> Result<Vec<ConsulTxnRow>, OpError> {
-    match op {
-        KeyOp::Get | KeyOp::GetOrEmpty | KeyOp::GetTree => {
-            return read(change_set.state(), authorizer, key, op, budget, scans);
+    /// Applies an operation to a row of the catalog, ends the sessions that depended on the row, and
+    /// returns the new state.
+    fn write(&mut self, op: &ConsulTxnOp) -> Result<&State, OpError> {
+        if let Some(change) = change(op) {
+            let earlier = self.change_set.rows().len();
+            catalog::apply_op(self.change_set, &[change]).map_err(OpError::Refused)?;
+            sessions::end_unbound_after(self.change_set, earlier);
         }
-        KeyOp::CheckIndex(_) | KeyOp::CheckSession(_) | KeyOp::CheckAbsent => {
-            check(change_set.state().key(key), op)?;
+        Ok(self.change_set.state())
+    }
+
+    fn key_op(&mut self, key: &Key, op: &KeyOp) -> Result<Vec<ConsulTxnRow>, OpError> {
+        let change_set = &mut *self.change_set;
+        match op {
+            KeyOp::Get | KeyOp::GetOrEmpty | KeyOp::GetTree => return self.read(key, op),
+            KeyOp::CheckIndex(_) | KeyOp::CheckSession(_) | KeyOp::CheckAbsent => {
+                check(change_set.state().key(key), op)?;
+            }
+            KeyOp::Set(put) => kv_consul::set(change_set, key, &put.value, put.flags, None)?,
+            KeyOp::Cas(put, cas) => {
+                kv_consul::set(change_set, key, &put.value, put.flags, Some(*cas))?
+            }
+            KeyOp::Lock(put, session) => {
+                kv_consul::acquire(change_set, key, &put.value, put.flags, *session)?
+            }
+            KeyOp::Unlock(put, session) => {
+                kv_consul::release(change_set, key, &put.value, put.flags, *session)?
+            }
+            KeyOp::Delete => kv_consul::delete(change_set, key, None)?,
+            KeyOp::DeleteCas(cas) => kv_consul::delete(change_set, key, Some(*cas))?,
+            KeyOp::DeleteTree => {
+                kv_consul::delete_tree(change_set, key);
+                // This also deleted the key with exactly this name, so there is nothing to return.
+                return Ok(Vec::new());
+            }
         }
-        KeyOp::Set(put) => kv_consul::set(change_set, key, &put.value, put.flags, None)?,
-        KeyOp::Cas(put, cas) => kv_consul::set(change_set, key, &put.value, put.flags, Some(*cas))?,
-        KeyOp::Lock(put, session) => {
-            kv_consul::acquire(change_set, key, &put.value, put.flags, *session)?
+        let without_value =
+            |row: &Arc<KeyRow>| Arc::new(KeyRow { value: Bytes::new(), ..KeyRow::clone(row) });
+        let row = change_set.state().key(key).map(without_value);
+        Ok(row.map(|row| ConsulTxnRow::Key(key.clone(), row)).into_iter().collect())
+    }
+
+    /// Returns the keys that the caller asked for and may read.
+    fn read(&mut self, key: &Key, op: &KeyOp) -> Result<Vec<ConsulTxnRow>, OpError> {
+        let state = self.change_set.state();
+        let authorizer = self.authorizer;
+        let seen = |key: &Key| {
+            may(authorizer, RequiredPermission::Read(&KeyRange::one(key.clone()))).is_ok()
+        };
+        let mut show = |key: &Key, row: &Arc<KeyRow>| -> Result<ConsulTxnRow, OpError> {
+            self.budget.take(key, row).map_err(OpError::Refused)?;
+            Ok(ConsulTxnRow::Key(key.clone(), row.clone()))
+        };
+        if matches!(op, KeyOp::GetTree) {
+            let mut shown = Vec::new();
+            let range = KeyRange::prefix(key);
+            let parts = match authorizer {
+                Some(Ok(authorizer)) => authorizer.split_keys(&range),
+                None | Some(Err(_)) => vec![range],
+            };
+            for part in parts {
+                self.scans.take(&part.key, 0).map_err(OpError::Refused)?;
+                if !seen(&part.key) {
+                    continue;
+                }
+                for (key, row) in state.keys_in(&part) {
+                    self.scans.take(key, 0).map_err(OpError::Refused)?;
+                    shown.push(show(key, row)?);
+                }
+            }
+            return Ok(shown);
         }
-        KeyOp::Unlock(put, session) => {
-            kv_consul::release(change_set, key, &put.value, put.flags, *session)?
-        }
-        KeyOp::Delete => kv_consul::delete(change_set, key, None)?,
-        KeyOp::DeleteCas(cas) => kv_consul::delete(change_set, key, Some(*cas))?,
-        KeyOp::DeleteTree => {
-            kv_consul::delete_tree(change_set, key);
-            // This also deleted the key with exactly this name, so there is nothing to return.
+        if !seen(key) {
             return Ok(Vec::new());
         }
+        let row = match (state.key(key), op) {
+            (Some(row), _) => row.clone(),
+            (None, KeyOp::GetOrEmpty) => Arc::default(),
+            (None, _) => return Err(OpError::Missing),
+        };
+        Ok(vec![show(key, &row)?])
     }
-    let without_value =
-        |row: &Arc<KeyRow>| Arc::new(KeyRow { value: Bytes::new(), ..KeyRow::clone(row) });
-    let row = change_set.state().key(key).map(without_value);
-    Ok(row.map(|row| ConsulTxnRow::Key(key.clone(), row)).into_iter().collect())
 }
 
-/// Returns the keys that the caller asked for and may read.
-fn read(
-    state: &State,
-    authorizer: &CallerAuthorizer<'_>,
-    key: &Key,
-    op: &KeyOp,
-    budget: &mut ResponseBudget,
-    scans: &mut ScanBudget,
-) -> Result<Vec<ConsulTxnRow>, OpError> {
-    let seen =
-        |key: &Key| may(authorizer, RequiredPermission::Read(&KeyRange::one(key.clone()))).is_ok();
-    let mut show = |key: &Key, row: &Arc<KeyRow>| -> Result<ConsulTxnRow, OpError> {
-        budget.take(key, row).map_err(OpError::Refused)?;
-        Ok(ConsulTxnRow::Key(key.clone(), row.clone()))
-    };
-    if matches!(op, KeyOp::GetTree) {
-        let mut shown = Vec::new();
-        let range = KeyRange::prefix(key);
-        let parts = match authorizer {
-            Some(Ok(authorizer)) => authorizer.split_keys(&range),
-            None | Some(Err(_)) => vec![range],
-        };
-        for part in parts {
-            scans.take(&part.key, 0).map_err(OpError::Refused)?;
-            if !seen(&part.key) {
-                continue;
-            }
-            for (key, row) in state.keys_in(&part) {
-                scans.take(key, 0).map_err(OpError::Refused)?;
-                shown.push(show(key, row)?);
-            }
-        }
-        return Ok(shown);
+/// Checks the condition of an operation on a row that was last changed at index `is`.
+fn check_row<T>(op: &RowOp<T>, is: Option<Index>) -> Result<(), OpError> {
+    match op {
+        RowOp::Get if is.is_none() => Err(OpError::Missing),
+        RowOp::Cas(_, cas) if is.unwrap_or_default() != *cas => Err(OpError::Stale),
+        RowOp::DeleteCas(cas) if is != Some(*cas) => Err(OpError::Stale),
+        _ => Ok(()),
     }
-    if !seen(key) {
-        return Ok(Vec::new());
-    }
-    let row = match (state.key(key), op) {
-        (Some(row), _) => row.clone(),
-        (None, KeyOp::GetOrEmpty) => Arc::new(KeyRow {
-            value: Bytes::new(),
-            create: 0,
-            modified: 0,
-            version: 0,
-            lease: LeaseId::NONE,
-            flags: 0,
-            lock: None,
-        }),
-        (None, _) => return Err(OpError::Missing),
-    };
-    Ok(vec![show(key, &row)?])
 }
 
 fn check(row: Option<&Arc<KeyRow>>, op: &KeyOp) -> Result<(), OpError> {

@@ -31,22 +31,22 @@ impl State {
         if !txn.is_read_only() {
             return Err(CommandRejected::NotReadOnly);
         }
-        let mut scans = ScanBudget::new(self);
-        let branch = choose(self, txn, &mut scans)?;
-        checked_ranges(self, &branch)?;
-        let mut change_set = ChangeSet::new(self, self.applied, self.stamp);
-        run(&mut change_set, &branch, &mut ResponseBudget::new(), &mut scans)
+        evaluate(&mut ChangeSet::new(self, self.applied, self.stamp), txn)
     }
 }
 
 pub(super) fn txn(change_set: &mut ChangeSet<'_>, txn: &Txn) -> Result<Outcome, CommandRejected> {
+    let done = evaluate(change_set, txn)?;
+    Ok(Outcome::Txn { done, revision: revision_so_far(change_set) })
+}
+
+fn evaluate(change_set: &mut ChangeSet<'_>, txn: &Txn) -> Result<TxnDone, CommandRejected> {
     let base = change_set.base();
     let mut scans = ScanBudget::new(base);
     let branch = choose(base, txn, &mut scans)?;
     checked_puts(base, &branch)?;
     checked_ranges(base, &branch)?;
-    let done = run(change_set, &branch, &mut ResponseBudget::new(), &mut scans)?;
-    Ok(Outcome::Txn { done, revision: revision_so_far(change_set) })
+    Evaluation { change_set, budget: ResponseBudget::new(), scans }.run(&branch)
 }
 
 /// Evaluates the conditions, each at most once, in the state before the transaction.
@@ -92,20 +92,49 @@ fn checked_ranges(base: &State, branch: &Branch<'_>) -> Result<(), CommandReject
     })
 }
 
-/// Runs all operations, or fails without any effect.
-fn run(
-    change_set: &mut ChangeSet<'_>,
-    branch: &Branch<'_>,
-    budget: &mut ResponseBudget,
-    scans: &mut ScanBudget,
-) -> Result<TxnDone, CommandRejected> {
-    let succeeded = branch.succeeded;
-    let answers = branch.steps.iter().map(|step| {
-        let answer = apply_op(change_set, step, budget, scans)?;
-        charge(&answer, budget)?;
-        Ok(answer)
-    });
-    Ok(TxnDone { succeeded, answers: answers.collect::<Result<_, CommandRejected>>()? })
+/// A transaction in progress, with what remains of its budgets.
+struct Evaluation<'a, 's> {
+    change_set: &'a mut ChangeSet<'s>,
+    budget: ResponseBudget,
+    scans: ScanBudget<'s>,
+}
+
+impl Evaluation<'_, '_> {
+    /// Runs all operations, or fails without any effect.
+    fn run(&mut self, branch: &Branch<'_>) -> Result<TxnDone, CommandRejected> {
+        let succeeded = branch.succeeded;
+        let answers = branch.steps.iter().map(|step| {
+            let answer = self.apply_op(step)?;
+            charge(&answer, &mut self.budget)?;
+            Ok(answer)
+        });
+        Ok(TxnDone { succeeded, answers: answers.collect::<Result<_, CommandRejected>>()? })
+    }
+
+    fn apply_op(&mut self, step: &Step<'_>) -> Result<TxnAnswer, CommandRejected> {
+        let outcome = match step {
+            Step::Range(query) => return self.range(query),
+            Step::Branch(inner) => return Ok(TxnAnswer::Txn(self.run(inner)?)),
+            Step::Put(put) => kv_etcd::put(self.change_set, put)?,
+            Step::Delete(delete) => kv_etcd::delete_range(self.change_set, delete)?,
+        };
+        let revision = revision_so_far(self.change_set);
+        Ok(match outcome {
+            Outcome::Deleted { count, prev, .. } => TxnAnswer::Deleted { count, prev, revision },
+            Outcome::Put { prev, .. } => TxnAnswer::Put { prev, revision },
+            _ => TxnAnswer::Put { prev: None, revision },
+        })
+    }
+
+    /// Reads a range. Without a revision it sees the earlier writes of the transaction, with one it
+    /// sees the state before the transaction.
+    fn range(&mut self, query: &RangeQuery) -> Result<TxnAnswer, CommandRejected> {
+        let state =
+            if query.revision > 0 { self.change_set.base() } else { self.change_set.state() };
+        self.scans.take_range(state, query)?;
+        let result = state.range(query)?;
+        Ok(TxnAnswer::Range { result, revision: revision_so_far(self.change_set) })
+    }
 }
 
 /// Subtracts the answer's size from the response budget. The answers of a nested transaction have
@@ -118,39 +147,6 @@ fn charge(answer: &TxnAnswer, budget: &mut ResponseBudget) -> Result<(), Command
         TxnAnswer::Put { prev: None, .. } | TxnAnswer::Txn(_) => return Ok(()),
     };
     rows.iter().try_for_each(|(key, row)| budget.take(key, row))
-}
-
-fn apply_op(
-    change_set: &mut ChangeSet<'_>,
-    step: &Step<'_>,
-    budget: &mut ResponseBudget,
-    scans: &mut ScanBudget,
-) -> Result<TxnAnswer, CommandRejected> {
-    let outcome = match step {
-        Step::Range(query) => return range(change_set, query, scans),
-        Step::Branch(inner) => return Ok(TxnAnswer::Txn(run(change_set, inner, budget, scans)?)),
-        Step::Put(put) => kv_etcd::put(change_set, put)?,
-        Step::Delete(delete) => kv_etcd::delete_range(change_set, delete)?,
-    };
-    let revision = revision_so_far(change_set);
-    Ok(match outcome {
-        Outcome::Deleted { count, prev, .. } => TxnAnswer::Deleted { count, prev, revision },
-        Outcome::Put { prev, .. } => TxnAnswer::Put { prev, revision },
-        _ => TxnAnswer::Put { prev: None, revision },
-    })
-}
-
-/// Reads a range. Without a revision it sees the earlier writes of the transaction, with one it
-/// sees the state before the transaction.
-fn range(
-    change_set: &mut ChangeSet<'_>,
-    query: &RangeQuery,
-    scans: &mut ScanBudget,
-) -> Result<TxnAnswer, CommandRejected> {
-    let state = if query.revision > 0 { change_set.base() } else { change_set.state() };
-    scans.take_range(state, query)?;
-    let result = state.range(query)?;
-    Ok(TxnAnswer::Range { result, revision: revision_so_far(change_set) })
 }
 
 /// Returns the key space's revision after the operations so far.
