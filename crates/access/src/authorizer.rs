@@ -218,31 +218,27 @@ impl<'a> Scope<'a> {
 impl Authorizer<'_> {
     /// Checks one permission.
     pub fn may(&self, need: RequiredPermission<'_>) -> Result<(), Denied> {
-        let (grants, why) = match (&self.0, need) {
-            (CallerState::All, _) => return Ok(()),
-            (CallerState::Token(grants), _) => (Some(grants), Denied::Permission),
+        match (&self.0, need) {
+            (CallerState::All, _) => Ok(()),
+            (CallerState::Token(grants), _) => check_token(grants, need),
             // Users and roles do not restrict the catalog.
             (
                 CallerState::Unauthenticated { anonymous_rules, .. }
                 | CallerState::User { anonymous_rules, .. },
                 RequiredPermission::Rule(resource, _, level),
-            ) if Area::of(resource, level) == Area::Catalog => match anonymous_rules {
-                None => return Ok(()),
-                anonymous_rules => (anonymous_rules.as_ref(), Denied::Permission),
-            },
-            (CallerState::Unauthenticated { why, .. }, _) => (None, why.clone()),
-            (CallerState::User { accounts, name, user, .. }, need) => {
-                let may = user_may(accounts, name, user, need);
-                return if may { Ok(()) } else { Err(Denied::Permission) };
+            ) if Area::of(resource, level) == Area::Catalog => {
+                anonymous_rules.as_ref().map_or(Ok(()), |grants| check_token(grants, need))
             }
-        };
-        match grants {
-            None => Err(why),
-            Some(grants) if token_may(grants, need) => Ok(()),
-            Some(grants) => {
-                Err(lacks(grants, need).map_or(why, |lack| Denied::MissingPermission(lack.into())))
+            (CallerState::Unauthenticated { why, .. }, _) => Err(why.clone()),
+            (CallerState::User { accounts, name, user, .. }, need) => {
+                if user_may(accounts, name, user, need) { Ok(()) } else { Err(Denied::Permission) }
             }
         }
+    }
+
+    /// Checks a [`RequiredPermission::Rule`].
+    pub fn check_rule(&self, resource: Resource, name: &str, level: Level) -> Result<(), Denied> {
+        self.may(RequiredPermission::Rule(resource, name, level))
     }
 
     /// Returns whether the caller may read the named thing, and so sees it in lists.
@@ -251,12 +247,6 @@ impl Authorizer<'_> {
         match &self.0 {
             CallerState::All => true,
             CallerState::Token(grants) => token_may(grants, need),
-            CallerState::Unauthenticated { anonymous_rules: None, .. }
-            | CallerState::User { anonymous_rules: None, .. }
-                if Area::of(resource, Level::Read) == Area::Catalog =>
-            {
-                true
-            }
             _ => self.may(need).is_ok(),
         }
     }
@@ -395,10 +385,14 @@ fn token_may(grants: &EffectiveRules, need: RequiredPermission<'_>) -> bool {
     }
 }
 
-fn lacks(grants: &EffectiveRules, need: RequiredPermission<'_>) -> Option<MissingPermission> {
+/// Like [`token_may`], and reports the permission that is missing.
+fn check_token(grants: &EffectiveRules, need: RequiredPermission<'_>) -> Result<(), Denied> {
+    if token_may(grants, need) {
+        return Ok(());
+    }
     let text = |range: &KeyRange| String::from_utf8_lossy(&range.key).into_owned();
     let (resource, level, name) = match need {
-        RequiredPermission::User => return None,
+        RequiredPermission::User => return Err(Denied::Permission),
         RequiredPermission::Root
         | RequiredPermission::Backup
         | RequiredPermission::Oneself(_)
@@ -407,5 +401,6 @@ fn lacks(grants: &EffectiveRules, need: RequiredPermission<'_>) -> Option<Missin
         RequiredPermission::Write(range) => (Resource::Key, Level::Write, text(range)),
         RequiredPermission::Rule(resource, name, level) => (resource, level, name.to_owned()),
     };
-    Some(MissingPermission { token: grants.holder, resource, level, name })
+    let missing = MissingPermission { token: grants.holder, resource, level, name };
+    Err(Denied::MissingPermission(Arc::new(missing)))
 }

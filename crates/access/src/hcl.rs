@@ -241,10 +241,7 @@ impl<'a> Parser<'a> {
                 self.take('{');
                 Value::Object(self.items(true)?)
             }
-            Some('[') => {
-                self.take('[');
-                Value::List(self.list()?)
-            }
+            Some('[') => Value::List(self.list()?),
             Some('<') if self.grammar == Grammar::Whole => Value::Text(self.heredoc()?),
             Some(c) if c.is_alphanumeric() || c == '-' => {
                 let negative = self.take('-') && self.grammar == Grammar::Whole;
@@ -261,6 +258,7 @@ impl<'a> Parser<'a> {
     }
 
     fn list(&mut self) -> Result<Vec<Value>, SyntaxError> {
+        self.take('[');
         let mut values = Vec::new();
         loop {
             self.skip()?;
@@ -356,11 +354,7 @@ impl<'a> Parser<'a> {
     /// Parses `\u00e9`. JSON writes characters above U+FFFF as two such escapes.
     fn unicode(&mut self) -> Result<char, SyntaxError> {
         let rest = self.rest();
-        let unit = |from: usize| {
-            let digits = rest.get(from..from + 4)?;
-            let is_hex = digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-            u16::from_str_radix(digits, 16).ok().filter(|_| is_hex)
-        };
+        let unit = |from: usize| u16::try_from(self.digits(from, 4, 16)?).ok();
         let Some(first) = unit(1) else { return self.invalid_escape() };
         if let Some(code) = char::from_u32(first.into()) {
             self.at += 5;

@@ -118,7 +118,12 @@ impl UserTable {
                 let changes = vec![UserChange::Switch(switch)];
                 return Ok(UserDecision { changes, password: None });
             }
-            UserCommand::UserAdd { name, hash } => self.add_user(name, hash.as_ref(), next)?,
+            UserCommand::UserAdd { name, hash } => {
+                let user =
+                    User { generation: next, no_password: hash.is_none(), ..User::default() };
+                let password = hash.clone().map(|hash| (name.clone(), Some(hash)));
+                (vec![self.add_user(name, user)?], password)
+            }
             UserCommand::UserDelete(name) => {
                 if self.enabled() && **name == *ROOT {
                     return Err(E::Invalid);
@@ -163,20 +168,13 @@ impl UserTable {
         Ok(UserDecision { changes: vec![UserChange::Switch(switch)], password: None })
     }
 
-    #[allow(clippy::type_complexity, reason = "what changes, and the password")]
-    fn add_user(
-        &self,
-        name: &Arc<str>,
-        hash: Option<&PasswordHash>,
-        generation: u64,
-    ) -> Result<(Vec<UserChange>, Option<(Arc<str>, Option<PasswordHash>)>), UserError> {
+    fn add_user(&self, name: &Arc<str>, user: User) -> Result<UserChange, UserError> {
         check_name(name, E::UserEmpty)?;
         if self.user(name).is_some() {
             return Err(E::UserExists);
         }
         check_count(self.users.len(), limits::USERS)?;
-        let user = User { generation, no_password: hash.is_none(), ..User::default() };
-        Ok((vec![changed(name, user)], hash.map(|hash| (name.clone(), Some(hash.clone())))))
+        Ok(changed(name, user))
     }
 
     /// Grants a role. None: the user has it already. The role root need not exist.

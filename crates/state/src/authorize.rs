@@ -14,10 +14,6 @@ use super::prepared_query::QueryDef;
 use super::rows::Key;
 use super::txn_etcd::{Txn, TxnOp};
 
-/// The permission to change how the cluster is run.
-const OPERATOR_WRITE: RequiredPermission<'static> =
-    RequiredPermission::Rule(Resource::Operator, "", Level::Write);
-
 /// Checking so many keys costs less than reading all of a caller's rules.
 const FEW_KEYS: usize = 32;
 
@@ -79,15 +75,30 @@ impl State {
         if !self.requires_authentication() {
             return Ok(());
         }
-        if is_open(command) {
-            return self.permits_by_acl(&self.authorizer_or_anonymous(caller)?, command);
-        }
-        let authorizer = &match (self.authorizer(caller), command) {
-            // Its operations are authorized one by one, and some may be open to anonymous callers.
-            (Ok(_) | Err(Denied::Nobody), Command::ConsulTxn(_)) => return Ok(()),
-            (authorizer, _) => authorizer?,
+        let authorizer = &match command {
+            // etcd's users and roles don't cover these. ACL tokens may still restrict them.
+            Command::Catalog(_)
+            | Command::QueryPut { .. }
+            | Command::QueryDelete(_)
+            | Command::EventFire(_) => self.authorizer_or_anonymous(caller)?,
+            _ => match (self.authorizer(caller), command) {
+                // Its operations are authorized one by one, and some may be open to anonymous callers.
+                (Ok(_) | Err(Denied::Nobody), Command::ConsulTxn(_)) => return Ok(()),
+                (authorizer, _) => authorizer?,
+            },
         };
         match command {
+            Command::Catalog(ops) => self.permits_catalog(authorizer, ops),
+            Command::QueryPut { def, .. } => {
+                permits_query(authorizer, def)?;
+                self.query(def.id).map_or(Ok(()), |row| permits_query(authorizer, &row.def))
+            }
+            Command::QueryDelete(id) => {
+                self.query(*id).map_or(Ok(()), |row| permits_query(authorizer, &row.def))
+            }
+            Command::EventFire(event) => {
+                authorizer.check_rule(Resource::Event, &event.name, Level::Write)
+            }
             Command::Put(put) => self.permits_put(authorizer, put, &mut BTreeSet::new()),
             Command::DeleteRange(delete) => permits_deletion(authorizer, delete),
             Command::EtcdTxn(txn) => self.permits_txn(authorizer, txn, &mut BTreeSet::new()),
@@ -103,7 +114,7 @@ impl State {
             }
             Command::LeaseGrant { .. } => authorizer.may(RequiredPermission::User),
             Command::SessionCreate(def) => {
-                authorizer.may(RequiredPermission::Rule(Resource::Session, &def.node, Level::Write))
+                authorizer.check_rule(Resource::Session, &def.node, Level::Write)
             }
             Command::SessionDestroy(id) => self.permits_session(authorizer, *id),
             Command::LeaseRevoke(id) => self.permits_revocation(authorizer, *id),
@@ -112,10 +123,11 @@ impl State {
                 authorizer.may(RequiredPermission::User).and(Err(Denied::Permission))
             }
             Command::Acl(command) => self.permits_acl(authorizer, command),
-            Command::Autopilot { .. } => authorizer.may(OPERATOR_WRITE),
+            Command::Autopilot { .. } => {
+                authorizer.check_rule(Resource::Operator, "", Level::Write)
+            }
             // Users and roles, history, and commands of operators.
             Command::Account(_)
-            | Command::Catalog(_)
             | Command::ConsulTxn(_)
             | Command::Compact(_)
             | Command::Settings(_)
@@ -138,9 +150,6 @@ impl State {
             | Command::Link(_)
             | Command::SessionExpire { .. }
             | Command::LockDelayEnd { .. }
-            | Command::QueryPut { .. }
-            | Command::QueryDelete(_)
-            | Command::EventFire(_)
             | Command::MarkAgentFailed { .. }
             | Command::RemoveFailedAgent { .. }
             | Command::PruneHistory { .. }
@@ -165,42 +174,15 @@ impl State {
             AclCommand::Bootstrap(_)
             | AclCommand::Reset(_)
             | AclCommand::Enable { .. }
+            | AclCommand::AuthMethod(AuthMethodCommand::Login { .. })
             | AclCommand::Disable => authorizer.may(RequiredPermission::Root),
-            AclCommand::AuthMethod(AuthMethodCommand::Login { .. }) => {
-                authorizer.may(RequiredPermission::Root)
-            }
             // A token that was created by a login may log itself out.
             AclCommand::AuthMethod(AuthMethodCommand::Logout(id)) => {
                 let own = authorizer.token() == Some(*id);
                 let made = self.acl.auth_methods().of_token(*id).is_some();
                 if own && made { Ok(()) } else { Err(Denied::Permission) }
             }
-            _ => authorizer.may(RequiredPermission::Rule(Resource::Acl, "", Level::Write)),
-        }
-    }
-
-    /// Checks commands that etcd's users and roles don't cover. ACL tokens may still restrict them.
-    fn permits_by_acl(&self, authorizer: &Authorizer<'_>, command: &Command) -> Result<(), Denied> {
-        // Query rules match names. A query without a name belongs to a session and ends with it,
-        // and only its creator knows its id.
-        let query = |def: &QueryDef| match def.is_named() || def.session.is_none() {
-            true => {
-                authorizer.may(RequiredPermission::Rule(Resource::Query, &def.name, Level::Write))
-            }
-            false => Ok(()),
-        };
-        let known = |id| self.query(id).map_or(Ok(()), |row| query(&row.def));
-        match command {
-            Command::Catalog(ops) => self.permits_catalog(authorizer, ops),
-            Command::QueryPut { def, .. } => {
-                query(def)?;
-                known(def.id)
-            }
-            Command::QueryDelete(id) => known(*id),
-            Command::EventFire(event) => {
-                authorizer.may(RequiredPermission::Rule(Resource::Event, &event.name, Level::Write))
-            }
-            _ => authorizer.may(RequiredPermission::Root),
+            _ => authorizer.check_rule(Resource::Acl, "", Level::Write),
         }
     }
 
@@ -286,11 +268,7 @@ impl State {
         id: SessionId,
     ) -> Result<(), Denied> {
         let Some(session) = self.session(id) else { return Ok(()) };
-        authorizer.may(RequiredPermission::Rule(
-            Resource::Session,
-            &session.def.node,
-            Level::Write,
-        ))?;
+        authorizer.check_rule(Resource::Session, &session.def.node, Level::Write)?;
         if authorizer.uses_acl_rules() {
             return Ok(());
         }
@@ -300,15 +278,13 @@ impl State {
     }
 }
 
-/// Returns true for commands that etcd's users and roles don't cover.
-fn is_open(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Catalog(_)
-            | Command::QueryPut { .. }
-            | Command::QueryDelete(_)
-            | Command::EventFire(_)
-    )
+/// Query rules match names. A query without a name belongs to a session and ends with it, and only
+/// its creator knows its id.
+fn permits_query(authorizer: &Authorizer<'_>, def: &QueryDef) -> Result<(), Denied> {
+    if !def.is_named() && def.session.is_some() {
+        return Ok(());
+    }
+    authorizer.check_rule(Resource::Query, &def.name, Level::Write)
 }
 
 /// The access that is required to the keys of a lease.

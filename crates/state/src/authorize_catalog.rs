@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use remora_access::{Authorizer, Denied, Level, RequiredPermission, Resource};
+use remora_access::{Authorizer, Denied, Level, Resource};
 use remora_model::{CheckDef, CheckKind, Folded, ServiceDef};
 
 use super::catalog::agent_health::PRESENCE_CHECK;
@@ -77,7 +77,7 @@ impl<'a> CatalogAuthorizer<'a> {
     }
 
     fn writes(&self, resource: Resource, name: &str) -> Result<(), Denied> {
-        self.authorizer.may(RequiredPermission::Rule(resource, name, Level::Write))
+        self.authorizer.check_rule(resource, name, Level::Write)
     }
 
     /// Returns the name of the service that an instance belongs to.
