@@ -15,7 +15,7 @@ use std::time::Duration;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use remora_access::table_diff::{changed, put_row};
+use remora_access::table_diff::{changed, put_row, puts};
 use remora_model::{
     AclId, ClusterTime, Folded, Health, Index, Member, NodeId, Source, TokenId, limits,
 };
@@ -217,9 +217,8 @@ impl Names {
 
     /// Returns the rows that all agents have.
     pub fn shared_rows(&self) -> impl Iterator<Item = NameChange> {
-        let claims = self.claims.iter().map(|(id, row)| NameChange::Claim(*id, Some(row.clone())));
-        let services = self.member_services.iter();
-        claims.chain(services.map(|(id, row)| NameChange::MemberServices(*id, Some(row.clone()))))
+        let claims = puts(&self.claims, NameChange::Claim);
+        claims.chain(puts(&self.member_services, NameChange::MemberServices))
     }
 }
 

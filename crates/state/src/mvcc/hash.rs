@@ -23,17 +23,12 @@ impl State {
     /// all keys. Fails on an edge, which doesn't know the compaction.
     pub fn key_hash(&self, revision: Revision) -> Result<KeyHash, RangeError> {
         let current = self.revision;
-        if revision > current {
-            return Err(RangeError::Future { asked: revision, current });
-        }
+        let revision = if revision > 0 { revision } else { current };
+        self.holds(revision)?;
         let past = self.past().ok_or(RangeError::NoHistory)?;
         let history = past.history;
         let compacted = history.compacted();
-        if revision > 0 && revision < compacted {
-            return Err(RangeError::Compacted { asked: revision, compacted });
-        }
         let mut sum = crc32fast::Hasher::new();
-        let revision = if revision > 0 { revision } else { current };
         if revision == current {
             self.keys.iter().for_each(|(key, row)| add(&mut sum, key, row));
         } else {

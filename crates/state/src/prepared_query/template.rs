@@ -78,11 +78,8 @@ fn compile(text: &str) -> Result<Pattern, PatternError> {
 }
 
 pub(super) fn fill_in(def: &mut QueryDef, pattern: Option<&Pattern>, asked: &str) {
-    let groups = match pattern {
-        // Without a regular expression there are no groups.
-        None => Vec::new(),
-        Some(pattern) => pattern.groups(asked).unwrap_or_default(),
-    };
+    // Without a regular expression there are no groups.
+    let groups = pattern.and_then(|pattern| pattern.groups(asked)).unwrap_or_default();
     let value = |variable: &Variable| match variable {
         Variable::Full => asked,
         Variable::Prefix => &def.name,

@@ -179,12 +179,10 @@ pub struct Decoder {
 
 impl Decoder {
     pub fn new(part: SnapshotScope) -> Decoder {
-        let tables = Tables::default();
-        let rest = Vec::new();
         Decoder {
-            tables,
+            tables: Tables::default(),
             part,
-            rest,
+            rest: Vec::new(),
             offset: 0,
             begun: false,
             sections: 0,
