@@ -7,6 +7,8 @@
 use bytes::{Buf as _, BytesMut};
 use tokio::io::ReadBuf;
 
+use crate::url::{self, is_invalid_in_target};
+
 /// Escapes the request lines on one connection.
 pub(crate) struct Targets {
     /// The next bytes belong to a request line.
@@ -45,22 +47,13 @@ impl Targets {
         let end = fresh.iter().position(|byte| *byte == b'\n');
         self.in_request_line = end.is_none();
         let (line, rest) = fresh.split_at(end.unwrap_or(fresh.len()));
-        if line.iter().any(|byte| needs_escape(*byte)) {
-            for byte in line {
-                match needs_escape(*byte) {
-                    true => self.held.extend_from_slice(format!("%{byte:02X}").as_bytes()),
-                    false => self.held.extend_from_slice(&[*byte]),
-                }
-            }
+        if line.iter().copied().any(is_invalid_in_target) {
+            self.held.extend_from_slice(&url::escape(line, is_invalid_in_target));
             self.held.extend_from_slice(rest);
             buf.set_filled(before);
             self.release(buf);
         }
     }
-}
-
-fn needs_escape(byte: u8) -> bool {
-    matches!(byte, b'"' | b'<' | b'>' | b'`' | 0x80..)
 }
 
 #[cfg(test)]

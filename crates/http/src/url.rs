@@ -55,15 +55,31 @@ pub fn encode_query(text: &[u8]) -> String {
 }
 
 fn encode(bytes: &[u8], literal: &[u8]) -> String {
-    let mut out = String::with_capacity(bytes.len());
-    for byte in bytes {
-        if byte.is_ascii_alphanumeric() || literal.contains(byte) {
-            out.push(char::from(*byte));
+    escape_to_ascii(bytes, |byte| !byte.is_ascii_alphanumeric() && !literal.contains(&byte))
+}
+
+/// Percent-encodes the selected bytes, and all that are not ASCII.
+pub fn escape_to_ascii(bytes: &[u8], needs_escape: impl Fn(u8) -> bool) -> String {
+    let ascii = escape(bytes, |byte| !byte.is_ascii() || needs_escape(byte));
+    String::from_utf8(ascii).unwrap_or_default()
+}
+
+/// Percent-encodes the selected bytes. `needs_escape` sees each byte once, in order.
+pub(crate) fn escape(bytes: &[u8], mut needs_escape: impl FnMut(u8) -> bool) -> Vec<u8> {
+    let mut escaped = Vec::with_capacity(bytes.len());
+    for &byte in bytes {
+        if needs_escape(byte) {
+            escaped.extend_from_slice(format!("%{byte:02X}").as_bytes());
         } else {
-            out.push_str(&format!("%{byte:02X}"));
+            escaped.push(byte);
         }
     }
-    out
+    escaped
+}
+
+/// Returns whether clients send this byte in request targets although a URI may not have it.
+pub fn is_invalid_in_target(byte: u8) -> bool {
+    matches!(byte, b'"' | b'<' | b'>' | b'`' | 0x80..)
 }
 
 /// Returns the path without `//`, `/./` and `/../`, but with its trailing slash. Returns none if

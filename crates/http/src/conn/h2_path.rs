@@ -233,15 +233,7 @@ fn percent_encode(path: &[u8]) -> Vec<u8> {
     let mut is_rejected = rejected_bytes();
     // h2 closes the whole connection over a path that is not UTF-8.
     let is_text = str::from_utf8(path).is_ok();
-    let mut escaped = Vec::with_capacity(path.len());
-    for &byte in path {
-        if is_rejected(byte) || !(is_text || byte.is_ascii()) {
-            escaped.extend_from_slice(format!("%{byte:02X}").as_bytes());
-        } else {
-            escaped.push(byte);
-        }
-    }
-    escaped
+    crate::url::escape(path, |byte| is_rejected(byte) || !(is_text || byte.is_ascii()))
 }
 
 /// Encodes a field from its first byte and its value (RFC 7541, sections 5 and 6.2).

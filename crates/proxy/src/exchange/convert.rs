@@ -6,7 +6,7 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, request, response};
 use httparse::Header;
 
-use remora_http::is_placeholder_authority;
+use remora_http::{is_placeholder_authority, url};
 
 use crate::message::failure::Failure;
 use crate::message::head::{
@@ -126,13 +126,8 @@ pub(crate) fn to_request(
 
 /// Parses a target. If it has bytes that `http` rejects, percent-encodes all that a URI may not have.
 fn path_and_query(target: Bytes) -> Option<PathAndQuery> {
-    PathAndQuery::from_maybe_shared(target.clone()).ok().or_else(|| {
-        let encode = |byte: &u8| match byte {
-            b'"' | b'<' | b'>' | b'`' | 0x80.. => format!("%{byte:02X}"),
-            _ => char::from(*byte).to_string(),
-        };
-        target.iter().map(encode).collect::<String>().parse().ok()
-    })
+    let parsed = PathAndQuery::from_maybe_shared(target.clone()).ok();
+    parsed.or_else(|| url::escape_to_ascii(&target, url::is_invalid_in_target).parse().ok())
 }
 
 pub(crate) fn to_response(response: Response) -> Option<http::Response<()>> {

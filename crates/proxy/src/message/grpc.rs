@@ -1,10 +1,8 @@
 //! gRPC: its status codes, and the failures of the proxy in their terms.
 
-use std::fmt::Write as _;
-
 use h2::Reason;
 
-use remora_http::{GRPC_CODES, GRPC_STATUS};
+use remora_http::{GRPC_CODES, GRPC_STATUS, url};
 
 use super::failure::Failure;
 use super::head::Head;
@@ -61,15 +59,8 @@ pub(crate) fn code_of_reset(code: Reason) -> usize {
 
 /// Returns the fields that end a call with this status.
 pub(crate) fn status_fields(code: usize, text: &str) -> [(&'static str, String); 2] {
-    let mut message = String::new();
-    for byte in text.trim_end().bytes() {
-        if matches!(byte, b' '..=b'~') && byte != b'%' {
-            message.push(char::from(byte));
-        } else {
-            // Writing into a string cannot fail.
-            let _ = write!(message, "%{byte:02X}");
-        }
-    }
+    let text = text.trim_end().as_bytes();
+    let message = url::escape_to_ascii(text, |byte| byte.is_ascii_control() || byte == b'%');
     [(GRPC_STATUS, code.to_string()), ("grpc-message", message)]
 }
 
