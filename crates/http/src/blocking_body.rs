@@ -19,15 +19,12 @@ pub fn written(
     size: usize,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
 ) -> impl Stream<Item = Bytes> + Send {
-    let (sender, receiver) = mpsc::channel(WAITING);
+    let (sender, mut receiver) = mpsc::channel(WAITING);
     tokio::task::spawn_blocking(move || {
         let mut out = Pieces { sender, size, piece: Vec::with_capacity(size) };
         let _ = write(&mut out).and_then(|()| out.send());
     });
-    stream::unfold(receiver, async |mut receiver| {
-        let piece = receiver.recv().await?;
-        Some((piece, receiver))
-    })
+    stream::poll_fn(move |cx| receiver.poll_recv(cx))
 }
 
 struct Pieces {

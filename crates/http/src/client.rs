@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
-use std::io::{self, Write as _};
+use std::io::{self, Write};
 use std::ops::ControlFlow;
 
 use base64::Engine as _;
@@ -187,11 +187,14 @@ pub async fn while_driven<T>(connection: impl Future, exchange: impl Future<Outp
 /// Returns the end of the body. The status counts even if the body breaks off or never ends.
 async fn text(answer: Response<Incoming>, keep: usize, until: Instant) -> String {
     let coding = answer.headers().get(header::CONTENT_ENCODING);
-    let mut tail = BodyTail::new(keep, coding.is_some_and(|coding| coding == "gzip"));
+    let mut tail = Tail::new(keep);
+    let mut decoder = body_decoder(&mut tail, coding.is_some_and(|coding| coding == "gzip"));
     let mut body = answer.into_body();
     while let Ok(Some(Ok(frame))) = timeout_at(until, body.frame()).await {
-        tail.push(frame.data_ref().map_or(&[], |data| data));
+        // Invalid gzip data ends the output. What was decoded before is kept.
+        let _ = decoder.write_all(&frame.into_data().unwrap_or_default());
     }
+    drop(decoder);
     tail.into_text()
 }
 
@@ -273,37 +276,9 @@ impl ClientRequest {
     }
 }
 
-/// The end of a body, compressed or not.
-enum BodyTail {
-    Plain(Tail),
-    Gzip(Box<GzDecoder<Tail>>),
-}
-
-impl BodyTail {
-    fn new(keep: usize, gzip: bool) -> BodyTail {
-        let tail = Tail::new(keep);
-        if gzip { BodyTail::Gzip(Box::new(GzDecoder::new(tail))) } else { BodyTail::Plain(tail) }
-    }
-
-    fn push(&mut self, chunk: &[u8]) {
-        match self {
-            BodyTail::Plain(tail) => tail.push(chunk),
-            // Invalid gzip data ends the output. What was decoded before is kept.
-            BodyTail::Gzip(decoder) => {
-                let _ = decoder.write_all(chunk);
-            }
-        }
-    }
-
-    fn into_text(self) -> String {
-        match self {
-            BodyTail::Plain(tail) => tail.into_text(),
-            BodyTail::Gzip(mut decoder) => {
-                let _ = decoder.try_finish();
-                std::mem::replace(decoder.get_mut(), Tail::new(0)).into_text()
-            }
-        }
-    }
+/// Returns the writer for a body, compressed or not. Dropping it writes the last decoded bytes.
+fn body_decoder(tail: &mut Tail, is_gzip: bool) -> Box<dyn Write + Send + '_> {
+    if is_gzip { Box::new(GzDecoder::new(tail)) } else { Box::new(tail) }
 }
 
 /// Returns the method of a target in upper case. The default is GET.
@@ -362,8 +337,10 @@ mod tests {
     use super::*;
 
     fn tail_of(sent: &[u8], gzip: bool, keep: usize) -> String {
-        let mut tail = BodyTail::new(keep, gzip);
-        sent.chunks(7).for_each(|chunk| tail.push(chunk));
+        let mut tail = Tail::new(keep);
+        let mut decoder = body_decoder(&mut tail, gzip);
+        sent.chunks(7).for_each(|chunk| _ = decoder.write_all(chunk));
+        drop(decoder);
         tail.into_text()
     }
 

@@ -29,10 +29,11 @@ pub async fn detect_version<S: AsyncRead + Unpin>(
     let mut first = BytesMut::new();
     let version = loop {
         let received = poll_fn(|cx| take_piece(&mut stream, cx, &mut first)).await?;
-        match decide(&first) {
-            Some(version) => break version,
-            None if received == 0 => break DetectedVersion::Http1,
-            None => {}
+        if first.starts_with(PREFACE) {
+            break DetectedVersion::Http2;
+        }
+        if received == 0 || !PREFACE.starts_with(&first) {
+            break DetectedVersion::Http1;
         }
     };
     Ok((version, Rewind::new(first, stream)))
@@ -50,13 +51,6 @@ fn take_piece<S: AsyncRead + Unpin>(
     ready!(Pin::new(stream).poll_read(cx, &mut piece))?;
     first.extend_from_slice(piece.filled());
     Poll::Ready(Ok(piece.filled().len()))
-}
-
-fn decide(first: &[u8]) -> Option<DetectedVersion> {
-    if first.starts_with(PREFACE) {
-        return Some(DetectedVersion::Http2);
-    }
-    (!PREFACE.starts_with(first)).then_some(DetectedVersion::Http1)
 }
 
 #[cfg(test)]
