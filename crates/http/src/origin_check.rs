@@ -2,7 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use http::header::{HOST, ORIGIN};
+use http::{HeaderName, Method, Request};
+
 use remora_net::is_loopback;
+
+use crate::conn::h2_authority::is_placeholder;
 
 /// The host names that a listener accepts.
 #[derive(Debug, Clone, Default)]
@@ -40,14 +45,6 @@ pub enum OriginVerdict {
     ForeignOrigin,
 }
 
-/// The parts of a request that are checked.
-#[derive(Debug, Clone, Copy)]
-pub struct OriginCheck<'a> {
-    pub host: Option<&'a str>,
-    pub origin: Option<&'a str>,
-    pub writes: bool,
-}
-
 impl HostRules {
     pub fn new(listener: SocketAddr, names: &[String]) -> HostRules {
         HostRules {
@@ -57,14 +54,19 @@ impl HostRules {
         }
     }
 
-    pub fn verdict(&self, asked: OriginCheck<'_>) -> OriginVerdict {
-        if self.loopback && asked.host.is_some_and(|host| !self.is_ours(host)) {
+    pub fn verdict<B>(&self, request: &Request<B>) -> OriginVerdict {
+        let headers = request.headers();
+        // A value that is not text becomes empty, which matches no rule.
+        let header = |name: HeaderName| Some(headers.get(name)?.to_str().unwrap_or_default());
+        let authority = request.uri().authority().map(|authority| authority.as_str());
+        // No web page can have sent a replaced authority, so it is not checked.
+        let host = authority.filter(|it| !is_placeholder(it)).or_else(|| header(HOST));
+        if self.loopback && host.is_some_and(|host| !self.is_ours(host)) {
             return OriginVerdict::Misdirected;
         }
-        match asked.origin {
-            Some(origin) if asked.writes && !may_write(origin, asked.host) => {
-                OriginVerdict::ForeignOrigin
-            }
+        let writes = !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+        match header(ORIGIN) {
+            Some(origin) if writes && !may_write(origin, host) => OriginVerdict::ForeignOrigin,
             _ => OriginVerdict::Allowed,
         }
     }
@@ -108,8 +110,14 @@ mod tests {
         HostRules::new(([127, 0, 0, 1], 8500).into(), &["Remora.internal".to_owned()])
     }
 
-    fn asked<'a>(host: Option<&'a str>, origin: Option<&'a str>, writes: bool) -> OriginCheck<'a> {
-        OriginCheck { host, origin, writes }
+    fn asked(host: Option<&str>, origin: Option<&str>, writes: bool) -> Request<()> {
+        let mut request = Request::builder().method(if writes { Method::PUT } else { Method::GET });
+        for (name, value) in [(HOST, host), (ORIGIN, origin)] {
+            if let Some(value) = value {
+                request = request.header(name, value);
+            }
+        }
+        request.body(()).unwrap()
     }
 
     #[test]
@@ -117,11 +125,11 @@ mod tests {
         let ours = ["127.0.0.1:8500", "localhost", "LOCALHOST:1", "[::1]:8500", "10.0.0.9"];
         for host in ours.into_iter().chain(["::1", "remora.internal:8500", "remora.internal.:8500"])
         {
-            let verdict = rules().verdict(asked(Some(host), None, false));
+            let verdict = rules().verdict(&asked(Some(host), None, false));
             assert_eq!(verdict, OriginVerdict::Allowed, "{host}");
         }
         for host in ["evil.example", "localhost.evil.example", "127.0.0.1.evil.example:80", ""] {
-            let verdict = rules().verdict(asked(Some(host), None, false));
+            let verdict = rules().verdict(&asked(Some(host), None, false));
             assert_eq!(verdict, OriginVerdict::Misdirected, "{host}");
         }
     }
@@ -129,13 +137,13 @@ mod tests {
     #[test]
     fn a_wider_listener_answers_to_any_name() {
         let wide = HostRules::new(([0, 0, 0, 0], 8500).into(), &[]);
-        assert_eq!(wide.verdict(asked(Some("web.example"), None, false)), OriginVerdict::Allowed);
+        assert_eq!(wide.verdict(&asked(Some("web.example"), None, false)), OriginVerdict::Allowed);
     }
 
     #[test]
     fn only_own_pages_may_write() {
         let host = Some("127.0.0.1:8500");
-        let verdict = |origin, writes| rules().verdict(asked(host, Some(origin), writes));
+        let verdict = |origin, writes| rules().verdict(&asked(host, Some(origin), writes));
         assert_eq!(verdict("http://127.0.0.1:8500", true), OriginVerdict::Allowed);
         for origin in ["http://evil.example", "null", "http://127.0.0.1:9999", ""] {
             assert_eq!(verdict(origin, true), OriginVerdict::ForeignOrigin, "{origin}");

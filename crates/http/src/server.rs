@@ -11,7 +11,7 @@ use axum::response::IntoResponse as _;
 use futures::future::{BoxFuture, Either, OptionFuture, ready};
 use futures::{FutureExt as _, TryFutureExt as _};
 use http::header::{CONNECTION, EXPECT, HOST, ORIGIN, TRANSFER_ENCODING};
-use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version};
+use http::{HeaderValue, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::ext::ReasonPhrase;
 use hyper::server::conn::{http1, http2};
@@ -31,7 +31,6 @@ use crate::body::in_progress::in_progress;
 use crate::conn::admission;
 use crate::conn::detect_version::{DetectedVersion, detect_version};
 use crate::conn::drain_body::{drain_body, drainable, not_drainable};
-use crate::conn::h2_authority::is_placeholder;
 use crate::conn::inline_executor::{InlineConnection, InlineExecutor};
 use crate::conn::timeouts::{
     ConnectionTimeouts, ConnectionTimer, GuardedBody, TimedStream, Verdict,
@@ -39,9 +38,7 @@ use crate::conn::timeouts::{
 use crate::conn::work::Work;
 use crate::handler::Handler;
 use crate::listener::{HttpListener, IncomingConnection};
-use crate::origin_check::{
-    FromCheck, HostRules, OriginCheck, OriginVerdict as Origin, TrustedLocalClient,
-};
+use crate::origin_check::{FromCheck, HostRules, OriginVerdict as Origin, TrustedLocalClient};
 use crate::response::{Backlog, Transport, budgeted};
 use crate::routes::Refusal;
 use crate::tunnel::ClientId;
@@ -366,7 +363,7 @@ fn answer(
     is_admitted: bool,
 ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
     let refusal = match framing_error(&request) {
-        None if is_admitted => rejection(origin(&server.rules, &request)),
+        None if is_admitted => rejection(server.rules.verdict(&request)),
         None => Some(admission::no_memory()),
         error => error,
     };
@@ -437,17 +434,4 @@ fn framing_error(request: &Request<Incoming>) -> Option<Response<Body>> {
     }
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     Some(response)
-}
-
-fn origin(rules: &HostRules, request: &Request<Incoming>) -> Origin {
-    // A value that is not text becomes empty, which matches no rule.
-    let header = |name: HeaderName| Some(request.headers().get(name)?.to_str().unwrap_or_default());
-    let authority = request.uri().authority().map(|authority| authority.as_str());
-    // No web page can have sent a replaced authority, so it is not checked.
-    let authority = authority.filter(|authority| !is_placeholder(authority));
-    rules.verdict(OriginCheck {
-        host: authority.or_else(|| header(HOST)),
-        origin: header(ORIGIN),
-        writes: !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
-    })
 }
