@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::limits;
 
-use super::entry::{AuditEntry, Facts, Record};
-use super::line::{keys_size, range_text};
+use super::entry::{AuditEntry, Facts};
+use super::line::{PendingLine, keys_size, range_text};
 
 /// In a request: asks for a report. In a response: the report, as JSON in base64.
 pub(super) const REPORT: HeaderName = HeaderName::from_static("x-remora-audit");
@@ -26,20 +26,20 @@ pub(crate) fn request_report(headers: &mut HeaderMap) {
 }
 
 /// Adds the report to a server's response.
-pub(super) fn add_report(record: &Record, headers: &mut HeaderMap) {
+pub(super) fn add_report(line: &PendingLine, headers: &mut HeaderMap) {
     let encode = |facts: Facts| {
-        serde_json::to_vec(&Report { facts, is_denied: record.facts.is_denied }).unwrap_or_default()
+        serde_json::to_vec(&Report { facts, is_denied: line.facts.is_denied }).unwrap_or_default()
     };
     // This runs on a thread of the runtime, so keys that cannot fit are not converted.
-    let may_fit = keys_size(&record.keys) <= limits::AUDIT_REPORT
-        && record.facts.size() <= limits::AUDIT_REPORT;
+    let may_fit =
+        keys_size(&line.keys) <= limits::AUDIT_REPORT && line.facts.size() <= limits::AUDIT_REPORT;
     let complete = may_fit.then(|| {
-        let keys = record.keys.iter().map(|range| range_text(range).into()).collect();
-        encode(Facts { keys, ..record.facts.clone() })
+        let keys = line.keys.iter().map(|range| range_text(range).into()).collect();
+        encode(Facts { keys, ..line.facts.clone() })
     });
     let json = complete.filter(|json| json.len() <= limits::AUDIT_REPORT).unwrap_or_else(|| {
-        let mut facts = record.facts.clone();
-        facts.omit(record.keys.len() + facts.targets.len() + facts.leases.len());
+        let mut facts = line.facts.clone();
+        facts.omit(line.keys.len() + facts.targets.len() + facts.leases.len());
         facts.targets.clear();
         facts.leases.clear();
         encode(facts)
@@ -57,8 +57,8 @@ pub(crate) fn take_report(headers: &mut HeaderMap) {
     AuditEntry::record(|entry| {
         let mut record = entry.lock();
         let keys = std::mem::take(&mut facts.keys);
-        let own = std::mem::take(&mut record.facts);
-        record.facts = Facts {
+        let own = std::mem::take(&mut record.line.facts);
+        record.line.facts = Facts {
             user: facts.user.take().or(own.user),
             token: facts.token.take().or(own.token),
             range: facts.range || own.range,

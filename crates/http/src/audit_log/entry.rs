@@ -38,14 +38,8 @@ pub(super) struct RequestHead {
 pub(super) struct Record {
     /// None on a server without a log, which keeps the record only to report it to an edge.
     log: Option<AuditLog>,
-    head: Arc<RequestHead>,
-    time: SystemTime,
-    /// Copies, so that a queued line does not keep the buffer of its request alive.
-    pub keys: Vec<KeyRange>,
-    pub facts: Facts,
-    pub progress: Progress,
-    /// The keys of a lease or session. No edge is told them: the caller may not be allowed to.
-    attached_keys: Vec<KeyRange>,
+    /// The content of the next line.
+    pub line: PendingLine,
     key_bytes: usize,
     /// Ordered, because a comparison of long keys costs far less than their hashes.
     known_keys: BTreeSet<KeyRange>,
@@ -67,7 +61,7 @@ pub(super) struct Facts {
     /// The accessor id of the token that a login has created.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub new_token: Option<String>,
-    /// The keys as text, in a line or a report. Until then they are in [`Record::keys`].
+    /// The keys as text, in a line or a report. Until then they are in [`PendingLine::keys`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<Arc<str>>,
     /// True if one of the keys is a range.
@@ -117,14 +111,17 @@ pub(super) struct Progress {
 
 impl AuditEntry {
     pub(super) fn new(log: Option<AuditLog>, head: RequestHead) -> AuditEntry {
-        AuditEntry(Arc::new(Mutex::new(Record {
-            log,
+        let line = PendingLine {
             head: Arc::new(head),
             time: SystemTime::now(),
             keys: Vec::new(),
             facts: Facts::default(),
             progress: Progress { is_unlogged: true, ..Progress::default() },
             attached_keys: Vec::new(),
+        };
+        AuditEntry(Arc::new(Mutex::new(Record {
+            log,
+            line,
             key_bytes: 0,
             known_keys: BTreeSet::new(),
             known_leases: HashSet::new(),
@@ -143,16 +140,16 @@ impl AuditEntry {
     /// Sets the caller: a user's name, the accessor id of a token, or neither.
     pub fn set_caller(&self, user: Option<Arc<str>>, token: Option<String>) {
         let mut record = self.lock();
-        record.facts.user = user;
-        record.facts.token = token;
+        record.line.facts.user = user;
+        record.line.facts.token = token;
     }
 
     pub fn set_login(&self, user: &str) {
-        self.lock().facts.login = Some(user.into());
+        self.lock().line.facts.login = Some(user.into());
     }
 
     pub fn set_new_token(&self, accessor: String) {
-        self.lock().facts.new_token = Some(accessor);
+        self.lock().line.facts.new_token = Some(accessor);
     }
 
     pub fn add_key(&self, key: &[u8]) {
@@ -162,7 +159,7 @@ impl AuditEntry {
     /// Adds a key, or a range as `FIRST..END`.
     pub fn add_range(&self, range: &KeyRange) {
         let mut record = self.lock();
-        record.facts.range |= !range.end.is_empty();
+        record.line.facts.range |= !range.end.is_empty();
         record.add_range(copy(&range.key, &range.end));
     }
 
@@ -170,14 +167,14 @@ impl AuditEntry {
     pub fn add_attached_key(&self, key: &[u8]) {
         let mut record = self.lock();
         if record.reserve(key.len()) {
-            record.attached_keys.push(copy(key, &[]));
+            record.line.attached_keys.push(copy(key, &[]));
         }
     }
 
     pub fn add_target(&self, target: String) {
         let mut record = self.lock();
         if record.reserve(target.len()) {
-            record.facts.targets.push(target.into());
+            record.line.facts.targets.push(target.into());
         }
     }
 
@@ -187,34 +184,34 @@ impl AuditEntry {
             record.known_leases.clear();
         }
         if !id.is_none() && record.known_leases.insert(id.0) {
-            record.facts.leases.push(id.0.to_string());
-            record.progress.is_unlogged = true;
+            record.line.facts.leases.push(id.0.to_string());
+            record.line.progress.is_unlogged = true;
         }
     }
 
     /// Records that the caller lacks a permission or valid credentials.
     pub fn deny(&self) {
         let mut record = self.lock();
-        record.progress.is_unlogged |= !record.facts.is_denied;
-        record.facts.is_denied = true;
+        record.line.progress.is_unlogged |= !record.line.facts.is_denied;
+        record.line.facts.is_denied = true;
     }
 
     /// Records that a command is proposed, so it may be applied even if the client disconnects.
     pub fn set_proposed(&self) {
-        self.lock().progress.has_proposed = true;
+        self.lock().line.progress.has_proposed = true;
     }
 
     /// Returns true if the client has disconnected, so that the response reaches nobody.
     pub fn is_abandoned(&self) -> bool {
-        self.lock().progress.is_abandoned
+        self.lock().line.progress.is_abandoned
     }
 
     /// Ends one operation of a stream that has many, such as the creation of a watch. Once the
     /// response has begun, each gets a line of its own.
     pub fn end_operation(&self) {
         let mut record = self.lock();
-        record.progress.is_operation_over = true;
-        if record.progress.status.is_some() {
+        record.line.progress.is_operation_over = true;
+        if record.line.progress.status.is_some() {
             record.set_time();
             record.write();
         }
@@ -233,15 +230,15 @@ impl Record {
     fn add_range(&mut self, range: KeyRange) {
         if !self.known_keys.contains(&range) && self.reserve(range.key.len() + range.end.len()) {
             self.known_keys.insert(range.clone());
-            self.keys.push(range);
-            self.progress.is_unlogged = true;
+            self.line.keys.push(range);
+            self.line.progress.is_unlogged = true;
         }
     }
 
     /// Returns whether the line has room for a key. If not, the key is counted.
     fn reserve(&mut self, len: usize) -> bool {
         if self.key_bytes + len > limits::AUDIT_KEY_BYTES {
-            self.facts.omit(1);
+            self.line.facts.omit(1);
             return false;
         }
         self.key_bytes += len;
@@ -250,25 +247,17 @@ impl Record {
 
     /// Queues a line, unless the last one has everything.
     pub(super) fn write(&mut self) {
-        if !std::mem::take(&mut self.progress.is_unlogged) {
+        if !std::mem::take(&mut self.line.progress.is_unlogged) {
             return;
         }
         if let Some(log) = &self.log {
-            let line = PendingLine {
-                head: self.head.clone(),
-                time: self.time,
-                facts: self.facts.clone(),
-                keys: self.keys.clone(),
-                attached_keys: self.attached_keys.clone(),
-                progress: self.progress.clone(),
-            };
-            line.queue(log);
+            self.line.clone().queue(log);
         }
-        self.facts.leases.clear();
-        if std::mem::take(&mut self.progress.is_operation_over) {
-            let Facts { user, token, .. } = std::mem::take(&mut self.facts);
-            self.facts = Facts { user, token, ..Facts::default() };
-            self.keys.clear();
+        self.line.facts.leases.clear();
+        if std::mem::take(&mut self.line.progress.is_operation_over) {
+            let Facts { user, token, .. } = std::mem::take(&mut self.line.facts);
+            self.line.facts = Facts { user, token, ..Facts::default() };
+            self.line.keys.clear();
             self.key_bytes = 0;
             self.known_keys.clear();
         }
@@ -276,6 +265,6 @@ impl Record {
 
     /// Sets the time of a stream's next line, which is not the time when the stream began.
     pub(super) fn set_time(&mut self) {
-        self.time = SystemTime::now();
+        self.line.time = SystemTime::now();
     }
 }

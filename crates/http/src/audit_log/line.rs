@@ -18,11 +18,14 @@ use super::entry::{Facts, Progress, RequestHead};
 const NO_RESPONSE: u16 = 499;
 
 /// The state of a request's record at the time of a line.
+#[derive(Clone)]
 pub(super) struct PendingLine {
     pub head: Arc<RequestHead>,
     pub time: SystemTime,
     pub facts: Facts,
+    /// Copies, so that a queued line does not keep the buffer of its request alive.
     pub keys: Vec<KeyRange>,
+    /// The keys of a lease or session. No edge is told them: the caller may not be allowed to.
     pub attached_keys: Vec<KeyRange>,
     pub progress: Progress,
 }

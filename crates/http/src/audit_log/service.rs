@@ -129,7 +129,7 @@ impl Exchange {
             return self.respond(refusal);
         }
         let entry = self.guard.0.clone();
-        entry.lock().progress.may_write = kind.may_write();
+        entry.lock().line.progress.may_write = kind.may_write();
         let handling = CURRENT.scope(entry.clone(), handling).map(move |result| {
             let Ok(response) = result;
             self.respond(response)
@@ -153,12 +153,12 @@ impl Exchange {
         }
         record_grpc_status(entry, response.headers());
         let mut record = entry.lock();
-        record.progress.status = Some(response.status().as_u16());
+        record.line.progress.status = Some(response.status().as_u16());
         if self.reports {
-            add_report(&record, response.headers_mut());
+            add_report(&record.line, response.headers_mut());
         }
         // The line of a stream follows its first message, which has the keys.
-        if self.kind != RequestKind::Stream || record.progress.grpc_status.is_some() {
+        if self.kind != RequestKind::Stream || record.line.progress.grpc_status.is_some() {
             record.write();
         }
         drop(record);
@@ -170,7 +170,7 @@ impl Exchange {
 
 fn record_grpc_status(entry: &AuditEntry, headers: &HeaderMap) {
     let Some(code) = grpc_status(headers) else { return };
-    entry.lock().progress.grpc_status = Some(code);
+    entry.lock().line.progress.grpc_status = Some(code);
     if DENIALS.contains(&code) {
         entry.deny();
     }
@@ -210,8 +210,8 @@ impl<T: Send + 'static> Drop for PendingWrite<T> {
     fn drop(&mut self) {
         let Some(handling) = self.handling.take() else { return };
         let mut record = self.entry.lock();
-        record.progress.is_abandoned = true;
-        let has_proposed = record.progress.has_proposed;
+        record.line.progress.is_abandoned = true;
+        let has_proposed = record.line.progress.has_proposed;
         drop(record);
         if has_proposed
             && let Ok(runtime) = Handle::try_current()
@@ -248,8 +248,8 @@ impl<B: Body + Unpin> Body for AuditedBody<B> {
             if let Some(trailers) = frame.trailers_mut() {
                 CURRENT.sync_scope(entry.clone(), || take_report(trailers));
                 let record = entry.lock();
-                if *reports && record.facts.is_denied {
-                    add_report(&record, trailers);
+                if *reports && record.line.facts.is_denied {
+                    add_report(&record.line, trailers);
                 }
                 drop(record);
                 record_grpc_status(entry, trailers);
