@@ -26,7 +26,7 @@ use crate::listener::services::{DnsZone, ServiceUpstreams};
 use crate::listener::{Listener, udp};
 use crate::upstream::Upstream;
 use crate::upstream::metrics::ProxyMetrics;
-use crate::upstream::starter::{Started, Starter};
+use crate::upstream::starter::Starter;
 
 pub use error::Error;
 pub use manual_ejection::EjectionError;
@@ -91,8 +91,6 @@ struct Running {
     /// The local address, with the port that the system has chosen if the config says 0.
     listen: Listen,
     listener: Listener,
-    /// Stops the watch of its instances.
-    replaced: Shutdown,
     own: Option<Arc<OwnListener>>,
 }
 
@@ -252,7 +250,7 @@ impl Proxy {
             }
         }
         for gone in &before {
-            self.starter.retire(&gone.listener.upstream.load(), &gone.replaced);
+            self.starter.retire(&gone.listener.upstream.load());
             gone.listener.closing.begin();
             if let Some(addr) = gone.listen.addr() {
                 self.shared.sockets.forget(addr);
@@ -282,8 +280,7 @@ impl Proxy {
         let own = register_listener(&listen, &config);
         let context = &self.starter.context;
         let closing = context.shutdown.child();
-        let Started { upstream, replaced } =
-            self.starter.start(config, tls, &listen, Shutdown::default(), None);
+        let upstream = self.starter.start(config, tls, &listen, Shutdown::default(), None);
         let zone = self.shared.zone.clone();
         let services = ServiceUpstreams::new(self.starter.clone(), listen.clone(), zone);
         let listener = Listener::new(upstream, services, closing, self.shared.tracer.clone());
@@ -296,7 +293,7 @@ impl Proxy {
                 context.tasks.spawn("proxy datagrams", udp::run(listener.clone(), socket));
             }
         }
-        Running { listen, listener, replaced, own }
+        Running { listen, listener, own }
     }
 
     fn change(
@@ -313,20 +310,14 @@ impl Proxy {
             }
             return running;
         }
-        self.starter.retire(&old, &running.replaced);
+        self.starter.retire(&old);
         running.own = register_listener(&running.listen, &config);
         let changes_instances = !config.keeps_instances_of(&old.config);
         // Connections through the old upstream end together with those of the new one, if both have
         // the same instances.
         let cutoff = if changes_instances { Shutdown::default() } else { old.cutoff.clone() };
-        let Started { upstream, replaced } = self.starter.start(
-            config,
-            tls,
-            &running.listen,
-            cutoff,
-            (!changes_instances).then_some(&old),
-        );
-        running.replaced = replaced;
+        let predecessor = (!changes_instances).then_some(&*old);
+        let upstream = self.starter.start(config, tls, &running.listen, cutoff, predecessor);
         running.listener.upstream.store(upstream);
         if changes_instances {
             let shutdown = self.starter.context.shutdown.clone();

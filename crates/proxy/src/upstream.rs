@@ -55,6 +55,8 @@ pub(crate) struct Upstream {
     pub cutoff: Shutdown,
     /// Begins when the agent has closed its listeners.
     pub stopping: Shutdown,
+    /// Begins when new requests and connections use another upstream.
+    pub replaced: Shutdown,
     pub retry_budget: RetryBudget,
     pub queue: Queue,
     pub departed: DepartedTargets,
@@ -121,6 +123,7 @@ impl Upstream {
             meter,
             connector,
             cutoff,
+            replaced: stopping.child(),
             stopping,
             retry_budget: RetryBudget::default(),
             queue: Queue::default(),

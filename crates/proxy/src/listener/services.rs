@@ -14,7 +14,7 @@ use remora_model::limits;
 use crate::config::{self, Listen};
 use crate::message::failure::Failure;
 use crate::upstream::Upstream;
-use crate::upstream::starter::{Started, Starter};
+use crate::upstream::starter::Starter;
 
 /// An upstream that no request has used for this long is stopped.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -75,7 +75,7 @@ struct ServiceName {
 }
 
 struct Running {
-    started: Started,
+    upstream: Arc<Upstream>,
     /// The upstream of the listener, which has the settings.
     settings: Arc<Upstream>,
     used: Instant,
@@ -99,7 +99,7 @@ impl ServiceUpstreams {
             && Arc::ptr_eq(&known.settings, settings)
         {
             known.used = Instant::now();
-            return Ok(known.started.upstream.clone());
+            return Ok(known.upstream.clone());
         }
         if !self.starter.cluster.cluster_status().synced {
             return Err(Failure::NotSynced);
@@ -112,13 +112,13 @@ impl ServiceUpstreams {
             state.instances(&name.service).any(|view| view.instance.def.has_tag(tag))
         };
         let exists = state.holds_service(&name.service) && state.has_service(&name.service);
-        let predecessor = running.get(&name).map(|one| one.started.upstream.clone());
+        let predecessor = running.get(&name).map(|one| one.upstream.clone());
         // A service that has lost its instances is in an outage, also after a reload.
         if predecessor.is_none() && !(exists && name.tag.iter().all(has_tag)) {
             return Err(Failure::UnknownService(host.to_owned()));
         }
-        if let Some(Running { started, .. }) = running.remove(&name) {
-            self.starter.retire(&started.upstream, &started.replaced);
+        if let Some(Running { upstream, .. }) = running.remove(&name) {
+            self.starter.retire(&upstream);
         }
         if running.len() >= limits::PROXY_SERVICES {
             return Err(Failure::Busy);
@@ -129,13 +129,14 @@ impl ServiceUpstreams {
             ..settings.config.clone()
         };
         let (tls, cutoff) = (settings.connector.tls.clone(), settings.cutoff.child());
-        let started = self.starter.start(config, tls, &self.listen, cutoff, predecessor.as_deref());
+        let upstream =
+            self.starter.start(config, tls, &self.listen, cutoff, predecessor.as_deref());
         // A reload may have changed the label. If not, the counters continue.
         if let Some(predecessor) = &predecessor {
             self.starter.forget(&predecessor.label);
         }
-        let upstream = started.upstream.clone();
-        let entry = Running { started, settings: settings.clone(), used: Instant::now() };
+        let settings = settings.clone();
+        let entry = Running { upstream: upstream.clone(), settings, used: Instant::now() };
         running.insert(name, entry);
         Ok(upstream)
     }
@@ -143,9 +144,11 @@ impl ServiceUpstreams {
     /// Stops the idle upstreams, and removes their series and status entries.
     pub(super) fn stop_idle(&self) {
         self.running.lock().retain(|_, one| {
-            let stays = one.used.elapsed() < IDLE_TIMEOUT || one.started.is_in_use();
+            // A request or a tunnel holds the upstream, besides this table and the watch.
+            let is_in_use = Arc::strong_count(&one.upstream) > 2;
+            let stays = one.used.elapsed() < IDLE_TIMEOUT || is_in_use;
             if !stays {
-                self.starter.stop(&one.started);
+                self.starter.stop(&one.upstream);
             }
             stays
         });
@@ -154,14 +157,14 @@ impl ServiceUpstreams {
     /// Returns the upstreams that run now.
     pub(crate) fn upstreams(&self) -> Vec<Arc<Upstream>> {
         let running = self.running.lock();
-        running.values().map(|one| one.started.upstream.clone()).collect()
+        running.values().map(|one| one.upstream.clone()).collect()
     }
 }
 
 impl Drop for ServiceUpstreams {
     fn drop(&mut self) {
         let running = self.running.get_mut();
-        running.values().for_each(|one| self.starter.stop(&one.started));
+        running.values().for_each(|one| self.starter.stop(&one.upstream));
     }
 }
 

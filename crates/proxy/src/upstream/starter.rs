@@ -29,20 +29,6 @@ pub(crate) struct Starter {
     pub running: Arc<Mutex<HashMap<String, usize>>>,
 }
 
-/// A running upstream.
-pub(crate) struct Started {
-    pub upstream: Arc<Upstream>,
-    /// Stops the watch of its instances.
-    pub replaced: Shutdown,
-}
-
-impl Started {
-    /// Returns whether a request or a tunnel holds the upstream, besides this and the watch.
-    pub(crate) fn is_in_use(&self) -> bool {
-        Arc::strong_count(&self.upstream) > 2
-    }
-}
-
 impl Starter {
     /// Creates an upstream and starts the watch of its instances. `cutoff` closes the connections
     /// through it. `predecessor`: the upstream for the same instances that it replaces.
@@ -53,7 +39,7 @@ impl Starter {
         listen: &Listen,
         cutoff: Shutdown,
         predecessor: Option<&Upstream>,
-    ) -> Started {
+    ) -> Arc<Upstream> {
         *self.running.lock().entry(config.label()).or_default() += 1;
         let meter = self.meters.upstream(&config.label());
         let via = pseudonym(self.cluster.name().as_str(), listen);
@@ -73,21 +59,21 @@ impl Starter {
             upstream.inherit(predecessor);
         }
         let upstream = Arc::new(upstream);
-        let replaced = self.context.shutdown.child();
         if upstream.config.is_for_every_service() {
             // It never has instances of its own, and a gauge of 0 would report an outage.
             self.meters.forget(&upstream.label);
         } else {
-            let watch = EndpointWatch::new(upstream.clone(), self.clone(), replaced.clone());
+            let replaced = upstream.replaced.clone();
+            let watch = EndpointWatch::new(upstream.clone(), self.clone(), replaced);
             self.context.tasks.spawn("proxy endpoints", watch.run());
         }
-        Started { upstream, replaced }
+        upstream
     }
 
     /// Stops an upstream that the config does not name. Open connections may go on.
-    pub(crate) fn stop(&self, started: &Started) {
-        self.retire(&started.upstream, &started.replaced);
-        let label = &started.upstream.label;
+    pub(crate) fn stop(&self, upstream: &Upstream) {
+        self.retire(upstream);
+        let label = &upstream.label;
         self.forget(label);
         let running = self.running.lock();
         if !running.contains_key(label) {
@@ -96,8 +82,8 @@ impl Starter {
     }
 
     /// Ends the reports of an upstream that no longer gets new connections.
-    pub(crate) fn retire(&self, upstream: &Upstream, replaced: &Shutdown) {
-        replaced.begin();
+    pub(crate) fn retire(&self, upstream: &Upstream) {
+        upstream.replaced.begin();
         self.context.status_board.clear(&discovery::denied_fallback_subject(upstream));
         let mut running = self.running.lock();
         match running.get_mut(&upstream.label) {
