@@ -268,12 +268,13 @@ impl Proxy {
         tls: Option<Arc<TlsConnector>>,
     ) -> Running {
         let listen = match &socket {
-            OpenSocket::Stream(socket) => {
-                if let ListeningSocket::Tcp(listener, _) = socket {
-                    self.shared.sockets.keep(listener);
-                }
-                socket.listen()
+            OpenSocket::Stream(ListeningSocket::Tcp(listener, server_tls)) => {
+                self.shared.sockets.keep(listener);
+                let kind = if server_tls.is_some() { Listen::Tls } else { Listen::Tcp };
+                listener.local_addr().ok().map(kind)
             }
+            // Its path is in the config.
+            OpenSocket::Stream(ListeningSocket::Unix(_)) => None,
             OpenSocket::Udp(socket) => socket.local_addr().ok().map(Listen::Udp),
         };
         let listen = listen.unwrap_or_else(|| config.listen.clone());

@@ -192,7 +192,9 @@ async fn pass_response<C: Client>(
         let Attempt { picked, instance: EndpointPeer::Http1(peer), .. } = *attempt else {
             return End::Aborted(Break::Closed);
         };
-        return End::Upgraded(Box::new(Tunnel::new(upstream.clone(), picked, peer.socket)));
+        let upstream = upstream.clone();
+        let tunnel = Tunnel { upstream, picked, instance: peer.socket, is_unproven: false };
+        return End::Upgraded(Box::new(tunnel));
     }
     if reusable && !exchange.has_passed_close() {
         attempt.recycle(exchange.progressed, idle_timeout);

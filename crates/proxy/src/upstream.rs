@@ -137,7 +137,7 @@ impl Upstream {
     /// a reload ends no ejection and no slow start. The next [`Upstream::replace`] keeps them.
     pub(crate) fn inherit(&mut self, predecessor: &Upstream) {
         self.epoch = predecessor.epoch;
-        self.meter.inherit(&predecessor.meter);
+        self.meter.recent = predecessor.meter.recent.clone();
         let successors = predecessor.targets_by_priority().into_iter().map(|(priority, target)| {
             let target = Arc::new(target.successor(self.meter.instance(&target.endpoint)));
             let weight = target.endpoint.weight;

@@ -12,8 +12,8 @@ use tokio_rustls::TlsStream;
 use remora_http::UnixSocketListener;
 use remora_tls::ServerTls;
 
-use crate::config::{Listen, Protocol, UpstreamConfig};
-use crate::transport::connect::{ClientAddr, KEEPALIVE};
+use crate::config::{Protocol, UpstreamConfig};
+use crate::transport::connect::{ClientAddr, set_options};
 use crate::transport::stream::Stream;
 
 /// The protocols that an HTTP listener offers over TLS (ALPN), the preferred one first.
@@ -40,20 +40,8 @@ impl ListeningSocket {
     /// Wraps a TCP listener, and sets the options for its clients. On Linux accepted sockets
     /// inherit them, which saves five system calls per client.
     pub(crate) fn tcp(listener: TcpListener, tls: Option<ServerTls>) -> ListeningSocket {
-        let socket = SockRef::from(&listener);
-        // Connections work without these options too, so errors are ignored.
-        let _ = socket.set_tcp_nodelay(true);
-        let _ = socket.set_tcp_keepalive(&KEEPALIVE);
+        set_options(SockRef::from(&listener));
         ListeningSocket::Tcp(listener, tls)
-    }
-
-    /// Returns the local address; none for a unix socket, whose path is in the config.
-    pub(crate) fn listen(&self) -> Option<Listen> {
-        match self {
-            ListeningSocket::Tcp(listener, None) => listener.local_addr().ok().map(Listen::Tcp),
-            ListeningSocket::Tcp(listener, Some(_)) => listener.local_addr().ok().map(Listen::Tls),
-            ListeningSocket::Unix(_) => None,
-        }
     }
 
     pub(crate) async fn accept(&self) -> io::Result<Accepted> {

@@ -39,7 +39,7 @@ pub(crate) fn upstreams(listener: &Listener) -> Vec<Arc<Upstream>> {
     }
     let mut all = listener.services.upstreams();
     // Requests that fail before their service has an upstream count for the listener's own.
-    if own.meter.summary(own.now()).unserved > 0 {
+    if own.meter.recent.summary(own.now()).unserved > 0 {
         all.push(own);
     }
     all
@@ -47,7 +47,7 @@ pub(crate) fn upstreams(listener: &Listener) -> Vec<Arc<Upstream>> {
 
 pub(crate) fn total(listen: &Listen, upstream: &Upstream) -> UpstreamTotal {
     let targets = upstream.targets();
-    let summary = upstream.meter.summary(upstream.now());
+    let summary = upstream.meter.recent.summary(upstream.now());
     UpstreamTotal {
         service: upstream.label.clone(),
         listen: listen.to_string(),
@@ -59,7 +59,7 @@ pub(crate) fn total(listen: &Listen, upstream: &Upstream) -> UpstreamTotal {
 
 pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamInstance> {
     let now = upstream.now();
-    let summary = upstream.meter.summary(now);
+    let summary = upstream.meter.recent.summary(now);
     let empty = UpstreamInstance {
         service: upstream.label.clone(),
         listen: listen.to_string(),
@@ -118,7 +118,7 @@ impl Proxy {
     /// the previous call. It resets the counts, so there can be only one caller.
     pub fn take_traffic(&self) -> Vec<(String, String, Traffic)> {
         let active = self.upstreams().into_iter().filter_map(|(listen, upstream)| {
-            let traffic = upstream.meter.take_traffic();
+            let traffic = upstream.meter.recent.take();
             let has_traffic = traffic != Traffic::default();
             has_traffic.then(|| (upstream.label.clone(), listen.to_string(), traffic))
         });

@@ -42,7 +42,9 @@ pub(crate) async fn connect(
         match upstream.connect(&picked.target, addr, Alpn::None).await {
             Ok(stream) => {
                 upstream.record_connection(&picked.target, begun.elapsed());
-                return Ok(Tunnel::unproven(upstream.clone(), picked, Socket::new(stream)));
+                let upstream = upstream.clone();
+                let instance = Socket::new(stream);
+                return Ok(Tunnel { upstream, picked, instance, is_unproven: true });
             }
             Err(error) => attempts.give_up(&picked.target, error.reason),
         }

@@ -13,18 +13,12 @@ pub(crate) fn begin(tracer: &Tracer, service: &str, head: &mut Head) -> Option<S
     if !tracer.is_on() {
         return None;
     }
-    let method = str::from_utf8(head.method_and_target().0).ok()?;
+    let method = known_method(str::from_utf8(head.method_and_target().0).ok()?);
     let parent = head.get(TRACEPARENT).and_then(|value| str::from_utf8(value).ok());
-    let span = begin_span(tracer, service, method, parent)?;
-    head.set(TRACEPARENT, span.traceparent().as_bytes());
-    Some(span)
-}
-
-fn begin_span(tracer: &Tracer, service: &str, method: &str, parent: Option<&str>) -> Option<Span> {
-    let method = known_method(method);
     let span = tracer.begin(SpanKind::Client, parent, method.unwrap_or("HTTP"))?;
     span.set("http.request.method", method.unwrap_or("_OTHER"));
     span.set("peer.service", service.to_owned());
+    head.set(TRACEPARENT, span.traceparent().as_bytes());
     Some(span)
 }
 

@@ -207,7 +207,7 @@ async fn the_last_set_stays_when_the_state_is_not_synced() {
 
 /// Returns an upstream whose instances are never updated.
 fn alone(config: UpstreamConfig) -> Arc<upstream::Upstream> {
-    let meter = metrics::ProxyMetrics::new(&Metrics::default()).upstream("api");
+    let meter = Arc::new(metrics::ProxyMetrics::new(&Metrics::default())).upstream("api");
     let connector = connector();
     Arc::new(upstream::Upstream::new(
         config,

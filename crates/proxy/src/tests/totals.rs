@@ -59,7 +59,7 @@ async fn assert_one_failed_request(harness: &Harness) {
     let recent = || harness.proxy.totals()[0].recent.clone();
     eventually("the error is counted", async || recent().recent_errors == 1).await;
     let upstream = harness.proxy.configured_upstream(0);
-    assert!(upstream.meter.summary(upstream.now()).rate > 0.0);
+    assert!(upstream.meter.recent.summary(upstream.now()).rate > 0.0);
     let [(_, _, traffic)] = &harness.proxy.take_traffic()[..] else { panic!("one upstream") };
     assert_eq!((traffic.requests, traffic.errors, traffic.responses), (1, 1, 0));
     assert!(harness.proxy.take_traffic().is_empty());

@@ -9,7 +9,7 @@ use ppp::v2::{Builder, Command, Protocol, Version};
 use rustix::io::Errno;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::{AlertDescription, Error as TlsError};
@@ -23,7 +23,7 @@ use super::stream::Stream;
 
 /// After this much silence the kernel sends keepalive probes, to detect a host that has vanished.
 /// Otherwise the other end of its connection would wait until the idle timeout.
-pub(crate) const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(15))
     .with_interval(Duration::from_secs(5))
     .with_retries(3);
@@ -153,7 +153,7 @@ impl Connector {
         let connected = within(self.timeout, "connection", connect(&addrs)).await?;
         let mut stream =
             connected.map_err(|error| ConnectError::of_io(&error.source, error.to_string()))?;
-        set_options(&stream);
+        set_options(SockRef::from(&stream));
         self.begin(&mut stream, client).await?;
         let Some(tls) = &self.tls else { return Ok(Stream::Tcp(stream)) };
         let name = self.server_name.as_deref().unwrap_or(&endpoint.host);
@@ -207,10 +207,10 @@ pub(crate) async fn addresses(endpoint: &Endpoint) -> Result<Vec<SocketAddr>, St
     found.map_err(|error| error.to_string())
 }
 
-fn set_options(stream: &TcpStream) {
+pub(crate) fn set_options(socket: SockRef<'_>) {
     // The connection works without these options too, so errors are ignored.
-    let _ = stream.set_nodelay(true);
-    let _ = SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE);
+    let _ = socket.set_tcp_nodelay(true);
+    let _ = socket.set_tcp_keepalive(&KEEPALIVE);
 }
 
 fn proxy_header(ClientAddr { client, listener }: &ClientAddr) -> io::Result<Vec<u8>> {

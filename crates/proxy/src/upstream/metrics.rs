@@ -12,8 +12,8 @@ use remora_model::Endpoint;
 use remora_telemetry::{Labels, Metrics};
 
 use super::instance_series::{InstanceSeries, SeriesHandle};
-use super::traffic::{Traffic, UpstreamRequests};
-use crate::balance::{RecentRequests, RecentSummary};
+use super::traffic::UpstreamRequests;
+use crate::balance::RecentRequests;
 
 const STATUS_CLASSES: [&str; 6] = ["other", "1xx", "2xx", "3xx", "4xx", "5xx"];
 
@@ -69,17 +69,15 @@ impl InstanceMetrics {
 /// The metrics of one upstream, looked up once so that counting takes no lock.
 pub(crate) struct UpstreamMetrics {
     service: String,
-    instances: Arc<InstanceSeries>,
-    grpc_calls: Family<Labels, Counter>,
+    families: Arc<ProxyMetrics>,
     /// By the first digit of the status. The first one counts all other statuses.
     requests: [Counter; 6],
     connections: Counter,
     pub connect_failures: Counter,
     pub refused: Counter,
     unserved: Counter,
-    /// Statistics of the last minute, for `status`.
-    recent: Arc<UpstreamRequests>,
-    dropped_datagrams: Family<Labels, Counter>,
+    /// Statistics of the last minute, for `status`. They include instances that have left.
+    pub recent: Arc<UpstreamRequests>,
     active: Gauge,
     pub endpoints: Gauge,
 }
@@ -136,7 +134,7 @@ impl ProxyMetrics {
         self.active.remove(&labels);
     }
 
-    pub(crate) fn upstream(&self, service: &str) -> UpstreamMetrics {
+    pub(crate) fn upstream(self: &Arc<Self>, service: &str) -> UpstreamMetrics {
         let of = || vec![("service", service.to_owned())];
         let class = |class: &str| {
             let labels = vec![("service", service.to_owned()), ("class", class.to_owned())];
@@ -144,15 +142,13 @@ impl ProxyMetrics {
         };
         UpstreamMetrics {
             service: service.to_owned(),
-            instances: self.instances.clone(),
-            grpc_calls: self.grpc_calls.clone(),
+            families: self.clone(),
             requests: STATUS_CLASSES.map(class),
             connections: self.connections.get_or_create(&of()).clone(),
             connect_failures: self.connect_failures.get_or_create(&of()).clone(),
             refused: self.refused.get_or_create(&of()).clone(),
             unserved: self.unserved.get_or_create(&of()).clone(),
             recent: Arc::default(),
-            dropped_datagrams: self.dropped_datagrams.clone(),
             active: self.active.get_or_create(&of()).clone(),
             endpoints: self.endpoints.get_or_create(&of()).clone(),
         }
@@ -215,11 +211,6 @@ impl Drop for ConnectionGuard {
 }
 
 impl UpstreamMetrics {
-    /// Continues the statistics of the upstream that this one replaces.
-    pub(crate) fn inherit(&mut self, predecessor: &UpstreamMetrics) {
-        self.recent = predecessor.recent.clone();
-    }
-
     pub(crate) fn open(&self) -> ConnectionGuard {
         self.connections.inc();
         self.active.inc();
@@ -244,24 +235,15 @@ impl UpstreamMetrics {
         self.recent.unserved(now);
     }
 
-    pub(crate) fn take_traffic(&self) -> Traffic {
-        self.recent.take()
-    }
-
     /// Returns how many requests and connections for this service got no instance since the agent's
     /// start.
     pub(crate) fn unserved_total(&self) -> u64 {
         self.unserved.get()
     }
 
-    /// Returns the statistics of the last minute, including instances that have left.
-    pub(crate) fn summary(&self, now: Duration) -> RecentSummary {
-        self.recent.summary(now)
-    }
-
     pub(crate) fn instance(&self, endpoint: &Endpoint) -> InstanceMetrics {
         InstanceMetrics {
-            series: self.instances.add(&self.service, endpoint),
+            series: self.families.instances.add(&self.service, endpoint),
             recent: RecentRequests::default(),
             upstream: self.recent.clone(),
         }
@@ -271,13 +253,13 @@ impl UpstreamMetrics {
     pub(crate) fn dropped(&self, reason: DropReason, count: usize) {
         let labels =
             vec![("service", self.service.clone()), ("reason", reason.as_str().to_owned())];
-        self.dropped_datagrams.get_or_create(&labels).inc_by(count as u64);
+        self.families.dropped_datagrams.get_or_create(&labels).inc_by(count as u64);
     }
 
     /// Counts a gRPC call by its status code.
     pub(crate) fn grpc_call(&self, code: &str) {
         let labels = vec![("service", self.service.clone()), ("code", code.to_owned())];
-        self.grpc_calls.get_or_create(&labels).inc();
+        self.families.grpc_calls.get_or_create(&labels).inc();
     }
 
     pub(crate) fn request(&self, status: u16) {
