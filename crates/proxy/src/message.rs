@@ -8,8 +8,8 @@ pub(crate) mod hash_key;
 pub(crate) mod head;
 pub(crate) mod repeatable;
 
+use std::io;
 use std::task::{Context, Poll};
-use std::{fmt, io};
 
 use bytes::Bytes;
 use h2::Reason;
@@ -40,21 +40,28 @@ impl Frame {
 }
 
 /// Why a client or an instance cannot continue.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Break {
     /// It has closed its sending side in an orderly way.
+    #[error("it closed the connection")]
     Closed,
     /// The connection was reset, or has failed in another way.
+    #[error("{0}")]
     Failed(String),
     /// It has reset the HTTP/2 stream.
+    #[error("it reset the stream with {0:?}")]
     StreamReset(Reason),
     /// It is closing the HTTP/2 connection, and has not processed the stream.
+    #[error("it closed the connection")]
     GoAway,
     /// It has answered an HTTP/1 request with a frame of HTTP/2.
+    #[error("it supports only HTTP/2")]
     Http2Only,
     /// It has violated the protocol.
+    #[error("{0}")]
     Malformed(&'static str),
     /// Its message is valid, but the other end's version of HTTP cannot express it.
+    #[error("{0}")]
     Untranslatable(&'static str),
 }
 
@@ -72,18 +79,6 @@ impl From<h2::Error> for Break {
             Some(code) if error.is_remote() => Break::StreamReset(code),
             Some(_) => Break::Malformed("it violates the rules of HTTP/2"),
             None => Break::Failed(error.to_string()),
-        }
-    }
-}
-
-impl fmt::Display for Break {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Break::Closed | Break::GoAway => f.write_str("it closed the connection"),
-            Break::Failed(reason) => f.write_str(reason),
-            Break::StreamReset(code) => write!(f, "it reset the stream with {code:?}"),
-            Break::Http2Only => f.write_str("it supports only HTTP/2"),
-            Break::Malformed(reason) | Break::Untranslatable(reason) => f.write_str(reason),
         }
     }
 }

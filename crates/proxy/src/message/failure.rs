@@ -1,6 +1,5 @@
 //! Failures of requests and connections, as HTTP status and text.
 
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,16 +9,11 @@ use super::grpc;
 use super::head::{Recipient, Response};
 
 /// A failed attempt: the instance's address and the reason.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{address} ({reason})")]
 pub(crate) struct Attempt {
     pub address: String,
     pub reason: String,
-}
-
-impl fmt::Display for Attempt {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.address, self.reason)
-    }
 }
 
 /// Why the proxy responds itself instead of forwarding a request or connection.
