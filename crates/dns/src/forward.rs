@@ -1,6 +1,5 @@
 //! Forwards queries for other names, and caches the responses.
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;

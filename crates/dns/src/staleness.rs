@@ -1,7 +1,7 @@
 //! How stale this agent's state is.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use remora_lifecycle::{Level, StatusBoard};
@@ -42,13 +42,13 @@ pub struct Staleness {
     max_stale: Option<Duration>,
     /// Set once the agent has received the state, which it then keeps.
     synced: Arc<AtomicBool>,
-    /// The result of the last check.
-    found: Arc<AtomicU8>,
+    /// The time without contact at the last check, in nanoseconds.
+    last_contact: Arc<AtomicU64>,
 }
 
 impl Staleness {
     pub fn new(max_stale: Option<Duration>) -> Staleness {
-        Staleness { max_stale, synced: Arc::default(), found: Arc::default() }
+        Staleness { max_stale, synced: Arc::default(), last_contact: Arc::default() }
     }
 
     /// Returns the result of the last check. Calls `is_synced` until it has returned true once.
@@ -59,22 +59,14 @@ impl Staleness {
             }
             self.synced.store(true, Ordering::Relaxed);
         }
-        match self.found.load(Ordering::Relaxed) {
-            0 => Freshness::Current,
-            1 => Freshness::Stale,
-            _ => Freshness::Expired,
-        }
+        let last_contact = Duration::from_nanos(self.last_contact.load(Ordering::Relaxed));
+        Freshness::of(last_contact, self.max_stale)
     }
 
     fn find(&self, last_contact: Duration) -> Freshness {
-        let found = Freshness::of(last_contact, self.max_stale);
-        let number = match found {
-            Freshness::Nothing | Freshness::Current => 0,
-            Freshness::Stale => 1,
-            Freshness::Expired => 2,
-        };
-        self.found.store(number, Ordering::Relaxed);
-        found
+        let nanos = u64::try_from(last_contact.as_nanos()).unwrap_or(u64::MAX);
+        self.last_contact.store(nanos, Ordering::Relaxed);
+        Freshness::of(last_contact, self.max_stale)
     }
 }
 

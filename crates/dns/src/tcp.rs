@@ -118,8 +118,17 @@ impl TcpConnections {
                 }
                 read = &mut reading, if room => {
                     let Some((reader, packet)) = read? else { break };
-                    if !self.take(&mut writer, packet, from, &mut forwarded).await? {
-                        break;
+                    let (kind, ours) = self.answer(&packet);
+                    match kind {
+                        ResponseKind::Silent => break,
+                        ResponseKind::Answered { .. } => write(&mut writer, &ours).await?,
+                        ResponseKind::Forward { .. } | ResponseKind::Outside { .. } => {
+                            forwarded.push(Box::pin(async move {
+                                let channel = Channel::Tcp;
+                                let query = ClientQuery { packet: &packet, from, channel };
+                                self.front.forward(kind, query, ours).await
+                            }));
+                        }
                     }
                     // Answers to queries that arrived together are sent together.
                     if !has_message(&reader) {
@@ -133,28 +142,6 @@ impl TcpConnections {
             write(&mut writer, &answer).await?;
         }
         flush(&mut writer).await
-    }
-
-    /// Returns false if the packet must not be answered. The connection is then closed.
-    async fn take<'d>(
-        &'d self,
-        writer: &mut Writer,
-        packet: Vec<u8>,
-        from: SocketAddr,
-        forwarded: &mut ForwardedAnswers<'d>,
-    ) -> io::Result<bool> {
-        let (kind, ours) = self.answer(&packet);
-        match kind {
-            ResponseKind::Silent => return Ok(false),
-            ResponseKind::Answered { .. } => write(writer, &ours).await?,
-            ResponseKind::Forward { .. } | ResponseKind::Outside { .. } => {
-                forwarded.push(Box::pin(async move {
-                    let asked = ClientQuery { packet: &packet, from, channel: Channel::Tcp };
-                    self.front.forward(kind, asked, ours).await
-                }))
-            }
-        }
-        Ok(true)
     }
 
     fn answer(&self, packet: &[u8]) -> (ResponseKind, Vec<u8>) {

@@ -29,6 +29,7 @@ const BATCHES: usize = 16;
 
 struct Worker {
     front: Arc<DnsContext>,
+    context: TaskContext,
     socket: Arc<UdpSocket>,
     responder: Responder,
     rng: SmallRng,
@@ -46,13 +47,14 @@ pub async fn serve(front: DnsContext, socket: UdpSocket, context: TaskContext) {
         responder: Responder::new(front.zone.clone()),
         rate_limit: RateLimit::new(front.rate_limit, rand::random()),
         front: Arc::new(front),
+        context: context.clone(),
         responses: SendBatch::new(&socket),
         socket: Arc::new(socket),
         rng: SmallRng::seed_from_u64(rand::random()),
         started: Instant::now(),
     };
     while let Some(ready) = context.shutdown.or(worker.socket.readable()).await {
-        match ready.and_then(|()| worker.answer_batches(&mut batch, &context)) {
+        match ready.and_then(|()| worker.answer_batches(&mut batch)) {
             Ok(()) => tokio::task::yield_now().await,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             // Errors of the socket itself are temporary, such as ICMP errors of an unreachable
@@ -64,25 +66,25 @@ pub async fn serve(front: DnsContext, socket: UdpSocket, context: TaskContext) {
 
 impl Worker {
     /// Answers batches until other tasks should run. Returns `WouldBlock` once the socket is empty.
-    fn answer_batches(&mut self, batch: &mut RecvBatch, context: &TaskContext) -> io::Result<()> {
+    fn answer_batches(&mut self, batch: &mut RecvBatch) -> io::Result<()> {
         for _ in 0..BATCHES {
-            let count = batch.receive(&self.socket)?;
-            self.answer_batch(batch, count, context);
+            batch.receive(&self.socket)?;
+            self.answer_batch(batch);
         }
         Ok(())
     }
 
     /// Answers a batch of queries from one state.
-    fn answer_batch(&mut self, batch: &RecvBatch, count: usize, context: &TaskContext) {
+    fn answer_batch(&mut self, batch: &RecvBatch) {
         let state = self.front.cluster.lookup_snapshot();
         let state_age = self.front.state_age(&state);
         self.responder.set_caller(&state, || self.front.cluster.own_token_caller(OwnToken::Dns));
         let now = self.started.elapsed();
-        for (datagram, packet) in (0..count).filter_map(|nth| batch.get(nth)) {
+        for (datagram, packet) in batch.datagrams() {
             let local = is_loopback(datagram.from);
             if local || self.rate_limit.admit(datagram.from.ip(), now) {
                 let most = if local { MAX_LOOPBACK_PAYLOAD } else { MAX_REMOTE_PAYLOAD };
-                self.answer(packet, datagram, Channel::Udp { most }, state_age, context);
+                self.answer(packet, datagram, Channel::Udp { most }, state_age);
             } else {
                 self.front.counts.limited.inc();
                 if Responder::write_truncated(packet, self.responses.buffer()) {
@@ -101,7 +103,6 @@ impl Worker {
         datagram: ReceivedDatagram,
         channel: Channel,
         state_age: StateAge<'_>,
-        context: &TaskContext,
     ) {
         let out = self.responses.buffer();
         let kind = self.responder.answer(packet, state_age, channel, &mut self.rng, out);
@@ -110,29 +111,18 @@ impl Worker {
             ResponseKind::Silent => {}
             ResponseKind::Answered { .. } => self.responses.queue(datagram.from, datagram.to),
             ResponseKind::Forward { .. } | ResponseKind::Outside { .. } => {
-                self.forward(packet, datagram, channel, kind, context);
+                // In a separate task, so that names of ours never wait for it.
+                let (front, socket) = (self.front.clone(), self.socket.clone());
+                let (packet, shutdown) = (packet.to_vec(), self.context.shutdown.clone());
+                let ours = self.responses.buffer().clone();
+                self.context.tasks.spawn("dns forward", async move {
+                    let asked = ClientQuery { packet: &packet, from: datagram.from, channel };
+                    if let Some(bytes) = shutdown.or(front.forward(kind, asked, ours)).await {
+                        let response = Datagram { to: datagram.from, from: datagram.to, bytes };
+                        udp_send_batch::send(&socket, &[&response]);
+                    }
+                });
             }
         }
-    }
-
-    /// Forwards the query in a separate task, so that names of ours never wait for it.
-    fn forward(
-        &mut self,
-        packet: &[u8],
-        datagram: ReceivedDatagram,
-        channel: Channel,
-        kind: ResponseKind,
-        context: &TaskContext,
-    ) {
-        let (front, socket) = (self.front.clone(), self.socket.clone());
-        let (packet, shutdown) = (packet.to_vec(), context.shutdown.clone());
-        let ours = self.responses.buffer().clone();
-        context.tasks.spawn("dns forward", async move {
-            let asked = ClientQuery { packet: &packet, from: datagram.from, channel };
-            if let Some(bytes) = shutdown.or(front.forward(kind, asked, ours)).await {
-                let response = Datagram { to: datagram.from, from: datagram.to, bytes };
-                udp_send_batch::send(&socket, &[&response]);
-            }
-        });
     }
 }

@@ -55,16 +55,15 @@ impl RecvBatch {
         })
     }
 
-    /// Receives the waiting datagrams, up to a limit, and returns their number. Fails with
-    /// `WouldBlock` if there are none.
-    pub fn receive(&mut self, socket: &UdpSocket) -> io::Result<usize> {
+    /// Receives the waiting datagrams, up to a limit. Fails with `WouldBlock` if there are none.
+    pub fn receive(&mut self, socket: &UdpSocket) -> io::Result<()> {
         self.datagrams.clear();
         while self.packets.len() < self.batch_size {
             self.packets.push(vec![0; limits::DNS_QUERY].into());
         }
         let count = socket.try_io(Interest::READABLE, || self.take(socket))?;
         self.batch_size = (2 * count).clamp(MIN_BATCH, limits::DNS_BATCH);
-        Ok(count)
+        Ok(())
     }
 
     fn take(&mut self, socket: &UdpSocket) -> io::Result<usize> {
@@ -89,11 +88,10 @@ impl RecvBatch {
         Ok(self.datagrams.len())
     }
 
-    /// Returns the datagram with that index and its bytes.
-    pub fn get(&self, nth: usize) -> Option<(ReceivedDatagram, &[u8])> {
-        let datagram = *self.datagrams.get(nth)?;
-        let packet = self.packets.get(nth)?.get(..datagram.len)?;
-        Some((datagram, packet))
+    /// Returns the received datagrams with their bytes.
+    pub fn datagrams(&self) -> impl Iterator<Item = (ReceivedDatagram, &[u8])> {
+        let received = self.datagrams.iter().zip(&self.packets);
+        received.filter_map(|(datagram, packet)| Some((*datagram, packet.get(..datagram.len)?)))
     }
 }
 

@@ -69,10 +69,8 @@ impl SendBatch {
         self.queued = 0;
         let mut single: Vec<&Datagram> = Vec::with_capacity(datagrams.len());
         if self.has_gso && datagrams.len() > 1 {
-            datagrams.sort_unstable_by_key(|datagram| {
-                (datagram.from, datagram.to, datagram.bytes.len())
-            });
-            for group in datagrams.chunk_by(Datagram::is_like) {
+            datagrams.sort_unstable_by_key(Datagram::group);
+            for group in datagrams.chunk_by(|a, b| a.group() == b.group()) {
                 let sent_at_once = |few: &&[Datagram]| few.len() > 1 && send_segmented(socket, few);
                 let rest = group.chunks(most_of(group)).filter(|few| !sent_at_once(few));
                 single.extend(rest.flatten());
@@ -85,8 +83,9 @@ impl SendBatch {
 }
 
 impl Datagram {
-    fn is_like(&self, other: &Datagram) -> bool {
-        (self.from, self.to, self.bytes.len()) == (other.from, other.to, other.bytes.len())
+    /// Returns what datagrams must share to be sent as one buffer.
+    fn group(&self) -> (Option<IpAddr>, SocketAddr, usize) {
+        (self.from, self.to, self.bytes.len())
     }
 }
 
