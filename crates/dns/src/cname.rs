@@ -1,6 +1,6 @@
 //! Resolves instances and nodes whose address is a host name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use remora_model::{host_of, limits};
@@ -56,52 +56,48 @@ impl Resolved {
     }
 }
 
-/// A resolver of host names for one answer. It follows at most `limits::DNS_ALIASES` of them.
-pub struct Aliases<'a> {
-    lookup: Lookup<'a>,
+/// An answer under construction whose records refer to hosts.
+pub struct AnswerBuilder<'a> {
+    pub lookup: Lookup<'a>,
+    pub answers: RecordSet,
+    pub known: HostNumbers,
+    pub ttl: u32,
+    /// How many more host names may be followed.
     left: usize,
 }
 
-impl<'a> Aliases<'a> {
-    pub fn new(lookup: Lookup<'a>) -> Aliases<'a> {
-        Aliases { lookup, left: limits::DNS_ALIASES }
+impl<'a> AnswerBuilder<'a> {
+    pub fn new(lookup: Lookup<'a>, ttl: u32) -> AnswerBuilder<'a> {
+        let (answers, known) = (RecordSet::default(), HostNumbers::new());
+        AnswerBuilder { lookup, answers, known, ttl, left: limits::DNS_ALIASES }
     }
 
     /// Returns a CNAME to one of the host names, with its addresses if the name is ours.
-    pub fn canonical(&mut self, names: &[&str], qtype: u16, ttl: u32) -> RecordSet {
-        let mut answers = RecordSet::default();
-        let mut known = BTreeMap::new();
+    pub fn canonical(mut self, names: &[&str], qtype: u16) -> RecordSet {
         for name in names {
-            if let Some(host) = self.host(&mut answers, &mut known, name, qtype, ttl) {
-                answers.push_name(rtype::CNAME, ALIAS_TTL, host);
+            if let Some(host) = self.host(name, qtype) {
+                self.answers.push_name(rtype::CNAME, ALIAS_TTL, host);
             }
         }
-        answers.into_chain()
+        self.answers.into_chain()
     }
 
     /// Returns the number of the host with that name, and adds its addresses as far as the state
     /// has them. None if the name is invalid.
-    pub fn host(
-        &mut self,
-        answers: &mut RecordSet,
-        known: &mut HostNumbers,
-        name: &str,
-        qtype: u16,
-        ttl: u32,
-    ) -> Option<u32> {
+    pub fn host(&mut self, name: &str, qtype: u16) -> Option<u32> {
         let wire = WireName::from_dotted(name)?;
         let ours = self.lookup.ours(name).is_some();
         let mut resolved = Resolved::default();
-        let host = answers.host(known, wire, || {
-            // A query for a CNAME needs no addresses.
-            if qtype != rtype::CNAME {
-                self.resolve(name, MAX_CHAIN, &mut resolved);
-            }
-            let addresses = if ours { resolved.bodies(qtype, ttl) } else { Vec::new() };
+        // A query for a CNAME needs no addresses, and a known host has them already.
+        if qtype != rtype::CNAME && !self.known.contains_key(&wire) {
+            self.resolve(name, MAX_CHAIN, &mut resolved);
+        }
+        let host = self.answers.host(&mut self.known, wire, || {
+            let addresses = if ours { resolved.bodies(qtype, self.ttl) } else { Vec::new() };
             Bodies { addresses, ..Bodies::default() }
         });
-        answers.is_volatile |= ours;
-        answers.is_outside |= resolved.is_outside();
+        self.answers.is_volatile |= ours;
+        self.answers.is_outside |= resolved.is_outside();
         Some(host)
     }
 

@@ -1,13 +1,12 @@
 //! Looks a name up in the state.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use remora_access::Visibility;
 use remora_model::Folded;
 use remora_state::{InstanceRow, InstanceView, NodeRow, QueryRow, State};
 
-use super::cname::{Aliases, Host};
+use super::cname::{AnswerBuilder, Host};
 use super::dual_stack;
 use super::name::NameTarget;
 use super::record_set::{Bodies, HostNumbers, RecordSet};
@@ -200,7 +199,7 @@ impl<'a> Lookup<'a> {
     /// Returns the servers as NS records with their addresses.
     fn name_servers(&self) -> RecordSet {
         let mut answers = RecordSet::default();
-        let mut known = BTreeMap::new();
+        let mut known = HostNumbers::new();
         let ttl = self.zone.node_ttl;
         for (name, ip) in self.servers() {
             let Some(target) = self.node_name(&name) else { continue };
@@ -252,7 +251,7 @@ impl<'a> Lookup<'a> {
                 self.addresses(&Vec::from_iter(dual_stack::of_node(node, ip)), qtype, ttl)
             }
             (rtype::A | rtype::AAAA | rtype::ANY | rtype::CNAME, Host::Name(name)) => {
-                Aliases::new(*self).canonical(&[name], qtype, ttl)
+                AnswerBuilder::new(*self, ttl).canonical(&[name], qtype)
             }
             _ => return Found::Empty,
         };

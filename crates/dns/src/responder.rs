@@ -162,24 +162,18 @@ impl Responder {
             let authoritative = domain.is_some() && rcode == Rcode::NotImp;
             return active.refuse(out, rcode, authoritative);
         }
-        if domain.is_some() || name::is_reverse(labels) {
-            active.extended = state_age.extended();
+        if domain.is_none() && !name::is_reverse(labels) {
+            return active.foreign(out);
         }
+        active.extended = state_age.extended();
+        let Some(state) = state_age.state() else {
+            return active.refuse(out, Rcode::ServFail, false);
+        };
         if let Some(domain) = domain {
-            return match state_age.state() {
-                Some(state) => {
-                    active.named(out, cache, state, &QueriedName { name, labels, domain }, rng)
-                }
-                None => active.refuse(out, Rcode::ServFail, false),
-            };
+            return active.named(out, cache, state, &QueriedName { name, labels, domain }, rng);
         }
-        match (zone.domains.first(), state_age.state()) {
-            (Some(domain), Some(state)) if name::is_reverse(labels) => {
-                active.reverse(out, state, &QueriedName { name, labels, domain }, rng)
-            }
-            (_, None) if name::is_reverse(labels) => active.refuse(out, Rcode::ServFail, false),
-            _ => active.foreign(out),
-        }
+        let Some(domain) = zone.domains.first() else { return active.foreign(out) };
+        active.reverse(out, state, &QueriedName { name, labels, domain }, rng)
     }
 
     /// Writes an empty answer with TC for a source over its rate limit: the client retries over

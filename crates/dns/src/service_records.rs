@@ -6,20 +6,19 @@ use std::net::IpAddr;
 use remora_model::{Folded, Health};
 use remora_state::{InstanceView, NodeRow};
 
-use super::cname::{Aliases, Host};
+use super::cname::{AnswerBuilder, Host};
 use super::dual_stack;
 use super::lookup::{Found, Lookup, texts, wanted};
 use super::name::NameTarget;
-use super::record_set::{Bodies, HostNumbers, RecordSet, Weight};
+use super::record_set::{Bodies, RecordSet, Weight};
 use super::wire::{self, rtype};
 use super::zone::seconds;
 
-/// SRV records under construction.
-struct Srv<'a> {
-    lookup: Lookup<'a>,
-    answers: RecordSet,
-    known: HostNumbers,
-    aliases: Aliases<'a>,
+/// The instances of an answer, however they were found.
+struct Instances<'a> {
+    views: Vec<InstanceView<'a>>,
+    /// Number of instances that come before the others.
+    first: usize,
     ttl: u32,
 }
 
@@ -45,7 +44,8 @@ impl<'a> Lookup<'a> {
         if srv_only && qtype != rtype::SRV {
             return Found::Empty;
         }
-        self.instances(&views, 0, port, qtype, self.zone.service_ttl.of(name))
+        let ttl = self.zone.service_ttl.of(name);
+        self.instances(Instances { views, first: 0, ttl }, port, qtype)
     }
 
     /// Returns the records of a prepared query's result. The query itself defines how instances are
@@ -65,8 +65,8 @@ impl<'a> Lookup<'a> {
             first = views.partition_point(|view| view.instance.node == near);
         }
         let service = Folded::new(&def.target.service);
-        let of_service = || self.zone.service_ttl.of(service.as_str());
-        self.instances(&views, first, None, qtype, def.ttl.map_or_else(of_service, seconds))
+        let ttl = def.ttl.map_or_else(|| self.zone.service_ttl.of(service.as_str()), seconds);
+        self.instances(Instances { views, first, ttl }, None, qtype)
     }
 
     /// Returns whether a query exists below the name. Names may contain dots: `b` is a parent of
@@ -75,20 +75,12 @@ impl<'a> Lookup<'a> {
         self.state.queries().any(|query| is_subdomain_of(&query.def.name, name))
     }
 
-    /// Returns the records of instances, however they were found. The first `first` instances come
-    /// before the others.
-    fn instances(
-        &self,
-        views: &[InstanceView<'a>],
-        first: usize,
-        port: Option<&str>,
-        qtype: u16,
-        ttl: u32,
-    ) -> Found {
+    /// Returns the records of instances.
+    fn instances(&self, instances: Instances<'a>, port: Option<&str>, qtype: u16) -> Found {
         match qtype {
-            rtype::SRV => Found::records(self.srv(views, first, port, ttl)),
+            rtype::SRV => Found::records(self.srv(instances, port)),
             rtype::A | rtype::AAAA | rtype::ANY | rtype::CNAME => {
-                Found::records(self.instance_addresses(views, first, qtype, ttl))
+                Found::records(self.instance_addresses(instances, qtype))
             }
             _ => Found::Empty,
         }
@@ -117,28 +109,20 @@ impl<'a> Lookup<'a> {
         if def.address.is_empty() {
             return None;
         }
-        match Host::parse(&def.address) {
-            Host::Name(name) => match self.ours(name) {
-                Some(NameTarget::Service { name: target, .. })
-                    if target == Folded::of(&def.name).as_str() =>
-                {
-                    None
-                }
-                _ => Some(Host::Name(name)),
-            },
-            ip => Some(ip),
+        let host = Host::parse(&def.address);
+        if let Host::Name(name) = host
+            && let Some(NameTarget::Service { name: target, .. }) = self.ours(name)
+            && target == Folded::of(&def.name).as_str()
+        {
+            return None;
         }
+        Some(host)
     }
 
     /// Returns A and AAAA records. Host names become a CNAME, and only if no instance has an
     /// address.
-    fn instance_addresses(
-        &self,
-        views: &[InstanceView<'a>],
-        first: usize,
-        qtype: u16,
-        ttl: u32,
-    ) -> RecordSet {
+    fn instance_addresses(&self, instances: Instances<'a>, qtype: u16) -> RecordSet {
+        let Instances { views, first, ttl } = instances;
         let mut ips: BTreeMap<IpAddr, u16> = BTreeMap::new();
         let (mut near, mut names) = (BTreeSet::new(), BTreeSet::new());
         for (nth, view) in views.iter().enumerate() {
@@ -158,7 +142,7 @@ impl<'a> Lookup<'a> {
         }
         if ips.is_empty() {
             let names: Vec<&str> = names.into_iter().collect();
-            return Aliases::new(*self).canonical(&names, qtype, ttl);
+            return AnswerBuilder::new(*self, ttl).canonical(&names, qtype);
         }
         let mut answers = RecordSet::default();
         ips.retain(|ip, _| wanted(qtype, *ip));
@@ -172,15 +156,9 @@ impl<'a> Lookup<'a> {
         answers
     }
 
-    fn srv(
-        &self,
-        views: &[InstanceView<'a>],
-        first: usize,
-        port: Option<&str>,
-        ttl: u32,
-    ) -> RecordSet {
-        let (answers, known) = (RecordSet::default(), HostNumbers::new());
-        let mut srv = Srv { lookup: *self, answers, known, aliases: Aliases::new(*self), ttl };
+    fn srv(&self, instances: Instances<'a>, port: Option<&str>) -> RecordSet {
+        let Instances { views, first, ttl } = instances;
+        let mut srv = AnswerBuilder::new(*self, ttl);
         let mut seen = BTreeSet::new();
         for (nth, view) in views.iter().enumerate() {
             if nth == first {
@@ -194,7 +172,7 @@ impl<'a> Lookup<'a> {
             let (host, node) = match self.own_address(view) {
                 None => srv.at_node(view.node),
                 Some(Host::Ip(ip)) => (srv.address(ip), srv.node_texts(view.node)),
-                Some(Host::Name(name)) => (srv.name(name), srv.node_texts(view.node)),
+                Some(Host::Name(name)) => (srv.host(name, rtype::ANY), srv.node_texts(view.node)),
             };
             let Some(host) = host else { continue };
             let share = view.weight();
@@ -205,7 +183,8 @@ impl<'a> Lookup<'a> {
     }
 }
 
-impl Srv<'_> {
+/// The targets of SRV records.
+impl AnswerBuilder<'_> {
     /// Returns the target of an instance without an address of its own:
     /// `<node>.node.<dc>.<domain>`, or the name of the address if the node's isn't a valid DNS
     /// name. If the node's address is a host name, that is the target.
@@ -215,7 +194,7 @@ impl Srv<'_> {
                 Some(host) => (Some(host), None),
                 None => (self.address(ip), None),
             },
-            Host::Name(name) => (self.name(name), self.node_texts(node)),
+            Host::Name(name) => (self.host(name, rtype::ANY), self.node_texts(node)),
         }
     }
 
@@ -250,10 +229,6 @@ impl Srv<'_> {
         let ttl = self.ttl;
         let bodies = || Bodies { addresses: wire::address_body(ip, ttl), ..Bodies::default() };
         Some(self.answers.host(&mut self.known, name, bodies))
-    }
-
-    fn name(&mut self, name: &str) -> Option<u32> {
-        self.aliases.host(&mut self.answers, &mut self.known, name, rtype::ANY, self.ttl)
     }
 }
 
