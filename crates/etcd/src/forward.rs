@@ -68,8 +68,8 @@ pub(super) fn check_origin(call: Option<Call>, extensions: &Extensions) -> Resul
 }
 
 /// A call that a server has to answer.
-pub(super) struct ForwardedCall<'a> {
-    frontend: &'a Arc<EtcdContext>,
+pub(super) struct ForwardedCall {
+    frontend: Arc<EtcdContext>,
     call: Call,
     lifetime: Lifetime,
     head: Parts,
@@ -77,14 +77,14 @@ pub(super) struct ForwardedCall<'a> {
     audit: Option<(AuditEntry, Caller)>,
 }
 
-impl<'a> ForwardedCall<'a> {
+impl ForwardedCall {
     /// Returns `None` if this agent serves the call itself.
     pub async fn of(
-        frontend: &'a Arc<EtcdContext>,
+        frontend: &Arc<EtcdContext>,
         call: Call,
         head: &Parts,
         credential: &Credential,
-    ) -> Result<Option<ForwardedCall<'a>>> {
+    ) -> Result<Option<ForwardedCall>> {
         let Some(lifetime) = placement(call) else { return Ok(None) };
         if !frontend.forwarder.is_needed(&Subject::Keys).await? {
             return Ok(None);
@@ -105,7 +105,7 @@ impl<'a> ForwardedCall<'a> {
             let requester = frontend.cluster.authenticate(&credential).await?;
             audit = Some((entry.clone(), requester.caller));
         }
-        Ok(Some(ForwardedCall { frontend, call, lifetime, head, audit }))
+        Ok(Some(ForwardedCall { frontend: frontend.clone(), call, lifetime, head, audit }))
     }
 
     /// Forwards a call with its encoded `body`. A stopping server ends the calls that wait for a

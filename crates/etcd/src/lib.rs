@@ -166,5 +166,5 @@ pub fn routers(
     for service in rpc::SERVICES {
         router = router.route(&format!("/{service}/{{*call}}"), any(version_health::not_found));
     }
-    (router.with_state(frontend.clone()), Rpc::new(frontend))
+    (router.with_state(frontend.clone()), Rpc { frontend })
 }

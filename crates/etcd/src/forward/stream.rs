@@ -3,7 +3,6 @@
 //! Towards the server every stream is gRPC, also one that has arrived through the gateway.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -19,13 +18,12 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use remora_access::{Call, Denied, RequiredPermission};
+use remora_access::{Denied, RequiredPermission};
 use remora_etcd_proto::watch_request::RequestUnion;
 use remora_etcd_proto::{
     LeaderRequest, LeaderResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchRequest,
     WatchResponse,
 };
-use remora_forward::Lifetime;
 use remora_http::Streamed;
 use remora_http::grpc_framing::PREFIX;
 use remora_lifecycle::Backoff;
@@ -36,7 +34,7 @@ use super::{ForwardedCall, REPEAT_PAUSE, connection_lost, etcd_error};
 use crate::error::{Code, EtcdError, Result};
 use crate::lock_queue::queue_prefix;
 use crate::rpc::encode;
-use crate::{EtcdContext, require_leader, watch};
+use crate::{require_leader, watch};
 
 /// Longest pause before a stream is resumed. Streams that are interrupted for lack of memory would
 /// otherwise displace each other for good.
@@ -44,7 +42,7 @@ const MAX_RESUME_PAUSE: Duration = Duration::from_secs(10);
 
 type Messages<M> = BoxStream<'static, Result<M>>;
 
-impl ForwardedCall<'_> {
+impl ForwardedCall {
     pub async fn watch(self, requests: Messages<WatchRequest>) -> Result<Messages<WatchResponse>> {
         let audit_read = self.read_auditor();
         let requests = requests.inspect(move |request| {
@@ -88,29 +86,22 @@ impl ForwardedCall<'_> {
     }
 
     async fn stream<S: Resumable>(
-        self,
+        mut self,
         state: S,
         requests: Option<Messages<S::Request>>,
     ) -> Result<Messages<S::Response>> {
-        let ForwardedCall { frontend, call, lifetime, mut head, audit } = self;
+        let audit = self.audit.take();
+        let head = &mut self.head;
         if head.uri.path() != S::PATH {
-            gateway_to_grpc(&mut head, S::PATH);
+            gateway_to_grpc(head, S::PATH);
         }
         head.extensions.insert(Streamed);
         // This agent enforces that itself. A server that is cut off would end the stream before this
         // agent has moved it to another one.
         head.headers.remove(require_leader::GRPC_HEADER);
-        let (frontend, backoff) = (frontend.clone(), Backoff::new(REPEAT_PAUSE, MAX_RESUME_PAUSE));
-        let mut forwarded = ForwardedStream {
-            frontend,
-            call,
-            lifetime,
-            head,
-            state,
-            requests,
-            upstream: None,
-            backoff,
-        };
+        let backoff = Backoff::new(REPEAT_PAUSE, MAX_RESUME_PAUSE);
+        let mut forwarded =
+            ForwardedStream { call: self, state, requests, upstream: None, backoff };
         if let Err(error) = forwarded.open().await {
             forwarded.resume(error).await?;
         }
@@ -144,10 +135,7 @@ fn gateway_to_grpc(head: &mut Parts, path: &'static str) {
 }
 
 struct ForwardedStream<S: Resumable> {
-    frontend: Arc<EtcdContext>,
-    call: Call,
-    lifetime: Lifetime,
-    head: Parts,
+    call: ForwardedCall,
     state: S,
     /// `None` once the client has sent all of them.
     requests: Option<Messages<S::Request>>,
@@ -164,6 +152,7 @@ struct Upstream<Q> {
 
 impl<S: Resumable> ForwardedStream<S> {
     async fn open(&mut self) -> Result<()> {
+        let ForwardedCall { frontend, call, lifetime, head, .. } = &self.call;
         let has_requests = self.requests.is_some();
         let mut sender = None;
         let request = || {
@@ -173,10 +162,10 @@ impl<S: Resumable> ForwardedStream<S> {
             let requests = stream::iter(self.state.replay()).chain(later);
             // A request that this agent has read is short enough to be encoded.
             let frames = requests.map(|it| Ok::<_, Infallible>(encode(&it).unwrap_or_default()));
-            Request::from_parts(self.head.clone(), Body::from_stream(frames))
+            Request::from_parts(head.clone(), Body::from_stream(frames))
         };
-        let response = self.frontend.forwarder.send(request, self.lifetime).await;
-        let (head, body) = response.map_err(|error| etcd_error(self.call, error))?.into_parts();
+        let response = frontend.forwarder.send(request, *lifetime).await;
+        let (head, body) = response.map_err(|error| etcd_error(*call, error))?.into_parts();
         check_status(&head.headers)?;
         if !head.status.is_success() {
             // Not a lost connection: the same server would refuse each attempt to resume.
@@ -198,7 +187,7 @@ impl<S: Resumable> ForwardedStream<S> {
         let (mut error, mut pause) = (cause.clone(), self.backoff.next_delay().max(REPEAT_PAUSE));
         while (error == EtcdError::stopped() || error == connection_lost())
             && self.state.can_resume()
-            && !self.frontend.context.shutdown.has_begun()
+            && !self.call.frontend.context.shutdown.has_begun()
         {
             sleep(std::mem::replace(&mut pause, REPEAT_PAUSE)).await;
             match self.open().await {

@@ -50,14 +50,10 @@ pub(crate) const SERVICES: &[&str] = &[
 /// The gRPC services, without other requests.
 #[derive(Clone)]
 pub struct Rpc {
-    frontend: Arc<EtcdContext>,
+    pub(crate) frontend: Arc<EtcdContext>,
 }
 
 impl Rpc {
-    pub(crate) fn new(frontend: Arc<EtcdContext>) -> Rpc {
-        Rpc { frontend }
-    }
-
     /// Returns a router that handles gRPC requests, and passes all others to `rest`.
     pub fn before(self, rest: Router) -> GrpcRouter {
         GrpcRouter { rpc: self, rest, via: None }
@@ -143,7 +139,7 @@ impl Rpc {
 async fn send(
     frontend: &EtcdContext,
     call: Call,
-    forwarded: ForwardedCall<'_>,
+    forwarded: ForwardedCall,
     leader: LeaderRequirement,
     body: Body,
 ) -> Result<Response<Body>> {
@@ -290,7 +286,7 @@ mod tests {
             EtcdMetrics::default(),
             TaskContext::default(),
         );
-        Rpc::new(frontend).before(Router::new().route("/b/c", get(async || "the rest")))
+        Rpc { frontend }.before(Router::new().route("/b/c", get(async || "the rest")))
     }
 
     async fn call(path: &str, timeout: Option<&str>, message: Body) -> (String, String) {
