@@ -20,8 +20,11 @@ async fn change(ctx: &CallContext, command: UserCommand) -> Result<ResponseHeade
     Ok(write(ctx, Command::Account(command)).await?.1)
 }
 
-async fn read(ctx: &CallContext) -> Result<Arc<State>> {
-    Ok(ctx.frontend.cluster.read(Consistency::Linearizable).await?)
+/// Returns the current state, if the caller has the permission in it.
+async fn read(ctx: &CallContext, need: RequiredPermission<'_>) -> Result<Arc<State>> {
+    let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
+    ctx.may(&state, need)?;
+    Ok(state)
 }
 
 pub(super) async fn enable(ctx: CallContext, _: AuthEnableRequest) -> Result<AuthEnableResponse> {
@@ -38,8 +41,7 @@ pub(super) async fn disable(
 }
 
 pub(super) async fn status(ctx: CallContext, _: AuthStatusRequest) -> Result<AuthStatusResponse> {
-    let state = read(&ctx).await?;
-    ctx.may(&state, RequiredPermission::User)?;
+    let state = read(&ctx, RequiredPermission::User).await?;
     let accounts = state.accounts();
     Ok(AuthStatusResponse {
         header: Some(header(&ctx.frontend, &state)),
@@ -118,8 +120,7 @@ pub(super) async fn user(
     ctx: CallContext,
     request: AuthUserGetRequest,
 ) -> Result<AuthUserGetResponse> {
-    let state = read(&ctx).await?;
-    ctx.may(&state, RequiredPermission::Oneself(&request.name))?;
+    let state = read(&ctx, RequiredPermission::Oneself(&request.name)).await?;
     let user = state.accounts().user(&request.name);
     let User { roles, .. } = user.ok_or(UserError::NoUser)?.as_ref();
     let roles = roles.iter().map(ToString::to_string).collect();
@@ -130,8 +131,7 @@ pub(super) async fn users(
     ctx: CallContext,
     _: AuthUserListRequest,
 ) -> Result<AuthUserListResponse> {
-    let state = read(&ctx).await?;
-    ctx.may(&state, RequiredPermission::Root)?;
+    let state = read(&ctx, RequiredPermission::Root).await?;
     let users = state.accounts().users().map(|(name, _)| name.to_string()).collect();
     Ok(AuthUserListResponse { header: Some(header(&ctx.frontend, &state)), users })
 }
@@ -157,8 +157,7 @@ pub(super) async fn role(
     ctx: CallContext,
     request: AuthRoleGetRequest,
 ) -> Result<AuthRoleGetResponse> {
-    let state = read(&ctx).await?;
-    ctx.may(&state, RequiredPermission::RoleOf(&request.role))?;
+    let state = read(&ctx, RequiredPermission::RoleOf(&request.role)).await?;
     let role = state.accounts().role(&request.role);
     let Role { permissions } = role.ok_or(UserError::NoRole)?.as_ref();
     let perm = permissions.iter().map(|permission| authpb::Permission {
@@ -178,8 +177,7 @@ pub(super) async fn roles(
     ctx: CallContext,
     _: AuthRoleListRequest,
 ) -> Result<AuthRoleListResponse> {
-    let state = read(&ctx).await?;
-    ctx.may(&state, RequiredPermission::Root)?;
+    let state = read(&ctx, RequiredPermission::Root).await?;
     let roles = state.accounts().roles().map(|(name, _)| name.to_string()).collect();
     Ok(AuthRoleListResponse { header: Some(header(&ctx.frontend, &state)), roles })
 }

@@ -55,9 +55,13 @@ impl EtcdError {
         EtcdError::new(Code::InvalidArgument, message)
     }
 
-    /// Returns the error of a client stream that broke off.
-    pub fn cut(why: &str) -> EtcdError {
-        EtcdError::new(Code::Unavailable, why)
+    pub fn unavailable(message: impl Into<String>) -> EtcdError {
+        EtcdError::new(Code::Unavailable, message)
+    }
+
+    /// Returns the error for a failed precondition.
+    pub fn precondition(message: impl Into<String>) -> EtcdError {
+        EtcdError::new(Code::FailedPrecondition, message)
     }
 
     pub fn too_large() -> EtcdError {
@@ -82,7 +86,7 @@ impl EtcdError {
             }
             (BodyError::Busy(_), _) => EtcdError::new(Code::ResourceExhausted, error.to_string()),
             (BodyError::Slow(_), _) | (BodyError::Broken(_), Protocol::Grpc) => {
-                EtcdError::cut(&error.to_string())
+                EtcdError::unavailable(error.to_string())
             }
             (BodyError::Broken(_), Protocol::Gateway) => EtcdError::invalid(error.to_string()),
         }
@@ -101,11 +105,11 @@ impl EtcdError {
     }
 
     pub fn stopped() -> EtcdError {
-        EtcdError::new(Code::Unavailable, "etcdserver: server stopped")
+        EtcdError::unavailable("etcdserver: server stopped")
     }
 
     pub fn no_leader() -> EtcdError {
-        EtcdError::new(Code::Unavailable, "etcdserver: no leader")
+        EtcdError::unavailable("etcdserver: no leader")
     }
 
     pub fn no_space() -> EtcdError {
@@ -186,7 +190,7 @@ impl From<ReadError> for EtcdError {
             ReadError::Outdated(why) => why,
             ReadError::Stopped(_) => "server stopped".to_owned(),
         };
-        EtcdError::new(Code::Unavailable, format!("etcdserver: {text}"))
+        EtcdError::unavailable(format!("etcdserver: {text}"))
     }
 }
 
@@ -201,10 +205,9 @@ impl From<ExportError> for EtcdError {
         match error {
             ExportError::Read(error) => error.into(),
             ExportError::Refused(refusal) => refusal.into(),
-            ExportError::Broken(why) => EtcdError::new(
-                Code::Unavailable,
-                format!("etcdserver: the backup was interrupted: {why}"),
-            ),
+            ExportError::Broken(why) => {
+                EtcdError::unavailable(format!("etcdserver: the backup was interrupted: {why}"))
+            }
         }
     }
 }
@@ -219,9 +222,7 @@ impl From<ProposeError> for EtcdError {
             ProposeError::TooLarge { .. } => EtcdError::too_large(),
             ProposeError::NoSpace => EtcdError::no_space(),
             // etcd's text for an unknown outcome.
-            ProposeError::Unknown(_) => {
-                EtcdError::new(Code::Unavailable, "etcdserver: request timed out")
-            }
+            ProposeError::Unknown(_) => EtcdError::unavailable("etcdserver: request timed out"),
             ProposeError::Stopped(_) => EtcdError::stopped(),
         }
     }
@@ -240,7 +241,7 @@ impl From<CommandRejected> for EtcdError {
                 EtcdError::new(Code::NotFound, "etcdserver: requested lease not found")
             }
             CommandRejected::LeaseExists(_) => {
-                EtcdError::new(Code::FailedPrecondition, "etcdserver: lease already exists")
+                EtcdError::precondition("etcdserver: lease already exists")
             }
             CommandRejected::Compacted { .. } => EtcdError::new(
                 Code::OutOfRange,
@@ -262,9 +263,7 @@ impl From<CommandRejected> for EtcdError {
             CommandRejected::Denied(denied) => denied.into(),
             CommandRejected::Account(error) => error.into(),
             // An edge has no history: any server can answer.
-            CommandRejected::NoHistory => {
-                EtcdError::new(Code::FailedPrecondition, "etcdserver: not capable")
-            }
+            CommandRejected::NoHistory => EtcdError::precondition("etcdserver: not capable"),
             other => EtcdError::new(Code::Unknown, other.to_string()),
         }
     }
@@ -309,17 +308,16 @@ impl From<UserError> for EtcdError {
             UserError::RoleNotGranted => "role is not granted to the user",
             UserError::PermissionNotGranted => "permission is not granted to the role",
         };
-        EtcdError::new(Code::FailedPrecondition, format!("etcdserver: {text}"))
+        EtcdError::precondition(format!("etcdserver: {text}"))
     }
 }
 
 impl From<LoginError> for EtcdError {
     fn from(error: LoginError) -> EtcdError {
         match error {
-            LoginError::NotEnabled => EtcdError::new(
-                Code::FailedPrecondition,
-                "etcdserver: authentication is not enabled",
-            ),
+            LoginError::NotEnabled => {
+                EtcdError::precondition("etcdserver: authentication is not enabled")
+            }
             LoginError::Wrong => {
                 EtcdError::invalid("etcdserver: authentication failed, invalid user ID or password")
             }

@@ -163,7 +163,7 @@ fn etcd_error(call: Call, error: ForwardError) -> EtcdError {
 
 /// Returns etcd's error for a request whose outcome is unknown.
 fn connection_lost() -> EtcdError {
-    EtcdError::cut("etcdserver: request timed out, possibly due to connection lost")
+    EtcdError::unavailable("etcdserver: request timed out, possibly due to connection lost")
 }
 
 /// Ends a forwarded gRPC response that breaks off with a status that makes clients retry.

@@ -26,7 +26,7 @@ impl FrameReader {
     pub async fn fill(&mut self) -> Result<bool> {
         while self.unread.is_empty() {
             let Some(frame) = self.frames.next().await else { return Ok(false) };
-            self.unread = frame.map_err(|error| EtcdError::cut(&error.to_string()))?;
+            self.unread = frame.map_err(|error| EtcdError::unavailable(error.to_string()))?;
         }
         Ok(true)
     }

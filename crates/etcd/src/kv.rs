@@ -258,7 +258,7 @@ fn held_range(state: &State, serializable: bool, query: &RangeQuery) -> Result<R
     if !serializable || query.revision > 0 {
         return Err(EtcdError::no_leader());
     }
-    let not_held = |why| EtcdError::new(Code::Unavailable, format!("etcdserver: no leader: {why}"));
+    let not_held = |why| EtcdError::unavailable(format!("etcdserver: no leader: {why}"));
     state.holds_range(&query.range).map_err(not_held)?;
     Ok(state.range(query)?)
 }
@@ -276,12 +276,7 @@ pub(super) fn range_response(
     }
 }
 
-/// Has the leader apply a command. A rejected command is an error.
-pub(super) async fn propose(ctx: &CallContext, command: Command) -> Result<Outcome> {
-    Ok(write(ctx, command).await?.0)
-}
-
-/// Has the leader apply a command, and returns the response header as well. Its revision is that
+/// Has the leader apply a command. A rejected command is an error. The header has the revision
 /// right after the command: a client that watches from there misses no concurrent write.
 pub(super) async fn write(
     ctx: &CallContext,

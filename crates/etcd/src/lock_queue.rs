@@ -33,7 +33,7 @@ use remora_state::{
 
 use super::auth_interceptor::CallContext;
 use super::error::{Code, EtcdError, Result};
-use super::kv::{propose, unexpected};
+use super::kv::{self, unexpected};
 use super::lease;
 
 /// TTL of a lease that is granted to a caller without one.
@@ -230,7 +230,7 @@ async fn enter(
         success: vec![put(&key, &value, lease)],
         failure: Vec::new(),
     };
-    match propose(&ctx, Command::EtcdTxn(txn)).await? {
+    match kv::write(&ctx, Command::EtcdTxn(txn)).await?.0 {
         Outcome::Txn { done, revision } if done.succeeded => {
             let (created, entered) =
                 found.map_or((revision, revision), |row| (row.create, revision - 1));
@@ -315,7 +315,7 @@ impl Drop for WaiterGuard {
                 (Ok(Some(entry)), _) => withdraw(&ctx, &prefix, &entry).await,
                 (Err(_), Some(lease)) => {
                     // If this fails too, the lease expires: nobody renews it.
-                    let _ = propose(&ctx, Command::LeaseRevoke(lease)).await;
+                    let _ = kv::write(&ctx, Command::LeaseRevoke(lease)).await;
                 }
                 // After an unknown outcome, an entry may as well be that of a retry. As in etcd, it
                 // stays until it is unlocked or its lease ends.
@@ -330,7 +330,7 @@ async fn withdraw(ctx: &CallContext, prefix: &Key, entry: &QueueEntry) {
     let cluster = &ctx.frontend.cluster;
     for _ in 0..LEAVE_ATTEMPTS {
         let Some(command) = withdrawal(&cluster.snapshot(), prefix, entry) else { return };
-        if let Err(error) = propose(ctx, command).await {
+        if let Err(error) = kv::write(ctx, command).await {
             tracing::debug!(%error, "cannot delete a waiter's key");
         }
         let modified = cluster.snapshot().key(&entry.key).map(|row| row.modified);

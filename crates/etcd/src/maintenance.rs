@@ -4,7 +4,7 @@ mod downgrade;
 mod snapshot;
 
 use remora_access::RequiredPermission;
-use remora_cluster::{AdminError, AdminRequest, ClusterStatus, Consistency, RaftRole};
+use remora_cluster::{AdminError, AdminRequest, Consistency, RaftRole};
 use remora_state::{Alarm, AlarmKind, Command, Outcome, SnapshotScope, State};
 
 use remora_etcd_proto::alarm_request::AlarmAction;
@@ -14,11 +14,11 @@ use remora_etcd_proto::{
     MoveLeaderResponse, StatusRequest, StatusResponse,
 };
 
+use super::ETCD_VERSION;
 use super::auth_interceptor::CallContext;
-use super::error::{Code, EtcdError, Result};
+use super::error::{EtcdError, Result};
 use super::kv::{count, header, header_at, header_now, unexpected, write};
 use super::members::{id_of, member_of};
-use super::{ETCD_VERSION, EtcdContext};
 
 pub(super) use downgrade::{downgrade, without_action};
 pub(super) use snapshot::snapshot;
@@ -75,39 +75,26 @@ pub(super) async fn alarm(ctx: CallContext, request: AlarmRequest) -> Result<Ala
     Ok(AlarmResponse { header: Some(header), alarms })
 }
 
-/// Returns the error for an admin request to an edge: only a server can handle it, and the text
-/// names the servers.
-pub(super) fn needs_server(error: AdminError) -> EtcdError {
-    EtcdError::new(Code::FailedPrecondition, format!("etcdserver: not capable: {error}"))
-}
-
 /// Returns the status of this agent only, also on an edge.
 pub(super) async fn status(ctx: CallContext, _: StatusRequest) -> Result<StatusResponse> {
     let frontend = &ctx.frontend;
     let state = frontend.cluster.read(Consistency::Local).await?;
-    Ok(status_response(frontend, &state, &frontend.cluster.cluster_status()))
-}
-
-fn status_response(
-    frontend: &EtcdContext,
-    state: &State,
-    cluster_status: &ClusterStatus,
-) -> StatusResponse {
+    let cluster_status = frontend.cluster.cluster_status();
     let mut errors = Vec::new();
     if cluster_status.leader.is_none() {
         errors.push("etcdserver: no leader".to_owned());
     }
     errors.extend(state.alarms().map(|alarm| {
         // The space at the end is etcd's.
-        format!("memberID:{} alarm:{} ", id_of(state, alarm.member), alarm.kind.as_str())
+        format!("memberID:{} alarm:{} ", id_of(&state, alarm.member), alarm.kind.as_str())
     }));
     // All allocated space is in use.
     let size = count(state.size());
-    StatusResponse {
-        header: Some(header(frontend, state)),
+    Ok(StatusResponse {
+        header: Some(header(frontend, &state)),
         version: ETCD_VERSION.to_owned(),
         db_size: size,
-        leader: cluster_status.leader.map_or(0, |leader| id_of(state, leader)),
+        leader: cluster_status.leader.map_or(0, |leader| id_of(&state, leader)),
         raft_index: cluster_status.committed.max(state.applied().index),
         raft_term: cluster_status.term,
         raft_applied_index: state.applied().index,
@@ -117,7 +104,7 @@ fn status_response(
         storage_version: ETCD_VERSION.to_owned(),
         db_size_quota: count(state.identity().settings.quota),
         downgrade_info: Some(DowngradeInfo::default()),
-    }
+    })
 }
 
 /// Does nothing: deletions and compactions free their space at once.
@@ -160,27 +147,25 @@ pub(super) async fn move_leader(
     ctx: CallContext,
     request: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse> {
-    let failed_precondition = |text| EtcdError::new(Code::FailedPrecondition, text);
     let cluster = &ctx.frontend.cluster;
     let to = member_of(&cluster.snapshot(), request.target_id);
     let cluster_status = cluster.cluster_status();
     if cluster_status.leader != Some(cluster_status.id) {
-        return Err(failed_precondition("etcdserver: not leader"));
+        return Err(EtcdError::precondition("etcdserver: not leader"));
     }
     if to == cluster_status.id {
         return Ok(MoveLeaderResponse { header: None });
     }
     if !cluster_status.voters.contains(&to) {
-        return Err(failed_precondition("etcdserver: bad leader transferee"));
+        return Err(EtcdError::precondition("etcdserver: bad leader transferee"));
     }
     match cluster.admin_request(AdminRequest::TransferLeader(Some(to))).await {
         Ok(()) => Ok(MoveLeaderResponse { header: None }),
         Err(AdminError::Refused(_)) => {
-            Err(failed_precondition("etcdserver: bad leader transferee"))
+            Err(EtcdError::precondition("etcdserver: bad leader transferee"))
         }
         Err(AdminError::Propose(error)) => Err(error.into()),
-        Err(_) => Err(EtcdError::new(
-            Code::Unavailable,
+        Err(_) => Err(EtcdError::unavailable(
             "etcdserver: request timed out, leader transfer took too long",
         )),
     }

@@ -24,7 +24,6 @@ use super::EtcdContext;
 use super::auth_interceptor::{CallContext, LoopbackUrl};
 use super::error::{Code, EtcdError, Result};
 use super::kv::header_at;
-use super::maintenance::needs_server;
 
 /// Returns the member id for etcd's clients. The ids of agents are small numbers, which
 /// `remora servers` prints in decimal and etcdctl reads as hex: `10` would be server 16. An id as
@@ -83,10 +82,6 @@ fn member_list(frontend: &EtcdContext, state: &State) -> (Option<ResponseHeader>
     (Some(header_at(frontend, state, 0)), members.collect())
 }
 
-fn failed_precondition(text: impl Into<String>) -> EtcdError {
-    EtcdError::new(Code::FailedPrecondition, text)
-}
-
 fn not_found() -> EtcdError {
     EtcdError::new(Code::NotFound, "etcdserver: member not found")
 }
@@ -126,7 +121,7 @@ fn check_peer_urls<'a>(
     let addresses = addresses.ok_or_else(invalid)?;
     let mut others = state.servers().filter(|server| Some(server.id) != owner);
     if others.any(|server| addresses.contains(&server.peer_addr.to_string().as_str())) {
-        return Err(failed_precondition("etcdserver: Peer URLs already exists"));
+        return Err(EtcdError::precondition("etcdserver: Peer URLs already exists"));
     }
     urls.first().and_then(|url| host_and_port(url)).ok_or_else(invalid)
 }
@@ -188,7 +183,10 @@ async fn admin_request(
         _ => frontend.cluster.admin_request(operation).await,
     };
     done.map_err(|error| match error {
-        AdminError::NotServer(_) => needs_server(error),
+        // Only a server can handle the request. The text lists the servers.
+        AdminError::NotServer(_) => {
+            EtcdError::precondition(format!("etcdserver: not capable: {error}"))
+        }
         AdminError::NoAgent(_) => not_found(),
         AdminError::Refused(why) => {
             tracing::warn!(?operation, why, "admin request rejected");
@@ -197,7 +195,7 @@ async fn admin_request(
         AdminError::Propose(error) => error.into(),
         AdminError::Failed(why) => {
             tracing::warn!(?operation, why, "admin request failed");
-            EtcdError::new(Code::Unavailable, "etcdserver: unhealthy cluster")
+            EtcdError::unavailable("etcdserver: unhealthy cluster")
         }
     })
 }
@@ -226,7 +224,7 @@ pub(super) async fn promote(
     let frontend = &ctx.frontend;
     let not_in_sync = || {
         let text = "etcdserver: can only promote a learner member which is in sync with leader";
-        failed_precondition(text)
+        EtcdError::precondition(text)
     };
     let state = frontend.cluster.read(Consistency::Linearizable).await?;
     let is_provisional = provisional::is_provisional(id_mask(&state), request.id);
@@ -235,7 +233,7 @@ pub(super) async fn promote(
     };
     // The leader may have promoted a new server already, which the tool that added it can't know.
     if !is_provisional && frontend.cluster.cluster_status().voters.contains(&id) {
-        return Err(failed_precondition("etcdserver: can only promote a learner member"));
+        return Err(EtcdError::precondition("etcdserver: can only promote a learner member"));
     }
     admin_request(frontend, AdminRequest::Promote(id), not_in_sync).await?;
     let (header, members) = member_list(frontend, &frontend.cluster.snapshot());

@@ -1,7 +1,5 @@
 //! Metrics of etcd's API, under etcd's names.
 
-use std::sync::atomic::AtomicI64;
-
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 
@@ -31,9 +29,7 @@ pub struct EtcdMetrics {
 impl EtcdMetrics {
     pub(super) fn new(metrics: &Metrics) -> EtcdMetrics {
         let count = |name, help| metrics.register_unprefixed(name, help, Counter::default());
-        let gauge = |name, help| {
-            metrics.register_unprefixed(name, help, Gauge::<i64, AtomicI64>::default())
-        };
+        let gauge = |name, help| metrics.register_unprefixed(name, help, Gauge::default());
         EtcdMetrics {
             ranges: count("etcd_mvcc_range", "Ranges that this agent has read for clients"),
             puts: count("etcd_mvcc_put", "Put requests from this agent's clients"),

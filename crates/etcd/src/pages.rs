@@ -1,15 +1,11 @@
 //! `RangeStream` of etcd 3.7: a range response in pieces.
 
-use std::iter::Peekable;
-use std::sync::Arc;
-use std::vec::IntoIter;
-
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 
 use remora_model::limits;
-use remora_state::{Key, KeyRow, RangeQuery, SortBy};
+use remora_state::{RangeQuery, SortBy};
 
-use remora_etcd_proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
+use remora_etcd_proto::{RangeRequest, RangeResponse, RangeStreamResponse};
 
 use super::auth_interceptor::CallContext;
 use super::error::{Code, EtcdError, Result};
@@ -49,7 +45,7 @@ async fn begin(ctx: CallContext, request: RangeRequest) -> Result<Answers> {
         }
     };
     let last = last(result.more, result.count);
-    Ok(pieces(result.rows, request.keys_only, last).map(Ok).boxed())
+    Ok(pieces(result.rows, request.keys_only, last))
 }
 
 /// Fetches each page only when the client has read the one before. A page is one piece, so that the
@@ -96,33 +92,22 @@ fn supported(request: &RangeRequest) -> Result<()> {
     Ok(())
 }
 
-fn pieces(
-    rows: Rows,
-    keys_only: bool,
-    last: RangeResponse,
-) -> impl stream::Stream<Item = RangeStreamResponse> {
-    let begun = Some((rows.into_iter().peekable(), last));
-    stream::unfold(begun, move |rest| async move {
-        let (mut rows, last) = rest?;
-        let kvs = piece(&mut rows, keys_only);
-        let streamed = |answer| RangeStreamResponse { range_response: Some(answer) };
-        Some(match rows.peek() {
-            Some(_) => (streamed(RangeResponse { kvs, ..Default::default() }), Some((rows, last))),
-            None => (streamed(RangeResponse { kvs, ..last }), None),
-        })
-    })
-}
-
-fn piece(rows: &mut Peekable<IntoIter<(Key, Arc<KeyRow>)>>, keys_only: bool) -> Vec<KeyValue> {
-    let (mut kvs, mut size) = (Vec::new(), 0);
-    while size < PIECE
-        && let Some((key, row)) = rows.next()
-    {
-        let kv = key_value(&key, &row, keys_only);
-        size += kv.key.len() + kv.value.len();
-        kvs.push(kv);
-    }
-    kvs
+fn pieces(rows: Rows, keys_only: bool, last: RangeResponse) -> Answers {
+    let mut rows = rows.into_iter();
+    let mut last = Some(last);
+    let pieces = std::iter::from_fn(move || {
+        let (mut kvs, mut size) = (Vec::new(), 0);
+        while size < PIECE
+            && let Some((key, row)) = rows.next()
+        {
+            let kv = key_value(&key, &row, keys_only);
+            size += kv.key.len() + kv.value.len();
+            kvs.push(kv);
+        }
+        let end = if rows.as_slice().is_empty() { last.take()? } else { RangeResponse::default() };
+        Some(Ok(RangeStreamResponse { range_response: Some(RangeResponse { kvs, ..end }) }))
+    });
+    stream::iter(pieces).boxed()
 }
 
 #[cfg(test)]

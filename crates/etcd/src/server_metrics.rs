@@ -6,6 +6,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use remora_cluster::{Cluster, RaftRole};
 use remora_telemetry::{Labels, Metrics, Reading, Value};
 
+use super::kv::count;
 use super::{ETCD_VERSION, EtcdMetrics};
 
 /// Registers the metrics. Most of them are read when they are scraped; the returned ones are
@@ -25,7 +26,6 @@ fn readings(cluster: &Cluster) -> Vec<Reading> {
     let (state, cluster_status) = (cluster.snapshot(), cluster.cluster_status());
     let applied = state.applied().index;
     let gauge = |name, help, value| Reading { name, help, value: Value::Gauge(value) };
-    let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let mut readings = vec![
         gauge(
             "etcd_server_has_leader",
@@ -45,19 +45,19 @@ fn readings(cluster: &Cluster) -> Vec<Reading> {
         gauge(
             "etcd_server_quota_backend_bytes",
             "Quota for keys and leases in bytes",
-            number(state.identity().settings.quota),
+            count(state.identity().settings.quota),
         ),
         gauge(
             "etcd_mvcc_db_total_size_in_bytes",
             "Size of keys, their history and leases in bytes",
-            number(state.size()),
+            count(state.size()),
         ),
         gauge(
             "etcd_mvcc_db_total_size_in_use_in_bytes",
             "Size of keys, their history and leases in use in bytes",
-            number(state.size()),
+            count(state.size()),
         ),
-        gauge("etcd_debugging_mvcc_keys_total", "Number of keys", number(state.key_count() as u64)),
+        gauge("etcd_debugging_mvcc_keys_total", "Number of keys", count(state.key_count() as u64)),
         gauge(
             "etcd_debugging_mvcc_current_revision",
             "Current revision on this agent",

@@ -145,9 +145,10 @@ fn distinct(ops: &[RequestOp]) -> Result<Writes> {
 impl Writes {
     /// Returns an error if one of the keys is put or deleted.
     fn are_free<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Result<()> {
-        let mut keys = keys.into_iter();
-        let taken = keys.any(|key| self.puts.contains(key) || self.is_deleted(key));
-        if taken { Err(duplicate()) } else { Ok(()) }
+        if keys.into_iter().any(|key| self.puts.contains(key) || self.is_deleted(key)) {
+            return Err(EtcdError::invalid("etcdserver: duplicate key given in txn request"));
+        }
+        Ok(())
     }
 
     /// Adds a deletion. Its end is compared literally: a zero byte, which elsewhere means all keys
@@ -178,10 +179,6 @@ impl Writes {
     fn is_deleted(&self, key: &Key) -> bool {
         self.deletions.range::<Key, _>(..=key).next_back().is_some_and(|(_, end)| key < end)
     }
-}
-
-fn duplicate() -> EtcdError {
-    EtcdError::invalid("etcdserver: duplicate key given in txn request")
 }
 
 /// Returns whether all ranges may be stale.

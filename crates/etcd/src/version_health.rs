@@ -16,19 +16,13 @@ use super::{ETCD_VERSION, EtcdContext};
 /// A header that Go's errors have, so that browsers don't interpret the text as a page.
 const NOSNIFF: (HeaderName, &str) = (X_CONTENT_TYPE_OPTIONS, "nosniff");
 
-pub async fn version(
-    State(frontend): State<Arc<EtcdContext>>,
-    request: Request<Body>,
-) -> Response<Body> {
-    let response = match method_error(request.method()) {
-        Some(response) => response,
-        None => {
-            let body = format!(
-                r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{ETCD_VERSION}","storage":"{ETCD_VERSION}"}}"#
-            );
-            ([(CONTENT_TYPE, "application/json")], body).into_response()
-        }
-    };
+pub async fn version(State(frontend): State<Arc<EtcdContext>>, method: Method) -> Response<Body> {
+    let response = method_error(&method).unwrap_or_else(|| {
+        let body = format!(
+            r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{ETCD_VERSION}","storage":"{ETCD_VERSION}"}}"#
+        );
+        ([(CONTENT_TYPE, "application/json")], body).into_response()
+    });
     frontend.requests.count("etcd", response.status());
     response
 }

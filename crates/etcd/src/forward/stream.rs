@@ -170,7 +170,7 @@ impl<S: Resumable> ForwardedStream<S> {
         if !head.status.is_success() {
             // Not a lost connection: the same server would refuse each attempt to resume.
             let message = format!("the server has refused the stream with HTTP {}", head.status);
-            return Err(EtcdError::new(Code::Unavailable, message));
+            return Err(EtcdError::unavailable(message));
         }
         self.upstream =
             Some(Upstream { requests: sender, responses: body, opened: Instant::now() });

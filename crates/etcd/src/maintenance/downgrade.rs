@@ -10,11 +10,7 @@ pub(crate) async fn downgrade(
     _: CallContext,
     request: DowngradeRequest,
 ) -> Result<DowngradeResponse> {
-    Err(refused(&request))
-}
-
-pub(super) fn refused(request: &DowngradeRequest) -> EtcdError {
-    match DowngradeAction::try_from(request.action) {
+    Err(match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
             EtcdError::invalid(match is_version(&request.version) {
                 true => "etcdserver: invalid downgrade target version",
@@ -22,10 +18,10 @@ pub(super) fn refused(request: &DowngradeRequest) -> EtcdError {
             })
         }
         Ok(DowngradeAction::Cancel) => {
-            EtcdError::new(Code::FailedPrecondition, "etcdserver: no inflight downgrade job")
+            EtcdError::precondition("etcdserver: no inflight downgrade job")
         }
         Err(_) => unknown(),
-    }
+    })
 }
 
 fn unknown() -> EtcdError {

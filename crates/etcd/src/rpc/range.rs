@@ -16,7 +16,7 @@ use remora_state::KeyRow;
 
 use super::response_body::{self, append_prefix, encode};
 use crate::auth_interceptor::CallContext;
-use crate::error::{Code, EtcdError, Result};
+use crate::error::{EtcdError, Result};
 use crate::kv::{self, Found};
 
 /// The numbers of the fields `RangeResponse.kvs` and `KeyValue.value`.
@@ -59,7 +59,7 @@ fn before_value(page: &RangeResponse, mut kv: KeyValue) -> Result<Bytes> {
 fn chunks(row: Weak<KeyRow>, len: usize) -> impl Iterator<Item = Result<Bytes>> {
     (0..len).step_by(limits::RESPONSE_CHUNK).map(move |start| {
         let why = "etcdserver: the version was removed while it was being sent";
-        let row = row.upgrade().ok_or_else(|| EtcdError::new(Code::Unavailable, why))?;
+        let row = row.upgrade().ok_or_else(|| EtcdError::unavailable(why))?;
         Ok(Bytes::copy_from_slice(&row.value[start..len.min(start + limits::RESPONSE_CHUNK)]))
     })
 }
@@ -70,6 +70,7 @@ mod tests {
     use remora_model::LeaseId;
 
     use super::*;
+    use crate::error::Code;
 
     #[test]
     fn the_pieces_are_the_page_and_do_not_keep_its_value() {

@@ -61,7 +61,9 @@ impl RequestMessages {
             Ok(Some((decode(&message[..])?, messages)))
         });
         messages
-            .map(|message| message.map_err(|error: EtcdError| EtcdError::cut(&error.message)))
+            .map(|message| {
+                message.map_err(|error: EtcdError| EtcdError::unavailable(error.message))
+            })
             .boxed()
     }
 

@@ -159,7 +159,7 @@ mod tests {
     #[tokio::test]
     async fn small_messages_share_a_frame_and_an_error_ends_the_stream() {
         let message = |len| Ok(Bytes::from(vec![0; len]));
-        let error = Err(EtcdError::cut("gone"));
+        let error = Err(EtcdError::unavailable("gone"));
         let messages = [message(5), message(6), message(COALESCED), message(7), error, message(8)];
         let mut body = streamed(stream::iter(messages).boxed()).into_body();
         let mut next = async || body.frame().await.map(Result::unwrap);
