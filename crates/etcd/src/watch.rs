@@ -84,7 +84,7 @@ pub(super) fn broadcasts(
     ctx: CallContext,
     requests: Requests,
 ) -> BoxStream<'static, Result<Broadcast>> {
-    let (out, answers) = mpsc::channel(RESPONSE_BUFFER);
+    let (out, mut answers) = mpsc::channel(RESPONSE_BUFFER);
     let work = async move {
         let ending = ctx.frontend.context.shutdown.clone();
         let counts = ctx.frontend.counts.clone();
@@ -100,9 +100,7 @@ pub(super) fn broadcasts(
             }
         }
     };
-    let answers = stream::unfold(answers, |mut answers| async {
-        answers.recv().await.map(|answer| (answer, answers))
-    });
+    let answers = stream::poll_fn(move |cx| answers.poll_recv(cx));
     // The work is polled together with the responses, so that it ends with them.
     let work = stream::once(work).filter_map(|()| async { None });
     // It is polled first, so that a response does not wait in the queue, where no budget counts it.
@@ -303,7 +301,7 @@ impl WatchStream {
         };
         self.ctx.frontend.far_starts.observe(request.start_revision, header.revision);
         let header = Some(header);
-        let watch = self.ctx.frontend.cluster.watch([watcher.topic()]);
+        let watch = self.ctx.frontend.cluster.watch([Topic::Range(range)]);
         let group = self.groups.add(id, watcher, watch, permit);
         self.send(WatchResponse { header, created: true, ..Default::default() }, &[id]).await?;
         if request.start_revision > 0 {
@@ -336,7 +334,8 @@ impl WatchStream {
                 Next::NeedsServer => {
                     watcher.fetching_history = true;
                     let (frontend, share) = (self.ctx.frontend.clone(), self.fetches.clone());
-                    self.wakes.push(Box::pin(fetch_history(frontend, share, id, watcher.query())));
+                    let query = watcher.query.clone();
+                    self.wakes.push(Box::pin(fetch_history(frontend, share, id, query)));
                     return Ok(());
                 }
                 next => {
@@ -368,15 +367,9 @@ impl WatchStream {
             }
             Next::Compacted(compact_revision) => {
                 let watch_ids = self.groups.remove(id);
+                let mut canceled = WatchResponse { canceled: true, compact_revision, ..self.now() };
                 // The header has no revision, as in etcd.
-                let frontend = &self.ctx.frontend;
-                let header = Some(header_at(frontend, &frontend.cluster.snapshot(), 0));
-                let canceled = WatchResponse {
-                    header,
-                    canceled: true,
-                    compact_revision,
-                    ..Default::default()
-                };
+                canceled.header.get_or_insert_default().revision = 0;
                 self.send(canceled, &watch_ids).await
             }
         }
@@ -398,11 +391,12 @@ impl WatchStream {
     /// Removes a group and cancels its watches if the caller may no longer read their keys.
     async fn cancel_if_denied(&mut self, id: GroupId) -> Result<(), End> {
         let Some(Group { watcher, watch_ids, .. }) = self.groups.get_mut(id) else { return Ok(()) };
-        let caller = &self.ctx.requester.caller;
-        let allowed = watcher.check_permission(caller, &self.ctx.frontend.cluster.snapshot());
-        let Err(refused) = allowed else { return Ok(()) };
-        let range = watcher.query().range;
-        self.ctx.audit(|entry| watch_ids.iter().for_each(|_| audit_watch(entry, &range, false)));
+        let range = &watcher.query.range;
+        let read = RequiredPermission::Read(range);
+        let allowed =
+            self.ctx.frontend.cluster.snapshot().authorize(&self.ctx.requester.caller, read);
+        let Err(refused) = allowed.map_err(WatchRejected::Denied) else { return Ok(()) };
+        self.ctx.audit(|entry| watch_ids.iter().for_each(|_| audit_watch(entry, range, false)));
         let (watch_ids, cancel_reason) = (self.groups.remove(id), refused.reason());
         self.send(WatchResponse { canceled: true, cancel_reason, ..self.now() }, &watch_ids).await
     }
@@ -539,19 +533,19 @@ impl WatchStream {
 
 /// Splits events into pieces of at most `most` bytes, but of one event at least.
 fn fragments(events: Vec<Event>, most: usize) -> Vec<Vec<Event>> {
-    let mut pieces = vec![Vec::new()];
+    let mut pieces = Vec::new();
+    let mut piece = Vec::new();
     let mut size = 0;
     for event in events {
         let len = event.encoded_len();
         if size + len > most && size > 0 {
-            pieces.push(Vec::new());
+            pieces.push(std::mem::take(&mut piece));
             size = 0;
         }
         size += len;
-        if let Some(piece) = pieces.last_mut() {
-            piece.push(event);
-        }
+        piece.push(event);
     }
+    pieces.push(piece);
     pieces
 }
 

@@ -73,9 +73,6 @@ async fn changed(
         if Some(status) != last {
             return Some(status);
         }
-        tokio::select! {
-            () = sleep(CHECK_INTERVAL) => {}
-            () = frontend.context.shutdown.begun() => return None,
-        }
+        frontend.context.shutdown.or(sleep(CHECK_INTERVAL)).await?;
     }
 }

@@ -140,7 +140,7 @@ async fn a_servers_page_yields_no_event_beyond_the_state_that_authorizes_it() {
     let server = client.cluster.snapshot();
     let request = WatchCreateRequest { key: "a".into(), ..from(1) };
     let mut watcher = Watcher::new(&request, &lagging).unwrap();
-    let page = server.events(&watcher.query()).unwrap();
+    let page = server.events(&watcher.query).unwrap();
     assert_eq!(page.events.len(), 2);
     let (old, new) = (page.events[..1].to_vec(), page.events[1..].to_vec());
     assert_eq!(watcher.take(page, &lagging), Next::Events(old, lagging.revision()));

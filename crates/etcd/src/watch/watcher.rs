@@ -5,12 +5,12 @@
 
 use bytes::Bytes;
 
-use remora_access::{Caller, Denied, RequiredPermission};
+use remora_access::Denied;
 use remora_etcd_proto::{WatchCreateRequest, watch_create_request};
 use remora_http::max_response_size;
 use remora_lifecycle::memory::{Class, WATCH};
 use remora_model::{KeyRange, Revision, limits};
-use remora_state::{EventsPage, EventsQuery, HistoryEvent, RangeError, State, Topic};
+use remora_state::{EventsPage, EventsQuery, HistoryEvent, RangeError, State};
 
 /// A watch that is this many revisions behind counts as slow. It catches up in responses of many
 /// revisions, while other watches get a response for each.
@@ -28,7 +28,7 @@ pub(super) struct WatchKind {
 #[derive(Debug)]
 pub(super) struct Watcher {
     /// The query for the next events, from the first revision that wasn't sent.
-    query: EventsQuery,
+    pub query: EventsQuery,
     no_put: bool,
     no_delete: bool,
     pub fragment: bool,
@@ -168,18 +168,6 @@ impl Watcher {
         self.client_revision = self.client_revision.max(other.client_revision);
     }
 
-    /// Returns an error if the caller may not read its keys.
-    pub fn check_permission(&self, caller: &Caller, state: &State) -> Result<(), WatchRejected> {
-        state
-            .authorize(caller, RequiredPermission::Read(&self.query.range))
-            .map_err(WatchRejected::Denied)
-    }
-
-    /// Returns the topic that wakes the watch: its range, and nothing else.
-    pub fn topic(&self) -> Topic {
-        Topic::Range(self.query.range.clone())
-    }
-
     /// Returns whether it has read all revisions of the state.
     pub fn is_synced(&self, state: &State) -> bool {
         self.query.from > state.revision()
@@ -188,11 +176,6 @@ impl Watcher {
     /// Returns whether the client may be told that it has received everything up to `revision`.
     pub fn may_send_progress(&self, revision: Revision) -> bool {
         self.query.from > revision && self.client_revision <= revision
-    }
-
-    /// Returns the query for the next events.
-    pub fn query(&self) -> EventsQuery {
-        self.query.clone()
     }
 
     /// Skips the revisions up to `untouched`, which didn't change its range since the last check. A
