@@ -1,6 +1,5 @@
 //! Runs blocking work on other threads; in the simulation on the same one.
 
-use std::future::Future;
 use std::io;
 use std::thread::{Builder, JoinHandle};
 

@@ -1,7 +1,5 @@
 //! The signal to stop, handed down to every task.
 
-use std::future::Future;
-
 use tokio_util::sync::CancellationToken;
 
 /// A shutdown signal. Clones share it.

@@ -6,11 +6,16 @@ use std::{fmt, io};
 
 use nix::libc;
 use nix::sys::signal::Signal as Named;
-use serde::{Deserialize, Deserializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 /// A Unix signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Signal(i32);
+
+/// Encodes a signal as its number. The config has its name.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Signal")]
+pub(crate) struct SignalNumber(i32);
 
 impl Signal {
     pub const HUP: Signal = Signal(libc::SIGHUP);

@@ -1,6 +1,5 @@
 //! Named tasks; panics are logged.
 
-use std::future::Future;
 use std::time::Duration;
 
 use futures::future::BoxFuture;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::Signal;
+use crate::signal::{Signal, SignalNumber};
 
 /// The command to start. It is not on the keeper's command line, where a health check such as
 /// `pgrep -f nginx` would find it.
@@ -51,7 +51,7 @@ pub enum Scope {
 /// signal, too. Whatever remains after `grace` is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stop {
-    #[serde(with = "by_number")]
+    #[serde(with = "SignalNumber")]
     pub signal: Signal,
     pub scope: Scope,
     pub grace: Duration,
@@ -59,7 +59,7 @@ pub struct Stop {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
-    Signal(#[serde(with = "by_number")] Signal, Scope),
+    Signal(#[serde(with = "SignalNumber")] Signal, Scope),
     /// Ignored if a stop is in progress.
     Stop(Stop),
     /// Kills the tree after this time, unless it is killed earlier.
@@ -116,20 +116,5 @@ impl Inbox {
         let message = postcard::from_bytes(body).ok();
         self.0 = rest.to_vec();
         message
-    }
-}
-
-/// Encodes a signal as its number. The config has its name.
-mod by_number {
-    use serde::{Deserialize as _, Deserializer, Serializer};
-
-    use crate::Signal;
-
-    pub(super) fn serialize<S: Serializer>(signal: &Signal, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_i32(signal.number())
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Signal, D::Error> {
-        i32::deserialize(from).map(Signal::from_number)
     }
 }
