@@ -25,7 +25,7 @@ use remora_admin_api::{
 use remora_dns::QueryTotals;
 use remora_proxy::Traffic;
 
-use super::cluster::{ApiError, parse, respond};
+use super::cluster::{ApiError, Json, parse};
 use super::credentials::Reader;
 use super::request_body::RequestBody;
 use super::{AdminParts, AdminState, json, traffic};
@@ -91,21 +91,19 @@ async fn authorize_read(
     reader: Reader,
     mut request: Request<Body>,
     next: Next,
-) -> Response {
+) -> Result<Response, ApiError> {
     let caller = parts.caller(&reader.credential).await;
     request.extensions_mut().insert(caller.clone());
     let need =
         RequiredPermission::Rule(Resource::Agent, parts.cluster.name().as_str(), Level::Read);
-    match parts.cluster.snapshot().authorize(&caller, need) {
-        Ok(()) => next.run(request).await,
-        Err(denied) => respond::<()>(&parts, Err(denied.into())),
-    }
+    parts.cluster.snapshot().authorize(&caller, need)?;
+    Ok(next.run(request).await)
 }
 
-async fn files(parts: AdminState, caller: Extension<Caller>) -> Response {
+async fn files(parts: AdminState, caller: Extension<Caller>) -> Result<Json<Value>, ApiError> {
     let state = parts.cluster.snapshot();
-    let rights = state.authorizer_or_anonymous(&caller.0).map_err(ApiError::from);
-    respond(&parts, rights.map(|it| parts.frontends.files(&|kind, name| it.sees(kind, name))))
+    let rights = state.authorizer_or_anonymous(&caller.0)?;
+    Ok(Json(parts.frontends.files(&|kind, name| rights.sees(kind, name))))
 }
 
 async fn checks(parts: AdminState, caller: Extension<Caller>) -> Response {
@@ -115,37 +113,32 @@ async fn checks(parts: AdminState, caller: Extension<Caller>) -> Response {
         let row = state.check(&parts.cluster.name().folded(), id);
         rights.as_ref().zip(row).is_some_and(|(it, row)| state.is_own_check_visible(it, row))
     });
-    json(&parts, &rows)
+    json(&rows)
 }
 
 /// Responds with the SRV records of the service's instances that the caller may see.
 async fn dns(parts: AdminState, Path(service): Path<String>, reader: Reader) -> Response {
     let visibility = reader.visibility(&parts, &parts.cluster.snapshot()).await;
-    json(&parts, &parts.frontends.dns(&service, visibility))
+    json(&parts.frontends.dns(&service, visibility))
 }
 
-async fn eject(parts: AdminState, body: RequestBody) -> Response {
-    let done = || {
-        let EjectRequest { service, id, node, period } = parse(&body)?;
-        let instance = InstanceName { service, id, node };
-        let period = period.map_or(Ok(DEFAULT_EJECTION), |text| {
-            let parsed = humantime::parse_duration(&text).ok();
-            let allowed = parsed.filter(|period| (MIN_EJECTION..=MAX_EJECTION).contains(period));
-            allowed.ok_or_else(|| {
-                ApiError::Request(format!(
-                    "for: {text:?} is not a duration from 1s to 24h, such as 10m"
-                ))
-            })
-        })?;
-        parts.frontends.eject(&instance, period).map_err(ApiError::Conflict)
-    };
-    respond(&parts, done())
+async fn eject(parts: AdminState, body: RequestBody) -> Result<Json<()>, ApiError> {
+    let EjectRequest { service, id, node, period } = parse(&body)?;
+    let instance = InstanceName { service, id, node };
+    let period = period.map_or(Ok(DEFAULT_EJECTION), |text| {
+        let parsed = humantime::parse_duration(&text).ok();
+        let allowed = parsed.filter(|period| (MIN_EJECTION..=MAX_EJECTION).contains(period));
+        allowed.ok_or_else(|| {
+            ApiError::Request(format!(
+                "for: {text:?} is not a duration from 1s to 24h, such as 10m"
+            ))
+        })
+    })?;
+    parts.frontends.eject(&instance, period).map(Json).map_err(ApiError::Conflict)
 }
 
-async fn readmit(parts: AdminState, body: RequestBody) -> Response {
-    let done = parse(&body)
-        .and_then(|instance| parts.frontends.readmit(&instance).map_err(ApiError::Conflict));
-    respond(&parts, done)
+async fn readmit(parts: AdminState, body: RequestBody) -> Result<Json<()>, ApiError> {
+    parts.frontends.readmit(&parse(&body)?).map(Json).map_err(ApiError::Conflict)
 }
 
 #[derive(Deserialize)]
@@ -154,17 +147,16 @@ struct RenderRequest {
     file: String,
 }
 
-async fn render(parts: AdminState, body: RequestBody) -> Response {
-    let done =
-        parse(&body).and_then(|RenderRequest { file }| match parts.frontends.render(&file) {
-            true => Ok(()),
-            false => Err(ApiError::NotFound(format!("this agent does not write {file:?}"))),
-        });
-    respond(&parts, done)
+async fn render(parts: AdminState, body: RequestBody) -> Result<Json<()>, ApiError> {
+    let RenderRequest { file } = parse(&body)?;
+    if !parts.frontends.render(&file) {
+        return Err(ApiError::NotFound(format!("this agent does not write {file:?}")));
+    }
+    Ok(Json(()))
 }
 
 /// Takes this agent's instances out of service before their app stops.
-async fn drain(parts: AdminState) -> Response {
-    let drained = parts.frontends.drain().await.map_err(ApiError::Failed);
-    respond(&parts, drained.map(|confirmed| DrainResponse { confirmed }))
+async fn drain(parts: AdminState) -> Result<Json<DrainResponse>, ApiError> {
+    let confirmed = parts.frontends.drain().await.map_err(ApiError::Failed)?;
+    Ok(Json(DrainResponse { confirmed }))
 }

@@ -13,7 +13,7 @@ use remora_access::{ANONYMOUS, Caller, Denied, Level, RequiredPermission, Resour
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
 use remora_http::TrustedLocalClient;
 
-use super::cluster::{ApiError, respond};
+use super::cluster::ApiError;
 use super::credentials::TokenParam;
 use super::{AdminParts, AdminState, reject_forwarded};
 
@@ -93,7 +93,7 @@ async fn admit(
     let credential = token_param.credential(request.headers(), request.extensions());
     let default_token = parts.forwarder.default_token(request.extensions());
     let requester = authorize(parts, right, credential, default_token).await;
-    let requester = requester.map_err(|error| respond::<()>(parts, Err(error)))?;
+    let requester = requester.map_err(|why| why.into_response())?;
     request.extensions_mut().insert(requester);
     Ok(request)
 }

@@ -1,7 +1,6 @@
 //! `/status/caller`: who the caller is and what it may do, so that a client can tell "not
 //! permitted" from "empty". It depends on rules alone, and reveals nothing about what exists.
 
-use axum::response::Response;
 use bytes::Bytes;
 
 use remora_access::{Authorizer, Caller, Denied, Level, RequiredPermission, Resource};
@@ -9,7 +8,7 @@ use remora_admin_api::{CallerInfo, Permission};
 use remora_model::KeyRange;
 
 use super::AdminState;
-use super::cluster::{ApiError, parse, respond};
+use super::cluster::{ApiError, Json, parse};
 use super::credentials::Reader;
 use super::request_body::RequestBody;
 
@@ -18,11 +17,9 @@ const MAX_CHECKS: usize = 500;
 /// The resources whose lists are filtered by permissions.
 const LISTED: [Resource; 4] = [Resource::Service, Resource::Node, Resource::Key, Resource::Session];
 
-pub async fn describe(parts: AdminState, reader: Reader) -> Response {
-    let requester = parts.cluster.authenticate(&reader.credential).await;
-    let state = parts.cluster.snapshot();
-    let description = requester.map(|requester| description(&state, &requester.caller));
-    respond(&parts, description.map_err(ApiError::from))
+pub async fn describe(parts: AdminState, reader: Reader) -> Result<Json<CallerInfo>, ApiError> {
+    let requester = parts.cluster.authenticate(&reader.credential).await?;
+    Ok(Json(description(&parts.cluster.snapshot(), &requester.caller)))
 }
 
 fn description(state: &remora_state::State, caller: &Caller) -> CallerInfo {
@@ -50,23 +47,24 @@ fn is_for_admin_routes(permission: &Permission) -> bool {
 }
 
 /// Responds with one boolean for each permission in the body.
-pub async fn check(parts: AdminState, reader: Reader, body: RequestBody) -> Response {
-    let results = async {
-        let permissions: Vec<Permission> = parse(&body)?;
-        if permissions.len() > MAX_CHECKS {
-            return Err(ApiError::Request(format!("the body: at most {MAX_CHECKS} permissions")));
-        }
-        let requester = parts.cluster.authenticate(&reader.credential).await?;
-        let state = parts.cluster.snapshot();
-        let authorizer = state.authorizer_or_anonymous(&requester.caller)?;
-        let anonymous = state.authorizer_or_anonymous(&Caller::Nobody)?;
-        let results = permissions.iter().map(|permission| {
-            let is_anonymous = reader.has_default_token && is_for_admin_routes(permission);
-            is_allowed(if is_anonymous { &anonymous } else { &authorizer }, permission)
-        });
-        results.collect::<Result<Vec<bool>, ApiError>>()
-    };
-    respond(&parts, results.await)
+pub async fn check(
+    parts: AdminState,
+    reader: Reader,
+    body: RequestBody,
+) -> Result<Json<Vec<bool>>, ApiError> {
+    let permissions: Vec<Permission> = parse(&body)?;
+    if permissions.len() > MAX_CHECKS {
+        return Err(ApiError::Request(format!("the body: at most {MAX_CHECKS} permissions")));
+    }
+    let requester = parts.cluster.authenticate(&reader.credential).await?;
+    let state = parts.cluster.snapshot();
+    let authorizer = state.authorizer_or_anonymous(&requester.caller)?;
+    let anonymous = state.authorizer_or_anonymous(&Caller::Nobody)?;
+    let results = permissions.iter().map(|permission| {
+        let is_anonymous = reader.has_default_token && is_for_admin_routes(permission);
+        is_allowed(if is_anonymous { &anonymous } else { &authorizer }, permission)
+    });
+    results.collect::<Result<Vec<bool>, ApiError>>().map(Json)
 }
 
 fn is_allowed(authorizer: &Authorizer<'_>, permission: &Permission) -> Result<bool, ApiError> {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::middleware::{Next, from_fn_with_state};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, delete, get, post, put};
 use http::{Request, StatusCode};
 use serde::Serialize;
@@ -61,7 +61,7 @@ async fn refer_to_server(parts: AdminState, request: Request<Body>, next: Next) 
     response
 }
 
-/// Why an operator's request is rejected.
+/// Why an operator's request is rejected. The response is one line of text.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ApiError {
     #[error(transparent)]
@@ -80,6 +80,8 @@ pub(super) enum ApiError {
     Failed(String),
     #[error("too many snapshots are in progress on this agent")]
     TooManySnapshots,
+    #[error("{1}")]
+    Other(StatusCode, String),
 }
 
 impl ApiError {
@@ -96,6 +98,7 @@ impl ApiError {
                 ProposeError::NoLeader | ProposeError::NotSynced | ProposeError::Busy(_),
             )) => StatusCode::SERVICE_UNAVAILABLE,
             ApiError::TooManySnapshots => StatusCode::TOO_MANY_REQUESTS,
+            ApiError::Other(status, _) => *status,
             ApiError::Access(_) => StatusCode::FORBIDDEN,
             ApiError::Read(_) => StatusCode::SERVICE_UNAVAILABLE,
             ApiError::Request(_) => StatusCode::BAD_REQUEST,
@@ -113,14 +116,19 @@ fn denied(denied: &Denied) -> String {
     }
 }
 
-/// Responds with the value as JSON, or with the error as one line of text.
-pub(super) fn respond<T: Serialize>(parts: &AdminParts, done: Result<T, ApiError>) -> Response {
-    let encoded = done.and_then(|value| {
-        serde_json::to_vec(&value).map_err(|error| ApiError::Failed(error.to_string()))
-    });
-    match encoded {
-        Ok(body) => build_response(parts, StatusCode::OK, JSON, body),
-        Err(api_error) => build_response(parts, api_error.status(), TEXT, format!("{api_error}\n")),
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        build_response(self.status(), TEXT, format!("{self}\n"))
+    }
+}
+
+/// A JSON response. Unlike axum's, it is counted in the request metrics.
+pub(super) struct Json<T>(pub(super) T);
+
+impl<T: Serialize> IntoResponse for Json<T> {
+    fn into_response(self) -> Response {
+        let body = serde_json::to_vec(&self.0).map_err(|error| ApiError::Failed(error.to_string()));
+        body.map(|body| build_response(StatusCode::OK, JSON, body)).into_response()
     }
 }
 

@@ -56,7 +56,7 @@ async fn list_services(
     if tags > remora_http::max_response_size() / 2 {
         rows.iter_mut().for_each(|row| row.tags.clear());
     }
-    json(&parts, &rows)
+    json(&rows)
 }
 
 async fn page_services(
@@ -68,7 +68,7 @@ async fn page_services(
     let state = parts.frontends.with_latest(parts.cluster.snapshot());
     let visibility = reader.visibility(&parts, &state).await;
     let rows = services::summaries(&state, &visibility, &changes.of_services());
-    json(&parts, &selection.page(rows))
+    json(&selection.page(rows))
 }
 
 /// Whose instances are listed. Names are parameters, because a path cannot carry a name like `..`.
@@ -106,7 +106,7 @@ async fn page_instances(
         visibility.service(&view.instance.def.name) && visibility.node(&view.node.def.name)
     });
     let rows = views.into_iter().map(|view| Instance::new(&state, view, &unreachable));
-    json(&parts, &selection.page(rows.collect()))
+    json(&selection.page(rows.collect()))
 }
 
 /// Restricts the list of nodes, including its totals.
@@ -135,7 +135,7 @@ async fn page_nodes(
     let selected = scope.name.as_deref().map(fold);
     let mut rows = sources.nodes(|name| selected.as_ref().is_none_or(|only| *only == fold(name)));
     rows.retain(|node| scope.role.as_deref().is_none_or(|role| role == node.role));
-    json(&parts, &selection.page(rows))
+    json(&selection.page(rows))
 }
 
 async fn list_changes(
@@ -150,5 +150,5 @@ async fn list_changes(
         let is_node = change.service.is_empty();
         visibility.node(&change.node) && (is_node || visibility.service(&change.service))
     });
-    json(&parts, &changes)
+    json(&changes)
 }

@@ -16,9 +16,9 @@ use remora_http::{BodyError, pieces};
 use remora_model::limits;
 use remora_state::{Command, CommandRejected, ImportRejected};
 
+use super::cluster::ApiError;
 use super::cluster::acl::enable_acls;
-use super::cluster::respond;
-use super::snapshot::{Limiter, admit, text_response};
+use super::snapshot::{Limiter, admit};
 use super::{AdminState, JSON, build_response};
 
 /// Imports the data in the body, either completely or not at all.
@@ -27,22 +27,16 @@ pub async fn etcd(
     Extension(limiter): Limiter,
     Extension(requester): Extension<AuthenticatedCaller>,
     request: Request<Body>,
-) -> Response {
-    let _permit = match admit(&parts, limiter) {
-        Ok(permit) => permit,
-        Err(error) => return respond::<()>(&parts, Err(error)),
-    };
+) -> Result<Response, ApiError> {
+    let _permit = admit(&parts, limiter)?;
     let Some(ImportParams { force, dry_run, stale, source }) = parse_params(request.uri().query())
     else {
         let text = "the parameters are `force`, `dry_run` and `stale`, each alone or true or false, \
                     and the number `source`";
-        return text_response(&parts, StatusCode::BAD_REQUEST, &text);
+        return Err(ApiError::Request(text.to_owned()));
     };
     let max = parts.cluster.snapshot().size_limits().backup;
-    let data = match receive(request.into_body(), max).await {
-        Ok(data) => data,
-        Err((status, text)) => return text_response(&parts, status, &text),
-    };
+    let data = receive(request.into_body(), max).await?;
     let options = ImportOptions { force, stale, source };
     let result = if dry_run {
         parts.cluster.preview_import(&data, options).await
@@ -56,16 +50,16 @@ pub async fn etcd(
         let text = format!(
             "the data is imported, but anonymous clients can still use the catalog: {error}; import again"
         );
-        return text_response(&parts, StatusCode::SERVICE_UNAVAILABLE, &text);
+        return Err(ApiError::Other(StatusCode::SERVICE_UNAVAILABLE, text));
     }
     let (status, summary) = match result {
         Ok(summary) => (StatusCode::OK, summary),
         Err(ImportError::Rejected(ImportRejected::Conflicts(summary))) => {
             (StatusCode::CONFLICT, *summary)
         }
-        Err(error) => return text_response(&parts, status_of(&error), &error),
+        Err(error) => return Err(ApiError::Other(status_of(&error), error.to_string())),
     };
-    build_response(&parts, status, JSON, serde_json::json!(summary).to_string())
+    Ok(build_response(status, JSON, serde_json::json!(summary).to_string()))
 }
 
 /// etcd's authentication does not cover the catalog, whose health checks make an agent fetch any URL.
@@ -99,13 +93,13 @@ fn parse_params(query: Option<&str>) -> Option<ImportParams> {
 }
 
 /// Reads a body of at most `max` bytes, in pieces of the log. One buffer would double as it grows.
-async fn receive(body: Body, max: u64) -> Result<Vec<Bytes>, (StatusCode, String)> {
+async fn receive(body: Body, max: u64) -> Result<Vec<Bytes>, ApiError> {
     let mut pieces = pin!(pieces(body, limits::HTTP_BODY_TIMEOUT));
     let (mut data, mut rest, mut len) = (Vec::new(), Vec::new(), 0);
     while let Some(piece) = pieces.next().await {
         let piece = piece.map_err(|error| match error {
-            BodyError::Slow(_) => (StatusCode::REQUEST_TIMEOUT, error.to_string()),
-            _ => (StatusCode::BAD_REQUEST, error.to_string()),
+            BodyError::Slow(_) => ApiError::Other(StatusCode::REQUEST_TIMEOUT, error.to_string()),
+            _ => ApiError::Request(error.to_string()),
         })?;
         len += piece.len() as u64;
         // The excess is read too, or the client would lose the response.
@@ -118,7 +112,7 @@ async fn receive(body: Body, max: u64) -> Result<Vec<Bytes>, (StatusCode, String
     }
     if len > max {
         let text = format!("an import has at most {max} bytes after compression");
-        return Err((StatusCode::PAYLOAD_TOO_LARGE, text));
+        return Err(ApiError::Other(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
     data.extend((!rest.is_empty()).then(|| rest.into()));
     Ok(data)

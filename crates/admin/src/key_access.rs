@@ -38,14 +38,14 @@ pub async fn admit(
         head.headers.insert("x-consul-token", header);
     }
     let unavailable = |why: String| {
-        Admission::Answered(build_response(parts, StatusCode::SERVICE_UNAVAILABLE, TEXT, why))
+        Admission::Answered(build_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, why))
     };
     let is_protected = parts.cluster.snapshot().requires_authentication();
     match parts.forwarder.is_needed(&Subject::Keys).await {
         Ok(false) => Admission::Local(parts.caller(&credential).await),
         // A server would answer for the anonymous token, as if there were no keys.
         Ok(true) if is_protected && credential == Credential::Host => {
-            Admission::Answered(build_response(parts, StatusCode::FORBIDDEN, TEXT, NEEDS_TOKEN))
+            Admission::Answered(build_response(StatusCode::FORBIDDEN, TEXT, NEEDS_TOKEN))
         }
         Ok(true) => {
             let request = || Request::from_parts(head.clone(), Body::empty());

@@ -110,7 +110,7 @@ pub async fn list(
         scan(move || read_page(&state, &caller, &target, &selection)).await?
     };
     match page.await {
-        Ok(page) => json(&parts, &page),
+        Ok(page) => json(&page),
         Err(error) => {
             let status = match error {
                 KeysError::Invalid(_) => StatusCode::BAD_REQUEST,
@@ -118,7 +118,7 @@ pub async fn list(
                 KeysError::Busy(_) => StatusCode::TOO_MANY_REQUESTS,
                 KeysError::Interrupted(_) => StatusCode::INTERNAL_SERVER_ERROR,
             };
-            build_response(&parts, status, TEXT, error.to_string())
+            build_response(status, TEXT, error.to_string())
         }
     }
 }

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::middleware::{from_fn_with_state, map_request};
+use axum::middleware::{from_fn_with_state, map_request, map_response_with_state};
 use axum::response::Response;
 use axum::routing::{any, get};
 use axum::{Extension, Router};
@@ -99,7 +99,8 @@ impl AdminParts {
 
 /// Returns the endpoints as a router without a fallback, and starts to record health changes.
 pub fn router(parts: AdminParts) -> Router {
-    storage::register(&parts.metrics, parts.cluster.clone());
+    let cluster = parts.cluster.clone();
+    parts.metrics.read_unprefixed(move || storage::readings(&cluster));
     let parts = Arc::new(parts);
     edge_problems::start(&parts);
     let ready = any(probes::ready).layer(Extension(probes::Started(tokio::time::Instant::now())));
@@ -122,8 +123,9 @@ pub fn router(parts: AdminParts) -> Router {
         // The routes from here on depend on keys, so edges with policies forward them.
         .route("/status/keys", get(keys::list))
         .route("/status/locks", get(locks::list))
-        // This stays last, so that it covers every route.
+        // These stay last, so that they cover every route.
         .route_layer(from_fn_with_state(parts.clone(), authorization::authorize_request))
+        .route_layer(map_response_with_state(parts.clone(), count_response))
         .with_state(parts)
 }
 
@@ -135,19 +137,30 @@ async fn reject_forwarded(request: Request) -> Result<Request, (StatusCode, &'st
     }
 }
 
+/// Marks a response for the request metrics. The rejections of extractors lack it, and so do
+/// forwarded responses, which their server has counted.
+#[derive(Clone)]
+struct Counted;
+
+async fn count_response(parts: AdminState, response: Response) -> Response {
+    if response.extensions().get::<Counted>().is_some() {
+        parts.requests.count("web", response.status());
+    }
+    response
+}
+
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 async fn home(parts: AdminState, headers: HeaderMap) -> Response {
     let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if parts.has_ui && accepted.contains("text/html") {
-        let mut response =
-            build_response(&parts, StatusCode::TEMPORARY_REDIRECT, TEXT, "see /ui/\n");
+        let mut response = build_response(StatusCode::TEMPORARY_REDIRECT, TEXT, "see /ui/\n");
         response.headers_mut().insert(LOCATION, HeaderValue::from_static("/ui/"));
         return response;
     }
     let text = "Remora agent. Consul's HTTP API is under /v1/, etcd's under /v3/; see /status.\n";
-    build_response(&parts, StatusCode::OK, TEXT, text)
+    build_response(StatusCode::OK, TEXT, text)
 }
 
 /// Responds with the certificate that clients of the API trust, in PEM.
@@ -160,7 +173,7 @@ async fn api_authority(parts: AdminState) -> Response {
             "this agent issues no certificate: ask a server with http.tls.auto\n".to_owned(),
         ),
     };
-    build_response(&parts, status, TEXT, text)
+    build_response(status, TEXT, text)
 }
 
 /// Returns all metrics in the format that the scraper prefers.
@@ -169,27 +182,22 @@ async fn metrics(parts: AdminState, headers: HeaderMap) -> Response {
     let format = Format::accepted(&accept.collect::<Vec<_>>().join(","));
     let text = parts.metrics.encode();
     let text = if format == Format::Prometheus { prometheus(&text) } else { text };
-    build_response(&parts, StatusCode::OK, HeaderValue::from_static(format.content_type()), text)
+    build_response(StatusCode::OK, HeaderValue::from_static(format.content_type()), text)
 }
 
-fn json(parts: &AdminParts, rows: &impl Serialize) -> Response {
+fn json(rows: &impl Serialize) -> Response {
     let encode = |out: &mut BodyWriter| _ = serde_json::to_writer(out, rows);
     let Some(body) = encode_body_within(max_response_size(), encode) else {
         let text = "the response is too large for this agent's memory";
-        return build_response(parts, StatusCode::INTERNAL_SERVER_ERROR, TEXT, text);
+        return build_response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, text);
     };
-    build_response(parts, StatusCode::OK, JSON, body)
+    build_response(StatusCode::OK, JSON, body)
 }
 
-fn build_response(
-    parts: &AdminParts,
-    status: StatusCode,
-    kind: HeaderValue,
-    body: impl Into<Body>,
-) -> Response {
+fn build_response(status: StatusCode, kind: HeaderValue, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
     response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
-    parts.requests.count("web", status);
+    response.extensions_mut().insert(Counted);
     response
 }

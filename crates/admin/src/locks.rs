@@ -78,7 +78,7 @@ pub async fn list(parts: AdminState, reader: Reader, head: Parts) -> Response {
     let all_keys = KeyRange::prefix(&Key::new());
     let is_complete = state.authorize(&caller, RequiredPermission::Read(&all_keys)).is_ok();
     let complete = HeaderValue::from_static(if is_complete { "true" } else { "false" });
-    let mut response = json(&parts, &locks);
+    let mut response = json(&locks);
     response.headers_mut().insert(COMPLETE, complete);
     response
 }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::Path;
-use axum::response::Response;
+use axum::extract::{Path, Request};
+use axum::response::{IntoResponse as _, Response};
 use http::header::{ALLOW, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderValue, Method, Request, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use tokio::time::Instant;
 
 use remora_cluster::{Cluster, Consistency, OTHER_CLUSTER, ReadError};
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_state::AlarmKind;
 
-use super::{AdminParts, AdminState, TEXT, build_response};
+use super::{AdminState, Counted, TEXT, build_response};
 
 /// How long a probe waits for a leader.
 const LINEARIZABLE_TIMEOUT: Duration = Duration::from_secs(7);
@@ -68,11 +68,7 @@ fn startup_need(has_leader: bool, may_waive: bool) -> LeaderNeed {
     }
 }
 
-pub async fn live(
-    parts: AdminState,
-    only: Option<Path<String>>,
-    request: Request<Body>,
-) -> Response {
+pub async fn live(parts: AdminState, only: Option<Path<String>>, request: Request) -> Response {
     // An agent that waits for its cluster has no state to read yet, and a restart would not help.
     // etcd does not listen at all until then.
     let failure = match parts.cluster.read(Consistency::Local).await {
@@ -80,14 +76,14 @@ pub async fn live(
         Err(error) => Some(error.to_string()),
     };
     let checks = vec![("serializable_read", failure)];
-    respond(&parts, checks, only, &request)
+    respond(checks, only, &request)
 }
 
 pub async fn ready(
     parts: AdminState,
     Extension(Started(started)): Extension<Started>,
     only: Option<Path<String>>,
-    request: Request<Body>,
+    request: Request,
 ) -> Response {
     let status = parts.cluster.cluster_status();
     let is_server = status.raft.is_some();
@@ -148,7 +144,7 @@ pub async fn ready(
     }
     let corrupt = parts.cluster.snapshot().has_alarm(AlarmKind::Corrupt);
     checks.push(("data_corruption", corrupt.then(|| "alarm activated: CORRUPT".to_owned())));
-    respond(&parts, checks, only, &request)
+    respond(checks, only, &request)
 }
 
 /// Explains why a gate is closed, with the first files that are not written yet, their status, and
@@ -208,37 +204,29 @@ async fn linearizable(cluster: &Cluster) -> Option<String> {
 }
 
 /// Responds as etcd does: with `ok`, or with every check and its error. `verbose` lists all checks.
-fn respond(
-    parts: &AdminParts,
-    mut checks: Vec<Check>,
-    only: Option<Path<String>>,
-    request: &Request<Body>,
-) -> Response {
+fn respond(mut checks: Vec<Check>, only: Option<Path<String>>, request: &Request) -> Response {
     match *request.method() {
         Method::GET => {}
-        Method::OPTIONS => {
-            parts.requests.count("web", StatusCode::OK);
-            return Response::new(Body::empty());
-        }
-        _ => return not_allowed(parts),
+        Method::OPTIONS => return Extension(Counted).into_response(),
+        _ => return not_allowed(),
     }
     if let Some(Path(only)) = only {
         checks.retain(|(name, _)| *name == only);
         if checks.is_empty() {
-            return plain_text(parts, StatusCode::NOT_FOUND, "404 page not found\n");
+            return plain_text(StatusCode::NOT_FOUND, "404 page not found\n");
         }
     }
     checks.retain(|(name, _)| !is_excluded(request, name));
     let verbose = parameters(request).any(|(name, _)| name == "verbose");
     let (status, text) = render(&checks, verbose);
-    plain_text(parts, status, text)
+    plain_text(status, text)
 }
 
-fn is_excluded(request: &Request<Body>, check: &str) -> bool {
+fn is_excluded(request: &Request, check: &str) -> bool {
     parameters(request).any(|parameter| parameter == ("exclude", check))
 }
 
-fn parameters(request: &Request<Body>) -> impl Iterator<Item = (&str, &str)> {
+fn parameters(request: &Request) -> impl Iterator<Item = (&str, &str)> {
     let query = request.uri().query().unwrap_or_default();
     query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")))
 }
@@ -259,14 +247,14 @@ fn render(checks: &[Check], verbose: bool) -> (StatusCode, String) {
     }
 }
 
-fn not_allowed(parts: &AdminParts) -> Response {
-    let mut response = plain_text(parts, StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+fn not_allowed() -> Response {
+    let mut response = plain_text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
     response
 }
 
-fn plain_text(parts: &AdminParts, status: StatusCode, text: impl Into<Body>) -> Response {
-    let mut response = build_response(parts, status, TEXT, text);
+fn plain_text(status: StatusCode, text: impl Into<Body>) -> Response {
+    let mut response = build_response(status, TEXT, text);
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }

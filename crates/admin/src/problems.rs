@@ -42,7 +42,7 @@ pub async fn show(
         catalog.is_filtered |=
             state.members().any(|it| it.role.follows() && !may_read(it.name.as_str()));
     }
-    json(&parts, &diagnosis::diagnose(&status, &catalog, SystemTime::now()))
+    json(&diagnosis::diagnose(&status, &catalog, SystemTime::now()))
 }
 
 /// Collects what does not pass, from the nodes and the services that have a failing check.

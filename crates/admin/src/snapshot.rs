@@ -15,8 +15,8 @@ use remora_consul::{UploadError, unpack_upload};
 use remora_http::{BodyError, pieces};
 use remora_model::limits;
 
-use super::cluster::{ApiError, respond};
-use super::{AdminParts, AdminState, TEXT, build_response, json};
+use super::cluster::ApiError;
+use super::{AdminParts, AdminState, build_response, json};
 
 /// Limit of snapshots that one agent receives at the same time.
 const MAX_CONCURRENT: usize = 2;
@@ -32,19 +32,16 @@ pub(super) type Limiter = Extension<Arc<Semaphore>>;
 pub async fn save(
     parts: AdminState,
     Extension(requester): Extension<AuthenticatedCaller>,
-) -> Response {
-    if let Err(error) = parts.cluster.require_server() {
-        return text_response(&parts, StatusCode::MISDIRECTED_REQUEST, &error);
-    }
-    let Backup { len, pieces } = match parts.cluster.back_up(&requester).await {
-        Ok(backup) => backup,
-        Err(error) => return text_response(&parts, StatusCode::SERVICE_UNAVAILABLE, &error),
-    };
+) -> Result<Response, ApiError> {
+    parts.cluster.require_server()?;
+    let backup = parts.cluster.back_up(&requester).await;
+    let Backup { len, pieces } = backup
+        .map_err(|error| ApiError::Other(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
     let kind = HeaderValue::from_static("application/octet-stream");
-    let mut response = build_response(&parts, StatusCode::OK, kind, Body::from_stream(pieces));
+    let mut response = build_response(StatusCode::OK, kind, Body::from_stream(pieces));
     // With the length, a client detects an incomplete download.
     response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(len));
-    response
+    Ok(response)
 }
 
 /// Restores the backup in the body, either completely or not at all.
@@ -53,21 +50,18 @@ pub async fn restore(
     Extension(limiter): Limiter,
     Extension(requester): Extension<AuthenticatedCaller>,
     request: Request<Body>,
-) -> Response {
-    let _permit = match admit(&parts, limiter) {
-        Ok(permit) => permit,
-        Err(error) => return respond::<()>(&parts, Err(error)),
-    };
+) -> Result<Response, ApiError> {
+    let _permit = admit(&parts, limiter)?;
     let mut query = request.uri().query().unwrap_or_default().split('&');
     let allow_open = query.any(|pair| matches!(pair, "allow_open" | "allow_open=true"));
     let pieces = unpack_upload(pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT));
     match parts.cluster.restore(&requester, RestoreOptions { allow_open }, pieces).await {
-        Ok(Ok(Restored { revision, keys })) => json(&parts, &RestoreResponse { revision, keys }),
-        Ok(Err(error)) => text_response(&parts, status_of(&error), &error),
+        Ok(Ok(Restored { revision, keys })) => Ok(json(&RestoreResponse { revision, keys })),
+        Ok(Err(error)) => Err(ApiError::Other(status_of(&error), error.to_string())),
         Err(UploadError::Body(error @ BodyError::Slow(_))) => {
-            text_response(&parts, StatusCode::REQUEST_TIMEOUT, &error)
+            Err(ApiError::Other(StatusCode::REQUEST_TIMEOUT, error.to_string()))
         }
-        Err(error) => text_response(&parts, StatusCode::BAD_REQUEST, &error),
+        Err(error) => Err(ApiError::Request(error.to_string())),
     }
 }
 
@@ -77,14 +71,6 @@ fn status_of(error: &RestoreError) -> StatusCode {
         RestoreError::Staging(_) => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
-}
-
-pub(super) fn text_response(
-    parts: &AdminParts,
-    status: StatusCode,
-    what: &dyn std::fmt::Display,
-) -> Response {
-    build_response(parts, status, TEXT, format!("{what}\n"))
 }
 
 /// Acquires a permit for a restore. Fails if too many are in flight, or if this agent is

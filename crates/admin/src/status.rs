@@ -13,7 +13,7 @@ use super::{AdminParts, AdminState, CLUSTER, json, storage};
 
 /// Responds even before the state is synced. ACLs restrict the page once the state defines them.
 pub async fn show(parts: AdminState, reader: Reader) -> Response {
-    json(&parts, &read(&parts, &parts.caller(&reader.credential).await).await)
+    json(&read(&parts, &parts.caller(&reader.credential).await).await)
 }
 
 /// Returns the current status, as far as the caller may see it.

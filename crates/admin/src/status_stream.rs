@@ -52,7 +52,7 @@ pub async fn stream(parts: AdminState, reader: Reader) -> Response {
         Some((Ok::<_, Infallible>(line), (status, waiter)))
     });
     let kind = HeaderValue::from_static("application/x-ndjson");
-    let mut response = build_response(&parts, StatusCode::OK, kind, Body::from_stream(lines));
+    let mut response = build_response(StatusCode::OK, kind, Body::from_stream(lines));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response.headers_mut().insert(UNBUFFERED, HeaderValue::from_static("no"));
     response

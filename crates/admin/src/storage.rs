@@ -4,7 +4,7 @@ use remora_admin_api::{LimitedBy, Meter, Storage};
 use remora_cluster::Cluster;
 use remora_lifecycle::memory;
 use remora_model::Role;
-use remora_telemetry::{Metrics, Reading, Value};
+use remora_telemetry::{Reading, Value};
 
 pub(super) fn read(cluster: &Cluster) -> Storage {
     let state = cluster.snapshot();
@@ -31,11 +31,7 @@ pub(super) fn read(cluster: &Cluster) -> Storage {
     }
 }
 
-pub(super) fn register(metrics: &Metrics, cluster: Cluster) {
-    metrics.read_unprefixed(move || readings(&cluster));
-}
-
-fn readings(cluster: &Cluster) -> Vec<Reading> {
+pub(super) fn readings(cluster: &Cluster) -> Vec<Reading> {
     let Storage { live, catalog, history, disk, replica, memory, low_disks, .. } = read(cluster);
     let is_disk_low = disk.map(|_| u64::from(low_disks.contains(&cluster.cluster_status().id.0)));
     let used = |meter: Option<Meter>| meter.map(|meter| meter.used);

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::response::Response;
 use axum::routing::post;
 use serde::Serialize;
 use serde_json::Value;
@@ -12,9 +11,9 @@ use tokio::sync::Mutex;
 use remora_lifecycle::run_blocking;
 use remora_model::{check_json_tree, limits};
 
-use super::cluster::{ApiError, respond};
+use super::AdminParts;
+use super::cluster::{ApiError, Json};
 use super::request_body::RequestBody;
-use super::{AdminParts, AdminState};
 
 /// The route needs no permission, so all its callers share one thread, and the memory of one parse.
 static TURN: Mutex<()> = Mutex::const_new(());
@@ -38,17 +37,14 @@ pub(super) fn routes(has_ui: bool) -> Router<Arc<AdminParts>> {
     if has_ui { Router::new().route("/status/syntax", post(check)) } else { Router::new() }
 }
 
-async fn check(parts: AdminState, RequestBody(text): RequestBody) -> Response {
-    let syntax = async {
-        let turn = TURN.lock().await;
-        let parsed = run_blocking(move || {
-            // The thread goes on if the client disconnects.
-            let _turn = turn;
-            parse(&text)
-        });
-        parsed.await.map_err(|error| ApiError::Failed(error.to_string()))
-    };
-    respond(&parts, syntax.await)
+async fn check(RequestBody(text): RequestBody) -> Result<Json<Syntax>, ApiError> {
+    let turn = TURN.lock().await;
+    let parsed = run_blocking(move || {
+        // The thread goes on if the client disconnects.
+        let _turn = turn;
+        parse(&text)
+    });
+    parsed.await.map(Json).map_err(|error| ApiError::Failed(error.to_string()))
 }
 
 fn parse(text: &[u8]) -> Syntax {

@@ -38,7 +38,6 @@ pub(super) fn route(parts: &Arc<AdminParts>) -> MethodRouter<Arc<AdminParts>> {
     let begun = Instant::now();
     let recording = record(parts.clone(), history.clone(), begun);
     parts.context.spawn_until_shutdown("traffic history", recording);
-    let parts = parts.clone();
     get(move || async move {
         let (intervals, report) = {
             let history = history.lock();
@@ -46,7 +45,7 @@ pub(super) fn route(parts: &Arc<AdminParts>) -> MethodRouter<Arc<AdminParts>> {
         };
         let until = SystemTime::now() - (begun + INTERVAL * intervals).elapsed();
         let until = humantime::format_rfc3339_millis(until).to_string();
-        json(&parts, &Page { interval_s: INTERVAL.as_secs(), until, report })
+        json(&Page { interval_s: INTERVAL.as_secs(), until, report })
     })
 }
 

@@ -115,11 +115,8 @@ pub fn router(requests: &HttpMetrics) -> Router {
     for (at, asset) in ASSETS.iter().enumerate() {
         let requests = requests.clone();
         let file = get(async move |headers: HeaderMap| counted(&requests, file(at, &headers)));
-        if asset.name == "index.html" {
-            router = router.route("/ui/", file);
-        } else {
-            router = router.route(&format!("/ui/{}", asset.name), file);
-        }
+        let path = if asset.name == "index.html" { "" } else { asset.name };
+        router = router.route(&format!("/ui/{path}"), file);
     }
     let requests = requests.clone();
     let index = get(async move || counted(&requests, Redirect::temporary("/ui/").into_response()));

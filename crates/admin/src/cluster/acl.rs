@@ -2,27 +2,21 @@
 
 use std::time::SystemTime;
 
-use axum::response::Response;
-
 use remora_access::{AclCommand, DefaultPolicy};
 use remora_admin_api::{AclRequest, AclSettings, DefaultPolicyParam};
 use remora_cluster::Consistency;
 use remora_model::unix_nanos;
 use remora_state::Command;
 
-use super::{ApiError, parse, respond};
+use super::{ApiError, Json, parse};
+use crate::AdminState;
 use crate::request_body::RequestBody;
-use crate::{AdminParts, AdminState};
 
-pub(super) async fn show(parts: AdminState) -> Response {
-    respond(&parts, current_settings(&parts).await)
-}
-
-async fn current_settings(parts: &AdminParts) -> Result<AclSettings, ApiError> {
+pub(super) async fn show(parts: AdminState) -> Result<Json<AclSettings>, ApiError> {
     let state = parts.cluster.read(Consistency::Local).await?;
     let acl = state.acl();
     let switch = acl.switch();
-    Ok(AclSettings {
+    Ok(Json(AclSettings {
         enabled: switch.enabled,
         default_policy: switch.default.word().to_owned(),
         bootstrapped: switch.bootstrapped != 0,
@@ -31,30 +25,30 @@ async fn current_settings(parts: &AdminParts) -> Result<AclSettings, ApiError> {
         roles: acl.roles().count(),
         key_list_policy: acl.key_list_policy(),
         feature_level: Some(state.identity().level),
-    })
+    }))
 }
 
-pub(super) async fn switch(parts: AdminState, body: RequestBody) -> Response {
-    let done = async {
-        let request: AclRequest = parse(&body)?;
-        if let Some(command) = request.key_list_policy.map(AclCommand::KeyListPolicy) {
-            if parts.cluster.snapshot().identity().level < command.level() {
-                return Err(ApiError::Conflict(
-                    "key_list_policy: some agents run an older release".to_owned(),
-                ));
-            }
-            parts.cluster.decide(Command::Acl(command)).await?;
+pub(super) async fn switch(
+    parts: AdminState,
+    body: RequestBody,
+) -> Result<Json<AclSettings>, ApiError> {
+    let request: AclRequest = parse(&body)?;
+    if let Some(command) = request.key_list_policy.map(AclCommand::KeyListPolicy) {
+        if parts.cluster.snapshot().identity().level < command.level() {
+            return Err(ApiError::Conflict(
+                "key_list_policy: some agents run an older release".to_owned(),
+            ));
         }
-        let default = match request.default_policy {
-            DefaultPolicyParam::Deny => DefaultPolicy::Deny,
-            DefaultPolicyParam::Allow => DefaultPolicy::Allow,
-        };
-        let command = if request.enabled { enable_acls(default) } else { AclCommand::Disable };
         parts.cluster.decide(Command::Acl(command)).await?;
-        tracing::warn!(enabled = request.enabled, "ACLs enabled or disabled");
-        current_settings(&parts).await
+    }
+    let default = match request.default_policy {
+        DefaultPolicyParam::Deny => DefaultPolicy::Deny,
+        DefaultPolicyParam::Allow => DefaultPolicy::Allow,
     };
-    respond(&parts, done.await)
+    let command = if request.enabled { enable_acls(default) } else { AclCommand::Disable };
+    parts.cluster.decide(Command::Acl(command)).await?;
+    tracing::warn!(enabled = request.enabled, "ACLs enabled or disabled");
+    show(parts).await
 }
 
 pub(crate) fn enable_acls(default: DefaultPolicy) -> AclCommand {

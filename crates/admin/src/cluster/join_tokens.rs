@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Path;
-use axum::response::Response;
 
 use remora_admin_api::{JoinTokenRequest, JoinTokenSummary, NewJoinToken, RetireResponse};
 use remora_cluster::{Cluster, Consistency};
@@ -14,9 +13,9 @@ use remora_model::{AclId, ClusterTime, Folded, Role, TokenId, limits, validate_s
 use remora_state::names::{NameCommand, ServiceNames};
 use remora_state::{Command, State, TokenDef, TokenPut, TokenRow};
 
-use super::{ApiError, parse, respond};
+use super::{ApiError, Json, parse};
+use crate::AdminState;
 use crate::request_body::RequestBody;
-use crate::{AdminParts, AdminState};
 
 /// Default TTL of a server's join token, which is meant to be used soon.
 const SERVER_TTL: Duration = Duration::from_secs(24 * 3600);
@@ -25,15 +24,11 @@ const SERVER_USES: u64 = 1;
 const MAX_LISTED_SPENT: usize = 20;
 const MAX_TTL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-pub(super) async fn create(parts: AdminState, body: RequestBody) -> Response {
-    let made = async { create_token(&parts, parse(&body)?).await };
-    respond(&parts, made.await)
-}
-
-async fn create_token(
-    parts: &AdminParts,
-    request: JoinTokenRequest,
-) -> Result<NewJoinToken, ApiError> {
+pub(super) async fn create(
+    parts: AdminState,
+    body: RequestBody,
+) -> Result<Json<NewJoinToken>, ApiError> {
+    let request: JoinTokenRequest = parse(&body)?;
     let cluster = &parts.cluster;
     cluster.require_server()?;
     let (ttl, uses) = ttl_and_uses(&request)?;
@@ -59,7 +54,7 @@ async fn create_token(
     };
     cluster.decide(command).await?;
     tracing::info!(id = %token.id(), role = request.role.as_str(), "join token created");
-    Ok(NewJoinToken {
+    Ok(Json(NewJoinToken {
         id: token.id().to_string(),
         role: request.role,
         token: token.reveal().to_string(),
@@ -67,7 +62,7 @@ async fn create_token(
         uses,
         policies: request.policies.unwrap_or_default(),
         services,
-    })
+    }))
 }
 
 /// Returns the services to which the request limits the token, if it does.
@@ -170,16 +165,12 @@ fn ttl_and_uses(request: &JoinTokenRequest) -> Result<(Option<Duration>, Option<
     Ok((ttl, request.uses.or(is_server.then_some(SERVER_USES))))
 }
 
-pub(super) async fn list(parts: AdminState) -> Response {
-    respond(&parts, list_tokens(&parts).await)
-}
-
-async fn list_tokens(parts: &AdminParts) -> Result<Vec<JoinTokenSummary>, ApiError> {
+pub(super) async fn list(parts: AdminState) -> Result<Json<Vec<JoinTokenSummary>>, ApiError> {
     parts.cluster.require_server()?;
     let read = parts.cluster.read(Consistency::Linearizable).await;
     let state = read.map_err(|error| ApiError::Failed(error.to_string()))?;
     let now = parts.cluster.now();
-    Ok(state.tokens().map(|row| describe(&state, row, now)).collect())
+    Ok(Json(state.tokens().map(|row| describe(&state, row, now)).collect()))
 }
 
 fn describe(state: &State, row: &TokenRow, now: ClusterTime) -> JoinTokenSummary {
@@ -199,15 +190,14 @@ fn describe(state: &State, row: &TokenRow, now: ClusterTime) -> JoinTokenSummary
     }
 }
 
-pub(super) async fn retire(parts: AdminState, Path(id): Path<String>) -> Response {
-    respond(&parts, retired(&parts, &id).await)
-}
-
-async fn retired(parts: &AdminParts, text: &str) -> Result<RetireResponse, ApiError> {
+pub(super) async fn retire(
+    parts: AdminState,
+    Path(text): Path<String>,
+) -> Result<Json<RetireResponse>, ApiError> {
     let cluster = &parts.cluster;
     cluster.require_server()?;
     // The error does not repeat the text, which may be the whole token.
-    let id = TokenId::parse(text).ok_or_else(|| {
+    let id = TokenId::parse(&text).ok_or_else(|| {
         ApiError::Request("a token's id has 16 hex digits: part 4 of the token".to_owned())
     })?;
     let state = cluster.snapshot();
@@ -217,5 +207,5 @@ async fn retired(parts: &AdminParts, text: &str) -> Result<RetireResponse, ApiEr
     let founding_key_ended = state.identity().founding == Some(id);
     cluster.decide(Command::TokenRetire(id)).await?;
     tracing::info!(%id, founding_key_ended, "join token revoked");
-    Ok(RetireResponse { retired: id.to_string(), founding_key_ended })
+    Ok(Json(RetireResponse { retired: id.to_string(), founding_key_ended }))
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use axum::extract::Path;
-use axum::response::Response;
 
 use remora_admin_api::{
     ClusterSettings, RemoveResponse, RevokeResponse, Server, ServerList, SettingsRequest,
@@ -15,15 +14,11 @@ use remora_state::names::NameCommand;
 use remora_state::{Command, Settings};
 use remora_text::units::{human_bytes, human_duration};
 
-use super::{ApiError, parse, respond};
+use super::{ApiError, Json, parse};
 use crate::request_body::RequestBody;
 use crate::{AdminParts, AdminState, status};
 
-pub(super) async fn list(parts: AdminState) -> Response {
-    respond(&parts, list_servers(&parts).await)
-}
-
-async fn list_servers(parts: &AdminParts) -> Result<ServerList, ApiError> {
+pub(super) async fn list(parts: AdminState) -> Result<Json<ServerList>, ApiError> {
     parts.cluster.require_server()?;
     let silent = parts.cluster.silent().await;
     let (state, cluster_status) = (parts.cluster.snapshot(), parts.cluster.cluster_status());
@@ -36,21 +31,21 @@ async fn list_servers(parts: &AdminParts) -> Result<ServerList, ApiError> {
         version: member.version.clone(),
         alive: Some(!silent.contains(&member.id)),
     });
-    Ok(ServerList { settings, servers: servers.collect(), join: parts.cluster.join.to_vec() })
+    Ok(Json(ServerList { settings, servers: servers.collect(), join: parts.cluster.join.to_vec() }))
 }
 
-pub(super) async fn transfer_leader(parts: AdminState, body: RequestBody) -> Response {
-    let done = async {
-        let to = match parse::<TransferRequest>(&body)?.id {
-            None => None,
-            Some(serde_json::Value::String(name)) => Some(server(&parts, &name)?),
-            Some(other) => Some(server(&parts, &other.to_string())?),
-        };
-        parts.cluster.admin_request(AdminRequest::TransferLeader(to)).await?;
-        let leader = to.or_else(|| parts.cluster.cluster_status().leader);
-        Ok(TransferResponse { leader: leader.map(|id| id.0) })
+pub(super) async fn transfer_leader(
+    parts: AdminState,
+    body: RequestBody,
+) -> Result<Json<TransferResponse>, ApiError> {
+    let to = match parse::<TransferRequest>(&body)?.id {
+        None => None,
+        Some(serde_json::Value::String(name)) => Some(server(&parts, &name)?),
+        Some(other) => Some(server(&parts, &other.to_string())?),
     };
-    respond(&parts, done.await)
+    parts.cluster.admin_request(AdminRequest::TransferLeader(to)).await?;
+    let leader = to.or_else(|| parts.cluster.cluster_status().leader);
+    Ok(Json(TransferResponse { leader: leader.map(|id| id.0) }))
 }
 
 /// Returns the server with that name or id.
@@ -68,20 +63,19 @@ fn describe(settings: &Settings) -> ClusterSettings {
     ClusterSettings { voters, standbys, quota, history: history.as_secs() }
 }
 
-pub(super) async fn set(parts: AdminState, body: RequestBody) -> Response {
-    let done = async { change(&parts, &parse(&body)?).await };
-    respond(&parts, done.await)
-}
-
-async fn change(parts: &AdminParts, wanted: &SettingsRequest) -> Result<ClusterSettings, ApiError> {
+pub(super) async fn set(
+    parts: AdminState,
+    body: RequestBody,
+) -> Result<Json<ClusterSettings>, ApiError> {
+    let request: SettingsRequest = parse(&body)?;
     parts.cluster.require_server()?;
     let read = parts.cluster.read(Consistency::Linearizable).await;
     let state = read.map_err(|error| ApiError::Failed(error.to_string()))?;
     let mut settings = state.identity().settings.clone();
-    settings.voters = wanted.voters.unwrap_or(settings.voters);
-    settings.standbys = wanted.standbys.unwrap_or(settings.standbys);
-    settings.quota = wanted.quota.unwrap_or(settings.quota);
-    settings.history = wanted.history.map_or(settings.history, Duration::from_secs);
+    settings.voters = request.voters.unwrap_or(settings.voters);
+    settings.standbys = request.standbys.unwrap_or(settings.standbys);
+    settings.quota = request.quota.unwrap_or(settings.quota);
+    settings.history = request.history.map_or(settings.history, Duration::from_secs);
     let agreed = describe(&settings);
     let (voters, standbys) = (settings.voters, settings.standbys);
     if voters == 0 {
@@ -109,41 +103,41 @@ async fn change(parts: &AdminParts, wanted: &SettingsRequest) -> Result<ClusterS
         return Err(ApiError::Request(why));
     }
     parts.cluster.decide(Command::Settings(settings)).await?;
-    Ok(agreed)
+    Ok(Json(agreed))
 }
 
-pub(super) async fn remove(parts: AdminState, Path(id): Path<String>) -> Response {
-    let done = async {
-        parts.cluster.require_server()?;
-        // A server that only Raft's membership still contains has no name, so its id is not looked
-        // up.
-        let id = match id.parse() {
-            Ok(number) => NodeId(number),
-            Err(_) => server(&parts, &id)?,
-        };
-        parts.cluster.remove_server(id).await?;
-        Ok(RemoveResponse { removed: id.0, excluded: parts.cluster.excludes_removed() })
+pub(super) async fn remove(
+    parts: AdminState,
+    Path(id): Path<String>,
+) -> Result<Json<RemoveResponse>, ApiError> {
+    parts.cluster.require_server()?;
+    // A server that only Raft's membership still contains has no name, so its id is not looked
+    // up.
+    let id = match id.parse() {
+        Ok(number) => NodeId(number),
+        Err(_) => server(&parts, &id)?,
     };
-    respond(&parts, done.await)
+    parts.cluster.remove_server(id).await?;
+    Ok(Json(RemoveResponse { removed: id.0, excluded: parts.cluster.excludes_removed() }))
 }
 
-pub(super) async fn revoke(parts: AdminState, Path(node): Path<String>) -> Response {
-    let done = async {
-        let id = parts.cluster.revoke(&node).await?;
-        Ok(RevokeResponse { revoked: id.0, excluded: parts.cluster.excludes_removed() })
-    };
-    respond(&parts, done.await)
+pub(super) async fn revoke(
+    parts: AdminState,
+    Path(node): Path<String>,
+) -> Result<Json<RevokeResponse>, ApiError> {
+    let id = parts.cluster.revoke(&node).await?;
+    Ok(Json(RevokeResponse { revoked: id.0, excluded: parts.cluster.excludes_removed() }))
 }
 
-pub(super) async fn undo_revoke(parts: AdminState, Path(node): Path<String>) -> Response {
-    let done = async {
-        parts.cluster.require_server()?;
-        let name = Folded::new(&node);
-        if !parts.cluster.read(Consistency::Linearizable).await?.is_excluded(&name) {
-            return Err(ApiError::NotFound(format!("no removed agent is called {node}")));
-        }
-        parts.cluster.decide(Command::Name(NameCommand::Readmit(name))).await?;
-        Ok(())
-    };
-    respond(&parts, done.await)
+pub(super) async fn undo_revoke(
+    parts: AdminState,
+    Path(node): Path<String>,
+) -> Result<Json<()>, ApiError> {
+    parts.cluster.require_server()?;
+    let name = Folded::new(&node);
+    if !parts.cluster.read(Consistency::Linearizable).await?.is_excluded(&name) {
+        return Err(ApiError::NotFound(format!("no removed agent is called {node}")));
+    }
+    parts.cluster.decide(Command::Name(NameCommand::Readmit(name))).await?;
+    Ok(Json(()))
 }
