@@ -42,16 +42,20 @@ impl DirectoryWriter {
         noun: &str,
         stop: &Shutdown,
     ) -> Option<(u64, RunResult)> {
-        let (directory, mut prepared) = match self.prepare(state, layout).await {
+        let (mut directory, mut prepared) = match self.prepare(state, layout).await {
             Ok(prepared) => prepared,
             Err(error) => return Some((0, RunResult::Failed(error.to_string()))),
         };
         let refused = std::mem::take(&mut prepared.refused);
         stop.or(self.check(&mut prepared)).await?;
-        let finished = match self.finish(directory, prepared).await {
+        let pending_reload = self.pending_reload.clone();
+        let finishing =
+            writers::run(move || (directory.finish(prepared, pending_reload.as_ref()), directory));
+        let (finished, directory) = match finishing.await {
             Ok(finished) => finished,
             Err(error) => return Some((0, RunResult::Failed(error.to_string()))),
         };
+        self.directory = Some(directory);
         let UpdateResult { written, removed, .. } = finished;
         if written + removed > 0 {
             tracing::info!(directory = %self.root.display(), written, removed, "files updated");
@@ -88,21 +92,6 @@ impl DirectoryWriter {
                 }
             }
         }
-    }
-
-    async fn finish(
-        &mut self,
-        mut directory: Directory,
-        prepared: StagedUpdate,
-    ) -> Result<UpdateResult, WriteError> {
-        let pending_reload = self.pending_reload.clone();
-        let (directory, finished) = writers::run(move || {
-            let finished = directory.finish(prepared, pending_reload.as_ref());
-            (directory, finished)
-        })
-        .await?;
-        self.directory = Some(directory);
-        Ok(finished)
     }
 }
 

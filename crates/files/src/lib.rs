@@ -36,7 +36,7 @@ mod writers;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use tokio::sync::{oneshot, watch};
 
@@ -76,7 +76,8 @@ pub struct Files {
     environment: Arc<BTreeMap<String, String>>,
     /// Directory for new content that waits for its check, if that cannot be beside its file.
     scratch_dir: PathBuf,
-    readiness: Readiness,
+    /// Gone once the gate is open.
+    readiness: Weak<Readiness>,
     reloads: Reloads,
     tried: TriedCommands,
     running: BTreeMap<PathBuf, Running>,
@@ -106,9 +107,10 @@ pub fn start(
         atomic_write::sweep(directory, None);
     }
     let progress = watch::Sender::default();
+    let readiness = Arc::new(Readiness(context.clone()));
     let mut files = Files {
         cluster: cluster.clone(),
-        readiness: Readiness::new(&context.readiness_gates, &context.shutdown),
+        readiness: Arc::downgrade(&readiness),
         reloads: Reloads::new(cluster, context, &file_metrics, &progress),
         context: context.clone(),
         tried: TriedCommands::open(config.data_dir.as_deref()),
@@ -168,7 +170,7 @@ impl Files {
     /// Starts the entries that are not running yet.
     fn run_all(&mut self, wanted: BTreeMap<PathBuf, Definition>) {
         // Held so that the gate stays closed until all entries are counted.
-        let _counting = self.readiness.guard_entry();
+        let _counting = self.readiness.upgrade();
         for (path, definition) in wanted {
             if !self.running.contains_key(&path) {
                 let running = self.run(definition);
@@ -179,90 +181,65 @@ impl Files {
 
     fn run(&mut self, definition: Definition) -> Running {
         let stop = self.context.shutdown.child();
+        let (path, attributes, check, reload, wait) = match &definition {
+            Definition::Template(spec, _) | Definition::ForEach(spec, ..) => {
+                (&spec.destination, &spec.attributes, &spec.check, &spec.reload, spec.wait)
+            }
+            Definition::Prefix(spec) => {
+                (&spec.directory, &spec.attributes, &spec.check, &spec.reload, spec.wait)
+            }
+        };
+        let reload_handle = reload.as_ref().map(|spec| {
+            let pending = match &definition {
+                Definition::Template(..) => {
+                    PendingReload::for_file(path, &self.scratch_dir, spec.rollback)
+                }
+                _ => PendingReload::for_directory(path, &self.scratch_dir),
+            };
+            self.reload_handle(path, spec, pending)
+        });
+        let pending_reload = reload_handle.as_ref().map(|handle| handle.pending.clone());
+        let scratch_dir = check.as_ref().map(|_| self.scratch_dir.clone());
+        let environment = self.environment.clone();
+        let runner = self.runner(path, wait, check.as_ref(), reload_handle, &stop);
+        let writer = || DirectoryWriter {
+            root: path.clone(),
+            attributes: attributes.clone(),
+            check: check.clone(),
+            pending_reload: pending_reload.clone(),
+            scratch_dir: scratch_dir.clone(),
+            directory: None,
+        };
         let ended = match &definition {
             Definition::Template(spec, template) => {
-                let rollback = spec.reload.as_ref().is_some_and(|reload| reload.rollback);
-                let pending_reload =
-                    PendingReload::for_file(&spec.destination, &self.scratch_dir, rollback);
-                let marked = spec.reload.as_ref().map(|_| pending_reload.clone());
-                let scratch_dir = spec.check.as_ref().map(|_| self.scratch_dir.clone());
-                let environment = self.environment.clone();
-                let job = TemplateJob::new(spec, template, environment, marked, scratch_dir);
-                let reload_handle =
-                    self.reload_handle(&spec.destination, spec.reload.as_ref(), pending_reload);
-                let runner = self.runner(
-                    &spec.destination,
-                    spec.wait,
-                    spec.check.as_ref(),
-                    reload_handle,
-                    &stop,
-                );
+                let job =
+                    TemplateJob::new(spec, template, environment, pending_reload, scratch_dir);
                 self.spawn("files-template", runner, job)
             }
             Definition::ForEach(spec, each, content) => {
-                let TemplateSpec { destination, attributes, check, reload, .. } = spec.clone();
-                let (writer, reload_handle) =
-                    self.writer(destination, attributes, check, reload.as_ref());
                 let templates = Templates {
                     each: each.clone(),
                     content: content.clone(),
-                    environment: self.environment.clone(),
+                    environment,
                     min_instances: spec.guard.min_instances,
                 };
-                let runner = self.runner(
-                    &spec.destination,
-                    spec.wait,
-                    spec.check.as_ref(),
-                    reload_handle,
-                    &stop,
-                );
-                self.spawn("files-for-each", runner, ForEachJob { templates, writer })
+                self.spawn("files-for-each", runner, ForEachJob { templates, writer: writer() })
             }
             Definition::Prefix(spec) => {
-                let PrefixSpec { directory, attributes, check, reload, .. } = spec.clone();
-                let (writer, reload_handle) =
-                    self.writer(directory, attributes, check, reload.as_ref());
-                let runner = self.runner(
-                    &spec.directory,
-                    spec.wait,
-                    spec.check.as_ref(),
-                    reload_handle,
-                    &stop,
-                );
-                self.spawn("files-prefix", runner, PrefixJob::new(&spec.prefix, writer))
+                self.spawn("files-prefix", runner, PrefixJob::new(&spec.prefix, writer()))
             }
         };
         Running { definition, stop, ended }
-    }
-
-    fn writer(
-        &mut self,
-        root: PathBuf,
-        attributes: Attributes,
-        check: Option<Argv>,
-        reload: Option<&ReloadSpec>,
-    ) -> (DirectoryWriter, Option<ReloadHandle>) {
-        let pending_reload = PendingReload::for_directory(&root, &self.scratch_dir);
-        let reload_handle = self.reload_handle(&root, reload, pending_reload.clone());
-        let writer = DirectoryWriter {
-            pending_reload: reload.map(|_| pending_reload),
-            scratch_dir: check.as_ref().map(|_| self.scratch_dir.clone()),
-            directory: None,
-            root,
-            attributes,
-            check,
-        };
-        (writer, reload_handle)
     }
 
     /// A new reload is due at once. Its mark keeps it due until it succeeds.
     fn reload_handle(
         &mut self,
         path: &Path,
-        spec: Option<&ReloadSpec>,
+        spec: &ReloadSpec,
         pending: PendingReload,
-    ) -> Option<ReloadHandle> {
-        if let Some(untried) = self.tried.untried(path, "reload", &spec?.action.describe())
+    ) -> ReloadHandle {
+        if let Some(untried) = self.tried.untried(path, "reload", &spec.action.describe())
             && (!path.exists() || pending.mark(None).is_ok())
         {
             untried.record();
@@ -288,7 +265,7 @@ impl Files {
             status_board: self.context.status_board.clone(),
             readiness_gates: self.context.readiness_gates.clone(),
             metrics: self.file_metrics.of(&file),
-            unwritten: Some(self.readiness.guard_entry()),
+            unwritten: self.readiness.upgrade(),
             progress: self.progress.clone(),
             render: self.renders.add(&file),
             reload_handle,

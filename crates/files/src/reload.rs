@@ -83,18 +83,13 @@ impl Reloads {
         }
     }
 
-    /// Returns the reload handle of a file, or `None` if it has no reload.
-    pub(super) fn handle(
-        &mut self,
-        spec: Option<&ReloadSpec>,
-        pending: PendingReload,
-    ) -> Option<ReloadHandle> {
-        let spec = spec?;
+    /// Returns the reload handle of a file.
+    pub(super) fn handle(&mut self, spec: &ReloadSpec, pending: PendingReload) -> ReloadHandle {
         self.by_spec.retain(|_, reload| reload.demand.borrow().files > 0);
         let known = self.by_spec.get(spec).filter(|reload| reload.add_file());
         let reload = known.cloned().unwrap_or_else(|| self.start(spec));
         let (rollback, rollbacks) = mpsc::channel(1);
-        Some(ReloadHandle { reload, pending, last_request: 0, rollback, rollbacks })
+        ReloadHandle { reload, pending, last_request: 0, rollback, rollbacks }
     }
 
     fn start(&mut self, spec: &ReloadSpec) -> Arc<Reload> {

@@ -21,7 +21,7 @@ use super::error::WriteError;
 use super::host::{Destinations, ReadFiles};
 use super::metrics::FileMetric;
 use super::progress::{Obstacle, OpenUpdate, Outdated, Progress};
-use super::readiness::ReadinessGuard;
+use super::readiness::Readiness;
 use super::reload::{PendingWrite, ReloadHandle, Rollback};
 use super::renders::Render;
 use super::tried_commands::Untried;
@@ -116,7 +116,7 @@ pub(super) struct Runner {
     pub(super) readiness_gates: ReadinessGates,
     pub(super) metrics: FileMetric,
     /// Held until the job has succeeded once.
-    pub(super) unwritten: Option<ReadinessGuard>,
+    pub(super) unwritten: Option<Arc<Readiness>>,
     pub(super) reload_handle: Option<ReloadHandle>,
     pub(super) new_check: Option<(Argv, Untried)>,
     pub(super) progress: watch::Sender<Progress>,
