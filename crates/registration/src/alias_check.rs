@@ -15,7 +15,7 @@ use super::local_state::Check;
 const OR_HIDDEN: &str = ", or the token that registered this check may not read it";
 
 /// Returns the node and the instance that an alias names; none if the check is no alias.
-fn target(def: &CheckDef) -> Option<[Option<&str>; 2]> {
+pub(super) fn target(def: &CheckDef) -> Option<[Option<&str>; 2]> {
     match &def.kind {
         CheckKind::Alias { node, service } | CheckKind::RestrictedAlias { node, service, .. } => {
             Some([node.as_deref(), service.as_deref()])

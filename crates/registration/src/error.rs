@@ -39,10 +39,7 @@ pub enum RegistrationError {
 }
 
 impl RegistrationError {
-    pub(super) fn invalid(
-        field: impl Into<String>,
-        reason: impl Into<String>,
-    ) -> RegistrationError {
-        RegistrationError::Invalid { field: field.into(), reason: reason.into() }
+    pub(super) fn invalid(field: impl Into<String>, reason: impl ToString) -> Self {
+        RegistrationError::Invalid { field: field.into(), reason: reason.to_string() }
     }
 }

@@ -10,6 +10,7 @@ use remora_identity::SealingKey;
 use remora_model::{CheckDef, CheckKind, Folded, Health, Index, NodeId, Role, ServiceDef, Source};
 use remora_state::{CatalogOp, HistoryMark, NodeDef, State};
 
+use super::alias_check;
 use super::approved_checks::ApprovedChecks;
 use super::former_instances::FormerInstances;
 use super::published_checks::publish;
@@ -206,32 +207,24 @@ impl LocalState {
                 self.services.remove(&id);
                 self.former_instances.note(&id);
                 let checks = self.checks_of.remove(&id).unwrap_or_default();
-                checks.iter().for_each(|check| {
-                    self.aliases.remove(check);
-                    self.checks.remove(check);
-                });
+                checks.iter().for_each(|check| self.remove_check(check));
                 checks.into_iter().collect()
             }
             Edit::PutCheck(check) => {
                 let id = check.def.id.clone();
                 self.approved_checks.registered(&id);
-                self.detach(&id);
+                self.remove_check(&id);
                 if let Some(service) = &check.def.service_id {
                     self.checks_of.entry(service.clone()).or_default().insert(id.clone());
                 }
-                match check.def.kind {
-                    CheckKind::Alias { .. } | CheckKind::RestrictedAlias { .. } => {
-                        self.aliases.insert(id.clone())
-                    }
-                    _ => self.aliases.remove(&id),
-                };
+                if alias_check::target(&check.def).is_some() {
+                    self.aliases.insert(id.clone());
+                }
                 self.checks.insert(id.clone(), check);
                 vec![id]
             }
             Edit::RemoveCheck(id) => {
-                self.detach(&id);
-                self.aliases.remove(&id);
-                self.checks.remove(&id);
+                self.remove_check(&id);
                 vec![id]
             }
         };
@@ -273,9 +266,9 @@ impl LocalState {
         }
     }
 
-    fn detach(&mut self, check: &str) {
-        let Some(service) = self.checks.get(check).and_then(|old| old.def.service_id.clone())
-        else {
+    fn remove_check(&mut self, check: &str) {
+        self.aliases.remove(check);
+        let Some(service) = self.checks.remove(check).and_then(|old| old.def.service_id) else {
             return;
         };
         if let Some(checks) = self.checks_of.get_mut(&service) {
@@ -310,13 +303,8 @@ impl Check {
     /// Returns the status that a check has until its first result, if it replaces Consul's checks.
     /// Checks that never get a result, such as maintenance, keep their own.
     pub(super) fn mirrored_status(&self, node: &Folded, state: &State) -> Option<Health> {
-        let has_results = matches!(
-            self.def.kind,
-            CheckKind::Probe { .. }
-                | CheckKind::Ttl { .. }
-                | CheckKind::Alias { .. }
-                | CheckKind::RestrictedAlias { .. }
-        );
+        let has_results = matches!(self.def.kind, CheckKind::Probe { .. } | CheckKind::Ttl { .. })
+            || alias_check::target(&self.def).is_some();
         state.mirrored_health(node, &self.def).filter(|_| has_results)
     }
 

@@ -60,12 +60,11 @@ pub(super) fn configure(
             None => new,
         }));
     }
-    let of_config = |source| source == Source::Config;
-    let left = local.services().filter(|service| of_config(service.source));
+    let left = local.services().filter(|service| service.source == Source::Config);
     for service in left.filter(|service| !named.services.contains(&service.def.id)) {
         edits.push(Edit::RemoveService(service.def.id.clone()));
     }
-    for check in local.checks().filter(|check| of_config(check.source)) {
+    for check in local.checks().filter(|check| check.source == Source::Config) {
         let kept = check.def.service_id.as_ref().is_none_or(|id| named.services.contains(id));
         if kept && !named.checks.contains(&check.def.id) {
             edits.push(Edit::RemoveCheck(check.def.id.clone()));

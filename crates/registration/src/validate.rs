@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use remora_model::catalog_limits::{self, LimitError};
+use remora_model::catalog_limits;
 use remora_model::{
     CheckDef, CheckKind, ServiceDef, SortedMap, given_meta, limits, validate_service_name,
 };
@@ -12,7 +12,8 @@ use super::local_state::SERVERS;
 
 pub(super) fn service(def: &ServiceDef) -> Result<(), RegistrationError> {
     let field = format!("services[{:.1$}]", def.id, limits::SERVICE_NAME);
-    catalog_limits::check_service(def).map_err(|error| too_large(&field, error))?;
+    catalog_limits::check_service(def)
+        .map_err(|error| RegistrationError::invalid(&field, error))?;
     if &*def.id == SERVERS {
         return Err(RegistrationError::Reserved(SERVERS.to_owned()));
     }
@@ -21,7 +22,7 @@ pub(super) fn service(def: &ServiceDef) -> Result<(), RegistrationError> {
     }
     validate_service_name(&def.id)
         .and_then(|()| validate_service_name(&def.name))
-        .map_err(|error| RegistrationError::invalid(&field, error.to_string()))?;
+        .map_err(|error| RegistrationError::invalid(&field, error))?;
     if !fits_dns(&def.name) {
         let why = "its name needs ASCII labels of 1 to 63 bytes";
         tracing::warn!(service = %def.name, "service cannot be found by DNS: {why}");
@@ -35,13 +36,9 @@ fn fits_dns(name: &str) -> bool {
     has_labels && name.is_ascii() && name.len() + ".service.consul".len() <= 253
 }
 
-fn too_large(field: &str, error: LimitError) -> RegistrationError {
-    RegistrationError::invalid(field, error.to_string())
-}
-
 /// Checks metadata by Consul's rules.
 pub(super) fn meta(field: &str, meta: &SortedMap<String>) -> Result<(), RegistrationError> {
-    catalog_limits::check_meta(meta).map_err(|error| too_large(field, error))?;
+    catalog_limits::check_meta(meta).map_err(|error| RegistrationError::invalid(field, error))?;
     for (key, _) in given_meta(meta) {
         let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         let reason = if key.is_empty() {
@@ -58,7 +55,8 @@ pub(super) fn meta(field: &str, meta: &SortedMap<String>) -> Result<(), Registra
 
 pub(super) fn check(def: &CheckDef) -> Result<(), RegistrationError> {
     let field = format!("checks[{:.1$}]", def.id, limits::CHECK_NAME);
-    catalog_limits::check_health_check(def).map_err(|error| too_large(&field, error))?;
+    catalog_limits::check_health_check(def)
+        .map_err(|error| RegistrationError::invalid(&field, error))?;
     let refuse = |part: &str, reason: &str| {
         Err(RegistrationError::invalid(format!("{field}.{part}"), reason))
     };

@@ -17,7 +17,6 @@ use remora_cluster::{Cluster, ProposeError};
 use remora_health::{CheckUpdate, Runner, expired, log_status_change};
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_model::{CheckKind, Folded, Health, Index, NodeId, Source, limits};
-use remora_replica::Watch;
 use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
 
 use super::catalog_update::{CatalogUpdate, Pending};
@@ -114,7 +113,7 @@ impl Worker {
     async fn serve(&mut self, mut inputs: Inputs) {
         let shutdown = self.context.shutdown.clone();
         let mut watched = self.topics_to_watch();
-        let mut watch = self.watch(&watched);
+        let mut watch = self.cluster.watch(watched.iter().cloned());
         let mut in_flight: Option<(CatalogUpdate, PendingProposal)> = None;
         let (mut requests, mut findings) = (Vec::new(), Vec::new());
         loop {
@@ -137,7 +136,7 @@ impl Worker {
             }
             let topics = self.topics_to_watch();
             if topics != watched {
-                watch = self.watch(&topics);
+                watch = self.cluster.watch(topics.iter().cloned());
                 watched = topics;
                 // The new topics may have changed since the last comparison.
                 self.sync.is_dirty = true;
@@ -185,10 +184,6 @@ impl Worker {
         let rights = self.local.aliases().next().map(|_| Topic::Acl);
         let level = self.lacks_key().then_some(Topic::Members);
         nodes.chain(self.local.node.agent.map(Topic::Policies)).chain(level).chain(rights).collect()
-    }
-
-    fn watch(&self, topics: &BTreeSet<Topic>) -> Watch {
-        self.cluster.watch(topics.iter().cloned())
     }
 
     /// Updates the alias checks from the current state.
@@ -325,9 +320,7 @@ impl Worker {
             }
         }
     }
-}
 
-impl Worker {
     /// Builds the next command for the catalog; none if there is nothing to update.
     fn next_update(&mut self) -> Option<(CatalogUpdate, PendingProposal)> {
         let now = Instant::now();
@@ -559,8 +552,7 @@ impl Worker {
         let (LocalRequest::Deregister(service), None) = (&pending.request, &pending.answer) else {
             return pending.answer(Err(error.clone()));
         };
-        let checks: Vec<Arc<str>> = self.local.checks_of(service).cloned().collect();
-        for check in checks.iter().filter_map(|id| self.local.check(id)) {
+        for check in self.local.checks_of(service).filter_map(|id| self.local.check(id)) {
             self.timers.retry_deregistration(check, self.sync.retry_after);
         }
     }
