@@ -176,7 +176,7 @@ impl Agent {
         let http = Listeners::bind(resolved.http, resolved.sidecar, &metrics)?;
         // Sockets are bound early, so that connections of local apps wait while the agent restarts
         // instead of being refused.
-        let zone = remora_proxy::DnsZone::new(&resolved.dns.domains, &resolved.dns.datacenter);
+        let zone = remora_proxy::DnsZone::new(&resolved.dns.domains);
         let shared =
             remora_proxy::ListenerResources::of_this_process(http.tls(), tracer.clone(), zone);
         let sockets = shared.sockets.clone();
@@ -227,7 +227,6 @@ impl Agent {
         let pages = remora_admin::AdminParts {
             delayed_shutdown: delayed_shutdown.clone(),
             forwarder: forwarder.clone(),
-            datacenter: resolved.consul.datacenter.clone(),
             cluster: cluster.clone(),
             context: frontends.clone(),
             metrics: metrics.clone(),

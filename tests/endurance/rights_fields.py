@@ -21,7 +21,7 @@ HARMLESS = {
     "names the row, which needs write access": """
         ID Name Service ServiceID CheckID Node Datacenter SkipNodeUpdate""",
     "is only shown to readers of the row": """
-        Tags TaggedAddresses NodeMeta Notes Output Status Type""",
+        Tags TaggedAddresses NodeMeta Notes Output Status Type Kind""",
     "affects only its own row": """
         Default DeregisterCriticalServiceAfter DeregisterCriticalServiceAfterDuration
         EnableTagOverride FailuresBeforeCritical FailuresBeforeWarning SuccessBeforePassing Interval

@@ -41,12 +41,14 @@ pub struct Agent {
 impl Agent {
     /// Starts the agent, and opens its port.
     pub async fn start(
-        config: Config,
+        mut config: Config,
         core: TaskContext,
         metrics: &Metrics,
         port: &Port,
         site: Site,
     ) -> Result<Agent, String> {
+        config.datacenter =
+            site.datacenter.map(remora_state::OwnDatacenter::named).unwrap_or_default();
         let node = remora_registration::Config {
             node: config.name.clone(),
             node_id: None,
@@ -103,8 +105,7 @@ impl Agent {
         };
         // Sessions have to expire within a run.
         let session_ttl_min = Duration::from_millis(100);
-        let datacenter = site.datacenter.unwrap_or("dc1").to_owned();
-        let config = remora_consul::Config { datacenter, session_ttl_min, ..Default::default() };
+        let config = remora_consul::Config { session_ttl_min, ..Default::default() };
         let router = remora_consul::router(config, handles).merge(etcd);
         let routes = Routes(&[remora_consul::ROUTE_RULES, remora_etcd::ROUTE_RULES]);
         let for_edges = Handler::new(rpc.before(router.clone()), routes);

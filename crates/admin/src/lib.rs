@@ -67,7 +67,6 @@ pub const CLUSTER: &str = "cluster";
 
 /// State shared by the handlers of the agent's own endpoints.
 pub struct AdminParts {
-    pub datacenter: String,
     pub cluster: Cluster,
     pub forwarder: Forwarder,
     pub context: TaskContext,

@@ -57,7 +57,7 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         role: status.role.as_str().to_owned(),
         raft: status.raft.map(|role| role_name(role).to_owned()),
-        datacenter: parts.datacenter.clone(),
+        datacenter: parts.cluster.datacenter().to_owned(),
         synced: status.synced,
         last_contact_ms: u64::try_from(status.last_contact.as_millis()).unwrap_or(u64::MAX),
         source: status.upstream,

@@ -39,7 +39,6 @@ pub(super) fn pages_with(cluster: Cluster, frontends: Recorder) -> (Router, Task
     let parts = super::AdminParts {
         api_issuer: None,
         is_sync: false,
-        datacenter: "dc1".to_owned(),
         forwarder: remora_forward::Forwarder::new(&cluster, &context),
         cluster,
         context: context.clone(),

@@ -73,6 +73,7 @@ pub enum KeepAlive {
 #[derive(Clone)]
 pub struct Cluster {
     name: NodeName,
+    datacenter: remora_state::OwnDatacenter,
     /// The names and addresses in `cluster.join`.
     pub join: Arc<[String]>,
     pub(crate) replica: Replica,
@@ -100,6 +101,7 @@ impl Cluster {
     ) -> Cluster {
         Cluster {
             name: config.name.clone(),
+            datacenter: config.datacenter.clone(),
             join: config.join.clone().into(),
             replica,
             backend_slot: peer_service.backend_slot.clone(),
@@ -117,6 +119,11 @@ impl Cluster {
     /// Returns the name of this agent's node.
     pub fn name(&self) -> &NodeName {
         &self.name
+    }
+
+    /// Returns the name of this agent's datacenter. Before the first sync, it may be only the default.
+    pub fn datacenter(&self) -> &str {
+        self.datacenter.known().unwrap_or_else(|| self.datacenter.get(&self.snapshot()))
     }
 
     /// Returns the state that this agent has right now, however stale. Never waits.

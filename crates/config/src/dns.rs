@@ -9,7 +9,7 @@ use super::value_types::{Listen, Span};
 pub(super) fn dns(
     section: DnsSection,
     flags: &[Listen],
-    datacenter: String,
+    datacenter: remora_state::OwnDatacenter,
 ) -> Result<remora_dns::Config, ConfigError> {
     let default = remora_dns::Config::default();
     let written = if flags.is_empty() { section.listen.as_deref() } else { Some(flags) };

@@ -8,7 +8,7 @@ use remora_cluster::ConfiguredRole;
 use remora_identity::Lifetimes;
 use remora_model::{NodeName, SortedMap, limits};
 use remora_raft::LogSizes;
-use remora_state::{LEVEL, Settings};
+use remora_state::{DEFAULT_DATACENTER, LEVEL, OwnDatacenter, Settings};
 use remora_telemetry::Tracer;
 
 use super::acl;
@@ -78,23 +78,23 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     let data_dir = flags.data_dir.as_ref().or(file.data_dir.as_ref());
     let previous = PreviousRun::load(data_dir.map(PathBuf::as_path));
     let node = name(flags.node.as_ref().or(file.node.as_ref()), previous.as_ref())?;
-    let datacenter = datacenter(&file, flags).to_owned();
+    let datacenter = datacenter(&file, flags).map(str::to_owned);
     listeners::check(&file.http, &file.upstreams)?;
     let etcd = etcd(&file.limits)?;
-    let dns = super::dns::dns(file.dns.clone(), &flags.dns, datacenter.clone())?;
     let (cluster, mut registration) = members(&file, flags, node, previous.as_ref())?;
+    let dns = super::dns::dns(file.dns.clone(), &flags.dns, cluster.datacenter.clone())?;
     let http = listeners::resolve(&file.http, &cluster)?;
     let may_be_server = cluster.data_dir.is_some()
         && !matches!(cluster.role, ConfiguredRole::Edge | ConfiguredRole::Relay);
     let app = super::run::app(file.run.take(), flags.run.clone(), &http.listen)?;
     registration.supervises_app = app.as_ref().is_some_and(|app| !app.command.is_empty());
     let recovery = registration.recovery;
+    let own = datacenter.as_deref().unwrap_or_default();
     let resolved = Resolved {
-        links: file.datacenters.resolve(&datacenter, file.translate_wan_addrs, may_be_server)?,
+        links: file.datacenters.resolve(own, file.translate_wan_addrs, may_be_server)?,
         app,
         registration,
         consul: remora_consul::Config {
-            datacenter: datacenter.clone(),
             kv_value_limit: file.limits.value.map_or(limits::KV_VALUE, |size| size.0),
             txn_body_limit: file.limits.txn.map_or(limits::KV_TXN, |size| size.0),
             txn_ops: etcd.txn_ops,
@@ -110,14 +110,14 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
         etcd,
         dns,
         proxy: proxy(
-            upstreams(file.upstreams, &datacenter)?,
+            upstreams(file.upstreams, own)?,
             &file.services,
             cluster.advertise.ip(),
             recovery,
         ),
         files: remora_files::Config {
             data_dir: data_dir.cloned(),
-            datacenter: Some(datacenter.clone()),
+            datacenter,
             ..file_outputs(file.templates, file.files, file.reloads)?
         },
         traces: super::traces::traces(file.traces, cluster.name.to_string()),
@@ -181,8 +181,10 @@ fn blocked(section: &HttpSection) -> Result<Vec<String>, ConfigError> {
     Ok(section.block.clone())
 }
 
-fn datacenter<'a>(file: &'a File, flags: &'a Flags) -> &'a str {
-    flags.datacenter.as_deref().or(file.datacenter.as_deref()).unwrap_or("dc1")
+/// Returns none if the agent inherits the name. A server with links must know which entry is its own.
+fn datacenter<'a>(file: &'a File, flags: &'a Flags) -> Option<&'a str> {
+    let implied = (!file.datacenters.0.is_empty()).then_some(DEFAULT_DATACENTER);
+    flags.datacenter.as_deref().or(file.datacenter.as_deref()).or(implied)
 }
 
 fn session_ttl_min(file: &File) -> Result<Duration, ConfigError> {
@@ -357,7 +359,8 @@ fn members(
     let ca_key = auto_tls.and_then(|tls| tls.ca_key.as_deref());
     let authority = ca_key.map(listeners::read_authority).transpose()?;
     let fingerprint = authority.map_or("unset".to_owned(), |it| it.fingerprint());
-    let shared_settings = [("datacenter".to_owned(), datacenter(file, flags).to_lowercase())]
+    let shared_settings = datacenter(file, flags)
+        .map(|name| ("datacenter".to_owned(), name.to_lowercase()))
         .into_iter()
         .chain(auto_tls.map(|_| ("http.tls.ca_key".to_owned(), fingerprint)));
     let cluster = remora_cluster::Config {
@@ -377,6 +380,7 @@ fn members(
         access: acl::configured_access(file)?,
         backup_key: ca_key.map(listeners::read_backup_key).transpose()?.map(Into::into),
         shared_settings: shared_settings.collect(),
+        datacenter: datacenter(file, flags).map(OwnDatacenter::named).unwrap_or_default(),
         own: acl::own_tokens(file)?,
         configured_settings: remora_cluster::ConfiguredSettings {
             voters: section.voters,

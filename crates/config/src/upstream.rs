@@ -89,6 +89,7 @@ pub struct InstanceTlsSection {
     pub skip_verify: bool,
 }
 
+/// `datacenter` is the agent's own, or empty if it inherits that.
 pub(super) fn upstreams(
     sections: Vec<UpstreamSection>,
     datacenter: &str,
@@ -238,7 +239,7 @@ impl UpstreamSection {
         let (service, tag) = (self.service.clone(), self.tag.clone());
         let mut targets = vec![Target { service, tag, datacenter: primary.clone() }];
         for FallbackSection { service, tag, datacenter } in self.fallback.clone() {
-            let is_own = datacenter.as_deref() == Some(own);
+            let is_own = datacenter.as_deref().is_some_and(|name| name == own || own.is_empty());
             // Another datacenter alone keeps the tag: traffic must not spread to other versions.
             let is_same_service = datacenter.is_some() && service.is_none();
             let target = Target {

@@ -47,7 +47,7 @@ impl<'a> Write<'a> {
     fn new(call: &'a ConsulRequest<'_>, state: &'a State, path: Option<&'a str>) -> Write<'a> {
         Write {
             acl: state.acl(),
-            datacenter: &call.frontend.config.datacenter,
+            datacenter: call.frontend.cluster.datacenter(),
             path,
             is_import: is_import(call),
         }

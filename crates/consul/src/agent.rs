@@ -66,7 +66,7 @@ pub async fn services(call: ConsulRequest<'_>) -> HttpResult {
     let filter = Filter::of(&call.params, schema::SERVICE)?;
     let state = call.frontend.cluster.read(Consistency::Local).await?;
     let node = call.frontend.cluster.name().folded();
-    let datacenter = &*call.frontend.config.datacenter;
+    let datacenter = call.frontend.cluster.datacenter();
     let acl_filter = call.acl_filter(&state)?;
     let rows: BTreeMap<&str, AgentServiceJson<'_>> = filter.apply(|filter| {
         state
@@ -105,7 +105,7 @@ pub async fn service(call: ConsulRequest<'_>) -> HttpResult {
     let options = Options::of_agent(&call.params)?;
     let id = call.name().into_owned();
     let node = call.frontend.cluster.name().folded();
-    let datacenter = call.frontend.config.datacenter.clone();
+    let datacenter = call.frontend.cluster.datacenter().to_owned();
     let mut state = call.frontend.cluster.read(Consistency::Local).await?;
     if let Some(asked) = call.params.non_empty("hash") {
         let changed = |state: &State| {

@@ -341,7 +341,7 @@ fn look_up<'a>(state: &'a State, asked: &str) -> Option<(&'a Folded, &'a Arc<Nod
 
 pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = read_body(body).await?;
-    let datacenter = &call.frontend.config.datacenter;
+    let datacenter = call.frontend.cluster.datacenter();
     let ops = register::register(&body, datacenter, &call.frontend.cluster.snapshot())?;
     call.propose(Command::Catalog(ops)).await?;
     call.json(&true)
@@ -349,7 +349,7 @@ pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 
 pub async fn deregister(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = read_body(body).await?;
-    let op = register::deregister(&body, &call.frontend.config.datacenter)?;
+    let op = register::deregister(&body, call.frontend.cluster.datacenter())?;
     call.propose(Command::Catalog(vec![op])).await?;
     call.json(&true)
 }

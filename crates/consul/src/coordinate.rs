@@ -18,7 +18,7 @@ use super::http::response;
 const DIMENSIONS: usize = 8;
 
 pub fn datacenters(call: &ConsulRequest<'_>) -> HttpResult {
-    let datacenter = &call.frontend.config.datacenter;
+    let datacenter = call.frontend.cluster.datacenter();
     let own = json!([{ "Datacenter": datacenter, "AreaID": "wan", "Coordinates": [] }]);
     call.json(&own)
 }
@@ -45,7 +45,7 @@ pub async fn update(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = read_body(body).await?;
     let mut fields = decode::object(&body, "structs.CoordinateUpdateRequest")?;
     let datacenter = fields.string(&["Datacenter"])?;
-    params::check_datacenter(&datacenter, &call.frontend.config.datacenter)?;
+    params::check_datacenter(&datacenter, call.frontend.cluster.datacenter())?;
     let node = fields.string(&["Node"])?;
     fields.string(&["Segment"])?;
     let coordinate = fields.object(&["Coord"], "coordinate.Coordinate")?;

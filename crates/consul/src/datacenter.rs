@@ -43,20 +43,21 @@ pub async fn destination(
     params: &Params<'_>,
     headers: &HeaderMap,
 ) -> Result<Destination, ConsulError> {
-    let Some(name) = params::datacenter(params).filter(|it| *it != frontend.config.datacenter)
-    else {
-        return Ok(Destination::Local);
-    };
+    let Some(name) = params::datacenter(params) else { return Ok(Destination::Local) };
     let Some(destination) = classify(endpoint, params.has("consistent"), name) else {
         return Ok(Destination::Local);
     };
+    // The agent may inherit its name.
+    let state = frontend.cluster.synced().await?;
+    let own = frontend.cluster.datacenter();
+    if name == own {
+        return Ok(Destination::Local);
+    }
     if headers.contains_key(VIA_LINK) {
-        let own = &frontend.config.datacenter;
         return Err(ConsulError::internal(format!(
             "No path to datacenter: this agent is in {own}"
         )));
     }
-    let state = frontend.cluster.synced().await?;
     match state.link(name) {
         Some(_) => Ok(destination),
         // As in Consul, a registration ignores the parameter. With links, a typo must not write here.

@@ -66,8 +66,6 @@ pub use snapshot::{BackupFileError, Unpacker, UploadError, unpack_upload};
 /// The settings of the Consul API.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The cluster's own datacenter.
-    pub datacenter: String,
     /// Largest value of a key in bytes.
     pub kv_value_limit: usize,
     /// Largest body of a transaction in bytes, unless a value may be larger.
@@ -112,7 +110,6 @@ impl Default for AgentSettings {
 impl Default for Config {
     fn default() -> Self {
         Config {
-            datacenter: "dc1".to_owned(),
             kv_value_limit: limits::KV_VALUE,
             txn_body_limit: limits::KV_TXN,
             txn_ops: limits::TXN_OPS,

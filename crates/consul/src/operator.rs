@@ -137,7 +137,7 @@ fn usage(call: &ConsulRequest<'_>) -> HttpResult {
         "ConnectServiceInstances": {},
         "BillableServiceInstances": instances.saturating_sub(consul),
     });
-    let datacenter = call.frontend.config.datacenter.clone();
+    let datacenter = call.frontend.cluster.datacenter().to_owned();
     let of = serde_json::Map::from_iter([(datacenter, usage)]);
     call.json(&json!({ "Usage": of }))
 }

@@ -230,7 +230,7 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
     }
     let (datacenter, state) = match &failover.last {
         Some((name, remote)) => (&***name, remote),
-        None => (&*call.frontend.config.datacenter, &*view.state),
+        None => (call.frontend.cluster.datacenter(), &*view.state),
     };
     let mut instances =
         if meshed { Vec::new() } else { visible_instances(state, target, &acl_filter) };

@@ -72,7 +72,7 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options()?;
     let Some(read) = Read::of(&call.params) else {
         let node = call.frontend.cluster.name().to_string();
-        let datacenter = call.frontend.config.datacenter.clone();
+        let datacenter = call.frontend.cluster.datacenter().to_owned();
         let state = call.frontend.cluster.snapshot();
         let links = state.links().into_iter();
         let links =

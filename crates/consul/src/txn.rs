@@ -180,7 +180,9 @@ fn row_of<'a>(
         ConsulTxnRow::Key(key, row) => {
             Row::Key(KeyJson { key: std::str::from_utf8(key).ok()?, row })
         }
-        ConsulTxnRow::Node(row) => Row::Node(NodeJson::new(row, &call.frontend.config.datacenter)),
+        ConsulTxnRow::Node(row) => {
+            Row::Node(NodeJson::new(row, call.frontend.cluster.datacenter()))
+        }
         ConsulTxnRow::Instance(row) => Row::Service(ServiceJson(row)),
         ConsulTxnRow::Check(row) => Row::Check(CheckJson::of(state, row)),
     })

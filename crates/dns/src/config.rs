@@ -29,7 +29,7 @@ pub struct Config {
     pub insecure: bool,
     /// For example `remora` and `consul`. Answers to reverse lookups use the first.
     pub domains: Vec<String>,
-    pub datacenter: String,
+    pub datacenter: remora_state::OwnDatacenter,
     pub node_ttl: Duration,
     /// By service name, `prefix*` or `*`. Without a match the TTL is 0.
     pub service_ttl: Vec<(String, Duration)>,
@@ -59,7 +59,7 @@ impl Default for Config {
             listen: vec![SocketAddr::from(([127, 0, 0, 1], 8600))],
             insecure: false,
             domains: vec!["remora".to_owned(), "consul".to_owned()],
-            datacenter: "dc1".to_owned(),
+            datacenter: remora_state::OwnDatacenter::default(),
             node_ttl: Duration::ZERO,
             service_ttl: Vec::new(),
             only_passing: false,

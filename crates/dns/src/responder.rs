@@ -281,7 +281,8 @@ impl ActiveQuery<'_> {
 
     fn lookup<'l>(&'l self, state: &'l State, queried: &QueriedName<'l>) -> Lookup<'l> {
         let ActiveQuery { zone, visibility, .. } = self;
-        Lookup { zone, visibility, domain: queried.domain, state, datacenter: &zone.datacenter }
+        let datacenter = zone.datacenter.get(state);
+        Lookup { zone, visibility, domain: queried.domain, state, datacenter }
     }
 
     fn no_path(&self, out: &mut Vec<u8>) -> ResponseKind {

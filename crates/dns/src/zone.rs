@@ -10,7 +10,7 @@ use super::wire::WireName;
 #[derive(Debug, Clone)]
 pub struct Zone {
     pub domains: Vec<Domain>,
-    pub datacenter: String,
+    pub datacenter: remora_state::OwnDatacenter,
     /// The node of this agent: some prepared queries prefer instances near it.
     pub agent: NodeName,
     pub node_ttl: u32,

@@ -18,7 +18,7 @@ pub struct Config {
     /// `None` uses the system's directory for temporary files, which an image with a single binary
     /// lacks.
     pub data_dir: Option<PathBuf>,
-    /// The name of this datacenter, as templates see it. `None` is `dc1`.
+    /// The name of this datacenter, as templates see it. `None` is the cluster's.
     pub datacenter: Option<String>,
 }
 

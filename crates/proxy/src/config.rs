@@ -233,6 +233,16 @@ impl UpstreamConfig {
         }
     }
 
+    /// Returns this config for an agent in the datacenter `own`, whose targets are then local.
+    pub(crate) fn in_datacenter(&self, own: &str) -> UpstreamConfig {
+        let mut config = self.clone();
+        let names = config.fallback.iter_mut().map(|target| &mut target.datacenter);
+        for name in names.chain([&mut config.datacenter]) {
+            name.take_if(|name| name == own);
+        }
+        config
+    }
+
     /// Returns the targets in the order of their priority.
     pub(crate) fn targets(&self) -> Vec<Target> {
         [self.primary()].into_iter().chain(self.fallback.iter().cloned()).collect()

@@ -177,6 +177,10 @@ impl Session {
 
     /// Returns the name of the own datacenter.
     pub(super) fn datacenter(&self) -> String {
-        self.environment.get(OWN_DATACENTER).cloned().unwrap_or_else(|| "dc1".to_owned())
+        let configured = self.environment.get(OWN_DATACENTER).map(String::as_str);
+        configured
+            .or(self.state.datacenter())
+            .unwrap_or(remora_state::DEFAULT_DATACENTER)
+            .to_owned()
     }
 }

@@ -161,6 +161,7 @@ impl State {
             Change::Imported(record) => self.import = record.clone().filter(|_| is_server),
             Change::Link(name, change) => self.apply_link(name, change, touch),
             Change::Capacity(server, capacity) => self.put_capacity(*server, *capacity),
+            Change::Datacenter(name) => self.datacenter = Some(name.clone()),
             Change::Checkpoint => {}
         }
     }

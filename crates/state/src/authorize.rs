@@ -157,6 +157,7 @@ impl State {
             | Command::Recover { .. }
             | Command::Alarm { .. }
             | Command::CompactForQuota
+            | Command::Datacenter(_)
             | Command::Capacity(..)
             | Command::Checkpoint => authorizer.may(RequiredPermission::Root),
         }

@@ -95,6 +95,8 @@ pub enum Change {
     Link(Arc<str>, LinkChange),
     /// Sent from feature level 7 on.
     Capacity(NodeId, Option<Capacity>),
+    /// Sent from feature level 7 on.
+    Datacenter(Arc<str>),
 }
 
 impl Changes {
@@ -150,6 +152,7 @@ impl Change {
             Change::Staged(_)
                 | Change::Checkpoint
                 | Change::Capacity(..)
+                | Change::Datacenter(_)
                 | Change::Link(_, LinkChange::TableIndexes(_))
         )
     }

@@ -193,6 +193,8 @@ pub enum Command {
     Link(Box<LinkUpdate>),
     /// Records what a server can hold. Valid from [`CAPACITY_LEVEL`] on.
     Capacity(NodeId, Capacity),
+    /// Names the cluster's datacenter.
+    Datacenter(Arc<str>),
 }
 
 /// The feature level from which servers know [`Command::LeaseExpireGrant`].
@@ -241,6 +243,7 @@ impl Command {
             Command::Replace(_) => REPLACE_LEVEL,
             Command::Link(_) => LINK_LEVEL,
             Command::Capacity(..) => CAPACITY_LEVEL,
+            Command::Datacenter(_) => crate::DATACENTER_LEVEL,
             Command::LeaseExpireGrant { .. } => EXPIRE_GRANT_LEVEL,
             Command::Kv(KvCommand::ReleaseAcquisition { .. }) => RELEASE_ACQUISITION_LEVEL,
             // A new cluster has no level yet, and will have that of its first server.

@@ -158,6 +158,10 @@ fn evaluate(
         Command::Replace(replacement) => replace::replace(change_set, replacement),
         Command::Link(update) => links::update(change_set, at, update),
         Command::Capacity(server, capacity) => capacity::put(change_set, *server, *capacity),
+        Command::Datacenter(name) => {
+            change_set.push(Change::Datacenter(name.clone()));
+            Ok(Outcome::Done)
+        }
         Command::Unstage(id) => Ok(restore::unstage(change_set, *id)),
         Command::Recover { survivor, lineage } => restore::recover(change_set, *survivor, *lineage),
         Command::EtcdTxn(txn) => txn_etcd::txn(change_set, txn),

@@ -14,6 +14,7 @@ mod catalog;
 mod change;
 mod command;
 mod commands;
+mod datacenter;
 mod footprint;
 mod held_keys;
 mod import;
@@ -80,6 +81,7 @@ pub use command::{
     RELEASE_ACQUISITION_LEVEL, TokenDef, TokenPut, Trust,
 };
 pub use commands::txn_consul::SESSION_CHECK_LEVEL;
+pub use datacenter::{DATACENTER_LEVEL, DEFAULT_DATACENTER, OwnDatacenter};
 pub use footprint::{RESERVED_OUTPUT, Usage, reserved_output};
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
 pub use import::IMPORT_LEVEL;
@@ -89,7 +91,7 @@ pub use import::summary::{ImportConflict, ImportCounts, ImportRejected, ImportSu
 pub use key_diff::{KEY_DIFF_LEVEL, KeyDiff, KnownKeys};
 pub use links::{
     Freshness, LINK_LEVEL, LinkChange, LinkError, LinkErrorKind, LinkRow, LinkUpdate,
-    LinkedServices, NoPath,
+    LinkedServices, NoPath, Unavailable,
 };
 pub use mirror::{IMPORT_MARK, MIRRORED, MIRRORED_NODE_CHECK};
 pub use mvcc::folder::FolderEntry;
@@ -158,6 +160,7 @@ pub struct State {
     bounds: Option<Bounds>,
     catalog: Catalog,
     links: Links,
+    datacenter: Option<Arc<str>>,
     /// If `catalog` is that of a link: the only services that it replicates.
     linked_services: Option<LinkedServices>,
     queries: Queries,
@@ -230,6 +233,7 @@ impl State {
             bounds: None,
             catalog: Catalog::default(),
             links: Links::new(),
+            datacenter: None,
             linked_services: None,
             queries: Queries::default(),
             events: Events::new(),

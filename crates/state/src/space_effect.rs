@@ -32,6 +32,7 @@ impl Command {
             | Command::QueryDelete(_)
             | Command::Unstage(_)
             | Command::Settings(_)
+            | Command::Datacenter(_)
             | Command::Capacity(..) => true,
             Command::Put(_)
             | Command::Kv(_)

@@ -109,6 +109,7 @@ impl View {
             alarms: state.alarms.clone(),
             capacities: state.capacities.clone(),
             bounds: state.bounds,
+            datacenter: state.datacenter.clone(),
             queries: state.queries.clone(),
             events: state.events.clone(),
             autopilot: state.autopilot.clone(),

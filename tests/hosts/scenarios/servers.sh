@@ -64,7 +64,7 @@ deploy app-web $edge
 cleared
 
 # Agents disagree on a setting that must be equal.
-fails 'installed, but.*it is dc2 here, but dc1 on s' on $edge 'sed -i s/dc1/dc2/ app-web/remora.yaml; app-web/install'
+fails 'installed, but.*it is dc2 here, but dc1 in the cluster' on $edge 'sed -i s/dc1/dc2/ app-web/remora.yaml; app-web/install'
 shown 'on web1:.*`datacenter` must be equal'
 deploy app-web $edge
 cleared

@@ -37,7 +37,6 @@ pub(super) fn harness() -> Harness {
     let parts = crate::AdminParts {
         api_issuer: None,
         is_sync: false,
-        datacenter: "dc1".to_owned(),
         cluster: cluster.clone(),
         forwarder: remora_forward::Forwarder::new(&cluster, &context),
         context,

@@ -7,11 +7,14 @@ use tokio::time::sleep;
 
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_model::{NodeId, limits};
+use remora_state::{Command, DATACENTER_LEVEL};
 
 use super::Cluster;
+use crate::RaftRole;
 use crate::peer::calls;
 use crate::peer::messages::health::SharedSettings;
 
+const DATACENTER: &str = "datacenter";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often an edge asks again while it disagrees.
 const RECHECK: Duration = Duration::from_secs(10);
@@ -20,14 +23,16 @@ pub async fn compare(cluster: Cluster, own: SharedSettings, context: TaskContext
     context.readiness_gates.wait(Gate::Synced).await;
     // These settings change only with a restart, which an edge sees as a new term or source.
     let mut agreed_at = None;
-    while !own.is_empty() {
+    loop {
+        let is_named = compare_datacenter(&cluster, &context).await;
         let status = cluster.cluster_status();
         let (is_edge, position) = (status.role.follows(), Some((status.term, status.upstream)));
         if agreed_at != position
+            && !own.is_empty()
             && let Some(servers) = read_servers(&cluster).await
         {
             agreed_at = position.filter(|_| is_edge);
-            for (key, value) in &own {
+            for (key, value) in own.iter().filter(|(key, _)| !is_named || *key != DATACENTER) {
                 let subject = format!("settings/{key}");
                 let differing = servers.iter().filter_map(|(id, settings)| {
                     let other = settings.get(key).filter(|other| *other != value)?;
@@ -45,6 +50,39 @@ pub async fn compare(cluster: Cluster, own: SharedSettings, context: TaskContext
         }
         sleep(if is_edge && agreed_at.is_none() { RECHECK } else { INTERVAL }).await;
     }
+}
+
+/// Compares this agent's name for the datacenter with the cluster's, and returns whether that has one.
+/// The first leader names the cluster. It is renamed only once all servers have the new name.
+async fn compare_datacenter(cluster: &Cluster, context: &TaskContext) -> bool {
+    let own = cluster.datacenter();
+    let logged = cluster.snapshot().datacenter().map(str::to_owned);
+    let status = cluster.cluster_status();
+    if logged.as_deref() != Some(own)
+        && status.raft == Some(RaftRole::Leader)
+        && cluster.snapshot().identity().level >= DATACENTER_LEVEL
+    {
+        let servers = read_servers(cluster).await.unwrap_or_default();
+        let mut others = status.voters.iter().filter(|id| **id != status.id);
+        let name_of = |id| servers.get(id)?.get(DATACENTER);
+        if logged.is_none() || others.all(|id| name_of(id) == Some(&own.to_lowercase())) {
+            // The next comparison repeats it.
+            let _ = cluster.propose(Command::Datacenter(own.into())).await;
+        }
+    }
+    let state = cluster.snapshot();
+    let Some(name) = state.datacenter() else { return false };
+    let subject = format!("settings/{DATACENTER}");
+    if name.eq_ignore_ascii_case(own) {
+        context.status_board.clear(&subject);
+    } else {
+        let text = format!(
+            "`{DATACENTER}` must be equal: it is {own} here, but {name} in the cluster. Restart this \
+             agent with that name, or without one"
+        );
+        context.status_board.set(&subject, Level::Warning, text);
+    }
+    true
 }
 
 /// A server knows the settings of all others. An edge asks one.

@@ -314,6 +314,7 @@ fn permission_for(command: &Command) -> CommandPermission {
         )
         | Command::RemoveMember(_)
         | Command::Settings(_)
+        | Command::Datacenter(_)
         | Command::Capacity(..)
         | Command::RaiseFeatureLevel(_)
         | Command::TokenPut(_)

@@ -73,6 +73,7 @@ pub struct Config {
     /// Encrypts the certificate authority for backups. Without it, they lack the authority.
     pub backup_key: Option<Arc<SealingKey>>,
     pub shared_settings: SharedSettings,
+    pub datacenter: remora_state::OwnDatacenter,
     /// Tokens for this agent's own requests, and for requests without a token.
     pub own: OwnTokens,
     /// Cluster settings in the config file. Operators see a warning if those of the cluster differ.
@@ -189,6 +190,7 @@ impl Config {
             acl: None,
             backup_key: None,
             shared_settings: SharedSettings::new(),
+            datacenter: remora_state::OwnDatacenter::default(),
             access: ConfiguredAccess::default(),
             own: OwnTokens::default(),
             configured_settings: ConfiguredSettings::default(),

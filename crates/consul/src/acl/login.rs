@@ -29,7 +29,7 @@ pub(super) async fn login(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
         description = format!("{description}: {meta}");
     }
     let cluster = &call.frontend.cluster;
-    let login = JwtLogin::new(&method, jwt, description, &call.frontend.config.datacenter);
+    let login = JwtLogin::new(&method, jwt, description, call.frontend.cluster.datacenter());
     let result = cluster.jwt_login(login).await;
     AuditEntry::record(|entry| match &result {
         Ok(logged_in) => entry.set_new_token(logged_in.token.accessor.to_string()),

@@ -61,7 +61,7 @@ pub async fn itself(call: ConsulRequest<'_>) -> HttpResult {
     let cluster = &call.frontend.cluster;
     let state = cluster.read(Consistency::Local).await?;
     let cluster_status = cluster.cluster_status();
-    let datacenter = &*call.frontend.config.datacenter;
+    let datacenter = call.frontend.cluster.datacenter();
     let node = state.node(cluster.name().as_str());
     let (vec, error, adjustment, height) = COORDINATE;
     let itself = AgentSelf {
@@ -119,7 +119,7 @@ fn debug_config(call: &ConsulRequest<'_>, state: &State, cluster_status: &Cluste
         "DNSDomain": format!("{}.", agent_settings.domain),
         "DNSPort": port(agent_settings.dns.first()),
         "DataDir": agent_settings.data_dir.as_ref().map(|dir| dir.display().to_string()),
-        "Datacenter": config.datacenter,
+        "Datacenter": call.frontend.cluster.datacenter(),
         "EnableDebug": false,
         "GRPCPort": PORT_DISABLED,
         "GRPCTLSPort": PORT_DISABLED,
@@ -129,7 +129,7 @@ fn debug_config(call: &ConsulRequest<'_>, state: &State, cluster_status: &Cluste
         "HTTPSPort": port(secure.first()),
         "KVMaxValueSize": config.kv_value_limit,
         "NodeName": call.frontend.cluster.name().as_str(),
-        "PrimaryDatacenter": config.datacenter,
+        "PrimaryDatacenter": call.frontend.cluster.datacenter(),
         "SerfAdvertiseAddrLAN": format!("tcp://{}", agent_settings.peer),
         "ServerMode": cluster_status.role == Role::Server,
         "ServerPort": agent_settings.peer.port(),

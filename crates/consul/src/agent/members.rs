@@ -66,7 +66,7 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     }
     let filter = Filter::of(&call.params, schema::MEMBER)?;
     let state = call.frontend.cluster.read(Consistency::Local).await?;
-    let datacenter = &*call.frontend.config.datacenter;
+    let datacenter = call.frontend.cluster.datacenter();
     let wan = call.params.has("wan");
     // Edges do not know the servers of the WAN pool, as in a Consul installation of one datacenter.
     if wan && call.frontend.cluster.cluster_status().role != Role::Server {

@@ -155,7 +155,7 @@ fn report<'a>(
     let checks = rows.into_iter().map(|row| AgentCheckJson::new(state, row));
     let report = Report {
         aggregated_status: condition.word(),
-        service: Some(AgentServiceJson::new(row, &call.frontend.config.datacenter)),
+        service: Some(AgentServiceJson::new(row, call.frontend.cluster.datacenter())),
         checks: Some(checks.collect()),
     };
     (condition, report)

@@ -68,7 +68,7 @@ impl ConsulRequest<'_> {
 
     /// Returns the datacenter of the catalog's rows.
     pub fn datacenter(&self) -> &str {
-        self.linked().unwrap_or(&self.frontend.config.datacenter)
+        self.linked().unwrap_or(self.frontend.cluster.datacenter())
     }
 
     /// Returns the state with the catalog that the request reads.
@@ -81,7 +81,7 @@ impl ConsulRequest<'_> {
 
     /// Rejects another datacenter, for requests that have no query options.
     pub fn check_scope(&self) -> Result<()> {
-        params::same_datacenter(&self.params, &self.frontend.config.datacenter)
+        params::same_datacenter(&self.params, self.frontend.cluster.datacenter())
     }
 
     /// Like [`Self::options`], for the endpoints that ignore namespaces.

@@ -24,7 +24,7 @@ pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
             }
         }
     }
-    let datacenter = &call.frontend.config.datacenter;
+    let datacenter = call.frontend.cluster.datacenter();
     if *call.method == Method::GET {
         let local = call.params.get("local-only").is_some_and(|value| value != "false");
         return Err(failed(call, "Keyring is empty (encryption not enabled)", local));
@@ -44,7 +44,7 @@ pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
 /// Returns the error text of a Consul agent with a LAN and a WAN pool, neither of them encrypted.
 fn failed(call: &ConsulRequest<'_>, why: &str, local: bool) -> ConsulError {
     let node = call.frontend.cluster.name().as_str();
-    let datacenter = &call.frontend.config.datacenter;
+    let datacenter = call.frontend.cluster.datacenter();
     let lan =
         format!("\t* {datacenter} (LAN) error: 1/1 nodes reported failure\n\t* {node}: {why}");
     if local {

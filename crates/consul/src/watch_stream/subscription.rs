@@ -122,7 +122,8 @@ fn query(call: &ConsulRequest<'_>, kind: SubscriptionKind, name: &str) -> Box<dy
     let bytes = Bytes::copy_from_slice(name.as_bytes());
     match kind {
         SubscriptionKind::Service => {
-            let wanted = ServiceSelector::all(name.into(), call.frontend.config.datacenter.clone());
+            let wanted =
+                ServiceSelector::all(name.into(), call.frontend.cluster.datacenter().to_owned());
             Box::new(ServiceHealthQuery { wanted, passing: false, filter: Filter::default() })
         }
         SubscriptionKind::Key => {

@@ -21,26 +21,22 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The interval of [`ServiceUpstreams::stop_idle`].
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The domains and the datacenter for which this agent's DNS answers.
+/// The domains for which this agent's DNS answers.
 #[derive(Debug, Clone)]
 pub struct DnsZone {
     /// In lower case, with a leading dot and without a trailing one.
     suffixes: Vec<String>,
-    datacenter: String,
 }
 
 impl DnsZone {
-    pub fn new(domains: &[String], datacenter: &str) -> DnsZone {
+    pub fn new(domains: &[String]) -> DnsZone {
         let suffix =
             |domain: &String| format!(".{}", domain.trim_end_matches('.').to_ascii_lowercase());
-        DnsZone {
-            suffixes: domains.iter().map(suffix).collect(),
-            datacenter: datacenter.to_owned(),
-        }
+        DnsZone { suffixes: domains.iter().map(suffix).collect() }
     }
 
     /// Returns the meaning of a name in lower case. The domain may be omitted after `.service`.
-    fn target(&self, name: &str) -> NameTarget {
+    fn target(&self, name: &str, datacenter: &str) -> NameTarget {
         let prefixes = self.suffixes.iter().filter_map(|suffix| name.strip_suffix(suffix.as_str()));
         // Of nested domains the innermost counts.
         let prefix = prefixes.min_by_key(|prefix| prefix.len());
@@ -48,13 +44,13 @@ impl DnsZone {
             return NameTarget::Unknown;
         };
         let labels: Vec<&str> = prefix.split('.').collect();
-        dns_name::target(&labels, &self.datacenter)
+        dns_name::target(&labels, datacenter)
     }
 }
 
 impl Default for DnsZone {
     fn default() -> DnsZone {
-        DnsZone::new(&["remora".to_owned(), "consul".to_owned()], "dc1")
+        DnsZone::new(&["remora".to_owned(), "consul".to_owned()])
     }
 }
 
@@ -93,7 +89,7 @@ impl ServiceUpstreams {
         host: &str,
         settings: &Arc<Upstream>,
     ) -> Result<Arc<Upstream>, Failure> {
-        let name = ServiceName::parse(host, &self.zone);
+        let name = ServiceName::parse(host, &self.zone, self.starter.cluster.datacenter());
         let mut running = self.running.lock();
         if let Some(known) = running.get_mut(&name)
             && Arc::ptr_eq(&known.settings, settings)
@@ -172,14 +168,14 @@ impl ServiceName {
     /// Parses a name for which this agent's DNS has the addresses of a service, or
     /// `[TAG.]NAME.service`. Any other host is a bare name as a whole, because the name of a
     /// service may contain dots. A port is ignored: the catalog has it.
-    fn parse(host: &str, zone: &DnsZone) -> ServiceName {
+    fn parse(host: &str, zone: &DnsZone, datacenter: &str) -> ServiceName {
         let host = host.to_ascii_lowercase();
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
             _ => &host,
         };
         let name = name.strip_suffix('.').unwrap_or(name);
-        match zone.target(name) {
+        match zone.target(name, datacenter) {
             NameTarget::Service { name: service, tag, srv_only: false, port: None } => {
                 ServiceName { service, tag }
             }
@@ -221,7 +217,7 @@ mod tests {
             ("consul", "consul", None),
             ("", "", None),
         ] {
-            let parsed = ServiceName::parse(host, &DnsZone::default());
+            let parsed = ServiceName::parse(host, &DnsZone::default(), "dc1");
             assert_eq!(parsed, name(service, tag), "{host}");
             assert!(!parsed.may_be_foreign(), "{host}");
         }
@@ -249,7 +245,7 @@ mod tests {
             "10.0.0.1",
             "[::1]",
         ] {
-            let parsed = ServiceName::parse(&format!("{host}:80"), &DnsZone::default());
+            let parsed = ServiceName::parse(&format!("{host}:80"), &DnsZone::default(), "dc1");
             assert_eq!(parsed, name(host.strip_suffix('.').unwrap_or(host), None), "{host}");
             assert!(parsed.may_be_foreign(), "{host}");
         }
@@ -257,7 +253,7 @@ mod tests {
 
     #[test]
     fn the_configured_domains_and_datacenter_count() {
-        let zone = DnsZone::new(&["example".to_owned(), "Corp.Example.".to_owned()], "East");
+        let zone = DnsZone::new(&["example".to_owned(), "Corp.Example.".to_owned()]);
         for (host, is_service) in [
             ("web.service.example", true),
             ("web.service.corp.example", true),
@@ -268,7 +264,11 @@ mod tests {
             ("web.service.consul", false),
             ("web.service.remora", false),
         ] {
-            assert_eq!(ServiceName::parse(host, &zone) == name("web", None), is_service, "{host}");
+            assert_eq!(
+                ServiceName::parse(host, &zone, "East") == name("web", None),
+                is_service,
+                "{host}"
+            );
         }
     }
 }

@@ -148,11 +148,11 @@ async fn one_listener_serves_every_service_by_name() {
 async fn hosts_outside_the_agents_zone_get_404() {
     let web = App::http("web").await;
     let all = UpstreamConfig { service: EVERY_SERVICE.to_owned(), ..upstream(Protocol::Http) };
-    let zone = DnsZone::new(&["corp.example".to_owned()], "east");
+    let zone = DnsZone::new(&["corp.example".to_owned()]);
     let harness = Harness::with_resources(all, ListenerResources { zone, ..Default::default() });
     harness.register_as("web", "web", "127.0.0.1", web.addr.port(), 1).await;
     for (host, status) in [
-        ("web.service.east.corp.example", 200),
+        ("web.service.dc1.corp.example", 200),
         ("web.service.west.corp.example", 404),
         ("web.service.example.com", 404),
         ("web.service.consul", 404),

@@ -58,7 +58,9 @@ impl EndpointWatch {
     ) -> EndpointWatch {
         let targets = upstream.config.targets();
         let watch = starter.cluster.watch(targets.iter().flat_map(|target| {
-            Topic::Service(Folded::new(&target.service)).in_datacenter(target.datacenter.as_deref())
+            // The datacenter may turn out to be the agent's own.
+            let local = Topic::Service(Folded::new(&target.service));
+            local.clone().in_datacenter(target.datacenter.as_deref()).into_iter().chain([local])
         }));
         let mut endpoint_watch =
             EndpointWatch { upstream, starter, replaced, watch, last: None, own: None };
@@ -96,7 +98,8 @@ impl EndpointWatch {
         let synced = self.starter.cluster.cluster_status().synced;
         let state = self.starter.cluster.lookup_snapshot();
         let node = self.starter.cluster.name().folded();
-        let mut current = healthy_instances(synced, &state, &self.upstream.config, &node);
+        let config = &self.upstream.config.in_datacenter(self.starter.cluster.datacenter());
+        let mut current = healthy_instances(synced, &state, config, &node);
         if let Some(instances) = &mut current
             && self.starter.leaving.has_begun()
         {
@@ -112,7 +115,6 @@ impl EndpointWatch {
             self.last = Some(instances);
         }
         if synced {
-            let config = &self.upstream.config;
             self.upstream
                 .review_departures(|gone, before| standing(&state, &node, config, gone, before));
         }

@@ -54,8 +54,9 @@ const MEMBER_POLICIES: u8 = 20;
 const NAMES: u8 = 21;
 /// The links with their catalogs. Absent below feature level 6.
 const LINKS: u8 = 22;
-/// Absent below feature level 7.
+/// Both are absent below feature level 7.
 const CAPACITIES: u8 = 23;
+const DATACENTER: u8 = 24;
 /// The server part starts here.
 const HISTORY: u8 = 128;
 /// The versions that a compaction kept. They aren't part of the log, so they have a section of
@@ -129,6 +130,7 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
         state.link_rows(link).try_for_each(|row| out.row(LINKS, &(name, row)))?;
     }
     state.capacities.iter().try_for_each(|row| out.row(CAPACITIES, &row))?;
+    state.datacenter.iter().try_for_each(|name| out.row(DATACENTER, name))?;
     match (part, &state.history) {
         (SnapshotScope::Server, Some(history)) => {
             write_history(state, history, out)?;
@@ -243,6 +245,7 @@ impl Tables {
             MEMBER_POLICIES => load(rows, &mut state.member_policies),
             NAMES => each(rows, |row: NameChange| state.names.apply(&row, &mut Touch::default())),
             LINKS => each(rows, |(name, row): (Arc<str>, LinkChange)| state.load_link(&name, row)),
+            DATACENTER => each(rows, |name| state.datacenter = Some(name)),
             CAPACITIES => each(rows, |(server, row)| state.put_capacity(server, Some(row))),
             HISTORY.. if part == SnapshotScope::Server => self.take_server_part(kind, rows),
             _ => Ok(()),

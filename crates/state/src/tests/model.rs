@@ -198,6 +198,7 @@ impl Model {
             | Command::Recover { .. }
             | Command::Alarm { .. }
             | Command::CompactForQuota
+            | Command::Datacenter(_)
             | Command::Capacity(..)
             | Command::Account(_)
             | Command::Acl(_)

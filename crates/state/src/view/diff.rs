@@ -140,6 +140,9 @@ fn common_changes(old: &State, new: &State) -> Vec<Change> {
     if new.identity != (Identity { next_node: new.identity.next_node, ..old.identity.clone() }) {
         rows.push(Change::Identity(new.identity.clone()));
     }
+    if new.datacenter != old.datacenter {
+        rows.extend(new.datacenter.clone().map(Change::Datacenter));
+    }
     if new.autopilot != old.autopilot {
         rows.push(Change::Autopilot(new.autopilot.clone()));
     }
