@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{Folded, Index};
 
-use crate::State;
 use crate::catalog::recent_changes::RecentChanges;
 use crate::catalog::{Catalog, TableIndexes};
 use crate::change::Change;
 use crate::command::CatalogOp;
 use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
 use crate::topic::{Topic, Touch};
+use crate::{NotHeld, State};
 
 /// The feature level from which agents know links.
 pub const LINK_LEVEL: u32 = 6;
@@ -76,6 +76,15 @@ pub enum NoPath {
     Connecting(String),
     #[error("No path to datacenter {0:?}: it has been out of contact for longer than max_stale")]
     Expired(String),
+}
+
+/// Why a service of another datacenter cannot be looked up.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Unavailable {
+    #[error(transparent)]
+    NoPath(#[from] NoPath),
+    #[error("{0}: {1}")]
+    NotHeld(String, NotHeld),
 }
 
 /// Changes the catalog of a link, and then its row.
@@ -217,6 +226,13 @@ impl State {
             recent_changes: RecentChanges::default(),
             ..self.clone()
         })
+    }
+
+    /// Returns the catalog in which to look up a service of a linked datacenter, and whether it is stale.
+    pub fn catalog_for(&self, name: &str, service: &str) -> Result<(State, bool), Unavailable> {
+        let remote = self.in_datacenter(name)?;
+        remote.require_service(service).map_err(|why| Unavailable::NotHeld(name.into(), why))?;
+        Ok((remote, self.link(name).is_some_and(|link| link.age().is_some())))
     }
 
     /// Returns all that a link has replicated, however stale or incomplete it is.

@@ -136,8 +136,9 @@ impl<T: SetMember> EndpointSet<T> {
         // The square keeps a heavy member's rare slow responses from flooding a light one.
         if !self.weights.are_equal()
             && let Some(other) = self.weights.draw_scaled(Some(first), &factor, rng)
-            && self.load(first)?.is_clearly_slower(self.load(other)?, now)
-            && rng.random::<f64>() < (weight(other) / weight(first)).powi(2)
+            && let ratio = weight(other) / weight(first)
+            && self.load(first)?.is_clearly_slower(self.load(other)?, ratio.max(1.0 / ratio), now)
+            && rng.random::<f64>() < ratio.powi(2)
         {
             first = other;
         }

@@ -26,6 +26,8 @@ pub enum Distance {
 /// The place of an endpoint in its set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Tier {
+    /// Its datacenter is out of contact and may be dead, so it ranks below all others.
+    pub is_stale: bool,
     /// 0 for the upstream's own service, 1 for its first fallback, and so on.
     pub priority: usize,
     pub distance: Distance,
@@ -62,8 +64,8 @@ impl<T: SetMember> PrioritySet<T> {
             tiers.entry(tier).or_default().push(member);
         }
         let mut levels = BTreeMap::new();
-        for (tier @ Tier { priority, .. }, members) in tiers {
-            let level = levels.entry(priority).or_insert(LocalitySet {
+        for (tier @ Tier { is_stale, priority, .. }, members) in tiers {
+            let level = levels.entry((is_stale, priority)).or_insert(LocalitySet {
                 priority,
                 policy,
                 tiers: Vec::new(),

@@ -116,9 +116,10 @@ impl PeakEwma {
     }
 
     /// Compares with the other's last latency, which must not decay just because it is rarely used.
-    pub(super) fn is_clearly_slower(&self, other: &PeakEwma, now: Duration) -> bool {
+    /// `skew` is the ratio of their weights, from 1 up: similar weights get similar numbers of samples.
+    pub(super) fn is_clearly_slower(&self, other: &PeakEwma, skew: f64, now: Duration) -> bool {
         let latency = f64::from_bits(other.latency.load(Ordering::Relaxed)) + LATENCY_FLOOR;
-        self.latency_at(now) > CLEAR_RATIO * latency * other.handicap(self)
+        self.latency_at(now) > CLEAR_RATIO.min(2.0 * skew * skew) * latency * other.handicap(self)
     }
 
     /// Returns the smoothed latency.

@@ -317,7 +317,7 @@ fn traffic_stays_in_the_zone_while_enough_of_it_is_healthy() {
     ] {
         let near = (0..here).map(|id| (Tier::default(), fake(id, 1)));
         let other = (0..there)
-            .map(|id| (Tier { priority: 0, distance: Distance::Region }, fake(100 + id, 1)));
+            .map(|id| (Tier { distance: Distance::Region, ..Tier::default() }, fake(100 + id, 1)));
         let members = near.chain(other).collect();
         let set =
             PrioritySet::new(Policy::P2c, members, &[(Tier::default(), registered)].into(), 0);

@@ -128,6 +128,7 @@ impl Attempts {
             _ => NextAttempt::OtherInstance,
         };
         self.retries_left -= usize::from(may_have_run);
+        self.choice.prefers_next_target |= may_have_run && self.retries_left == 0;
         match next {
             NextAttempt::SameInstance => self.resends += 1,
             NextAttempt::OtherInstance => self.give_up(target, reason.to_owned()),
@@ -139,6 +140,7 @@ impl Attempts {
     pub(crate) fn give_up(&mut self, target: &Arc<EndpointTarget>, reason: String) {
         self.failed.push(Attempt { address: target.address(), reason });
         self.choice.tried.push(target.clone());
+        self.choice.prefers_next_target |= self.choice.tried.len() >= limits::PROXY_TRIES;
         self.resends = 0;
     }
 

@@ -8,7 +8,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use remora_lifecycle::{Level, Shutdown, StatusBoard};
 use remora_model::{Endpoint, Folded, Health, Locality};
 use remora_replica::Watch;
-use remora_state::{NotHeld, State, Topic};
+use remora_state::{NotHeld, State, Topic, Unavailable};
 
 use super::departure::standing;
 use super::starter::Starter;
@@ -150,9 +150,15 @@ pub(crate) fn healthy_instances(
     let targets = upstream.targets();
     let (mut instances, mut drained) = (Instances::default(), Vec::new());
     for (priority, target) in targets.iter().enumerate() {
-        let remote = match linked_catalog(state, target) {
-            Ok(remote) => remote,
-            Err(why) => {
+        let linked = target.datacenter.as_ref().map(|it| state.catalog_for(it, &target.service));
+        let (remote, is_stale) = match linked {
+            None => (None, false),
+            Some(Ok((remote, is_stale))) => (Some(remote), is_stale),
+            Some(Err(Unavailable::NotHeld(_, why))) if !matches!(why, NotHeld::NotLinked(_)) => {
+                instances.denied = Some(target.clone());
+                break;
+            }
+            Some(Err(why)) => {
                 instances.unavailable.get_or_insert(format!("{target} cannot be used: {why}"));
                 continue;
             }
@@ -165,7 +171,7 @@ pub(crate) fn healthy_instances(
             if is_listed || !target.matches_tags(def) {
                 continue;
             }
-            let tier = Tier { priority, distance: distance(own, view.locality()) };
+            let tier = Tier { is_stale, priority, distance: distance(own, view.locality()) };
             *instances.registered.entry(tier).or_default() += 1;
             let is_local = remote.is_none() && view.instance.node == *own_node;
             let is_healthy = view.health() != Health::Critical;
@@ -193,16 +199,6 @@ pub(crate) fn healthy_instances(
     Some(instances)
 }
 
-/// Returns the state with the target's catalog, if that is in another datacenter.
-fn linked_catalog(state: &State, target: &config::Target) -> Result<Option<State>, String> {
-    let Some(name) = &target.datacenter else { return Ok(None) };
-    let remote = state.in_datacenter(name).map_err(|why| why.to_string())?;
-    match remote.require_service(&target.service) {
-        Err(why @ NotHeld::NotLinked(_)) => Err(why.to_string()),
-        _ => Ok(Some(remote)),
-    }
-}
-
 /// Returns the distance between this agent and an instance. An unknown locality counts as near.
 /// Otherwise the first instance with a locality would get all traffic of its zone.
 fn distance(own: Option<Locality<'_>>, other: Option<Locality<'_>>) -> Distance {
@@ -227,10 +223,10 @@ pub(crate) fn denied_fallback_subject(upstream: &Upstream) -> String {
 fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard) {
     let service = &upstream.label;
     let subject = subject(service);
-    let priorities = instances.endpoints.iter().map(|(tier, _)| tier.priority);
-    let count = priorities.clone().filter(|priority| *priority == 0).count();
+    let tiers = instances.endpoints.iter().map(|(tier, _)| tier);
+    let count = tiers.clone().filter(|tier| tier.priority == 0).count();
     let fallback =
-        priorities.min().and_then(|min| upstream.config.fallback.get(min.checked_sub(1)?));
+        tiers.min().and_then(|min| upstream.config.fallback.get(min.priority.checked_sub(1)?));
     status_board.clear(&denied_fallback_subject(upstream));
     if let Some(why) = &instances.unavailable {
         status_board.set(&denied_fallback_subject(upstream), Level::Warning, why);

@@ -34,6 +34,8 @@ pub(crate) struct Choice {
     /// The instance with which the client has a connection of its own.
     pub pinned: Option<Arc<EndpointTarget>>,
     pub is_queued: bool,
+    /// A target that has failed this request ranks below the others.
+    pub prefers_next_target: bool,
 }
 
 /// The result of a pick. None: all instances were tried.
@@ -208,7 +210,11 @@ impl Upstream {
                 };
                 choice.is_untried(target) && (is_working || allows_ejected)
             };
-            for level in set.levels() {
+            let untried = set.levels().filter(|level| {
+                choice.prefers_next_target
+                    && level.members().all(|it| choice.is_untried(&it.target))
+            });
+            for level in untried.chain(set.levels()) {
                 if self.is_limited() && !is_sticky && level.members().any(is_usable) {
                     let picked = self.choose_free(level, choice.is_queued, now, is_usable)?;
                     return Some(&picked.target);

@@ -43,23 +43,16 @@ impl State {
         let mut stale = None;
         for name in self.failover_order(target) {
             failover.attempts += 1;
-            let remote =
-                self.in_datacenter(name).map_err(|why| why.to_string()).and_then(|remote| {
-                    remote
-                        .require_service(&target.service)
-                        .map_err(|why| format!("{name}: {why}"))?;
-                    Ok(remote)
-                });
-            match remote {
-                Ok(remote) if has_result(&remote) => {
+            match self.catalog_for(name, &target.service) {
+                Ok((remote, is_stale)) if has_result(&remote) => {
                     let found = Failover { last: Some((name, remote)), error: None, ..failover };
-                    if self.link(name).is_some_and(|link| link.age().is_none()) {
+                    if !is_stale {
                         return found;
                     }
                     stale.get_or_insert(found);
                 }
-                Ok(remote) => failover.last = Some((name, remote)),
-                Err(why) => failover.error = Some(why),
+                Ok((remote, _)) => failover.last = Some((name, remote)),
+                Err(why) => failover.error = Some(why.to_string()),
             }
         }
         stale.unwrap_or(failover)
