@@ -1,5 +1,6 @@
 //! `/v1/catalog`: nodes, services and their instances, read and written directly.
 
+pub mod cursors;
 pub mod dump;
 pub mod health;
 pub mod json;

@@ -55,6 +55,7 @@ use blocking::cached_query::ResponseCache;
 
 pub use acl::{HIDDEN, Rehearsal, parse_rfc3339};
 pub use attributes::{Attributes, NamedPort, RawLocality};
+pub use datacenter::ForeignToken;
 pub use definition_file::{
     Definition, DefinitionFile, definitions, definitions_in, definitions_of_items,
 };
@@ -149,6 +150,7 @@ struct ConsulContext {
     user_events: Arc<UserEvents>,
     /// The cache of recent queries and their responses.
     cache: ResponseCache,
+    cursors: catalog::cursors::Cursors,
 }
 
 /// The sources of `agent/metrics` and `agent/monitor`.
@@ -197,7 +199,10 @@ fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
         let (leader_loss, cluster) = (leader_loss.clone(), cluster.clone());
         async move { blocking::leader_loss::watch(&leader_loss, &cluster).await }
     });
+    let cursors = catalog::cursors::Cursors::default();
+    context.spawn_until_shutdown("link cursors", cursors.clone().maintain(cluster.clone()));
     Arc::new(ConsulContext {
+        cursors,
         config,
         cluster,
         forwarder: handles.forwarder,

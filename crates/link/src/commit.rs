@@ -16,15 +16,14 @@ use remora_state::{
 
 use crate::decode::Catalog;
 use crate::diff::{Outputs, diff, diff_without_growth};
-use crate::fetch::{Observation, Outage, error};
+use crate::fetch::{Observation, Outage};
+use crate::request::error;
 
 /// A shorter outage is not reported: the other side elects a leader, or restarts a server.
 const GRACE: Duration = Duration::from_secs(3);
 /// Each update of the age wakes every agent, so they become rarer as an outage lasts.
 const AGE_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 const OUTPUT_INTERVAL: Duration = Duration::from_secs(60);
-/// A refused entry takes room in the log, too.
-const NO_SPACE_DELAY: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Writes one link, in one term of this leader.
@@ -48,8 +47,9 @@ impl Writer<'_> {
     pub async fn run(
         &self,
         configured: &LinkRow,
-        mut observed: watch::Receiver<Observation>,
+        sender: &watch::Sender<Observation>,
     ) -> Infallible {
+        let mut observed = sender.subscribe();
         let mut next_outputs = Instant::now();
         let mut failures = 0;
         loop {
@@ -57,13 +57,23 @@ impl Writer<'_> {
             let result = match &observation {
                 Observation::Pending => self.write_outage(configured, None).await,
                 Observation::Failing(outage) => self.write_outage(configured, Some(outage)).await,
+                Observation::Committed { .. } => {
+                    let _ = observed.changed().await;
+                    continue;
+                }
                 Observation::Catalog(catalog) => {
-                    let is_due = Instant::now() >= next_outputs;
+                    // A change arrives only once, so its output cannot wait.
+                    let is_due = catalog.changed.is_some() || Instant::now() >= next_outputs;
                     if is_due {
                         next_outputs = Instant::now() + OUTPUT_INTERVAL;
                     }
                     let outputs = if is_due { Outputs::Compare } else { Outputs::Ignore };
-                    self.write_catalog(configured, catalog.clone(), outputs).await
+                    let result = self.write_catalog(configured, catalog.clone(), outputs).await;
+                    if !matches!(result, Err(NotCommitted::Other(_))) {
+                        let is_complete = result.is_ok() && catalog.omission.is_none();
+                        sender.send_replace(Observation::Committed { is_complete });
+                    }
+                    result
                 }
             };
             failures = if result.is_err() { failures + 1 } else { 0_u32 };
@@ -71,11 +81,8 @@ impl Writer<'_> {
                 if failures.is_power_of_two() {
                     tracing::warn!(datacenter = %self.name, %error, "cannot update the link");
                 }
-                let is_full = matches!(error, NotCommitted::NoSpace(_));
+                drop(observation);
                 sleep(RETRY_DELAY).await;
-                if is_full {
-                    let _ = timeout(NO_SPACE_DELAY, observed.changed()).await;
-                }
             } else if let Observation::Failing(outage) = observation {
                 let recovered = observed.wait_for(|it| matches!(it, Observation::Catalog(_)));
                 let _ = timeout(next_update(&outage, configured.max_stale), recovered).await;

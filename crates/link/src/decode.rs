@@ -16,7 +16,7 @@ use remora_state::{NodeDef, PRESENCE_CHECK};
 
 use crate::LinkConfig;
 use crate::json::{Bounded, for_each};
-use crate::translate::WAN;
+use crate::translate::use_wan;
 
 /// The estimated memory of a row without its text, of the first allocation of a node's map of
 /// instances, of a tag, and of an entry in a map.
@@ -27,10 +27,12 @@ const ENTRY_BYTES: usize = 64;
 
 const OVERSIZED: &str = "its tags, meta, ports or tagged addresses exceed their limit";
 
-/// A complete catalog.
+/// A complete catalog, or the rows that have changed.
 #[derive(Debug, Default)]
 pub struct Catalog {
     pub nodes: BTreeMap<Folded, Node>,
+    /// If set, only these nodes and instances are covered.
+    pub changed: Option<BTreeMap<Folded, Vec<Arc<str>>>>,
     /// What is missing, and why.
     pub omission: Option<String>,
 }
@@ -60,6 +62,15 @@ pub enum InvalidCatalog {
     Duplicate(&'static str, String),
     #[error("the catalog has more than {0} {1}: narrow the policy of the link's token")]
     TooLarge(usize, &'static str),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ChangesJson<'a> {
+    #[serde(borrow)]
+    changed: &'a RawValue,
+    #[serde(borrow)]
+    nodes: &'a RawValue,
 }
 
 /// An entry of `/v1/internal/ui/nodes`. Go writes empty lists and maps as `null`.
@@ -166,6 +177,8 @@ pub fn decode(
     check_limit(size.longest_string, limits::LINK_FIELD, "bytes in one string")?;
     let max_bytes = limits::LINK_DECODED_FACTOR * max_response;
     let mut decoder = Decoder { config, catalog: Catalog::default(), rows: 0, bytes: 0, max_bytes };
+    let is_whole = !body.starts_with(b"{");
+    let body = if is_whole { body } else { decoder.read_changed(body)? };
     let mut names = BTreeSet::new();
     for_each::<NodeJson<'_>, InvalidCatalog>(body, |json| {
         // A link reads only the other side's own catalog.
@@ -175,7 +188,7 @@ pub fn decode(
         check_unique("node", &mut names, Folded::new(&json.node).as_str())?;
         decoder.add(json)
     })?;
-    if names.is_empty() { Err(InvalidCatalog::Empty) } else { Ok(decoder.catalog) }
+    if names.is_empty() && is_whole { Err(InvalidCatalog::Empty) } else { Ok(decoder.catalog) }
 }
 
 fn check_limit(size: usize, max: usize, unit: &'static str) -> Result<(), InvalidCatalog> {
@@ -204,6 +217,18 @@ struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
+    /// Reads what a response with changes covers, and returns its list of nodes.
+    fn read_changed<'b>(&mut self, body: &'b [u8]) -> Result<&'b [u8], InvalidCatalog> {
+        let json: ChangesJson<'b> = serde_json::from_slice(body)?;
+        let mut changed: BTreeMap<Folded, Vec<Arc<str>>> = BTreeMap::new();
+        for_each(json.changed.get().as_bytes(), |(node, id): (String, Arc<str>)| {
+            changed.entry(Folded::new(&node)).or_default().push(id);
+            self.charge(ROW_BYTES)
+        })?;
+        self.catalog.changed = Some(changed);
+        Ok(json.nodes.get().as_bytes())
+    }
+
     fn add(&mut self, json: NodeJson<'_>) -> Result<(), InvalidCatalog> {
         let before = self.bytes;
         let node = self.read_node(json)?;
@@ -235,7 +260,8 @@ impl Decoder<'_> {
             }
             Ok(())
         })?;
-        if self.config.services.is_some() && node.instances.is_empty() {
+        let is_whole = self.catalog.changed.is_none();
+        if is_whole && self.config.services.is_some() && node.instances.is_empty() {
             return Ok(None);
         }
         let NodeDef { name, address, tagged_addresses, meta, .. } = &node.def;
@@ -331,8 +357,9 @@ impl NodeJson<'_> {
     }
 
     fn into_def(self, translates_wan: bool) -> NodeDef {
-        let tagged_addresses = self.tagged_addresses.value.unwrap_or_default();
-        let wan = tagged_addresses.get(WAN).filter(|wan| translates_wan && !wan.is_empty());
+        let mut tagged_addresses = self.tagged_addresses.value.unwrap_or_default();
+        let wan = translates_wan.then(|| use_wan(&mut tagged_addresses, &self.address)).flatten();
+        let wan = wan.filter(|wan| !wan.is_empty());
         NodeDef {
             name: self.node,
             agent: None,
@@ -383,7 +410,7 @@ impl ServiceJson {
                 ports.map(|PortJson { name, port, default }| NamedPort { name, port, default });
             def.set_ports(&ports.collect::<Vec<_>>());
         }
-        if let Some(wan) = def.tagged_addresses.get(WAN).filter(|_| translates_wan) {
+        if translates_wan && let Some(wan) = use_wan(&mut def.tagged_addresses, &def.address) {
             if !wan.address.is_empty() {
                 def.address = wan.address.as_str().into();
             }

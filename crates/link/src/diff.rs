@@ -3,9 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use remora_model::{Folded, Health, ServiceDef, Source};
+use remora_model::{Folded, Health, ORIGIN, ServiceDef, Source};
 use remora_state::{CatalogOp, State, reserved_output};
 
+use crate::LinkConfig;
 use crate::decode::{Catalog, Check, Node};
 
 /// The size at which an entry is closed. Local writes wait while one is applied.
@@ -38,8 +39,9 @@ pub fn diff(local: &State, remote: &Catalog, outputs: Outputs) -> Vec<Vec<Catalo
             groups.push(ops);
         }
     }
-    for (name, _) in local.nodes() {
-        groups.extend(removals(local, name, remote.nodes.get(name)).into_iter().map(|op| vec![op]));
+    for name in covered_nodes(local, remote) {
+        let removals = removals(local, name, remote.nodes.get(name), remote);
+        groups.extend(removals.into_iter().map(|op| vec![op]));
     }
     batches(&groups)
 }
@@ -48,7 +50,8 @@ pub fn diff(local: &State, remote: &Catalog, outputs: Outputs) -> Vec<Vec<Catalo
 /// instance is removed if it would need space to have the right address, or to fail.
 pub fn diff_without_growth(local: &State, remote: &Catalog) -> Vec<Vec<CatalogOp>> {
     let mut groups = Vec::new();
-    for (name, row) in local.nodes() {
+    for name in covered_nodes(local, remote) {
+        let Some(row) = local.node(name.as_str()) else { continue };
         let has_failures = |checks: &[Check]| {
             let mut failing = checks.iter().filter(|check| check.status != Health::Passing);
             failing.all(|Check { def, .. }| {
@@ -78,7 +81,7 @@ pub fn diff_without_growth(local: &State, remote: &Catalog) -> Vec<Vec<CatalogOp
                 groups.push(ops);
             }
         }
-        groups.extend(removals(local, name, node).into_iter().map(|op| vec![op]));
+        groups.extend(removals(local, name, node, remote).into_iter().map(|op| vec![op]));
     }
     batches(&groups)
 }
@@ -120,10 +123,38 @@ fn changed_checks<'a>(
     })
 }
 
+/// Returns the stored nodes of which the response tells.
+fn covered_nodes<'a>(local: &'a State, remote: &'a Catalog) -> Vec<&'a Folded> {
+    match &remote.changed {
+        Some(changed) => changed.keys().filter(|it| local.node(it.as_str()).is_some()).collect(),
+        None => local.nodes().map(|(name, _)| name).collect(),
+    }
+}
+
+/// Returns a stored service that the catalog of another cluster than the last one lacks. Its apps
+/// probably still run, and return with a restore or with their agents.
+pub fn lost_service(
+    local: &State,
+    remote: &Catalog,
+    origin: &str,
+    link: &LinkConfig,
+) -> Option<String> {
+    local.nodes().next()?.1.def.meta.get(ORIGIN).filter(|stored| *stored != origin)?;
+    let instances = remote.nodes.values().flat_map(|node| node.instances.values());
+    let present: BTreeSet<_> = instances.map(|(def, _)| Folded::of(&def.name)).collect();
+    let mut lost = local.service_names().filter(|name| !present.contains(*name));
+    let name = lost.find(|name| link.services.as_ref().is_none_or(|all| all.contains(*name)))?;
+    Some(name.as_str().to_owned())
+}
+
 /// Removes instances before checks, because one without its critical check would seem healthy.
-fn removals(local: &State, name: &Folded, remote: Option<&Node>) -> Vec<CatalogOp> {
+fn removals(local: &State, name: &Folded, remote: Option<&Node>, all: &Catalog) -> Vec<CatalogOp> {
+    let covered: Vec<_> = match remote.and(all.changed.as_ref()).and_then(|it| it.get(name)) {
+        Some(ids) => ids.iter().filter_map(|id| local.instance(name, id)).collect(),
+        None => local.instances_on_node(name).collect(),
+    };
     let mut ops = Vec::new();
-    for row in local.instances_on_node(name) {
+    for row in &covered {
         if remote.is_none_or(|node| !node.instances.contains_key(&row.def.id)) {
             ops.push(CatalogOp::RemoveInstance { node: name.clone(), id: row.def.id.clone() });
         }
@@ -134,7 +165,10 @@ fn removals(local: &State, name: &Folded, remote: Option<&Node>) -> Vec<CatalogO
     };
     let checks = remote.instances.values().flat_map(|(_, checks)| checks).chain(&remote.checks);
     let kept: BTreeSet<_> = checks.map(|check| &check.def.id).collect();
-    for row in local.checks_on_node(name).filter(|row| !kept.contains(&row.def.id)) {
+    let ids = covered.iter().map(|row| &*row.def.id).chain([""]);
+    for row in
+        ids.flat_map(|id| local.checks_of(name, id)).filter(|row| !kept.contains(&row.def.id))
+    {
         ops.push(CatalogOp::RemoveCheck { node: name.clone(), id: row.def.id.clone() });
     }
     ops

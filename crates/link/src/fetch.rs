@@ -1,41 +1,37 @@
 //! Reads the catalog of another datacenter whenever it changes.
 
 use std::convert::Infallible;
-use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use bytes::Bytes;
-use flate2::read::GzDecoder;
-use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING};
-use http::{HeaderValue, Request, Response};
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use tokio::sync::watch;
+use http::StatusCode;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
 
-use remora_lifecycle::memory::budget;
+use remora_http::url::encode_query;
 use remora_lifecycle::{Backoff, run_blocking};
-use remora_state::LinkErrorKind::{Invalid, Rejected, Unreachable};
-use remora_state::{LinkError, LinkErrorKind};
-use remora_text::printable;
-use remora_text::units::human_bytes;
+use remora_model::limits;
+use remora_state::LinkErrorKind::Invalid;
+use remora_state::{LinkError, State};
 
-use crate::decode::{Catalog, decode};
-use crate::{Link, LinkConfig, RemoteServer, TOKEN, VIA_LINK};
+use crate::decode::Catalog;
+use crate::diff::lost_service;
+use crate::request::{self, Response, error};
+use crate::{CLUSTER_HEADER, CURSOR_HEADER, Link, LinkConfig, RemoteServer};
 
 /// The route of Consul's web UI. No other returns nodes, instances and checks at one index.
 const ROUTE: &str = "/v1/internal/ui/nodes";
-/// Each query ends with the whole catalog. A longer wait would save traffic, but Consul reports a
+/// Each query of Consul's ends with the whole catalog. A longer wait would save traffic, but Consul reports a
 /// changed policy only then.
 const WAIT: Duration = Duration::from_secs(30);
-/// The time for a response after the wait.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(20);
+/// A query for changes costs little, and a short one soon shows a server that hangs.
+const SHORT_WAIT: Duration = Duration::from_secs(5);
+/// The time to build a whole catalog.
+const BUILD_TIMEOUT: Duration = Duration::from_secs(20);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The pause after a response as a multiple of its decoding time, which bounds a link's CPU share.
 const PAUSE_FACTOR: u32 = 3;
-const MAX_ERROR_TEXT: usize = 300;
 
 /// The latest that the leader knows of a datacenter.
 #[derive(Debug, Clone, Default)]
@@ -43,6 +39,10 @@ pub enum Observation {
     #[default]
     Pending,
     Catalog(Arc<Catalog>),
+    /// The writer is done with the catalog. Changes can follow only if it has stored every row.
+    Committed {
+        is_complete: bool,
+    },
     Failing(Outage),
 }
 
@@ -73,128 +73,110 @@ impl Outage {
     }
 }
 
-pub async fn run(link: &Link, observed: &watch::Sender<Observation>) -> Infallible {
-    let mut backoff = Backoff::new(MIN_PAUSE, MAX_RETRY_DELAY);
-    loop {
-        for (position, server) in link.servers() {
-            let error = follow(&link.config, &**server, observed, &mut backoff).await;
-            link.prefer_successor_of(position);
-            observed.send_modify(|observation| observation.fail(error));
-        }
-        sleep(backoff.next_delay()).await;
-    }
+/// Reads one link.
+pub struct Reader<'a> {
+    pub link: &'a Link,
+    pub observed: &'a watch::Sender<Observation>,
+    /// Returns the replicated catalog.
+    pub stored: &'a (dyn Fn() -> State + Sync),
+    /// Only one link at a time holds a whole decoded catalog, so more links take no more memory.
+    pub turn: &'a Mutex<()>,
 }
 
-/// Publishes the catalogs of one server until it fails.
-async fn follow(
-    config: &LinkConfig,
-    server: &dyn RemoteServer,
-    observed: &watch::Sender<Observation>,
-    backoff: &mut Backoff,
-) -> LinkError {
-    let failure = |kind, text: String| error(kind, &format!("{}: {text}", server.address()));
-    // Whatever the server returns counts, also a lower index after a restore.
-    let mut index = 0;
-    loop {
-        let wait = if index == 0 { Duration::ZERO } else { WAIT };
-        let response = match server.send(request(config, index), wait + TRANSFER_TIMEOUT).await {
-            Ok(response) => response,
-            Err(why) => return failure(Unreachable, why.to_string()),
-        };
-        let arrived = Instant::now();
-        let (body, new_index) = match read(response).await {
-            Ok(read) => read,
-            Err((kind, text)) => return failure(kind, text),
-        };
-        let (transferred, config) = (Instant::now(), config.clone());
-        let decoded = run_blocking(move || body.decode(&config)).await;
-        let pause =
-            sleep((transferred - arrived + transferred.elapsed() * PAUSE_FACTOR).max(MIN_PAUSE));
-        match decoded.unwrap_or_else(|why| Err(why.to_string())) {
-            Ok(catalog) => observed.send_replace(Observation::Catalog(Arc::new(catalog))),
-            Err(text) => {
-                let error = failure(Invalid, text);
-                observed.send_modify(|observation| observation.fail(error.clone()));
-                pause.await;
-                return error;
+impl Reader<'_> {
+    pub async fn run(&self) -> Infallible {
+        let mut backoff = Backoff::new(MIN_PAUSE, MAX_RETRY_DELAY);
+        loop {
+            for (position, server) in self.link.servers() {
+                let mut pause = Duration::ZERO;
+                let Err(why) = self.follow(&**server, &mut backoff, &mut pause).await;
+                let why = error(why.kind, &format!("{}: {}", server.address(), why.text));
+                self.link.prefer_successor_of(position);
+                self.observed.send_modify(|observation| observation.fail(why));
+                sleep(pause).await;
             }
-        };
-        index = new_index;
-        backoff.reset();
-        pause.await;
-    }
-}
-
-fn request(config: &LinkConfig, index: u64) -> Request<Bytes> {
-    // With `dc`, an agent of the wrong datacenter refuses. With `consistent`, so does a stale one.
-    let (name, wait) = (&config.name, WAIT.as_secs());
-    let target = format!("{ROUTE}?dc={name}&consistent&index={index}&wait={wait}s");
-    let mut request = Request::default();
-    *request.uri_mut() = target.parse().unwrap_or_default();
-    let headers = request.headers_mut();
-    headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
-    headers.insert(VIA_LINK, HeaderValue::from_static("true"));
-    headers.extend(config.token.clone().map(|token| (TOKEN, token)));
-    request
-}
-
-struct EncodedBody {
-    bytes: Bytes,
-    is_gzip: bool,
-}
-
-/// Returns the body of a successful response, and its index.
-async fn read(response: Response<Body>) -> Result<(EncodedBody, u64), (LinkErrorKind, String)> {
-    let (parts, body) = response.into_parts();
-    let bytes = match Limited::new(body, budget().link_response()).collect().await {
-        Ok(body) => body.to_bytes(),
-        Err(why) if why.is::<LengthLimitError>() => return Err((Invalid, too_large())),
-        Err(why) => return Err((Unreachable, format!("the response is incomplete: {why}"))),
-    };
-    let is_gzip = parts.headers.get(CONTENT_ENCODING).is_some_and(|coding| coding == "gzip");
-    let body = EncodedBody { bytes, is_gzip };
-    if parts.status != http::StatusCode::OK {
-        let text = body.plain(MAX_ERROR_TEXT).unwrap_or_default();
-        return Err((
-            Rejected,
-            format!("{}: {}", parts.status, String::from_utf8_lossy(&text).trim()),
-        ));
-    }
-    let index = parts.headers.get("x-consul-index").and_then(|it| it.to_str().ok()?.parse().ok());
-    let index: u64 = index.ok_or((Invalid, "the response has no X-Consul-Index".to_owned()))?;
-    Ok((body, index.max(1)))
-}
-
-impl EncodedBody {
-    /// Returns the first `max` bytes of the content.
-    fn plain(&self, max: usize) -> std::io::Result<Bytes> {
-        if !self.is_gzip {
-            return Ok(self.bytes.slice(..max.min(self.bytes.len())));
+            sleep(backoff.next_delay()).await;
         }
-        let mut plain = Vec::new();
-        GzDecoder::new(&self.bytes[..]).take(max as u64).read_to_end(&mut plain)?;
-        Ok(plain.into())
     }
 
-    fn decode(self, config: &LinkConfig) -> Result<Catalog, String> {
-        let plain =
-            self.plain(budget().link_response() + 1).map_err(|why| format!("gzip: {why}"))?;
-        if plain.len() > budget().link_response() {
-            return Err(too_large());
+    /// Publishes the catalogs of one server until it fails. `pause` is due before the next request.
+    async fn follow(
+        &self,
+        server: &dyn RemoteServer,
+        backoff: &mut Backoff,
+        pause: &mut Duration,
+    ) -> Result<Infallible, LinkError> {
+        let config = &self.link.config;
+        // Whatever the server returns counts, also a lower index after a restore.
+        let (mut index, mut cursor, mut wait) = (0, None, Duration::ZERO);
+        loop {
+            let limit = wait + if cursor.is_some() { SHORT_WAIT } else { BUILD_TIMEOUT };
+            let target = target(config, index, cursor, wait);
+            let response = request::get(config, server, &target, limit).await?;
+            if response.head.status == StatusCode::GONE && cursor.take().is_some() {
+                continue;
+            }
+            let number = response.number("x-consul-index");
+            index =
+                number.ok_or_else(|| error(Invalid, "the response has no X-Consul-Index"))?.max(1);
+            let next = response.number(CURSOR_HEADER);
+            let turn = if cursor.is_none() { Some(self.turn.lock().await) } else { None };
+            let begun = Instant::now();
+            let catalog = self.decode(response).await;
+            *pause = (begun.elapsed() * PAUSE_FACTOR).max(MIN_PAUSE);
+            let catalog = catalog?;
+            if catalog.changed.is_some() && cursor.is_none() {
+                return Err(error(
+                    Invalid,
+                    "the response has only changes, but none were requested",
+                ));
+            }
+            let paused = sleep(std::mem::take(pause));
+            let is_complete = self.publish(catalog).await;
+            drop(turn);
+            cursor = next.filter(|_| is_complete);
+            wait = if cursor.is_some() { SHORT_WAIT } else { WAIT };
+            backoff.reset();
+            paused.await;
         }
-        drop(self.bytes);
-        decode(&plain, config, budget().link_response()).map_err(|why| why.to_string())
+    }
+
+    async fn decode(&self, response: Response) -> Result<Catalog, LinkError> {
+        let (config, origin) = (self.link.config.clone(), response.number(CLUSTER_HEADER));
+        let decoded = run_blocking(move || response.decode(&config)).await;
+        let decoded = decoded.unwrap_or_else(|why| Err(why.to_string()));
+        let mut catalog = decoded.map_err(|why| error(Invalid, &why))?;
+        let Some(origin) = origin.map(|id| id.to_string()) else { return Ok(catalog) };
+        let outage = self.observed.borrow().outage();
+        if outage.is_none_or(|outage| outage.age() < self.link.config.max_stale)
+            && let Some(service) =
+                lost_service(&(self.stored)(), &catalog, &origin, &self.link.config)
+        {
+            let text =
+                format!("the cluster was reinstalled, and lacks the service {service}: restore it");
+            return Err(error(Invalid, &text));
+        }
+        for node in catalog.nodes.values_mut() {
+            node.def.meta.insert(remora_model::ORIGIN.to_owned(), origin.clone());
+        }
+        Ok(catalog)
+    }
+
+    /// Hands the catalog to the writer, and returns whether that has stored all of it.
+    async fn publish(&self, catalog: Catalog) -> bool {
+        self.observed.send_replace(Observation::Catalog(Arc::new(catalog)));
+        let mut observed = self.observed.subscribe();
+        let done = observed.wait_for(|it| matches!(it, Observation::Committed { .. })).await;
+        matches!(done.as_deref(), Ok(Observation::Committed { is_complete: true }))
     }
 }
 
-fn too_large() -> String {
-    let max = human_bytes(budget().link_response() as u64);
-    format!(
-        "the catalog exceeds {max}, the limit for this server's memory: narrow the policy of the link's token"
-    )
-}
-
-/// Returns an error whose text, which may be the other side's, is short and fits on one line.
-pub fn error(kind: LinkErrorKind, text: &str) -> LinkError {
-    LinkError { kind, text: printable(&text.chars().take(MAX_ERROR_TEXT).collect::<String>()) }
+fn target(config: &LinkConfig, index: u64, cursor: Option<u64>, wait: Duration) -> String {
+    // With `consistent`, a stale agent refuses.
+    let plain = format!("{ROUTE}?consistent&index={index}&wait={}s", wait.as_secs());
+    let mut target = format!("{plain}&cursor={}", cursor.unwrap_or_default());
+    for name in config.services.iter().filter(|_| cursor.is_none()).flat_map(|all| all.iter()) {
+        target += &format!("&service={}", encode_query(name.as_str().as_bytes()));
+    }
+    if target.len() + config.name.len() <= limits::LINK_QUERY { target } else { plain }
 }

@@ -4,8 +4,8 @@
 //! differences (`diff`, `commit`). Lookups then read memory, also while the WAN is down. Any server
 //! forwards other requests (`forward`).
 //!
-//! The query returns the whole catalog at one index. A query per service would transfer less per
-//! change, but needs a connection for each, and Consul allows a client 200.
+//! Remora returns the changes since the last response. Consul returns the whole catalog: a query per
+//! service would transfer less, but needs a connection for each, and Consul allows a client 200.
 
 mod commit;
 mod decode;
@@ -14,7 +14,9 @@ mod fetch;
 mod forward;
 mod json;
 mod report;
+mod request;
 mod server;
+mod standby;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -38,6 +40,9 @@ pub use server::{HttpServer, InvalidServer, RemoteServer};
 
 /// Marks a request that has crossed a link. It never crosses a second one, so links cannot loop.
 pub const VIA_LINK: HeaderName = HeaderName::from_static("x-remora-via-link");
+/// The `cursor` for the next query, and the id of the cluster. Only Remora sends them.
+pub const CURSOR_HEADER: HeaderName = HeaderName::from_static("x-remora-cursor");
+pub const CLUSTER_HEADER: HeaderName = HeaderName::from_static("x-remora-cluster");
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
 #[derive(Debug, Clone)]
@@ -99,6 +104,8 @@ impl Links {
     pub fn start(&self, cluster: &Cluster, context: &TaskContext, metrics: &Metrics) {
         let supervisor = supervisor::run(self.0.subscribe(), cluster.clone());
         context.spawn_until_shutdown("links", supervisor);
+        let standby = standby::run(self.clone(), cluster.clone(), context.status_board.clone());
+        context.spawn_until_shutdown("link probes", standby);
         let reporter = report::Reporter::new(context.status_board.clone(), metrics);
         context
             .spawn_until_shutdown("link status", reporter.run(self.0.subscribe(), cluster.clone()));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use remora_cluster::{Cluster, RaftRole};
@@ -14,7 +14,8 @@ use remora_state::{Freshness, LINK_LEVEL, LinkErrorKind, LinkRow, Topic};
 
 use crate::Link;
 use crate::commit::Writer;
-use crate::fetch::{self, Observation, Outage};
+use crate::fetch::{Observation, Outage, Reader};
+use crate::request::error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const UNCONFIGURED: &str =
@@ -88,8 +89,9 @@ async fn lead(
     for link in links {
         observations.entry(link.config.name.clone()).or_default();
     }
+    let turn = &Mutex::new(());
     let replicated = (0..).zip(links).map(|(position, link)| {
-        replicate(writer(&link.config.name), link, position, &observations[&link.config.name])
+        replicate(writer(&link.config.name), link, position, &observations[&link.config.name], turn)
     });
     let orphans = stored.iter().filter(|(name, _)| links.iter().all(|it| it.config.name != *name));
     let retired = orphans
@@ -97,12 +99,16 @@ async fn lead(
     tokio::join!(join_all(replicated), join_all(retired), pending::<()>());
 }
 
-/// Continues an outage. A catalog is read again, because the config may select other rows.
+/// Continues an outage, or begins one that lasts until the first contact: the cluster may have been
+/// down. A catalog is read again, because the config may select other rows.
 fn resume(old: Option<&watch::Sender<Observation>>, row: &LinkRow) -> watch::Sender<Observation> {
-    let outage = old.and_then(|old| old.borrow().outage()).or_else(|| {
-        Some(Outage { inherited: row.age()?, error: row.error.clone()?, since: Instant::now() })
+    let no_contact = error(LinkErrorKind::Unreachable, "the leader has not read the catalog yet");
+    let outage = old.and_then(|old| old.borrow().outage()).unwrap_or_else(|| Outage {
+        inherited: row.age().unwrap_or_default(),
+        error: row.error.clone().unwrap_or(no_contact),
+        since: Instant::now(),
     });
-    watch::Sender::new(outage.map_or(Observation::Pending, Observation::Failing))
+    watch::Sender::new(Observation::Failing(outage))
 }
 
 async fn replicate(
@@ -110,6 +116,7 @@ async fn replicate(
     link: &Link,
     position: u32,
     observed: &watch::Sender<Observation>,
+    turn: &Mutex<()>,
 ) {
     let configured = LinkRow {
         position,
@@ -118,7 +125,9 @@ async fn replicate(
         freshness: Freshness::Connecting,
         error: None,
     };
-    tokio::join!(fetch::run(link, observed), writer.run(&configured, observed.subscribe()));
+    let stored = || writer.cluster.snapshot().link_catalog(&writer.name);
+    let reader = Reader { link, observed, stored: &stored, turn };
+    tokio::join!(reader.run(), writer.run(&configured, observed));
 }
 
 /// Removes a link that is not in this leader's config. Unless a reload has removed it there, the
@@ -130,10 +139,9 @@ async fn retire(
     observed: &watch::Sender<Observation>,
 ) {
     if !is_removed_by_reload && row.freshness != Freshness::Connecting {
-        observed.send_modify(|it| it.fail(fetch::error(LinkErrorKind::Unconfigured, UNCONFIGURED)));
+        observed.send_modify(|it| it.fail(error(LinkErrorKind::Unconfigured, UNCONFIGURED)));
         let age = observed.borrow().outage().map_or(Duration::ZERO, |outage| outage.age());
-        let _ =
-            timeout(row.max_stale.saturating_sub(age), writer.run(row, observed.subscribe())).await;
+        let _ = timeout(row.max_stale.saturating_sub(age), writer.run(row, observed)).await;
     }
     while writer.write(Vec::new(), None).await.is_err() {
         sleep(POLL_INTERVAL).await;

@@ -125,8 +125,11 @@ async fn no_broken_response_passes_for_a_catalog() {
     for (script, kind, text) in cases {
         let link = Link::new(config(&[&server(script)]));
         let (observed, mut receiver) = watch::channel(Observation::Pending);
+        let turn = &tokio::sync::Mutex::new(());
+        let reader =
+            fetch::Reader { link: &link, observed: &observed, stored: &State::default, turn };
         tokio::select! {
-            never = fetch::run(&link, &observed) => match never {},
+            never = reader.run() => match never {},
             _ = receiver.changed() => {}
         }
         let Observation::Failing(outage) = receiver.borrow().clone() else { panic!("{text}") };
@@ -390,6 +393,6 @@ async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
         }
         let requests = second.requests.lock().unwrap();
         assert_eq!(requests.len(), usize::from(is_repeated));
-        assert!(requests.iter().all(|request| !request.headers().contains_key(TOKEN)));
+        assert!(requests.iter().all(|request| request.headers()[TOKEN] == "anonymous"));
     }
 }

@@ -1,4 +1,4 @@
-//! Applies `translate_wan_addrs` to a forwarded response.
+//! Applies `translate_wan_addrs` to rows, and to a forwarded response.
 
 use axum::body::Body;
 use http::Response;
@@ -6,12 +6,24 @@ use serde::de::Error as _;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use remora_model::{check_json_tree, limits};
+use remora_model::{SortedMap, check_json_tree, limits};
 
 use crate::json::for_each;
 
-/// The tagged address that other datacenters use.
-pub const WAN: &str = "wan";
+/// Returns the tags that other datacenters use in place of an address, the preferred one first.
+fn wan_tags(address: &str) -> [&'static str; 2] {
+    ["wan", if address.contains(':') { "wan_ipv6" } else { "wan_ipv4" }]
+}
+
+/// Returns the replacement of a row's address. DNS also answers with the LAN address of the other
+/// family, so that is replaced here.
+pub fn use_wan<T: Clone>(tagged: &mut SortedMap<T>, address: &str) -> Option<T> {
+    let other = if address.contains(':') { "ipv4" } else { "ipv6" };
+    if let Some(wan) = tagged.get(&format!("wan_{other}")).cloned() {
+        tagged.insert(format!("lan_{other}"), wan);
+    }
+    wan_tags(address).iter().find_map(|tag| tagged.get(tag)).cloned()
+}
 
 pub async fn response(remote: Response<Body>) -> Result<Response<Body>, String> {
     let (parts, body) = remote.into_parts();
@@ -61,7 +73,8 @@ fn translate(json: &mut Value) {
 
 fn translate_row(fields: &mut Map<String, Value>, prefix: &str) {
     let tagged = fields.get(&format!("{prefix}TaggedAddresses"));
-    let (address, port) = match tagged.and_then(|tagged| tagged.get(WAN)) {
+    let own = fields.get(&format!("{prefix}Address")).and_then(Value::as_str).unwrap_or_default();
+    let (address, port) = match wan_tags(own).iter().find_map(|tag| tagged?.get(tag)) {
         Some(wan) if wan.is_object() => (wan["Address"].as_str(), wan["Port"].as_i64()),
         Some(wan) => (wan.as_str(), None),
         None => return,

@@ -13,6 +13,8 @@ const REGION: &str = "consul-locality-region";
 const ZONE: &str = "consul-locality-zone";
 const SOCKET_PATH: &str = "consul-socket-path";
 const KIND: &str = "consul-kind";
+/// On the node of a linked datacenter: the id of the cluster that it was read from.
+pub const ORIGIN: &str = "consul-cluster";
 
 /// The metadata of an instance or a node.
 pub type Meta = SortedMap<String>;
@@ -51,7 +53,7 @@ impl<'a> Locality<'a> {
 
 /// Returns the metadata that a client gave, without the attributes.
 pub fn given_meta(meta: &Meta) -> impl Iterator<Item = (&String, &String)> {
-    let attributes = [PORTS, REGION, ZONE, SOCKET_PATH, KIND];
+    let attributes = [PORTS, REGION, ZONE, SOCKET_PATH, KIND, ORIGIN];
     meta.iter().filter(move |(key, _)| !attributes.contains(&key.as_str()))
 }
 

@@ -22,7 +22,7 @@ mod range;
 mod sorted_map;
 mod text;
 
-pub use attributes::{Locality, Meta, NamedPort, given_meta};
+pub use attributes::{Locality, Meta, NamedPort, ORIGIN, given_meta};
 pub use call_error::CallError;
 pub use check::{CheckDef, CheckKind, Flaps, HttpTarget, Target, TlsTarget, truncate_note};
 pub use cluster_time::ClusterTime;

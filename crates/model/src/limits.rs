@@ -667,6 +667,12 @@ pub const LINK_FIELD: usize = 4 * 1024 * 1024;
 pub const LINK_DECODED_FACTOR: usize = 2;
 /// Maximum nodes, instances and checks that one link replicates.
 pub const LINK_ROWS: usize = 250_000;
+/// Maximum size of the query that selects the services of a link. Proxies accept about 8 KiB.
+pub const LINK_QUERY: usize = 6 * 1024;
+/// Maximum links of other datacenters whose position an agent keeps between two requests.
+pub const LINK_CURSORS: usize = 64;
+/// Maximum changed nodes and instances that it keeps for each.
+pub const LINK_CHANGES: usize = 10_000;
 /// Maximum blocking queries that a server forwards over one link. Together with [`LINK_REQUESTS`],
 /// they stay below the 200 connections that Consul allows a client.
 pub const LINK_WAITERS: usize = 128;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use remora_access::table_diff::changed;
 use remora_model::Folded;
 
 use super::Catalog;
@@ -18,6 +19,24 @@ impl State {
     /// Returns the catalog, in constant time.
     pub fn catalog_rows(&self) -> CatalogRows {
         CatalogRows(self.catalog.clone())
+    }
+
+    /// Returns a state with only this catalog, which keeps no keys in memory.
+    pub fn only_catalog(&self) -> State {
+        State { catalog: self.catalog.clone(), ..State::default() }
+    }
+
+    /// Returns the node and id of each instance whose row or checks differ from `old`. An empty id
+    /// stands for the node itself.
+    pub fn catalog_changes(&self, old: &State) -> Vec<(Folded, Arc<str>)> {
+        let (old, new) = (&old.catalog, &self.catalog);
+        let nodes = changed(&old.nodes, &new.nodes).filter(|(name, entry)| {
+            let before = old.nodes.get(*name).map(|it| (&it.row, &it.checks));
+            before != entry.map(|it| (&it.row, &it.checks))
+        });
+        let instances = new.instances.changed_since(&old.instances);
+        let instances = instances.map(|(node, id)| (node.clone(), id.clone()));
+        nodes.map(|(name, _)| (name.clone(), Arc::default())).chain(instances).collect()
     }
 
     /// Returns the ids of the node's instances that were added, changed or removed since `old`.

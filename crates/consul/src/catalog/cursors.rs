@@ -1,0 +1,104 @@
+//! What has changed in the catalog since each link of another datacenter last read it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use remora_access::{Caller, Visibility};
+use remora_cluster::Cluster;
+use remora_lifecycle::rng;
+use remora_model::{Folded, limits};
+use remora_state::{InstanceRow, State, Topic};
+
+pub const TOPICS: [Topic; 3] = [Topic::Nodes, Topic::Instances, Topic::Checks];
+/// A link may need this long to transfer and commit a whole catalog.
+const TTL: Duration = Duration::from_secs(600);
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The position of one link.
+pub struct Cursor {
+    base: State,
+    visibility: Visibility,
+    /// Empty selects all.
+    services: BTreeSet<Folded>,
+    /// The shared changes up to `base`, as in [`State::catalog_changes`].
+    pub changed: BTreeSet<(Folded, Arc<str>)>,
+}
+
+impl Cursor {
+    pub fn new(state: &State, caller: &Caller, services: BTreeSet<Folded>) -> Cursor {
+        let visibility = state.visibility(caller, &Visibility::default()).unwrap_or_default();
+        Cursor { base: state.only_catalog(), visibility, services, changed: BTreeSet::new() }
+    }
+
+    pub fn shares_instance(&self, row: &InstanceRow) -> bool {
+        self.visibility.service(&row.def.name)
+            && (self.services.is_empty() || self.services.contains(&Folded::of(&row.def.name)))
+    }
+
+    /// Returns whether the link gets an instance, or with an empty id the node.
+    pub fn shares(&self, state: &State, node: &Folded, id: &str) -> bool {
+        let is_selected = match id {
+            "" if self.services.is_empty() => state.node(node.as_str()).is_some(),
+            "" => state.instances_on_node(node).any(|row| self.shares_instance(row)),
+            _ => state.instance(node, id).is_some_and(|row| self.shares_instance(row)),
+        };
+        is_selected && self.visibility.node(node.as_str())
+    }
+
+    /// Returns the number of changes that are due.
+    pub fn advance(&mut self, state: &State) -> usize {
+        for (node, id) in state.catalog_changes(&self.base) {
+            if self.shares(state, &node, &id) || self.shares(&self.base, &node, &id) {
+                self.changed.insert((node, id));
+            }
+        }
+        self.base = state.only_catalog();
+        self.changed.len()
+    }
+
+    /// Takes the caller's current rights. Returns false if they show other rows than the last ones.
+    pub fn renew_rights(&mut self, state: &State, caller: &Caller) -> bool {
+        let Some(new) = state.visibility(caller, &self.visibility) else { return true };
+        let old = std::mem::replace(&mut self.visibility, new.clone());
+        state.nodes().all(|(it, _)| old.node(it.as_str()) == new.node(it.as_str()))
+            && state.service_names().all(|it| old.service(it.as_str()) == new.service(it.as_str()))
+    }
+}
+
+/// The cursors between two requests, by their random ids. A link that loses its own reads everything.
+#[derive(Clone, Default)]
+pub struct Cursors(Arc<Mutex<BTreeMap<u64, (Instant, Cursor)>>>);
+
+impl Cursors {
+    pub fn take(&self, id: u64) -> Option<Cursor> {
+        Some(self.0.lock().remove(&id)?.1)
+    }
+
+    pub fn put(&self, cursor: Cursor) -> u64 {
+        let mut all = self.0.lock();
+        if all.len() >= limits::LINK_CURSORS
+            && let Some((&oldest, _)) = all.iter().min_by_key(|(_, (since, _))| *since)
+        {
+            all.remove(&oldest);
+        }
+        let id = rng::random::<u64>().max(1);
+        all.insert(id, (Instant::now(), cursor));
+        id
+    }
+
+    /// Advances the cursors, because an old catalog keeps all replaced rows in memory.
+    pub async fn maintain(self, cluster: Cluster) {
+        let mut watch = cluster.watch(TOPICS);
+        loop {
+            watch.changed().await;
+            sleep(INTERVAL).await;
+            self.0.lock().retain(|_, (since, cursor)| {
+                since.elapsed() < TTL && cursor.advance(&cluster.snapshot()) <= limits::LINK_CHANGES
+            });
+        }
+    }
+}
