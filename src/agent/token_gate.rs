@@ -20,9 +20,9 @@ pub(super) async fn require_token(
     request: Request,
     next: Next,
 ) -> Response {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     if !routes.is_public(head.uri.path())
-        && let Some(rejection) = reject(&cluster, &head).await
+        && let Some(rejection) = reject(&cluster, &mut head).await
     {
         return rejection;
     }
@@ -50,7 +50,7 @@ fn names_datacenter(uri: &Uri) -> bool {
     params.iter().any(|(name, _)| name == "dc" || name == "datacenter")
 }
 
-async fn reject(cluster: &Cluster, request: &Parts) -> Option<Response> {
+async fn reject(cluster: &Cluster, request: &mut Parts) -> Option<Response> {
     let etcd = Protocol::of(request);
     let credential = match etcd {
         Some(protocol) => protocol.credential(request),
@@ -62,6 +62,13 @@ async fn reject(cluster: &Cluster, request: &Parts) -> Option<Response> {
     Some(match (authenticate(cluster, &credential).await.transpose()?, etcd) {
         (Ok(denied), Some(protocol)) => protocol.denied(denied),
         (Err(error), Some(protocol)) => protocol.unavailable(error),
+        // Consul's API asks the other datacenter whether it knows the token.
+        (Ok(Denied::Token), None)
+            if request.uri.path().starts_with("/v1/") && names_datacenter(&request.uri) =>
+        {
+            request.extensions.insert(remora_consul::ForeignToken);
+            return None;
+        }
         (Ok(denied), None) => {
             AuditEntry::record(AuditEntry::deny);
             let text = match denied {

@@ -103,6 +103,7 @@ impl Agent {
             exec_checks: false,
             supervises_app: false,
             recovery: Duration::ZERO,
+            wan_address: None,
             data_dir: None,
         };
         let registration =

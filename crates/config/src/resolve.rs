@@ -344,6 +344,7 @@ fn members(
         node: node.clone(),
         node_id: file.node_id.map(|id| id.0),
         address: advertise.ip().to_string(),
+        wan_address: section.advertise_wan,
         meta: node_meta(file)?,
         presence_ttl,
         services: services.collect(),

@@ -153,6 +153,7 @@ impl File {
 pub struct ClusterSection {
     pub bind: Option<Listen>,
     pub advertise: Option<Advertise>,
+    pub advertise_wan: Option<std::net::IpAddr>,
     #[serde(deserialize_with = "texts")]
     pub join: Vec<String>,
     pub expect: Option<u32>,

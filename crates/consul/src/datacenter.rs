@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, Method, StatusCode};
+use http::request::Parts;
+use http::{HeaderMap, Method, StatusCode, Uri};
 use tokio::time::{sleep, timeout};
 
-use remora_access::{ANONYMOUS_SECRET, Acl, AclToken, Caller};
+use remora_access::{ANONYMOUS_SECRET, Acl, AclToken, Caller, Denied};
 use remora_cluster::Credential;
 use remora_forward::{REPEAT_PAUSE, ServerStopping};
 use remora_link::{ForwardError, Forwarded, VIA_LINK};
@@ -15,6 +16,7 @@ use remora_model::{CallError, Role};
 
 use crate::ConsulContext;
 use crate::http::auth::request_token;
+use crate::http::decode;
 use crate::http::error::ConsulError;
 use crate::http::forward::{ForwardedRequest, with_first_params};
 use crate::http::params::{self, Options, Params};
@@ -26,6 +28,13 @@ const LAST_READ_TIMEOUT: Duration = Duration::from_millis(800);
 
 const LOCAL_TOKEN: &str = "Permission denied: a token of this datacenter is sent to another \
                            only if one of its policies lists that in `Datacenters`";
+
+const NO_NODE: &str =
+    "Missing node registration: a session in another datacenter needs a `Node` of that datacenter";
+
+/// Marks a request whose token is unknown here, at a listener that requires one.
+#[derive(Debug, Clone, Copy)]
+pub struct ForeignToken;
 
 /// The datacenter that serves a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,6 +75,33 @@ pub async fn destination(
     }
 }
 
+/// Admits a [`ForeignToken`] only if the request is forwarded, and its datacenter knows the token.
+pub async fn admit_foreign(
+    frontend: &ConsulContext,
+    endpoint: E,
+    params: &Params<'_>,
+    parts: &Parts,
+) -> Result<(), ConsulError> {
+    let headers = &parts.headers;
+    let Ok(Destination::Remote(name)) = destination(frontend, endpoint, params, headers).await
+    else {
+        return Err(Denied::Token.into());
+    };
+    let token = request_token(params, headers).filter(|token| *token != ANONYMOUS_SECRET);
+    let token = token.and_then(|token| token.parse().ok()).ok_or(Denied::Token)?;
+    let question = Forwarded {
+        method: &Method::GET,
+        uri: Uri::from_static("/v1/acl/token/self"),
+        headers: &HeaderMap::from_iter([(remora_link::TOKEN, token)]),
+        body: Bytes::new(),
+        wait: None,
+        has_addresses: false,
+        is_anonymous: true,
+    };
+    let response = frontend.links.forward(&name, &question).await?;
+    if response.status() == StatusCode::OK { Ok(()) } else { Err(Denied::Token.into()) }
+}
+
 /// Returns `None` for the endpoints of the agent itself, for streams and for snapshots.
 fn classify(endpoint: E, is_consistent: bool, name: &str) -> Option<Destination> {
     let is_replicated = match endpoint {
@@ -104,6 +140,12 @@ pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> 
     let blocking = Options::of_agent(&call.params).ok().filter(|it| is_read && it.index > 0);
     let wait = blocking.map(|options| options.wait);
     let endpoint = call.route.endpoint;
+    // The other server would take its own node, so the session would outlive the caller's host.
+    if endpoint == E::SessionCreate
+        && (body.is_empty() || decode::object(&body, "")?.string(&["Node"])?.is_empty())
+    {
+        return Err(ConsulError::internal(NO_NODE));
+    }
     let has_addresses = is_read && (is_lookup(endpoint) || endpoint == E::Query);
     let (method, uri, headers) = (call.method, call.uri.clone(), call.headers);
     let token =

@@ -110,6 +110,9 @@ async fn enter(
         return Ok(response);
     }
     let params = Params::parse(parts.uri.query()).map_err(|_| ConsulError::internal(""))?;
+    if parts.extensions.get::<datacenter::ForeignToken>().is_some() {
+        datacenter::admit_foreign(frontend, route.endpoint, &params, parts).boxed().await?;
+    }
     scope::check_request(&params, &parts.headers)?;
     let method = &parts.method;
     let cached = params.has("cached") && route.is_cached(&rest);

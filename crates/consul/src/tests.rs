@@ -117,6 +117,7 @@ impl Api {
                 exec_checks: true,
                 supervises_app: false,
                 recovery: Duration::ZERO,
+                wan_address: None,
                 data_dir: None,
             },
             cluster.clone(),

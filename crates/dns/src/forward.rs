@@ -3,16 +3,18 @@
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use futures::poll;
 use hickory_proto::op::{Edns, Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 use hickory_proto::serialize::binary::BinDecodable;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use remora_lifecycle::{Level, StatusBoard};
 use remora_model::limits;
 use remora_net::{
     AskError, HostDns, NameServers, QueryTimeouts, SourceLimit, is_listener, is_loopback,
@@ -26,12 +28,16 @@ use super::responder::{Channel, limit};
 
 /// Largest UDP payload that passes the internet without fragments (DNS flag day 2020).
 const DATAGRAM: u16 = 1232;
+const SUBJECT: &str = "dns/resolvers";
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A caching client of the upstream name servers.
 #[derive(Clone)]
 pub struct Forwarder {
     upstreams: Upstreams,
     cache: Arc<Cache>,
+    /// True from a query until the next response to any query.
+    is_unanswered: Arc<AtomicBool>,
     pub(super) permits: SourceLimit,
 }
 
@@ -69,7 +75,7 @@ impl Forwarder {
             Forward::System => Upstreams::Host(Arc::new(HostDns::new(own.to_vec(), time_limit))),
         };
         let permits = SourceLimit::new(limits::DNS_FORWARDS);
-        Forwarder { upstreams, cache: Arc::default(), permits }
+        Forwarder { upstreams, cache: Arc::default(), is_unanswered: Arc::default(), permits }
     }
 
     /// Returns whether there is no server to forward to.
@@ -165,16 +171,42 @@ impl Forwarder {
             options.set_max_payload(DATAGRAM).set_dnssec_ok(key.signed);
             query.set_edns(options);
         }
-        let answer = match &self.upstreams {
-            Upstreams::Disabled => Err(AskError::NoServer),
-            Upstreams::Servers(servers) => servers.ask(&query).await,
-            Upstreams::Host(host) => host.settings().servers.ask(&query).await,
-        };
-        let mut answer = answer.inspect_err(|error| {
+        let mut answer = self.ask(&query).await.inspect_err(|error| {
             tracing::debug!(name = %key.name, %error, "dns: no upstream server responded");
         })?;
         normalize_ttls(&mut answer);
         self.cache.put(key, &answer, Instant::now());
         Ok(answer)
+    }
+
+    async fn ask(&self, query: &Message) -> Result<Message, AskError> {
+        self.is_unanswered.store(true, Ordering::Relaxed);
+        let answer = match &self.upstreams {
+            Upstreams::Disabled => Err(AskError::NoServer),
+            Upstreams::Servers(servers) => servers.ask(query).await,
+            Upstreams::Host(host) => host.settings().servers.ask(query).await,
+        };
+        if !matches!(answer, Err(AskError::Silent(_) | AskError::Unreachable(..))) {
+            self.is_unanswered.store(false, Ordering::Relaxed);
+        }
+        answer
+    }
+
+    /// Warns while no server responds. A client's query may time out because of its name, so a query
+    /// for the root decides.
+    pub(super) async fn watch(self, board: StatusBoard) {
+        let mut probe = Message::query();
+        probe.add_query(Query::query(Name::root(), RecordType::NS));
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if self.is_unanswered.load(Ordering::Relaxed)
+                && let Err(why) = self.ask(&probe).await
+                && self.is_unanswered.load(Ordering::Relaxed)
+            {
+                board.set(SUBJECT, Level::Warning, format!("other names do not resolve: {why}"));
+            } else {
+                board.clear(SUBJECT);
+            }
+        }
     }
 }

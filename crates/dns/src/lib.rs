@@ -146,6 +146,10 @@ pub async fn start(
     }
     let addrs: Vec<SocketAddr> = listeners.iter().map(|listener| listener.addr).collect();
     let forwarder = Forwarder::new(&config.forward, &addrs);
+    if config.forward != Forward::Off {
+        let watch = forwarder.clone().watch(context.status_board.clone());
+        context.spawn_until_shutdown("dns resolvers", watch);
+    }
     if config.forward != Forward::Off && forwarder.is_empty() {
         let text = "no DNS server to forward to: queries for other names are refused";
         context.status_board.set("dns/forward", Level::Warning, text);

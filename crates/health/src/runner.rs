@@ -65,6 +65,7 @@ struct Shared {
     times: ProbeTimes,
     trigger: ProbeTrigger,
     recovery: Duration,
+    status_board: remora_lifecycle::StatusBoard,
 }
 
 /// Runs probes ahead of their schedule. Each holds the sender that it receives until it has reported.
@@ -100,6 +101,7 @@ impl Runner {
             status_changes: metrics.counter("health_turns", "Health check status changes"),
             times: ProbeTimes::default(),
             recovery: Duration::ZERO,
+            status_board: context.status_board.clone(),
             trigger: ProbeTrigger(broadcast::Sender::new(1)),
         };
         let service_permits = BTreeMap::new();
@@ -226,6 +228,7 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
         let permits = (service_permits.acquire().await, shared.permits.acquire().await);
         let probed = Instant::now();
         let dialer = shared.tls.dialer(&shared.dialer, service.as_ref(), &def.id).await;
+        shared.tls.report(&shared.status_board);
         let (result, output) = probe.run(&dialer).await;
         drop(permits);
         shared.probes.inc();

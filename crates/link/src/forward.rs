@@ -133,7 +133,8 @@ impl Forwarded<'_> {
             headers.remove(ACCEPT_ENCODING);
         }
         let token = remora_http::token(self.headers).and_then(|it| HeaderValue::from_str(it).ok());
-        headers.extend(token.map(|token| (TOKEN, token)));
+        // Without any token, the other server would use its own default token.
+        headers.insert(TOKEN, token.unwrap_or(HeaderValue::from_static("anonymous")));
         headers.insert(VIA_LINK, HeaderValue::from_static("true"));
         request
     }

@@ -43,7 +43,7 @@ pub const VIA_LINK: HeaderName = HeaderName::from_static("x-remora-via-link");
 /// The `cursor` for the next query, and the id of the cluster. Only Remora sends them.
 pub const CURSOR_HEADER: HeaderName = HeaderName::from_static("x-remora-cursor");
 pub const CLUSTER_HEADER: HeaderName = HeaderName::from_static("x-remora-cluster");
-const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+pub const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
 #[derive(Debug, Clone)]
 pub struct LinkConfig {

@@ -23,6 +23,8 @@ pub struct Config {
     pub node_id: Option<Uuid>,
     /// The address of this node's instances: an IP address or a host name.
     pub address: String,
+    /// The address for other datacenters, if that is another one.
+    pub wan_address: Option<IpAddr>,
     pub meta: SortedMap<String>,
     /// How long the agent may send no heartbeat before its node turns critical. At least a second.
     pub presence_ttl: Duration,
@@ -61,7 +63,7 @@ impl Config {
             agent: None,
             uuid: String::new(),
             address: self.address.as_str().into(),
-            tagged_addresses: tagged(&self.address),
+            tagged_addresses: tagged(&self.address, self.wan_address),
             meta: self.meta,
             presence_ttl: self.presence_ttl,
         };
@@ -77,16 +79,13 @@ impl Config {
 }
 
 /// Returns the tagged addresses of a node, under Consul's names.
-fn tagged(address: &str) -> SortedMap<String> {
-    let family = match address.parse::<IpAddr>() {
-        Ok(IpAddr::V4(_)) => Some("ipv4"),
-        Ok(IpAddr::V6(_)) => Some("ipv6"),
-        Err(_) => None,
-    };
+fn tagged(lan: &str, wan: Option<IpAddr>) -> SortedMap<String> {
+    let wan = wan.map_or(lan.to_owned(), |ip| ip.to_string());
     let mut tagged = BTreeMap::new();
-    for side in ["lan", "wan"] {
+    for (side, address) in [("lan", lan), ("wan", &wan)] {
         tagged.insert(side.to_owned(), address.to_owned());
-        if let Some(family) = family {
+        if let Ok(ip) = address.parse::<IpAddr>() {
+            let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
             tagged.insert(format!("{side}_{family}"), address.to_owned());
         }
     }

@@ -35,7 +35,9 @@ pub(super) fn install(engine: &mut Environment<'static>, session: &Arc<Session>)
     let s = session.clone();
     engine.add_function("plugin", move |command: Rest<String>| plugin(&s, &command));
     let s = session.clone();
-    engine.add_function("datacenters", move || s.datacenters(false).map_err(fail));
+    engine.add_function("datacenters", move |only_readable: Option<bool>| {
+        s.datacenters(only_readable.unwrap_or(false)).map_err(fail)
+    });
     engine.add_test("in_network", in_network);
 }
 

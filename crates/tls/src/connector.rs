@@ -46,14 +46,21 @@ struct Loaded {
     files: Arc<ClientFiles>,
     read_at: Instant,
     config: Arc<ClientConfig>,
+    error: Option<Arc<str>>,
 }
 
 impl TlsConnector {
     /// Reads the files.
     pub fn new(files: ClientFiles) -> Result<TlsConnector, PemError> {
         let config = Arc::new(files.config()?);
-        let loaded = Loaded { files: Arc::new(files), read_at: Instant::now(), config };
+        let loaded =
+            Loaded { files: Arc::new(files), read_at: Instant::now(), config, error: None };
         Ok(TlsConnector { loaded: Mutex::new(loaded) })
+    }
+
+    /// Returns why the files could not be read again, if so.
+    pub fn error(&self) -> Option<Arc<str>> {
+        self.loaded.lock().error.clone()
     }
 
     /// Uses what `newer` has read for all further connections.
@@ -82,7 +89,7 @@ impl TlsConnector {
     /// Returns the configuration, and reads the files again if it is old. If they cannot be read
     /// now, the last good ones stay in use.
     pub async fn config(&self, max_age: Duration) -> Arc<ClientConfig> {
-        let Loaded { files, read_at, config: current } = self.loaded.lock().clone();
+        let Loaded { files, read_at, config: current, .. } = self.loaded.lock().clone();
         if read_at.elapsed() < max_age {
             return current;
         }
@@ -92,12 +99,13 @@ impl TlsConnector {
                 let mut loaded = self.loaded.lock();
                 // An update in the meantime may have newer files.
                 if Arc::ptr_eq(&loaded.config, &current) {
-                    loaded.config = Arc::new(config);
+                    (loaded.config, loaded.error) = (Arc::new(config), None);
                 }
                 loaded.config.clone()
             }
             Ok(Err(error)) => {
                 tracing::warn!(%error, "the last good TLS files stay in use");
+                self.loaded.lock().error = Some(error.to_string().into());
                 current
             }
             Err(_) => current,

@@ -26,6 +26,11 @@ pub fn upstream_json(source: &str, text: &str) -> Result<Value, String> {
     };
     let listen = format!("127.0.0.1:{port}");
     let protocol = protocol.strip_prefix('/').unwrap_or("tcp");
+    if let Some((name, site)) = service.split_once('@') {
+        return Ok(
+            json!({ "service": name, "datacenter": site, "listen": listen, "protocol": protocol }),
+        );
+    }
     Ok(json!({ "service": service, "listen": listen, "protocol": protocol }))
 }
 

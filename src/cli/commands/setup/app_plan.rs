@@ -78,7 +78,9 @@ impl Plan {
         );
         ensure!(!self.rules.contains_key(&name), "the service {name} is described twice");
         self.entries.entry("services").or_default().push(entry);
-        let mut called: BTreeSet<String> = app.lookup.iter().cloned().collect();
+        // A rule applies to its service in every datacenter.
+        let lookups = app.lookup.iter().filter_map(|name| name.split('@').next());
+        let mut called: BTreeSet<String> = lookups.map(str::to_owned).collect();
         self.app_ports.insert(service.def.port);
         for text in &app.upstream {
             let entry = upstream_json("--upstream", text).map_err(Error::msg)?;
