@@ -1,6 +1,8 @@
 //! Links between datacenters: beside federated Consuls, through outages, and with limited rights.
 
 mod beside_consul;
+mod changes;
+mod crossings;
 
 use std::fs;
 use std::time::Duration;
@@ -18,6 +20,15 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn remote_server() -> Agent {
     Agent::start(AgentSpec::server("remote").with("datacenter: dc2"))
+}
+
+/// Returns a server of dc2 that denies by default, and a client with its management token.
+fn secured_remote() -> (Agent, Client) {
+    let spec = AgentSpec::server("remote").with("datacenter: dc2");
+    let remote = Agent::start(spec.with("acl: { enabled: true, default_policy: deny }"));
+    put(&remote.client(), "/v1/acl/bootstrap", json!({ "BootstrapSecret": TOKEN }));
+    let manager = remote.client().with_token(TOKEN);
+    (remote, manager)
 }
 
 fn link_to(remote: Loopback, settings: &str) -> String {

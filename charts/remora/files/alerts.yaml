@@ -146,6 +146,14 @@ groups:
             It stops replicating at 100 %. Give it more memory, or limit what it replicates by a join token
             with policies.
           runbook: docs/reference/capacity.md#edges-and-relays
+      - alert: RemoraLinkDown
+        expr: max without (instance, pod) (remora_link_up) == 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The link to {{ $labels.datacenter }} is down"
+          description: >-
+            Lookups use its last catalog until `max_stale`, and then fail. `remora status` shows the cause.
       - alert: RemoraEdgeProblems
         expr: max without (instance, pod) (remora_edges_critical + remora_edges_warning) > 0
         for: 10m

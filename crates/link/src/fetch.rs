@@ -120,10 +120,11 @@ impl Reader<'_> {
             index =
                 number.ok_or_else(|| error(Invalid, "the response has no X-Consul-Index"))?.max(1);
             let next = response.number(CURSOR_HEADER);
+            let transfer = response.arrived.elapsed();
             let turn = if cursor.is_none() { Some(self.turn.lock().await) } else { None };
             let begun = Instant::now();
             let catalog = self.decode(response).await;
-            *pause = (begun.elapsed() * PAUSE_FACTOR).max(MIN_PAUSE);
+            *pause = (transfer + begun.elapsed() * PAUSE_FACTOR).max(MIN_PAUSE);
             let catalog = catalog?;
             if catalog.changed.is_some() && cursor.is_none() {
                 return Err(error(

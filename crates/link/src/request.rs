@@ -9,7 +9,7 @@ use futures::TryStreamExt as _;
 use http::header::{ACCEPT_ENCODING, AsHeaderName, CONTENT_ENCODING};
 use http::response::Parts;
 use http::{HeaderValue, Request, StatusCode};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use remora_lifecycle::memory::budget;
 use remora_state::LinkErrorKind::{Invalid, Rejected, Unreachable};
@@ -27,6 +27,7 @@ const MAX_ERROR_TEXT: usize = 300;
 
 pub struct Response {
     pub head: Parts,
+    pub arrived: Instant,
     bytes: Bytes,
 }
 
@@ -47,6 +48,7 @@ pub async fn get(
     let timed_out = |_| error(Unreachable, "timed out");
     let sent = timeout(limit, server.send(request, TRANSFER_TIMEOUT)).await.map_err(timed_out)?;
     let (head, body) = sent.map_err(|why| error(Unreachable, &why.to_string()))?.into_parts();
+    let arrived = Instant::now();
     let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
     loop {
         match timeout(SILENCE_TIMEOUT, chunks.try_next()).await.map_err(timed_out)? {
@@ -61,7 +63,7 @@ pub async fn get(
         }
     }
     let status = head.status;
-    let response = Response { head, bytes: bytes.into() };
+    let response = Response { head, arrived, bytes: bytes.into() };
     if matches!(status, StatusCode::OK | StatusCode::GONE) {
         return Ok(response);
     }

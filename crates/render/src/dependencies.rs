@@ -87,9 +87,14 @@ impl Session {
         environment: &Arc<BTreeMap<String, String>>,
         host: &Arc<dyn Host>,
     ) -> Arc<Session> {
+        let mut environment = environment.clone();
+        if environment.get(OWN_DATACENTER).is_none_or(String::is_empty) {
+            let name = state.datacenter().unwrap_or(remora_state::DEFAULT_DATACENTER);
+            Arc::make_mut(&mut environment).insert(OWN_DATACENTER.to_owned(), name.to_owned());
+        }
         Arc::new(Session {
             state: state.clone(),
-            environment: environment.clone(),
+            environment,
             host: host.clone(),
             recorded: Mutex::default(),
         })
@@ -177,10 +182,6 @@ impl Session {
 
     /// Returns the name of the own datacenter.
     pub(super) fn datacenter(&self) -> String {
-        let configured = self.environment.get(OWN_DATACENTER).map(String::as_str);
-        configured
-            .or(self.state.datacenter())
-            .unwrap_or(remora_state::DEFAULT_DATACENTER)
-            .to_owned()
+        self.environment.get(OWN_DATACENTER).cloned().unwrap_or_default()
     }
 }

@@ -63,6 +63,7 @@ const CONDITIONS: [(&str, &[Series]); 26] = [
             ("remora_storage_replica_max_bytes", "100x20", "100x20"),
         ],
     ),
+    ("RemoraLinkDown", &[("remora_link_up{datacenter='dc2'}", "0x20", "1x20")]),
     (
         "RemoraEdgeProblems",
         &[("remora_edges_critical", "1x20", "0x20"), ("remora_edges_warning", "0x20", "0x20")],

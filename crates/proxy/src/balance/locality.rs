@@ -44,6 +44,7 @@ pub struct PrioritySet<T> {
 #[derive(Debug)]
 pub struct LocalitySet<T> {
     pub priority: usize,
+    pub is_stale: bool,
     policy: Policy,
     /// One non-empty set for each distance, with the cumulative share of the traffic that goes no
     /// farther.
@@ -67,6 +68,7 @@ impl<T: SetMember> PrioritySet<T> {
         for (tier @ Tier { is_stale, priority, .. }, members) in tiers {
             let level = levels.entry((is_stale, priority)).or_insert(LocalitySet {
                 priority,
+                is_stale,
                 policy,
                 tiers: Vec::new(),
             });

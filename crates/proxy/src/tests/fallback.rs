@@ -72,6 +72,25 @@ async fn no_request_fails_while_all_earlier_instances_are_dead_but_pass_their_ch
 }
 
 #[tokio::test]
+async fn the_last_retry_takes_the_next_target() {
+    let harness = Harness::of(with_fallback(http_config())).await;
+    let _second = add(&harness, "second").await;
+    let failing = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for id in "a b c d e f g h i j k l".split(' ') {
+        harness.register(id, "127.0.0.1", failing.local_addr().unwrap().port(), 1).await;
+    }
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = failing.accept().await {
+            assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+            let response = b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+            stream.write_all(response).await.unwrap();
+        }
+    });
+    harness.wait_for_instances(13).await;
+    assert_eq!(harness.get("/").await.body.lines().next(), Some("second"));
+}
+
+#[tokio::test]
 async fn a_busy_instance_is_usable() {
     let config = UpstreamConfig { instance_requests: 1, pending: 0, ..http_config() };
     let mut scene = Scene::new(with_fallback(config), PAIRS[0], ALONE).await;

@@ -212,6 +212,7 @@ impl Upstream {
             };
             let untried = set.levels().filter(|level| {
                 choice.prefers_next_target
+                    && !level.is_stale
                     && level.members().all(|it| choice.is_untried(&it.target))
             });
             for level in untried.chain(set.levels()) {
