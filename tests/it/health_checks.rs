@@ -132,6 +132,10 @@ fn checks_present_their_own_current_certificate_to_an_app_with_only_http2() {
     }
     run_ok(&agent, "cp app.pem probe.pem");
     agent.wait_for_log("the last good TLS files stay in use");
+    eventually("the warning", TIMEOUT, || {
+        let status = run_ok(&agent, "remora status");
+        if status.contains("the last good files") { Ok(()) } else { Err(status) }
+    });
     expect("verified", "passing", "from probe");
     run_ok(&agent, "cp app.key probe.key");
     expect("verified", "passing", "from app");
