@@ -6,6 +6,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -14,6 +15,9 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use remora_model::limits;
+
+const MAX_BYTES: usize = 64 << 20;
+const MAX_TIME: Duration = Duration::from_secs(5);
 
 /// A request body that hands its unread rest to an [`UnreadBody`] when it is dropped.
 pub struct DrainableBody<B: Body> {
@@ -46,16 +50,15 @@ impl<B> UnreadBody<B> {
     }
 }
 
-/// Drains a body that the handler did not read: at most `limits::HTTP_BODY` bytes, for at most
-/// `limits::REJECTED_BODY_DRAIN`. A client that sends more, or never ends the body, gets its
-/// response as well.
+/// Drains a body that the handler did not read. A client that sends too much, pauses or takes too long
+/// gets its response as well.
 pub async fn drain_body<B>(mut body: B)
 where
     B: Body<Data = Bytes> + Unpin,
 {
     let all = async {
-        let mut room = limits::HTTP_BODY;
-        while let Some(Ok(frame)) = body.frame().await {
+        let mut room = MAX_BYTES;
+        while let Ok(Some(Ok(frame))) = timeout(limits::REJECTED_BODY_DRAIN, body.frame()).await {
             let len = frame.data_ref().map_or(0, Bytes::len);
             match room.checked_sub(len) {
                 Some(left) => room = left,
@@ -63,7 +66,7 @@ where
             }
         }
     };
-    let _ = timeout(limits::REJECTED_BODY_DRAIN, all).await;
+    let _ = timeout(MAX_TIME, all).await;
 }
 
 impl<B: Body + Unpin> Body for DrainableBody<B> {
@@ -148,7 +151,7 @@ mod tests {
         drain_rest(rest).await;
         assert_eq!((taken.load(Ordering::Relaxed), begun.elapsed()), (3, Duration::ZERO));
 
-        let (body, taken) = counted(10, limits::HTTP_BODY / 2, true);
+        let (body, taken) = counted(10, super::MAX_BYTES / 2, true);
         let (body, rest) = drainable(body);
         drop(body);
         drain_rest(rest).await;
