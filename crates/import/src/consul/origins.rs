@@ -22,7 +22,10 @@ pub(super) struct Origins {
     /// A digest of each item as it was last copied. Only a difference to that is a change in Consul.
     #[serde(default)]
     versions: BTreeMap<String, Vec<u8>>,
-    /// The index of Consul's tokens at that time.
+    /// The logins that were seen to end in Remora. Unlike `versions`, they outlast a restore.
+    #[serde(default)]
+    logouts: BTreeSet<String>,
+    /// The index of Consul's tokens when `versions` were copied.
     #[serde(default)]
     pub(super) acl_index: u64,
     /// The id of the history of Remora in which `versions` were copied.
@@ -98,7 +101,12 @@ impl Origins {
     /// Returns whether Consul's item is the token of a login that has ended in Remora.
     pub(super) fn is_logged_out(&self, item: &Item, in_remora: &Present<'_>) -> bool {
         let is_login = item.kind == Kind::Token && !item.text("AuthMethod").is_empty();
-        is_login && self.is_current(item) && in_remora.find(item).is_none()
+        let had_it = self.versions.get(&name(item)).is_some_and(|version| !version.is_empty());
+        is_login && (had_it || self.logouts.contains(&name(item))) && in_remora.find(item).is_none()
+    }
+
+    pub(super) fn set_logged_out(&mut self, item: &Item) {
+        self.logouts.insert(name(item));
     }
 
     pub(super) fn was_copied(&self, item: &Item) -> bool {

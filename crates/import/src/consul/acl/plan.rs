@@ -233,9 +233,11 @@ impl Planner<'_> {
     ) -> (Vec<(Item, Action)>, Vec<Kind>) {
         let (mut writes, mut unchanged) = (Vec::new(), Vec::new());
         for item in &self.selection.copied {
-            if origins.is_logged_out(item, &self.present)
-                || self.mode.follows() && !self.may_follow(item, origins, obstacles)
-            {
+            if origins.is_logged_out(item, &self.present) {
+                origins.set_logged_out(item);
+                continue;
+            }
+            if self.mode.follows() && !self.may_follow(item, origins, obstacles) {
                 continue;
             }
             origins.add(item);

@@ -19,6 +19,8 @@ struct Host {
     /// has taken it over, however briefly.
     mirrored: BTreeSet<String>,
     taken: BTreeSet<String>,
+    /// Those of `taken` that the agent lacked when it was last up.
+    stopped: BTreeSet<String>,
 }
 
 impl Takeovers {
@@ -45,11 +47,15 @@ impl Takeovers {
             taken.extend(old.mirrored.into_iter().filter(|id| !target.mirrors(id)));
         }
         taken.append(&mut old.taken);
-        // The host has not moved, or has moved back.
+        let mut stopped = old.stopped;
         if !target.has_remora_agent() {
-            taken.clear();
+            // The host has not moved, has moved back, or is in maintenance.
+            taken.clone_from(&stopped);
+        } else if !target.is_down() {
+            stopped.clone_from(&taken);
+            stopped.retain(|id| target.mirrors(id) || !target.instances.contains_key(id));
         }
-        self.0.insert(name.to_owned(), Host { generation, mirrored, taken });
+        self.0.insert(name.to_owned(), Host { generation, mirrored, taken, stopped });
     }
 }
 
@@ -65,7 +71,7 @@ mod tests {
         let web = json!({ "ID": "web", "Meta": (instance == b'm').then_some(&mark) });
         let dump = json!({
             "Node": "vm", "Meta": (!has_agent).then_some(&mark), "CreateIndex": created,
-            "Services": (instance != b'-').then_some([web]), "Checks": [{ "CheckID": "serfHealth" }],
+            "Services": (instance != b'-').then_some([web]), "Checks": [{ "CheckID": "serfHealth", "Status": "passing" }],
         });
         Node::new(serde_json::from_value(dump).unwrap())
     }
@@ -85,6 +91,7 @@ mod tests {
             ("mm m-N", false),
             ("ma mmR", true),
             ("ma mmB mm", false),
+            ("ma m- mmB mm", true),
         ] {
             let mut takeovers = Takeovers::default();
             for step in steps.split(' ') {

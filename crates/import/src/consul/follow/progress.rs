@@ -61,7 +61,7 @@ impl Progress {
     async fn report(&self, api: &Client) -> Result {
         let (initial, output) = self.verdict();
         match api.update_check(SERVICE, initial, &output).await {
-            Err(error) if error.has_status(http::StatusCode::NOT_FOUND) => {}
+            Err(error) if error.to_string().contains("Unknown check ID") => {}
             updated => return updated,
         }
         // An earlier run may have used another agent.
