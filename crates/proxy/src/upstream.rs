@@ -187,6 +187,16 @@ impl Upstream {
         members.map(|choice| choice.target.clone()).collect()
     }
 
+    /// Returns the instances to which a retry may go. A live one's error is better than the wait for a
+    /// datacenter that may be dead.
+    pub(crate) fn retry_targets(&self, failed: &Arc<EndpointTarget>) -> Vec<Arc<EndpointTarget>> {
+        let set = self.set.current.load();
+        let levels = set.iter().flat_map(|set| set.levels()).filter(|level| {
+            !level.is_stale || level.members().any(|one| Arc::ptr_eq(&one.target, failed))
+        });
+        levels.flat_map(|level| level.members().map(|one| one.target.clone())).collect()
+    }
+
     /// Returns the healthy instances, each with its [`Tier::priority`].
     pub(crate) fn targets_by_priority(&self) -> Vec<(usize, Arc<EndpointTarget>)> {
         let set = self.set.current.load();

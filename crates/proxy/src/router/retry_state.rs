@@ -90,7 +90,7 @@ impl Attempts {
     fn has_other(&self, current: &Arc<EndpointTarget>) -> bool {
         let is_other = |target| !Arc::ptr_eq(target, current) && self.choice.is_untried(target);
         self.choice.tried.len() + 1 < self.max_tries()
-            && self.upstream.targets().iter().any(is_other)
+            && self.upstream.retry_targets(current).iter().any(is_other)
     }
 
     /// Decides whether the request is sent again after this fault, and charges the retry.
