@@ -256,7 +256,7 @@ impl Files {
         stop: &Shutdown,
     ) -> Runner {
         let file = path.display().to_string();
-        let untried = check.and_then(|argv| self.tried.untried(path, "check", &argv.join(" ")));
+        let untried = check.and_then(|argv| self.tried.untried(path, "check", &argv.join("\0")));
         Runner {
             new_check: check.cloned().zip(untried),
             subject: subject(&file),
