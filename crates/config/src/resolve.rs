@@ -360,7 +360,10 @@ fn members(
     let ca_key = auto_tls.and_then(|tls| tls.ca_key.as_deref());
     let authority = ca_key.map(listeners::read_authority).transpose()?;
     let fingerprint = authority.map_or("unset".to_owned(), |it| it.fingerprint());
-    let shared_settings = datacenter(file, flags)
+    let shared_settings = flags
+        .datacenter
+        .as_ref()
+        .or(file.datacenter.as_ref())
         .map(|name| ("datacenter".to_owned(), name.to_lowercase()))
         .into_iter()
         .chain(auto_tls.map(|_| ("http.tls.ca_key".to_owned(), fingerprint)));

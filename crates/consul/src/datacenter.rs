@@ -56,7 +56,11 @@ pub async fn destination(
     let Some(destination) = classify(endpoint, params.has("consistent"), name) else {
         return Ok(Destination::Local);
     };
-    // The agent may inherit its name.
+    // The agent may inherit its name, but its status must not wait for a leader.
+    if matches!(endpoint, E::StatusLeader | E::StatusPeers) && name == frontend.cluster.datacenter()
+    {
+        return Ok(Destination::Local);
+    }
     let state = frontend.cluster.synced().await?;
     let own = frontend.cluster.datacenter();
     if name == own {
@@ -98,8 +102,11 @@ pub async fn admit_foreign(
         has_addresses: false,
         is_anonymous: true,
     };
-    let response = frontend.links.forward(&name, &question).await?;
-    if response.status() == StatusCode::OK { Ok(()) } else { Err(Denied::Token.into()) }
+    match frontend.links.forward(&name, &question).await {
+        Ok(response) if response.status() == StatusCode::OK => Ok(()),
+        Ok(_) | Err(ForwardError::Unconfigured) => Err(Denied::Token.into()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Returns `None` for the endpoints of the agent itself, for streams and for snapshots.

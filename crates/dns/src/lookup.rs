@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use remora_access::Visibility;
-use remora_model::Folded;
+use remora_model::{Folded, given_meta};
 use remora_state::{InstanceRow, InstanceView, NodeRow, QueryRow, State};
 
 use super::cname::{AnswerBuilder, Host};
@@ -243,7 +243,8 @@ impl<'a> Lookup<'a> {
         let mut answers = match (qtype, Host::parse(&node.def.address)) {
             (rtype::TXT, _) => {
                 let mut answers = RecordSet::default();
-                let texts = node.def.meta.iter().map(|(key, value)| txt::body(key, value, ttl));
+                let texts =
+                    given_meta(&node.def.meta).map(|(key, value)| txt::body(key, value, ttl));
                 texts.for_each(|text| answers.push(&text, 1));
                 return Found::records(answers);
             }
@@ -301,7 +302,7 @@ impl<'a> Lookup<'a> {
 
 /// Returns a node's metadata as concatenated TXT bodies.
 pub(super) fn texts(node: &NodeRow, ttl: u32) -> Vec<u8> {
-    node.def.meta.iter().flat_map(|(key, value)| txt::body(key, value, ttl)).collect()
+    given_meta(&node.def.meta).flat_map(|(key, value)| txt::body(key, value, ttl)).collect()
 }
 
 pub(super) fn wanted(qtype: u16, ip: IpAddr) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use remora_model::{Folded, Health};
+use remora_model::{Folded, Health, given_meta};
 use remora_state::{InstanceView, NodeRow};
 
 use super::cname::{AnswerBuilder, Host};
@@ -215,7 +215,7 @@ impl AnswerBuilder<'_> {
 
     /// Returns the node as a host of which only TXT records are added; none if it has no metadata.
     fn node_texts(&mut self, node: &NodeRow) -> Option<u32> {
-        if node.def.meta.is_empty() { None } else { self.node(node) }
+        given_meta(&node.def.meta).next().and_then(|_| self.node(node))
     }
 
     /// Returns the host `<hex>.addr.<dc>.<domain>`.

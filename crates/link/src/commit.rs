@@ -62,8 +62,7 @@ impl Writer<'_> {
                     continue;
                 }
                 Observation::Catalog(catalog) => {
-                    // A change arrives only once, so its output cannot wait.
-                    let is_due = catalog.changed.is_some() || Instant::now() >= next_outputs;
+                    let is_due = catalog.has_cursor || Instant::now() >= next_outputs;
                     if is_due {
                         next_outputs = Instant::now() + OUTPUT_INTERVAL;
                     }

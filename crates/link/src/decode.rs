@@ -33,6 +33,8 @@ pub struct Catalog {
     pub nodes: BTreeMap<Folded, Node>,
     /// If set, only these nodes and instances are covered.
     pub changed: Option<BTreeMap<Folded, Vec<Arc<str>>>>,
+    /// Only changes follow, so the outputs of checks are not sent again.
+    pub has_cursor: bool,
     /// What is missing, and why.
     pub omission: Option<String>,
 }

@@ -114,6 +114,7 @@ impl Reader<'_> {
             let target = target(config, index, cursor, wait);
             let response = request::get(config, server, &target, limit).await?;
             if response.head.status == StatusCode::GONE && cursor.take().is_some() {
+                index = 0;
                 continue;
             }
             let number = response.number("x-consul-index");
@@ -125,7 +126,7 @@ impl Reader<'_> {
             let begun = Instant::now();
             let catalog = self.decode(response).await;
             *pause = (transfer + begun.elapsed() * PAUSE_FACTOR).max(MIN_PAUSE);
-            let catalog = catalog?;
+            let catalog = Catalog { has_cursor: next.is_some(), ..catalog? };
             if catalog.changed.is_some() && cursor.is_none() {
                 return Err(error(
                     Invalid,

@@ -77,7 +77,7 @@ impl Response {
     }
 
     /// Returns the first `max` bytes of the content.
-    fn plain(&self, max: usize) -> std::io::Result<Bytes> {
+    pub fn plain(&self, max: usize) -> std::io::Result<Bytes> {
         if self.head.headers.get(CONTENT_ENCODING).is_none_or(|coding| coding != "gzip") {
             return Ok(self.bytes.slice(..max.min(self.bytes.len())));
         }

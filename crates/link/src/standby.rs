@@ -7,6 +7,7 @@ use futures::future::{join_all, select_ok};
 use tokio::time::sleep;
 
 use remora_cluster::{Cluster, RaftRole};
+use remora_http::url::encode_query;
 use remora_lifecycle::{Level, StatusBoard};
 use remora_state::Freshness;
 
@@ -14,8 +15,6 @@ use crate::{Link, Links, request};
 
 const SUBJECT: &str = "datacenters";
 const INTERVAL: Duration = Duration::from_secs(15);
-/// A short list, which an invalid token cannot read.
-const TARGET: &str = "/v1/catalog/service/consul?stale";
 
 pub async fn run(links: Links, cluster: Cluster, board: StatusBoard) {
     let mut config = links.0.subscribe();
@@ -36,9 +35,19 @@ pub async fn run(links: Links, cluster: Cluster, board: StatusBoard) {
 async fn probe(link: &Link, cluster: &Cluster) -> Option<String> {
     cluster.cluster_status().raft.filter(|role| *role != RaftRole::Leader)?;
     let config = &link.config;
+    // A token without rights gets `null` for any node. The oldest is the least likely to leave now.
+    let catalog = cluster.snapshot().link_catalog(&config.name);
+    let node = catalog.nodes().map(|(_, row)| row).min_by_key(|row| row.create);
+    let target = node.map_or("/v1/catalog/service/consul?stale".to_owned(), |row| {
+        format!("/v1/catalog/node/{}?stale", encode_query(row.def.name.as_bytes()))
+    });
     let reads =
-        config.servers.iter().map(|it| Box::pin(request::get(config, &**it, TARGET, INTERVAL)));
-    let why = select_ok(reads).await.err()?.text;
+        config.servers.iter().map(|it| Box::pin(request::get(config, &**it, &target, INTERVAL)));
+    let why = match select_ok(reads).await {
+        Ok((response, _)) if response.plain(4).ok()? != "null" => return None,
+        Ok(_) => "its token may not read the catalog".to_owned(),
+        Err(error) => error.text,
+    };
     let is_current = cluster.snapshot().link(&config.name)?.freshness == Freshness::Current;
     is_current
         .then(|| format!("this server could not take over the link to {}: {why}", config.name))

@@ -161,7 +161,10 @@ impl State {
             Change::Imported(record) => self.import = record.clone().filter(|_| is_server),
             Change::Link(name, change) => self.apply_link(name, change, touch),
             Change::Capacity(server, capacity) => self.put_capacity(*server, *capacity),
-            Change::Datacenter(name) => self.datacenter = Some(name.clone()),
+            Change::Datacenter(name) => {
+                self.datacenter = Some(name.clone());
+                touch.topics.insert(Topic::Links);
+            }
             Change::Checkpoint => {}
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use remora_access::{Authorizer, Denied, Level, Resource};
+use remora_access::{Authorizer, Denied, Level, RequiredPermission, Resource};
 use remora_model::{CheckDef, CheckKind, Folded, ServiceDef};
 
 use super::catalog::agent_health::PRESENCE_CHECK;

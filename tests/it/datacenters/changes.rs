@@ -96,6 +96,22 @@ fn a_response_has_only_the_selected_changes() {
     add(100, "web");
     let change = read();
     assert!(change.contains("web-100") && change.len() < 1000, "{change}");
+    // Only the first change of an output alone in a minute is sent at once.
+    for (status, output, is_sent) in [
+        ("passing", "o1", true),
+        ("passing", "o2", true),
+        ("passing", "o3", false),
+        ("warning", "o4", true),
+    ] {
+        let check =
+            json!({ "Name": "c", "ServiceID": "web-0", "Status": status, "Output": output });
+        put(
+            &client,
+            "/v1/catalog/register",
+            json!({ "Node": "vm", "Address": "a", "Check": check }),
+        );
+        assert_eq!(read().contains(output), is_sent, "{output}");
+    }
     assert_eq!(client.get("/v1/internal/ui/nodes?cursor=1").unwrap().status, 410);
 }
 

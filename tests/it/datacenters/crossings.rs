@@ -100,6 +100,7 @@ fn wan_addresses_of_both_families_replace_those_of_the_lan() {
     for (kind, expected) in [("A", "198.51.100.2"), ("AAAA", "2001:db8::2")] {
         assert_eq!(dig(local.spec.loopback.0, "vm.node.dc2.consul", kind), [expected]);
     }
+    assert!(dig(local.spec.loopback.0, "vm.node.dc2.consul", "TXT").is_empty());
 }
 
 #[test]

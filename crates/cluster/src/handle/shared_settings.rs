@@ -24,7 +24,7 @@ pub async fn compare(cluster: Cluster, own: SharedSettings, context: TaskContext
     // These settings change only with a restart, which an edge sees as a new term or source.
     let mut agreed_at = None;
     loop {
-        let is_named = compare_datacenter(&cluster, &context).await;
+        let is_named = compare_datacenter(&cluster, &context, own.contains_key(DATACENTER)).await;
         let status = cluster.cluster_status();
         let (is_edge, position) = (status.role.follows(), Some((status.term, status.upstream)));
         if agreed_at != position
@@ -53,8 +53,8 @@ pub async fn compare(cluster: Cluster, own: SharedSettings, context: TaskContext
 }
 
 /// Compares this agent's name for the datacenter with the cluster's, and returns whether that has one.
-/// The first leader names the cluster. It is renamed only once all servers have the new name.
-async fn compare_datacenter(cluster: &Cluster, context: &TaskContext) -> bool {
+/// The first leader names the cluster. It is renamed only once all servers state the new name.
+async fn compare_datacenter(cluster: &Cluster, context: &TaskContext, is_stated: bool) -> bool {
     let own = cluster.datacenter();
     let logged = cluster.snapshot().datacenter().map(str::to_owned);
     let status = cluster.cluster_status();
@@ -65,7 +65,9 @@ async fn compare_datacenter(cluster: &Cluster, context: &TaskContext) -> bool {
         let servers = read_servers(cluster).await.unwrap_or_default();
         let mut others = status.voters.iter().filter(|id| **id != status.id);
         let name_of = |id| servers.get(id)?.get(DATACENTER);
-        if logged.is_none() || others.all(|id| name_of(id) == Some(&own.to_lowercase())) {
+        if logged.is_none()
+            || is_stated && others.all(|id| name_of(id) == Some(&own.to_lowercase()))
+        {
             // The next comparison repeats it.
             let _ = cluster.propose(Command::Datacenter(own.into())).await;
         }
@@ -78,7 +80,7 @@ async fn compare_datacenter(cluster: &Cluster, context: &TaskContext) -> bool {
     } else {
         let text = format!(
             "`{DATACENTER}` must be equal: it is {own} here, but {name} in the cluster. Restart this \
-             agent with that name, or without one"
+             agent with that name"
         );
         context.status_board.set(&subject, Level::Warning, text);
     }

@@ -17,6 +17,8 @@ pub const TOPICS: [Topic; 3] = [Topic::Nodes, Topic::Instances, Topic::Checks];
 /// A link may need this long to transfer and commit a whole catalog.
 const TTL: Duration = Duration::from_secs(600);
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The output of some checks changes with each run, which would wake every agent on the other side.
+const OUTPUT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The position of one link.
 pub struct Cursor {
@@ -26,12 +28,21 @@ pub struct Cursor {
     services: BTreeSet<Folded>,
     /// The shared changes up to `base`, as in [`State::catalog_changes`].
     pub changed: BTreeSet<(Folded, Arc<str>)>,
+    /// Those of outputs alone, and when they are due.
+    outputs: (BTreeSet<(Folded, Arc<str>)>, Instant),
 }
 
 impl Cursor {
     pub fn new(state: &State, caller: &Caller, services: BTreeSet<Folded>) -> Cursor {
         let visibility = state.visibility(caller, &Visibility::default()).unwrap_or_default();
-        Cursor { base: state.only_catalog(), visibility, services, changed: BTreeSet::new() }
+        let outputs = (BTreeSet::new(), Instant::now());
+        Cursor {
+            base: state.catalog_only(),
+            visibility,
+            services,
+            changed: BTreeSet::new(),
+            outputs,
+        }
     }
 
     pub fn shares_instance(&self, row: &InstanceRow) -> bool {
@@ -51,12 +62,20 @@ impl Cursor {
 
     /// Returns the number of changes that are due.
     pub fn advance(&mut self, state: &State) -> usize {
+        let (mut outputs, mut due) = (std::mem::take(&mut self.outputs.0), self.outputs.1);
         for (node, id) in state.catalog_changes(&self.base) {
             if self.shares(state, &node, &id) || self.shares(&self.base, &node, &id) {
-                self.changed.insert((node, id));
+                let is_same =
+                    without_outputs(state, &node, &id) == without_outputs(&self.base, &node, &id);
+                if is_same { &mut outputs } else { &mut self.changed }.insert((node, id));
             }
         }
-        self.base = state.only_catalog();
+        if !outputs.is_empty() && Instant::now() >= due {
+            self.changed.append(&mut outputs);
+            due = Instant::now() + OUTPUT_INTERVAL;
+        }
+        self.outputs = (outputs, due);
+        self.base = state.catalog_only();
         self.changed.len()
     }
 
@@ -67,6 +86,12 @@ impl Cursor {
         state.nodes().all(|(it, _)| old.node(it.as_str()) == new.node(it.as_str()))
             && state.service_names().all(|it| old.service(it.as_str()) == new.service(it.as_str()))
     }
+}
+
+fn without_outputs<'a>(state: &'a State, node: &'a Folded, id: &'a str) -> impl PartialEq + 'a {
+    let checks = Vec::from_iter(state.checks_of(node, id).map(|row| (&row.def, row.status)));
+    let instance = state.instance(node, id).map(|row| &row.def);
+    (state.node(node.as_str()).map(|row| &row.def), instance, checks)
 }
 
 /// The cursors between two requests, by their random ids. A link that loses its own reads everything.

@@ -21,11 +21,6 @@ impl State {
         CatalogRows(self.catalog.clone())
     }
 
-    /// Returns a state with only this catalog, which keeps no keys in memory.
-    pub fn only_catalog(&self) -> State {
-        State { catalog: self.catalog.clone(), ..State::default() }
-    }
-
     /// Returns the node and id of each instance whose row or checks differ from `old`. An empty id
     /// stands for the node itself.
     pub fn catalog_changes(&self, old: &State) -> Vec<(Folded, Arc<str>)> {
