@@ -3,10 +3,11 @@
 import signal
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from benchmarks.client import Client, encode
@@ -60,6 +61,30 @@ class Cluster(Fleet):
 
 def is_leader(server: Server) -> bool:
     return f'"{server.ip}:'.encode() in request(server.ip, "GET", "/v1/status/leader")[1]
+
+
+@contextmanager
+def continuously(check: Callable[[], object]) -> Iterator[None]:
+    """Repeats `check`, which must never raise, until the end of the `with` block."""
+    ended = threading.Event()
+
+    def repeat() -> None:
+        while not ended.wait(0.05):
+            check()
+        check()
+
+    with ThreadPoolExecutor(1) as pool:
+        checks = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            ended.set()
+            checks.result()
+
+
+def unprivileged(*command: str) -> list[str]:
+    """Makes a command run as nobody in a user namespace. The real account may be unable to read the checkout."""
+    return ["unshare", "--map-user=65534", "--map-group=65534", *command]
 
 
 def output(*command: str) -> str:

@@ -3,13 +3,12 @@
 import json
 
 from benchmarks.client import require
-from benchmarks.fleet import await_, need, peer
+from benchmarks.fleet import await_, peer
 
 from client_tests.cluster import Cluster, output
 
 
 def test(cluster: Cluster) -> str:
-    need("dig", "bind9-dnsutils")
     ip = cluster.ip(10)
     endpoints = " ".join(f"http://{address}" for address in cluster.addresses)
     config = cluster.write("Corefile", f"test:8053 {{\nbind {ip}\nerrors\netcd {{\nendpoint {endpoints}\n}}\n}}\n")

@@ -12,7 +12,7 @@ from pathlib import Path
 from benchmarks.client import require
 from benchmarks.fleet import ROOT, await_, peer, process_tree, request
 
-from client_tests.cluster import Cluster, output
+from client_tests.cluster import Cluster, output, unprivileged
 
 PACKAGE = "patroni[etcd3,consul,psycopg2-binary]==4.1.5"
 LIBRARIES = f"{ROOT}/target/peers/patroni"
@@ -45,9 +45,8 @@ class Member:
                 "basebackup": ["no-sync", {"checkpoint": "fast"}],
             },
         }
-        # PostgreSQL does not run as root, and another account may be unable to read the checkout.
-        launcher = ["unshare", "--map-user=nobody"] if os.getuid() == 0 else []
-        command = [*launcher, "env", f"PYTHONPATH={LIBRARIES}", sys.executable, "-m", "patroni"]
+        # PostgreSQL does not run as root.
+        command = unprivileged("env", f"PYTHONPATH={LIBRARIES}", sys.executable, "-m", "patroni")
         self.patroni = cluster.spawn(name, [*command, cluster.write(f"{name}.yaml", json.dumps(config))], self.ip)
 
     def has_role(self, role: str) -> bool:
@@ -72,8 +71,12 @@ class Member:
                 await_("PostgreSQL stops", lambda: not lock.exists())
 
 
-def test(cluster: Cluster, store: dict[str, object]) -> str:
+def install() -> None:
+    peer("postgres")
     subprocess.run(["bash", "-euc", '. scripts/need; need_python "$@"', "need", LIBRARIES, PACKAGE], cwd=ROOT, check=True)
+
+
+def test(cluster: Cluster, store: dict[str, object]) -> str:
     os.environ["PGPASSWORD"] = PASSWORD
     with ExitStack() as cleanup:
 
