@@ -184,3 +184,20 @@ fn a_busy_consul_with_acls_is_followed() {
 fn a_busy_consul_without_acls_is_followed() {
     run(false);
 }
+
+#[test]
+fn a_logout_outlasts_a_restore_and_a_forced_import() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let login = add_auth_method(&setup.consul, "service", "task");
+    let token = setup.consul.with_token("").post("/v1/acl/login", login).unwrap().json();
+    let task = setup.remora.with_token(token["SecretID"].as_str().unwrap());
+    let import = || setup.import(TOKEN, &["--only-acls", "--force"]).finish().unwrap();
+    import();
+    assert_eq!(task.post("/v1/acl/logout", "").unwrap().status, 200);
+    import();
+    let snapshot = setup.remora.get("/v1/snapshot").unwrap().body;
+    assert_eq!(setup.remora.put("/v1/snapshot", snapshot).unwrap().status, 200);
+    import();
+    assert_eq!(task.get("/v1/acl/token/self").unwrap().status, 403);
+}

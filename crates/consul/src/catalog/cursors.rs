@@ -89,7 +89,7 @@ impl Cursor {
 }
 
 fn without_outputs<'a>(state: &'a State, node: &'a Folded, id: &'a str) -> impl PartialEq + 'a {
-    let checks = Vec::from_iter(state.checks_of(node, id).map(|row| (&row.def, row.status)));
+    let checks = Vec::from_iter(state.checks_of(node, id).iter().map(|row| (&row.def, row.status)));
     let instance = state.instance(node, id).map(|row| &row.def);
     (state.node(node.as_str()).map(|row| &row.def), instance, checks)
 }
