@@ -18,7 +18,7 @@ use super::prometheus::Prometheus;
 type Series = (&'static str, &'static str, &'static str);
 
 /// Each alert, with the series that make it fire.
-const CONDITIONS: [(&str, &[Series]); 26] = [
+const CONDITIONS: [(&str, &[Series]); 27] = [
     ("RemoraAgentDown", &[("up{job='remora'}", "0x20", "1x20")]),
     ("RemoraNoLeader", &[("etcd_server_has_leader", "0x20", "1x20")]),
     ("RemoraLeaderChanges", &[("etcd_server_leader_changes_seen_total", "0+1x20", "1x20")]),
