@@ -91,6 +91,14 @@ networkPolicy:
 limits:
   quota: 128MiB
 
+# The name of this datacenter, which sidecars inherit. Empty: the cluster's, by default dc1.
+datacenter: ""
+# Links to other datacenters, nearest first. README.md lists their settings.
+#   - name: dc2
+#     http: ["https://s1.dc2.example:8501"]
+#     existingSecret: dc2-link   # with the keys ca.crt and token
+datacenters: []
+
 # Keys of the servers' remora.yaml, merged over the chart's own. A change rolls the servers.
 config: {}
 # The same as YAML text.

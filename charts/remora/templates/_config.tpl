@@ -22,6 +22,7 @@
   "http" $http
   "dns" (dict "listen" (list "*:8600") "insecure" true)
   "limits" (deepCopy $v.limits) -}}
+{{- with $v.datacenter }}{{ $_ := set $config "datacenter" . }}{{ end -}}
 
 {{- /*
 kube-proxy moves UDP flows only from a pod that fails its readiness probe, so a preStop hook is not enough.
@@ -62,5 +63,8 @@ The stop itself keeps 10 s of the grace period.
   {{- fail "config.http.tls.client_ca needs tls.clientAuth: the kubelet's probes have no client certificate" -}}
 {{- end -}}
 {{- toYaml $config }}
+{{- with $v.links }}
+{{ include "remora.links" . }}
+{{- end }}
 {{ $text }}
 {{- end -}}

@@ -68,6 +68,7 @@ Every other template reads them through this one.
 {{- else -}}
   {{- $_ := set $v "root" (dict "secret" (printf "%s-root-password" $full) "key" "password" "generated" true) -}}
 {{- end -}}
+{{- if $v.datacenters }}{{ include "remora.resolveLinks" $v }}{{ end -}}
 {{- include "remora.validate" $v -}}
 {{- toJson $v -}}
 {{- end -}}

@@ -2,6 +2,7 @@
 {{- if $v.servers.enabled }}
 {{- $selector := include "remora.selector" $v | fromYaml }}
 {{- $secrets := or $v.tls.enabled (not $v.insecure) }}
+{{- range $v.links }}{{ if .existingSecret }}{{ $secrets = true }}{{ end }}{{ end }}
 {{- /* Imports and restores need temporary files. The cluster autoscaler may discard those. */}}
 {{- $needsTmp := true }}
 {{- range $v.extraVolumeMounts }}{{ if eq (clean .mountPath) "/tmp" }}{{ $needsTmp = false }}{{ end }}{{ end }}
@@ -129,6 +130,16 @@ spec:
               - secret:
                   name: {{ quote $v.tls.existingSecret }}
                   items: [{ key: tls.crt, path: tls.crt }, { key: tls.key, path: tls.key }{{ if $v.tls.clientAuth }}, { key: ca.crt, path: ca.crt }{{ end }}]
+              {{- end }}
+              {{- range $link := $v.links }}
+              {{- with $link.existingSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items:
+                    {{- range $link.secretKeys }}
+                    - { key: {{ . }}, path: link-{{ $link.name }}-{{ . }} }
+                    {{- end }}
+              {{- end }}
               {{- end }}
         {{- end }}
         {{- if not $v.storage.enabled }}
