@@ -2,6 +2,7 @@
 
 failover  requests through an upstream that are lost when the only local instance is killed
 change    the time from a remote write until local DNS has it, among SIZE linked services
+cost      WAN bytes and the CPU time of both servers per changed instance, among SIZE linked instances
 cut       the share of remote DNS lookups that are answered once the other side is gone, beside federated Consuls
 rest      bytes and connections on the WAN with SIZE linked services, for a minute without changes
 """
@@ -18,7 +19,7 @@ import time
 from collections.abc import Iterator
 
 from benchmarks import fleet, load
-from benchmarks.catalog import Catalog, service_name
+from benchmarks.catalog import PORT, Catalog, service_name
 from benchmarks.client import Client, require
 from benchmarks.figures import Figures, Metric
 from benchmarks.fleet import Server
@@ -29,6 +30,7 @@ ONE_WAY = 0.15
 REMOTE, RELAY, NEAR_APP, FAR_APP, FAR_RELAY = range(10, 15)
 APP_PORT = 8500
 CHANGES = 10
+COST_CHANGES = 30
 LOOKUPS = 100
 REST_SECONDS = 60
 
@@ -109,10 +111,12 @@ def register(server: Server, address: str) -> None:
         client.fetch("PUT", "/v1/catalog/register", body)
 
 
-def fill(local: Server, remote: Server, services: int) -> None:
-    Catalog(services, 1, max(1, services // 10), detailed=True).register(remote)
+def fill(local: Server, remote: Server, services: int) -> Catalog:
+    catalog = Catalog(services, 1, max(1, services // 10), detailed=True)
+    catalog.register(remote)
     path = f"/v1/health/service/{service_name(services - 1)}?dc=dc2"
     fleet.await_("the linked catalog", lambda: b"passing" in fleet.request(local.ip, "GET", path)[1])
+    return catalog
 
 
 def failover(run: Run) -> Figures:
@@ -162,6 +166,37 @@ def change(run: Run) -> Figures:
     return {Metric("delay, ms"): statistics.median(delays), Metric("the longest of a run, ms"): max(delays)}
 
 
+def cost(run: Run) -> Figures:
+    """Includes the write, one lookup and a second of idling for each change."""
+    with linked(run) as (local, remote, relay):
+        catalog = fill(local, remote, run.size)
+        # The registrations are concurrent, so the last service need not be the last to arrive.
+        path = "/v1/catalog/services?dc=dc2"
+        names = set(map(service_name, range(run.size)))
+        fleet.await_("all services", lambda: names <= set(json.loads(fleet.request(local.ip, "GET", path)[1])))
+        time.sleep(5)
+        with contextlib.closing(Client(remote)) as writer, contextlib.closing(Client(local)) as reader:
+            bytes_before = relay.bytes
+            remote_before = remote.cpu()
+            local_before = local.cpu()
+            for number in range(COST_CHANGES):
+                change_port(catalog, number * run.size // COST_CHANGES, PORT + 1 + number, writer, reader)
+            return {
+                Metric("WAN traffic per change, bytes"): (relay.bytes - bytes_before) / COST_CHANGES,
+                Metric("remote CPU time per change, ms", 1): (remote.cpu() - remote_before) * 1000 / COST_CHANGES,
+                Metric("local CPU time per change, ms", 1): (local.cpu() - local_before) * 1000 / COST_CHANGES,
+            }
+
+
+def change_port(catalog: Catalog, instance: int, port: int, writer: Client, reader: Client) -> None:
+    """Returns once the change has arrived, so that no two changes share a transfer."""
+    writer.fetch("PUT", "/v1/txn", catalog.set_instance(instance, port))
+    # Frequent polling would cost more CPU time than the change.
+    time.sleep(1)
+    path = f"/v1/catalog/service/{catalog.service_of(instance)}?dc=dc2"
+    fleet.await_("the change", lambda: reader.call("GET", path)[0]["ServicePort"] == port, interval=1)
+
+
 def cut(run: Run) -> Figures:
     with contextlib.ExitStack() as stack:
         is_remora = run.contender.program == REMORA
@@ -189,6 +224,7 @@ def rest(run: Run) -> Figures:
 SUITE: Suite = {
     "failover": Workload(failover),
     "change": Workload(change, sizes=(1000,)),
+    "cost": Workload(cost, sizes=(1000, 50_000)),
     "cut": Workload(cut, ("consul",)),
     "rest": Workload(rest, sizes=(1000,)),
 }
