@@ -368,6 +368,9 @@ fn answer(
         error => error,
     };
     let (head, body) = request.into_parts();
+    // A body without a length may be a stream, whose client waits for the response.
+    let has_length = head.headers.contains_key(http::header::CONTENT_LENGTH);
+    let lingers = is_admitted && has_length && head.version == http::Version::HTTP_2;
     let expects_continue = head.headers.contains_key(EXPECT);
     let (body, rest) = if expects_continue { not_drainable(body) } else { drainable(body) };
     let answering = match refusal {
@@ -380,10 +383,10 @@ fn answer(
             Either::Right(ready(Ok(refused)))
         }
     };
-    answering.then(|answered| match rest.back() {
+    answering.then(move |answered| match rest.back() {
         None => Either::Left(ready(answered)),
         // Rare, so its memory is allocated only if it is needed.
-        Some(left) => Either::Right(drain_body(left).map(|()| answered).boxed()),
+        Some(left) => Either::Right(drain_body(left, lingers).map(|()| answered).boxed()),
     })
 }
 

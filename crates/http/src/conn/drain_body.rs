@@ -6,7 +6,6 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -15,9 +14,6 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use remora_model::limits;
-
-const MAX_BYTES: usize = 64 << 20;
-const MAX_TIME: Duration = Duration::from_secs(5);
 
 /// A request body that hands its unread rest to an [`UnreadBody`] when it is dropped.
 pub struct DrainableBody<B: Body> {
@@ -50,23 +46,19 @@ impl<B> UnreadBody<B> {
     }
 }
 
-/// Drains a body that the handler did not read. A client that sends too much, pauses or takes too long
-/// gets its response as well.
-pub async fn drain_body<B>(mut body: B)
-where
-    B: Body<Data = Bytes> + Unpin,
-{
+/// Drains a body that the handler did not read. A client that never ends it gets its response as well.
+/// `lingers` allows as much time as the lingering close of HTTP/1 does.
+pub async fn drain_body<B: Body<Data = Bytes> + Unpin>(mut body: B, lingers: bool) {
     let all = async {
-        let mut room = MAX_BYTES;
-        while let Ok(Some(Ok(frame))) = timeout(limits::REJECTED_BODY_DRAIN, body.frame()).await {
-            let len = frame.data_ref().map_or(0, Bytes::len);
-            match room.checked_sub(len) {
-                Some(left) => room = left,
-                None => return,
-            }
+        let mut room = if lingers { usize::MAX } else { limits::HTTP_BODY };
+        while let Ok(Some(Ok(frame))) = timeout(limits::HTTP_LINGER, body.frame()).await
+            && let Some(left) = room.checked_sub(frame.data_ref().map_or(0, Bytes::len))
+        {
+            room = left;
         }
     };
-    let _ = timeout(MAX_TIME, all).await;
+    let limit = if lingers { limits::HTTP_BODY_TIMEOUT } else { limits::REJECTED_BODY_DRAIN };
+    let _ = timeout(limit, all).await;
 }
 
 impl<B: Body + Unpin> Body for DrainableBody<B> {
@@ -138,7 +130,7 @@ mod tests {
     }
 
     async fn drain_rest(rest: UnreadBody<Body>) {
-        drain_body(rest.back().expect("it came back")).await;
+        drain_body(rest.back().expect("it came back"), false).await;
     }
 
     #[tokio::test(start_paused = true)]
@@ -151,7 +143,7 @@ mod tests {
         drain_rest(rest).await;
         assert_eq!((taken.load(Ordering::Relaxed), begun.elapsed()), (3, Duration::ZERO));
 
-        let (body, taken) = counted(10, super::MAX_BYTES / 2, true);
+        let (body, taken) = counted(10, limits::HTTP_BODY / 2, true);
         let (body, rest) = drainable(body);
         drop(body);
         drain_rest(rest).await;
@@ -162,6 +154,10 @@ mod tests {
         drop(body);
         drain_rest(rest).await;
         assert_eq!(begun.elapsed(), limits::REJECTED_BODY_DRAIN);
+
+        let (begun, (body, taken)) = (Instant::now(), counted(100, limits::HTTP_BODY, false));
+        drain_body(body, true).await;
+        assert_eq!((taken.load(Ordering::Relaxed), begun.elapsed()), (100, limits::HTTP_LINGER));
     }
 
     #[tokio::test(start_paused = true)]
