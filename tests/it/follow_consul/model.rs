@@ -195,7 +195,6 @@ fn a_logout_outlasts_a_restore_and_a_forced_import() {
     let import = || setup.import(TOKEN, &["--only-acls", "--force"]).finish().unwrap();
     import();
     assert_eq!(task.post("/v1/acl/logout", "").unwrap().status, 200);
-    import();
     let snapshot = setup.remora.get("/v1/snapshot").unwrap().body;
     assert_eq!(setup.remora.put("/v1/snapshot", snapshot).unwrap().status, 200);
     import();

@@ -289,7 +289,7 @@ pub(super) async fn compare(
     }
     for item in selection.copied {
         if origins.is_logged_out(&item, &present) {
-            report.skip(item.label(), "it has logged out in Remora");
+            report.skip(item.label(), "it has logged out in Remora, or a restore has removed it");
         } else if !matches!(present.action(&item), Action::Keep(_)) {
             let reason =
                 rejections.get(&(item.kind, item.id.clone())).map_or(CHANGED, String::as_str);

@@ -22,9 +22,6 @@ pub(super) struct Origins {
     /// A digest of each item as it was last copied. Only a difference to that is a change in Consul.
     #[serde(default)]
     versions: BTreeMap<String, Vec<u8>>,
-    /// The logins that were seen to end in Remora. Unlike `versions`, they outlast a restore.
-    #[serde(default)]
-    logouts: BTreeSet<String>,
     /// The index of Consul's tokens when `versions` were copied.
     #[serde(default)]
     pub(super) acl_index: u64,
@@ -98,15 +95,11 @@ impl Origins {
         self.versions.get(&name(item)) == Some(&version(item))
     }
 
-    /// Returns whether Consul's item is the token of a login that has ended in Remora.
+    /// Returns whether Consul's item is the token of a login that has ended in Remora. One that a
+    /// restore has removed looks the same, and must not be revived on a guess.
     pub(super) fn is_logged_out(&self, item: &Item, in_remora: &Present<'_>) -> bool {
         let is_login = item.kind == Kind::Token && !item.text("AuthMethod").is_empty();
-        let had_it = self.versions.get(&name(item)).is_some_and(|version| !version.is_empty());
-        is_login && (had_it || self.logouts.contains(&name(item))) && in_remora.find(item).is_none()
-    }
-
-    pub(super) fn set_logged_out(&mut self, item: &Item) {
-        self.logouts.insert(name(item));
+        is_login && self.was_copied(item) && in_remora.find(item).is_none()
     }
 
     pub(super) fn was_copied(&self, item: &Item) -> bool {

@@ -214,10 +214,7 @@ impl Planner<'_> {
             if !origins.is_current(item) || self.is_equal(item) {
                 continue;
             }
-            // A login that the restore has removed must not pass for logged out.
-            if origins.is_logged_out(item, &self.present)
-                || gains::narrows(item, &self.present, self.items, copied, allows)
-            {
+            if gains::narrows(item, &self.present, self.items, copied, allows) {
                 origins.set_outdated(item);
             } else if self.mode.follows() {
                 self.note(&format!("Remora was restored, and {} differs: {CHANGED}", item.label()));
@@ -233,11 +230,9 @@ impl Planner<'_> {
     ) -> (Vec<(Item, Action)>, Vec<Kind>) {
         let (mut writes, mut unchanged) = (Vec::new(), Vec::new());
         for item in &self.selection.copied {
-            if origins.is_logged_out(item, &self.present) {
-                origins.set_logged_out(item);
-                continue;
-            }
-            if self.mode.follows() && !self.may_follow(item, origins, obstacles) {
+            if origins.is_logged_out(item, &self.present)
+                || self.mode.follows() && !self.may_follow(item, origins, obstacles)
+            {
                 continue;
             }
             origins.add(item);
