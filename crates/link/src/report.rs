@@ -100,7 +100,7 @@ fn problem(row: &LinkRow) -> Option<(Level, String)> {
     Some((level, format!("{effect}{}", cause.unwrap_or_default())))
 }
 
-/// Returns the links that only the cluster or only this server has.
+/// Returns the links in which the cluster and this server differ.
 fn differences(state: &State, configured: &[Arc<Link>]) -> Problems {
     let mut problems = Problems::new();
     for link in configured.iter().filter(|link| state.link(&link.config.name).is_none()) {
@@ -111,12 +111,15 @@ fn differences(state: &State, configured: &[Arc<Link>]) -> Problems {
         };
         problems.insert(link.config.name.clone(), (Level::Warning, text.to_owned()));
     }
-    for (name, _) in state.links() {
-        if configured.iter().all(|link| link.config.name != *name) {
-            let text =
-                "this server's config lacks the link: give all servers the same `datacenters`";
-            problems.insert(name.clone(), (Level::Warning, text.to_owned()));
-        }
+    for (name, row) in state.links() {
+        let what = match configured.iter().map(|link| &link.config).find(|it| it.name == *name) {
+            None => "lacks the link",
+            Some(own) if own.services != row.services => "has other `services`",
+            Some(own) if own.max_stale != row.max_stale => "has another `max_stale`",
+            Some(_) => continue,
+        };
+        let text = format!("this server's config {what}: give all servers the same `datacenters`");
+        problems.insert(name.clone(), (Level::Warning, text));
     }
     problems
 }

@@ -1,25 +1,34 @@
 //! Checks that this server could take over each link. Otherwise an outdated token or a missing route
 //! would show only after an election.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::{join_all, select_ok};
+use serde::de::IgnoredAny;
 use tokio::time::sleep;
 
 use remora_cluster::{Cluster, RaftRole};
 use remora_http::url::encode_query;
+use remora_lifecycle::memory::budget;
 use remora_lifecycle::{Level, StatusBoard};
+use remora_model::Folded;
 use remora_state::Freshness;
 
-use crate::{Link, Links, request};
+use crate::{Link, LinkConfig, Links, request};
 
 const SUBJECT: &str = "datacenters";
 const INTERVAL: Duration = Duration::from_secs(15);
+/// Keeps the traffic of the probes independent of the catalog's size.
+const PAUSE_PER_SERVICE: Duration = Duration::from_millis(10);
+/// The time in which the leader replicates a removal.
+const LAG: Duration = Duration::from_secs(5);
 
 pub async fn run(links: Links, cluster: Cluster, board: StatusBoard) {
     let mut config = links.0.subscribe();
     while config.wait_for(|links| !links.is_empty()).await.is_ok() {
-        sleep(INTERVAL).await;
+        sleep(INTERVAL + PAUSE_PER_SERVICE * service_count(&cluster)).await;
         let links = config.borrow().clone();
         let probes = links.iter().map(|link| probe(link, &cluster));
         let problems: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
@@ -31,24 +40,52 @@ pub async fn run(links: Links, cluster: Cluster, board: StatusBoard) {
     }
 }
 
-/// Returns why no address of a link works from here, although one does for the leader.
+fn service_count(cluster: &Cluster) -> u32 {
+    let state = cluster.snapshot();
+    let catalogs = state.links().into_iter().map(|(name, _)| state.link_catalog(name));
+    catalogs.map(|it| it.service_names().count() as u32).sum()
+}
+
+/// Returns why a link does not work from here, although it does for the leader.
 async fn probe(link: &Link, cluster: &Cluster) -> Option<String> {
     cluster.cluster_status().raft.filter(|role| *role != RaftRole::Leader)?;
-    let config = &link.config;
-    // A token without rights gets `null` for any node. The oldest is the least likely to leave now.
-    let catalog = cluster.snapshot().link_catalog(&config.name);
-    let node = catalog.nodes().map(|(_, row)| row).min_by_key(|row| row.create);
-    let target = node.map_or("/v1/catalog/service/consul?stale".to_owned(), |row| {
-        format!("/v1/catalog/node/{}?stale", encode_query(row.def.name.as_bytes()))
-    });
+    let name = &link.config.name;
+    let why = check_rights(&link.config, cluster).await.err()?;
+    let is_current = cluster.snapshot().link(name)?.freshness == Freshness::Current;
+    is_current.then(|| format!("this server could not take over the link to {name}: {why}"))
+}
+
+/// A token without rights gets filtered results instead of an error.
+async fn check_rights(config: &LinkConfig, cluster: &Cluster) -> Result<(), String> {
+    let stored = || cluster.snapshot().link_catalog(&config.name);
+    let mut missing: BTreeSet<Folded> = stored().service_names().cloned().collect();
+    let body = read(config, "services").await?;
+    let listed = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(&body);
+    for name in listed.map_err(|why| why.to_string())?.into_keys() {
+        missing.remove(&Folded::new(&name));
+    }
+    // The oldest node is the least likely to leave now.
+    let node = stored().nodes().min_by_key(|it| it.1.create).map(|it| it.1.def.name.clone());
+    if let Some(node) = node
+        && read(config, &format!("node/{}", encode_query(node.as_bytes())))
+            .await?
+            .starts_with(b"null")
+    {
+        return Err("its token may not read all nodes".to_owned());
+    }
+    if !missing.is_empty() {
+        sleep(LAG).await;
+    }
+    // The readers of the status may lack the right to see the names.
+    let is_hidden = missing.iter().any(|name| stored().has_service(name.as_str()));
+    if is_hidden { Err("its token may not read all services".to_owned()) } else { Ok(()) }
+}
+
+async fn read(config: &LinkConfig, route: &str) -> Result<Bytes, String> {
+    let target = format!("/v1/catalog/{route}?stale");
     let reads =
         config.servers.iter().map(|it| Box::pin(request::get(config, &**it, &target, INTERVAL)));
-    let why = match select_ok(reads).await {
-        Ok((response, _)) if response.plain(4).ok()? != "null" => return None,
-        Ok(_) => "its token may not read the catalog".to_owned(),
-        Err(error) => error.text,
-    };
-    let is_current = cluster.snapshot().link(&config.name)?.freshness == Freshness::Current;
-    is_current
-        .then(|| format!("this server could not take over the link to {}: {why}", config.name))
+    let (response, _) = select_ok(reads).await.map_err(|why| why.text)?;
+    // Decoded names take several times the space of their text.
+    response.plain(budget().link_response() / 4).map_err(|why| why.to_string())
 }

@@ -115,3 +115,20 @@ fn the_status_shows_a_followers_broken_link_and_its_dead_resolver() {
         wait_until(problem, || run_ok(&follower, "remora status").contains(problem));
     }
 }
+
+#[test]
+fn a_follower_warns_if_it_would_replicate_less() {
+    let (remote, manager) = secured_remote();
+    fs::write(remote.path("link-token"), TOKEN).unwrap();
+    let rules = r#"node_prefix "" { policy = "read" }"#;
+    put(&manager, "/v1/acl/policy", json!({ "Name": "nodes", "Rules": rules }));
+    let anonymous = "/v1/acl/token/00000000-0000-0000-0000-000000000002";
+    put(&manager, anonymous, json!({ "Policies": [{ "Name": "nodes" }] }));
+    let token = format!("token_file: {}", remote.path("link-token").display());
+    let leader = Agent::start(AgentSpec::server("s1").with(&link_to(remote.spec.loopback, &token)));
+    let spec = AgentSpec::server("s2").joining(vec![leader.spec.loopback.peer()]);
+    let follower = Agent::start(spec.with(&link_to(remote.spec.loopback, "services: [web]")));
+    for problem in ["has other `services`", "may not read all services"] {
+        wait_until(problem, || run_ok(&follower, "remora status").contains(problem));
+    }
+}
