@@ -9,7 +9,6 @@ use super::value_types::{Listen, Span};
 pub(super) fn dns(
     section: DnsSection,
     flags: &[Listen],
-    datacenter: remora_state::OwnDatacenter,
 ) -> Result<remora_dns::Config, ConfigError> {
     let default = remora_dns::Config::default();
     let written = if flags.is_empty() { section.listen.as_deref() } else { Some(flags) };
@@ -41,7 +40,7 @@ pub(super) fn dns(
         listen,
         insecure: section.insecure,
         domains: section.domains.unwrap_or_else(|| default.domains.clone()),
-        datacenter,
+        datacenter: default.datacenter,
         node_ttl: ttl.node.map_or(default.node_ttl, |span| span.0),
         service_ttl: ttl.services.into_iter().map(|(name, span)| (name, span.0)).collect(),
         ignore_acls: section.ignore_acls,

@@ -81,8 +81,9 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     let datacenter = datacenter(&file, flags).map(str::to_owned);
     listeners::check(&file.http, &file.upstreams)?;
     let etcd = etcd(&file.limits)?;
+    let mut dns = super::dns::dns(file.dns.clone(), &flags.dns)?;
     let (cluster, mut registration) = members(&file, flags, node, previous.as_ref())?;
-    let dns = super::dns::dns(file.dns.clone(), &flags.dns, cluster.datacenter.clone())?;
+    dns.datacenter = cluster.datacenter.clone();
     let http = listeners::resolve(&file.http, &cluster)?;
     let may_be_server = cluster.data_dir.is_some()
         && !matches!(cluster.role, ConfiguredRole::Edge | ConfiguredRole::Relay);
