@@ -10,9 +10,9 @@ use remora_model::{NodeId, limits};
 use remora_state::{Command, DATACENTER_LEVEL};
 
 use super::Cluster;
-use crate::RaftRole;
 use crate::peer::calls;
 use crate::peer::messages::health::SharedSettings;
+use crate::peer::status::RaftRole;
 
 const DATACENTER: &str = "datacenter";
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -20,7 +20,14 @@ async fn create_token(server: &Agent, role: Role) -> JoinToken {
 }
 
 async fn until_refused(agent: &Agent) {
-    until("it is refused", || agent.status_board().contains("revoke --undo")).await;
+    let mut last = String::new();
+    let is_refused = || {
+        if std::mem::replace(&mut last, agent.status_board()) != last {
+            print!("{last}");
+        }
+        last.contains("revoke --undo")
+    };
+    until("it is refused", is_refused).await;
 }
 
 async fn check(kind: &str, way_back: &str) {

@@ -88,10 +88,10 @@ async fn an_index_of_another_cluster_returns_once_the_agent_is_known_to_be_curre
     for route in routes.split(' ') {
         for mode in ["stale&", "consistent&", ""] {
             let task = waiting(&api, format!("/v1/{route}{mode}index=5000000")).await;
-            api.cluster.cut(true);
+            let hold = api.cluster.hold().await;
             sleep(Duration::from_secs(3)).await;
             assert!(!task.is_finished(), "{route}{mode}: the agent may only lag");
-            api.cluster.cut(false);
+            drop(hold);
             let (reply, took) = task.await.unwrap();
             assert!(reply.index() < 100 && took.as_secs() < 15, "{route}{mode}: {took:?}");
             sleep(Duration::from_secs(2)).await;

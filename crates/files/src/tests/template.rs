@@ -214,7 +214,7 @@ async fn check_elsewhere() {
     world.rendered().await;
     assert_eq!(world.read("etc/out"), "new");
     assert!(world.read("seen").starts_with(&data.display().to_string()), "{}", world.read("seen"));
-    assert!(world.names_in("data").is_empty());
+    assert_eq!(world.names_in("data"), ["commands"]);
     guard(0o755);
 }
 
