@@ -68,7 +68,10 @@ async fn check(kind: &str, way_back: &str) {
         "empty directory" => config.data_dir = Some(world.path("empty")),
         _ => drop(server.cluster.decide(Command::Name(NameCommand::Readmit(name))).await.unwrap()),
     }
-    Agent::start(config).await.synced().await;
+    let returned = Agent::start(config).await;
+    returned.synced().await;
+    // Otherwise the agents of all earlier cases would compete with the next for two threads.
+    futures::future::join_all(servers.into_iter().chain([returned]).map(Agent::stop)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
