@@ -370,7 +370,7 @@ fn answer(
     let (head, body) = request.into_parts();
     // A body without a length may be a stream, whose client waits for the response.
     let has_length = head.headers.contains_key(http::header::CONTENT_LENGTH);
-    let lingers = is_admitted && has_length && head.version == http::Version::HTTP_2;
+    let lingers = is_admitted && has_length && head.version == Version::HTTP_2;
     let expects_continue = head.headers.contains_key(EXPECT);
     let (body, rest) = if expects_continue { not_drainable(body) } else { drainable(body) };
     let answering = match refusal {
