@@ -4,13 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::{join_all, select_ok};
-use serde::de::IgnoredAny;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::sleep;
 
 use remora_cluster::{Cluster, RaftRole};
-use remora_http::url::encode_query;
 use remora_lifecycle::memory::budget;
 use remora_lifecycle::{Level, StatusBoard};
 use remora_model::Folded;
@@ -21,14 +20,20 @@ use crate::{Link, LinkConfig, Links, request};
 const SUBJECT: &str = "datacenters";
 const INTERVAL: Duration = Duration::from_secs(15);
 /// Keeps the traffic of the probes independent of the catalog's size.
-const PAUSE_PER_SERVICE: Duration = Duration::from_millis(10);
+const PAUSE_PER_NAME: Duration = Duration::from_millis(10);
 /// The time in which the leader replicates a removal.
 const LAG: Duration = Duration::from_secs(5);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeJson {
+    node: String,
+}
 
 pub async fn run(links: Links, cluster: Cluster, board: StatusBoard) {
     let mut config = links.0.subscribe();
     while config.wait_for(|links| !links.is_empty()).await.is_ok() {
-        sleep(INTERVAL + PAUSE_PER_SERVICE * service_count(&cluster)).await;
+        sleep(INTERVAL + PAUSE_PER_NAME * name_count(&cluster)).await;
         let links = config.borrow().clone();
         let probes = links.iter().map(|link| probe(link, &cluster));
         let problems: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
@@ -40,10 +45,10 @@ pub async fn run(links: Links, cluster: Cluster, board: StatusBoard) {
     }
 }
 
-fn service_count(cluster: &Cluster) -> u32 {
+fn name_count(cluster: &Cluster) -> u32 {
     let state = cluster.snapshot();
     let catalogs = state.links().into_iter().map(|(name, _)| state.link_catalog(name));
-    catalogs.map(|it| it.service_names().count() as u32).sum()
+    catalogs.map(|it| (it.service_names().count() + it.nodes().count()) as u32).sum()
 }
 
 /// Returns why a link does not work from here, although it does for the leader.
@@ -58,34 +63,33 @@ async fn probe(link: &Link, cluster: &Cluster) -> Option<String> {
 /// A token without rights gets filtered results instead of an error.
 async fn check_rights(config: &LinkConfig, cluster: &Cluster) -> Result<(), String> {
     let stored = || cluster.snapshot().link_catalog(&config.name);
-    let mut missing: BTreeSet<Folded> = stored().service_names().cloned().collect();
-    let body = read(config, "services").await?;
-    let listed = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(&body);
-    for name in listed.map_err(|why| why.to_string())?.into_keys() {
-        missing.remove(&Folded::new(&name));
+    let mut services: BTreeSet<Folded> = stored().service_names().cloned().collect();
+    let mut nodes: BTreeSet<Folded> = stored().nodes().map(|(name, _)| name.clone()).collect();
+    for name in read::<BTreeMap<String, IgnoredAny>>(config, "services").await?.into_keys() {
+        services.remove(&Folded::new(&name));
     }
-    // The oldest node is the least likely to leave now.
-    let node = stored().nodes().min_by_key(|it| it.1.create).map(|it| it.1.def.name.clone());
-    if let Some(node) = node
-        && read(config, &format!("node/{}", encode_query(node.as_bytes())))
-            .await?
-            .starts_with(b"null")
-    {
-        return Err("its token may not read all nodes".to_owned());
+    for row in read::<Vec<NodeJson>>(config, "nodes").await? {
+        nodes.remove(&Folded::new(&row.node));
     }
-    if !missing.is_empty() {
+    if !services.is_empty() || !nodes.is_empty() {
         sleep(LAG).await;
     }
     // The readers of the status may lack the right to see the names.
-    let is_hidden = missing.iter().any(|name| stored().has_service(name.as_str()));
-    if is_hidden { Err("its token may not read all services".to_owned()) } else { Ok(()) }
+    let state = stored();
+    if services.iter().any(|name| state.has_service(name.as_str())) {
+        return Err("its token may not read all services".to_owned());
+    }
+    if nodes.iter().any(|name| state.node(name.as_str()).is_some()) {
+        return Err("its token may not read all nodes".to_owned());
+    }
+    Ok(())
 }
 
-async fn read(config: &LinkConfig, route: &str) -> Result<Bytes, String> {
+async fn read<T: DeserializeOwned>(config: &LinkConfig, route: &str) -> Result<T, String> {
     let target = format!("/v1/catalog/{route}?stale");
     let reads =
         config.servers.iter().map(|it| Box::pin(request::get(config, &**it, &target, INTERVAL)));
     let (response, _) = select_ok(reads).await.map_err(|why| why.text)?;
-    // Decoded names take several times the space of their text.
-    response.plain(budget().link_response() / 4).map_err(|why| why.to_string())
+    let body = response.plain(budget().link_response()).map_err(|why| why.to_string())?;
+    serde_json::from_slice(&body).map_err(|why| format!("the list of {route}: {why}"))
 }

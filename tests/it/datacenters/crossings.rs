@@ -121,7 +121,7 @@ fn a_follower_warns_if_it_would_replicate_less() {
     let (remote, manager) = secured_remote();
     fs::write(remote.path("link-token"), TOKEN).unwrap();
     let rules = r#"node_prefix "" { policy = "read" }"#;
-    put(&manager, "/v1/acl/policy", json!({ "Name": "nodes", "Rules": rules }));
+    let policy = put(&manager, "/v1/acl/policy", json!({ "Name": "nodes", "Rules": rules }));
     let anonymous = "/v1/acl/token/00000000-0000-0000-0000-000000000002";
     put(&manager, anonymous, json!({ "Policies": [{ "Name": "nodes" }] }));
     let token = format!("token_file: {}", remote.path("link-token").display());
@@ -131,4 +131,9 @@ fn a_follower_warns_if_it_would_replicate_less() {
     for problem in ["has other `services`", "may not read all services"] {
         wait_until(problem, || run_ok(&follower, "remora status").contains(problem));
     }
+    put(&manager, "/v1/catalog/register", json!({ "Node": "vm", "Address": "10.0.0.2" }));
+    let rules = r#"node "remote" { policy = "read" } service_prefix "" { policy = "read" }"#;
+    let path = format!("/v1/acl/policy/{}", policy["ID"].as_str().unwrap());
+    put(&manager, &path, json!({ "Name": "nodes", "Rules": rules }));
+    wait_until("the node", || run_ok(&follower, "remora status").contains("read all nodes"));
 }
