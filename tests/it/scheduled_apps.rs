@@ -158,6 +158,7 @@ fn a_latch_keeps_only_its_own_pod_ready_through_a_restart_without_servers() {
     let mut pod = Agent::start(AgentSpec::edge("pod", vec![server.spec.loopback.peer()]));
     let probe = |uid| format!("POD_UID={uid} remora ready --instances --latch latch");
     run_ok(&pod, &(probe(1) + " --wait"));
+    run_ok(&pod, &probe(3));
     server.kill();
     pod.kill();
     fails(&pod, &probe(1));

@@ -29,8 +29,7 @@ pub(in crate::cli) struct Args {
     /// Also require that the agent's instances have become healthy, as a pod's readiness probe
     #[arg(long)]
     instances: bool,
-    /// Record the first success of the pod `$POD_UID` in this file. From then on, only require that the
-    /// agent responds
+    /// Record the first success as `FILE.$POD_UID`. From then on, only require that the agent responds
     #[arg(long, value_name = "FILE")]
     latch: Option<PathBuf>,
     #[command(flatten)]
@@ -51,9 +50,10 @@ pub(super) async fn run(args: &Args) -> Result {
 /// Polls the agent once.
 async fn check(args: &Args) -> Result {
     let api = args.api.open()?;
-    // Pods with `hostIPC` share /dev/shm, so the file alone proves nothing.
+    // Pods with `hostIPC` share /dev/shm.
     let pod = env::var("POD_UID").unwrap_or_default();
-    if args.latch.as_ref().is_some_and(|file| fs::read_to_string(file).is_ok_and(|it| it == pod)) {
+    let latch = args.latch.as_ref().map(|file| file.with_added_extension(pod.replace('/', "-")));
+    if latch.as_ref().is_some_and(|file| file.exists()) {
         api.probe_failures(Probe::WithoutLeader).await?;
         return Ok(());
     }
@@ -65,8 +65,8 @@ async fn check(args: &Args) -> Result {
             return Err(anyhow!("not ready: {}", failed.join("; ")).into());
         }
     }
-    if let Some(file) = &args.latch
-        && let Err(error) = fs::write(file, pod)
+    if let Some(file) = &latch
+        && let Err(error) = fs::write(file, "")
     {
         note!("remora: cannot write {}: {error}", file.display());
     }
