@@ -260,6 +260,8 @@ sidecar:
   keys: {}
   # The ConfigMap in the pod's namespace that identifies the servers. Empty: FULLNAME-root.
   rootConfigMap: ""
+  # The value of its key `root`, which is not secret. With it, the namespace needs no ConfigMap.
+  root: ""
   # HOST:PORT of the servers. Empty: those of this release.
   join: ""
   resources:

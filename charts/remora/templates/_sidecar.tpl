@@ -36,8 +36,8 @@ The app starts once the agent has joined. The agent's API listens on loopback on
 {{- define "remora.edge" -}}
 {{- $v := .v -}}
 {{- $login := eq $v.sidecar.auth "serviceAccount" -}}
-{{- if not (or $v.servers.enabled (and $v.sidecar.join ($login | ternary $v.sidecar.rootConfigMap $v.tokens.edgeSecret))) -}}
-  {{- fail (printf "remora.sidecar: with servers.enabled=false, set sidecar.join and %s" ($login | ternary "sidecar.rootConfigMap" "tokens.edgeSecret")) -}}
+{{- if not (or $v.servers.enabled (and $v.sidecar.join ($login | ternary (or $v.sidecar.root $v.sidecar.rootConfigMap) $v.tokens.edgeSecret))) -}}
+  {{- fail (printf "remora.sidecar: with servers.enabled=false, set sidecar.join and %s" ($login | ternary "sidecar.root or sidecar.rootConfigMap" "tokens.edgeSecret")) -}}
 {{- end -}}
 {{- /* The full name also works in other namespaces, and in a pod with its own dnsConfig. */ -}}
 {{- $join := $v.sidecar.join | default (printf "%s.%s.svc.%s:8300" $v.names.peers $v.names.namespace $v.clusterDomain) -}}
@@ -67,7 +67,9 @@ The app starts once the agent has joined. The agent's API listens on loopback on
   env:
     - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
     - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
-    {{- if $login }}
+    {{- if and $login $v.sidecar.root }}
+    - { name: LOGIN_ROOT, value: {{ quote $v.sidecar.root }} }
+    {{- else if $login }}
     - { name: LOGIN_ROOT, valueFrom: { configMapKeyRef: { name: {{ quote $v.names.root }}, key: root } } }
     {{- else }}
     - { name: REMORA_JOIN_TOKEN, valueFrom: { secretKeyRef: { name: {{ quote $v.names.edgeSecret }}, key: token } } }
@@ -76,7 +78,9 @@ The app starts once the agent has joined. The agent's API listens on loopback on
     {{- range $env }}
     - {{ toJson . }}
     {{- end }}
-  {{- if regexMatch `:v?0\.[0-2](\.[^/]*)?$` (include "remora.image" $v.image) }}
+  {{- $tagged := $v.image }}
+  {{- if kindIs "map" $tagged }}{{ $tagged = omit $tagged "digest" }}{{ end }}
+  {{- if regexMatch `:v?0\.[0-2](\.[^/]*)?$` (include "remora.image" $tagged) }}
   {{- /* These releases lack the flags below. */}}
   startupProbe: { exec: { command: [/remora, ready] }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 300 }
   {{- else }}
