@@ -156,6 +156,10 @@ fn run(consul_has_acls: bool) {
         }
         (0..25).for_each(|step| model.step(format!("{phase}-{step}")));
         if phase % 2 == 1 {
+            // A login that is in flight at the kill would count as revoked.
+            wait_until("the logins are copied", || {
+                model.tokens.iter().all(|it| model.is_valid(&it.0))
+            });
             drop(follower);
             follower = setup.follow(TOKEN);
         }
@@ -199,4 +203,36 @@ fn a_logout_outlasts_a_restore_and_a_forced_import() {
     assert_eq!(setup.remora.put("/v1/snapshot", snapshot).unwrap().status, 200);
     import();
     assert_eq!(task.get("/v1/acl/token/self").unwrap().status, 403);
+}
+
+#[test]
+fn a_token_that_is_revoked_after_an_interrupted_import_does_not_return() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let login = add_auth_method(&setup.consul, "service", "task");
+    for _ in 0..300 {
+        setup.consul.with_token("").post("/v1/acl/login", &login).unwrap();
+        put(&setup.consul, "/v1/acl/token", json!({ "Description": "static" }));
+    }
+    let copied = |field: &str, value: &str| {
+        let tokens = setup.remora.get("/v1/acl/tokens").unwrap().json();
+        let token = tokens.as_array().unwrap().iter().find(|token| token[field] == value)?;
+        Some(format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap()))
+    };
+    let import = setup.import(TOKEN, &["--only-acls"]);
+    let paths = eventually("both kinds are copied", TIMEOUT, || {
+        let both = copied("AuthMethod", "tasks").zip(copied("Description", "static"));
+        both.map(<[String; 2]>::from).ok_or_else(String::new)
+    });
+    drop(import);
+    for path in &paths {
+        assert_eq!(setup.remora.delete(path).unwrap().status, 200);
+    }
+    let exist = || paths.each_ref().map(|path| setup.remora.get(path).unwrap().status == 200);
+    let refusal = setup.import(TOKEN, &["--only-acls"]).finish().unwrap_err();
+    assert!(refusal.contains("may be revoked") && exist() == [false, false], "{refusal}");
+    if let Err(output) = setup.import(TOKEN, &["--only-acls", "--force"]).finish() {
+        assert!(output.contains("its copy was interrupted"), "{output}");
+    }
+    assert_eq!(exist(), [false, true]);
 }

@@ -8,14 +8,11 @@ mod plan;
 mod read;
 mod rights;
 mod select;
+mod write;
 
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-
-use remora_admin_api::{AclRequest, DefaultPolicyParam};
-use remora_client::Error;
 
 use super::catalog;
 use super::client::Consul;
@@ -23,13 +20,12 @@ use super::items::{Action, Item, Kind, Present};
 use super::origins::Origins;
 use super::target::{Obstacles, Target};
 use crate::report::{Report, omitted};
-use crate::with_hint;
-use plan::Plan;
 use read::Side;
 use select::{INEFFECTIVE, Selection, select};
 
 pub(super) use plan::{Mode, plan};
 pub(super) use rights::check_access;
+pub(super) use write::apply;
 
 /// Number of requests for single items that are in flight.
 const CONCURRENCY: usize = 16;
@@ -42,6 +38,8 @@ const GONE: &str = "it came from Consul, where it is deleted or can no longer be
 const LINKED: &str = "it came from Consul, where it is deleted or can no longer be copied, and it \
                       may deny something: `remora import consul --only-acls --force --prune` \
                       deletes it only once no token or role links it";
+const IN_DOUBT: &str = "its copy was interrupted, and it may have been revoked in Remora since: \
+                        replace it in Consul. `--only-acls --force` copies it, unless it is of a login";
 
 /// What is copied, and from which datacenter.
 #[derive(Default)]
@@ -160,110 +158,6 @@ pub(super) async fn follow(
     Ok((index, rejections.chain(refusals).chain(report.into_omissions()).collect()))
 }
 
-/// Writes the items, kind by kind, and deletes those that are gone.
-pub(super) async fn apply(
-    target: &Target<'_>,
-    plan: &Plan,
-    origins: &mut Origins,
-) -> Result<Rejections> {
-    for (item, action) in &plan.writes {
-        match action {
-            Action::Replace(_) => origins.set_deleted(item),
-            _ => origins.set_outdated(item),
-        }
-    }
-    plan.deletions.iter().for_each(|item| origins.set_deleted(item));
-    origins.save()?;
-    if plan.enables_key_list_policy {
-        let default_policy = if target.api.acl_settings().await?.default_policy == "allow" {
-            DefaultPolicyParam::Allow
-        } else {
-            DefaultPolicyParam::Deny
-        };
-        target
-            .api
-            .set_acl_settings(&AclRequest {
-                enabled: true,
-                default_policy,
-                key_list_policy: Some(true),
-            })
-            .await?;
-    }
-    // First, because a revoked token or login must not get the new rights of its policies.
-    prune(target, plan, Kind::Token).await?;
-    prune(target, plan, Kind::Method).await?;
-    let mut rejections = Rejections::new();
-    for kind in Kind::ACLS.into_iter().chain([Kind::Query]) {
-        let writes = plan.writes.iter().filter(|(item, _)| item.kind == kind);
-        let writes = writes
-            .map(async |(item, action)| anyhow::Ok((item, write(target, item, action).await?)));
-        let replies: Vec<_> = stream::iter(writes).buffered(CONCURRENCY).try_collect().await?;
-        for (item, reply) in replies {
-            let Some(rejection) = reply else {
-                origins.set_current(item);
-                continue;
-            };
-            // Tokens would be linked to an older policy or role of that name.
-            if matches!(kind, Kind::Policy | Kind::Role) {
-                return Err(with_hint(rejection.into(), &format!("stopped at {}", item.label())));
-            }
-            // A login by a method that lacks a rule could lack a policy that denies.
-            if kind == Kind::Rule && plan.creates_method(item.text("AuthMethod")) {
-                target.api.delete_object(Kind::Method, item.text("AuthMethod")).await?;
-            }
-            rejections.insert((kind, item.id.clone()), rejection.to_string());
-        }
-    }
-    // Last, because a policy may deny something to a token that was not yet updated.
-    for kind in [Kind::Query, Kind::Rule, Kind::Role, Kind::Policy] {
-        prune(target, plan, kind).await?;
-    }
-    origins.save()?;
-    Ok(rejections)
-}
-
-/// Makes the plan's deletions of one kind, except of what a token or role still links.
-async fn prune(target: &Target<'_>, plan: &Plan, kind: Kind) -> Result<()> {
-    let gone: Vec<_> = plan.deletions.iter().filter(|item| item.kind == kind).collect();
-    // Read again: a token's update may have been rejected, or a token created since the plan.
-    let holders = if matches!(kind, Kind::Policy | Kind::Role) && !gone.is_empty() {
-        Side::Remora(target).read(&[Kind::Role, Kind::Token]).await?
-    } else {
-        Vec::new()
-    };
-    for item in gone {
-        if !holders.iter().any(|holder| holder.links(item)) {
-            target.api.delete_object(kind, &item.id).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Writes an item, and returns the agent's rejection if there is one.
-async fn write(target: &Target<'_>, item: &Item, action: &Action) -> Result<Option<Error>> {
-    let api = &target.api;
-    if let Action::Replace(id) = action {
-        api.delete_object(item.kind, id).await?;
-    }
-    let written = match action {
-        Action::Update(id) | Action::Keep(id) => {
-            api.update_object(item.kind, id, &item.body).await.map(drop)
-        }
-        Action::Fill => api.update_object(item.kind, &item.id, &item.body).await.map(drop),
-        Action::Create | Action::Replace(_) => {
-            match api.import_object(item.kind, &item.with_id()).await {
-                // A repeated request fails if its first attempt has succeeded.
-                Err(_) if api.object(item.kind, &item.id).await.is_ok() => Ok(()),
-                created => created,
-            }
-        }
-    };
-    match written {
-        Err(error) if error.status().is_none() => Err(error.into()),
-        written => Ok(written.err()),
-    }
-}
-
 /// Reads both sides again, and reports the items that differ.
 pub(super) async fn compare(
     consul: &Consul,
@@ -288,7 +182,9 @@ pub(super) async fn compare(
         }
     }
     for item in selection.copied {
-        if origins.is_logged_out(&item, &present) {
+        if origins.is_in_doubt(&item, &present) {
+            report.differ(item.label(), IN_DOUBT);
+        } else if origins.is_logged_out(&item, &present) {
             report.skip(item.label(), "it has logged out in Remora, or a restore has removed it");
         } else if !matches!(present.action(&item), Action::Keep(_)) {
             let reason =

@@ -11,10 +11,11 @@ use super::super::target::{Obstacles, Target};
 use super::read::Side;
 use super::select::{INEFFECTIVE, Selection};
 use super::{
-    CHANGED, GONE, LINKED, Scope, extra, gains, names, read_both, report_omissions, rights,
+    CHANGED, GONE, IN_DOUBT, LINKED, Scope, extra, gains, names, read_both, report_omissions,
+    rights,
 };
 use crate::consul::Options;
-use crate::report::Report;
+use crate::report::{Report, omitted};
 
 const UNKNOWN: &str = "only Remora has it, and the record of the earlier import is missing (see \
                        --state): delete it if it was deleted in Consul. From now on, it counts as \
@@ -105,6 +106,11 @@ pub(in crate::consul) async fn plan(
 
     if origins.enter_history(history) {
         planner.review_after_restore(origins);
+    }
+    for item in &selection.copied {
+        if mode.follows() && origins.is_in_doubt(item, &planner.present) {
+            report.omit(omitted::ACLS, item.label(), IN_DOUBT);
+        }
     }
     let (writes, unchanged) = planner.plan_writes(origins, obstacles);
     let mut plan = Plan { writes, deletions, enables_key_list_policy };
@@ -211,7 +217,10 @@ impl Planner<'_> {
     fn review_after_restore(&self, origins: &mut Origins) {
         let (copied, allows) = (&self.selection.copied, self.target.allows_by_default);
         for item in copied {
-            if !origins.is_current(item) || self.is_equal(item) {
+            if !origins.is_current(item)
+                || self.is_equal(item)
+                || origins.is_logged_out(item, &self.present)
+            {
                 continue;
             }
             if gains::narrows(item, &self.present, self.items, copied, allows) {
@@ -255,6 +264,11 @@ impl Planner<'_> {
                     obstacles.refusals.push(why);
                 }
                 Action::Update(_) | Action::Replace(_) => obstacles.conflicts.push(item.label()),
+                Action::Create if origins.is_revoked(item, &self.present) => {
+                    obstacles
+                        .conflicts
+                        .push(format!("{}, which may be revoked there", item.label()));
+                }
                 Action::Create | Action::Fill => {}
             }
             writes.push((item.clone(), action));
@@ -266,8 +280,7 @@ impl Planner<'_> {
     /// come back.
     fn may_follow(&self, item: &Item, origins: &Origins, obstacles: &mut Obstacles) -> bool {
         let old = self.present.find(item);
-        let is_revoked = item.kind == Kind::Token && old.is_none() && origins.was_copied(item);
-        if origins.is_current(item) || is_revoked {
+        if origins.is_current(item) || origins.is_revoked(item, &self.present) {
             return false;
         }
         if !origins.has(item) && old.is_some_and(|old| !origins.has(old)) && !self.is_equal(item) {
@@ -308,7 +321,7 @@ impl Planner<'_> {
         let methods: Vec<_> = methods.map(|method| method.id.clone()).collect();
         plan.deletions.retain(|item| match item.kind {
             Kind::Token | Kind::Method => self.in_consul.find(item).is_none(),
-            // Binding rules go with their method, and must be recorded as deleted to return with it.
+            // Binding rules go with their method, and must be recorded as outdated to return with it.
             _ => methods.iter().any(|name| name == item.text("AuthMethod")),
         });
         let wanted = plan.writes.into_iter().map(|(item, _)| item).filter(|item| {
