@@ -30,7 +30,7 @@ use crate::audit_log::{AuditEntry, AuditLog, AuditedClient};
 use crate::body::in_progress::in_progress;
 use crate::conn::admission;
 use crate::conn::detect_version::{DetectedVersion, detect_version};
-use crate::conn::drain_body::{drain_body, drainable, not_drainable};
+use crate::conn::drain_body::{drain_body, drainable, linger};
 use crate::conn::inline_executor::{InlineConnection, InlineExecutor};
 use crate::conn::timeouts::{
     ConnectionTimeouts, ConnectionTimer, GuardedBody, TimedStream, Verdict,
@@ -353,9 +353,9 @@ fn log_panic(ended: Result<(), tokio::task::JoinError>) {
     }
 }
 
-/// Responds once the whole request has arrived, even if the handler does not read it. A client that
-/// sent `Expect` gets the response at once. This is no `async fn`, which would keep the request in
-/// memory beside the future that handles it.
+/// Responds, and drains what the handler has not read of the request. A client that sent `Expect`
+/// gets the response at once. This is no `async fn`, which would keep the request in memory beside
+/// the future that handles it.
 fn answer(
     server: &ServerContext,
     work: &Work,
@@ -368,11 +368,9 @@ fn answer(
         error => error,
     };
     let (head, body) = request.into_parts();
-    // A body without a length may be a stream, whose client waits for the response.
-    let has_length = head.headers.contains_key(http::header::CONTENT_LENGTH);
-    let lingers = is_admitted && has_length && head.version == Version::HTTP_2;
+    let is_http2 = head.version == Version::HTTP_2;
     let expects_continue = head.headers.contains_key(EXPECT);
-    let (body, rest) = if expects_continue { not_drainable(body) } else { drainable(body) };
+    let (body, rest) = drainable(body);
     let answering = match refusal {
         None => {
             let request = Request::from_parts(head, body);
@@ -386,7 +384,15 @@ fn answer(
     answering.then(move |answered| match rest.back() {
         None => Either::Left(ready(answered)),
         // Rare, so its memory is allocated only if it is needed.
-        Some(left) => Either::Right(drain_body(left, lingers).map(|()| answered).boxed()),
+        Some(mut left) => Either::Right(Box::pin(async move {
+            if !expects_continue {
+                drain_body(&mut left).await;
+            }
+            if is_http2 {
+                linger(left);
+            }
+            answered
+        })),
     })
 }
 

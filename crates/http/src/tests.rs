@@ -248,6 +248,27 @@ async fn an_early_response_reaches_a_client_that_reads_only_after_sending() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_early_response_over_http2_neither_waits_for_the_upload_nor_resets_it() {
+    let _hold = hold_clock();
+    let (addr, _context) = serving(Limits::default()).await;
+    for (name, value) in [("content-length", "999999999"), ("expect", "100-continue"), ("x", "y")] {
+        let stream = TcpStream::connect(addr).await.unwrap();
+        let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        let request = Request::put("http://localhost/a").header(name, value).body(()).unwrap();
+        let (response, mut upload) = client.send_request(request, false).unwrap();
+        upload.send_data(vec![0; 8 * limits::HTTP_BODY].into(), false).unwrap();
+        let mut body = response.await.unwrap().into_body();
+        assert_eq!(body.data().await.unwrap().unwrap(), "/a");
+        // There is capacity only once all earlier data is sent.
+        upload.reserve_capacity(1);
+        while upload.capacity() == 0 {
+            std::future::poll_fn(|cx| upload.poll_capacity(cx)).await.expect(name).expect(name);
+        }
+    }
+}
+
 #[tokio::test]
 async fn incomplete_and_oversized_headers_close_the_connection() {
     let limits = Limits { header_timeout: Duration::from_millis(100), ..Limits::default() };

@@ -1,4 +1,4 @@
-//! A request body that is drained before the response is sent, even if the handler did not read it.
+//! A request body that is drained even if the handler did not read it.
 //!
 //! HTTP/1 closes the connection if a part of the request is unread, and the client may lose the
 //! response. HTTP/2 resets the stream, which is no error (RFC 9113, section 8.1), but some clients
@@ -13,6 +13,7 @@ use http_body_util::BodyExt as _;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use remora_lifecycle::memory::{Class, STREAM};
 use remora_model::limits;
 
 /// A request body that hands its unread rest to an [`UnreadBody`] when it is dropped.
@@ -28,15 +29,10 @@ pub struct UnreadBody<B>(Option<oneshot::Receiver<B>>);
 
 pub fn drainable<B: Body>(body: B) -> (DrainableBody<B>, UnreadBody<B>) {
     if body.is_end_stream() {
-        return not_drainable(body);
+        return (DrainableBody { body: Some(body), back: None }, UnreadBody(None));
     }
     let (back, rest) = oneshot::channel();
     (DrainableBody { body: Some(body), back: Some(back) }, UnreadBody(Some(rest)))
-}
-
-/// Wraps a body whose rest is not drained.
-pub fn not_drainable<B: Body>(body: B) -> (DrainableBody<B>, UnreadBody<B>) {
-    (DrainableBody { body: Some(body), back: None }, UnreadBody(None))
 }
 
 impl<B> UnreadBody<B> {
@@ -46,19 +42,30 @@ impl<B> UnreadBody<B> {
     }
 }
 
-/// Drains a body that the handler did not read. A client that never ends it gets its response as well.
-/// `lingers` allows as much time as the lingering close of HTTP/1 does.
-pub async fn drain_body<B: Body<Data = Bytes> + Unpin>(mut body: B, lingers: bool) {
-    let all = async {
-        let mut room = if lingers { usize::MAX } else { limits::HTTP_BODY };
-        while let Ok(Some(Ok(frame))) = timeout(limits::HTTP_LINGER, body.frame()).await
-            && let Some(left) = room.checked_sub(frame.data_ref().map_or(0, Bytes::len))
-        {
-            room = left;
-        }
-    };
-    let limit = if lingers { limits::HTTP_BODY_TIMEOUT } else { limits::REJECTED_BODY_DRAIN };
-    let _ = timeout(limit, all).await;
+/// Drains a body before the response, if that is quick. Then no client notices that it was unread.
+pub async fn drain_body<B: Body<Data = Bytes> + Unpin>(body: &mut B) {
+    let _ = timeout(limits::REJECTED_BODY_DRAIN, discard(body, limits::HTTP_BODY)).await;
+}
+
+/// Keeps an HTTP/2 stream open after its response, for as long as the lingering close of HTTP/1 lasts.
+pub fn linger<B: Body<Data = Bytes, Error: Send> + Unpin + Send + 'static>(mut body: B) {
+    if !body.is_end_stream()
+        && let Some(memory) = Class::Streams.pool().try_reserve(STREAM)
+    {
+        // The body, and so the task, ends with its connection.
+        tokio::spawn(async move {
+            let _ = timeout(limits::HTTP_BODY_TIMEOUT, discard(&mut body, usize::MAX)).await;
+            drop(memory);
+        });
+    }
+}
+
+async fn discard<B: Body<Data = Bytes> + Unpin>(body: &mut B, mut max_bytes: usize) {
+    while let Ok(Some(Ok(frame))) = timeout(limits::HTTP_LINGER, body.frame()).await
+        && let Some(left) = max_bytes.checked_sub(frame.data_ref().map_or(0, Bytes::len))
+    {
+        max_bytes = left;
+    }
 }
 
 impl<B: Body + Unpin> Body for DrainableBody<B> {
@@ -110,7 +117,7 @@ mod tests {
     use http_body_util::{BodyExt as _, Empty, StreamBody};
     use tokio::time::Instant;
 
-    use super::{Bytes, Frame, UnreadBody, drain_body, drainable, limits, not_drainable};
+    use super::{Bytes, Frame, UnreadBody, drain_body, drainable, limits};
 
     type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
 
@@ -130,7 +137,7 @@ mod tests {
     }
 
     async fn drain_rest(rest: UnreadBody<Body>) {
-        drain_body(rest.back().expect("it came back"), false).await;
+        drain_body(&mut rest.back().expect("it came back")).await;
     }
 
     #[tokio::test(start_paused = true)]
@@ -154,10 +161,6 @@ mod tests {
         drop(body);
         drain_rest(rest).await;
         assert_eq!(begun.elapsed(), limits::REJECTED_BODY_DRAIN);
-
-        let (begun, (body, taken)) = (Instant::now(), counted(100, limits::HTTP_BODY, false));
-        drain_body(body, true).await;
-        assert_eq!((taken.load(Ordering::Relaxed), begun.elapsed()), (100, limits::HTTP_LINGER));
     }
 
     #[tokio::test(start_paused = true)]
@@ -170,14 +173,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_empty_or_undrainable_body_is_not_returned() {
+    async fn a_read_or_empty_body_is_not_returned() {
         let (body, rest) = drainable(counted(3, 10, true).0);
         body.collect().await.unwrap();
         assert!(rest.back().is_none());
         let (body, rest) = drainable(Empty::<Bytes>::new());
-        drop(body);
-        assert!(rest.back().is_none());
-        let (body, rest) = not_drainable(counted(3, 10, true).0);
         drop(body);
         assert!(rest.back().is_none());
     }
