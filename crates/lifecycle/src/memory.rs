@@ -64,10 +64,12 @@ pub enum Class {
     Transfers,
     Backups,
     PastRanges,
+    /// The responses of other datacenters, as they were sent, until they are decoded.
+    Links,
 }
 
 impl Class {
-    const ALL: [Class; 17] = [
+    const ALL: [Class; 18] = [
         Class::Connections,
         Class::ReadBuffers,
         Class::Streams,
@@ -85,6 +87,7 @@ impl Class {
         Class::Transfers,
         Class::Backups,
         Class::PastRanges,
+        Class::Links,
     ];
 
     pub fn pool(self) -> &'static Pool {
@@ -102,7 +105,7 @@ impl Class {
             Class::Watches => (limit / 4).min(limits::WATCHES * WATCH),
             Class::IncompleteBodies => (limit / 4).min(limits::INCOMPLETE_BODIES),
             Class::Requests => limit / limits::REQUEST_MEMORY_DIVISOR * REQUEST_COPIES,
-            Class::Proposals => limit / 8,
+            Class::Proposals | Class::Links => limit / 8,
             Class::Backlogs => limit / limits::RESPONSE_BACKLOG_DIVISOR,
             Class::Compression => (limit / 16).min(limits::GZIP_MEMORY),
             Class::ReadBuffers | Class::Events => limit / 16,
@@ -225,7 +228,8 @@ impl MemoryBudget {
         self.limit() / 16
     }
 
-    /// Returns the size of the largest catalog that a link accepts. Decoding takes a multiple of it.
+    /// Returns the size of the largest response that a link accepts, and of the text that it keeps
+    /// of a catalog. Decoding takes a multiple of it.
     pub fn link_response(&self) -> usize {
         (self.limit() / 16).min(limits::LINK_RESPONSE)
     }

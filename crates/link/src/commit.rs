@@ -20,7 +20,7 @@ use crate::fetch::{Observation, Outage};
 use crate::request::error;
 
 /// A shorter outage is not reported: the other side elects a leader, or restarts a server.
-const GRACE: Duration = Duration::from_secs(3);
+pub const GRACE: Duration = Duration::from_secs(3);
 /// Each update of the age wakes every agent, so they become rarer as an outage lasts.
 const AGE_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 const OUTPUT_INTERVAL: Duration = Duration::from_secs(60);

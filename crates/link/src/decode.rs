@@ -1,10 +1,13 @@
 //! Decodes the catalog of another datacenter, which is not trusted. Pure.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufRead as _, BufReader, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
+use serde_json::de::{IoRead, StrRead};
 use serde_json::value::RawValue;
 
 use remora_model::catalog_limits::{self, LimitError};
@@ -13,9 +16,10 @@ use remora_model::{
     SortedMap, TaggedAddress, Weights, given_meta, limits, truncate_note,
 };
 use remora_state::{NodeDef, PRESENCE_CHECK};
+use remora_text::units::human_bytes;
 
 use crate::LinkConfig;
-use crate::json::{Bounded, for_each};
+use crate::json::{Bounded, Metered, for_each};
 use crate::translate::use_wan;
 
 /// The estimated memory of a row without its text, of the first allocation of a node's map of
@@ -57,6 +61,13 @@ pub struct Check {
 pub enum InvalidCatalog {
     #[error("the response is not a catalog: {0}")]
     Malformed(#[from] serde_json::Error),
+    #[error("the response is not a catalog: {0}")]
+    Unreadable(#[from] io::Error),
+    #[error(
+        "the catalog exceeds {}, the limit for this server's memory: narrow the policy of the link's token",
+        human_bytes(*.0 as u64)
+    )]
+    TooLong(usize),
     /// It looks like the response to a token that has lost its policy.
     #[error("the catalog has no node: the link's token needs node:read, also for the servers")]
     Empty,
@@ -167,30 +178,23 @@ struct LocalityJson {
     zone: String,
 }
 
-/// Decodes one row at a time. `max_response` is the limit on the size of `body`, from which that on
-/// the decoded rows is derived.
+/// Decodes a stream, one node at a time. `max_text` limits the text of the current node together with
+/// that of the nodes that are kept. The limit on the decoded rows is derived from it.
 pub fn decode(
-    body: &[u8],
+    source: &mut dyn Read,
     config: &LinkConfig,
-    max_response: usize,
+    max_text: usize,
 ) -> Result<Catalog, InvalidCatalog> {
-    let size = JsonSize::of(body);
-    check_limit(size.values, limits::LINK_VALUES, "values")?;
-    check_limit(size.longest_string, limits::LINK_FIELD, "bytes in one string")?;
-    let max_bytes = limits::LINK_DECODED_FACTOR * max_response;
-    let mut decoder = Decoder { config, catalog: Catalog::default(), rows: 0, bytes: 0, max_bytes };
-    let is_whole = !body.starts_with(b"{");
-    let body = if is_whole { body } else { decoder.read_changed(body)? };
-    let mut names = BTreeSet::new();
-    for_each::<NodeJson<'_>, InvalidCatalog>(body, |json| {
-        // A link reads only the other side's own catalog.
-        if !json.peer_name.is_empty() {
-            return Ok(());
-        }
-        check_unique("node", &mut names, Folded::new(&json.node).as_str())?;
-        decoder.add(json)
-    })?;
-    if names.is_empty() && is_whole { Err(InvalidCatalog::Empty) } else { Ok(decoder.catalog) }
+    let allowance = &Cell::new(max_text + 1);
+    let mut source = source.take(limits::LINK_RESPONSE as u64 + 1);
+    let max_bytes = limits::LINK_DECODED_FACTOR * max_text;
+    let (catalog, names) = Default::default();
+    let decoder = Decoder { config, catalog, names, values: 0, rows: 0, bytes: 0, max_bytes };
+    match decoder.read(Metered { source: &mut source, allowance }) {
+        _ if source.limit() == 0 => Err(InvalidCatalog::TooLong(limits::LINK_RESPONSE)),
+        _ if allowance.get() == 0 => Err(InvalidCatalog::TooLong(max_text)),
+        result => result,
+    }
 }
 
 fn check_limit(size: usize, max: usize, unit: &'static str) -> Result<(), InvalidCatalog> {
@@ -212,6 +216,9 @@ fn check_unique(
 struct Decoder<'a> {
     config: &'a LinkConfig,
     catalog: Catalog,
+    /// Of all nodes so far, also those that are left out.
+    names: BTreeSet<Box<str>>,
+    values: usize,
     rows: usize,
     /// The estimated memory of the catalog and of the node in progress.
     bytes: usize,
@@ -219,19 +226,51 @@ struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    /// Reads what a response with changes covers, and returns its list of nodes.
-    fn read_changed<'b>(&mut self, body: &'b [u8]) -> Result<&'b [u8], InvalidCatalog> {
-        let json: ChangesJson<'b> = serde_json::from_slice(body)?;
+    fn read(mut self, text: Metered<'_>) -> Result<Catalog, InvalidCatalog> {
+        let allowance = text.allowance;
+        let mut text = BufReader::new(text);
+        if text.fill_buf()?.starts_with(b"{") {
+            self.read_changes(&io::read_to_string(text)?)?;
+            return Ok(self.catalog);
+        }
+        for_each::<Box<RawValue>, InvalidCatalog>(IoRead::new(text), |node| {
+            self.check_size(node.get())?;
+            let json: NodeJson<'_> = serde_json::from_str(node.get())?;
+            let (rows, name_bytes) = (self.rows, json.node.len() + ENTRY_BYTES);
+            self.add(json)?;
+            if self.rows == rows {
+                allowance.update(|left| left + node.get().len().saturating_sub(name_bytes));
+            }
+            Ok(())
+        })?;
+        if self.names.is_empty() { Err(InvalidCatalog::Empty) } else { Ok(self.catalog) }
+    }
+
+    fn check_size(&mut self, text: &str) -> Result<(), InvalidCatalog> {
+        let size = JsonSize::of(text.as_bytes());
+        self.values += size.values;
+        check_limit(self.values, limits::LINK_VALUES, "values")?;
+        check_limit(size.longest_string, limits::LINK_FIELD, "bytes in one string")
+    }
+
+    fn read_changes(&mut self, text: &str) -> Result<(), InvalidCatalog> {
+        self.check_size(text)?;
+        let json: ChangesJson<'_> = serde_json::from_str(text)?;
         let mut changed: BTreeMap<Folded, Vec<Arc<str>>> = BTreeMap::new();
-        for_each(json.changed.get().as_bytes(), |(node, id): (String, Arc<str>)| {
+        for_each(StrRead::new(json.changed.get()), |(node, id): (String, Arc<str>)| {
             changed.entry(Folded::new(&node)).or_default().push(id);
             self.charge(ROW_BYTES)
         })?;
         self.catalog.changed = Some(changed);
-        Ok(json.nodes.get().as_bytes())
+        for_each(StrRead::new(json.nodes.get()), |node| self.add(node))
     }
 
     fn add(&mut self, json: NodeJson<'_>) -> Result<(), InvalidCatalog> {
+        // A link reads only the other side's own catalog.
+        if !json.peer_name.is_empty() {
+            return Ok(());
+        }
+        check_unique("node", &mut self.names, Folded::new(&json.node).as_str())?;
         let before = self.bytes;
         let node = self.read_node(json)?;
         // Rows that were left out take no memory any more.
@@ -253,7 +292,7 @@ impl Decoder<'_> {
         let def = json.into_def(self.config.translates_wan);
         let mut node = Node { def, checks: own_checks, instances: BTreeMap::new() };
         let mut ids = BTreeSet::new();
-        for_each::<ServiceJson, InvalidCatalog>(services.as_bytes(), |service| {
+        for_each::<ServiceJson, InvalidCatalog>(StrRead::new(services), |service| {
             check_unique("instance", &mut ids, &service.id)?;
             let checks = checks.remove(&service.id).unwrap_or_default();
             if let Some(def) = self.read_instance(service, &checks) {
@@ -283,7 +322,7 @@ impl Decoder<'_> {
     ) -> Result<BTreeMap<String, Vec<Check>>, InvalidCatalog> {
         let mut checks: BTreeMap<String, Vec<Check>> = BTreeMap::new();
         let mut ids = BTreeSet::new();
-        for_each::<CheckJson, InvalidCatalog>(list.get().as_bytes(), |check| {
+        for_each::<CheckJson, InvalidCatalog>(StrRead::new(list.get()), |check| {
             check_unique("check", &mut ids, &check.id)?;
             // Most instances have one check, and a vector would allocate room for four.
             let entry = checks.entry(check.service_id.clone());

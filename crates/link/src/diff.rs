@@ -43,7 +43,7 @@ pub fn diff(local: &State, remote: &Catalog, outputs: Outputs) -> Vec<Vec<Catalo
         let removals = removals(local, name, remote.nodes.get(name), remote);
         groups.extend(removals.into_iter().map(|op| vec![op]));
     }
-    batches(&groups)
+    batches(groups)
 }
 
 /// Like [`diff`], for a cluster that has no space: only statuses, addresses and removals. An
@@ -83,7 +83,7 @@ pub fn diff_without_growth(local: &State, remote: &Catalog) -> Vec<Vec<CatalogOp
         }
         groups.extend(removals(local, name, node, remote).into_iter().map(|op| vec![op]));
     }
-    batches(&groups)
+    batches(groups)
 }
 
 fn changed_statuses(local: &State, node: &Folded, checks: &[Check]) -> Vec<CatalogOp> {
@@ -175,20 +175,21 @@ fn removals(local: &State, name: &Folded, remote: Option<&Node>, all: &Catalog) 
 }
 
 /// Joins groups of operations. Only a group that is larger than an entry is split.
-fn batches(groups: &[Vec<CatalogOp>]) -> Vec<Vec<CatalogOp>> {
+fn batches(groups: Vec<Vec<CatalogOp>>) -> Vec<Vec<CatalogOp>> {
     let mut batches: Vec<Vec<CatalogOp>> = Vec::new();
     let mut bytes = 0;
-    for group in groups.iter().flat_map(|group| group.chunks(BATCH_OPS)) {
-        let size = postcard::experimental::serialized_size(group).unwrap_or(BATCH_BYTES);
-        match batches.last_mut().filter(|batch| batch.len() < BATCH_OPS && bytes < BATCH_BYTES) {
-            Some(batch) => {
-                batch.extend_from_slice(group);
-                bytes += size;
+    // Each group is freed once it is copied, so that a whole catalog is not held twice.
+    for group in groups {
+        for ops in group.chunks(BATCH_OPS) {
+            match batches.last_mut().filter(|batch| batch.len() < BATCH_OPS && bytes < BATCH_BYTES)
+            {
+                Some(batch) => batch.extend_from_slice(ops),
+                None => {
+                    batches.push(ops.to_vec());
+                    bytes = 0;
+                }
             }
-            None => {
-                batches.push(group.to_vec());
-                bytes = size;
-            }
+            bytes += postcard::experimental::serialized_size(ops).unwrap_or(BATCH_BYTES);
         }
     }
     batches

@@ -79,7 +79,7 @@ pub struct Reader<'a> {
     pub observed: &'a watch::Sender<Observation>,
     /// Returns the replicated catalog.
     pub stored: &'a (dyn Fn() -> State + Sync),
-    /// Only one link at a time holds a whole decoded catalog, so more links take no more memory.
+    /// Only one link at a time holds a large decoded catalog, so more links take no more memory.
     pub turn: &'a Mutex<()>,
 }
 
@@ -122,7 +122,7 @@ impl Reader<'_> {
                 number.ok_or_else(|| error(Invalid, "the response has no X-Consul-Index"))?.max(1);
             let next = response.number(CURSOR_HEADER);
             let transfer = response.arrived.elapsed();
-            let turn = if cursor.is_none() { Some(self.turn.lock().await) } else { None };
+            let turn = if response.is_small() { None } else { Some(self.turn.lock().await) };
             let begun = Instant::now();
             let catalog = self.decode(response).await;
             *pause = (transfer + begun.elapsed() * PAUSE_FACTOR).max(MIN_PAUSE);
@@ -146,8 +146,8 @@ impl Reader<'_> {
     async fn decode(&self, response: Response) -> Result<Catalog, LinkError> {
         let (config, origin) = (self.link.config.clone(), response.number(CLUSTER_HEADER));
         let decoded = run_blocking(move || response.decode(&config)).await;
-        let decoded = decoded.unwrap_or_else(|why| Err(why.to_string()));
-        let mut catalog = decoded.map_err(|why| error(Invalid, &why))?;
+        let decoded = decoded.unwrap_or_else(|why| Err(why.into()));
+        let mut catalog = decoded.map_err(|why| error(Invalid, &why.to_string()))?;
         let Some(origin) = origin.map(|id| id.to_string()) else { return Ok(catalog) };
         let outage = self.observed.borrow().outage();
         if outage.is_none_or(|outage| outage.age() < self.link.config.max_stale)

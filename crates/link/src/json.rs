@@ -1,6 +1,7 @@
 //! Decodes untrusted JSON piece by piece, so that limits apply before memory is allocated. Pure.
 
-use std::fmt;
+use std::cell::Cell;
+use std::{fmt, io};
 
 use serde::de::{DeserializeOwned, Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -27,17 +28,29 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Bounded<T> {
     }
 }
 
-/// Calls `visit` with each item of a list, until it fails. Go writes an empty list as `null`.
+/// A reader that ends when its allowance is used up. The allowance can change while it is read.
+pub struct Metered<'a> {
+    pub source: &'a mut dyn io::Read,
+    pub allowance: &'a Cell<usize>,
+}
+
+impl io::Read for Metered<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let max = buffer.len().min(self.allowance.get());
+        let len = self.source.read(&mut buffer[..max])?;
+        self.allowance.update(|left| left - len);
+        Ok(len)
+    }
+}
+
+/// Calls `visit` with each item of a list, until it fails.
 pub fn for_each<'de, T: Deserialize<'de>, E: From<serde_json::Error>>(
-    list: &'de [u8],
+    list: impl serde_json::de::Read<'de>,
     mut visit: impl FnMut(T) -> Result<(), E>,
 ) -> Result<(), E> {
-    if list.trim_ascii() == b"null" {
-        return Ok(());
-    }
     let mut failure = None;
-    let mut deserializer = serde_json::Deserializer::from_slice(list);
-    let parsed = deserializer.deserialize_seq(Items(&mut |item: T| {
+    let mut deserializer = serde_json::Deserializer::new(list);
+    let parsed = deserializer.deserialize_any(Items(&mut |item: T| {
         failure = visit(item).err();
         failure.is_none()
     }));
@@ -55,6 +68,11 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Items<'_, T> {
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a sequence")
+    }
+
+    /// Go writes an empty list as `null`.
+    fn visit_unit<E>(self) -> Result<(), E> {
+        Ok(())
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {

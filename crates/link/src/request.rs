@@ -1,34 +1,37 @@
 //! One read from a server of another datacenter, with the link's own token.
 
-use std::io::Read as _;
+use std::io::{self, Read};
 use std::time::Duration;
 
-use bytes::Bytes;
+use axum::body::Body;
 use flate2::read::GzDecoder;
 use futures::TryStreamExt as _;
 use http::header::{ACCEPT_ENCODING, AsHeaderName, CONTENT_ENCODING};
 use http::response::Parts;
 use http::{HeaderValue, Request, StatusCode};
+use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
 
-use remora_lifecycle::memory::budget;
+use remora_lifecycle::memory::{Class, Reservation, budget};
 use remora_state::LinkErrorKind::{Invalid, Rejected, Unreachable};
 use remora_state::{LinkError, LinkErrorKind};
 use remora_text::printable;
-use remora_text::units::human_bytes;
 
-use crate::decode::{Catalog, decode};
+use crate::decode::{Catalog, InvalidCatalog, decode};
 use crate::{LinkConfig, RemoteServer, TOKEN, VIA_LINK};
 
 /// The longest pause within a response, and the time for all of it.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 const MAX_ERROR_TEXT: usize = 300;
+/// A response of this size waits for no other, so that large catalogs delay no change.
+const SMALL: usize = 128 * 1024;
 
 pub struct Response {
     pub head: Parts,
     pub arrived: Instant,
-    bytes: Bytes,
+    bytes: Vec<u8>,
+    _memory: Reservation,
 }
 
 /// Returns a response with the status 200 or 410. `target` has a query; `limit` is the time for its head.
@@ -45,25 +48,12 @@ pub async fn get(
     headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     headers.insert(VIA_LINK, HeaderValue::from_static("true"));
     headers.extend(config.token.clone().map(|token| (TOKEN, token)));
-    let timed_out = |_| error(Unreachable, "timed out");
     let sent = timeout(limit, server.send(request, TRANSFER_TIMEOUT)).await.map_err(timed_out)?;
     let (head, body) = sent.map_err(|why| error(Unreachable, &why.to_string()))?.into_parts();
     let arrived = Instant::now();
-    let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
-    loop {
-        match timeout(SILENCE_TIMEOUT, chunks.try_next()).await.map_err(timed_out)? {
-            Ok(Some(chunk)) if bytes.len() + chunk.len() > budget().link_response() => {
-                return Err(error(Invalid, &too_large()));
-            }
-            Ok(Some(chunk)) => bytes.extend_from_slice(&chunk),
-            Ok(None) => break,
-            Err(why) => {
-                return Err(error(Unreachable, &format!("the response is incomplete: {why}")));
-            }
-        }
-    }
+    let (bytes, _memory) = read_body(body).await?;
     let status = head.status;
-    let response = Response { head, arrived, bytes: bytes.into() };
+    let response = Response { head, arrived, bytes, _memory };
     if matches!(status, StatusCode::OK | StatusCode::GONE) {
         return Ok(response);
     }
@@ -71,37 +61,59 @@ pub async fn get(
     Err(error(Rejected, &format!("{status}: {}", String::from_utf8_lossy(&text).trim())))
 }
 
+/// Keeps the body as it was sent. Decoding it during the transfer would make all links wait for the
+/// slowest, because there is memory for only one decoded catalog.
+async fn read_body(body: Body) -> Result<(Vec<u8>, Reservation), LinkError> {
+    let (pool, max) = (Class::Links.pool(), budget().link_response());
+    let (mut chunks, mut bytes, mut memory) =
+        (body.into_data_stream(), Vec::new(), pool.reserve(0));
+    loop {
+        let chunk = timeout(SILENCE_TIMEOUT, chunks.try_next()).await.map_err(timed_out)?;
+        let chunk = chunk
+            .map_err(|why| error(Unreachable, &format!("the response is incomplete: {why}")))?;
+        let Some(chunk) = chunk else { return Ok((bytes, memory)) };
+        memory.resize(bytes.len() + chunk.len());
+        if memory.bytes() > max {
+            return Err(error(Invalid, &InvalidCatalog::TooLong(max).to_string()));
+        }
+        if memory.bytes() > SMALL && pool.used() > pool.allowance().max(max) {
+            return Err(error(Invalid, "the responses of other links have taken the memory"));
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+}
+
+fn timed_out(_: Elapsed) -> LinkError {
+    error(Unreachable, "timed out")
+}
+
 impl Response {
     pub fn number(&self, header: impl AsHeaderName) -> Option<u64> {
         self.head.headers.get(header)?.to_str().ok()?.parse().ok()
     }
 
+    fn content(&self) -> Box<dyn Read + '_> {
+        if self.head.headers.get(CONTENT_ENCODING).is_some_and(|coding| coding == "gzip") {
+            Box::new(GzDecoder::new(&self.bytes[..]))
+        } else {
+            Box::new(&self.bytes[..])
+        }
+    }
+
     /// Returns the first `max` bytes of the content.
-    pub fn plain(&self, max: usize) -> std::io::Result<Bytes> {
-        if self.head.headers.get(CONTENT_ENCODING).is_none_or(|coding| coding != "gzip") {
-            return Ok(self.bytes.slice(..max.min(self.bytes.len())));
-        }
+    pub fn plain(&self, max: usize) -> io::Result<Vec<u8>> {
         let mut plain = Vec::new();
-        GzDecoder::new(&self.bytes[..]).take(max as u64).read_to_end(&mut plain)?;
-        Ok(plain.into())
+        self.content().take(max as u64).read_to_end(&mut plain)?;
+        Ok(plain)
     }
 
-    pub fn decode(self, config: &LinkConfig) -> Result<Catalog, String> {
-        let plain =
-            self.plain(budget().link_response() + 1).map_err(|why| format!("gzip: {why}"))?;
-        if plain.len() > budget().link_response() {
-            return Err(too_large());
-        }
-        drop(self.bytes);
-        decode(&plain, config, budget().link_response()).map_err(|why| why.to_string())
+    pub fn is_small(&self) -> bool {
+        self.plain(SMALL).is_ok_and(|plain| plain.len() < SMALL)
     }
-}
 
-fn too_large() -> String {
-    let max = human_bytes(budget().link_response() as u64);
-    format!(
-        "the catalog exceeds {max}, the limit for this server's memory: narrow the policy of the link's token"
-    )
+    pub fn decode(self, config: &LinkConfig) -> Result<Catalog, InvalidCatalog> {
+        decode(&mut self.content(), config, budget().link_response())
+    }
 }
 
 /// Returns an error whose text, which may be the other side's, is short and fits on one line.

@@ -13,7 +13,7 @@ use remora_cluster::{Cluster, RaftRole};
 use remora_state::{Freshness, LINK_LEVEL, LinkErrorKind, LinkRow, Topic};
 
 use crate::Link;
-use crate::commit::Writer;
+use crate::commit::{GRACE, Writer};
 use crate::fetch::{Observation, Outage, Reader};
 use crate::request::error;
 
@@ -30,13 +30,19 @@ pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) 
     // The names of the links that this process has had in its config.
     let mut known: BTreeSet<Arc<str>> = BTreeSet::new();
     let mut observations = Observations::new();
+    // Until this process has been in a cluster with a leader, that may have been down for any time.
+    let mut has_had_leader = false;
     loop {
+        let min_age = if has_had_leader { Duration::ZERO } else { GRACE };
         let links = config.borrow_and_update().clone();
         known.retain(|name| cluster.snapshot().link(name).is_some());
         known.extend(links.iter().map(|link| link.config.name.clone()));
         let term = leader_term(&cluster);
         let outdated = async {
             while leader_term(&cluster) == term {
+                let status = cluster.cluster_status();
+                has_had_leader |= term.is_some()
+                    || status.synced && status.leader.is_some_and(|id| id != status.id);
                 let is_unused = links.is_empty() && cluster.snapshot().links().is_empty();
                 if is_unused || !cluster.may_lead() {
                     rows.changed().await;
@@ -48,7 +54,7 @@ pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) 
         tokio::select! {
             Ok(()) = config.changed() => {}
             () = outdated => observations.clear(),
-            () = lead(&cluster, term, &links, &known, &mut observations) => {}
+            () = lead(&cluster, term, &links, &known, min_age, &mut observations) => {}
         }
     }
 }
@@ -66,6 +72,7 @@ async fn lead(
     term: Option<u64>,
     links: &[Arc<Link>],
     known: &BTreeSet<Arc<str>>,
+    min_age: Duration,
     observations: &mut Observations,
 ) {
     let Some(term) = term else { return pending().await };
@@ -83,8 +90,9 @@ async fn lead(
             Err(_) => sleep(POLL_INTERVAL).await,
         }
     };
-    let resumed =
-        stored.iter().map(|(name, row)| (name.clone(), resume(observations.get(name), row)));
+    let resumed = stored
+        .iter()
+        .map(|(name, row)| (name.clone(), resume(observations.get(name), row, min_age)));
     *observations = resumed.collect();
     for link in links {
         observations.entry(link.config.name.clone()).or_default();
@@ -101,10 +109,14 @@ async fn lead(
 
 /// Continues an outage, or begins one that lasts until the first contact: the cluster may have been
 /// down. A catalog is read again, because the config may select other rows.
-fn resume(old: Option<&watch::Sender<Observation>>, row: &LinkRow) -> watch::Sender<Observation> {
+fn resume(
+    old: Option<&watch::Sender<Observation>>,
+    row: &LinkRow,
+    min_age: Duration,
+) -> watch::Sender<Observation> {
     let no_contact = error(LinkErrorKind::Unreachable, "the leader has not read the catalog yet");
     let outage = old.and_then(|old| old.borrow().outage()).unwrap_or_else(|| Outage {
-        inherited: row.age().unwrap_or_default(),
+        inherited: row.age().unwrap_or(min_age),
         error: row.error.clone().unwrap_or(no_contact),
         since: Instant::now(),
     });

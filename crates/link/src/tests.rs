@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use remora_lifecycle::memory::Class;
 use remora_model::{Applied, CallError, ClusterTime, Folded, Health, NodeName, limits};
 use remora_state::{
     CatalogOp, ClusterBootstrap, Command, Freshness, LinkErrorKind, LinkRow, LinkUpdate, Outcome,
@@ -21,7 +22,10 @@ use remora_state::{
 use crate::decode::{Catalog, decode};
 use crate::diff::{Outputs, diff, diff_without_growth};
 use crate::fetch::{self, Observation};
-use crate::{ForwardError, Forwarded, Link, LinkConfig, Links, RemoteServer, TOKEN};
+use crate::{ForwardError, Forwarded, Link, LinkConfig, Links, RemoteServer, TOKEN, request};
+
+/// Held by the tests that use the memory budget, which is the process's.
+static BUDGET: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 type Script = fn() -> Result<Response<Body>, CallError>;
 
@@ -76,7 +80,7 @@ fn check(id: &str, status: &str, output: &str) -> Value {
 }
 
 fn catalog(nodes: &Value, config: &LinkConfig) -> Catalog {
-    decode(nodes.to_string().as_bytes(), config, limits::LINK_RESPONSE).unwrap()
+    decode(&mut nodes.to_string().as_bytes(), config, limits::LINK_RESPONSE).unwrap()
 }
 
 fn ok(body: impl Into<Body>) -> Result<Response<Body>, CallError> {
@@ -94,7 +98,8 @@ fn gzip_bomb() -> Result<Response<Body>, CallError> {
 #[tokio::test(start_paused = true)]
 async fn no_broken_response_passes_for_a_catalog() {
     use LinkErrorKind::{Invalid, Rejected, Unreachable};
-    let cases: [(Script, LinkErrorKind, &str); 11] = [
+    let _budget = BUDGET.lock().await;
+    let cases: [(Script, LinkErrorKind, &str); 12] = [
         (|| Err(CallError::NotSent("refused".into())), Unreachable, "remote: refused"),
         (
             || Ok(Response::builder().status(403).body("no\n\x1b".into()).unwrap()),
@@ -118,8 +123,13 @@ async fn no_broken_response_passes_for_a_catalog() {
             Invalid,
             "instance \"x\" twice",
         ),
-        (|| ok(",".repeat(limits::LINK_VALUES + 1)), Invalid, "more than 5000000 values"),
+        (
+            || ok(format!("[[{}0]]", "0,".repeat(limits::LINK_VALUES))),
+            Invalid,
+            "more than 5000000 values",
+        ),
         (|| ok(vec![b' '; limits::LINK_RESPONSE + 1]), Invalid, "exceeds 64"),
+        (|| ok(json!(["x".repeat(limits::LINK_FIELD + 1)]).to_string()), Invalid, "in one string"),
         (gzip_bomb, Invalid, "exceeds 64"),
     ];
     for (script, kind, text) in cases {
@@ -194,11 +204,41 @@ fn decoding_stops_as_soon_as_the_rows_exceed_their_memory() {
         (json!([node("a", list(service), Value::Null)]), "decoded"),
         (json!([node("a", Value::Null, list(|id| check(id, "passing", "")))]), "decoded"),
         (json!([node("a", json!([tagged, 0]), Value::Null)]), "decoded"),
-        (json!(["x".repeat(limits::LINK_FIELD + 1)]), "in one string"),
+        (json!(["x".repeat(80_000)]), "exceeds 78"),
     ] {
-        let error = decode(nodes.to_string().as_bytes(), &config(&[]), 80_000).unwrap_err();
+        let error = decode(&mut nodes.to_string().as_bytes(), &config(&[]), 80_000).unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
     }
+}
+
+#[test]
+fn nodes_that_are_not_selected_take_no_memory() {
+    let nodes = (0..100).map(|n| {
+        let mut instance = service("id");
+        instance["Service"] = format!("s{n}").into();
+        node(&n.to_string(), json!([instance]), json!([check("id", "passing", &"x".repeat(4000))]))
+    });
+    let text = nodes.collect::<Value>().to_string();
+    let selective =
+        LinkConfig { services: Some(Arc::new([Folded::new("s99")].into())), ..config(&[]) };
+    assert_eq!(decode(&mut text.as_bytes(), &selective, text.len() / 10).unwrap().nodes.len(), 1);
+    let error = decode(&mut text.as_bytes(), &config(&[]), text.len() / 10).unwrap_err();
+    assert!(error.to_string().contains("exceeds"), "{error}");
+}
+
+#[tokio::test]
+async fn the_responses_of_all_links_share_one_budget() {
+    let _budget = BUDGET.lock().await;
+    let (large, small) = (server(|| ok(vec![b' '; 1 << 20])), server(|| ok("[]")));
+    let read =
+        async |server: &Scripted| request::get(&config(&[]), server, "/?", Duration::MAX).await;
+    let pool = Class::Links.pool();
+    let others = pool.reserve(pool.max());
+    assert!(read(&large).await.is_err_and(|error| error.text.contains("memory")));
+    assert!(read(&small).await.is_ok());
+    drop(others);
+    let _held = read(&large).await.unwrap();
+    assert_eq!(pool.used(), 1 << 20);
 }
 
 fn apply(state: &mut State, command: Command) {
