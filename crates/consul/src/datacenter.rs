@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, Uri};
 use tokio::time::{sleep, timeout};
 
@@ -82,17 +81,13 @@ pub async fn destination(
 /// Admits a [`ForeignToken`] only if the request is forwarded, and its datacenter knows the token.
 pub async fn admit_foreign(
     frontend: &ConsulContext,
-    endpoint: E,
+    destination: Option<&Destination>,
     params: &Params<'_>,
-    parts: &Parts,
+    headers: &HeaderMap,
 ) -> Result<(), ConsulError> {
-    let headers = &parts.headers;
-    let Ok(Destination::Remote(name)) = destination(frontend, endpoint, params, headers).await
-    else {
-        return Err(Denied::Token.into());
-    };
-    let token = request_token(params, headers).filter(|token| *token != ANONYMOUS_SECRET);
-    let token = token.and_then(|token| token.parse().ok()).ok_or(Denied::Token)?;
+    let Some(Destination::Remote(name)) = destination else { return Err(Denied::Token.into()) };
+    let token =
+        own_token(params, headers).and_then(|token| token.parse().ok()).ok_or(Denied::Token)?;
     let question = Forwarded {
         method: &Method::GET,
         uri: Uri::from_static("/v1/acl/token/self"),
@@ -102,11 +97,16 @@ pub async fn admit_foreign(
         has_addresses: false,
         is_anonymous: true,
     };
-    match frontend.links.forward(&name, &question).await {
+    match frontend.links.forward(name, &question).await {
         Ok(response) if response.status() == StatusCode::OK => Ok(()),
         Ok(_) | Err(ForwardError::Unconfigured) => Err(Denied::Token.into()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Returns the request's token, unless that is the anonymous one.
+fn own_token<'a>(params: &'a Params<'_>, headers: &'a HeaderMap) -> Option<&'a str> {
+    request_token(params, headers).filter(|token| *token != ANONYMOUS_SECRET)
 }
 
 /// Returns `None` for the endpoints of the agent itself, for streams and for snapshots.
@@ -155,8 +155,7 @@ pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> 
     }
     let has_addresses = is_read && (is_lookup(endpoint) || endpoint == E::Query);
     let (method, uri, headers) = (call.method, call.uri.clone(), call.headers);
-    let token =
-        request_token(&call.params, call.headers).filter(|token| *token != ANONYMOUS_SECRET);
+    let token = own_token(&call.params, headers);
     let is_anonymous = token.is_none() && frontend.cluster.snapshot().acl().enabled();
     let mut request = Forwarded { method, uri, headers, body, wait, has_addresses, is_anonymous };
     tokio::select! {

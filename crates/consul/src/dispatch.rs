@@ -110,15 +110,17 @@ async fn enter(
         return Ok(response);
     }
     let params = Params::parse(parts.uri.query()).map_err(|_| ConsulError::internal(""))?;
+    let destination =
+        datacenter::destination(frontend, route.endpoint, &params, &parts.headers).await;
     if parts.extensions.get::<datacenter::ForeignToken>().is_some() {
-        datacenter::admit_foreign(frontend, route.endpoint, &params, parts).boxed().await?;
+        datacenter::admit_foreign(frontend, destination.as_ref().ok(), &params, &parts.headers)
+            .boxed()
+            .await?;
     }
     scope::check_request(&params, &parts.headers)?;
     let method = &parts.method;
     let cached = params.has("cached") && route.is_cached(&rest);
-    let destination = datacenter::destination(frontend, route.endpoint, &params, &parts.headers)
-        .await
-        .map_err(|failure| failed_read(route, method, failure))?;
+    let destination = destination.map_err(|failure| failed_read(route, method, failure))?;
     let permission = match destination {
         Destination::Remote(_) => RoutePermission::Open,
         Destination::Local | Destination::Replica(_) => route.permission(method),

@@ -132,3 +132,28 @@ fn a_reinstalled_datacenter_empties_nothing() {
     register(&remote.client(), "vm", "10.0.0.3", "web", "passing");
     await_addresses(&local.client(), "web", &["10.0.0.3"]);
 }
+
+#[test]
+fn a_cursor_outlasts_those_of_other_callers_but_not_its_rights() {
+    let (remote, manager) = secured_remote();
+    let nodes = r#"node_prefix "" { policy = "read" }"#;
+    let rules = format!(r#"{nodes} service "private" {{ policy = "read" }}"#);
+    let policy = put(&manager, "/v1/acl/policy", json!({ "Name": "link", "Rules": rules }));
+    let token = put(&manager, "/v1/acl/token", json!({ "Policies": [{ "Name": "link" }] }));
+    let link = remote.client().with_token(token["SecretID"].as_str().unwrap());
+    let read = |client: &Client, cursor: &str| {
+        let response =
+            client.get(&format!("/v1/internal/ui/nodes?wait=1ms&cursor={cursor}")).unwrap();
+        response.header("x-remora-cursor").map(str::to_owned).ok_or(response.status)
+    };
+    register(&manager, "vm", "10.0.0.2", "private", "passing");
+    let cursor = read(&link, "0").unwrap();
+    for _ in 0..100 {
+        read(&manager, "0").unwrap();
+    }
+    let cursor = read(&link, &cursor).unwrap();
+    let path = format!("/v1/acl/policy/{}", policy["ID"].as_str().unwrap());
+    put(&manager, &path, json!({ "Name": "link", "Rules": nodes }));
+    put(&manager, "/v1/catalog/deregister", json!({ "Node": "vm", "ServiceID": "private" }));
+    assert_eq!(read(&link, &cursor), Err(410));
+}

@@ -1,5 +1,6 @@
 //! What has changed in the catalog since each link of another datacenter last read it.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,25 +24,28 @@ const OUTPUT_INTERVAL: Duration = Duration::from_secs(60);
 /// The position of one link.
 pub struct Cursor {
     base: State,
+    caller: Caller,
     visibility: Visibility,
     /// Empty selects all.
     services: BTreeSet<Folded>,
     /// The shared changes up to `base`, as in [`State::catalog_changes`].
     pub changed: BTreeSet<(Folded, Arc<str>)>,
-    /// Those of outputs alone, and when they are due.
-    outputs: (BTreeSet<(Folded, Arc<str>)>, Instant),
+    /// Those of outputs alone.
+    outputs: BTreeSet<(Folded, Arc<str>)>,
+    outputs_due: Instant,
 }
 
 impl Cursor {
     pub fn new(state: &State, caller: &Caller, services: BTreeSet<Folded>) -> Cursor {
         let visibility = state.visibility(caller, &Visibility::default()).unwrap_or_default();
-        let outputs = (BTreeSet::new(), Instant::now());
         Cursor {
             base: state.catalog_only(),
+            caller: caller.clone(),
             visibility,
             services,
             changed: BTreeSet::new(),
-            outputs,
+            outputs: BTreeSet::new(),
+            outputs_due: Instant::now(),
         }
     }
 
@@ -62,19 +66,17 @@ impl Cursor {
 
     /// Returns the number of changes that are due.
     pub fn advance(&mut self, state: &State) -> usize {
-        let (mut outputs, mut due) = (std::mem::take(&mut self.outputs.0), self.outputs.1);
         for (node, id) in state.catalog_changes(&self.base) {
             if self.shares(state, &node, &id) || self.shares(&self.base, &node, &id) {
                 let is_same =
                     without_outputs(state, &node, &id) == without_outputs(&self.base, &node, &id);
-                if is_same { &mut outputs } else { &mut self.changed }.insert((node, id));
+                if is_same { &mut self.outputs } else { &mut self.changed }.insert((node, id));
             }
         }
-        if !outputs.is_empty() && Instant::now() >= due {
-            self.changed.append(&mut outputs);
-            due = Instant::now() + OUTPUT_INTERVAL;
+        if !self.outputs.is_empty() && Instant::now() >= self.outputs_due {
+            self.changed.append(&mut self.outputs);
+            self.outputs_due = Instant::now() + OUTPUT_INTERVAL;
         }
-        self.outputs = (outputs, due);
         self.base = state.catalog_only();
         self.changed.len()
     }
@@ -83,7 +85,9 @@ impl Cursor {
     pub fn renew_rights(&mut self, state: &State, caller: &Caller) -> bool {
         let Some(new) = state.visibility(caller, &self.visibility) else { return true };
         let old = std::mem::replace(&mut self.visibility, new.clone());
-        state.nodes().all(|(it, _)| old.node(it.as_str()) == new.node(it.as_str()))
+        // Of a removed row, it is not known whether the new rights would show it.
+        self.changed.iter().chain(&self.outputs).all(|(node, id)| self.shares(state, node, id))
+            && state.nodes().all(|(it, _)| old.node(it.as_str()) == new.node(it.as_str()))
             && state.service_names().all(|it| old.service(it.as_str()) == new.service(it.as_str()))
     }
 }
@@ -103,12 +107,17 @@ impl Cursors {
         Some(self.0.lock().remove(&id)?.1)
     }
 
+    /// If the table is full, the caller with the most cursors loses its oldest.
     pub fn put(&self, cursor: Cursor) -> u64 {
         let mut all = self.0.lock();
+        let ranks = all.iter().map(|(id, (since, own))| {
+            let count = all.values().filter(|(_, other)| other.caller == own.caller).count();
+            (Reverse(count), *since, *id)
+        });
         if all.len() >= limits::LINK_CURSORS
-            && let Some((&oldest, _)) = all.iter().min_by_key(|(_, (since, _))| *since)
+            && let Some((.., id)) = ranks.min()
         {
-            all.remove(&oldest);
+            all.remove(&id);
         }
         let id = rng::random::<u64>().max(1);
         all.insert(id, (Instant::now(), cursor));

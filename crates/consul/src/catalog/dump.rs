@@ -46,8 +46,9 @@ impl<'a> NodeDumpJson<'a> {
     ) -> Option<Self> {
         let services: Vec<_> = instances.map(|row| ServiceJson(row)).collect();
         let ids = services.iter().map(|it| &*it.0.def.id).chain([""]);
-        let checks = ids.flat_map(|id| state.checks_of(name, id));
-        let checks = checks.map(|row| CheckJson::of(state, row)).collect();
+        let mut checks: Vec<_> = ids.flat_map(|id| state.checks_of(name, id)).collect();
+        checks.sort_unstable_by_key(|row| &row.def.id);
+        let checks = checks.into_iter().map(|row| CheckJson::of(state, row)).collect();
         let node = NodeJson::new(state.node(name.as_str())?, datacenter);
         Some(NodeDumpJson { node, services, checks })
     }
@@ -90,7 +91,7 @@ async fn begin(call: &ConsulRequest<'_>) -> HttpResult {
         NodeDumpJson::new(state, name, instances, call.datacenter())
     });
     let nodes: Vec<_> = nodes.collect();
-    // A caller without rights must not displace the cursors of links.
+    // A caller without rights must not make the agent maintain a cursor.
     if nodes.is_empty() {
         Ok(view.respond(call, &nodes))
     } else {
@@ -150,14 +151,9 @@ impl CacheableQuery for Dump {
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         let state = acl_filter.state;
         let nodes = state.nodes().filter(|(name, _)| acl_filter.node(name.as_str()));
-        let rows = nodes.map(|(name, row)| {
+        let rows = nodes.filter_map(|(name, _)| {
             let instances = state.instances_on_node(name).filter(|row| acl_filter.instance(row));
-            let checks = state.checks_on_node(name).filter(|row| acl_filter.check(row));
-            NodeDumpJson {
-                node: NodeJson::new(row, &self.datacenter),
-                services: instances.map(|row| ServiceJson(row)).collect(),
-                checks: checks.map(|row| CheckJson::of(state, row)).collect(),
-            }
+            NodeDumpJson::new(state, name, instances, &self.datacenter)
         });
         Ok(CachedBody::json(&rows.collect::<Vec<_>>(), self.pretty))
     }
