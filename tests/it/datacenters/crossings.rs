@@ -137,3 +137,11 @@ fn a_follower_warns_if_it_would_replicate_less() {
     put(&manager, &path, json!({ "Name": "nodes", "Rules": rules }));
     wait_until("the node", || run_ok(&follower, "remora status").contains("read all nodes"));
 }
+
+#[test]
+fn the_status_explains_a_datacenter_in_the_name_of_a_service() {
+    let spec = AgentSpec::server("server");
+    let upstream = json!({ "service": "web@dc2", "listen": format!("{}:9001", spec.loopback.0) });
+    let server = Agent::start(spec.with(&format!("upstreams: [{upstream}]")));
+    wait_until("the hint", || run_ok(&server, "remora status").contains("not `@`"));
+}

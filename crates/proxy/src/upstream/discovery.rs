@@ -252,7 +252,15 @@ fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard
         status_board.clear(&subject);
     } else if count == 0 {
         tracing::warn!(%service, "upstream has no healthy instance");
-        status_board.set(&subject, Level::Warning, format!("no healthy instance of {service}"));
+        // Only flags and annotations split the name, because a service's may have an `@`.
+        let has_suffix = upstream.config.targets().iter().any(|it| it.service.contains('@'));
+        let hint =
+            if has_suffix { "; specify a datacenter with `datacenter`, not `@`" } else { "" };
+        status_board.set(
+            &subject,
+            Level::Warning,
+            format!("no healthy instance of {service}{hint}"),
+        );
     } else {
         tracing::info!(%service, count, "upstream's instances have changed");
         status_board.set(&subject, Level::Ok, format!("balances over {count} instances"));
