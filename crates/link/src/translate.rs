@@ -3,6 +3,7 @@
 use axum::body::Body;
 use http::Response;
 use serde::de::Error as _;
+use serde_json::de::SliceRead;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
@@ -39,7 +40,7 @@ fn translate_body(body: &[u8]) -> serde_json::Result<String> {
         return translate_text(body);
     }
     let mut output = String::from("[");
-    for_each::<&RawValue, serde_json::Error>(body, |item| {
+    for_each::<&RawValue, serde_json::Error>(SliceRead::new(body), |item| {
         if output.len() > 1 {
             output.push(',');
         }
