@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use remora_model::{AclId, ClusterTime, Digest, Index, limits};
+use remora_model::{AclId, ClusterTime, Digest, Feature, Index, limits};
 
 use super::acl::{
     ANONYMOUS, Acl, AclChange, AclPolicy, AclRole, AclSwitch, AclToken, DefaultPolicy, Links,
@@ -16,10 +16,6 @@ use super::auth_methods::{AuthMethod, AuthMethodCommand, BindType, BindingRule};
 use super::policy::{self, RulesError};
 use super::rule::Resource;
 use super::templates::Template;
-
-/// The feature level of templated policies, token names, policy names with a slash, and the key list
-/// policy.
-pub const TEMPLATES_LEVEL: u32 = 5;
 
 /// The secret of a new token, on its way into the state.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,13 +145,15 @@ impl AclCommand {
     /// Returns the feature level from which all agents understand the command.
     pub fn level(&self) -> u32 {
         match self {
-            AclCommand::NamedTokenPut { .. } | AclCommand::KeyListPolicy(_) => TEMPLATES_LEVEL,
+            AclCommand::NamedTokenPut { .. } | AclCommand::KeyListPolicy(_) => {
+                Feature::AclTemplates.level()
+            }
             AclCommand::AuthMethod(AuthMethodCommand::RulePut(put))
                 if put.rule.bind_type == BindType::TemplatedPolicy =>
             {
-                TEMPLATES_LEVEL
+                Feature::AclTemplates.level()
             }
-            AclCommand::AuthMethod(_) => 2,
+            AclCommand::AuthMethod(_) => Feature::AuthMethods.level(),
             _ => 0,
         }
     }
@@ -422,7 +420,7 @@ impl Acl {
                 return fixed("Datacenters");
             }
         }
-        if when.level < TEMPLATES_LEVEL || !is_policy_name(&put.name) {
+        if when.level < Feature::AclTemplates.level() || !is_policy_name(&put.name) {
             check_name(Kind::Policy, &put.name, limits::ACL_POLICY_NAME, old.map(|old| &old.name))?;
         }
         let other = self.policy_named(&put.name).filter(|known| known.id != put.id);
@@ -531,9 +529,9 @@ impl Acl {
         if let Some(unknown) = policies.iter().find(|id| self.policy(**id).is_none()) {
             return Err(E::NoPolicy(*unknown));
         }
-        let services = services
-            .iter()
-            .filter(|identity| when.level < TEMPLATES_LEVEL || !is_template(&identity.name));
+        let services = services.iter().filter(|identity| {
+            when.level < Feature::AclTemplates.level() || !is_template(&identity.name)
+        });
         let services = services.map(|identity| ("Service", &identity.name));
         let nodes = nodes.iter().map(|identity| ("Node", &identity.name));
         for (kind, name) in services.chain(nodes) {

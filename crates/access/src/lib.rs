@@ -35,7 +35,7 @@ pub use acl::{
 };
 pub use acl_commands::{
     AclCommand, AclDecision, AclError, AclRow, AclTokenPut, EncryptedSecret, PolicyPut, RolePut,
-    SecretId, TEMPLATES_LEVEL, When, is_plain as is_name, is_policy_name,
+    SecretId, When, is_plain as is_name, is_policy_name,
 };
 pub use auth_methods::{
     AuthMethod, AuthMethodChange, AuthMethodCommand, AuthMethodPut, AuthMethods, BindType,

@@ -10,8 +10,8 @@ use serde::Serialize;
 use remora_access::{Caller, RequiredPermission};
 use remora_cluster::Consistency;
 use remora_http::url;
-use remora_model::{KeyRange, Revision, SessionId};
-use remora_state::{Command, Key, KvCommand, Outcome, RELEASE_ACQUISITION_LEVEL, State, Topic};
+use remora_model::{Feature, KeyRange, Revision, SessionId};
+use remora_state::{Command, Key, KvCommand, Outcome, State, Topic};
 
 use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use super::blocking::{self, Class};
@@ -259,7 +259,7 @@ async fn put(call: ConsulRequest<'_>, body: Body) -> HttpResult {
             // An invalid session id holds no lock, and is not looked up.
             let session = parse_session(session)?.unwrap_or(SessionId::NOBODY);
             let state = call.frontend.cluster.read(Consistency::Linearizable).await?;
-            if state.identity().level < RELEASE_ACQUISITION_LEVEL {
+            if !state.supports(Feature::ReleaseAcquisition) {
                 KvCommand::Release { key, value, flags, session }
             } else {
                 let sent_at = call.sent_at.map_or(state.revision(), |sent_at| sent_at.0);

@@ -10,8 +10,8 @@ use tokio::sync::watch;
 
 use remora_cluster::Cluster;
 use remora_lifecycle::{Level, StatusBoard};
-use remora_model::Role;
-use remora_state::{Freshness, LINK_LEVEL, LinkRow, State, Topic};
+use remora_model::{Feature, Role};
+use remora_state::{Freshness, LinkRow, State, Topic};
 use remora_telemetry::{Labels, Metrics};
 
 use crate::Link;
@@ -104,7 +104,7 @@ fn problem(row: &LinkRow) -> Option<(Level, String)> {
 fn differences(state: &State, configured: &[Arc<Link>]) -> Problems {
     let mut problems = Problems::new();
     for link in configured.iter().filter(|link| state.link(&link.config.name).is_none()) {
-        let text = if state.identity().level < LINK_LEVEL {
+        let text = if !state.supports(Feature::Links) {
             "the link starts once every agent is upgraded to this release"
         } else {
             "the leader has not started the link: give all servers the same `datacenters`"

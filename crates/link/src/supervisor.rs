@@ -10,7 +10,8 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use remora_cluster::{Cluster, RaftRole};
-use remora_state::{Freshness, LINK_LEVEL, LinkErrorKind, LinkRow, Topic};
+use remora_model::Feature;
+use remora_state::{Freshness, LinkErrorKind, LinkRow, Topic};
 
 use crate::Link;
 use crate::commit::{GRACE, Writer};
@@ -62,7 +63,7 @@ pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) 
 /// Returns the term in which this agent is the leader of a cluster that supports links.
 fn leader_term(cluster: &Cluster) -> Option<u64> {
     let status = cluster.cluster_status();
-    let is_supported = cluster.snapshot().identity().level >= LINK_LEVEL;
+    let is_supported = cluster.snapshot().supports(Feature::Links);
     (status.raft == Some(RaftRole::Leader) && is_supported).then_some(status.term)
 }
 

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use remora_access::{Caller, Denied, RequiredPermission, Resource};
-use remora_model::{CheckDef, CheckKind, Folded, Health};
-use remora_state::{CheckRow, RIGHTS_LEVEL, State};
+use remora_model::{CheckDef, CheckKind, Feature, Folded, Health};
+use remora_state::{CheckRow, State};
 
 use super::local_state::Check;
 
@@ -42,7 +42,7 @@ pub fn restrict_alias(
     if !state.acl().enabled() || rights.may(RequiredPermission::Root).is_ok() {
         return Ok(());
     }
-    if state.identity().level < RIGHTS_LEVEL {
+    if !state.supports(Feature::Rights) {
         // Older agents cannot decode the token, so it is checked only now.
         let node = node.as_deref().map_or_else(|| own.clone(), Folded::new);
         // A sidecar may register before its app. See `evaluate` for what it can then read.
@@ -145,7 +145,7 @@ mod tests {
         let at = Applied { term: 1, index: state.applied().index + 1 };
         let (_, mut changes) = state.apply(at, &Proposal { stamp: ClusterTime(at.index), command });
         let mut identity = state.identity().clone();
-        identity.level = RIGHTS_LEVEL - 1;
+        identity.level = Feature::Rights.level() - 1;
         changes.rows.push(Change::Identity(identity));
         state.apply_changes(&changes);
         let own = Folded::new("own");

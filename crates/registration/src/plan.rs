@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use remora_lifecycle::memory;
-use remora_model::{CheckDef, CheckKind, Folded, Health, ServiceDef, Source, Target, limits};
-use remora_state::{CatalogOp, CheckKey, LATE_WITHDRAWAL_LEVEL, LEFT, STOPPED_CHECK, State};
+use remora_model::{
+    CheckDef, CheckKind, Feature, Folded, Health, ServiceDef, Source, Target, limits,
+};
+use remora_state::{CatalogOp, CheckKey, LEFT, STOPPED_CHECK, State};
 
 use super::check_ids::name_checks;
 use super::local_state::{Check, Edit, LocalState, SERVERS, Service};
@@ -279,7 +281,7 @@ fn stopped(status: Health) -> Edit {
 pub(super) fn defers_grace(local: &LocalState, state: &State) -> bool {
     state.sessions_on(&local.folded).next().is_some()
         && local.node.presence_ttl < limits::AGENT_RESTART_GRACE
-        && state.identity().level >= LATE_WITHDRAWAL_LEVEL
+        && state.supports(Feature::LateWithdrawal)
 }
 
 /// Returns whether a session ends when that check turns critical.

@@ -4,7 +4,7 @@
 //! A configured check is published without its target. One that was registered by API must survive
 //! the agent's disk, so it has its target, encrypted with the node's key if there are credentials.
 //! The ciphertext takes the place of the body or the arguments, and the URL or the program is empty.
-//! Below `RIGHTS_LEVEL` there is no key, because the agent may still be rolled back.
+//! Below `Feature::Rights` there is no key, because the agent may still be rolled back.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

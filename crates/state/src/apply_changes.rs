@@ -6,7 +6,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use remora_access::table_diff::put_row;
-use remora_model::{NodeId, Revision, Role};
+use remora_model::{Feature, NodeId, Revision, Role};
 
 use super::State;
 use super::change::{Change, Changes};
@@ -19,7 +19,6 @@ use super::mvcc::key_table::KeyVersion;
 use super::mvcc::quota_usage;
 use super::mvcc::recent_revisions::RecentRevisions;
 use super::mvcc::revision_log::KeyWrite;
-use super::replacement::REPLACE_LEVEL;
 use super::rows::{Key, KeyRow, Tombstone, unshared};
 use super::snapshot::head::Head;
 use super::topic::{Topic, Touch};
@@ -122,7 +121,7 @@ impl State {
             }
             Change::Rebased(revision) => {
                 self.apply_floor(*revision);
-                if self.identity.level >= REPLACE_LEVEL {
+                if self.supports(Feature::Replace) {
                     self.advance_indexes(touch);
                 }
                 match self.history {

@@ -4,15 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use remora_access::{Authorizer, Denied, Level, RequiredPermission, Resource};
-use remora_model::{CheckDef, CheckKind, Folded, ServiceDef};
+use remora_model::{CheckDef, CheckKind, Feature, Folded, ServiceDef};
 
+use super::State;
 use super::catalog::agent_health::PRESENCE_CHECK;
 use super::command::CatalogOp;
 use super::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef};
-use super::{RIGHTS_LEVEL, State};
-
-/// The feature level from which tokens need as much for a transaction as in Consul.
-const STRICT_LEVEL: u32 = 5;
 
 /// Returns true if the check's id is reserved for the node or for an instance, and the check
 /// belongs to something else. Such a check takes the place of the real one.
@@ -62,7 +59,7 @@ impl<'a> CatalogAuthorizer<'a> {
     }
 
     pub(super) fn is_strict(&self) -> bool {
-        self.state.identity.level >= STRICT_LEVEL && self.authorizer.uses_acl_rules()
+        self.state.supports(Feature::StrictTxnRights) && self.authorizer.uses_acl_rules()
     }
 
     /// Like [`Self::may`], without the shortcuts that Consul has only in `/v1/catalog/`.
@@ -108,7 +105,7 @@ impl<'a> CatalogAuthorizer<'a> {
         self.may_write_check(node, def)?;
         // Its output has the id of a session.
         if matches!(def.kind, CheckKind::Session { .. })
-            && self.state.identity.level >= RIGHTS_LEVEL
+            && self.state.supports(Feature::Rights)
             && self.authorizer.uses_acl_rules()
         {
             self.authorizer.may(RequiredPermission::Rule(

@@ -12,9 +12,6 @@ use remora_model::{NodeId, Revision};
 use crate::State;
 use crate::footprint::{self, Usage};
 
-/// The feature level from which agents know capacities.
-pub const CAPACITY_LEVEL: u32 = 7;
-
 /// Old versions and tombstones each get a sixteenth of the capacity, up to this size, however full
 /// the state is. Watches and blocking queries need some of both.
 const HISTORY_RESERVE: u64 = 32 * 1024 * 1024;
@@ -132,7 +129,7 @@ impl State {
         self.usage().live() <= max.unwrap_or(capacity.saturating_mul(2))
     }
 
-    /// For a cluster below [`CAPACITY_LEVEL`]: returns the bounds that one server would set, and the
+    /// For a cluster below `Feature::Capacity`: returns the bounds that one server would set, and the
     /// revision to compact at if history exceeds them.
     pub fn preview_bounds(
         &self,

@@ -10,24 +10,21 @@ use remora_access::{
     AclCommand, AclError, AclRow, Caller, Denied, InitialAccess, UserCommand, UserError,
 };
 use remora_model::{
-    AclId, CheckDef, ClusterTime, Digest, Folded, Health, Index, KeyRange, LeaseId, NodeId,
-    NodeName, QueryId, Revision, Role, ServiceDef, SessionId, Source, TokenId, limits,
+    AclId, CheckDef, ClusterTime, Digest, Feature, Folded, Health, Index, KeyRange, LeaseId,
+    NodeId, NodeName, QueryId, Revision, Role, ServiceDef, SessionId, Source, TokenId, limits,
 };
 
 use super::LEVEL;
 use super::alarms::Alarm;
 use super::autopilot::Autopilot;
-use super::capacity::{CAPACITY_LEVEL, Capacity, Resource};
+use super::capacity::{Capacity, Resource};
 use super::catalog::user_events::EventDef;
-use super::import::IMPORT_LEVEL;
 use super::import::summary::{ImportRejected, ImportSummary};
-use super::links::{LINK_LEVEL, LinkUpdate};
+use super::links::LinkUpdate;
 use super::mvcc::range::RangeError;
-use super::names::{
-    EXCLUSION_LEVEL, FENCED_WRITE_LEVEL, LOGIN_JOIN_LEVEL, NAMES_LEVEL, NameCommand,
-};
+use super::names::NameCommand;
 use super::prepared_query::{QueryDef, QueryRejected};
-use super::replacement::{REPLACE_LEVEL, Replacement};
+use super::replacement::Replacement;
 use super::rows::{Key, KeyRow, NodeDef, NodeRow, SessionDef, Settings};
 use super::snapshot::decode_depth;
 use super::txn_consul::{ConsulTxnOp, ConsulTxnResult};
@@ -169,42 +166,33 @@ pub enum Command {
     /// Changes who holds or may register a name. Valid from feature level 4 on.
     Name(NameCommand),
     /// Applies the access control of a server's config where the cluster never had it. Valid from
-    /// [`CLOSE_LEVEL`] on.
+    /// `Feature::Close` on.
     Close(CloseOn, Box<InitialAccess>),
     /// Merges etcd's staged data into the state, and starts this lineage if the key space changes.
-    /// Valid from [`IMPORT_LEVEL`] on.
+    /// Valid from `Feature::EtcdImport` on.
     ImportEtcd {
         id: u128,
         lineage: u64,
         /// Existing data may be replaced and deleted.
         force: bool,
     },
-    /// Supersedes `Restore`, `ImportEtcd` and `Recover`. Valid from [`REPLACE_LEVEL`] on.
+    /// Supersedes `Restore`, `ImportEtcd` and `Recover`. Valid from `Feature::Replace` on.
     Replace(Box<Replacement>),
     /// Like `LeaseExpire`, but spares a lease that was granted again under this id after the
-    /// leader's decision. Valid from [`EXPIRE_GRANT_LEVEL`] on.
+    /// leader's decision. Valid from `Feature::ExpireGrant` on.
     LeaseExpireGrant {
         id: LeaseId,
         /// The state's index at the decision.
         decided: Index,
         term: u64,
     },
-    /// Valid from [`LINK_LEVEL`] on.
+    /// Valid from `Feature::Links` on.
     Link(Box<LinkUpdate>),
-    /// Records what a server can hold. Valid from [`CAPACITY_LEVEL`] on.
+    /// Records what a server can hold. Valid from `Feature::Capacity` on.
     Capacity(NodeId, Capacity),
     /// Names the cluster's datacenter.
     Datacenter(Arc<str>),
 }
-
-/// The feature level from which servers know [`Command::LeaseExpireGrant`].
-pub const EXPIRE_GRANT_LEVEL: u32 = 5;
-
-/// The feature level from which servers know [`KvCommand::ReleaseAcquisition`].
-pub const RELEASE_ACQUISITION_LEVEL: u32 = 5;
-
-/// The feature level from which servers know [`Command::Close`].
-pub const CLOSE_LEVEL: u32 = 4;
 
 /// The occasion of a [`Command::Close`], which is applied in the same log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -235,19 +223,23 @@ impl Command {
     pub fn min_level(&self) -> u32 {
         match self {
             Command::OnBehalfOf(inner) => inner.command.min_level(),
-            Command::Name(NameCommand::FencedWrite { .. }) => FENCED_WRITE_LEVEL,
-            Command::Name(NameCommand::LoginJoin(..)) => LOGIN_JOIN_LEVEL,
-            Command::Name(NameCommand::Exclude(_) | NameCommand::Readmit(_)) => EXCLUSION_LEVEL,
-            Command::Name(_) => NAMES_LEVEL,
-            Command::ImportEtcd { .. } => IMPORT_LEVEL,
-            Command::Replace(_) => REPLACE_LEVEL,
-            Command::Link(_) => LINK_LEVEL,
-            Command::Capacity(..) => CAPACITY_LEVEL,
-            Command::Datacenter(_) => crate::DATACENTER_LEVEL,
-            Command::LeaseExpireGrant { .. } => EXPIRE_GRANT_LEVEL,
-            Command::Kv(KvCommand::ReleaseAcquisition { .. }) => RELEASE_ACQUISITION_LEVEL,
+            Command::Name(NameCommand::FencedWrite { .. }) => Feature::FencedWrite.level(),
+            Command::Name(NameCommand::LoginJoin(..)) => Feature::LoginJoin.level(),
+            Command::Name(NameCommand::Exclude(_) | NameCommand::Readmit(_)) => {
+                Feature::Exclusion.level()
+            }
+            Command::Name(_) => Feature::Names.level(),
+            Command::ImportEtcd { .. } => Feature::EtcdImport.level(),
+            Command::Replace(_) => Feature::Replace.level(),
+            Command::Link(_) => Feature::Links.level(),
+            Command::Capacity(..) => Feature::Capacity.level(),
+            Command::Datacenter(_) => Feature::Datacenter.level(),
+            Command::LeaseExpireGrant { .. } => Feature::ExpireGrant.level(),
+            Command::Kv(KvCommand::ReleaseAcquisition { .. }) => {
+                Feature::ReleaseAcquisition.level()
+            }
             // A new cluster has no level yet, and will have that of its first server.
-            Command::Close(..) if !self.is_bootstrap() => CLOSE_LEVEL,
+            Command::Close(..) if !self.is_bootstrap() => Feature::Close.level(),
             _ => 0,
         }
     }
@@ -408,7 +400,7 @@ pub enum KvCommand {
         session: SessionId,
     },
     /// Like `Release`, but spares a later acquisition of the same session. Valid from
-    /// [`RELEASE_ACQUISITION_LEVEL`] on.
+    /// `Feature::ReleaseAcquisition` on.
     ReleaseAcquisition {
         key: Key,
         value: Bytes,

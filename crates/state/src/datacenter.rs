@@ -1,11 +1,10 @@
 //! The name of the cluster's own datacenter, which agents without that setting inherit.
 
+use remora_model::Feature;
 use std::sync::{Arc, OnceLock};
 
 use crate::State;
 
-/// The feature level from which the state has the name.
-pub const DATACENTER_LEVEL: u32 = 7;
 pub const DEFAULT_DATACENTER: &str = "dc1";
 
 /// The name that one agent uses. Once it is known, it stays until the agent stops, because caches
@@ -26,7 +25,7 @@ impl OwnDatacenter {
         if let Some(name) = &state.datacenter {
             return self.0.get_or_init(|| name.clone());
         }
-        if state.is_bootstrapped() && state.identity().level < DATACENTER_LEVEL {
+        if state.is_bootstrapped() && !state.supports(Feature::Datacenter) {
             return self.0.get_or_init(|| DEFAULT_DATACENTER.into());
         }
         self.known().unwrap_or(DEFAULT_DATACENTER)

@@ -18,9 +18,6 @@ use super::held_keys::{Grants, HeldKeys, KeyGrant, held_ranges};
 use super::mvcc::quota_usage;
 use super::rows::{Key, KeyRow};
 
-/// The feature level from which every server answers with differences.
-pub const KEY_DIFF_LEVEL: u32 = 4;
-
 /// The point in the history of the keys at which a server has read them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct KeysPosition {

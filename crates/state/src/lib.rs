@@ -47,7 +47,8 @@ use imbl::{OrdMap, OrdSet};
 
 use remora_access::{Acl, EncryptedSecret, PasswordHash, UserTable};
 use remora_model::{
-    AclId, Applied, ClusterTime, Folded, Index, LeaseId, Member, NodeId, Revision, Role, TokenId,
+    AclId, Applied, ClusterTime, Feature, Folded, Index, LeaseId, Member, NodeId, Revision, Role,
+    TokenId,
 };
 
 use catalog::Catalog;
@@ -65,10 +66,9 @@ use prepared_query::Queries;
 pub use alarms::{Alarm, AlarmKind, RaisedBy};
 pub use authorize::KeyRight;
 pub use autopilot::{Autopilot, AutopilotRow};
-pub use capacity::{Bounds, CAPACITY_LEVEL, Capacity, Resource};
+pub use capacity::{Bounds, Capacity, Resource};
 pub use catalog::agent_health::{
-    ABSENT, AgentHealth, LATE_WITHDRAWAL_LEVEL, LEFT, PRESENCE_CHECK, PRESENT, STOPPED_CHECK,
-    presence_check,
+    ABSENT, AgentHealth, LEFT, PRESENCE_CHECK, PRESENT, STOPPED_CHECK, presence_check,
 };
 pub use catalog::catalog_rows::CatalogRows;
 pub use catalog::health_view::InstanceView;
@@ -76,22 +76,19 @@ pub use catalog::liveness_rows::LivenessRows;
 pub use catalog::user_events::EventDef;
 pub use change::{Change, Changes};
 pub use command::{
-    Admission, CLOSE_LEVEL, CatalogOp, CloseOn, ClusterBootstrap, Command, CommandRejected,
-    DeleteRange, EXPIRE_GRANT_LEVEL, Effect, KvCommand, OnBehalfOf, Outcome, Proposal, Put,
-    RELEASE_ACQUISITION_LEVEL, TokenDef, TokenPut, Trust,
+    Admission, CatalogOp, CloseOn, ClusterBootstrap, Command, CommandRejected, DeleteRange, Effect,
+    KvCommand, OnBehalfOf, Outcome, Proposal, Put, TokenDef, TokenPut, Trust,
 };
-pub use commands::txn_consul::SESSION_CHECK_LEVEL;
-pub use datacenter::{DATACENTER_LEVEL, DEFAULT_DATACENTER, OwnDatacenter};
+pub use datacenter::{DEFAULT_DATACENTER, OwnDatacenter};
 pub use footprint::{RESERVED_OUTPUT, Usage, reserved_output};
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
-pub use import::IMPORT_LEVEL;
 pub use import::etcd_data::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, InvalidEtcdData};
 pub use import::record::ImportId;
 pub use import::summary::{ImportConflict, ImportCounts, ImportRejected, ImportSummary};
-pub use key_diff::{KEY_DIFF_LEVEL, KeyDiff, KnownKeys};
+pub use key_diff::{KeyDiff, KnownKeys};
 pub use links::{
-    Freshness, LINK_LEVEL, LinkChange, LinkError, LinkErrorKind, LinkRow, LinkUpdate,
-    LinkedServices, NoPath, Unavailable,
+    Freshness, LinkChange, LinkError, LinkErrorKind, LinkRow, LinkUpdate, LinkedServices, NoPath,
+    Unavailable,
 };
 pub use mirror::{IMPORT_MARK, MIRRORED, MIRRORED_NODE_CHECK};
 pub use mvcc::folder::FolderEntry;
@@ -106,7 +103,7 @@ pub use mvcc::revision_log::{KeyVersions, RevisionLog};
 pub use prepared_query::{
     Failover, QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, is_near_agent, near,
 };
-pub use replacement::{REPLACE_LEVEL, Replacement, ReplacementSource, Safeguards};
+pub use replacement::{Replacement, ReplacementSource, Safeguards};
 pub use rows::{
     Behavior, CheckKey, CheckRow, HistoryMark, Identity, InstanceKey, InstanceRow, Key, KeyRow,
     LeaseRow, Lock, LockDelay, NodeDef, NodeRow, ServiceCheck, SessionDef, SessionRow, Settings,
@@ -127,9 +124,6 @@ pub use view::{StateDiff, View, ViewChanges};
 /// The highest feature level that this build supports. All servers must evaluate a command alike,
 /// so a change to the decisions of `State::apply` takes effect only from a new level on.
 pub const LEVEL: u32 = 7;
-/// From this feature level on, checks have encrypted credentials and restricted aliases, and the
-/// leases of callers without rights are bounded.
-pub const RIGHTS_LEVEL: u32 = 7;
 
 /// The whole state at one position of the log. Rows are private: only `apply_changes` mutates them.
 #[derive(Clone)]
@@ -291,6 +285,11 @@ impl State {
     /// Returns the cluster's id, lineage and settings.
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    /// Returns true if the cluster's feature level includes the feature.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.identity.level >= feature.level()
     }
 
     /// Returns true if the cluster has been bootstrapped.

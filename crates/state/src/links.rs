@@ -19,9 +19,6 @@ use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
 use crate::topic::{Topic, Touch};
 use crate::{NotHeld, State};
 
-/// The feature level from which agents know links.
-pub const LINK_LEVEL: u32 = 6;
-
 /// The folded names of the services that a link replicates.
 pub type LinkedServices = Arc<BTreeSet<Folded>>;
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use remora_access::table_diff::{changed, put_row, puts};
 use remora_model::{
-    AclId, ClusterTime, Folded, Health, Index, Member, NodeId, Source, TokenId, limits,
+    AclId, ClusterTime, Feature, Folded, Health, Index, Member, NodeId, Source, TokenId, limits,
 };
 
 use super::State;
@@ -25,14 +25,6 @@ use super::catalog::agent_health::LEFT;
 use super::command::{Admission, CatalogOp, CommandRejected, TokenPut};
 use super::topic::{Topic, Touch};
 
-/// The feature level from which on [`NameCommand`] is valid.
-pub const NAMES_LEVEL: u32 = 4;
-/// The feature level from which on [`NameCommand::FencedWrite`] is valid.
-pub const FENCED_WRITE_LEVEL: u32 = 5;
-/// The feature level from which on [`NameCommand::LoginJoin`] is valid.
-pub const LOGIN_JOIN_LEVEL: u32 = 5;
-/// The feature level from which on [`NameCommand::Exclude`] and [`NameCommand::Readmit`] are valid.
-pub const EXCLUSION_LEVEL: u32 = 7;
 /// Time in which the holder of a name must answer a challenge. It covers a change of the holder's
 /// upstream, and is what a restart after a crash takes.
 pub const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,7 +36,7 @@ const FIRST_CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// The only services that an agent may register.
 pub type ServiceNames = Arc<[Folded]>;
 
-/// A command about names. Valid from [`NAMES_LEVEL`] on.
+/// A command about names. Valid from `Feature::Names` on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NameCommand {
     /// Like `Command::AddMember`, unless a live agent or an external node has the name.
@@ -60,9 +52,9 @@ pub enum NameCommand {
     TokenPut { token: TokenPut, policies: Option<Arc<[AclId]>>, services: ServiceNames },
     /// Like `Write`, but only if `claimed` is still the index of the claim. So by claiming its name
     /// again, a process cancels its writes that are still on their way. Valid from
-    /// [`FENCED_WRITE_LEVEL`] on.
+    /// `Feature::FencedWrite` on.
     FencedWrite { id: NodeId, run: u128, claimed: Index, ops: Vec<CatalogOp>, releases: bool },
-    /// Like `Join`, for an edge whose login a server has verified. Valid from [`LOGIN_JOIN_LEVEL`] on.
+    /// Like `Join`, for an edge whose login a server has verified. Valid from `Feature::LoginJoin` on.
     LoginJoin(Admission, JoinGrant),
     /// Keeps a member from joining again. An edge or relay is also removed.
     Exclude(NodeId),
@@ -154,7 +146,7 @@ pub enum NameChange {
     /// The index at which a member was lost. The row is deleted with that of the lost member. Servers
     /// only, from feature level 7 on.
     LostAt(NodeId, Index),
-    /// Servers only, from [`EXCLUSION_LEVEL`] on.
+    /// Servers only, from `Feature::Exclusion` on.
     Exclusion(Folded, Option<Exclusion>),
     /// The index at which a token was created, if any name was excluded then. The row is deleted
     /// with `TokenTracked`. Servers only.
@@ -225,7 +217,7 @@ impl Names {
 impl State {
     /// Returns true if the cluster's feature level has claims of names.
     pub fn has_claims(&self) -> bool {
-        self.identity.level >= NAMES_LEVEL
+        self.supports(Feature::Names)
     }
 
     /// Returns true if an operator has removed an agent of this name. Only servers know that.
@@ -261,7 +253,7 @@ impl State {
     /// Returns true if the member is an edge or relay that has stopped cleanly. A server is
     /// expected to return until it is removed.
     pub fn has_left(&self, member: &Member) -> bool {
-        // Below `NAMES_LEVEL`, only a check of the node tells.
+        // Below `Feature::Names`, only a check of the node tells.
         let has_said_so = || {
             self.checks_on_node(&member.name.folded()).any(|row| {
                 row.source == Source::System && row.status == Health::Critical && row.output == LEFT

@@ -21,9 +21,6 @@ use crate::commands::{ID_GAP, keeps_a_lock};
 use crate::topic::Touch;
 use crate::{HistoryMark, State};
 
-/// The feature level from which servers know [`Command::Replace`].
-pub const REPLACE_LEVEL: u32 = 5;
-
 /// 2025-01-01, since 1970. With this origin and tick, numbers have at most 14 digits until 2056,
 /// which is all that Lua's clients print exactly.
 const FLOOR_EPOCH: Duration = Duration::from_secs(1_735_689_600);
@@ -169,7 +166,7 @@ impl State {
             && self.is_recovered_since(old.identity.history_mark())
     }
 
-    /// Returns a backup of the state that the replacement would lead to. Below [`REPLACE_LEVEL`],
+    /// Returns a backup of the state that the replacement would lead to. Below `Feature::Replace`,
     /// a [`Command::Restore`] of that backup stands in for the replacement.
     pub fn back_up_replaced(&self, replacement: Replacement) -> Result<Vec<u8>, CommandRejected> {
         // Locks may change hands before that command is applied, so the result must not contain

@@ -1,12 +1,10 @@
 //! The size limits that depend on the feature level, because every agent must be able to copy the
 //! state, and every server must accept the same backups.
 
-use remora_model::limits;
+use remora_model::{Feature, limits};
 
 use crate::State;
 
-/// The feature level from which on the limits are those of [`limits`].
-const LARGE_STATE_LEVEL: u32 = 4;
 const GIB: u64 = 1024 * 1024 * 1024;
 
 /// Maximum sizes, in bytes.
@@ -22,7 +20,7 @@ pub struct SizeLimits {
 impl State {
     /// Returns the limits that every agent of the cluster supports.
     pub fn size_limits(&self) -> SizeLimits {
-        if self.identity.level < LARGE_STATE_LEVEL {
+        if !self.supports(Feature::LargeState) {
             return SizeLimits { quota: 3 * GIB, backup: 2 * GIB, snapshot: 4 * GIB };
         }
         let staged = self.bounds.map_or(u64::MAX, |it| it.staged(self.usage()));

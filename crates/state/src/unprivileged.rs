@@ -4,11 +4,11 @@
 //! Rows have no owner, so such callers only get the first few of a table.
 
 use remora_access::{Caller, Denied, Level, Resource};
-use remora_model::limits;
+use remora_model::{Feature, limits};
 
+use super::State;
 use super::command::{Command, CommandRejected};
 use super::mvcc::quota_usage::LEASE;
-use super::{RIGHTS_LEVEL, State};
 
 impl State {
     /// Returns whether a command is that of a caller who may write nothing.
@@ -21,7 +21,7 @@ impl State {
     pub(crate) fn admits(&self, caller: &Caller, command: &Command) -> Result<(), CommandRejected> {
         self.permits(caller, command)?;
         let (is_full, rights): (bool, &[Resource]) = match command {
-            _ if self.identity.level < RIGHTS_LEVEL => return Ok(()),
+            _ if !self.supports(Feature::Rights) => return Ok(()),
             Command::LeaseGrant { .. } => {
                 let without_keys = self.leases.len().saturating_sub(self.lease_keys.len());
                 // Readers need leases to observe elections, so callers without rights get fewer.

@@ -12,8 +12,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use remora_lifecycle::Backoff;
+use remora_model::Feature;
 use remora_rpc::ConnectionPool;
-use remora_state::{HeldKeys, KEY_DIFF_LEVEL, KeyDiff, KnownKeys, Topic};
+use remora_state::{HeldKeys, KeyDiff, KnownKeys, Topic};
 
 use super::Edge;
 use super::exposed_ranges::ExposedRanges;
@@ -54,7 +55,7 @@ pub async fn run(edge: &Edge, arrived: mpsc::Sender<KeyUpdate>) {
             seen = 0;
         }
         seen = state.applied().index.max(seen);
-        let knows_diffs = state.identity().level >= KEY_DIFF_LEVEL;
+        let knows_diffs = state.supports(Feature::KeyDiffs);
         let verifies = !knows_diffs || verified.elapsed() >= VERIFY_INTERVAL;
         if verifies {
             known.checksum = state.held_keys().map(|keys| keys.checksum());

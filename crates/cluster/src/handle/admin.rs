@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use remora_model::{ClusterTime, Member, NodeId, Role};
-use remora_state::names::{EXCLUSION_LEVEL, NameCommand};
+use remora_model::{ClusterTime, Feature, Member, NodeId, Role};
+use remora_state::names::NameCommand;
 use remora_state::{Command, Outcome};
 
 use super::Cluster;
@@ -102,7 +102,7 @@ impl Cluster {
 
     /// Returns false while agents of an older release remain: a removed agent can then join again.
     pub fn excludes_removed(&self) -> bool {
-        self.snapshot().identity().level >= EXCLUSION_LEVEL
+        self.snapshot().supports(Feature::Exclusion)
     }
 
     /// Returns the member with this name or id.

@@ -4,9 +4,10 @@
 use bytes::Bytes;
 
 use remora_lifecycle::{rng, run_blocking};
+use remora_model::Feature;
 use remora_state::{
-    BackupError, BackupReader, Command, CommandRejected, IMPORT_LEVEL, ImportId, ImportRejected,
-    ImportSummary, Outcome, REPLACE_LEVEL, Replacement, ReplacementSource, Safeguards, State,
+    BackupError, BackupReader, Command, CommandRejected, ImportId, ImportRejected, ImportSummary,
+    Outcome, Replacement, ReplacementSource, Safeguards, State,
 };
 
 use super::staged_upload::{StagedUpload, staging_failure};
@@ -73,7 +74,7 @@ impl Cluster {
     ) -> Result<ImportSummary, ImportError> {
         self.read(Consistency::Linearizable).await?;
         let state = self.snapshot();
-        if state.identity().level < IMPORT_LEVEL {
+        if !state.supports(Feature::EtcdImport) {
             return Err(ImportError::Level);
         }
         let safeguards = self.import_safeguards(options);
@@ -118,7 +119,7 @@ impl Cluster {
     fn import_safeguards(&self, options: ImportOptions) -> Safeguards {
         let mut safeguards = self.safeguards();
         // Servers of earlier releases know no floor. They rely on the revision in the data.
-        if !options.stale || self.snapshot().identity().level < REPLACE_LEVEL {
+        if !options.stale || !self.snapshot().supports(Feature::Replace) {
             safeguards.floor = 0;
         }
         safeguards
@@ -135,7 +136,7 @@ impl Cluster {
         }
         let id = upload.id;
         let (lineage, force) = (rng::random(), options.force);
-        let command = if self.snapshot().identity().level >= REPLACE_LEVEL {
+        let command = if self.snapshot().supports(Feature::Replace) {
             let source = ReplacementSource::Etcd { id, force };
             let safeguards = self.import_safeguards(options);
             Command::Replace(Box::new(Replacement { source, lineage, safeguards }))

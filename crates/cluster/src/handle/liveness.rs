@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use remora_model::{NodeId, limits};
+use remora_model::{Feature, NodeId, limits};
 
 use super::Cluster;
 use crate::peer::calls;
@@ -17,8 +17,6 @@ use crate::server::rolling_update;
 
 /// Interval at which a stopping agent checks whether the cluster is reachable.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Servers that support this feature level take reports of problems.
-const REPORTS_LEVEL: u32 = 7;
 
 impl Cluster {
     /// Returns the members that do not answer, as this agent or its upstream sees it.
@@ -60,7 +58,7 @@ impl Cluster {
     }
 
     fn takes_reports(&self) -> bool {
-        self.snapshot().servers().all(|server| server.level >= REPORTS_LEVEL)
+        self.snapshot().servers().all(|server| server.level >= Feature::ProblemReports.level())
     }
 
     /// Returns the seconds by which each wrong clock is ahead of the servers'; negative if it is

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use futures::FutureExt as _;
 use tokio::time::timeout;
 
-use remora_model::limits;
-use remora_state::names::{FENCED_WRITE_LEVEL, NameCommand};
+use remora_model::{Feature, limits};
+use remora_state::names::NameCommand;
 use remora_state::{CatalogOp, Command, Outcome};
 
 use super::Cluster;
@@ -92,7 +92,7 @@ impl Cluster {
         releases: bool,
     ) -> Result<Outcome, ProposeError> {
         let (id, run) = (edge.id(), edge.run);
-        if self.snapshot().identity().level < FENCED_WRITE_LEVEL {
+        if !self.snapshot().supports(Feature::FencedWrite) {
             return self
                 .propose(Command::Name(NameCommand::Write { id, run, ops, releases }))
                 .await;

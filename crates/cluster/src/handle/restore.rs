@@ -7,10 +7,10 @@ use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
 
 use remora_lifecycle::{rng, run_blocking};
-use remora_model::{Revision, limits};
+use remora_model::{Feature, Revision, limits};
 use remora_state::{
-    BackupError, BackupReader, Command, CommandRejected, Outcome, REPLACE_LEVEL, Replacement,
-    ReplacementSource, Safeguards,
+    BackupError, BackupReader, Command, CommandRejected, Outcome, Replacement, ReplacementSource,
+    Safeguards,
 };
 
 use super::etcd_trailer::TrailerStripper;
@@ -167,7 +167,7 @@ impl RestoreSession<'_> {
         let replacement =
             Replacement { source: ReplacementSource::Backup(id), lineage, safeguards };
         let level = self.cluster.snapshot().identity().level;
-        let command = if level >= REPLACE_LEVEL {
+        let command = if level >= Feature::Replace.level() {
             Command::Replace(Box::new(replacement))
         } else {
             self.stage_result(replacement).await?;

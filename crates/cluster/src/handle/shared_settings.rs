@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use remora_lifecycle::{Gate, Level, TaskContext};
-use remora_model::{NodeId, limits};
-use remora_state::{Command, DATACENTER_LEVEL};
+use remora_model::{Feature, NodeId, limits};
+use remora_state::Command;
 
 use super::Cluster;
 use crate::peer::calls;
@@ -60,7 +60,7 @@ async fn compare_datacenter(cluster: &Cluster, context: &TaskContext, is_stated:
     let status = cluster.cluster_status();
     if logged.as_deref() != Some(own)
         && status.raft == Some(RaftRole::Leader)
-        && cluster.snapshot().identity().level >= DATACENTER_LEVEL
+        && cluster.snapshot().supports(Feature::Datacenter)
     {
         let servers = read_servers(cluster).await.unwrap_or_default();
         let mut others = status.voters.iter().filter(|id| **id != status.id);

@@ -104,17 +104,17 @@ pub enum PeerRequest {
     /// Compares the policies and services of a join token with those of the caller.
     CompareToken(TokenId),
     /// Like `FollowKeys`, but the response has only what the edge lacks. Valid from
-    /// `KEY_DIFF_LEVEL` on.
+    /// `Feature::KeyDiffs` on.
     FollowKeyDiff {
         known: KnownKeys,
         /// Log index that the response must include.
         seen: u64,
     },
-    /// Like `Join`, with a JWT. Valid from `LOGIN_JOIN_LEVEL` on.
+    /// Like `Join`, with a JWT. Valid from `Feature::LoginJoin` on.
     LoginJoin(Box<LoginJoinRequest>),
     /// Verifies the credential of a join request, and changes nothing. On the join channel only.
     CheckJoin(AnyJoinRequest),
-    /// Reads the secret of the caller's node. Valid from `RIGHTS_LEVEL` on.
+    /// Reads the secret of the caller's node. Valid from `Feature::Rights` on.
     ReadNodeSecret,
     /// Replaces the problems of an edge or relay. With `share`, at the other servers too.
     ReportProblems {

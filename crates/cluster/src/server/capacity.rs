@@ -6,9 +6,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use remora_lifecycle::{Level, StatusBoard, memory};
+use remora_model::Feature;
 use remora_model::limits::WARNING_PERCENT;
 use remora_raft::DiskUsage;
-use remora_state::{CAPACITY_LEVEL, Capacity, Command, Outcome};
+use remora_state::{Capacity, Command, Outcome};
 
 use super::Server;
 use crate::peer::retry;
@@ -24,7 +25,7 @@ pub async fn run(server: Arc<Server>, board: StatusBoard) {
         let current = measure(server.raft.disk_usage());
         let state = server.replica.snapshot();
         let known = logged.or(state.capacity(server.id()));
-        let is_supported = !state.is_bootstrapped() || state.identity().level >= CAPACITY_LEVEL;
+        let is_supported = !state.is_bootstrapped() || state.supports(Feature::Capacity);
         drop(state);
         if !is_supported {
             keep_within(&server, current, &board).await;

@@ -8,7 +8,8 @@ use zeroize::Zeroizing;
 
 use remora_access::{PasswordHash, ROOT};
 use remora_lifecycle::{Level, StatusBoard};
-use remora_state::{CLOSE_LEVEL, CloseOn, Command, Outcome, State, Topic};
+use remora_model::Feature;
+use remora_state::{CloseOn, Command, Outcome, State, Topic};
 
 use super::Server;
 use crate::peer::retry;
@@ -24,7 +25,7 @@ pub async fn close(server: &Server) -> Result<(), String> {
         return Ok(());
     }
     let failed = |why: String| format!("the config's access control is not applied yet: {why}");
-    if state.identity().level < CLOSE_LEVEL {
+    if !state.supports(Feature::Close) {
         return Err(failed("some agents run an older release".to_owned()));
     }
     drop(state);

@@ -42,7 +42,7 @@ pub async fn next_key_diff(
     }
 }
 
-/// Like [`next_key_diff`], for edges below `KEY_DIFF_LEVEL`: returns all keys in these ranges that
+/// Like [`next_key_diff`], for edges below `Feature::KeyDiffs`: returns all keys in these ranges that
 /// the edge may hold, unless their checksum is `held`.
 pub async fn changed_keys(
     replica: &Replica,

@@ -9,8 +9,8 @@ use zeroize::Zeroizing;
 use remora_access::{AclCommand, AclRow, AclTokenPut, AuthMethod, AuthMethodCommand, SecretId};
 use remora_auth_method::{Binding, Claims, Config, JwtRejected, RawClaims, bind, grant_join};
 use remora_lifecycle::rng;
-use remora_model::{AclId, Role, unix_nanos};
-use remora_state::names::{JoinGrant, NAMES_LEVEL};
+use remora_model::{AclId, Feature, Role, unix_nanos};
+use remora_state::names::JoinGrant;
 use remora_state::{Command, Outcome};
 
 use super::Server;
@@ -47,7 +47,8 @@ impl Server {
             return Err(JwtLoginError::Wrong("it admits only edges".to_owned()));
         }
         if !state.has_claims() {
-            let why = format!("joins need feature level {NAMES_LEVEL}: upgrade all agents first");
+            let level = Feature::Names.level();
+            let why = format!("joins need feature level {level}: upgrade all agents first");
             return Err(JwtLoginError::Wrong(why));
         }
         let now = self.authenticator.now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -8,11 +8,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use remora_access::{AclCommand, DefaultPolicy, PolicyPut};
 use remora_identity::JoinToken;
-use remora_model::{AclId, Folded, KeyRange, Role, ServiceDef, Source};
+use remora_model::{AclId, Feature, Folded, KeyRange, Role, ServiceDef, Source};
 use remora_replica::ViewUpdate;
 use remora_state::{
-    CatalogOp, Command, HistoryQuery, KEY_DIFF_LEVEL, NodeDef, NotHeld, Outcome, TokenDef,
-    TokenPut, Topic,
+    CatalogOp, Command, HistoryQuery, NodeDef, NotHeld, Outcome, TokenDef, TokenPut, Topic,
 };
 
 use super::world::{Agent, SOON, World, until};
@@ -170,13 +169,14 @@ async fn keys_are_never_newer_than_the_view_that_authorizes_their_readers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edge_follows_keys_below_the_feature_level_of_differences() {
     let world = World::new();
-    let server = Agent::start(Config { level: KEY_DIFF_LEVEL - 1, ..server(&world) }).await;
+    let server =
+        Agent::start(Config { level: Feature::KeyDiffs.level() - 1, ..server(&world) }).await;
     set_rules(&server, r#"key_prefix "web/" { policy = "read" }"#).await;
     server.put("web/a", "1").await;
     let config = edge_with(&server, &[POLICY], world.edge("e1", &[server.addr()])).await;
     let edge = Agent::start(config).await;
     edge.synced().await;
-    assert!(edge.cluster.snapshot().identity().level < KEY_DIFF_LEVEL);
+    assert!(!edge.cluster.snapshot().supports(Feature::KeyDiffs));
     let _read = edge.cluster.watch([Topic::Prefix(Bytes::from_static(b"web/"))]);
     until("the keys arrive", || edge.has("web/a")).await;
     server.put("web/b", "2").await;

@@ -7,8 +7,8 @@ use http::StatusCode;
 
 use remora_model::catalog_limits::{self, LimitError};
 use remora_model::{
-    CheckDef, CheckKind, Folded, Health, ServiceDef, SortedMap, Source, TaggedAddress, Weights,
-    limits, truncate_note,
+    CheckDef, CheckKind, Feature, Folded, Health, ServiceDef, SortedMap, Source, TaggedAddress,
+    Weights, limits, truncate_note,
 };
 use remora_state::{CatalogOp, NodeDef, State};
 
@@ -17,9 +17,6 @@ use crate::attributes::{Attributes, RawLocality};
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::{ConsulError, Result};
 use crate::http::params;
-
-/// The feature level from which servers compare a client's node without its agent.
-const IMPLICIT_AGENT_LEVEL: u32 = 5;
 
 /// Decoding errors have Go's text. Consul explains only one unknown field: `Namespace`.
 fn undecodable(error: DecodeError) -> ConsulError {
@@ -63,7 +60,7 @@ pub fn register(body: &[u8], datacenter: &str, state: &State) -> Result<Vec<Cata
         // Older servers take a definition without the agent for a change, which a limited edge may
         // not make.
         if let Some(known) = state.node(node.as_str())
-            && state.identity().level < IMPLICIT_AGENT_LEVEL
+            && !state.supports(Feature::ImplicitAgent)
         {
             (def.agent, def.presence_ttl) = (known.def.agent, known.def.presence_ttl);
         }

@@ -4,9 +4,9 @@ use anyhow::{Result, anyhow};
 use serde::Deserialize;
 use serde_json::Value;
 
-use remora_access::TEMPLATES_LEVEL;
 use remora_admin_api::Permission;
 use remora_client::Client;
+use remora_model::Feature;
 use remora_text::printable;
 use remora_text::units::count;
 
@@ -72,7 +72,7 @@ impl<'a> Target<'a> {
             settings: Settings::deserialize(field(&agent, "/DebugConfig"))?,
             allows_by_default: acl.default_policy == "allow",
             key_list_policy: acl.key_list_policy,
-            feature_level: acl.feature_level.unwrap_or(TEMPLATES_LEVEL - 1),
+            feature_level: acl.feature_level.unwrap_or(Feature::AclTemplates.level() - 1),
             node_id: field(&agent, "/Config/NodeID").clone(),
             api,
             console,

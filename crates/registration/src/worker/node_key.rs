@@ -8,8 +8,8 @@ use tokio::time::{sleep, timeout};
 
 use remora_cluster::Cluster;
 use remora_identity::SealingKey;
-use remora_model::Source;
-use remora_state::{Outcome, RIGHTS_LEVEL, State};
+use remora_model::{Feature, Source};
+use remora_state::{Outcome, State};
 
 use super::{PendingProposal, Worker};
 use crate::plan::LocalRequest;
@@ -43,7 +43,7 @@ impl Worker {
     /// Requests the key if it is needed now, and returns what the next update must wait for.
     pub(super) fn fetch_key(&mut self, state: &State) -> Option<PendingProposal> {
         self.find_credentials(state);
-        if !self.lacks_key() || state.identity().level < RIGHTS_LEVEL {
+        if !self.lacks_key() || !state.supports(Feature::Rights) {
             return None;
         }
         let key = self.local.key.insert(Arc::default()).clone();

@@ -22,9 +22,6 @@ pub const LEFT: &str = "Agent has left";
 /// without ending those, at once or when the node's TTL expires.
 pub const STOPPED_CHECK: &str = "agentStopped";
 
-/// The feature level from which on the expiry of a stopped agent withdraws its instances.
-pub const LATE_WITHDRAWAL_LEVEL: u32 = 7;
-
 /// Returns the check that every agent registers for its own node.
 pub fn presence_check() -> CheckDef {
     let mut def = CheckDef::new(PRESENCE_CHECK, "Serf Health Status", CheckKind::Presence);

@@ -2,20 +2,15 @@
 
 use std::sync::Arc;
 
-use remora_model::{CheckDef, Folded, Health, NodeId, ServiceDef, Source, limits};
+use remora_model::{CheckDef, Feature, Folded, Health, NodeId, ServiceDef, Source, limits};
 
 use super::change_set::ChangeSet;
 use super::{capacity, members, names, node_ids, take_over};
 use crate::State;
-use crate::catalog::agent_health::{
-    ABSENT, LATE_WITHDRAWAL_LEVEL, LEFT, PRESENCE_CHECK, STOPPED_CHECK, presence_check,
-};
+use crate::catalog::agent_health::{ABSENT, LEFT, PRESENCE_CHECK, STOPPED_CHECK, presence_check};
 use crate::change::Change;
 use crate::command::{CatalogOp, CommandRejected, Outcome};
 use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeDef, NodeRow};
-
-/// The feature level from which on a removed member cannot register its node again.
-const REMOVED_MEMBER_LEVEL: u32 = 5;
 
 pub(super) fn apply_op(
     change_set: &mut ChangeSet<'_>,
@@ -86,7 +81,7 @@ fn check_not_removed(state: &State, def: &NodeDef) -> Result<(), CommandRejected
     // The node of a replaced edge stays until its successor takes it. A client's update names that
     // edge if its agent has not seen this feature level yet.
     if is_removed
-        && state.identity.level >= REMOVED_MEMBER_LEVEL
+        && state.supports(Feature::FinalRemoval)
         && state.nodes_of_agent(id).next().is_none()
     {
         return Err(CommandRejected::NoMember(id));
@@ -240,7 +235,7 @@ pub(super) fn mark_failed(
 
 fn has_stopped(state: &State, node: &Folded) -> bool {
     let claim = state.node(node.as_str()).and_then(|row| state.claim(row.def.agent?));
-    state.identity.level >= LATE_WITHDRAWAL_LEVEL
+    state.supports(Feature::LateWithdrawal)
         && claim.is_some_and(|claim| claim.released)
         && state.check(node, PRESENCE_CHECK).is_some()
 }

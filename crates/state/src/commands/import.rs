@@ -1,9 +1,10 @@
 //! Applies the import of etcd's data that was staged.
 
+use remora_model::Feature;
+
 use super::change_set::ChangeSet;
 use crate::change::Change;
 use crate::command::{CommandRejected, Outcome};
-use crate::import::IMPORT_LEVEL;
 use crate::import::plan::{Plan, plan};
 use crate::import::summary::ImportRejected;
 use crate::replacement::Safeguards;
@@ -17,7 +18,7 @@ pub(super) fn import_etcd(
     safeguards: Option<&Safeguards>,
 ) -> Result<Outcome, CommandRejected> {
     let base = change_set.base();
-    base.require_level(IMPORT_LEVEL)?;
+    base.require_level(Feature::EtcdImport.level())?;
     let staging = base.staging.as_ref().filter(|staging| staging.id == id);
     let staging = staging.ok_or_else(|| ImportRejected::Invalid("nothing was staged".into()))?;
     let source = staging.read(base).map_err(|error| ImportRejected::Invalid(error.to_string()))?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_model::{AclId, ClusterTime, Member, NodeId, Role, TokenId, limits};
+use remora_model::{AclId, ClusterTime, Feature, Member, NodeId, Role, TokenId, limits};
 
 use super::change_identity;
 use super::change_set::ChangeSet;
@@ -12,13 +12,6 @@ use crate::change::Change;
 use crate::command::{Admission, CommandRejected, Outcome, TokenPut, Trust};
 use crate::names::NameChange;
 use crate::rows::TokenRow;
-
-/// The feature level from which on join tokens can have policies.
-const TOKEN_POLICIES_LEVEL: u32 = 3;
-/// The feature level from which on the state records the token that each member joined with.
-const MEMBER_TOKENS_LEVEL: u32 = 5;
-/// The feature level from which a full table drops the tokens that can admit no agent.
-const RETIRE_SPENT_LEVEL: u32 = 7;
 
 /// Returns the bootstrap join token: the one whose key the cluster was created with, if any.
 pub(super) fn founding(trust: &Trust) -> Option<TokenId> {
@@ -41,7 +34,7 @@ pub(super) fn put(
         return Err(CommandRejected::TokenExists(id));
     }
     let base = change_set.base();
-    if base.identity.level >= RETIRE_SPENT_LEVEL && base.tokens.len() >= limits::JOIN_TOKENS {
+    if base.supports(Feature::RetireSpent) && base.tokens.len() >= limits::JOIN_TOKENS {
         retire_spent(change_set)?;
     }
     let known = change_set.state().tokens.len();
@@ -51,7 +44,7 @@ pub(super) fn put(
     let ends = put.ttl.map(|ttl| change_set.stamp().plus(ttl));
     let row = TokenRow { def: put.def.clone(), ends, left: put.uses, offline: false };
     change_set.push(Change::Token(id, Some(row)));
-    if change_set.base().identity.level >= MEMBER_TOKENS_LEVEL {
+    if change_set.base().supports(Feature::MemberTokens) {
         change_set.push(Change::Name(NameChange::TokenTracked(id, true)));
     }
     if !base.names.exclusions.is_empty() {
@@ -87,7 +80,7 @@ pub(super) fn put_for(
     token: &TokenPut,
     policies: &Arc<[AclId]>,
 ) -> Result<Outcome, CommandRejected> {
-    change_set.base().require_level(TOKEN_POLICIES_LEVEL)?;
+    change_set.base().require_level(Feature::TokenPolicies.level())?;
     // A server has all keys.
     if !token.def.role.follows() {
         let (token, asked) = (Role::Edge, token.def.role);
@@ -106,7 +99,7 @@ pub(super) fn give(change_set: &mut ChangeSet<'_>, id: NodeId, token: TokenId) {
         change_set.push(Change::MemberPolicies(id, policies.cloned()));
     }
     let is_recorded = base.names.member_tokens.get(&id) == Some(&token);
-    if base.identity.level >= MEMBER_TOKENS_LEVEL && !is_recorded {
+    if base.supports(Feature::MemberTokens) && !is_recorded {
         change_set.push(Change::Name(NameChange::MemberToken(id, Some(token))));
     }
 }
@@ -203,12 +196,12 @@ fn is_returning(
     }
     // The admission changes the member with the nonce, and replaces the one with the name.
     let mut affected = known.into_iter().chain(namesake);
-    state.identity.level < MEMBER_TOKENS_LEVEL
+    !state.supports(Feature::MemberTokens)
         || affected.all(|member| joined_with(state, member, token.def.id, admission.role))
 }
 
 /// Returns true if the member joined with this token. That is unknown if both are older than
-/// [`MEMBER_TOKENS_LEVEL`]. The token then counts as the member's if it changes none of its rights,
+/// `Feature::MemberTokens`. The token then counts as the member's if it changes none of its rights,
 /// given that the agent asks for `role`.
 fn joined_with(state: &State, member: &Member, token: TokenId, role: Role) -> bool {
     if let Some(recorded) = state.names.member_tokens.get(&member.id) {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use remora_model::{Folded, Member, NodeId, Role, limits};
+use remora_model::{Feature, Folded, Member, NodeId, Role, limits};
 
 use super::change_set::ChangeSet;
 use super::{acl, catalog, change_identity, join_tokens, names, service_limit};
@@ -16,8 +16,6 @@ use crate::rows::Identity;
 /// The id of the cluster's first member. It is fixed, because the Raft log must name the member
 /// before the first command is applied.
 const FIRST_MEMBER: NodeId = NodeId(1);
-/// The feature level from which servers record when a member was lost.
-const LOST_AT_LEVEL: u32 = 7;
 
 pub(super) fn bootstrap(
     change_set: &mut ChangeSet<'_>,
@@ -163,7 +161,7 @@ pub(super) fn mark_lost(change_set: &mut ChangeSet<'_>, member: &Member) {
     change_set.push(Change::Member(member.id, None));
     change_set.push(Change::Lost(member.id, Some(lost)));
     names::forget(change_set, member.id);
-    if change_set.base().identity.level >= LOST_AT_LEVEL {
+    if change_set.base().supports(Feature::LostAt) {
         let index = change_set.index();
         change_set.push(Change::Name(NameChange::LostAt(member.id, index)));
     }
@@ -175,7 +173,7 @@ pub(super) fn mark_lost(change_set: &mut ChangeSet<'_>, member: &Member) {
     }
 }
 
-/// Members that were lost below [`LOST_AT_LEVEL`] have no index. They come first, by id, which is
+/// Members that were lost below `Feature::LostAt` have no index. They come first, by id, which is
 /// also the order in which earlier releases evict them.
 fn find_longest_lost(state: &State) -> Option<NodeId> {
     // Both tables are ordered by id, so one pass joins them.

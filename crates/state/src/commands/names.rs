@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use remora_access::Denied;
-use remora_model::{ClusterTime, Folded, Health, Member, NodeId, Source};
+use remora_model::{ClusterTime, Feature, Folded, Health, Member, NodeId, Source};
 
 use super::change_set::ChangeSet;
 use super::{catalog, exclusions, members, service_limit};
@@ -13,12 +13,9 @@ use crate::catalog::agent_health::PRESENCE_CHECK;
 use crate::change::Change;
 use crate::command::{Admission, CatalogOp, CommandRejected, Outcome};
 use crate::names::{
-    CHALLENGE_TIMEOUT, Challenge, JoinGrant, LONG_PRESENCE_TTL, NAMES_LEVEL, NameChange, NameClaim,
-    NameCommand, Rival,
+    CHALLENGE_TIMEOUT, Challenge, JoinGrant, LONG_PRESENCE_TTL, NameChange, NameClaim, NameCommand,
+    Rival,
 };
-
-/// The feature level from which on a refused rival need not wait for a long TTL.
-const RECHALLENGE_LEVEL: u32 = 7;
 
 type Decision = Result<Outcome, CommandRejected>;
 
@@ -28,7 +25,7 @@ pub(super) fn evaluate(
     command: &NameCommand,
 ) -> Decision {
     let base = change_set.base();
-    base.require_level(NAMES_LEVEL)?;
+    base.require_level(Feature::Names.level())?;
     let seen = change_set.stamp();
     let rival = |key: u128, addr: IpAddr| Rival { key, addr, seen, refused: false };
     match command {
@@ -174,7 +171,7 @@ fn has_failed(state: &State, holder: NodeId, row: &NameClaim) -> bool {
 
 /// Returns true if the leader would soon notice the holder's failure, or the holder has just answered.
 fn is_alive(state: &State, holder: NodeId, row: &NameClaim, now: ClusterTime) -> bool {
-    let is_monitored = |ttl| ttl < LONG_PRESENCE_TTL || state.identity.level < RECHALLENGE_LEVEL;
+    let is_monitored = |ttl| ttl < LONG_PRESENCE_TTL || !state.supports(Feature::Rechallenge);
     state.living_agent(holder).is_some_and(|it| is_monitored(it.ttl))
         || now.since(row.confirmed) < CHALLENGE_TIMEOUT
 }

@@ -1,7 +1,7 @@
 //! Keeps each node ID on one node.
 //!
 //! Servers of older releases do not know these rules, so commands follow them only from
-//! `NAMES_LEVEL` on.
+//! `Feature::Names` on.
 
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use remora_model::{LeaseId, NodeId, SessionId, limits};
+use remora_model::{Feature, LeaseId, NodeId, SessionId, limits};
 
 use super::change_set::ChangeSet;
 use crate::State;
@@ -14,10 +14,6 @@ use crate::rows::{Key, Settings};
 use crate::txn_consul::ConsulTxnOp;
 use crate::txn_etcd::{Txn, TxnOp};
 
-/// From this feature level on, a write that needs no more space than it frees is accepted even if
-/// the store is full. Below it, every write of a value is then rejected.
-const GROWTH_RULE_LEVEL: u32 = 2;
-
 /// Checks that no alarm blocks the command.
 pub(super) fn allows(state: &State, command: &Command) -> Result<(), CommandRejected> {
     if state.alarms.is_empty() {
@@ -28,7 +24,7 @@ pub(super) fn allows(state: &State, command: &Command) -> Result<(), CommandReje
     }
     // If the quota raised the alarm, the decision depends on the size of the command's changes: see
     // `fits`.
-    let by_growth = state.identity.level >= GROWTH_RULE_LEVEL;
+    let by_growth = state.supports(Feature::QuotaByGrowth);
     let blocks_growth = |(alarm, by): (&Alarm, &RaisedBy)| {
         alarm.kind == AlarmKind::NoSpace && (!by_growth || *by == RaisedBy::Client)
     };
@@ -93,7 +89,7 @@ pub(super) fn fits(change_set: &ChangeSet<'_>, command: &Command) -> Result<(), 
     let (state, quota) = (change_set.base(), settings(change_set).quota);
     let live = state.live_size();
     let most = match (grows(command), releases(command)) {
-        (true, _) if state.identity.level < GROWTH_RULE_LEVEL => quota,
+        (true, _) if !state.supports(Feature::QuotaByGrowth) => quota,
         // While the alarm is raised, the stored data may shrink but not grow.
         (true, _) if state.has_alarm(AlarmKind::NoSpace) => live,
         (true, _) | (false, true) => quota.max(live),

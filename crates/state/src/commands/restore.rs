@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use remora_access::table_diff::puts;
 use remora_model::{
-    Folded, Index, LeaseId, NodeId, Revision, Role, Source, lease_of_lock_key, limits,
+    Feature, Folded, Index, LeaseId, NodeId, Revision, Role, Source, lease_of_lock_key, limits,
 };
 
 use super::catalog::{remove_check, remove_instance, remove_node};
@@ -21,9 +21,6 @@ use crate::snapshot::restore_staging::Piece;
 /// How far counters are advanced when the newest acknowledged writes may be lost, so that no id,
 /// revision or index is assigned twice.
 pub(crate) const ID_GAP: u64 = 1 << 10;
-/// From this feature level on, a restore keeps the locks of current holders, because the commands
-/// that they protect keep running.
-const KEEP_LOCKS_LEVEL: u32 = 2;
 const REVISION_GAP: Revision = 1 << 20;
 const INDEX_GAP: Index = 1 << 20;
 
@@ -130,7 +127,7 @@ fn keys(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
 /// removed, so that its client learns that they are gone.
 pub(crate) fn keeps_a_lock(base: &State, id: LeaseId) -> bool {
     let mut keys = base.lease_keys(id).peekable();
-    base.identity.level >= KEEP_LOCKS_LEVEL
+    base.supports(Feature::RestoreKeepsLocks)
         && keys.peek().is_some()
         && keys.all(|key| lease_of_lock_key(key) == Some(id))
 }
@@ -150,7 +147,7 @@ fn sessions(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
     for id in base.sessions.rows.keys().filter(|id| backup.session(**id).is_none()) {
         change_set.push(Change::Session(*id, None));
     }
-    let with_locks = base.identity.level >= KEEP_LOCKS_LEVEL;
+    let with_locks = base.supports(Feature::RestoreKeepsLocks);
     let ended = base.sessions.delays.keys().filter(|key| backup.lock_delay(key).is_none());
     for key in ended.filter(|_| !with_locks) {
         change_set.push(Change::LockDelay(key.clone(), None));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use remora_access::{Authorizer, Caller, Denied, RequiredPermission, Resource};
-use remora_model::{Index, KeyRange, Source};
+use remora_model::{Feature, Index, KeyRange, Source};
 
 use super::change_set::ChangeSet;
 use super::response_budget::ResponseBudget;
@@ -349,13 +349,10 @@ fn merge_key_changes(change_set: &mut ChangeSet<'_>) {
     });
 }
 
-/// The feature level from which agents can decode a check of the type `session`.
-pub const SESSION_CHECK_LEVEL: u32 = 5;
-
 impl State {
     /// Returns whether a command writes a check that some agents could not decode.
     pub fn has_unsupported_check(&self, command: &crate::Command) -> bool {
-        self.identity.level < SESSION_CHECK_LEVEL
+        !self.supports(Feature::SessionChecks)
             && match command {
                 crate::Command::Catalog(ops) => ops.iter().any(puts_session_check),
                 crate::Command::ConsulTxn(ops) => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_model::{Index, LeaseId, Revision};
+use remora_model::{Feature, Index, LeaseId, Revision};
 
 use super::etcd_data::validate;
 use super::record::{ImportHead, ImportRecord};
@@ -11,7 +11,7 @@ use super::summary::{Action, ImportCounts, ImportRejected, ImportSummary, Table}
 use super::{plan_accounts, safeguards};
 use crate::change::Change;
 use crate::mvcc::quota_usage;
-use crate::replacement::{REPLACE_LEVEL, Safeguards};
+use crate::replacement::Safeguards;
 use crate::rows::{Key, KeyRow, LeaseRow};
 use crate::{AlarmKind, SnapshotScope, State};
 
@@ -34,7 +34,7 @@ impl State {
     ) -> Result<ImportSummary, ImportRejected> {
         let guarded = plan(self, source, 0, force, Some(safeguards))?;
         // Below that level, the import is proposed without safeguards, so it must not need them.
-        if self.identity.level < REPLACE_LEVEL
+        if !self.supports(Feature::Replace)
             && !plan(self, source, 0, force, None).is_ok_and(|plan| plan.rows == guarded.rows)
         {
             let why = "the import would replace a lock or root's configured password, because some \

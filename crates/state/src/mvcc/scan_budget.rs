@@ -5,16 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use remora_model::{KeyRange, limits};
+use remora_model::{Feature, KeyRange, limits};
 
 use super::key_table::KeyVersion;
 use super::past::Past;
 use super::range::{RangeQuery, SortBy};
 use crate::State;
 use crate::command::CommandRejected;
-
-/// The feature level from which the limit applies. Older log entries must apply as they did.
-pub const SCAN_LIMIT_LEVEL: u32 = 4;
 
 /// The bytes of keys and compared values that count as one more key.
 const BYTES_PER_KEY: u64 = 1024;
@@ -37,7 +34,7 @@ pub struct ScanBudget<'a> {
 impl<'a> ScanBudget<'a> {
     /// Returns the budget of a transaction that starts in this state.
     pub fn new(state: &'a State) -> ScanBudget<'a> {
-        let enforced = state.identity.level >= SCAN_LIMIT_LEVEL;
+        let enforced = state.supports(Feature::ScanLimit);
         let max = if enforced { allowed(state.keys.len(), state.keys_size) } else { u64::MAX };
         ScanBudget { max, past: state.past(), ..ScanBudget::default() }
     }

@@ -1,13 +1,10 @@
 //! Templates of prepared queries: `${name.full}`.
 
 use remora_go::regexp::{GoRegex, Pattern, PatternBudget, PatternError};
-use remora_model::limits;
+use remora_model::{Feature, limits};
 
 use super::{QueryDef, QueryTarget};
 use crate::interpolation::{fill, pieces};
-
-/// From this feature level on, every agent accepts all of Go's syntax for regular expressions.
-const GO_SYNTAX_LEVEL: u32 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Variable {
@@ -55,7 +52,7 @@ pub(super) fn find_error(def: &QueryDef, level: u32) -> Option<String> {
         match compile(&def.template.regexp) {
             Err(error) => return Some(format!("Bad Regexp: {error}")),
             // An older agent would neither count the pattern nor fill in the same groups.
-            Ok(pattern) if pattern.has_new_syntax() && level < GO_SYNTAX_LEVEL => {
+            Ok(pattern) if pattern.has_new_syntax() && level < Feature::GoSyntax.level() => {
                 let why = "its syntax needs every agent of the cluster upgraded to this release";
                 return Some(format!("Bad Regexp: {why}"));
             }

@@ -6,17 +6,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_model::{LeaseId, Revision, lease_of_lock_key};
+use remora_model::{Feature, LeaseId, Revision, lease_of_lock_key};
 
 use super::edit;
 use crate::State;
 use crate::change::Change;
 use crate::commands::ID_GAP;
 use crate::rows::{Key, KeyRow, Lock};
-
-/// From this feature level on, a restore keeps semaphores, and brings back no lock and no lock delay
-/// from any earlier history of its own cluster.
-pub(crate) const SEMAPHORE_LEVEL: u32 = 7;
 
 /// The last segment of the key in which a Consul semaphore lists its holders. No session holds it.
 const HOLDER_LIST: &[u8] = b".lock";
@@ -63,7 +59,7 @@ pub(crate) fn copy_key(from: &State, key: &Key) -> Vec<Change> {
 
 /// Edits the locks of a backup whose revision is already above all that were issued.
 pub(super) fn merge(base: &State, backup: &mut State) {
-    let keeps_semaphores = base.identity.level >= SEMAPHORE_LEVEL;
+    let keeps_semaphores = base.supports(Feature::RestoreKeepsSemaphores);
     // Every restore keeps the current holders. So a cluster knows that an entry of its own backup
     // has left its queue if it lacks that entry. It also does if it has the lease, whose client
     // would keep a returning entry alive without knowing.

@@ -1,7 +1,7 @@
 //! Users and roles in the state: applied in log order, snapshotted, restored, not sent to edges.
 
 use remora_access::{Caller, Denied, Kind, PasswordHash, Permission, UserCommand as C};
-use remora_model::{ClusterTime, KeyRange, LeaseId};
+use remora_model::{ClusterTime, Feature, KeyRange, LeaseId};
 
 use super::TestStore;
 use super::restore::{backup, restore};
@@ -243,7 +243,7 @@ fn a_user_without_roles_gets_few_leases_and_no_session() {
     }
     assert_eq!(store.state.admits(&guest, &session), Ok(()));
 
-    store.state.identity.level = crate::RIGHTS_LEVEL;
+    store.state.identity.level = Feature::Rights.level();
     assert_eq!(store.by(&guest, grant(1)), Outcome::Refused(CommandRejected::UnprivilegedLimit));
     assert_eq!(store.by(&bob, grant(1)), Outcome::Done);
     assert_eq!(store.state.admits(&guest, &session), Err(Denied::Permission.into()));

@@ -7,11 +7,11 @@ use remora_access::{
     EncryptedSecret, InitialAccess, InitialAcl, Level, PasswordHash, ROOT, RequiredPermission,
     Resource, SecretId, UserCommand,
 };
-use remora_model::{AclId, ClusterTime, Digest, NodeName};
+use remora_model::{AclId, ClusterTime, Digest, Feature, NodeName};
 
 use super::restore::{backup, stage};
 use super::{TestStore, put};
-use crate::{CLOSE_LEVEL, CloseOn, ClusterBootstrap, Command, Outcome, SnapshotScope, State};
+use crate::{CloseOn, ClusterBootstrap, Command, Outcome, SnapshotScope, State};
 
 /// The number that stands for the configured token and password.
 const OURS: u8 = 10;
@@ -73,7 +73,7 @@ fn assert_closed(store: &mut TestStore) {
 #[test]
 fn one_entry_closes_a_new_or_an_open_cluster() {
     let start = Command::Close(CloseOn::Start, access(OURS).into());
-    assert_eq!(start.min_level(), CLOSE_LEVEL);
+    assert_eq!(start.min_level(), Feature::Close.level());
     let mut open = TestStore::founded();
     run(&mut open, start);
     for mut store in [bootstrapped(access(OURS)), open] {

@@ -153,3 +153,9 @@ pub fn member(id: NodeId, admission: &Admission) -> Member {
         level: admission.level,
     }
 }
+
+#[test]
+fn the_reference_states_the_current_feature_level() {
+    let page = include_str!("../../../../docs/reference/cluster.md");
+    assert!(page.contains(&format!("The current level is {};", crate::LEVEL)));
+}

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use remora_access::Caller;
 use remora_model::{
-    CheckDef, CheckKind, ClusterTime, Folded, Health, NodeId, NodeName, Role, ServiceDef, Source,
-    TokenId,
+    CheckDef, CheckKind, ClusterTime, Feature, Folded, Health, NodeId, NodeName, Role, ServiceDef,
+    Source, TokenId,
 };
 
 use super::{TestStore, founder};
-use crate::names::{NAMES_LEVEL, NameCommand, SeenClaims};
+use crate::names::{NameCommand, SeenClaims};
 use crate::{
     Admission, CatalogOp, Command, CommandRejected, ConsulTxnOp, InstanceKey, NodeDef, Outcome,
     PRESENT, Proposal, RowOp, SnapshotScope, State, TokenDef, TokenPut, presence_check,
@@ -30,7 +30,7 @@ fn join(name: &str, nonce: u128, token: TokenId) -> Command {
         name: NodeName::new(name).unwrap(),
         nonce,
         role: Role::Edge,
-        level: NAMES_LEVEL,
+        level: Feature::Names.level(),
         token: Some(token),
         ..founder()
     }))
@@ -69,7 +69,7 @@ fn check(node: &str, def: CheckDef, source: Source) -> CatalogOp {
 /// Returns a cluster in which the process `FIRST` runs the edge `vm`, admitted by this token.
 fn with_edge(token: TokenId) -> TestStore {
     let mut store = TestStore::founded();
-    store.state.identity.level = NAMES_LEVEL;
+    store.state.identity.level = Feature::Names.level();
     let def = TokenDef { id: LIMITED, role: Role::Edge, public: vec![9; 65].into() };
     let limited = NameCommand::TokenPut {
         token: TokenPut { def, ttl: None, uses: None },

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use remora_model::{ClusterTime, Folded, NodeId};
+use remora_model::{ClusterTime, Feature, Folded, NodeId};
 
 use super::TestStore;
 use super::restore::{backup, restore};
-use crate::names::NAMES_LEVEL;
 use crate::{CatalogOp, Command, CommandRejected, NodeDef, Outcome};
 
 const ID: &str = "adf4238a-882b-9ddc-4a9d-5b6758e4159e";
@@ -27,7 +26,7 @@ fn put_node(store: &mut TestStore, name: &str, agent: Option<u64>, id: &str) -> 
 /// Returns a cluster in which the node `old` of this agent has `ID`.
 fn with_holder(agent: Option<u64>) -> TestStore {
     let mut store = TestStore::founded();
-    store.state.identity.level = NAMES_LEVEL;
+    store.state.identity.level = Feature::Names.level();
     assert_eq!(put_node(&mut store, "old", agent, ID), Outcome::Done);
     store
 }
@@ -71,7 +70,7 @@ fn the_id_of_a_removed_node_is_free() {
 #[test]
 fn nodes_that_shared_an_id_at_a_lower_feature_level_keep_it() {
     let mut store = with_holder(None);
-    for level in [NAMES_LEVEL - 1, NAMES_LEVEL] {
+    for level in [Feature::Names.level() - 1, Feature::Names.level()] {
         store.state.identity.level = level;
         assert_eq!(put_node(&mut store, "new", None, ID), Outcome::Done);
         assert_eq!(holders(&store), ["new", "old"]);

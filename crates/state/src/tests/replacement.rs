@@ -9,15 +9,15 @@ use remora_access::{
     AclChange, AclCommand, AclPolicy, AclTokenPut, DefaultPolicy, EncryptedSecret, InitialAccess,
     PasswordHash, ROOT, SecretId, UserCommand,
 };
-use remora_model::{AclId, ClusterTime, Digest, KeyRange, LeaseId, NodeId, SessionId};
+use remora_model::{AclId, ClusterTime, Digest, Feature, KeyRange, LeaseId, NodeId, SessionId};
 
 use super::restore::{backup, restore, stage};
 use super::sessions::{session, with_node};
 use super::{TestStore, put};
 use crate::{
     Command, CommandRejected, EtcdData, EtcdKey, EtcdLease, EtcdUser, EventsQuery, ImportRejected,
-    KvCommand, Outcome, Put, REPLACE_LEVEL, RangeError, Replacement, ReplacementSource, Safeguards,
-    Settings, State,
+    KvCommand, Outcome, Put, RangeError, Replacement, ReplacementSource, Safeguards, Settings,
+    State,
 };
 
 pub(super) const FLOOR: u64 = 5_000_000_000_000;
@@ -26,7 +26,7 @@ const ETCD: ReplacementSource = ReplacementSource::Etcd { id: 7, force: true };
 
 fn cluster() -> TestStore {
     let mut store = with_node();
-    store.state.identity.level = REPLACE_LEVEL;
+    store.state.identity.level = Feature::Replace.level();
     store
 }
 
@@ -283,10 +283,10 @@ fn a_backup_above_the_quota_changes_nothing() {
 #[test]
 fn servers_of_an_earlier_level_restore_the_result_of_the_replacement() {
     let mut saved = new_cluster();
-    saved.state.identity.level = REPLACE_LEVEL - 1;
+    saved.state.identity.level = Feature::Replace.level() - 1;
     lock(&mut saved, 1);
     let mut store = closed();
-    store.state.identity.level = REPLACE_LEVEL - 1;
+    store.state.identity.level = Feature::Replace.level() - 1;
     run(&mut store, Command::Put(put("later", "")));
     lock(&mut store, 3);
     stage(&mut store, 7, &backup(&saved.state), 4096);

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use remora_model::{ClusterTime, LeaseId, NodeId, SessionId};
+use remora_model::{ClusterTime, Feature, LeaseId, NodeId, SessionId};
 
 use super::replacement::{BACKUP, FLOOR, at, replace, run};
 use super::restore::backup;
 use super::sessions::{session, with_node};
 use super::{TestStore, put};
-use crate::replacement::locks::{SEMAPHORE_FLAGS, SEMAPHORE_LEVEL};
+use crate::replacement::locks::SEMAPHORE_FLAGS;
 use crate::{Command, KvCommand, Outcome, Put, ReplacementSource, SessionDef};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,8 @@ const GUARD: LeaseId = LeaseId(99);
 
 fn cluster(id: u128) -> TestStore {
     let mut store = with_node();
-    (store.state.identity.level, store.state.identity.cluster) = (SEMAPHORE_LEVEL, id);
+    (store.state.identity.level, store.state.identity.cluster) =
+        (Feature::RestoreKeepsSemaphores.level(), id);
     store
 }
 
@@ -179,9 +180,11 @@ fn an_idle_semaphore_keeps_its_limit_and_a_removed_one_stays_away() {
 
 #[test]
 fn a_lock_delay_of_the_backup_returns_only_if_the_cluster_cannot_know_that_it_is_over() {
-    for (level, id, is_delayed) in
-        [(SEMAPHORE_LEVEL, 1, false), (SEMAPHORE_LEVEL, 2, true), (SEMAPHORE_LEVEL - 1, 1, true)]
-    {
+    for (level, id, is_delayed) in [
+        (Feature::RestoreKeepsSemaphores.level(), 1, false),
+        (Feature::RestoreKeepsSemaphores.level(), 2, true),
+        (Feature::RestoreKeepsSemaphores.level() - 1, 1, true),
+    ] {
         let mut saved = cluster(1);
         saved.state.identity.level = level;
         let delaying = SessionDef { lock_delay: 15_000_000_000, ..session(1, "n1", &[]) };

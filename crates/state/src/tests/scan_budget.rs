@@ -1,10 +1,10 @@
 //! The limit on the keys that one transaction examines.
 
 use remora_access::Caller;
-use remora_model::{ClusterTime, KeyRange, LeaseId, limits};
+use remora_model::{ClusterTime, Feature, KeyRange, LeaseId, limits};
 
 use super::{TestStore, put};
-use crate::mvcc::scan_budget::{SCAN_LIMIT_LEVEL, ScanBudget};
+use crate::mvcc::scan_budget::ScanBudget;
 use crate::{
     Command, CommandRejected, Compare, ConsulTxnOp, DeleteRange, KeyOp, Outcome, Put, RangeQuery,
     Relation, SortBy, Target, Txn, TxnOp,
@@ -27,7 +27,7 @@ fn write(store: &mut TestStore, ops: Vec<TxnOp>) -> Outcome {
 }
 
 fn filled(mut store: TestStore, count: usize, value: &str) -> TestStore {
-    store.state.identity.level = SCAN_LIMIT_LEVEL;
+    store.state.identity.level = Feature::ScanLimit.level();
     assert!(matches!(write(&mut store, puts(count, value)), Outcome::Txn { .. }));
     store
 }
@@ -147,7 +147,7 @@ fn repeated_deletions_are_not_limited() {
 #[test]
 fn entries_below_the_feature_level_apply_as_before() {
     let mut store = filled(TestStore::founded(), KEYS, "v");
-    store.state.identity.level = SCAN_LIMIT_LEVEL - 1;
+    store.state.identity.level = Feature::ScanLimit.level() - 1;
     let ops = [vec![TxnOp::Range(count()); TOO_MANY], vec![TxnOp::Put(put("z", "1"))]].concat();
     write(&mut store, ops);
     assert!(store.state.key(b"z").is_some());

@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use remora_model::{Index, LeaseId, NodeId, SessionId};
+use remora_model::{Feature, Index, LeaseId, NodeId, SessionId};
 use remora_raft::StatusSignal;
 use remora_state::names::{LONG_PRESENCE_TTL, SeenClaims};
-use remora_state::{Command, EXPIRE_GRANT_LEVEL, Key, LivenessRows, State};
+use remora_state::{Command, Key, LivenessRows, State};
 
 use super::expiry_pause::{ExpiryPause, Presence};
 use crate::peer::messages::{Heartbeat, TtlVerdict};
@@ -130,7 +130,7 @@ impl Due {
         // Each lease expires in a revision of its own, as in etcd. The keys of all leases together
         // may be more than a watcher can receive at once.
         let alone = |id| {
-            if state.identity().level >= EXPIRE_GRANT_LEVEL {
+            if state.supports(Feature::ExpireGrant) {
                 Command::LeaseExpireGrant { id, decided: state.index(), term }
             } else {
                 Command::LeaseExpire { ids: vec![id], term }

@@ -3,7 +3,8 @@
 use anyhow::{Result, anyhow};
 use serde_json::Value;
 
-use remora_access::{Level, Resource, Rules, TEMPLATES_LEVEL, parse_rules};
+use remora_access::{Level, Resource, Rules, parse_rules};
+use remora_model::Feature;
 
 use super::super::client::{Consul, USE_MANAGEMENT};
 use super::super::items::{Item, Kind, text_at};
@@ -70,7 +71,7 @@ pub(in crate::consul) async fn check_access(
         report.note("Only Remora has the key list policy enabled: tokens may list less.");
     }
     if has_key_list_policy(agent) && !target.key_list_policy {
-        if target.feature_level < TEMPLATES_LEVEL {
+        if target.feature_level < Feature::AclTemplates.level() {
             return Err(anyhow!(
                 "nothing was imported: `enable_key_list_policy` needs every agent of Remora upgraded"
             ));

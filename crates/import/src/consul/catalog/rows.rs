@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use remora_model::{CheckDef, CheckKind, Meta, ServiceDef, TaggedAddress, catalog_limits, limits};
+use remora_model::{
+    CheckDef, CheckKind, Feature, Meta, ServiceDef, TaggedAddress, catalog_limits, limits,
+};
 use remora_state::{IMPORT_MARK, LEFT, MIRRORED_NODE_CHECK, PRESENCE_CHECK};
 
 use crate::consul::items::is_blank;
@@ -246,7 +248,7 @@ impl Node {
             for (id, check) in checks {
                 anyhow::ensure!(
                     check.text("Type") != "session"
-                        || feature_level >= remora_state::SESSION_CHECK_LEVEL,
+                        || feature_level >= Feature::SessionChecks.level(),
                     "the session check {id} needs a newer release on all agents"
                 );
                 let mut def = CheckDef::new(id, check.text("Name"), CheckKind::Static);

@@ -1,0 +1,147 @@
+//! What each feature level changes.
+
+/// A change that takes effect once all agents support its level. The code for lower levels stays,
+/// because old log entries must apply as they did.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// A full store accepts a write that needs no more space than it frees.
+    QuotaByGrowth,
+    /// A restore keeps the locks of current holders, because the commands they protect keep
+    /// running.
+    RestoreKeepsLocks,
+    /// Auth methods and binding rules.
+    AuthMethods,
+    /// Join tokens can have policies.
+    TokenPolicies,
+    /// `Command::Close`.
+    Close,
+    /// `Command::ImportEtcd`.
+    EtcdImport,
+    /// Servers send the differences of followed keys.
+    KeyDiffs,
+    /// The keys that a command scans are limited.
+    ScanLimit,
+    /// `NameCommand`.
+    Names,
+    /// Prepared queries accept all of Go's syntax for regular expressions.
+    GoSyntax,
+    /// The size limits are those of [`crate::limits`].
+    LargeState,
+    /// Templated policies, token names, policy names with a slash, and the key list policy.
+    AclTemplates,
+    /// Servers compare a client's node without its agent.
+    ImplicitAgent,
+    /// Tokens need the same rights for a transaction as in Consul.
+    StrictTxnRights,
+    /// `Command::LeaseExpireGrant`.
+    ExpireGrant,
+    /// `KvCommand::ReleaseAcquisition`.
+    ReleaseAcquisition,
+    /// A removed member cannot register its node again.
+    FinalRemoval,
+    /// The state records the token that each member joined with.
+    MemberTokens,
+    /// Checks of the type `session`.
+    SessionChecks,
+    /// `NameCommand::FencedWrite`.
+    FencedWrite,
+    /// `NameCommand::LoginJoin`.
+    LoginJoin,
+    /// `Command::Replace`.
+    Replace,
+    /// Links to other datacenters.
+    Links,
+    /// Servers accept reports of problems.
+    ProblemReports,
+    /// The state records what each server can hold.
+    Capacity,
+    /// The expiry of a stopped agent withdraws its instances.
+    LateWithdrawal,
+    /// A full table of join tokens drops those that can admit no agent.
+    RetireSpent,
+    /// Servers record when a member was lost.
+    LostAt,
+    /// A refused rival for a name need not wait for a long TTL.
+    Rechallenge,
+    /// The state has the datacenter's name.
+    Datacenter,
+    /// Checks have encrypted credentials and restricted aliases, and the leases of callers without
+    /// rights are bounded.
+    Rights,
+    /// `NameCommand::Exclude` and `NameCommand::Readmit`.
+    Exclusion,
+    /// A restore keeps semaphores, and brings back no lock and no lock delay from any earlier
+    /// history of its own cluster.
+    RestoreKeepsSemaphores,
+}
+
+impl Feature {
+    /// Returns the first feature level that has the feature.
+    pub const fn level(self) -> u32 {
+        use Feature::*;
+        match self {
+            QuotaByGrowth | RestoreKeepsLocks | AuthMethods => 2,
+            TokenPolicies => 3,
+            Close | EtcdImport | KeyDiffs | ScanLimit | Names | GoSyntax | LargeState => 4,
+            AclTemplates | ImplicitAgent | StrictTxnRights | ExpireGrant | ReleaseAcquisition
+            | FinalRemoval | MemberTokens | SessionChecks | FencedWrite | LoginJoin | Replace => 5,
+            Links => 6,
+            ProblemReports
+            | Capacity
+            | LateWithdrawal
+            | RetireSpent
+            | LostAt
+            | Rechallenge
+            | Datacenter
+            | Rights
+            | Exclusion
+            | RestoreKeepsSemaphores => 7,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Feature::*;
+
+    #[test]
+    fn no_feature_changes_its_level() {
+        for (feature, level) in [
+            (QuotaByGrowth, 2),
+            (RestoreKeepsLocks, 2),
+            (AuthMethods, 2),
+            (TokenPolicies, 3),
+            (Close, 4),
+            (EtcdImport, 4),
+            (KeyDiffs, 4),
+            (ScanLimit, 4),
+            (Names, 4),
+            (GoSyntax, 4),
+            (LargeState, 4),
+            (AclTemplates, 5),
+            (ImplicitAgent, 5),
+            (StrictTxnRights, 5),
+            (ExpireGrant, 5),
+            (ReleaseAcquisition, 5),
+            (FinalRemoval, 5),
+            (MemberTokens, 5),
+            (SessionChecks, 5),
+            (FencedWrite, 5),
+            (LoginJoin, 5),
+            (Replace, 5),
+            (Links, 6),
+            (ProblemReports, 7),
+            (Capacity, 7),
+            (LateWithdrawal, 7),
+            (RetireSpent, 7),
+            (LostAt, 7),
+            (Rechallenge, 7),
+            (Datacenter, 7),
+            (Rights, 7),
+            (Exclusion, 7),
+            (RestoreKeepsSemaphores, 7),
+        ] {
+            assert_eq!(feature.level(), level, "{feature:?}");
+        }
+    }
+}
