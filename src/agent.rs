@@ -5,14 +5,12 @@ mod config_watch;
 mod control_loop;
 mod frontends;
 mod insecure_listeners;
-mod kubernetes_sync;
 mod listeners;
 mod port_users;
 mod shutdown;
 mod signals;
 mod temp_data_dir;
 mod token_gate;
-mod trace_exporter;
 mod unit_state;
 
 use std::net::SocketAddr;
@@ -37,16 +35,15 @@ use remora_lifecycle::{
 };
 use remora_link::Links;
 use remora_proxy::{Listen, Proxy};
-use remora_registration::Registration;
+use remora_registration::{KubernetesSync, Registration};
 use remora_telemetry::{Logs, Metrics, register_output_metrics};
+use remora_trace_exporter::TraceExporter;
 
 use app::{ForwardedSignals, Listing};
 use control_loop::{Stop, app_port_warning, report_app_port};
 use frontends::Frontends;
 use insecure_listeners::InsecureListeners;
-use kubernetes_sync::KubernetesSync;
 use listeners::{Listeners, METRICS};
-use trace_exporter::TraceExporter;
 use unit_state::UnitState;
 
 pub use app::StartError;

@@ -10,14 +10,13 @@ use tokio::time::timeout;
 
 use remora_cluster::OwnToken;
 use remora_config::{Advertise, ConfigError, File, Flags, Origin, Resolved};
-use remora_lifecycle::{ControlRequest, Gate, Level, Signal, StatusBoard, TaskContext};
+use remora_lifecycle::{ControlRequest, Gate, Level, Signal, StatusBoard, TaskContext, subject};
 use remora_registration::TlsTable;
 
 use super::Agent;
 use super::config_watch::ConfigWatch;
 use super::signals::Signals;
 
-const SUBJECT: &str = "config";
 const APP_PORT: &str = "config/app_port";
 
 /// The config that the agent was started with, and where it came from. The default is for an agent
@@ -171,7 +170,7 @@ impl Agent {
         let file = path.and_then(|path| OpenOptions::new().write(true).open(path).ok());
         // An error is logged, and is on the status board, as are the keys that need a restart.
         let _ = self.reload(source).await;
-        let result = if self.core.status_board.contains(SUBJECT) { "no\n" } else { "ok\n" };
+        let result = if self.core.status_board.contains(subject::CONFIG) { "no\n" } else { "ok\n" };
         if let Some(Err(error)) = file.map(|mut file| file.write_all(result.as_bytes())) {
             tracing::warn!(%error, "cannot report the result of the reload");
         }
@@ -183,17 +182,19 @@ impl Agent {
         let Some(path) = &source.origin else { return Ok(()) };
         let applied = self.apply_config(path, source).await;
         match &applied {
-            Ok(needs_restart) if needs_restart.is_empty() => self.core.status_board.clear(SUBJECT),
+            Ok(needs_restart) if needs_restart.is_empty() => {
+                self.core.status_board.clear(subject::CONFIG)
+            }
             Ok(needs_restart) => {
                 let text = format!("{needs_restart}: changed, but needs a restart to take effect");
                 tracing::warn!(%path, "{text}");
-                self.core.status_board.set(SUBJECT, Level::Warning, text);
+                self.core.status_board.set(subject::CONFIG, Level::Warning, text);
             }
             Err(error) => {
                 tracing::error!(%path, %error, "cannot reload the config: the old one stays in use");
                 let text =
                     format!("the last reload failed, and the old config stays in use: {error}");
-                self.core.status_board.set(SUBJECT, Level::Warning, text);
+                self.core.status_board.set(subject::CONFIG, Level::Warning, text);
             }
         }
         applied.map(drop)

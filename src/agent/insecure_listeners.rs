@@ -4,7 +4,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
 use remora_admin_api::ListenerInfo;
-use remora_lifecycle::{Level, StatusBoard};
+use remora_lifecycle::{Level, StatusBoard, Subject};
 use remora_telemetry::{Labels, Metrics};
 
 /// Reporter of the listeners that other hosts reach without TLS.
@@ -52,7 +52,7 @@ fn labels(listener: &ListenerInfo) -> Labels {
 }
 
 fn subject(ListenerInfo { name, address, .. }: &ListenerInfo) -> String {
-    format!("{name}/insecure/{address}")
+    Subject::InsecureListener(name, address).to_string()
 }
 
 #[cfg(test)]

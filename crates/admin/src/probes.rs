@@ -11,7 +11,7 @@ use http::{HeaderValue, Method, StatusCode};
 use tokio::time::Instant;
 
 use remora_cluster::{Cluster, Consistency, OTHER_CLUSTER, ReadError};
-use remora_lifecycle::{Gate, Level, TaskContext};
+use remora_lifecycle::{Gate, Level, Subject, TaskContext, subject};
 use remora_state::AlarmKind;
 
 use super::{AdminState, Counted, TEXT, build_response};
@@ -31,14 +31,6 @@ const LINEARIZABLE: &str = "linearizable_read";
 
 /// The check of `?startup` that lets a rolling update go on to the next server.
 const FAILURE_TOLERANCE: &str = "failure_tolerance";
-
-/// The status entries of an agent that is refused its name, and of its registrations.
-const NAME: &str = "cluster/name";
-const REGISTRATION: &str = "presence";
-/// The status entry of a server that runs on the data of a removed member.
-const REMOVED: &str = "cluster/removed";
-/// The status entry of an agent that joins.
-const JOIN: &str = "cluster";
 
 /// The name of a check, and its error if it failed.
 type Check = (&'static str, Option<String>);
@@ -109,11 +101,10 @@ pub async fn ready(
                 Some("the agent is stopping".to_owned())
             }
             // Its data may be arbitrarily old.
-            Gate::Synced if is_open => {
-                problem(&parts.context, REMOVED).or_else(|| problem(&parts.context, OTHER_CLUSTER))
-            }
+            Gate::Synced if is_open => problem(&parts.context, subject::REMOVED)
+                .or_else(|| problem(&parts.context, OTHER_CLUSTER)),
             // Gates do not close again, but an agent can lose its name after its start.
-            Gate::Registered if is_open => problem(&parts.context, NAME),
+            Gate::Registered if is_open => problem(&parts.context, subject::NAME_CONFLICT),
             Gate::Registered if may_be_unregistered => refusal(&parts.context),
             _ if is_open => None,
             _ => Some(closed_reason(&parts.context, gate)),
@@ -160,15 +151,17 @@ pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
         if let Some(why) = problem(context, OTHER_CLUSTER) {
             return why;
         }
-        if let Some(entry) = context.status_board.get(JOIN).filter(|it| it.level != Level::Ok) {
+        if let Some(entry) =
+            context.status_board.get(subject::CLUSTER).filter(|it| it.level != Level::Ok)
+        {
             // A probe's response has one line per check.
             return entry.text.replace('\n', " ");
         }
     }
     let mut unwritten = Vec::new();
     for (subject, entry) in context.status_board.entries() {
-        let Some(file) = subject.strip_prefix("files/") else { continue };
-        if gate == Gate::Rendered && entry.level != Level::Ok && !file.starts_with("reload/") {
+        let Subject::File(file) = Subject::parse(&subject) else { continue };
+        if gate == Gate::Rendered && entry.level != Level::Ok {
             let seconds = entry.since.elapsed().as_secs();
             unwritten.push(format!("{file}: {} (for {seconds} s)", entry.text));
         }
@@ -186,7 +179,7 @@ pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
 
 /// Returns why the cluster refuses the agent's name or one of its services, if it does.
 fn refusal(context: &TaskContext) -> Option<String> {
-    problem(context, NAME).or_else(|| problem(context, REGISTRATION))
+    problem(context, subject::NAME_CONFLICT).or_else(|| problem(context, subject::REGISTRATION))
 }
 
 /// Returns the text of a subject's status entry, if it reports a failure.

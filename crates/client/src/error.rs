@@ -6,7 +6,7 @@ use remora_model::limits;
 use remora_state::ImportSummary;
 use remora_text::units::{count, human_bytes};
 
-use crate::TransportFailure;
+use crate::{Reason, TransportFailure};
 
 pub type Result<T = ()> = std::result::Result<T, Error>;
 
@@ -62,12 +62,8 @@ impl Error {
         self.status() == Some(status)
     }
 
-    /// Returns the agent's own text of a rejection, or else an empty one.
-    pub fn message(&self) -> &str {
-        match self {
-            Error::Rejected { message, .. } => message,
-            _ => "",
-        }
+    pub fn has_reason(&self, reason: Reason) -> bool {
+        matches!(self, Error::Rejected { status, message, .. } if reason.matches(*status, message))
     }
 
     /// Returns whether the same request may succeed later.

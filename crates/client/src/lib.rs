@@ -46,6 +46,7 @@ pub use escape::{escape, fits_in_url};
 pub use etcd::{Call, WatchStream, prefix_range};
 pub use health::{Check, ServiceEntry, is_maintenance};
 pub use kv::{KeyEntry, check_key, check_prefix};
+pub use rejection::Reason;
 pub use reply::Listing;
 pub use status::{Placement, Probe};
 pub use stream::BodyStream;
@@ -175,13 +176,9 @@ impl Client {
         for delay in retry_delays().filter(|_| self.retries) {
             let Some(attempt) = request.try_clone() else { break };
             let reply = self.read(self.start(attempt).await?, limits::CLI_RESPONSE).await?;
-            // Consul's API also has the status 500 for invalid input.
-            let is_election = ["No cluster leader", "rpc error"]
-                .iter()
-                .any(|text| reply.body.starts_with(text.as_bytes()));
-            if !(matches!(reply.status.as_u16(), 429 | 502..=504)
-                || reply.status == 500 && is_election)
-            {
+            let is_election = reply.status.is_server_error()
+                && Reason::Election.matches(reply.status, &String::from_utf8_lossy(&reply.body));
+            if !(matches!(reply.status.as_u16(), 429 | 502..=504) || is_election) {
                 return Ok(reply);
             }
             tokio::time::sleep(delay).await;

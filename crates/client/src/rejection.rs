@@ -64,6 +64,38 @@ const KNOWN: [(&[&str], &str); 11] = [
     ),
 ];
 
+/// A reason for a rejection that callers act on. Agents state it only as text.
+#[derive(Debug, Clone, Copy)]
+pub enum Reason {
+    AuthDisabled,
+    Election,
+    LeaseExists,
+    NothingRestored,
+    StaleKey,
+    StaleRow,
+    UnknownCheck,
+    UnknownNode,
+    UnknownParameter,
+}
+
+impl Reason {
+    pub(super) fn matches(self, status: StatusCode, message: &str) -> bool {
+        let begins = |code: u16, text: &str| status == code && message.starts_with(text);
+        match self {
+            Reason::AuthDisabled => message.contains("authentication is not enabled"),
+            // Consul's API also has the status 500 for invalid input.
+            Reason::Election => begins(500, "No cluster leader") || begins(500, "rpc error"),
+            Reason::LeaseExists => message.contains("lease already exists"),
+            Reason::NothingRestored => begins(503, "nothing was "),
+            Reason::StaleKey => status == 409 && message.contains("stale"),
+            Reason::StaleRow => status == 409 && message.ends_with("index is stale"),
+            Reason::UnknownCheck => message.contains("Unknown check ID"),
+            Reason::UnknownNode => message.contains("No node found with name"),
+            Reason::UnknownParameter => begins(400, "the parameters are"),
+        }
+    }
+}
+
 /// A response with a status other than 2xx, and what is known about its request.
 pub(super) struct Rejection<'a> {
     /// The agent's address.

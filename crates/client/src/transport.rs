@@ -3,8 +3,12 @@
 use std::error::Error;
 use std::io::{self, ErrorKind};
 
+use rustls::Error::{AlertReceived, InvalidCertificate};
+use rustls::{AlertDescription as Alert, CertificateError};
+
 use remora_http::client::is_not_http;
-use remora_tls::{is_not_tls, tls_error_text};
+use remora_text::errors::find_cause;
+use remora_tls::{certificate_fault, is_not_tls};
 
 /// Why a request got no response.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,8 +36,8 @@ impl TransportFailure {
         if is_not_http(error) {
             return TransportFailure::NotHttp;
         }
-        if let Some(text) = tls_error_text(error) {
-            return TransportFailure::classify_tls(&text);
+        if let Some(cause) = find_cause(error) {
+            return TransportFailure::classify_tls(cause);
         }
         if !error.is_connect() {
             return if error.is_timeout() { Self::Timeout } else { Self::Closed };
@@ -49,18 +53,25 @@ impl TransportFailure {
         TransportFailure::Connect(kind.unwrap_or(ErrorKind::Other))
     }
 
-    fn classify_tls(text: &str) -> TransportFailure {
-        let alert = text.strip_prefix("received fatal alert: ").unwrap_or_default();
-        if alert == "CertificateRequired" {
-            TransportFailure::ClientCertificateRequired
-        } else if alert.contains("Certificate") || ["UnknownCA", "DecryptError"].contains(&alert) {
-            TransportFailure::ClientCertificateRejected
-        } else if text.ends_with("unknown authority") {
-            TransportFailure::UnknownCa
-        } else if text.starts_with("the ") {
-            TransportFailure::AgentCertificate(unwrap_host_names(text))
-        } else {
-            TransportFailure::Handshake
+    fn classify_tls(error: &rustls::Error) -> TransportFailure {
+        match error {
+            AlertReceived(Alert::CertificateRequired) => Self::ClientCertificateRequired,
+            AlertReceived(
+                Alert::NoCertificate
+                | Alert::BadCertificate
+                | Alert::UnsupportedCertificate
+                | Alert::CertificateRevoked
+                | Alert::CertificateExpired
+                | Alert::CertificateUnknown
+                | Alert::CertificateUnobtainable
+                | Alert::BadCertificateStatusResponse
+                | Alert::BadCertificateHashValue
+                | Alert::UnknownCA
+                | Alert::DecryptError,
+            ) => Self::ClientCertificateRejected,
+            InvalidCertificate(CertificateError::UnknownIssuer) => Self::UnknownCa,
+            _ => certificate_fault(error)
+                .map_or(Self::Handshake, |text| Self::AgentCertificate(unwrap_host_names(&text))),
         }
     }
 
@@ -152,8 +163,11 @@ mod tests {
 
     #[test]
     fn every_failure_has_a_cause_and_a_remedy() {
-        let tls = TransportFailure::classify_tls;
-        let other_host = r#"the certificate is for DnsName("a"), IpAddress(::1), not for b"#;
+        let tls = |error: rustls::Error| TransportFailure::classify_tls(&error);
+        let other_host = InvalidCertificate(CertificateError::NotValidForNameContext {
+            expected: "b".try_into().unwrap(),
+            presented: vec![r#"DnsName("a")"#.to_owned(), "IpAddress(::1)".to_owned()],
+        });
         for (failure, cause, remedy) in [
             (Unresolved, "cannot resolve", "--http-addr"),
             (Connect(ErrorKind::ConnectionRefused), "connection refused", "`remora dev`"),
@@ -163,12 +177,12 @@ mod tests {
             (Connect(ErrorKind::HostUnreachable), "no route", "--http-addr"),
             (NotTls, "does not use TLS", "try http://a:1"),
             (NotHttp, "is not HTTP", "try https://a:1"),
-            (tls("the certificate is signed by an unknown authority"), "unknown", "--ca-file"),
+            (tls(InvalidCertificate(CertificateError::UnknownIssuer)), "unknown", "--ca-file"),
             (tls(other_host), "is for a, ::1, not for b", "--http-addr"),
-            (tls("received fatal alert: CertificateRequired"), "requires", "--cert-file"),
-            (tls("received fatal alert: UnknownCA"), "rejected", "client_ca"),
-            (tls("received fatal alert: CertificateExpired"), "rejected", "client_ca"),
-            (tls("received fatal alert: HandshakeFailure"), "not supported", "http.listen"),
+            (tls(AlertReceived(Alert::CertificateRequired)), "requires", "--cert-file"),
+            (tls(AlertReceived(Alert::UnknownCA)), "rejected", "client_ca"),
+            (tls(AlertReceived(Alert::CertificateExpired)), "rejected", "client_ca"),
+            (tls(AlertReceived(Alert::HandshakeFailure)), "not supported", "http.listen"),
             (Timeout, "timed out", "before you repeat"),
             (Closed, "was lost", "its log"),
         ] {

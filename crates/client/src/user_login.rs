@@ -11,11 +11,10 @@ use zeroize::Zeroizing;
 
 use remora_etcd_proto::{AuthenticateRequest, AuthenticateResponse};
 
-use crate::{Call as _, Client, Error, Result};
+use crate::{Call as _, Client, Error, Reason, Result};
 
 /// How long a login is used. Every agent accepts its token for longer than that.
 const REUSE: Duration = Duration::from_secs(60);
-const NOT_ENABLED: &str = "authentication is not enabled";
 
 pub struct UserLogin {
     name: String,
@@ -66,7 +65,7 @@ impl Client {
             self.http.post(format!("{}{}", self.endpoint.base, AuthenticateRequest::PATH));
         let AuthenticateResponse { token, .. } =
             match self.exchange(request.json(&body)).await?.json() {
-                Err(error) if error.message().contains(NOT_ENABLED) => return Ok(None),
+                Err(error) if error.has_reason(Reason::AuthDisabled) => return Ok(None),
                 response => response?,
             };
         *user.token.lock() = Some((token.clone(), since));

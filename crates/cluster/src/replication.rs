@@ -12,7 +12,7 @@ pub mod propagation;
 pub mod receiver_memory;
 mod sender;
 mod snapshot_cache;
+pub mod source_selection;
 #[cfg(test)]
 mod tests;
-pub mod upstream_selection;
 pub mod view_sender;

@@ -209,13 +209,13 @@ fn is_shared(acl: &Acl, token: &AclToken, datacenter: &str) -> bool {
 async fn forward_through_server(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let request = ForwardedRequest::new(call);
     if call.method != Method::GET {
-        let lost =
-            ConsulError::from(remora_forward::ForwardError::Call(CallError::Lost(String::new())));
-        let explain = |error: ConsulError| match error == lost {
-            true => ForwardError::Call(CallError::Lost(error.text.into())).into(),
-            false => error,
-        };
-        return request.send(body).await.map_err(explain);
+        let body = request.read_body(body).await?;
+        return request.write(body).await.map_err(|error| match error {
+            remora_forward::ForwardError::Call(CallError::Lost(_)) => {
+                ForwardError::Call(CallError::Lost(ConsulError::from(error).text.into())).into()
+            }
+            _ => ConsulError::from(error),
+        });
     }
     loop {
         let response = request.send(Body::empty()).await?;

@@ -234,7 +234,7 @@ async fn serve_on_edge(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         // A disconnect goes unnoticed while the body is unread.
         let body = request.read_body(body).await?;
         SentAt::stamp(&call.frontend.cluster, &mut request.headers).await?;
-        return request.write(body).await.map_err(|failure| call.failed_read(failure));
+        return request.write(body).await.map_err(|failure| call.failed_read(failure.into()));
     }
     let accepts_stale = matches!(params::consistency(&call.params), Ok((Mode::Stale, _)));
     let Some(ranges) = key_ranges(&call).filter(|_| accepts_stale) else {

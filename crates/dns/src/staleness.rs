@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use remora_lifecycle::{Level, StatusBoard};
+use remora_lifecycle::{Level, StatusBoard, subject};
 use remora_model::limits;
 
 use super::DnsContext;
 
 /// How often the last contact is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const SUBJECT: &str = "dns/staleness";
 
 /// The age class of this agent's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,13 +84,13 @@ pub(super) async fn watch(front: DnsContext, status_board: StatusBoard) {
                     "no contact with the cluster for longer than dns.max_stale ({max:?}): \
                      DNS responds with SERVFAIL"
                 );
-                status_board.set(SUBJECT, Level::Failed, text);
+                status_board.set(subject::DNS_STALENESS, Level::Failed, text);
             }
             Freshness::Stale => {
                 let text = "no contact with the cluster: DNS answers may be out of date";
-                status_board.set(SUBJECT, Level::Warning, text);
+                status_board.set(subject::DNS_STALENESS, Level::Warning, text);
             }
-            Freshness::Nothing | Freshness::Current => status_board.clear(SUBJECT),
+            Freshness::Nothing | Freshness::Current => status_board.clear(subject::DNS_STALENESS),
         }
     }
 }

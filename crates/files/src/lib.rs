@@ -41,7 +41,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{oneshot, watch};
 
 use remora_cluster::Cluster;
-use remora_lifecycle::{Shutdown, TaskContext, process};
+use remora_lifecycle::{Shutdown, Subject, TaskContext, process};
 use remora_render::{OWN_DATACENTER, OWN_NODE};
 use remora_telemetry::Metrics;
 
@@ -293,7 +293,7 @@ impl Files {
 
 /// Returns the subject of a template or prefix on the status board.
 fn subject(file: &str) -> String {
-    format!("files/{file}")
+    Subject::File(file).to_string()
 }
 
 /// Returns the agent's environment, with the name of its node.

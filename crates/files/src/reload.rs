@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use remora_cluster::Cluster;
-use remora_lifecycle::{Backoff, Level, StatusBoard, TaskContext, rng};
+use remora_lifecycle::{Backoff, Level, StatusBoard, Subject, TaskContext, rng};
 
 use super::config::{ReloadAction, ReloadSpec};
 use super::error::CommandError;
@@ -102,7 +102,7 @@ impl Reloads {
         });
         self.by_spec.insert(spec.clone(), reload.clone());
         let task = ReloadTask {
-            subject: format!("files/reload/{}", spec.title()),
+            subject: Subject::Reload(&spec.title()).to_string(),
             schedule: ReloadSchedule::new(spec.min_interval, spec.splay),
             reload: reload.clone(),
             cluster: self.cluster.clone(),

@@ -14,6 +14,7 @@ pub mod rng;
 mod shutdown;
 mod signal;
 mod status_board;
+pub mod subject;
 mod tasks;
 
 pub use allocator::{WipingAllocator, wipe_freed_memory};
@@ -26,4 +27,5 @@ pub use repeats::Repeats;
 pub use shutdown::Shutdown;
 pub use signal::Signal;
 pub use status_board::{Level, StatusBoard, StatusEntry};
+pub use subject::Subject;
 pub use tasks::Tasks;

@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 
 use remora_cluster::Cluster;
-use remora_lifecycle::{Level, StatusBoard};
+use remora_lifecycle::{Level, StatusBoard, Subject};
 use remora_model::{Feature, Role};
 use remora_state::{Freshness, LinkRow, State, Topic};
 use remora_telemetry::{Labels, Metrics};
@@ -60,13 +60,13 @@ impl Reporter {
         let links = state.links().into_iter();
         problems.extend(links.filter_map(|(name, row)| Some((name.clone(), problem(row)?))));
         for name in self.reported.keys().filter(|name| !problems.contains_key(*name)) {
-            self.board.clear(&format!("datacenters/{name}"));
+            self.board.clear(&Subject::Link(name).to_string());
         }
         for (name, (level, text)) in &problems {
             if self.reported.get(name).is_none_or(|(before, _)| before != level) {
                 tracing::info!(datacenter = %name, "{text}");
             }
-            self.board.set(&format!("datacenters/{name}"), *level, text);
+            self.board.set(&Subject::Link(name).to_string(), *level, text);
         }
         self.reported = problems;
     }

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use remora_cluster::{Cluster, RaftRole};
+use remora_cluster::{Cluster, ClusterStatus, RaftRole};
 use remora_model::Feature;
 use remora_state::{Freshness, LinkErrorKind, LinkRow, Topic};
 
@@ -18,7 +18,7 @@ use crate::commit::{GRACE, Writer};
 use crate::fetch::{Observation, Outage, Reader};
 use crate::request::error;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const UNCONFIGURED: &str =
     "the leader's config lacks this link: it is removed after max_stale, unless the config gets it";
 
@@ -40,16 +40,20 @@ pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) 
         known.extend(links.iter().map(|link| link.config.name.clone()));
         let term = leader_term(&cluster);
         let outdated = async {
-            while leader_term(&cluster) == term {
-                let status = cluster.cluster_status();
-                has_had_leader |= term.is_some()
-                    || status.synced && status.leader.is_some_and(|id| id != status.id);
-                let is_unused = links.is_empty() && cluster.snapshot().links().is_empty();
-                if is_unused || !cluster.may_lead() {
-                    rows.changed().await;
-                } else {
-                    sleep(POLL_INTERVAL).await;
+            loop {
+                let mut is_current = true;
+                let is_outdated_or_idle = |status: ClusterStatus| {
+                    is_current = leader_term(&cluster) == term;
+                    let follows = status.synced && status.leader.is_some_and(|id| id != status.id);
+                    has_had_leader |= is_current && (term.is_some() || follows);
+                    let is_unused = links.is_empty() && cluster.snapshot().links().is_empty();
+                    !is_current || is_unused || !cluster.may_lead()
+                };
+                cluster.until_status(is_outdated_or_idle).await;
+                if !is_current {
+                    break;
                 }
+                rows.changed().await;
             }
         };
         tokio::select! {
@@ -88,7 +92,7 @@ async fn lead(
                     .map(|(name, row)| (name.clone(), row.clone()))
                     .collect();
             }
-            Err(_) => sleep(POLL_INTERVAL).await,
+            Err(_) => sleep(RETRY_PAUSE).await,
         }
     };
     let resumed = stored
@@ -157,6 +161,6 @@ async fn retire(
         let _ = timeout(row.max_stale.saturating_sub(age), writer.run(row, observed)).await;
     }
     while writer.write(Vec::new(), None).await.is_err() {
-        sleep(POLL_INTERVAL).await;
+        sleep(RETRY_PAUSE).await;
     }
 }

@@ -7,9 +7,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Notify;
 
 use remora_cluster::{Cluster, KeepAlive, ReadError, TtlStatus};
-use remora_lifecycle::{Backoff, Level, TaskContext};
-
-const SUBJECT: &str = "presence/heartbeat";
+use remora_lifecycle::{Backoff, Level, TaskContext, subject};
 
 /// Sends heartbeats until the shutdown. Notifies `gone` when the leader considers this agent dead.
 pub(super) async fn beat(
@@ -33,12 +31,12 @@ pub(super) async fn beat(
         let Some(answer) = context.shutdown.or(attempt).await else { return };
         wait = match answer {
             Ok(Ok(TtlStatus::For(_))) => {
-                context.status_board.clear(SUBJECT);
+                context.status_board.clear(subject::HEARTBEAT);
                 backoff.reset();
                 interval
             }
             Ok(Ok(TtlStatus::Gone)) => {
-                context.status_board.clear(SUBJECT);
+                context.status_board.clear(subject::HEARTBEAT);
                 gone.notify_one();
                 backoff.next_delay()
             }
@@ -46,13 +44,13 @@ pub(super) async fn beat(
             Ok(Err(ReadError::NotSynced)) => backoff.next_delay(),
             Ok(Err(error)) => {
                 missed.inc();
-                context.status_board.set(SUBJECT, Level::Warning, error.to_string());
+                context.status_board.set(subject::HEARTBEAT, Level::Warning, error.to_string());
                 backoff.next_delay()
             }
             Err(_) => {
                 let text = format!("no response within {interval:.1?}");
                 missed.inc();
-                context.status_board.set(SUBJECT, Level::Warning, text);
+                context.status_board.set(subject::HEARTBEAT, Level::Warning, text);
                 backoff.next_delay()
             }
         };

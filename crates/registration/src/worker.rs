@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use remora_cluster::{Cluster, ProposeError};
 use remora_health::{CheckUpdate, Runner, expired, log_status_change};
-use remora_lifecycle::{Gate, Level, TaskContext};
+use remora_lifecycle::{Gate, Level, TaskContext, subject};
 use remora_model::{CheckKind, Folded, Health, Index, NodeId, Source, limits};
 use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
 
@@ -31,7 +31,6 @@ use super::sync::{check_op, diff, drop_denied, has_all_api_rows};
 use super::sync_state::{SyncState, UnsentUpdates};
 use super::{RegistrationError, alias_check, restart};
 
-const SUBJECT: &str = "presence";
 const APP_RESTARTED: &str = "Not checked yet since the app was restarted";
 /// A comparison with the catalog may have to look at every row. The next one waits this long per
 /// row. Otherwise a burst of changes on a node with thousands of rows could take quadratic time.
@@ -435,12 +434,12 @@ impl Worker {
     fn report_synced(&mut self, denied: Option<CommandRejected>) {
         let Some(why) = denied.map(|denied| denied.to_string()) else {
             self.context.readiness_gates.open(Gate::Registered);
-            return self.context.status_board.clear(SUBJECT);
+            return self.context.status_board.clear(subject::REGISTRATION);
         };
         if self.sync.denials.is_new(&why) {
             tracing::error!(why, "cannot register a service");
         }
-        self.context.status_board.set(SUBJECT, Level::Failed, why);
+        self.context.status_board.set(subject::REGISTRATION, Level::Failed, why);
     }
 
     /// Adds the statuses that the catalog may not have to the command.
@@ -487,7 +486,7 @@ impl Worker {
         // After an unknown outcome the change may still reach the catalog. After a known failure it
         // has to be retried.
         self.sync.is_dirty = true;
-        self.context.status_board.set(SUBJECT, Level::Warning, error.to_string());
+        self.context.status_board.set(subject::REGISTRATION, Level::Warning, error.to_string());
         self.metrics.failures.inc();
         self.back_off(now);
         for report in catalog_update.reports {

@@ -8,6 +8,8 @@ type Renames = &'static [(&'static str, &'static [&'static str])];
 const FROM_ROOT: Renames = &[
     ("remora::admin", &["remora_admin"]),
     ("remora::agent::config", &["remora_config"]),
+    ("remora::agent::kubernetes_sync", &["remora_registration::kubernetes_sync"]),
+    ("remora::agent::trace_exporter", &["remora_trace_exporter"]),
     ("remora::agent::", &["remora::agent::"]),
     ("remora::agent", &["remora::agent", "remora_config"]),
     ("remora::auth_method", &["remora_auth_method"]),

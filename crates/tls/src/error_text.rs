@@ -25,16 +25,33 @@ fn is_other_protocol(error: &rustls::Error) -> bool {
 
 /// Describes a TLS error. For an invalid certificate the text includes the dates or hosts.
 fn tls_text(error: &rustls::Error) -> String {
+    if is_other_protocol(error) {
+        return "the peer does not use TLS on this port".to_owned();
+    }
+    let chain_error: Option<&webpki::Error> = match error {
+        rustls::Error::InvalidCertificate(CertificateError::Other(other)) => other.0.downcast_ref(),
+        _ => None,
+    };
+    match chain_error {
+        Some(webpki::Error::NameConstraintViolation) => {
+            "an authority of the chain may not certify this name (nameConstraints)".to_owned()
+        }
+        Some(webpki::Error::InvalidCrlSignatureForPublicKey) => {
+            "a revocation list is not signed by the certificate's issuer".to_owned()
+        }
+        _ => certificate_fault(error).unwrap_or_else(|| error.to_string()),
+    }
+}
+
+/// Returns what is wrong with the peer's certificate, if the error is a known fault of it.
+pub fn certificate_fault(error: &rustls::Error) -> Option<String> {
     use CertificateError as C;
     let date = |time: &UnixTime| {
         let date = UNIX_EPOCH.checked_add(Duration::from_secs(time.as_secs()));
         humantime::format_rfc3339_seconds(date.unwrap_or(UNIX_EPOCH))
     };
-    if is_other_protocol(error) {
-        return "the peer does not use TLS on this port".to_owned();
-    }
-    let rustls::Error::InvalidCertificate(refusal) = error else { return error.to_string() };
-    match refusal {
+    let rustls::Error::InvalidCertificate(refusal) = error else { return None };
+    Some(match refusal {
         C::ExpiredContext { not_after, .. } => {
             format!("the certificate has expired at {}", date(not_after))
         }
@@ -59,12 +76,9 @@ fn tls_text(error: &rustls::Error) -> String {
         }
         C::BadEncoding => "the certificate cannot be read".to_owned(),
         C::BadSignature => "the signature does not match the certificate".to_owned(),
-        C::Other(other) => {
-            let text = other.0.downcast_ref().and_then(chain_text);
-            text.map_or_else(|| error.to_string(), str::to_owned)
-        }
-        _ => error.to_string(),
-    }
+        C::Other(other) => other.0.downcast_ref().and_then(chain_text)?.to_owned(),
+        _ => return None,
+    })
 }
 
 /// Describes an invalid chain for which rustls has no error of its own.
@@ -78,12 +92,6 @@ fn chain_text(error: &webpki::Error) -> Option<&'static str> {
             "the certificate's issuer may not sign certificates (basicConstraints, keyUsage)"
         }
         E::PathLenConstraintViolated => "the chain is longer than an authority allows (pathlen)",
-        E::NameConstraintViolation => {
-            "an authority of the chain may not certify this name (nameConstraints)"
-        }
-        E::InvalidCrlSignatureForPublicKey => {
-            "a revocation list is not signed by the certificate's issuer"
-        }
         E::UnsupportedSignatureAlgorithmContext(_) => {
             "the certificate has an unsupported signature algorithm, such as SHA-1"
         }

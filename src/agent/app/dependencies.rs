@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use remora_cluster::Cluster;
 use remora_config::Dependency;
-use remora_lifecycle::{Gate, Level, TaskContext};
+use remora_lifecycle::{Gate, Level, Subject, TaskContext};
 use remora_model::Folded;
 use remora_state::Topic;
 use remora_text::units::human_duration;
@@ -68,7 +68,10 @@ fn reason(core: &TaskContext, gate: Gate) -> String {
         return format!(": {}", remora_admin::closed_reason(core, gate));
     }
     let entries = core.status_board.entries();
-    let is_cause = |subject: &str| !subject.starts_with("files/") && subject != super::SUBJECT;
+    let is_cause = |subject: &str| {
+        let subject = Subject::parse(subject);
+        !matches!(subject, Subject::File(_) | Subject::Reload(_) | Subject::Plain(super::SUBJECT))
+    };
     let cause =
         entries.iter().find(|(subject, entry)| entry.level != Level::Ok && is_cause(subject));
     cause.map(|(subject, entry)| format!(": {subject}: {}", entry.text)).unwrap_or_default()

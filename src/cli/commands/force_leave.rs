@@ -3,7 +3,7 @@
 use anyhow::anyhow;
 use http::StatusCode;
 
-use remora_client::{Client, Consistency, Visibility};
+use remora_client::{Client, Consistency, Reason, Visibility};
 use remora_model::Health;
 use remora_state::PRESENCE_CHECK;
 use remora_text::printable;
@@ -61,7 +61,7 @@ pub(super) async fn run(args: &Args) -> Result {
 
 async fn remove(api: &Client, args: &Args) -> Result {
     let Err(error) = api.force_leave(&args.node, args.prune).await else { return Ok(()) };
-    if error.message().contains("No node found with name") {
+    if error.has_reason(Reason::UnknownNode) {
         let advice = "`remora members` lists their names";
         return Err(anyhow!("no agent is named {:?}; {advice}", args.node).into());
     }

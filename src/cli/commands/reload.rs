@@ -1,6 +1,7 @@
 //! `remora reload`: makes the agent reload its config file.
 
 use remora_client::Definitions;
+use remora_lifecycle::subject::CONFIG;
 use remora_text::printable;
 use remora_text::units::count;
 
@@ -18,7 +19,7 @@ pub(super) async fn run(args: &ApiArgs) -> Result {
         report = format!("{report}: {}", describe_changes(&before, &after));
     }
     // The agent's problems include the config keys that need a restart.
-    if let Some(entry) = status.board.iter().flatten().find(|entry| entry.subject == "config") {
+    if let Some(entry) = status.board.iter().flatten().find(|entry| entry.subject == CONFIG) {
         report = format!("{report}, except for {}", printable(&entry.text));
     }
     output::print(&report)

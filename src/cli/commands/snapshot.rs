@@ -15,11 +15,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow};
-use http::StatusCode;
 use serde_json::json;
 
 use remora_admin_api::{ImportParams, RestoreResponse};
-use remora_client::{Client, Probe};
+use remora_client::{Client, Probe, Reason};
 use remora_cluster::TrailerStripper;
 use remora_consul::Unpacker;
 use remora_import::etcd::{MAGIC_END, Snapshot, has_magic};
@@ -256,11 +255,11 @@ async fn attempt_restore(api: &Client, args: &RestoreArgs, upload: &Upload) -> R
     let stale = upload.etcd.is_some() && args.bump_revision.is_none();
     let mut restored = send(api, upload, args.allow_open, stale).await?;
     // Earlier releases reject the parameter.
-    if stale && is_rejection(&restored, StatusCode::BAD_REQUEST, "the parameters are") {
+    if stale && restored.as_ref().is_err_and(|it| it.has_reason(Reason::UnknownParameter)) {
         restored = send(api, upload, args.allow_open, false).await?;
     }
     // The status alone may be a proxy's, which cannot know the outcome.
-    if is_rejection(&restored, StatusCode::SERVICE_UNAVAILABLE, "nothing was ") {
+    if restored.as_ref().is_err_and(|it| it.has_reason(Reason::NothingRestored)) {
         restored = Ok(restored?);
     }
     Ok(Attempt::Answered(before, restored.into()))
@@ -282,10 +281,6 @@ async fn send(
     } else {
         api.restore(body, allow_open, on_progress).await.map(Restored::Backup)
     })
-}
-
-fn is_rejection<T>(result: &remora_client::Result<T>, status: StatusCode, start: &str) -> bool {
-    result.as_ref().is_err_and(|it| it.has_status(status) && it.message().starts_with(start))
 }
 
 pub(super) fn read_backup(file: &Path) -> Result<(BackupHead, State)> {

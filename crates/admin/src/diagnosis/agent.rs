@@ -5,19 +5,19 @@ use std::time::SystemTime;
 
 use remora_admin_api::{AgentStatus, BoardEntry, Kind, Level, Problem};
 use remora_cluster::{OTHER_CLUSTER, OUT_OF_MEMORY};
+use remora_lifecycle::{Subject, subject};
 
-use super::cluster::{NAME_CONFLICT, Outage};
+use super::cluster::Outage;
 use super::facts::since;
-use super::upstreams;
 
 /// Subjects that have a problem whenever the agent cannot write.
 const NEED_A_LEADER: [&str; 6] = [
-    "cluster",
-    "cluster/upstream",
-    "cluster/certificate",
-    "dns/staleness",
-    "presence",
-    "presence/heartbeat",
+    subject::CLUSTER,
+    subject::SOURCE,
+    subject::CERTIFICATE,
+    subject::DNS_STALENESS,
+    subject::REGISTRATION,
+    subject::HEARTBEAT,
 ];
 
 /// Returns the problems that an outage does not explain, and adds the others to its effects.
@@ -30,12 +30,18 @@ pub(super) fn find(
     let mut problems = Vec::new();
     for entry in status.board_problems() {
         let subject = entry.subject.as_str();
-        let is_reported = match subject {
-            NAME_CONFLICT | OTHER_CLUSTER | OUT_OF_MEMORY | "cluster/leader" => outage.is_some(),
-            "cluster/members" => outage.is_some() || has_unreachable_nodes,
-            _ => subject.starts_with(upstreams::SUBJECT_PREFIX),
+        let is_omitted = match Subject::parse(subject) {
+            Subject::Plain(
+                subject::NAME_CONFLICT | subject::LEADER | OTHER_CLUSTER | OUT_OF_MEMORY,
+            ) => outage.is_some(),
+            Subject::Plain(subject::MEMBERS) => outage.is_some() || has_unreachable_nodes,
+            // Upstreams have their own diagnosis, and the config allows an insecure listener.
+            Subject::Upstream(_) | Subject::DeniedFallback(..) | Subject::InsecureListener(..) => {
+                true
+            }
+            _ => false,
         };
-        if is_reported || is_insecure_listener(subject) {
+        if is_omitted {
             continue;
         }
         match &mut outage {
@@ -48,20 +54,16 @@ pub(super) fn find(
     problems
 }
 
-/// An insecure listener is not a problem, because the config explicitly allows it.
-fn is_insecure_listener(subject: &str) -> bool {
-    !subject.starts_with("files/") && subject.contains("/insecure/")
-}
-
 fn describe(entry: &BoardEntry, now: SystemTime) -> Problem {
     let level = if entry.level == "failed" { Level::Critical } else { Level::Warning };
-    let (kind, name) = match entry.subject.strip_prefix("files/") {
-        Some(file) => (Kind::File, file),
-        None => (Kind::Agent, entry.subject.as_str()),
+    let (kind, name) = match Subject::parse(&entry.subject) {
+        Subject::File(file) => (Kind::File, file.to_owned()),
+        Subject::Reload(action) => (Kind::File, format!("reload/{action}")),
+        _ => (Kind::Agent, entry.subject.clone()),
     };
     let (summary, output) = entry.text.split_once('\n').unwrap_or((&entry.text, ""));
-    let needs_restart = entry.subject == "config" && entry.text.contains("needs a restart");
+    let needs_restart = entry.subject == subject::CONFIG && entry.text.contains("needs a restart");
     let advice = if needs_restart { "Restart the agent." } else { "" };
-    let problem = Problem::new(level, kind, name, summary.to_owned()).with_output(output);
+    let problem = Problem::new(level, kind, &name, summary.to_owned()).with_output(output);
     Problem { advice: advice.to_owned(), since: since(entry, now), ..problem }
 }

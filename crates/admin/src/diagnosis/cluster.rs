@@ -2,14 +2,12 @@
 
 use remora_admin_api::{AgentStatus, Kind, Level, Problem};
 use remora_cluster::{OTHER_CLUSTER, OUT_OF_MEMORY};
+use remora_lifecycle::subject;
 use remora_model::ServerFault;
 use remora_text::units::count;
 
 use super::storage::REPLICA_ADVICE;
 use super::{clocks, list_names};
-
-/// The board's subject under which an agent reports that its node name is taken.
-pub(super) const NAME_CONFLICT: &str = "cluster/name";
 
 /// The voting servers, as this agent sees them.
 #[derive(Debug, Clone, Copy)]
@@ -54,7 +52,7 @@ pub(super) fn is_isolated(status: &AgentStatus) -> bool {
     let follows = matches!(status.role.as_str(), "edge" | "relay");
     let cannot_write = status.leader.is_none() || lost_quorum(status).is_some();
     status.id == 0
-        || status.board_problems().any(|entry| entry.subject == NAME_CONFLICT)
+        || status.board_problems().any(|entry| entry.subject == subject::NAME_CONFLICT)
         || (follows && status.source.is_none() && cannot_write)
 }
 
@@ -64,7 +62,7 @@ fn lost_quorum(status: &AgentStatus) -> Option<Quorum> {
 
 pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
     for (subject, headline, advice) in [
-        (NAME_CONFLICT, "This agent's node name is in use", ""),
+        (subject::NAME_CONFLICT, "This agent's node name is in use", ""),
         (OTHER_CLUSTER, "This agent's servers were replaced by a different cluster", ""),
         (OUT_OF_MEMORY, "This agent has too little memory for the cluster's data", REPLICA_ADVICE),
     ] {

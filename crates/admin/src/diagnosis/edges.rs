@@ -4,20 +4,22 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use remora_admin_api::{AgentStatus, Kind, Level, Problem};
+use remora_lifecycle::subject::{DNS_STALENESS, LEADER, MEMBERS, Subject};
 use remora_model::limits;
 
 use super::{Catalog, agent, list_names, nodes, services, upstreams};
 
-/// Subjects about which a server has better knowledge of its own.
-const KNOWN_TO_SERVERS: [&str; 4] =
-    ["cluster/leader", "cluster/members", "dns/staleness", "datacenters/"];
 /// Maximum number of characters of a reported name or summary.
 const MAX_CHARS: usize = 300;
 
 /// Returns the problems that only this agent knows, worst first.
 pub fn find_own(mut status: AgentStatus) -> Vec<Problem> {
     if let Some(board) = &mut status.board {
-        board.retain(|entry| !KNOWN_TO_SERVERS.iter().any(|it| entry.subject.starts_with(it)));
+        // A server has better knowledge of these subjects.
+        board.retain(|entry| {
+            let subject = Subject::parse(&entry.subject);
+            !matches!(subject, Subject::Link(_) | Subject::Plain(LEADER | MEMBERS | DNS_STALENESS))
+        });
     }
     let mut nodes = nodes::find(&status, &Catalog::default());
     let mut services = services::find(&Catalog::default(), &mut nodes);

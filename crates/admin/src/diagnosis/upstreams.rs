@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use remora_admin_api::{AgentStatus, BoardEntry, Kind, Level, Problem, UpstreamInstance};
+use remora_lifecycle::Subject;
 use remora_text::shell::remora_command;
 use remora_text::units::count;
 
@@ -11,8 +12,6 @@ use super::facts::since;
 use super::nodes::{NodeState, Nodes};
 use super::services::Services;
 
-/// The prefix of the board's subjects for upstreams.
-pub(super) const SUBJECT_PREFIX: &str = "proxy/";
 /// Fewer errors in a minute say nothing about the share of failing requests.
 const MIN_ERRORS: u64 = 5;
 
@@ -29,9 +28,15 @@ pub(super) fn find(
     }
     let mut problems = Vec::new();
     for entry in status.board_problems() {
-        let Some(label) = entry.subject.strip_prefix(SUBJECT_PREFIX) else { continue };
-        let rows = upstreams.get(label).map(Vec::as_slice).unwrap_or_default();
-        let problem = without_instances(label, entry, rows, now);
+        let (label, service) = match Subject::parse(&entry.subject) {
+            Subject::Upstream(label) => (label.to_owned(), label),
+            Subject::DeniedFallback(label, listener) => (format!("{label} at {listener}"), label),
+            _ => continue,
+        };
+        let rows = upstreams.get(label.as_str()).map(Vec::as_slice).unwrap_or_default();
+        // A label that only looks like a denied fallback has instances.
+        let service = if rows.is_empty() { service } else { label.as_str() };
+        let problem = without_instances(&label, service, entry, rows, now);
         problems.extend(attribute_to_service(problem, nodes, services));
     }
     for (label, instances) in upstreams {
@@ -43,6 +48,7 @@ pub(super) fn find(
 
 fn without_instances(
     label: &str,
+    service: &str,
     entry: &BoardEntry,
     rows: &[&UpstreamInstance],
     now: SystemTime,
@@ -50,8 +56,6 @@ fn without_instances(
     let fails_calls = rows.iter().any(|row| row.recent_unserved > 0);
     let level =
         if fails_calls || entry.level == "failed" { Level::Critical } else { Level::Warning };
-    // The subject of a denied fallback ends with its listener.
-    let service = label.rsplit_once(" at ").filter(|_| rows.is_empty()).map_or(label, |it| it.0);
     Problem {
         command: remora_command(&["upstreams"], service),
         since: since(entry, now),

@@ -81,3 +81,25 @@ fn another_message_is_quoted_on_one_bounded_line_without_control_characters() {
 fn the_name_of_the_program_is_not_repeated() {
     assert_eq!(body_message(b"remora: service api: no instance"), "service api: no instance");
 }
+
+#[test]
+fn reasons_are_recognized() {
+    for (reason, status, message, expected) in [
+        (Reason::AuthDisabled, 400, "etcdserver: authentication is not enabled", true),
+        (Reason::Election, 500, "No cluster leader", true),
+        (Reason::Election, 500, "rpc error making call: EOF", true),
+        (Reason::Election, 500, "invalid key: rpc error", false),
+        (Reason::LeaseExists, 400, "etcdserver: lease already exists", true),
+        (Reason::NothingRestored, 503, "nothing was restored", true),
+        (Reason::NothingRestored, 503, "Service Unavailable", false),
+        (Reason::StaleKey, 409, "index is stale", true),
+        (Reason::StaleKey, 403, "may not write stale", false),
+        (Reason::StaleRow, 409, "failed to set node, index is stale", true),
+        (Reason::UnknownCheck, 404, "Unknown check ID a", true),
+        (Reason::UnknownNode, 500, "No node found with name a", true),
+        (Reason::UnknownParameter, 400, "the parameters are a and b", true),
+    ] {
+        let status = StatusCode::from_u16(status).expect("a status");
+        assert_eq!(reason.matches(status, message), expected, "{reason:?}: {message}");
+    }
+}

@@ -24,7 +24,7 @@ use crate::peer::in_flight::WritesInFlight;
 use crate::peer::messages::auth::LoggedIn;
 use crate::peer::messages::join::BootstrapCandidate;
 use crate::peer::messages::{self, PeerInfo, PeerRequest, PeerResponse, ReadIndex};
-use crate::replication::downstream::{UpstreamState, replication_service};
+use crate::replication::downstream::{SourceState, replication_service};
 use crate::replication::receiver_memory::ReceiverMemory;
 use crate::server::{Server, leader_probe};
 
@@ -163,12 +163,12 @@ impl PeerService {
     }
 
     /// Returns the status for agents that replicate from this one, or `None` if none may yet.
-    fn upstream_state(&self) -> Option<UpstreamState> {
+    fn source_state(&self) -> Option<SourceState> {
         match self.backend_slot.backend()? {
             Backend::Server(server) => {
-                Some(UpstreamState { status: server.upstream_status(), closed: None })
+                Some(SourceState { status: server.source_status(), closed: None })
             }
-            Backend::Relay(relay) => relay.edge.upstream_state(),
+            Backend::Relay(relay) => relay.edge.source_state(),
             _ => None,
         }
     }
@@ -233,9 +233,9 @@ pub fn services(
             Arc::new(move |caller, body: Bytes| request_authorizer.answer(caller, channel, &body));
         (channel, Service::Calls(answer))
     };
-    let upstream_state = move || follow.upstream_state();
+    let source_state = move || follow.source_state();
     let replication =
-        replication_service(replica.clone(), followers, receiver_memory, upstream_state);
+        replication_service(replica.clone(), followers, receiver_memory, source_state);
     let clients = peer_service.clone();
     let client_service: BareService =
         Arc::new(move |caller, stream| match clients.client_service.get() {

@@ -35,8 +35,8 @@ use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency, route_through};
 use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, LEADERLESS, SUBJECT};
-use crate::replication::downstream::{SERVERS_REPLACED, SOURCE_LOST, UpstreamState};
-use crate::replication::messages::UpstreamStatus;
+use crate::replication::downstream::{SERVERS_REPLACED, SOURCE_LOST, SourceState};
+use crate::replication::messages::SourceStatus;
 
 /// Timeout of a proposal: the upstream waits for a leader, and then for the log.
 const PROPOSE_TIMEOUT: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(6));
@@ -176,7 +176,7 @@ impl Edge {
     }
 
     /// Returns the status that this relay reports to its receivers.
-    pub fn upstream_state(&self) -> Option<UpstreamState> {
+    pub fn source_state(&self) -> Option<SourceState> {
         let (last, closed) = {
             let upstream = self.selector.upstream.borrow();
             let upstream = upstream.as_ref()?;
@@ -185,7 +185,7 @@ impl Edge {
         };
         let cluster_status = self.cluster_status();
         let path = last.path.iter().copied().chain([self.id()]).collect();
-        let status = UpstreamStatus {
+        let status = SourceStatus {
             id: self.id(),
             leader: cluster_status.leader,
             term: last.term,
@@ -194,7 +194,7 @@ impl Edge {
             applied: self.replica.snapshot().applied(),
             path,
         };
-        Some(UpstreamState { status, closed })
+        Some(SourceState { status, closed })
     }
 
     /// Returns once this agent has received a state.
@@ -217,7 +217,7 @@ impl Edge {
                 let since = if unreachable > LEADERLESS { since.max(unreachable) } else { since };
                 (last.status.clone(), since)
             }
-            None => (UpstreamStatus::default(), self.since.elapsed()),
+            None => (SourceStatus::default(), self.since.elapsed()),
         };
         let leader = status.leader.filter(|_| last_contact < LEADERLESS);
         ClusterStatus {

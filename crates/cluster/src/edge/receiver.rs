@@ -11,7 +11,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-use remora_lifecycle::{Backoff, Gate, Level, Repeats, TaskContext, rng};
+use remora_lifecycle::{Backoff, Gate, Level, Repeats, TaskContext, rng, subject};
 use remora_model::Role;
 use remora_replica::Writer;
 use remora_rpc::{ConnectionPool, PeerRejected, RpcChannel, StreamReceiver};
@@ -25,8 +25,8 @@ use crate::peer::status::{LEADERLESS, OTHER_CLUSTER, OUT_OF_MEMORY};
 use crate::replication::apply_stream::{StreamApplier, StreamError};
 use crate::replication::checksum::{ChecksumComparison, compute_checksums};
 use crate::replication::downstream::SERVERS_REPLACED;
-use crate::replication::messages::{FollowedHistory, UpstreamStatus};
-use crate::replication::upstream_selection::unsuitable;
+use crate::replication::messages::{FollowedHistory, SourceStatus};
+use crate::replication::source_selection::unsuitable;
 
 /// Backoff between replacements of an upstream that has lost the leader. The first ones must come
 /// within the TTL of a heartbeat. If no server has a leader, more of them only cause load.
@@ -37,13 +37,12 @@ const JITTER: Duration = Duration::from_millis(150);
 const OUTDATED: Duration = Duration::from_secs(60);
 /// Retry interval of an agent that cannot hold the state.
 const TOO_LARGE: Duration = Duration::from_secs(5);
-const SUBJECT: &str = "cluster/upstream";
 
 /// The upstream, and its last status.
 #[derive(Debug, Clone)]
-pub struct Upstream {
+pub struct CurrentSource {
     pub addr: SocketAddr,
-    pub status: UpstreamStatus,
+    pub status: SourceStatus,
     pub heard: Instant,
     /// The upstream was lost, and there is no other one yet.
     pub lost: bool,
@@ -53,7 +52,7 @@ pub struct Upstream {
     pub losses: u64,
 }
 
-impl Upstream {
+impl CurrentSource {
     /// Returns whether the upstream is a relay, and not a server.
     pub fn is_relay(&self) -> bool {
         !self.status.path.is_empty()
@@ -94,7 +93,7 @@ pub struct ReplicationReceiver {
     me: Arc<LocalNode>,
     pool: ConnectionPool,
     applier: StreamApplier,
-    upstream: watch::Sender<Option<Upstream>>,
+    upstream: watch::Sender<Option<CurrentSource>>,
     pub selector: Arc<Selector>,
     /// The next source, if the selector has already found that it works.
     successor: Option<SocketAddr>,
@@ -224,11 +223,11 @@ impl ReplicationReceiver {
         });
         if let Some(why) = self.me.outdated() {
             tracing::error!(%why, "replication stopped");
-            self.context.status_board.set(SUBJECT, Level::Failed, why);
+            self.context.status_board.set(subject::SOURCE, Level::Failed, why);
             sleep(OUTDATED).await;
             return;
         }
-        self.context.status_board.set(SUBJECT, Level::Warning, why);
+        self.context.status_board.set(subject::SOURCE, Level::Warning, why);
         if self.context.status_board.contains(OUT_OF_MEMORY) {
             sleep(TOO_LARGE).await;
         } else if followed {
@@ -238,7 +237,7 @@ impl ReplicationReceiver {
 
     /// Returns whether an agent without a state should spare the leader its snapshot. One that has
     /// a state leaves only for a source that is known to work.
-    async fn should_leave_leader(&mut self, status: &UpstreamStatus) -> bool {
+    async fn should_leave_leader(&mut self, status: &SourceStatus) -> bool {
         if self.left_leader
             || status.leader != Some(status.id)
             || self.applier.state().is_bootstrapped()
@@ -382,7 +381,8 @@ impl ReplicationReceiver {
             self.switch_backoff.reset();
         }
         let losses = self.upstream.borrow().as_ref().map_or(0, |last| last.losses);
-        let upstream = Upstream { addr, status, heard, lost: false, is_replaced: false, losses };
+        let upstream =
+            CurrentSource { addr, status, heard, lost: false, is_replaced: false, losses };
         self.upstream.send_replace(Some(upstream));
         if lost && heard >= self.next_switch {
             self.next_switch = heard + self.switch_backoff.next_delay();
@@ -397,12 +397,12 @@ impl ReplicationReceiver {
         }
         if synced {
             self.context.readiness_gates.open(Gate::Synced);
-            self.context.status_board.clear(SUBJECT);
+            self.context.status_board.clear(subject::SOURCE);
             self.context.status_board.clear(OTHER_CLUSTER);
             self.context.status_board.clear(OUT_OF_MEMORY);
         } else if !state.is_bootstrapped() {
             let text = format!("waiting for the first snapshot from {addr}");
-            self.context.status_board.set(SUBJECT, Level::Warning, text);
+            self.context.status_board.set(subject::SOURCE, Level::Warning, text);
         }
         Ok(synced)
     }

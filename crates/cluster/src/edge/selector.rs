@@ -24,17 +24,17 @@ use remora_replica::Replica;
 use remora_rpc::ConnectionPool;
 
 use super::local_node::LocalNode;
-use super::receiver::Upstream;
+use super::receiver::CurrentSource;
 use crate::peer::calls::RequestError;
 use crate::peer::delivery::Recipient;
-use crate::replication::upstream_selection::{Rank, UpstreamCandidate, order, rank};
+use crate::replication::source_selection::{Rank, SourceCandidate, order, rank};
 use failures::Failures;
 
 pub struct Selector {
     me: Arc<LocalNode>,
     replica: Replica,
     /// The source, or the last one if it was lost. `None` until there was one.
-    pub upstream: watch::Receiver<Option<Upstream>>,
+    pub upstream: watch::Receiver<Option<CurrentSource>>,
     failures: Mutex<Failures>,
     suspicion: watch::Sender<Option<Suspicion>>,
     server_offset: usize,
@@ -54,7 +54,7 @@ impl Selector {
     pub fn new(
         me: Arc<LocalNode>,
         replica: Replica,
-        upstream: watch::Receiver<Option<Upstream>>,
+        upstream: watch::Receiver<Option<CurrentSource>>,
     ) -> Selector {
         Selector {
             me,
@@ -77,7 +77,11 @@ impl Selector {
         self.choose_behind(self.upstream.borrow().as_ref(), recipient)
     }
 
-    fn choose_behind(&self, source: Option<&Upstream>, recipient: Recipient) -> Option<SocketAddr> {
+    fn choose_behind(
+        &self,
+        source: Option<&CurrentSource>,
+        recipient: Recipient,
+    ) -> Option<SocketAddr> {
         let source = source.filter(|source| !source.lost)?;
         let passes_relay = source.is_relay()
             && match recipient {
@@ -107,7 +111,7 @@ impl Selector {
     ) {
         let mut upstream = self.upstream.clone();
         let is_met =
-            |now: &Option<Upstream>| condition(self.choose_behind(now.as_ref(), recipient));
+            |now: &Option<CurrentSource>| condition(self.choose_behind(now.as_ref(), recipient));
         let _ = upstream.wait_for(is_met).await;
     }
 
@@ -116,7 +120,7 @@ impl Selector {
     }
 
     /// Returns the members that this agent may replicate from.
-    pub fn member_sources(&self) -> Vec<UpstreamCandidate> {
+    pub fn member_sources(&self) -> Vec<SourceCandidate> {
         let (me, state) = (self.me.id(), self.replica.snapshot());
         let leader = self.upstream.borrow().as_ref().and_then(|upstream| upstream.status.leader);
         let feeds = |member: &Member| match member.role {
@@ -137,7 +141,7 @@ impl Selector {
         &self,
         pool: &ConnectionPool,
         join: &[String],
-    ) -> Vec<UpstreamCandidate> {
+    ) -> Vec<SourceCandidate> {
         let mut candidates = Vec::new();
         for name in join {
             let addrs = pool.resolve(name).await.unwrap_or_default();
@@ -146,8 +150,8 @@ impl Selector {
         candidates
     }
 
-    fn candidate(&self, addr: SocketAddr, rank: Rank) -> UpstreamCandidate {
-        UpstreamCandidate { addr, rank, failed: self.failures.lock().has_failed_as_source(addr) }
+    fn candidate(&self, addr: SocketAddr, rank: Rank) -> SourceCandidate {
+        SourceCandidate { addr, rank, failed: self.failures.lock().has_failed_as_source(addr) }
     }
 
     /// Returns the agent from which to replicate next: a member, or else one of `cluster.join`.

@@ -8,8 +8,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;
+use crate::peer::status::ClusterStatus;
 
 const SYNC_INTERVAL: Duration = Duration::from_millis(50);
+const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
@@ -24,6 +26,13 @@ impl Cluster {
     /// that finds it, so time for which the agent was suspended before that check is not included.
     pub async fn until_leaderless(&self, duration: Duration) {
         until_lost(duration, || self.cluster_status().leader.is_some()).await;
+    }
+
+    /// Returns once the status meets the condition.
+    pub async fn until_status(&self, mut condition: impl FnMut(ClusterStatus) -> bool) {
+        while !condition(self.cluster_status()) {
+            sleep(STATUS_INTERVAL).await;
+        }
     }
 
     /// Returns false once this agent has joined as an edge or a relay.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use remora_lifecycle::{Level, StatusBoard, TaskContext};
+use remora_lifecycle::{Level, StatusBoard, TaskContext, subject};
 use remora_model::{Member, NodeId, Role};
 use remora_state::{LivenessRows, State};
 
@@ -19,9 +19,6 @@ use crate::server::liveness::silent_among;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of names in one log line. The rest are only counted.
 const NAMES: usize = 8;
-
-const LEADER: &str = "cluster/leader";
-const MEMBERS: &str = "cluster/members";
 
 /// The cluster as this agent sees it at one moment.
 #[derive(Debug, Clone, Default)]
@@ -316,14 +313,14 @@ fn show(view: &ClusterView, status_board: &StatusBoard) {
     match (&view.leader, view.outage) {
         (None, Outage::QuorumLost { answer, voters }) => {
             let text = format!("{answer} of {voters} voters alive: {NO_QUORUM}");
-            status_board.set(LEADER, Level::Failed, text);
+            status_board.set(subject::LEADER, Level::Failed, text);
         }
-        _ => status_board.clear(LEADER),
+        _ => status_board.clear(subject::LEADER),
     }
     let silent = view.servers.iter().filter(|(_, seen)| seen.silent.is_some());
     let silent: Vec<String> = silent.map(|(id, seen)| named(*id, &seen.name)).collect();
     let problem = (!silent.is_empty()).then(|| format!("unreachable servers: {}", list(&silent)));
-    status_board.warn_or_clear(MEMBERS, problem);
+    status_board.warn_or_clear(subject::MEMBERS, problem);
 }
 
 #[cfg(test)]

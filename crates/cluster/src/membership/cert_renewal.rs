@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::sleep;
 
-use remora_lifecycle::{Backoff, Level, Repeats, TaskContext, rng, run_blocking};
+use remora_lifecycle::{Backoff, Level, Repeats, TaskContext, rng, run_blocking, subject};
 use remora_replica::Replica;
 use remora_rpc::{ConnectionPool, PeerTls};
 use remora_state::Topic;
@@ -15,7 +15,6 @@ use remora_telemetry::Metrics;
 use super::credentials::AgentCredentials;
 use super::join_client::{JoinRejection, ask_servers, request_renewal};
 
-const SUBJECT: &str = "cluster/certificate";
 const STORE_SUBJECT: &str = "cluster/certificate/file";
 /// Interval at which the clock is checked, because it may jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -75,7 +74,7 @@ impl CertRenewal {
                     }
                 }
             }
-            self.report(SUBJECT, problem, &mut repeats);
+            self.report(subject::CERTIFICATE, problem, &mut repeats);
             let unstored = self.flush().await;
             self.report(STORE_SUBJECT, unstored, &mut repeats);
             left.set(seconds_left(self.agent_credentials.ends(), self.agent_credentials.now()));

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard};
+use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard, subject};
 use remora_raft::OpenError;
 use remora_rpc::ConnectionPool;
 
@@ -39,7 +39,7 @@ pub async fn wait_for_quorum(
         if repeats.is_new(&why) {
             tracing::error!("{why}");
         }
-        status_board.set("cluster", Level::Failed, why);
+        status_board.set(subject::CLUSTER, Level::Failed, why);
         tokio::time::sleep(pauses.next_delay()).await;
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard, TaskContext};
+use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard, TaskContext, subject};
 use remora_model::{ClusterTime, NodeId};
 use remora_replica::Replica;
 use remora_state::names::SeenClaims;
@@ -13,8 +13,6 @@ use remora_state::{State, Topic};
 
 use crate::peer::messages::denial::OWN_NAME;
 
-/// The entry of the refused agent. `/readyz` and `remora status` look for it.
-const OWN_SUBJECT: &str = "cluster/name";
 const SERVER_SUBJECT: &str = "cluster/duplicates";
 /// Longest delay between the attempts of a refused agent. Each attempt is a log entry.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
@@ -47,14 +45,14 @@ impl NameConflict {
         if self.repeats.is_new(why) {
             tracing::error!(why, "name conflict: this agent waits until its name is free");
         }
-        self.status_board.set(OWN_SUBJECT, Level::Failed, why);
+        self.status_board.set(subject::NAME_CONFLICT, Level::Failed, why);
         self.is_reported = true;
         self.backoff.next_delay()
     }
 
     pub fn clear(&mut self) {
         if std::mem::take(&mut self.is_reported) {
-            self.status_board.clear(OWN_SUBJECT);
+            self.status_board.clear(subject::NAME_CONFLICT);
             self.backoff.reset();
         }
     }

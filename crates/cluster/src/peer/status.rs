@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use remora_model::{NodeId, Role};
 
 /// Entry of the cluster on the status board.
-pub const SUBJECT: &str = "cluster";
+pub const SUBJECT: &str = remora_lifecycle::subject::CLUSTER;
 /// Entry of an edge or relay that finds another cluster in the place of its own.
 pub const OTHER_CLUSTER: &str = "cluster/replaced";
 /// Entry of an agent that cannot hold the state.

@@ -15,8 +15,7 @@ use remora_state::{
 use super::checksum::ChecksumComparison;
 use super::heartbeat_interval;
 use super::messages::{
-    BadFrame, FollowedHistory, ReplicationFrame, ReplicationRequest, STATE_TOO_LARGE,
-    UpstreamStatus,
+    BadFrame, FollowedHistory, ReplicationFrame, ReplicationRequest, STATE_TOO_LARGE, SourceStatus,
 };
 
 /// Why a replication stream cannot continue.
@@ -153,7 +152,7 @@ impl StreamApplier {
     }
 
     /// Applies one frame, and returns its status if it is a heartbeat. An error ends the stream.
-    pub fn take(&mut self, frame: Bytes) -> Result<Option<UpstreamStatus>, StreamError> {
+    pub fn take(&mut self, frame: Bytes) -> Result<Option<SourceStatus>, StreamError> {
         let mut taken = self.take_frame(frame);
         if taken.is_ok() && self.comparison.differs() {
             taken = Err(StreamError::Differs);
@@ -168,7 +167,7 @@ impl StreamApplier {
         taken
     }
 
-    fn take_frame(&mut self, frame: Bytes) -> Result<Option<UpstreamStatus>, StreamError> {
+    fn take_frame(&mut self, frame: Bytes) -> Result<Option<SourceStatus>, StreamError> {
         match ReplicationFrame::decode(frame)? {
             ReplicationFrame::Heartbeat(status) => return Ok(Some(status)),
             ReplicationFrame::HeartbeatInterval(interval) => {

@@ -16,12 +16,12 @@ use remora_rpc::{PeerCaller, StreamSender, Streamer};
 
 use super::heartbeat_interval;
 use super::messages::{
-    FollowedHistory, ReplicationFrame, ReplicationRequest, STATE_TOO_LARGE, UpstreamStatus,
+    FollowedHistory, ReplicationFrame, ReplicationRequest, STATE_TOO_LARGE, SourceStatus,
 };
 use super::receiver_memory::ReceiverMemory;
 use super::sender::ReplicationSender;
 use super::snapshot_cache::SnapshotCache;
-use super::upstream_selection::too_deep;
+use super::source_selection::too_deep;
 use super::view_sender::{ViewLimiter, ViewSender};
 use crate::peer::status::LEADERLESS;
 
@@ -34,8 +34,8 @@ pub const SOURCE_LOST: &str = "this relay has lost its own source";
 pub const SERVERS_REPLACED: &str = "this relay's servers were replaced by a different cluster";
 
 /// Current status of this agent, as reported to its receivers.
-pub struct UpstreamState {
-    pub status: UpstreamStatus,
+pub struct SourceState {
+    pub status: SourceStatus,
     /// Why this agent accepts no new receivers: it is a relay without an upstream.
     pub closed: Option<&'static str>,
 }
@@ -47,26 +47,26 @@ pub(super) struct Source {
     pub view_limiter: ViewLimiter,
     pub receiver_memory: ReceiverMemory,
     followers: Gauge,
-    upstream_state: Box<dyn Fn() -> Option<UpstreamState> + Send + Sync>,
+    source_state: Box<dyn Fn() -> Option<SourceState> + Send + Sync>,
 }
 
-/// Returns the service that replicates from `replica`. `upstream_state` returns the current status
+/// Returns the service that replicates from `replica`. `source_state` returns the current status
 /// of this agent, or `None` if it has not joined a cluster.
 pub fn replication_service(
     replica: Replica,
     followers: Gauge,
     receiver_memory: ReceiverMemory,
-    upstream_state: impl Fn() -> Option<UpstreamState> + Send + Sync + 'static,
+    source_state: impl Fn() -> Option<SourceState> + Send + Sync + 'static,
 ) -> Streamer {
     let (snapshots, view_limiter) = Default::default();
-    let upstream_state = Box::new(upstream_state);
+    let source_state = Box::new(source_state);
     let source = Arc::new(Source {
         replica,
         snapshots,
         view_limiter,
         receiver_memory,
         followers,
-        upstream_state,
+        source_state,
     });
     Arc::new(move |caller: PeerCaller, body: Bytes, stream: StreamSender| {
         let source = source.clone();
@@ -130,7 +130,7 @@ impl<'a> Downstream<'a> {
         let replica = &self.source.replica;
         // Without a leader, this agent learns of nothing.
         let has_leader =
-            (self.source.upstream_state)().is_some_and(|it| it.status.last_contact <= LEADERLESS);
+            (self.source.source_state)().is_some_and(|it| it.status.last_contact <= LEADERLESS);
         let wait = if has_leader { ADMISSION_TIMEOUT } else { Duration::ZERO };
         let admitted = timeout(wait, admission_of(replica, receiver));
         let is_admitted = self.wait_for(admitted).await?.is_ok();
@@ -164,10 +164,10 @@ impl<'a> Downstream<'a> {
         if !self.source.receiver_memory.check(&self.source.replica.snapshot(), receiver, request) {
             return Some(STATE_TOO_LARGE.to_owned());
         }
-        match (self.source.upstream_state)() {
+        match (self.source.source_state)() {
             None => Some("this agent has not joined a cluster".to_owned()),
-            Some(UpstreamState { closed: Some(why), .. }) => Some(why.to_owned()),
-            Some(UpstreamState { status, .. }) => too_deep(request.relay, &status.path),
+            Some(SourceState { closed: Some(why), .. }) => Some(why.to_owned()),
+            Some(SourceState { status, .. }) => too_deep(request.relay, &status.path),
         }
     }
 
@@ -180,8 +180,8 @@ impl<'a> Downstream<'a> {
     }
 
     pub fn heartbeat(&self) -> io::Result<ReplicationFrame> {
-        let upstream_state = (self.source.upstream_state)().ok_or(io::ErrorKind::NotConnected)?;
-        Ok(ReplicationFrame::Heartbeat(upstream_state.status))
+        let source_state = (self.source.source_state)().ok_or(io::ErrorKind::NotConnected)?;
+        Ok(ReplicationFrame::Heartbeat(source_state.status))
     }
 
     pub async fn send_heartbeat(&mut self) -> io::Result<()> {

@@ -84,7 +84,7 @@ impl FollowedHistory {
 
 /// Status of an upstream, sent with each heartbeat. An upstream that is silent counts as failed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UpstreamStatus {
+pub struct SourceStatus {
     pub id: NodeId,
     pub leader: Option<NodeId>,
     pub term: u64,
@@ -97,9 +97,9 @@ pub struct UpstreamStatus {
     pub path: Vec<NodeId>,
 }
 
-impl UpstreamStatus {
+impl SourceStatus {
     /// Returns the status in a frame, if it is a heartbeat.
-    pub fn of_heartbeat(frame: Bytes) -> Option<UpstreamStatus> {
+    pub fn of_heartbeat(frame: Bytes) -> Option<SourceStatus> {
         match ReplicationFrame::decode(frame) {
             Ok(ReplicationFrame::Heartbeat(status)) => Some(status),
             _ => None,
@@ -118,7 +118,7 @@ pub(super) enum ReplicationFrame {
     Chunk(Bytes),
     /// Encoded changes, oldest first.
     Changes(Vec<Bytes>),
-    Heartbeat(UpstreamStatus),
+    Heartbeat(SourceStatus),
     /// The upstream is behind the receiver, whose state must not go back.
     Behind(Applied),
     /// The upstream accepts no receiver now, for this reason.

@@ -189,8 +189,8 @@ mod tests {
 
     use super::*;
     use crate::Cluster;
-    use crate::replication::downstream::{UpstreamState, replication_service};
-    use crate::replication::messages::UpstreamStatus;
+    use crate::replication::downstream::{SourceState, replication_service};
+    use crate::replication::messages::SourceStatus;
     use crate::replication::tests::read_frame;
 
     fn put(value: Vec<u8>) -> Command {
@@ -210,16 +210,11 @@ mod tests {
 
     /// Opens a stream, as the last of `receivers`.
     fn connect(cluster: &Cluster, receivers: i64, relay: bool) -> DuplexStream {
-        let upstream_state =
-            || Some(UpstreamState { status: UpstreamStatus::default(), closed: None });
+        let source_state = || Some(SourceState { status: SourceStatus::default(), closed: None });
         let others = Gauge::default();
         others.set(receivers - 1);
-        let serve = replication_service(
-            cluster.replica.clone(),
-            others,
-            Default::default(),
-            upstream_state,
-        );
+        let serve =
+            replication_service(cluster.replica.clone(), others, Default::default(), source_state);
         let (stream, theirs) = duplex(1 << 10);
         let request = ReplicationRequest { relay, ..ReplicationRequest::default() };
         let ask = postcard::to_stdvec(&request).unwrap().into();

@@ -19,19 +19,15 @@ use remora_state::{
 
 use super::apply_stream::{StreamApplier, StreamError};
 use super::checksum::ChecksumComparison;
-use super::downstream::{UpstreamState, replication_service};
-use super::messages::{FollowedHistory, ReplicationFrame, ReplicationRequest, UpstreamStatus};
-use super::upstream_selection::{Rank, UpstreamCandidate, order, rank, unsuitable};
+use super::downstream::{SourceState, replication_service};
+use super::messages::{FollowedHistory, ReplicationFrame, ReplicationRequest, SourceStatus};
+use super::source_selection::{Rank, SourceCandidate, order, rank, unsuitable};
 
 #[test]
 fn frames_round_trip_and_garbage_is_an_error() {
     let changes = vec![Bytes::from_static(b"one"), Bytes::new(), Bytes::from_static(b"three")];
-    let status = UpstreamStatus {
-        id: NodeId(3),
-        term: 4,
-        voters: vec![NodeId(1)],
-        ..UpstreamStatus::default()
-    };
+    let status =
+        SourceStatus { id: NodeId(3), term: 4, voters: vec![NodeId(1)], ..SourceStatus::default() };
     let frames = [
         ReplicationFrame::Snapshot(17),
         ReplicationFrame::Chunk(Bytes::from_static(b"chunk")),
@@ -61,7 +57,7 @@ fn frames_round_trip_and_garbage_is_an_error() {
 #[test]
 fn receivers_spread_over_the_best_upstreams_and_failed_ones_come_last() {
     let addr = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    let candidate = |port, rank, failed| UpstreamCandidate { addr: addr(port), rank, failed };
+    let candidate = |port, rank, failed| SourceCandidate { addr: addr(port), rank, failed };
     let all = vec![
         candidate(1, Rank::Third, false),
         candidate(2, Rank::First, false),
@@ -355,12 +351,12 @@ fn view_stream(role: Role, receivers: &Gauge) -> (Source, DuplexStream) {
     source.changed(Change::Member(id, Some(member)));
     source.changed(Change::MemberPolicies(id, Some([AclId(9)].into())));
     source.writer.publish();
-    let upstream_state = || Some(UpstreamState { status: UpstreamStatus::default(), closed: None });
+    let source_state = || Some(SourceState { status: SourceStatus::default(), closed: None });
     let serve = replication_service(
         source.writer.replica(),
         receivers.clone(),
         Default::default(),
-        upstream_state,
+        source_state,
     );
     let (peer, addr) = (Some(Peer { id, role }), ([127, 0, 0, 1], 1).into());
     let (request, (stream, theirs)) = (follow(0, 0, Applied::default()).encode(), duplex(1 << 10));

@@ -45,7 +45,7 @@ use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency, route_through};
 use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, LEADERLESS, RaftRole};
 use crate::peer::{calls, raft_transport};
-use crate::replication::messages::UpstreamStatus;
+use crate::replication::messages::SourceStatus;
 use crate::replication::propagation::is_sent;
 
 /// Timeout of a proposal that was forwarded to the leader. It is longer than the leader's own
@@ -530,9 +530,9 @@ impl Server {
     }
 
     /// Returns the status that edges and relays receive several times a second.
-    pub fn upstream_status(&self) -> UpstreamStatus {
+    pub fn source_status(&self) -> SourceStatus {
         let cluster_status = self.cluster_status();
-        UpstreamStatus {
+        SourceStatus {
             id: cluster_status.id,
             leader: cluster_status.leader,
             term: cluster_status.term,

@@ -7,14 +7,12 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use remora_lifecycle::{Level, StatusBoard};
+use remora_lifecycle::{Level, StatusBoard, subject};
 use remora_model::NodeId;
 
 use super::Server;
 use crate::membership::credentials::AgentCredentials;
 
-/// Readiness fails while the status board has this subject.
-const SUBJECT: &str = "cluster/removed";
 const SUSPECTED: &str = "another server reports that this one was removed, so its data may be \
                          outdated: if so, empty its data directory, and it joins as a new server";
 /// Interval at which a server that has just started checks whether it has a leader.
@@ -35,11 +33,11 @@ pub async fn until_removed(
             return;
         }
         if reporters > 0 {
-            status_board.set(SUBJECT, Level::Failed, SUSPECTED);
+            status_board.set(subject::REMOVED, Level::Failed, SUSPECTED);
         }
         let _ = timeout(LEADER_INTERVAL, reports.changed()).await;
     }
-    status_board.clear(SUBJECT);
+    status_board.clear(subject::REMOVED);
     loop {
         let by = reports.borrow_and_update().clone();
         let voters = server.raft.status().voters.clone();

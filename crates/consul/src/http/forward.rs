@@ -7,7 +7,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use tokio::time::Instant;
 
-use remora_forward::{ForwardedBody, Forwarder, Lifetime};
+use remora_forward::{ForwardError, ForwardedBody, Forwarder, Lifetime};
 use remora_http::Streamed;
 use remora_state::is_near_agent;
 
@@ -69,7 +69,7 @@ impl ForwardedRequest {
         if self.method == Method::GET {
             return Ok(self.finish(self.forwarder.read(|| self.build(), self.lifetime()).await?));
         }
-        self.write(self.read_body(body).await?).await
+        Ok(self.write(self.read_body(body).await?).await?)
     }
 
     pub async fn read_body(&self, body: Body) -> Result<ForwardedBody> {
@@ -77,7 +77,7 @@ impl ForwardedRequest {
     }
 
     /// Sends the request to a server, where it runs at most once.
-    pub async fn write(&self, body: ForwardedBody) -> Result<Response<Body>> {
+    pub async fn write(&self, body: ForwardedBody) -> Result<Response<Body>, ForwardError> {
         Ok(self.finish(self.forwarder.send(|| body.attach(self.build()), Lifetime::Short).await?))
     }
 

@@ -5,6 +5,8 @@
 //! before a handler sees it. So an invalid authority is overwritten in place before hyper reads it.
 //! The header block keeps its length, and hyper's dynamic table always has the entries that the
 //! client refers to.
+//!
+//! See <https://github.com/hyperium/h2/issues/442> and <https://github.com/hyperium/h2/issues/525>.
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use remora_lifecycle::{Level, Shutdown, StatusBoard};
+use remora_lifecycle::{Level, Shutdown, StatusBoard, Subject};
 use remora_model::{Endpoint, Folded, Health, Locality};
 use remora_replica::Watch;
 use remora_state::{NotHeld, State, Topic, Unavailable};
@@ -212,12 +212,11 @@ fn distance(own: Option<Locality<'_>>, other: Option<Locality<'_>>) -> Distance 
 
 /// Returns the key of an upstream on the status board.
 pub(crate) fn subject(label: &str) -> String {
-    format!("proxy/{label}")
+    Subject::Upstream(label).to_string()
 }
 
-/// It has the listener, because upstreams with other fallbacks share the label.
 pub(crate) fn denied_fallback_subject(upstream: &Upstream) -> String {
-    format!("{} at {}", subject(&upstream.label), upstream.config.listen)
+    Subject::DeniedFallback(&upstream.label, &upstream.config.listen.to_string()).to_string()
 }
 
 fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard) {

@@ -7,7 +7,7 @@ use http::StatusCode;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{sleep, timeout};
 
-use remora_client::Client;
+use remora_client::{Client, Reason};
 use remora_etcd_proto::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest};
 
 use super::runner::MARGIN;
@@ -64,7 +64,7 @@ impl<'a> Lease<'a> {
         response: remora_client::Result<LeaseGrantResponse>,
     ) -> remora_client::Result<Option<Lease<'a>>> {
         let LeaseGrantResponse { id, ttl, .. } = match response {
-            Err(error) if error.message().contains("lease already exists") => return Ok(None),
+            Err(error) if error.has_reason(Reason::LeaseExists) => return Ok(None),
             response => response?,
         };
         // Every field of etcd's messages has a default, so any JSON object decodes as a grant.

@@ -15,12 +15,12 @@ use remora_rpc::{ConnectionPool, RpcChannel};
 use remora_state::HeldKeys;
 
 use super::Selector;
-use crate::edge::receiver::Upstream;
+use crate::edge::receiver::CurrentSource;
 use crate::peer::calls::{self, RequestError};
 use crate::peer::delivery::Recipient;
 use crate::peer::status::LEADERLESS;
-use crate::replication::messages::{ReplicationRequest, UpstreamStatus};
-use crate::replication::upstream_selection::{order, unsuitable};
+use crate::replication::messages::{ReplicationRequest, SourceStatus};
+use crate::replication::source_selection::{order, unsuitable};
 
 /// The time by which each candidate for the source is tried later than the one before it.
 const HEAD_START: Duration = Duration::from_millis(200);
@@ -62,7 +62,7 @@ impl Selector {
         pool: &ConnectionPool,
         addr: SocketAddr,
     ) -> SocketAddr {
-        let leads = |now: &Option<Upstream>| {
+        let leads = |now: &Option<CurrentSource>| {
             let status =
                 now.as_ref().filter(|now| now.addr == addr && !now.lost).map(|now| &now.status);
             status.is_some_and(|status| status.leader == Some(status.id))
@@ -113,7 +113,7 @@ impl Selector {
             ReplicationRequest::after(&self.replica.snapshot(), self.me.role == Role::Relay);
         let opened = pool.open_stream(addr, RpcChannel::Replication, request.encode()).await;
         let frame = opened.map_err(drop)?.next_within(LEADERLESS).await.map_err(drop)?;
-        let status = frame.and_then(UpstreamStatus::of_heartbeat).ok_or(())?;
+        let status = frame.and_then(SourceStatus::of_heartbeat).ok_or(())?;
         let is_suitable = unsuitable(self.me.id(), self.me.role, &status.path).is_none();
         if is_suitable && status.last_contact <= LEADERLESS { Ok(addr) } else { Err(()) }
     }

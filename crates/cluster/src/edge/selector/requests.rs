@@ -12,7 +12,7 @@ use remora_model::{CallError, limits};
 use remora_rpc::ConnectionPool;
 
 use super::Selector;
-use crate::edge::receiver::Upstream;
+use crate::edge::receiver::CurrentSource;
 use crate::peer::calls::{Call, RequestError};
 use crate::peer::delivery::{Delivery, Recipient, Repetition};
 use crate::peer::retry::{DEPOSED_LEADER_GRACE, LAST_TRY, pause, pauses};
@@ -75,7 +75,7 @@ impl Selector {
     /// stops, because it finishes the requests that it forwards.
     async fn until_abandoned(&self, delivery: Delivery, addr: SocketAddr, before: Option<u64>) {
         let Delivery(recipient, repetition) = delivery;
-        let is_abandoned = |now: &Option<Upstream>| match repetition {
+        let is_abandoned = |now: &Option<CurrentSource>| match repetition {
             Repetition::Safe => self.choose_behind(now.as_ref(), recipient) != Some(addr),
             Repetition::Costly => false,
             Repetition::Unsafe => losses(now) != before,
@@ -153,7 +153,7 @@ impl Selector {
     pub fn source_changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let (before, mut upstream) = (self.choose(Recipient::Source), self.upstream.clone());
         async move {
-            let is_other = |now: &Option<Upstream>| {
+            let is_other = |now: &Option<CurrentSource>| {
                 now.as_ref().is_some_and(|now| !now.lost && Some(now.addr) != before)
             };
             if upstream.wait_for(is_other).await.is_err() {
@@ -163,6 +163,6 @@ impl Selector {
     }
 }
 
-fn losses(upstream: &Option<Upstream>) -> Option<u64> {
+fn losses(upstream: &Option<CurrentSource>) -> Option<u64> {
     upstream.as_ref().map(|upstream| upstream.losses)
 }

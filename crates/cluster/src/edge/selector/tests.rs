@@ -9,7 +9,7 @@ use remora_state::{Change, Changes, LEVEL, SnapshotScope};
 
 use super::*;
 use crate::peer::delivery::{Delivery, Repetition};
-use crate::replication::messages::UpstreamStatus;
+use crate::replication::messages::SourceStatus;
 
 const RELAY: u16 = 9;
 
@@ -17,15 +17,15 @@ fn addr(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-fn source(port: u16) -> Upstream {
+fn source(port: u16) -> CurrentSource {
     let path = if port == RELAY { vec![NodeId(RELAY.into())] } else { Vec::new() };
-    let status = UpstreamStatus { path, ..UpstreamStatus::default() };
+    let status = SourceStatus { path, ..SourceStatus::default() };
     let heard = Instant::now();
-    Upstream { addr: addr(port), status, heard, lost: false, is_replaced: false, losses: 0 }
+    CurrentSource { addr: addr(port), status, heard, lost: false, is_replaced: false, losses: 0 }
 }
 
 /// Returns the selector of an agent that may have policies. The servers have the ports 1 to 3.
-fn selector(source_port: u16) -> (Selector, watch::Sender<Option<Upstream>>) {
+fn selector(source_port: u16) -> (Selector, watch::Sender<Option<CurrentSource>>) {
     let (mut writer, replica) = remora_replica::new(SnapshotScope::Shared);
     let server = |port: u16| {
         let member = Member {
@@ -110,7 +110,7 @@ async fn an_attempt_is_abandoned_only_if_that_costs_nothing_or_its_source_is_los
     ] {
         let (selector, sender) = selector(1);
         let switch = |_| {
-            sender.send_replace(Some(Upstream { losses: is_lost.into(), ..source(2) }));
+            sender.send_replace(Some(CurrentSource { losses: is_lost.into(), ..source(2) }));
             pending::<Result<(), RequestError>>()
         };
         let attempt = selector.attempt(Delivery(Recipient::Source, repetition), switch);

@@ -4,7 +4,7 @@ use anyhow::Result;
 use http::StatusCode;
 use serde_json::Value;
 
-use remora_client::Error;
+use remora_client::{Error, Reason};
 use remora_model::limits;
 
 use super::super::target::Target;
@@ -32,21 +32,21 @@ pub(super) async fn apply(target: &Target<'_>, writes: &[Write]) -> Result<Vec<F
     let mut failures = Vec::new();
     while let Some(part) = pending.pop() {
         let ops: Vec<&Value> = part.iter().flat_map(|write| &write.ops).collect();
-        let error = if serde_json::to_vec(&ops)?.len() > target.settings.max_txn {
-            "it exceeds `limits.txn`".to_owned()
+        let refusal = if serde_json::to_vec(&ops)?.len() > target.settings.max_txn {
+            Some("it exceeds `limits.txn`".to_owned())
         } else {
             match target.api.transact(&ops).await {
                 Ok(()) => continue,
+                Err(error) if error.has_reason(Reason::StaleRow) => None,
                 Err(Error::Rejected {
                     status: StatusCode::CONFLICT | StatusCode::PAYLOAD_TOO_LARGE,
                     message,
                     ..
-                }) => message,
+                }) => Some(message),
                 Err(error) => return Err(error.into()),
             }
         };
         if let [write] = part {
-            let refusal = (!error.ends_with("index is stale")).then_some(error);
             failures.push(Failure { name: write.name.clone(), refusal });
         } else {
             let (first, second) = part.split_at(part.len() / 2);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use remora_client::{Client, Result};
+use remora_client::{Client, Reason, Result};
 use remora_model::{CheckDef, CheckKind, Health, ServiceDef};
 
 use super::super::target::Target;
@@ -61,7 +61,7 @@ impl Progress {
     async fn report(&self, api: &Client) -> Result {
         let (initial, output) = self.verdict();
         match api.update_check(SERVICE, initial, &output).await {
-            Err(error) if error.to_string().contains("Unknown check ID") => {}
+            Err(error) if error.has_reason(Reason::UnknownCheck) => {}
             updated => return updated,
         }
         // An earlier run may have used another agent.

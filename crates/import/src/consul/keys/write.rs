@@ -7,7 +7,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use remora_client::{Error, fits_in_url};
+use remora_client::{Error, Reason, fits_in_url};
 use remora_model::limits;
 use remora_text::units::{Unit, human_bytes};
 
@@ -99,9 +99,7 @@ async fn write(
                 pending.extend([second, first]);
             }
             ([change], Ok(false), _) => contended.push(change.key.clone()),
-            ([change], Err(error), Some(StatusCode::CONFLICT))
-                if error.message().contains("stale") =>
-            {
+            ([change], Err(error), _) if error.has_reason(Reason::StaleKey) => {
                 contended.push(change.key.clone());
             }
             (_, written, _) => drop(written?),

@@ -28,7 +28,7 @@ pub fn rank(mine: Role, theirs: Role, leads: bool) -> Rank {
 
 /// An agent that may become the upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UpstreamCandidate {
+pub struct SourceCandidate {
     pub addr: SocketAddr,
     pub rank: Rank,
     /// True if the last attempt to connect failed, or the last stream broke.
@@ -37,7 +37,7 @@ pub struct UpstreamCandidate {
 
 /// Sorts the candidates. Those that failed come last. `random` selects among equals, so that the
 /// receivers of a failed upstream spread over the others.
-pub fn order(mut all: Vec<UpstreamCandidate>, random: u64) -> Vec<SocketAddr> {
+pub fn order(mut all: Vec<SourceCandidate>, random: u64) -> Vec<SocketAddr> {
     all.sort_by_key(|candidate| (candidate.addr, candidate.rank));
     all.dedup_by_key(|candidate| candidate.addr);
     all.sort_by_key(|candidate| (candidate.failed, candidate.rank));

@@ -15,8 +15,9 @@ use remora_kubernetes::{
 };
 use remora_lifecycle::{Gate, Level, TaskContext};
 use remora_model::{CheckDef, CheckKind, Folded, limits};
-use remora_registration::{Registration, RegistrationError, SERVERS};
 use remora_state::State;
+
+use crate::{Registration, RegistrationError, SERVERS};
 
 const SUBJECT: &str = "kubernetes";
 /// The interval at which failed writes are retried, and changes by others are undone.
@@ -32,7 +33,7 @@ enum Update {
     Remove(Arc<str>),
 }
 
-pub(super) struct KubernetesSync {
+pub struct KubernetesSync {
     pub api_server: ApiServer,
     pub namespaces: BTreeSet<String>,
     pub cluster: Cluster,
@@ -41,7 +42,7 @@ pub(super) struct KubernetesSync {
 }
 
 impl KubernetesSync {
-    pub(super) async fn run(self) {
+    pub async fn run(self) {
         let unknown = self.namespaces.iter().map(|name| (name.clone(), None));
         let (sender, receiver) = watch::channel(unknown.collect());
         let watches = join_all(self.namespaces.iter().map(|name| self.follow(name, &sender)));

@@ -38,14 +38,11 @@ use variables::Variables;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Exporter of the spans that the agent's tracer records. Empty if tracing is off.
-pub(super) struct TraceExporter(Option<SdkTracerProvider>);
+pub struct TraceExporter(Option<SdkTracerProvider>);
 
 impl TraceExporter {
     /// Returns the exporter, and the tracer whose spans it sends.
-    pub(super) fn start(
-        config: TracesConfig,
-        metrics: &Metrics,
-    ) -> Result<(TraceExporter, Tracer)> {
+    pub fn start(config: TracesConfig, metrics: &Metrics) -> Result<(TraceExporter, Tracer)> {
         let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
         let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
         let (settings, warnings) = settings::resolve(&config, Variables::new(environment));
@@ -103,7 +100,7 @@ impl TraceExporter {
     }
 
     /// Flushes the queued spans, and shuts the exporter down.
-    pub(super) async fn stop(self) {
+    pub async fn stop(self) {
         let Some(provider) = self.0 else { return };
         let stopped = run_blocking(move || provider.shutdown_with_timeout(FLUSH_TIMEOUT)).await;
         if !matches!(stopped, Ok(Ok(()))) {
