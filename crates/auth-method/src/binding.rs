@@ -11,6 +11,7 @@ use remora_state::interpolation::{Piece, fill, pieces};
 
 use super::claims::Claims;
 use super::config::Config;
+use super::jwt::JwtRejected;
 use super::selector;
 
 /// The links and roles that a login's token gets.
@@ -28,7 +29,7 @@ pub fn bind(
     config: &Config,
     claims: &Claims,
     datacenter: &str,
-) -> Result<Option<Binding>, String> {
+) -> Result<Option<Binding>, JwtRejected> {
     let rules = acl.auth_methods().rules().filter(|rule| *rule.method == *method);
     let mut names = BTreeSet::new();
     for rule in rules.filter(|rule| selector::is_match(&rule.selector, claims, config)) {
@@ -62,19 +63,18 @@ pub fn bind(
 
 /// Returns the name that a rule binds to, or `None` if a claim in it is absent or empty: without
 /// the claim, `${value.team}admin` would be another role than the rule means.
-fn compute_name(rule: &BindingRule, claims: &Claims) -> Result<Option<String>, String> {
+fn compute_name(rule: &BindingRule, claims: &Claims) -> Result<Option<String>, JwtRejected> {
     let value = |name: &str| {
         let value = name.trim().strip_prefix("value.").and_then(|name| claims.value.get(name));
         Ok(value.map_or("", String::as_str))
     };
-    let read: Vec<Piece<&str>> = pieces(&rule.bind_name, value)?;
+    let read = pieces(&rule.bind_name, value).map_err(JwtRejected::Interpolation)?;
     if read.contains(&Piece::Variable("")) {
         return Ok(None);
     }
     let name = fill(&read, |value| *value);
     if !is_valid_name(rule.bind_type, &name) {
-        let word = rule.bind_type.word();
-        return Err(format!("computed {word:?} bind name for bind target is invalid: {name:?}"));
+        return Err(JwtRejected::BindName { kind: rule.bind_type.word(), name });
     }
     Ok(Some(name))
 }
@@ -94,16 +94,7 @@ fn is_valid_name(kind: BindType, name: &str) -> bool {
 
 /// Returns the error in a rule's selector or bind name, with Consul's text.
 pub fn rule_error(rule: &BindingRule, config: &Config) -> Option<String> {
-    if let Err(why) = bind_name(rule, config) {
-        return Some(format!("Invalid Binding Rule: invalid BindName{why}"));
-    }
-    let checked = selector::check(&rule.selector, config);
-    checked.err().map(|why| format!("invalid Binding Rule: Selector is invalid: {why}"))
-}
-
-/// Checks that the bind name is valid once `a` replaces each claim. The error is the text that
-/// follows "invalid BindName".
-fn bind_name(rule: &BindingRule, config: &Config) -> Result<(), String> {
+    const INVALID: &str = "Invalid Binding Rule: invalid BindName";
     let known = |name: &str| {
         let name = name.trim();
         let mapped = name
@@ -115,7 +106,12 @@ fn bind_name(rule: &BindingRule, config: &Config) -> Result<(), String> {
             (None, None) => Err(format!("unknown variable accessed: {name}")),
         }
     };
-    let read: Vec<Piece<()>> = pieces(&rule.bind_name, known).map_err(|why| format!(": {why}"))?;
-    let name = fill(&read, |()| "a");
-    if is_valid_name(rule.bind_type, &name) { Ok(()) } else { Err(String::new()) }
+    // The bind name must be valid once `a` replaces each claim.
+    match pieces(&rule.bind_name, known) {
+        Ok(read) if is_valid_name(rule.bind_type, &fill(&read, |()| "a")) => {}
+        Ok(_) => return Some(INVALID.to_owned()),
+        Err(why) => return Some(format!("{INVALID}: {why}")),
+    }
+    let checked = selector::check(&rule.selector, config);
+    checked.err().map(|why| format!("invalid Binding Rule: Selector is invalid: {why}"))
 }

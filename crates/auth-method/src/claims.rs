@@ -9,6 +9,7 @@ use remora_filter::{Datum, Fields, Kind, Row};
 use remora_model::SortedMap;
 
 use super::config::Config;
+use super::jwt::JwtRejected;
 
 /// From here on, several integers are read as the same floating-point number.
 const MAX_EXACT_INTEGER: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
@@ -29,14 +30,11 @@ pub struct Claims {
 
 impl Claims {
     /// Maps claims as `config` says. Claims that the JWT does not have are left out.
-    pub fn mapped(claims: &RawClaims, config: &Config) -> Result<Claims, String> {
-        let unreadable = |name: &String, kind: &str| {
-            format!("error converting claim '{name}' to string: it is {kind}")
-        };
+    pub fn mapped(claims: &RawClaims, config: &Config) -> Result<Claims, JwtRejected> {
         let mut mapped = Claims::default();
         for (name, target) in &config.claim_mappings {
             let Some(found) = find(claims, name) else { continue };
-            let text = text(found).map_err(|kind| unreadable(name, kind))?;
+            let text = text(found).map_err(|kind| JwtRejected::ClaimNotText(name.clone(), kind))?;
             mapped.value.insert(target.clone(), text);
         }
         for (name, target) in &config.list_claim_mappings {
@@ -47,7 +45,7 @@ impl Claims {
             };
             let texts = items.into_iter().map(|item| text(item).map(Arc::from));
             let texts: Result<Vec<Arc<str>>, _> = texts.collect();
-            let mut texts = texts.map_err(|kind| unreadable(name, kind))?;
+            let mut texts = texts.map_err(|kind| JwtRejected::ClaimNotText(name.clone(), kind))?;
             // As in Consul: `[""]` must not pass `is not empty`.
             texts.retain(|text| !text.is_empty());
             mapped.list.insert(target.clone(), texts);

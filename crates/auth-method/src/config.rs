@@ -1,6 +1,6 @@
 //! The configuration of an auth method of type `jwt`, with Consul's fields and error texts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::de::Error as _;
@@ -185,10 +185,9 @@ impl Config {
             ("ClaimMappings", &self.claim_mappings),
             ("ListClaimMappings", &self.list_claim_mappings),
         ] {
-            let mut names: Vec<&String> = all.values().collect();
-            names.sort();
-            if let Some([name, _]) = names.windows(2).find(|pair| pair.first() == pair.get(1)) {
-                return Err(ConfigError::Twice { mappings, name: (*name).clone() });
+            let mut seen = BTreeSet::new();
+            if let Some(name) = all.values().filter(|name| !seen.insert(*name)).min() {
+                return Err(ConfigError::Twice { mappings, name: name.clone() });
             }
         }
         Ok(())

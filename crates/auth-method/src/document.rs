@@ -21,6 +21,20 @@ pub(super) enum DocumentError {
     TooLarge,
     #[error("returned {0}")]
     Status(StatusCode),
+    #[error("did not respond within {0:?}")]
+    Timeout(std::time::Duration),
+    #[error("returns too much: {0}")]
+    TooComplex(remora_model::JsonTooLarge),
+    #[error("does not return a JSON Web Key Set: {0}")]
+    NotKeySet(serde_json::Error),
+    #[error("has more than {} keys", limits::JWT_KEYS)]
+    TooManyKeys,
+    #[error("is not an OIDC discovery document: {0}")]
+    NotDiscovery(serde_json::Error),
+    #[error("specifies the issuer {found} instead of {issuer}")]
+    OtherIssuer { found: String, issuer: String },
+    #[error("specifies a jwks_uri without TLS: {0}")]
+    NoTls(String),
 }
 
 fn describe(error: &reqwest::Error) -> String {

@@ -7,11 +7,11 @@ use serde_json::Value;
 use tokio::time::timeout;
 use url::Url;
 
-use remora_kubernetes::ApiServer;
+use remora_kubernetes::{ApiServer, ApiServerError};
 use remora_model::{check_json_tree, limits};
 
 use super::config::Config;
-use super::document::fetch_document;
+use super::document::{DocumentError, fetch_document};
 use super::key::Key;
 
 /// The time for one fetch, discovery included. An edge waits `limits::LEADER_TIMEOUT` for a login.
@@ -28,6 +28,18 @@ pub(super) struct Issuer {
     ca: String,
     /// True if the keys come from this pod's API server, whatever `url` and `ca` say.
     is_api_server: bool,
+}
+
+/// Why no keys were fetched. Its text must pass [`hide_credentials`] before it is shown.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    #[error("JWKSUseServiceAccount needs acl.use_service_account in the servers' config")]
+    NotAllowed,
+    #[error(transparent)]
+    ApiServer(#[from] ApiServerError),
+    /// The document's location, and its problem.
+    #[error("{0} {1}")]
+    Document(String, DocumentError),
 }
 
 #[derive(Deserialize)]
@@ -51,77 +63,61 @@ impl Issuer {
             (&config.jwks_url, &config.jwks_ca)
         };
         let is_api_server = config.use_service_account;
-        (!url.is_empty()).then(|| Issuer {
-            url: url.clone(),
-            discovery,
-            ca: ca.clone(),
-            is_api_server,
-        })
+        let issuer = Issuer { url: url.clone(), discovery, ca: ca.clone(), is_api_server };
+        (!url.is_empty()).then_some(issuer)
     }
 
-    /// Fetches the keys. The error is shown to clients that have not authenticated.
-    pub async fn fetch(self, may_use_service_account: bool) -> Result<Vec<Key>, String> {
+    pub async fn fetch(self, may_use_service_account: bool) -> Result<Vec<Key>, FetchError> {
         if self.is_api_server && !may_use_service_account {
-            let why = "JWKSUseServiceAccount needs acl.use_service_account in the servers' config";
-            return Err(why.to_owned());
+            return Err(FetchError::NotAllowed);
         }
         let fetched = timeout(FETCH_TIMEOUT, self.fetch_keys()).await;
-        let fetched = fetched.unwrap_or_else(|_| {
-            Err(format!("{} did not respond within {FETCH_TIMEOUT:?}", self.url))
-        });
-        fetched.map_err(|why| hide_credentials(&why))
+        fetched
+            .map_err(|_| FetchError::Document(self.url, DocumentError::Timeout(FETCH_TIMEOUT)))?
     }
 
-    async fn fetch_keys(&self) -> Result<Vec<Key>, String> {
-        if self.is_api_server {
-            let keys = get_api_server_keys().await?;
-            return parse_key_set(&keys).map_err(|why| format!("the API server {why}"));
-        }
-        let url = if self.discovery { self.discover().await? } else { self.url.clone() };
-        parse_key_set(&self.get(&url).await?).map_err(|why| format!("{url} {why}"))
+    async fn fetch_keys(&self) -> Result<Vec<Key>, FetchError> {
+        let (location, text) = if self.is_api_server {
+            let api_server = ApiServer::of_this_pod()?;
+            let (status, text) = api_server.get("/openid/v1/jwks", FETCH_TIMEOUT).await?;
+            let text = status.is_success().then_some(text).ok_or(DocumentError::Status(status));
+            ("the API server".to_owned(), text)
+        } else {
+            let url = if self.discovery { self.discover().await? } else { self.url.clone() };
+            (url.clone(), fetch_document(&url, &self.ca).await)
+        };
+        let keys = text.and_then(|text| parse_key_set(&text));
+        keys.map_err(|error| FetchError::Document(location, error))
     }
 
     /// Returns the URL of the key set from the provider's discovery document.
-    async fn discover(&self) -> Result<String, String> {
+    async fn discover(&self) -> Result<String, FetchError> {
         let url = format!("{}/.well-known/openid-configuration", self.url.trim_end_matches('/'));
-        parse_discovery(&self.get(&url).await?, &self.url).map_err(|why| format!("{url} {why}"))
-    }
-
-    async fn get(&self, url: &str) -> Result<String, String> {
-        fetch_document(url, &self.ca).await.map_err(|error| format!("{url} {error}"))
-    }
-}
-
-async fn get_api_server_keys() -> Result<String, String> {
-    let api_server = ApiServer::of_this_pod().map_err(|error| error.to_string())?;
-    match api_server.get("/openid/v1/jwks", FETCH_TIMEOUT).await {
-        Ok((status, keys)) if status.is_success() => Ok(keys),
-        Ok((status, _)) => Err(format!("the API server returned {status}")),
-        Err(error) => Err(error.to_string()),
+        let text = fetch_document(&url, &self.ca).await;
+        let found = text.and_then(|text| parse_discovery(&text, &self.url));
+        found.map_err(|error| FetchError::Document(url, error))
     }
 }
 
 /// Returns the usable keys of a key set. The others are ignored (RFC 7517, 5).
-pub(super) fn parse_key_set(text: &str) -> Result<Vec<Key>, String> {
-    check_json_tree(text.as_bytes()).map_err(|error| format!("returns too much: {error}"))?;
-    let set: KeySet = serde_json::from_str(text)
-        .map_err(|error| format!("does not return a JSON Web Key Set: {error}"))?;
+pub(super) fn parse_key_set(text: &str) -> Result<Vec<Key>, DocumentError> {
+    check_json_tree(text.as_bytes()).map_err(DocumentError::TooComplex)?;
+    let set: KeySet = serde_json::from_str(text).map_err(DocumentError::NotKeySet)?;
     if set.keys.len() > limits::JWT_KEYS {
-        return Err(format!("has more than {} keys", limits::JWT_KEYS));
+        return Err(DocumentError::TooManyKeys);
     }
     Ok(set.keys.iter().filter_map(Key::from_jwk).collect())
 }
 
 /// Returns the URL of the key set in the discovery document of `issuer`.
-pub(super) fn parse_discovery(text: &str, issuer: &str) -> Result<String, String> {
-    let found: Discovery = serde_json::from_str(text)
-        .map_err(|error| format!("is not an OIDC discovery document: {error}"))?;
+pub(super) fn parse_discovery(text: &str, issuer: &str) -> Result<String, DocumentError> {
+    let found: Discovery = serde_json::from_str(text).map_err(DocumentError::NotDiscovery)?;
     if found.issuer != issuer {
-        return Err(format!("specifies the issuer {} instead of {issuer}", found.issuer));
+        return Err(DocumentError::OtherIssuer { found: found.issuer, issuer: issuer.to_owned() });
     }
     let is_https = |url: &str| Url::parse(url).is_ok_and(|url| url.scheme() == "https");
     if is_https(issuer) && !is_https(&found.jwks_uri) {
-        return Err(format!("specifies a jwks_uri without TLS: {}", found.jwks_uri));
+        return Err(DocumentError::NoTls(found.jwks_uri));
     }
     Ok(found.jwks_uri)
 }

@@ -10,6 +10,7 @@ use remora_state::names::JoinGrant;
 
 use super::binding::Binding;
 use super::claims::{RawClaims, find};
+use super::jwt::JwtRejected;
 
 /// A pod chooses the lifetime of its own JWT, which must not outlast the pod by more than this.
 const MAX_AGE_SECONDS: f64 = 600.0;
@@ -23,25 +24,26 @@ pub fn grant_join(
     node: &str,
     wanted: &[Arc<str>],
     now: Duration,
-) -> Result<JoinGrant, String> {
+) -> Result<JoinGrant, JwtRejected> {
     let claim = |path| find(claims, &format!("/kubernetes.io/{path}"))?.as_str();
     let [Some(namespace), Some(account), Some(pod)] =
         ["namespace", "serviceaccount/name", "pod/name"].map(claim)
     else {
-        return Err("the JWT is not bound to a pod: use a projected service account token".into());
+        return Err(JwtRejected::NoPod);
     };
     if !claims.contains_key("exp") {
-        return Err("the JWT never expires: use a projected service account token".into());
+        return Err(JwtRejected::NoExpiry);
     }
     let issued = claims.get("iat").and_then(|it| it.as_f64());
     if issued.is_some_and(|issued| now.as_secs_f64() - issued > MAX_AGE_SECONDS) {
-        return Err("the JWT was issued over 10 minutes ago: set expirationSeconds to 600".into());
+        return Err(JwtRejected::TooOld);
     }
-    if node != format!("{pod}.{namespace}") {
-        return Err(format!("the JWT is for the node {pod}.{namespace}, not for {node}"));
+    let expected = format!("{pod}.{namespace}");
+    if node != expected {
+        return Err(JwtRejected::OtherNode { expected, node: node.to_owned() });
     }
-    let account = format!("the service account {namespace}/{account}");
-    let binding = binding.ok_or_else(|| format!("no binding rule matches {account}"))?;
+    let account = format!("{namespace}/{account}");
+    let Some(binding) = binding else { return Err(JwtRejected::NoRule { account }) };
     let roles = binding.roles.iter().filter_map(|id| acl.role(*id));
     let links = roles.map(|role| &role.links).chain([&binding.links]);
     let policies: BTreeSet<_> = links.clone().flat_map(|links| &links.policies).copied().collect();
@@ -51,7 +53,7 @@ pub fn grant_join(
         .map(|it| Folded::new(&it.name))
         .collect();
     if let Some(denied) = wanted.iter().find(|name| !services.contains(&Folded::new(name))) {
-        return Err(format!("no binding rule of type service grants {denied:?} to {account}"));
+        return Err(JwtRejected::ServiceDenied { service: denied.to_string(), account });
     }
     Ok(JoinGrant { policies: Arc::from_iter(policies), services: Arc::from_iter(services) })
 }

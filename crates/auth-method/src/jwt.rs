@@ -39,6 +39,24 @@ pub enum JwtRejected {
     ClaimType { claim: &'static str, expected: &'static str },
     #[error("error validating claims: {0}")]
     Claims(&'static str),
+    #[error("error converting claim '{0}' to string: it is {1}")]
+    ClaimNotText(String, &'static str),
+    #[error("{0}")]
+    Interpolation(String),
+    #[error("computed {kind:?} bind name for bind target is invalid: {name:?}")]
+    BindName { kind: &'static str, name: String },
+    #[error("the JWT is not bound to a pod: use a projected service account token")]
+    NoPod,
+    #[error("the JWT never expires: use a projected service account token")]
+    NoExpiry,
+    #[error("the JWT was issued over 10 minutes ago: set expirationSeconds to 600")]
+    TooOld,
+    #[error("the JWT is for the node {expected}, not for {node}")]
+    OtherNode { expected: String, node: String },
+    #[error("no binding rule matches the service account {account}")]
+    NoRule { account: String },
+    #[error("no binding rule of type service grants {service:?} to the service account {account}")]
+    ServiceDenied { service: String, account: String },
 }
 
 #[derive(Deserialize)]

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use remora_model::limits;
 
+use super::issuer::{FetchError, hide_credentials};
 use super::jwt::{Jwt, JwtRejected};
 use super::key::Key;
 
@@ -29,7 +30,8 @@ const STALE_WAIT: Duration = Duration::from_secs(2);
 const REFRESH_WAIT: Duration = Duration::from_secs(6);
 
 /// Starts a request for the keys.
-pub(super) type Fetch<'a> = &'a (dyn Fn() -> BoxFuture<'static, Result<Vec<Key>, String>> + Sync);
+pub(super) type Fetch<'a> =
+    &'a (dyn Fn() -> BoxFuture<'static, Result<Vec<Key>, FetchError>> + Sync);
 
 /// The cached keys of one issuer.
 pub(super) struct KeyCache {
@@ -57,7 +59,7 @@ impl Entry {
         self.keys.as_ref().is_some_and(|(keys, _)| jwt.is_signed_by(keys))
     }
 
-    fn finish(&mut self, result: Result<Vec<Key>, String>, now: Instant) {
+    fn finish(&mut self, result: Result<Vec<Key>, FetchError>, now: Instant) {
         self.is_fetching = false;
         let pause = match result {
             Ok(keys) => {
@@ -68,6 +70,9 @@ impl Entry {
                 if is_same { PAUSE_AFTER_NO_CHANGE } else { PAUSE_AFTER_CHANGE }
             }
             Err(error) => {
+                // Clients that have not authenticated get this text.
+                let error = hide_credentials(&error.to_string());
+                tracing::warn!(%error, "cannot fetch the keys of an auth method");
                 let seconds = FAILURE_SECONDS.get(self.failures).or(FAILURE_SECONDS.last());
                 self.error = Some(error);
                 self.failures += 1;
@@ -174,9 +179,6 @@ impl KeyCache {
         let entry = self.entry.clone();
         tokio::spawn(async move {
             let result = request.await;
-            if let Err(error) = &result {
-                tracing::warn!(%error, "cannot fetch the keys of an auth method");
-            }
             entry.send_modify(|entry| entry.finish(result, Instant::now()));
         });
     }

@@ -3,10 +3,18 @@
 //! As in SQL, such a test is unknown, and so is its negation. A selector matches only if it is true
 //! whatever its unknown tests would be. The one way to ask for absence is `"NAME" not in value`.
 
-use remora_filter::{Expression, Match, Operator, parse, typecheck};
+use remora_filter::{Expression, FilterError, Match, Operator, parse, typecheck};
 
 use super::claims::{Claims, FIELDS};
 use super::config::Config;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SelectorError {
+    #[error(transparent)]
+    Filter(#[from] FilterError),
+    #[error("{setting} of the auth method maps no claim to {name:?}")]
+    Unmapped { setting: &'static str, name: String },
+}
 
 /// Returns whether a selector matches the claims. An empty one matches every login. One that is
 /// unreadable, which another release may have stored, matches none.
@@ -20,7 +28,7 @@ pub(super) fn is_match(selector: &str, claims: &Claims, config: &Config) -> bool
 }
 
 /// Checks a selector that is about to be stored.
-pub(super) fn check(selector: &str, config: &Config) -> Result<(), String> {
+pub(super) fn check(selector: &str, config: &Config) -> Result<(), SelectorError> {
     if selector.is_empty() {
         return Ok(());
     }
@@ -29,7 +37,7 @@ pub(super) fn check(selector: &str, config: &Config) -> Result<(), String> {
     check_names(&tree, config)
 }
 
-fn check_names(tree: &Expression, config: &Config) -> Result<(), String> {
+fn check_names(tree: &Expression, config: &Config) -> Result<(), SelectorError> {
     match tree {
         Expression::Any(parts) | Expression::All(parts) => {
             parts.iter().try_for_each(|part| check_names(part, config))
@@ -38,7 +46,7 @@ fn check_names(tree: &Expression, config: &Config) -> Result<(), String> {
         Expression::Match(test) => match claim_of(test) {
             Some((map, name)) if !is_mapped(map, name, config) => {
                 let setting = if map == "list" { "ListClaimMappings" } else { "ClaimMappings" };
-                Err(format!("{setting} of the auth method maps no claim to {name:?}"))
+                Err(SelectorError::Unmapped { setting, name: name.to_owned() })
             }
             _ => Ok(()),
         },

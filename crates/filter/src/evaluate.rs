@@ -46,26 +46,18 @@ impl FieldTest {
     /// Evaluates the test for the value at `path` in the datum.
     fn of(&self, datum: Datum<'_>, path: &[String]) -> bool {
         let Some((name, rest)) = path.split_first() else { return self.of_value(&datum) };
-        match datum {
-            Datum::Part(part) => self.of(part.field(name), rest),
+        let entry = match datum {
+            Datum::Part(part) => return self.of(part.field(name), rest),
             // One matching part is sufficient, even for a negated test. Without parts, the result
             // is false.
-            Datum::Parts(parts) => parts.iter().any(|part| self.of(part.field(name), rest)),
-            Datum::TextMap(words) => match words.get(name) {
-                Some(word) => self.of(Datum::Text(word), rest),
-                None => self.of_absent(),
-            },
-            Datum::Lists(lists) => match lists.get(name) {
-                Some(list) => self.of(Datum::Texts(list), rest),
-                None => self.of_absent(),
-            },
-            Datum::Addresses(addresses) => match addresses.get(name) {
-                Some(to) => self.of(Datum::Part(Box::new(to)), rest),
-                None => self.of_absent(),
-            },
+            Datum::Parts(parts) => return parts.iter().any(|part| self.of(part.field(name), rest)),
+            Datum::TextMap(words) => words.get(name).map(|word| Datum::Text(word.as_str())),
+            Datum::Lists(lists) => lists.get(name).map(|list| Datum::Texts(list.as_slice())),
+            Datum::Addresses(addresses) => addresses.get(name).map(|to| Datum::Part(Box::new(to))),
             // An unset field of the service mesh has the zero value of its type.
-            _ => self.of_value(&Datum::Nothing),
-        }
+            _ => return self.of_value(&Datum::Nothing),
+        };
+        entry.map_or_else(|| self.of_absent(), |entry| self.of(entry, rest))
     }
 
     /// Evaluates the test for a key that the map does not have.

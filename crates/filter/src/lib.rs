@@ -3,6 +3,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod ast;
+mod error;
 mod evaluate;
 mod kind;
 mod parse;
@@ -10,6 +11,7 @@ mod parse;
 mod print;
 mod typecheck;
 
+pub use error::FilterError;
 pub use evaluate::{Datum, Row};
 pub use kind::{Fields, Kind};
 pub use parse::parse;

@@ -10,15 +10,16 @@ use remora_go::unquote::unquote;
 use remora_model::limits;
 
 use super::ast::{Expression, Match, Operator};
+use super::error::FilterError;
 
 /// Parses a filter that is not empty. The error has one line per problem.
-pub fn parse(text: &str) -> Result<Expression, String> {
+pub fn parse(text: &str) -> Result<Expression, FilterError> {
     let mut parser = Parser { text, ..Parser::default() };
     let tree = parser.input();
     match (parser.errors.is_empty(), tree) {
         (true, Some(tree)) => Ok(tree),
-        (true, None) => Err(parser.nothing_matched()),
-        (false, _) => Err(parser.errors.join("\n")),
+        (true, None) => Err(FilterError::Syntax(vec![parser.nothing_matched()])),
+        (false, _) => Err(FilterError::Syntax(parser.errors)),
     }
 }
 
@@ -104,7 +105,7 @@ impl<'a> Parser<'a> {
         None
     }
 
-    fn class(&mut self, class: &str, is_in: impl Fn(char) -> bool) -> Option<()> {
+    fn class(&mut self, class: &str, is_in: fn(char) -> bool) -> Option<()> {
         if let Some(next) = self.peek().filter(|next| is_in(*next)) {
             self.at += next.len_utf8();
             return Some(());
@@ -177,8 +178,7 @@ impl<'a> Parser<'a> {
         part: fn(&mut Self) -> Option<Expression>,
         together: fn(Vec<Expression>) -> Expression,
     ) -> Option<Expression> {
-        let first = part(self)?;
-        let mut parts = vec![first];
+        let mut parts = vec![part(self)?];
         while let Some(next) = self.attempt(|parser| {
             parser.space()?;
             parser.literal(word)?;
@@ -365,14 +365,12 @@ impl<'a> Parser<'a> {
             Some(()) => '`',
             None => self.literal("\"").map(|()| '"')?,
         };
-        match self.rest().find(quote) {
-            Some(len) => self.at += len + 1,
-            None => {
-                self.at = self.text.len();
-                self.add_error(self.at, "string", "Unterminated string literal");
-                return None;
-            }
-        }
+        let Some(len) = self.rest().find(quote) else {
+            self.at = self.text.len();
+            self.add_error(self.at, "string", "Unterminated string literal");
+            return None;
+        };
+        self.at += len + 1;
         let quoted = self.text.get(from..self.at).unwrap_or_default();
         let Ok(bytes) = unquote(quoted) else {
             self.add_error(from, "string", "invalid syntax");

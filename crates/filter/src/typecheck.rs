@@ -1,9 +1,10 @@
 //! Checks a filter against the fields of a row.
 
-use remora_go::regexp::{Pattern, PatternBudget, PatternError};
-use remora_go::strconv::{ParseError, parse_bool, parse_int};
+use remora_go::regexp::{Pattern, PatternBudget};
+use remora_go::strconv::{parse_bool, parse_int};
 
 use super::ast::{Expression, Match, Operator};
+use super::error::FilterError;
 use super::kind::{Fields, Kind};
 
 /// A type-checked filter, ready to be evaluated.
@@ -37,7 +38,7 @@ pub enum Test {
 }
 
 /// Type-checks an expression against the fields of the rows. The error names the mismatch.
-pub fn typecheck(tree: &Expression, fields: Fields) -> Result<CheckedFilter, String> {
+pub fn typecheck(tree: &Expression, fields: Fields) -> Result<CheckedFilter, FilterError> {
     typecheck_within(tree, fields, &mut PatternBudget::default())
 }
 
@@ -46,8 +47,8 @@ pub fn typecheck_within(
     tree: &Expression,
     fields: Fields,
     budget: &mut PatternBudget,
-) -> Result<CheckedFilter, String> {
-    let mut all = |parts: &[Expression]| -> Result<Vec<CheckedFilter>, String> {
+) -> Result<CheckedFilter, FilterError> {
+    let mut all = |parts: &[Expression]| -> Result<Vec<CheckedFilter>, FilterError> {
         parts.iter().map(|part| typecheck_within(part, fields, budget)).collect()
     };
     Ok(match tree {
@@ -58,17 +59,17 @@ pub fn typecheck_within(
     })
 }
 
-fn field_test(of: &Match, fields: Fields, budget: &mut PatternBudget) -> Result<FieldTest, String> {
+fn field_test(
+    of: &Match,
+    fields: Fields,
+    budget: &mut PatternBudget,
+) -> Result<FieldTest, FilterError> {
     let kind = kind_of(&of.selector, fields)?;
     let selector = of.selector.join(".");
     if !kind.takes(of.operator) {
-        let operator = of.operator.name();
-        return Err(format!("Invalid match operator {operator:?} for selector {selector:?}"));
+        return Err(FilterError::Operator { operator: of.operator.name(), selector });
     }
-    let uncoerced = |why: ParseError| {
-        let value = &of.value;
-        format!("Failed to coerce value {value:?} for selector {selector:?}: {why}")
-    };
+    let uncoerced = |why| FilterError::Value { value: of.value.clone(), selector, why };
     let test = match of.operator {
         Operator::Equal | Operator::NotEqual => match kind {
             Kind::Number => Test::Number(parse_int(&of.value).map_err(uncoerced)?),
@@ -78,9 +79,7 @@ fn field_test(of: &Match, fields: Fields, budget: &mut PatternBudget) -> Result<
         Operator::In | Operator::NotIn => Test::Contains(of.value.clone()),
         Operator::IsEmpty | Operator::IsNotEmpty => Test::Empty,
         Operator::Matches | Operator::NotMatches => {
-            let uncompiled = |error: PatternError| {
-                format!("Failed to compile regular expression {:?}: {error}", of.value)
-            };
+            let uncompiled = |error| FilterError::Pattern(of.value.clone(), error);
             Test::Matches(budget.compile(&of.value).map_err(uncompiled)?)
         }
     };
@@ -91,11 +90,7 @@ fn field_test(of: &Match, fields: Fields, budget: &mut PatternBudget) -> Result<
     Ok(FieldTest { path: of.selector.clone(), test, negated })
 }
 
-fn kind_of(selector: &[String], fields: Fields) -> Result<&'static Kind, String> {
-    let invalid = |upto: usize| {
-        let selector = selector.get(..=upto).unwrap_or(selector).join(".");
-        format!("Selector {selector:?} is not valid")
-    };
+fn kind_of(selector: &[String], fields: Fields) -> Result<&'static Kind, FilterError> {
     let field = |fields: Fields, name: &str| {
         fields.iter().find(|(known, _)| *known == name).map(|(_, kind)| kind)
     };
@@ -108,8 +103,8 @@ fn kind_of(selector: &[String], fields: Fields) -> Result<&'static Kind, String>
             Some(Kind::Text | Kind::Number | Kind::Bool | Kind::Texts) => None,
         };
         if found.is_none() {
-            return Err(invalid(at));
+            return Err(FilterError::Selector(selector[..=at].join(".")));
         }
     }
-    found.ok_or_else(|| invalid(0))
+    found.ok_or_else(|| FilterError::Selector(String::new()))
 }

@@ -10,11 +10,14 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::Signer;
+use crate::document::DocumentError;
+use crate::issuer::FetchError;
 use crate::jwt::Jwt;
 use crate::key::Key;
 use crate::key_cache::{CACHE_TTL, KeyCache};
 use crate::{Config, JwtRejected};
 
+const DOWN: &str = "https://a.test did not respond within 10ms";
 const LATENCY: Duration = Duration::from_millis(10);
 
 /// A cache, and the issuer behind it.
@@ -44,7 +47,9 @@ impl Fixture {
         let fetch = || {
             self.fetches.fetch_add(1, Ordering::Relaxed);
             let key = self.published.lock().clone();
-            let keys = key.map(|key| vec![key]).ok_or_else(|| "down".to_owned());
+            let url = "https://user:secret@a.test".to_owned();
+            let down = FetchError::Document(url, DocumentError::Timeout(LATENCY));
+            let keys = key.map(|key| vec![key]).ok_or(down);
             sleep(LATENCY).map(move |()| keys).boxed()
         };
         let text = signer.sign(&json!({}), &json!({}));
@@ -90,7 +95,7 @@ async fn a_failure_is_cached_briefly() {
     let fixture = Fixture::default();
     let signer = Signer::new();
     for _ in 0..200 {
-        assert_eq!(fixture.log_in(&signer).await, Err(JwtRejected::Fetch("down".to_owned())));
+        assert_eq!(fixture.log_in(&signer).await, Err(JwtRejected::Fetch(DOWN.to_owned())));
         sleep(Duration::from_millis(100)).await;
     }
     assert!(fixture.fetches() <= 7, "{}", fixture.fetches());
@@ -107,7 +112,7 @@ async fn the_last_good_keys_survive_an_outage_but_not_their_withdrawal() {
     assert_eq!(fixture.log_in(&old).await, Ok(()));
     fixture.publish(None);
     sleep(CACHE_TTL * 100).await;
-    assert_eq!(fixture.log_in(&new).await, Err(JwtRejected::Fetch("down".to_owned())));
+    assert_eq!(fixture.log_in(&new).await, Err(JwtRejected::Fetch(DOWN.to_owned())));
     assert_eq!(fixture.log_in(&old).await, Ok(()));
     fixture.publish(Some(&new));
     sleep(CACHE_TTL).await;

@@ -128,9 +128,9 @@ fn a_key_set_yields_only_the_keys_that_are_meant_for_the_jwt() {
     }
     let others = [json!(1), json!({ "kty": "new" }), json!({ "kty": "RSA", "n": "!", "e": "" })];
     assert!(is_signed(&jwt, &[others.to_vec(), vec![jwk]].concat()));
-    assert_eq!(parse_key_set(r#"{"keys":[{"kty":"oct","k":"AQAB"}]}"#), Ok(Vec::new()));
+    assert_eq!(parse_key_set(r#"{"keys":[{"kty":"oct","k":"AQAB"}]}"#).unwrap(), Vec::new());
     let nested = format!(r#"{{"keys":[[{}0]]}}"#, r#"{"":0},"#.repeat(60_000));
-    assert!(parse_key_set(&nested).unwrap_err().contains("once it is decoded"));
+    assert!(parse_key_set(&nested).unwrap_err().to_string().contains("once it is decoded"));
     assert!(parse_key_set(r#"{"error":"down"}"#).is_err());
     assert!(parse_key_set(&json!({ "keys": vec![0; 1001] }).to_string()).is_err());
 }

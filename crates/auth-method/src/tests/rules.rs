@@ -8,7 +8,7 @@ use remora_access::{Acl, AclChange, AuthMethodChange, BindType, BindingRule};
 use remora_model::{AclId, Index};
 
 use super::{assert_outcome, store};
-use crate::{Claims, Config, bind, rule_error};
+use crate::{Claims, Config, JwtRejected, bind, rule_error};
 
 fn config() -> Config {
     let config = json!({
@@ -33,7 +33,7 @@ fn rule(selector: &str, bind_type: BindType, bind_name: &str) -> BindingRule {
 }
 
 /// Returns the service identity that a stored rule grants to a login with these claims.
-fn bound(selector: &str, bind_name: &str, claims: &Value) -> Result<Option<String>, String> {
+fn bound(selector: &str, bind_name: &str, claims: &Value) -> Result<Option<String>, JwtRejected> {
     let rule = Arc::new(rule(selector, BindType::Service, bind_name));
     let mut acl = Acl::default();
     acl.apply_change(&AclChange::AuthMethod(AuthMethodChange::Rule(rule.id, Some(rule))));
