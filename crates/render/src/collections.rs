@@ -6,6 +6,7 @@ use minijinja::value::{Kwargs, ValueKind};
 use minijinja::{Environment, Error, State as Engine, Value, functions};
 
 use super::error::fail;
+use super::sort::sorted;
 
 pub(super) fn install(engine: &mut Environment<'static>) {
     engine.add_function("dict", dict);
@@ -60,7 +61,7 @@ fn sort_by_length(list: &Value, options: Kwargs) -> Result<Value, Error> {
         let length = measured.as_str().map(|text| text.chars().count()).or(measured.len());
         items.push((length, item));
     }
-    items.sort_by_key(|(length, _)| *length);
+    let mut items = sorted(&items, |a, b| a.0.cmp(&b.0));
     if reverse.unwrap_or_default() {
         items.reverse();
     }

@@ -5,7 +5,7 @@ mod read;
 mod whole;
 
 use minijinja::value::Kwargs;
-use minijinja::{Environment, Error, ErrorKind, Value};
+use minijinja::{Environment, Error, Value};
 use serde::Serialize as _;
 use serde_json::ser::PrettyFormatter;
 
@@ -24,7 +24,7 @@ pub(super) fn install(engine: &mut Environment<'static>) {
 }
 
 fn fail(filter: &str, error: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::InvalidOperation, format!("{filter}: {error}"))
+    super::error::fail(format!("{filter}: {error}"))
 }
 
 /// Parses JSON.

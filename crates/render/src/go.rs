@@ -59,7 +59,7 @@ impl GoTemplate {
     /// Remora lacks.
     pub(super) fn recognizes(source: &[u8], syntax: &Syntax) -> bool {
         let error = GoTemplate::parse_source(source, syntax).err();
-        error.is_none_or(|error| error.what.contains(parser::UNAVAILABLE))
+        error.is_none_or(|error| error.lacks_function)
     }
 
     fn parse_source(source: &[u8], syntax: &Syntax) -> Result<GoTemplate, SyntaxError> {
@@ -81,17 +81,16 @@ impl GoTemplate {
         dot: Option<String>,
     ) -> Result<Vec<u8>, Error> {
         let mut machine = Machine::new(&self.tree, session, &self.prefix, self.is_strict);
-        machine.run(dot.map_or(Value::Nil, Value::text)).map(Builder::into_bytes).map_err(
-            |(line, stop)| {
-                let place = Place::of(name, source, Some(line));
-                match stop {
-                    Stop::Failed(what) => Error::Evaluation { place, what },
-                    Stop::OutOfFuel => Error::Endless { place, fuel: limits::TEMPLATE_FUEL },
-                    Stop::TooLarge => {
-                        Error::TooLarge { template: place.template, max: limits::RENDERED_FILE }
-                    }
+        let text = machine.run(dot.map_or(Value::Nil, Value::text));
+        text.map(Builder::into_bytes).map_err(|(line, stop)| {
+            let place = Place::of(name, source, Some(line));
+            match stop {
+                Stop::Failed(failure) => Error::Evaluation { place, what: failure.what },
+                Stop::OutOfFuel => Error::Endless { place, fuel: limits::TEMPLATE_FUEL },
+                Stop::TooLarge => {
+                    Error::TooLarge { template: place.template, max: limits::RENDERED_FILE }
                 }
-            },
-        )
+            }
+        })
     }
 }

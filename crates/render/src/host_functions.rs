@@ -12,6 +12,7 @@ use super::binary::{self, Origin, tracker};
 use super::dependencies::Session;
 use super::error::fail;
 use super::host::{HostAddress, is_within};
+use super::sort::sorted;
 
 /// As consul-template's `timestamp`.
 const RFC3339: &str = "%Y-%m-%dT%H:%M:%SZ";
@@ -132,8 +133,7 @@ fn is_of_link(ip: IpAddr) -> bool {
 
 /// Returns the addresses of a host name in a fixed order: resolvers rotate them.
 fn lookup_ip(session: &Session, name: &str) -> Result<Vec<String>, Error> {
-    let mut found = session.host.lookup(name).map_err(fail)?;
-    found.sort();
+    let mut found = sorted(&session.host.lookup(name).map_err(fail)?, Ord::cmp);
     found.dedup();
     Ok(found.iter().map(ToString::to_string).collect())
 }

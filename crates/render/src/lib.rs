@@ -26,6 +26,7 @@ mod objects;
 mod output;
 mod replace;
 mod scan;
+mod sort;
 mod syntax;
 mod template;
 #[cfg(test)]

@@ -38,10 +38,7 @@ fn join(
     attribute: Option<&str>,
     options: Kwargs,
 ) -> Result<Value, Error> {
-    let literal_or_item = |item: Value| match json_literal(&item) {
-        Some(literal) => Value::from(literal),
-        None => item,
-    };
+    let literal_or_item = |item: Value| json_literal(&item).map_or(item, Value::from);
     match list.kind() {
         ValueKind::Seq | ValueKind::Iterable => {
             let list: Value = list.try_iter()?.map(literal_or_item).collect();

@@ -7,9 +7,10 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use minijinja::{Error, ErrorKind, Output};
+use minijinja::{Error, Output};
 
 use super::{Binary, Origin};
+use crate::error::fail;
 
 /// The number of binary strings that an error names as its possible cause.
 const MAX_SUSPECTS: usize = 4;
@@ -54,10 +55,7 @@ pub(super) fn refuse(binary: &Binary) {
 
 /// Returns an error if a binary string was used as a text.
 pub(crate) fn check() -> Result<(), Error> {
-    match RECORD.with_borrow(Record::refusal) {
-        Some(what) => Err(Error::new(ErrorKind::InvalidOperation, what)),
-        None => Ok(()),
-    }
+    RECORD.with_borrow(Record::refusal).map_or(Ok(()), |what| Err(fail(what)))
 }
 
 /// Writes the bytes to the file. Fails if the engine captures its output, as in a macro.

@@ -1,6 +1,5 @@
 //! Builds Go strings, which may hold any bytes.
 
-use super::machine::Stop;
 use super::value::Value;
 use crate::binary::Origin;
 
@@ -50,11 +49,5 @@ impl Builder {
 
     pub(super) fn into_value(self) -> Value {
         Value::string(self.bytes, || self.origin.unwrap_or(TEMPLATE_TEXT))
-    }
-
-    /// Returns the text, which must be UTF-8.
-    pub(super) fn into_text(self) -> Result<String, Stop> {
-        let text = String::from_utf8(self.bytes);
-        text.map_err(|_| self.origin.unwrap_or(TEMPLATE_TEXT).refusal().into())
     }
 }

@@ -8,6 +8,7 @@ use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 
 use remora_model::limits;
 
+use super::machine::Stop;
 use super::types::{ANY_MAP, DICT, Type};
 use super::value::{Key, Value};
 
@@ -15,12 +16,12 @@ use super::value::{Key, Value};
 /// keys of any type.
 struct Document<const IS_JSON: bool>(Value);
 
-pub(super) fn json(text: &str) -> Result<Value, String> {
-    serde_json::from_str(text).map(|Document::<true>(value)| value).map_err(|e| e.to_string())
+pub(super) fn json(text: &str) -> Result<Value, Stop> {
+    serde_json::from_str(text).map(|Document::<true>(value)| value).map_err(Stop::from)
 }
 
 /// Reads the first document of the text.
-pub(super) fn yaml(text: &str) -> Result<Value, String> {
+pub(super) fn yaml(text: &str) -> Result<Value, Stop> {
     let options = serde_saphyr::options! {
         legacy_octal_numbers: true,
         duplicate_keys: DuplicateKeyPolicy::LastWins,
@@ -28,10 +29,8 @@ pub(super) fn yaml(text: &str) -> Result<Value, String> {
         with_snippet: false,
         budget: serde_saphyr::budget! { max_recorded_anchor_events: limits::YAML_ANCHOR_EVENTS },
     };
-    crate::yaml_merges::check(text, &options).map_err(|error| error.to_string())?;
-    let read: Result<Vec<Document<false>>, _> =
-        serde_saphyr::from_multiple_with_options(text, options);
-    let documents = read.map_err(|error| error.to_string())?;
+    crate::yaml_merges::check(text, &options)?;
+    let documents: Vec<Document<false>> = serde_saphyr::from_multiple_with_options(text, options)?;
     Ok(documents.into_iter().next().map_or(Value::Nil, |Document(value)| value))
 }
 

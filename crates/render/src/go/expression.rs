@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::builder::TEMPLATE_TEXT;
-use super::functions::{Dialect, Function, explain};
+use super::functions::{Dialect, Function, SCRATCH, scratch_method};
 use super::machine::{Machine, Stop};
 use super::syntax::{Command, Number, Operand, Pipeline};
 use super::types::{TAGS, Type};
@@ -13,7 +13,7 @@ impl<'t> Machine<'t> {
     pub(super) fn pipeline(&mut self, dot: &Value, pipeline: &'t Pipeline) -> Result<Value, Stop> {
         let mut value = None;
         for command in &pipeline.commands {
-            self.at(pipeline.line);
+            self.line = pipeline.line;
             self.spend(0)?;
             value = Some(self.command(dot, command, value)?);
         }
@@ -99,10 +99,7 @@ impl<'t> Machine<'t> {
     fn field(&mut self, receiver: &Value, name: &str, arguments: &[Value]) -> Result<Value, Stop> {
         let kind = || receiver.type_name();
         if let Some(result) = self.method(receiver, name, arguments) {
-            return self.call(|_| result).map_err(|stop| match explain(stop, arguments) {
-                Stop::Failed(what) => format!("{name}: {what}").into(),
-                other => other,
-            });
+            return self.call(|_| result).map_err(|stop| stop.explain(arguments).within(name));
         }
         if !arguments.is_empty() {
             return Err(
@@ -136,13 +133,9 @@ impl<'t> Machine<'t> {
         arguments: &[Value],
     ) -> Option<Result<Value, Stop>> {
         match receiver {
-            Value::Record(record) => {
-                if record.kind() == super::functions::SCRATCH {
-                    return super::functions::scratch_method(self, name, arguments);
-                }
-                Some(record.call(name, arguments)?.map_err(Stop::from))
-            }
-            Value::Time(time) => Some(time.call(name, arguments)?.map_err(Stop::from)),
+            Value::Record(it) if it.kind() == SCRATCH => scratch_method(self, name, arguments),
+            Value::Record(record) => record.call(name, arguments),
+            Value::Time(time) => time.call(name, arguments),
             Value::List(list) if list.kind == TAGS && name == "Contains" => {
                 let tag = arguments.first().and_then(Value::as_text);
                 let is_it = |item: &Value| item.as_text() == tag;
@@ -173,7 +166,15 @@ impl<'t> Machine<'t> {
             );
         }
         if let Some(decides) = function.short_circuit {
-            return self.short_circuit(dot, arguments, last, decides);
+            // `and` and `or` stop at the argument that decides.
+            let mut value = Value::Nil;
+            for operand in arguments {
+                value = self.operand(dot, operand)?;
+                if value.is_true() == decides {
+                    return Ok(value);
+                }
+            }
+            return Ok(last.unwrap_or(value));
         }
         let mut values = Vec::with_capacity(given);
         for (at, operand) in arguments.iter().enumerate() {
@@ -187,38 +188,15 @@ impl<'t> Machine<'t> {
         if let Some(last) = last {
             values.push(assigned(last, function.parameter(values.len())));
         }
-        let values: Result<Vec<Value>, String> = values.into_iter().collect();
-        let values = values.map_err(|what| format!("{}: {what}", function.name))?;
+        let values: Result<Vec<Value>, Stop> = values.into_iter().collect();
+        let values = values.map_err(|stop| stop.within(function.name))?;
         // Functions read the texts that they take, and make new ones.
         let taken: usize = values.iter().filter_map(Value::as_bytes).map(<[u8]>::len).sum();
         self.spend(taken)?;
         self.enter()?;
         let result = self.call(|machine| function.call(machine, values));
         self.leave();
-        match result {
-            Err(Stop::Failed(what)) if !what.starts_with(&format!("{}: ", function.name)) => {
-                Err(format!("{}: {what}", function.name).into())
-            }
-            other => other,
-        }
-    }
-
-    /// Evaluates `and` and `or`, which stop at the argument that decides.
-    fn short_circuit(
-        &mut self,
-        dot: &Value,
-        arguments: &'t [Operand],
-        last: Option<Value>,
-        decides: bool,
-    ) -> Result<Value, Stop> {
-        let mut value = Value::Nil;
-        for operand in arguments {
-            value = self.operand(dot, operand)?;
-            if value.is_true() == decides {
-                return Ok(value);
-            }
-        }
-        Ok(last.unwrap_or(value))
+        result.map_err(|stop| stop.within(function.name))
     }
 }
 
@@ -232,28 +210,28 @@ fn untyped(number: &Number) -> Result<Value, Stop> {
 }
 
 /// Converts a number literal for a parameter of type `kind`.
-fn typed(number: &Number, kind: Type) -> Result<Value, String> {
+fn typed(number: &Number, kind: Type) -> Result<Value, Stop> {
     let value = match kind {
         Type::Int => number.int.map(Value::Int),
         Type::Float => number.float.map(Value::Float),
         Type::Any => untyped(number).ok(),
         _ => None,
     };
-    value.ok_or_else(|| format!("{} was given where {kind} is needed", number.text))
+    value.ok_or_else(|| format!("{} was given where {kind} is needed", number.text).into())
 }
 
 /// Checks that a parameter of type `kind` accepts the value.
-fn assigned(value: Value, kind: Type) -> Result<Value, String> {
+fn assigned(value: Value, kind: Type) -> Result<Value, Stop> {
     match value.kind() {
         None if kind.has_nil() => Ok(Value::zero(kind)),
-        None => Err(format!("no value was given where {kind} is needed")),
+        None => Err(format!("no value was given where {kind} is needed").into()),
         Some(given) if kind.accepts(given) => Ok(value),
-        Some(given) => Err(format!("{given} was given where {kind} is needed")),
+        Some(given) => Err(format!("{given} was given where {kind} is needed").into()),
     }
 }
 
 /// Returns the key that stands for `value` in a map with keys of type `kind`.
-pub(super) fn key_of(value: &Value, kind: Type) -> Result<Key, String> {
+pub(super) fn key_of(value: &Value, kind: Type) -> Result<Key, Stop> {
     value.require_utf8()?;
     let fits = match kind {
         Type::Any => true,
@@ -261,5 +239,5 @@ pub(super) fn key_of(value: &Value, kind: Type) -> Result<Key, String> {
         _ => value.signed().is_some(),
     };
     let key = Key::of(value).filter(|_| fits);
-    key.ok_or_else(|| format!("the map has keys of type {kind}, not {}", value.type_name()))
+    key.ok_or_else(|| format!("the map has keys of type {kind}, not {}", value.type_name()).into())
 }

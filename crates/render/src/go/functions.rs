@@ -23,7 +23,6 @@ use super::machine::{Machine, Stop};
 use super::types::Type;
 use super::value::{Map, Value};
 
-pub(super) use binary::explain;
 pub(super) use scratch::{SCRATCH, scratch_method};
 
 /// A function with the types of its parameters.
@@ -158,6 +157,7 @@ impl Dialect {
                     catalog::FUNCTIONS,
                     collections::FUNCTIONS,
                     text::FUNCTIONS,
+                    text::AFFIXES,
                     convert::FUNCTIONS,
                     math::FUNCTIONS,
                     host::FUNCTIONS,

@@ -3,7 +3,7 @@
 use remora_go::{float, json};
 
 use super::machine::{Stop, check_text_len};
-use super::print::check_nesting;
+use super::print::{check_nesting, text_of};
 use super::time::RFC3339_NANO;
 use super::types::ANY_MAP;
 use super::value::{Key, Value};
@@ -34,22 +34,15 @@ impl Writer<'_> {
         check_text_len(self.out.len())?;
         match value {
             Value::Nil => self.out.push_str("null"),
-            Value::Bool(yes) => self.out.push_str(if *yes { "true" } else { "false" }),
-            Value::Int(n) | Value::Int64(n) | Value::Duration(n) => {
-                self.out.push_str(&n.to_string())
-            }
-            Value::Uint64(n) => self.out.push_str(&n.to_string()),
-            Value::Byte(n) => self.out.push_str(&n.to_string()),
+            Value::Duration(n) => self.out.push_str(&n.to_string()),
             Value::Float(n) => self.float(*n)?,
             Value::Text(text) => self.text(text),
-            // Go would write U+FFFD.
-            Value::Binary(binary) => return Err(binary.origin.refusal().into()),
             Value::Time(time) => self.text(&time.format(RFC3339_NANO)),
             Value::List(list) if list.is_nil => self.out.push_str("null"),
             Value::Map(map) if map.is_nil => self.out.push_str("null"),
             Value::List(list) => {
-                let items = list.items.iter().map(|item| (None, item.clone()));
-                self.items(['[', ']'], items, depth)?;
+                let mut items = list.items.iter().map(|item| (None, item.clone()));
+                self.items(['[', ']'], &mut items, depth)?;
             }
             Value::Map(map) if map.kind == ANY_MAP => {
                 let what = "maps from YAML have keys of any type, which JSON doesn't allow";
@@ -57,16 +50,19 @@ impl Writer<'_> {
             }
             Value::Map(map) => {
                 let entries = map.entries.borrow();
-                let items = entries.iter().map(|(key, value)| (Some(name_of(key)), value.clone()));
-                self.items(['{', '}'], items, depth)?;
+                let mut items =
+                    entries.iter().map(|(key, value)| (Some(name_of(key)), value.clone()));
+                self.items(['{', '}'], &mut items, depth)?;
             }
             Value::Record(record) => match record.text() {
                 Some(text) => self.text(&text),
                 None => {
-                    let fields = record.fields().map(|(name, it)| (Some(name.to_owned()), it));
-                    self.items(['{', '}'], fields, depth)?;
+                    let mut fields = record.fields().map(|(name, it)| (Some(name.to_owned()), it));
+                    self.items(['{', '}'], &mut fields, depth)?;
                 }
             },
+            // A string that is not UTF-8 is refused. Go would write U+FFFD.
+            plain => self.out.push_str(&text_of(plain)?),
         }
         Ok(())
     }
@@ -74,7 +70,7 @@ impl Writer<'_> {
     fn items(
         &mut self,
         [open, close]: [char; 2],
-        items: impl Iterator<Item = (Option<String>, Value)>,
+        items: &mut dyn Iterator<Item = (Option<String>, Value)>,
         depth: usize,
     ) -> Result<(), Stop> {
         self.out.push(open);

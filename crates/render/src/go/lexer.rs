@@ -50,6 +50,8 @@ pub(super) enum Piece {
 pub(super) struct SyntaxError {
     pub(super) line: usize,
     pub(super) what: String,
+    /// True if the template calls a function that Remora knows, but lacks.
+    pub(super) lacks_function: bool,
 }
 
 const SPACES: [char; 4] = [' ', '\t', '\r', '\n'];
@@ -118,7 +120,7 @@ impl Lexer<'_> {
     }
 
     fn fail<T>(&self, what: impl Into<String>) -> Result<T, SyntaxError> {
-        Err(SyntaxError { line: self.line, what: what.into() })
+        Err(SyntaxError { line: self.line, what: what.into(), lacks_function: false })
     }
 
     /// Skips the closing delimiter, if it is next. Returns whether it trims the text after it.
@@ -156,7 +158,7 @@ impl Lexer<'_> {
             let Some(c) = self.rest.chars().next() else {
                 let right = &self.delimiters.right;
                 let what = format!("unterminated action: `{right}` is missing");
-                return Err(SyntaxError { line: opened, what });
+                return Err(SyntaxError { line: opened, what, lacks_function: false });
             };
             if SPACES.contains(&c) {
                 self.skip(1);

@@ -14,6 +14,7 @@ use super::regex_cache::RegexCache;
 use super::syntax::{Action, Block, Branch, Node, Tree};
 use super::types::{CHANNEL, DICT};
 use super::value::{Map, Value};
+use crate::binary::Origin;
 use crate::dependencies::Session;
 
 /// The state of one rendering.
@@ -34,7 +35,7 @@ pub(super) struct Machine<'t> {
     /// Nested blocks, calls and parentheses.
     depth: usize,
     /// The line that is evaluated.
-    line: usize,
+    pub(super) line: usize,
     /// Maps that were changed. One of them may contain itself, so all are emptied at the end.
     changed: Vec<Rc<Map>>,
 }
@@ -42,14 +43,54 @@ pub(super) struct Machine<'t> {
 /// Why a rendering ended early.
 #[derive(Debug)]
 pub(super) enum Stop {
-    Failed(String),
+    Failed(Box<Failure>),
     OutOfFuel,
     TooLarge,
 }
 
+/// A message, and what it mentions already, so that callers do not repeat it.
+#[derive(Debug, Default)]
+pub(super) struct Failure {
+    pub(super) what: String,
+    /// The function or method that the message begins with.
+    function: String,
+    /// The strings that it reports as not UTF-8.
+    origins: Vec<Origin>,
+}
+
+impl Stop {
+    pub(super) fn not_utf8(origin: &Origin) -> Stop {
+        let origins = vec![origin.clone()];
+        Stop::Failed(Box::new(Failure { what: origin.refusal(), function: String::new(), origins }))
+    }
+
+    /// Puts the name of a function or method before the message, only once in a recursion.
+    pub(super) fn within(mut self, function: &str) -> Stop {
+        if let Stop::Failed(failure) = &mut self
+            && failure.function != function
+        {
+            failure.what = format!("{function}: {}", failure.what);
+            failure.function = function.to_owned();
+        }
+        self
+    }
+
+    /// Adds the origin of a binary argument to the error of a function or method.
+    pub(super) fn explain(mut self, arguments: &[Value]) -> Stop {
+        if let Stop::Failed(failure) = &mut self
+            && let Some(origin) = arguments.iter().find_map(Value::origin)
+            && !failure.origins.contains(&origin)
+        {
+            failure.what = format!("{}; {}", failure.what, origin.refusal());
+            failure.origins.push(origin);
+        }
+        self
+    }
+}
+
 impl<T: fmt::Display> From<T> for Stop {
     fn from(what: T) -> Stop {
-        Stop::Failed(what.to_string())
+        Stop::Failed(Box::new(Failure { what: what.to_string(), ..Failure::default() }))
     }
 }
 
@@ -203,10 +244,6 @@ impl<'t> Machine<'t> {
         self.depth -= 1;
     }
 
-    pub(super) fn at(&mut self, line: usize) {
-        self.line = line;
-    }
-
     /// Remembers a map whose entries are changed.
     pub(super) fn will_change(&mut self, map: &Rc<Map>) -> Result<(), Stop> {
         if map.is_nil {
@@ -239,7 +276,7 @@ impl<'t> Machine<'t> {
     }
 
     fn node(&mut self, dot: &Value, node: &'t Node) -> Result<Flow, Stop> {
-        self.at(node.line);
+        self.line = node.line;
         match &node.action {
             Action::Text(text) => self.write(text)?,
             Action::Print(pipeline) => {
@@ -291,40 +328,26 @@ impl<'t> Machine<'t> {
     fn range(&mut self, dot: &Value, branch: &'t Branch) -> Result<Flow, Stop> {
         let declared = self.frame.variables.len();
         let value = self.pipeline(dot, &branch.pipeline)?;
-        let has_run = match &value {
-            Value::List(list) => {
-                let positions = (0..).map(Value::Int);
-                self.iterate(branch, positions.zip(list.items.iter().cloned()))?
-            }
+        let entries: Box<dyn Iterator<Item = (Value, Value)> + '_> = match &value {
+            Value::List(list) => Box::new((0..).map(Value::Int).zip(list.items.iter().cloned())),
             Value::Map(map) => {
                 // The loop may change the map.
                 let entries = map.pairs();
                 self.spend(entries.len() * BYTES_PER_FUEL)?;
-                self.iterate(branch, entries.into_iter())?
+                Box::new(entries.into_iter())
             }
             Value::Int(_) | Value::Int64(_) | Value::Uint64(_) | Value::Byte(_)
                 if branch.pipeline.variables.len() > 1 =>
             {
                 return Err("range over a number has only one variable".into());
             }
-            Value::Int(count) => self.iterate(branch, numbers(0..*count, Value::Int))?,
-            Value::Int64(count) => self.iterate(branch, numbers(0..*count, Value::Int64))?,
-            Value::Uint64(count) => self.iterate(branch, numbers(0..*count, Value::Uint64))?,
-            Value::Byte(count) => self.iterate(branch, numbers(0..*count, Value::Byte))?,
-            Value::Nil => false,
+            Value::Int(count) => Box::new((0..*count).map(|n| (Value::Nil, Value::Int(n)))),
+            Value::Int64(count) => Box::new((0..*count).map(|n| (Value::Nil, Value::Int64(n)))),
+            Value::Uint64(count) => Box::new((0..*count).map(|n| (Value::Nil, Value::Uint64(n)))),
+            Value::Byte(count) => Box::new((0..*count).map(|n| (Value::Nil, Value::Byte(n)))),
+            Value::Nil => Box::new(std::iter::empty()),
             other => return Err(format!("range can't iterate over {}", other.type_name()).into()),
         };
-        let flow = if has_run { Flow::Next } else { self.block(dot, &branch.otherwise)? };
-        self.frame.variables.truncate(declared);
-        Ok(flow)
-    }
-
-    /// Runs the body of a `range` for each key and item, until it breaks. Returns whether it ran.
-    fn iterate(
-        &mut self,
-        branch: &'t Branch,
-        entries: impl Iterator<Item = (Value, Value)>,
-    ) -> Result<bool, Stop> {
         let mut has_run = false;
         for (key, item) in entries {
             has_run = true;
@@ -344,16 +367,10 @@ impl<'t> Machine<'t> {
                 break;
             }
         }
-        Ok(has_run)
+        let flow = if has_run { Flow::Next } else { self.block(dot, &branch.otherwise)? };
+        self.frame.variables.truncate(declared);
+        Ok(flow)
     }
-}
-
-/// Returns the entries of a `range` over a number. They have no keys.
-fn numbers<N>(
-    range: impl Iterator<Item = N>,
-    item: fn(N) -> Value,
-) -> impl Iterator<Item = (Value, Value)> {
-    range.map(move |number| (Value::Nil, item(number)))
 }
 
 impl Frame {

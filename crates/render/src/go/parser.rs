@@ -13,8 +13,8 @@ use crate::syntax::Delimiters;
 
 type Result<T> = std::result::Result<T, SyntaxError>;
 
-/// Part of the error for a function that Remora knows, but lacks.
-pub(super) const UNAVAILABLE: &str = "is not available";
+const KEYWORDS: [&str; 10] =
+    ["if", "else", "end", "range", "with", "define", "template", "block", "break", "continue"];
 
 pub(super) fn parse(source: &str, delimiters: &Delimiters, dialect: Dialect) -> Result<Tree> {
     let mut parser = Parser {
@@ -54,7 +54,7 @@ struct Tokens {
 }
 
 fn fail<T>(line: usize, what: impl Into<String>) -> Result<T> {
-    Err(SyntaxError { line, what: what.into() })
+    Err(SyntaxError { line, what: what.into(), lacks_function: false })
 }
 
 impl Tokens {
@@ -104,29 +104,27 @@ impl Parser {
         }
         let mut block = Vec::new();
         while let Some((line, piece)) = self.pieces.next() {
-            let tokens = match piece {
+            let mut tokens = match piece {
                 Piece::Text(text) => {
                     block.push(Node { line, action: Action::Text(text) });
                     continue;
                 }
-                Piece::Action(tokens) => tokens,
+                Piece::Action(tokens) => Tokens { line, rest: tokens.into() },
             };
-            let mut tokens = Tokens { line, rest: tokens.into() };
             let keyword = match tokens.rest.front().map(|token| &token.word) {
-                Some(TokenKind::Name(name)) => name.clone(),
+                Some(TokenKind::Name(name)) if KEYWORDS.contains(&&**name) => name.clone(),
                 Some(_) => "".into(),
                 None => return fail(line, "the action is empty"),
             };
+            if !keyword.is_empty() {
+                tokens.next();
+            }
             let end = match &*keyword {
                 "end" => {
-                    tokens.next();
                     tokens.finish("`end`")?;
                     End::End
                 }
-                "else" => {
-                    tokens.next();
-                    End::Else(line, tokens)
-                }
+                "else" => End::Else(line, tokens),
                 _ => {
                     block.extend(self.action(line, &keyword, tokens, opened.is_none())?);
                     continue;
@@ -154,12 +152,8 @@ impl Parser {
         is_outermost: bool,
     ) -> Result<Option<Node>> {
         let action = match keyword {
-            "if" | "with" | "range" => {
-                tokens.next();
-                self.branch(line, keyword, tokens)?
-            }
+            "if" | "with" | "range" => self.branch(line, keyword, tokens)?,
             "define" if is_outermost => {
-                tokens.next();
                 let name = self.name(&mut tokens, "define")?;
                 tokens.finish("the name")?;
                 self.define(line, "define", name)?;
@@ -167,21 +161,18 @@ impl Parser {
             }
             "define" => return fail(line, "`define` must not stand within another block"),
             "block" => {
-                tokens.next();
                 let name = self.name(&mut tokens, "block")?;
                 let pipeline = self.pipeline(&mut tokens, "block")?;
                 self.define(line, "block", name.clone())?;
                 Action::Template(name, Some(pipeline))
             }
             "template" => {
-                tokens.next();
                 let name = self.name(&mut tokens, "template")?;
                 let has_data = tokens.rest.front().is_some();
                 let data = has_data.then(|| self.pipeline(&mut tokens, "template"));
                 Action::Template(name, data.transpose()?)
             }
             "break" | "continue" => {
-                tokens.next();
                 tokens.finish(&format!("`{keyword}`"))?;
                 if self.loops == 0 {
                     return fail(line, format!("`{keyword}` is only allowed within `range`"));
@@ -413,7 +404,8 @@ impl Parser {
             }
             _ => match self.dialect.function(name) {
                 Some(Function { missing: Some(reason), .. }) => {
-                    return fail(line, format!("{name} {UNAVAILABLE}: {reason}"));
+                    let what = format!("{name} is not available: {reason}");
+                    return Err(SyntaxError { line, what, lacks_function: true });
                 }
                 Some(function) => Operand::Function(Box::new(function)),
                 None => return fail(line, format!("there is no function {name:?}")),

@@ -52,6 +52,13 @@ pub(super) fn string_of(value: &Value) -> Result<Value, Stop> {
     Ok(out.into_value())
 }
 
+/// Like [`string_of`], for a result that must be UTF-8.
+pub(super) fn text_of(value: &Value) -> Result<String, Stop> {
+    let string = string_of(value)?;
+    string.require_utf8()?;
+    Ok(string.as_text().map_or_else(String::new, ToString::to_string))
+}
+
 /// Writes all values: with a space between two of which none is a text, or between all.
 pub(super) fn print(values: &[Value], always_spaced: bool) -> Result<Builder, Stop> {
     let mut out = Builder::default();
@@ -84,32 +91,26 @@ pub(super) fn write_value(
 ) -> Result<(), Stop> {
     check_nesting(depth)?;
     check_text_len(out.len())?;
-    match verb.verb {
-        'T' => pad(out, &value.type_name(), verb),
-        'p' => wrong_verb(out, value, verb),
-        _ => match value {
-            Value::Nil if verb.verb == 'v' => pad(out, "<nil>", verb),
-            Value::Nil if depth == 0 => out.push_str(&format!("%!{}(<nil>)", verb.verb)),
-            Value::Nil => pad(out, &format!("%!{}(<nil>)", verb.verb), verb),
-            Value::Bool(yes) if matches!(verb.verb, 'v' | 't') => {
-                pad(out, if *yes { "true" } else { "false" }, verb);
-            }
-            Value::Int(n) | Value::Int64(n) => write_int(out, value, i128::from(*n), verb),
-            Value::Uint64(n) => write_int(out, value, i128::from(*n), verb),
-            Value::Byte(n) => write_int(out, value, i128::from(*n), verb),
-            Value::Float(n) => write_float(out, value, *n, verb),
-            Value::Text(text) => write_text(out, value, text.as_bytes(), verb),
-            Value::Binary(binary) => write_text(out, value, &binary.bytes, verb),
-            Value::Duration(n) if verb.verb == 'd' => write_int(out, value, i128::from(*n), verb),
-            Value::Duration(n) => {
-                write_text(out, value, duration::format_signed(*n).as_bytes(), verb)
-            }
-            Value::Time(time) => write_text(out, value, time.to_string().as_bytes(), verb),
-            Value::List(list) => return write_list(out, list, verb, depth),
-            Value::Map(map) => return write_map(out, map, verb, depth),
-            Value::Record(_) => return write_record(out, value, verb, depth),
-            Value::Bool(_) => wrong_verb(out, value, verb),
-        },
+    match value {
+        _ if verb.verb == 'T' => pad(out, &value.type_name(), verb),
+        _ if verb.verb == 'p' => wrong_verb(out, value, verb),
+        Value::Nil if verb.verb == 'v' => pad(out, "<nil>", verb),
+        Value::Nil if depth == 0 => out.push_str(&format!("%!{}(<nil>)", verb.verb)),
+        Value::Nil => pad(out, &format!("%!{}(<nil>)", verb.verb), verb),
+        Value::Bool(yes) if matches!(verb.verb, 'v' | 't') => pad(out, &yes.to_string(), verb),
+        Value::Int(n) | Value::Int64(n) => write_int(out, value, i128::from(*n), verb),
+        Value::Uint64(n) => write_int(out, value, i128::from(*n), verb),
+        Value::Byte(n) => write_int(out, value, i128::from(*n), verb),
+        Value::Float(n) => write_float(out, value, *n, verb),
+        Value::Text(text) => write_text(out, value, text.as_bytes(), verb),
+        Value::Binary(binary) => write_text(out, value, &binary.bytes, verb),
+        Value::Duration(n) if verb.verb == 'd' => write_int(out, value, i128::from(*n), verb),
+        Value::Duration(n) => write_text(out, value, duration::format_signed(*n).as_bytes(), verb),
+        Value::Time(time) => write_text(out, value, time.to_string().as_bytes(), verb),
+        Value::List(list) => return write_list(out, list, verb, depth),
+        Value::Map(map) => return write_map(out, map, verb, depth),
+        Value::Record(_) => return write_record(out, value, verb, depth),
+        Value::Bool(_) => wrong_verb(out, value, verb),
     }
     Ok(())
 }
@@ -294,7 +295,7 @@ fn format_hex(bytes: &[u8], verb: &Verb) -> String {
 }
 
 /// Quotes a string with `quote`, and writes each invalid byte as `\xff`.
-fn quote_bytes(bytes: &[u8], quote: impl Fn(&str) -> String) -> String {
+fn quote_bytes(bytes: &[u8], quote: fn(&str) -> String) -> String {
     let mut out = String::from('"');
     for chunk in bytes.utf8_chunks() {
         let valid = quote(chunk.valid());

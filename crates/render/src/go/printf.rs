@@ -23,7 +23,7 @@ pub(super) fn printf(format: &Value, arguments: &[Value]) -> Result<Value, Stop>
         check_text_len(out.len())?;
     }
     out.push_bytes(&escape::decode(filled.rest));
-    if !filled.is_reordered {
+    if !filled.is_reordered && filled.next < arguments.len() {
         extra(&mut out, arguments.get(filled.next..).unwrap_or_default())?;
     }
     Ok(out.into_value())
@@ -31,9 +31,6 @@ pub(super) fn printf(format: &Value, arguments: &[Value]) -> Result<Value, Stop>
 
 /// Names the arguments that the format has no place for.
 fn extra(out: &mut Builder, arguments: &[Value]) -> Result<(), Stop> {
-    if arguments.is_empty() {
-        return Ok(());
-    }
     out.push_str("%!(EXTRA ");
     for (at, argument) in arguments.iter().enumerate() {
         if at > 0 {

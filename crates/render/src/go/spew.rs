@@ -7,13 +7,13 @@ use super::machine::{Stop, check_text_len};
 use super::print::{Verb, check_nesting, write_value};
 use super::value::Value;
 
-pub(super) fn dump(values: &[Value]) -> Result<String, Stop> {
+pub(super) fn dump(values: &[Value]) -> Result<Value, Stop> {
     let mut out = Builder::default();
     for value in values {
         write(&mut out, value, 0)?;
         out.push('\n');
     }
-    out.into_text()
+    Ok(out.into_value())
 }
 
 fn write(out: &mut Builder, value: &Value, depth: usize) -> Result<(), Stop> {
@@ -29,7 +29,7 @@ fn write(out: &mut Builder, value: &Value, depth: usize) -> Result<(), Stop> {
         Value::Text(text) => {
             out.push_str(&format!("(len={}) {}", text.len(), quoted(text, '"')));
         }
-        Value::Binary(binary) => return Err(binary.origin.refusal().into()),
+        Value::Binary(binary) => return Err(Stop::not_utf8(&binary.origin)),
         Value::List(list) if list.is_nil => out.push_str("<nil>"),
         Value::Map(map) if map.is_nil => out.push_str("<nil>"),
         Value::List(list) => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use jiff::civil::{Date, DateTime, datetime};
 
+use super::machine::Stop;
 use super::value::Value;
 
 /// A point in time in UTC.
@@ -178,17 +179,17 @@ impl Time {
     }
 
     /// Calls a method of Go's `time.Time`. Returns `None` if there is none of this name.
-    pub(super) fn call(self, method: &str, arguments: &[Value]) -> Option<Result<Value, String>> {
+    pub(super) fn call(self, method: &str, arguments: &[Value]) -> Option<Result<Value, Stop>> {
         let (year, civil) = self.civil();
         let int = |n: i64| Ok(Value::Int(n));
         let other = || match arguments {
             [Value::Time(other)] => Ok(*other),
-            _ => Err("a time is needed".to_owned()),
+            _ => Err(Stop::from("a time is needed")),
         };
         Some(match method {
             "Format" => match arguments {
                 [Value::Text(layout)] => Ok(Value::text(self.format(layout))),
-                _ => Err("a layout is needed: \"2006-01-02\"".to_owned()),
+                _ => Err("a layout is needed: \"2006-01-02\"".into()),
             },
             "String" => Ok(Value::text(self.to_string())),
             "Unix" => Ok(Value::Int64(self.seconds)),
@@ -207,13 +208,13 @@ impl Time {
             "IsZero" => Ok(Value::Bool(self == Time::ZERO)),
             "Add" => match arguments {
                 [Value::Duration(nanos)] => Ok(Value::Time(self.plus(*nanos))),
-                _ => Err("a duration is needed".to_owned()),
+                _ => Err("a duration is needed".into()),
             },
             "AddDate" => match arguments {
                 [Value::Int(years), Value::Int(months), Value::Int(days)] => {
                     Ok(Value::Time(self.plus_date(*years, *months, *days)))
                 }
-                _ => Err("years, months and days are needed".to_owned()),
+                _ => Err("years, months and days are needed".into()),
             },
             "Sub" => other().map(|other| Value::Duration(self.since(other))),
             "Before" => other().map(|other| Value::Bool(self < other)),

@@ -3,7 +3,7 @@
 use remora_go::{duration, float};
 
 use super::machine::{Stop, check_text_len};
-use super::print::{NESTING, check_nesting};
+use super::print::{NESTING, check_nesting, text_of};
 use super::time::RFC3339_NANO;
 use super::value::{Key, Value};
 
@@ -86,10 +86,6 @@ fn write_inline(out: &mut String, value: &Value, depth: usize) -> Result<(), Sto
     check_text_len(out.len())?;
     match value {
         Value::Nil => return Err("TOML has no lists with items without a value".into()),
-        Value::Bool(yes) => out.push_str(&yes.to_string()),
-        Value::Int(n) | Value::Int64(n) => out.push_str(&n.to_string()),
-        Value::Uint64(n) => out.push_str(&n.to_string()),
-        Value::Byte(n) => out.push_str(&n.to_string()),
         Value::Float(n) if n.is_nan() => out.push_str("nan"),
         Value::Float(n) if n.is_infinite() => out.push_str(if *n > 0.0 { "+inf" } else { "-inf" }),
         Value::Float(n) => {
@@ -98,7 +94,6 @@ fn write_inline(out: &mut String, value: &Value, depth: usize) -> Result<(), Sto
             out.push_str(&format!("{text}{point}"));
         }
         Value::Text(text) => out.push_str(&quoted(text)),
-        Value::Binary(binary) => return Err(binary.origin.refusal().into()),
         Value::Duration(n) => out.push_str(&quoted(&duration::format_signed(*n))),
         Value::Time(time) => out.push_str(&time.format(RFC3339_NANO)),
         Value::List(list) => {
@@ -118,6 +113,7 @@ fn write_inline(out: &mut String, value: &Value, depth: usize) -> Result<(), Sto
             }
             out.push('}');
         }
+        plain => out.push_str(&text_of(plain)?),
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::machine::Stop;
 use super::time::Time;
 use super::types::{DICT, LIST, TEXTS, Type};
 use crate::binary::{Binary, Origin};
@@ -72,7 +73,7 @@ pub(super) trait Record {
     fn field(&self, position: usize) -> Value;
 
     /// Calls a method. Returns `None` if there is none of this name.
-    fn call(&self, _method: &str, _arguments: &[Value]) -> Option<Result<Value, String>> {
+    fn call(&self, _method: &str, _arguments: &[Value]) -> Option<Result<Value, Stop>> {
         None
     }
 
@@ -253,8 +254,8 @@ impl Value {
     }
 
     /// Returns an error for a string that is not UTF-8.
-    pub(super) fn require_utf8(&self) -> Result<(), String> {
-        self.origin().map_or(Ok(()), |origin| Err(origin.refusal()))
+    pub(super) fn require_utf8(&self) -> Result<(), Stop> {
+        self.origin().map_or(Ok(()), |origin| Err(Stop::not_utf8(&origin)))
     }
 
     /// Returns a part of a string, by positions in bytes. As in Go, it may split a character.

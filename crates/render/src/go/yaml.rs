@@ -3,12 +3,12 @@
 use std::cmp::Ordering;
 
 use remora_go::strconv::parse_wide_int;
-use remora_go::{duration, float};
 
 use super::machine::{Stop, check_text_len};
-use super::print::check_nesting;
+use super::print::{check_nesting, text_of};
 use super::time::{RFC3339_NANO, Time};
 use super::value::{Key, Value};
+use crate::sort::sorted;
 
 /// A plain or quoted text is broken at the next space after this column.
 const WIDTH: usize = 80;
@@ -78,8 +78,11 @@ fn write(out: &mut String, value: &Value, place: Place, is_item: bool) -> Result
             }
         }
         Value::Text(text) => write_text(out, text, place),
-        Value::Binary(binary) => return Err(binary.origin.refusal().into()),
-        plain => out.push_str(&scalar(plain)),
+        Value::Nil => out.push_str("null"),
+        Value::Float(n) if n.is_nan() => out.push_str(".nan"),
+        Value::Float(n) if n.is_infinite() => out.push_str(if *n > 0.0 { ".inf" } else { "-.inf" }),
+        Value::Time(time) => out.push_str(&time.format(RFC3339_NANO)),
+        plain => out.push_str(&text_of(plain)?),
     }
     Ok(())
 }
@@ -100,29 +103,14 @@ fn entries(value: &Value) -> Vec<(Value, Value)> {
     match value {
         Value::Map(map) => {
             let entries = map.entries.borrow();
-            let mut entries: Vec<(&Key, &Value)> = entries.iter().collect();
-            entries.sort_by(|(a, _), (b, _)| natural(a, b));
+            let entries: Vec<(&Key, &Value)> = entries.iter().collect();
+            let entries = sorted(&entries, |(a, _), (b, _)| natural(a, b));
             entries.into_iter().map(|(key, value)| (key.value(), value.clone())).collect()
         }
         Value::Record(record) => {
             record.fields().map(|(name, it)| (Value::text(name.to_lowercase()), it)).collect()
         }
         _ => Vec::new(),
-    }
-}
-
-fn scalar(value: &Value) -> String {
-    match value {
-        Value::Bool(yes) => yes.to_string(),
-        Value::Int(n) | Value::Int64(n) => n.to_string(),
-        Value::Uint64(n) => n.to_string(),
-        Value::Byte(n) => n.to_string(),
-        Value::Float(n) if n.is_nan() => ".nan".to_owned(),
-        Value::Float(n) if n.is_infinite() => if *n > 0.0 { ".inf" } else { "-.inf" }.to_owned(),
-        Value::Float(n) => float::format(*n, 'g', None),
-        Value::Duration(n) => duration::format_signed(*n),
-        Value::Time(time) => time.format(RFC3339_NANO),
-        _ => "null".to_owned(),
     }
 }
 
@@ -165,11 +153,10 @@ fn has_other_meaning(text: &str) -> bool {
     let capital: String =
         capital.next().into_iter().flat_map(char::to_uppercase).chain(capital).collect();
     let is_spelled = text == lower || text == lower.to_uppercase() || text == capital;
-    if (words.contains(&&*lower) && is_spelled) || text == ".NaN" || lower == ".inf" && is_spelled {
+    if (words.contains(&&*lower) && is_spelled) || text == ".NaN" {
         return true;
     }
-    let Some(first) = text.chars().next() else { return true };
-    if !matches!(first, '0'..='9' | '+' | '-' | '.') {
+    if !text.starts_with(|c: char| matches!(c, '0'..='9' | '+' | '-' | '.')) {
         return false;
     }
     let plain = text.replace('_', "");
@@ -199,10 +186,8 @@ fn is_printable(c: char) -> bool {
 }
 
 fn write_text(out: &mut String, text: &str, place: Place) {
-    let is_special = |c: char| !is_printable(c) && c != '\n';
-    let has_special = text.chars().any(|c| is_special(c) || c == '\t');
+    let has_special = text.chars().any(|c| !is_printable(c) && c != '\n');
     let breaks_after_space = text.contains(" \n");
-    let edge = |c: char| c == ' ' || c == '\n';
     if text.contains('\n')
         && !place.is_key
         && !has_special
@@ -211,11 +196,10 @@ fn write_text(out: &mut String, text: &str, place: Place) {
     {
         return write_block(out, text, place.indent);
     }
-    let is_plain = !has_other_meaning(text);
-    if has_special || text.contains('\n') || !is_plain {
+    if has_special || text.contains('\n') || has_other_meaning(text) {
         return write_double(out, text, place);
     }
-    match has_indicator(text) || text.starts_with(edge) || text.ends_with(edge) {
+    match has_indicator(text) || text.starts_with(' ') || text.ends_with(' ') {
         true => fold(out, &format!("'{}'", text.replace('\'', "''")), place),
         false => fold(out, text, place),
     }

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use super::{Arguments, Function};
 use crate::binary::Origin;
 use crate::escape;
+use crate::go::expression::key_of;
 use crate::go::machine::{Machine, Stop};
 use crate::go::types::Type;
-use crate::go::value::{Key, Value};
+use crate::go::value::Value;
 
 impl Function {
     /// Runs the function with arguments that have the types of its parameters.
@@ -30,17 +31,7 @@ impl Function {
             }
         }
         let arguments = Arguments(values);
-        (self.run)(machine, &arguments).map_err(|stop| explain(stop, &arguments.0))
-    }
-}
-
-/// Adds the origin of a binary argument to the error of a function or method.
-pub(in crate::go) fn explain(stop: Stop, arguments: &[Value]) -> Stop {
-    match (stop, arguments.iter().find_map(Value::origin).map(|origin| origin.refusal())) {
-        (Stop::Failed(what), Some(refusal)) if !what.contains(&refusal) => {
-            format!("{what}; {refusal}").into()
-        }
-        (stop, _) => stop,
+        (self.run)(machine, &arguments).map_err(|stop| stop.explain(&arguments.0))
     }
 }
 
@@ -66,8 +57,8 @@ fn unescaped(value: &Value, origin: &Origin) -> Result<Value, Stop> {
         Value::Map(map) => {
             let mut entries = BTreeMap::new();
             for (key, item) in map.entries.borrow().iter() {
-                let key = Key::of(&unescaped(&key.value(), origin)?);
-                entries.insert(key.ok_or_else(|| origin.refusal())?, unescaped(item, origin)?);
+                let key = key_of(&unescaped(&key.value(), origin)?, Type::Any)?;
+                entries.insert(key, unescaped(item, origin)?);
             }
             Value::map_of(map.kind, entries)
         }

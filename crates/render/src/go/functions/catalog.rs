@@ -15,6 +15,7 @@ use crate::functions::OWN_NODE;
 use crate::go::machine::{Machine, Stop};
 use crate::go::types::{TAGS, TEXT, TEXT_MAP, Type};
 use crate::go::value::{Key, Value};
+use crate::sort::sorted;
 
 pub(super) const SNIPPET: Type = Type::Pointer("dependency.CatalogSnippet");
 const NODE_SERVICE: Type = Type::Pointer("dependency.CatalogNodeService");
@@ -90,18 +91,17 @@ fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
             found.push(Rc::new(instance));
         }
     }
-    found.sort_by(|a, b| a.place().cmp(&b.place()));
+    let found = sorted(&found, |a, b| a.place().cmp(&b.place()));
     let instances = found.into_iter().map(|instance| Value::Record(instance));
     Ok(Value::list_of(INSTANCES, instances.collect()))
 }
 
 fn services(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let text = a.texts(0).concat();
-    let mut services =
+    let services =
         m.session.read(Query::parse(&text)?.datacenter, Dependency::Services)?.services();
-    services.sort();
     let mut rows = Vec::with_capacity(services.len());
-    for (name, tags) in services {
+    for (name, tags) in sorted(&services, Ord::cmp) {
         m.spend(0)?;
         let fields = vec![("Name", Value::text(name)), ("Tags", tags_of(&tags))];
         rows.push(PlainRecord::value(SNIPPET, fields));
@@ -113,9 +113,10 @@ fn nodes(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let text = a.texts(0).concat();
     let datacenter = Query::parse(&text)?.datacenter;
     let state = m.session.read(datacenter, Dependency::Nodes)?;
-    let mut rows: Vec<_> = state.nodes().map(|(_, row)| row.clone()).collect();
+    let rows: Vec<_> = state.nodes().map(|(_, row)| row.clone()).collect();
     m.spend(rows.len() * 64)?;
-    rows.sort_by(|a, b| (&a.def.name, &a.def.address).cmp(&(&b.def.name, &b.def.address)));
+    let rows =
+        sorted(&rows, |a, b| (&a.def.name, &a.def.address).cmp(&(&b.def.name, &b.def.address)));
     let place = datacenter.map_or_else(|| m.session.datacenter(), str::to_owned);
     let nodes = rows.into_iter().map(|row| NodeRecord::value(row, &place));
     Ok(Value::list_of(Type::List(&NODE), nodes.collect()))
@@ -139,7 +140,8 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     session.read(query.datacenter, Dependency::Services)?;
     let mut instances: Vec<_> = state.instances_on_node(&folded).cloned().collect();
     instances.retain(|row| state.holds_service(&row.def.name));
-    instances.sort_by(|a, b| (&a.def.name, &a.def.id).cmp(&(&b.def.name, &b.def.id)));
+    let instances =
+        sorted(&instances, |a, b| (&a.def.name, &a.def.id).cmp(&(&b.def.name, &b.def.id)));
     let mut services = Vec::with_capacity(instances.len());
     for instance in instances {
         m.spend(0)?;
@@ -162,9 +164,7 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 }
 
 pub(super) fn tags_of(tags: &[Arc<str>]) -> Value {
-    let mut tags = tags.to_vec();
-    tags.sort();
-    Value::list_of(TAGS, tags.into_iter().map(Value::text).collect())
+    Value::list_of(TAGS, sorted(tags, Ord::cmp).into_iter().map(Value::text).collect())
 }
 
 /// Returns the metadata that a client gave.

@@ -28,9 +28,9 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("containsNone", &[LIST, ANY], |m, a| Ok(Value::Bool(!has_item(m, a, true)?))),
     function("containsNotAll", &[LIST, ANY], |m, a| Ok(Value::Bool(has_item(m, a, false)?))),
     function("explode", &[PAIRS], |m, a| {
-        explode(m, a.items(0).iter().map(|pair| (field(pair, "Key"), field(pair, "Value"))))
+        explode(m, &mut a.items(0).iter().map(|pair| (field(pair, "Key"), field(pair, "Value"))))
     }),
-    function("explodeMap", &[DICT], |m, a| explode(m, a.map(0)?.pairs().into_iter())),
+    function("explodeMap", &[DICT], |m, a| explode(m, &mut a.map(0)?.pairs().into_iter())),
     function("mergeMap", &[DICT, DICT], |m, a| merge_all(m, a, false)),
     function("mergeMapWithOverride", &[DICT, DICT], |m, a| merge_all(m, a, true)),
     function("join", &[TEXT, TEXTS], |m, a| join(m, a.text(0), a.items(1))),
@@ -146,10 +146,8 @@ fn by_meta(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
         let Value::Map(meta) = field(row, "ServiceMeta") else { continue };
         let mut parts = Vec::new();
         for wanted in a.text(0).split(',') {
-            let (name, is_number) = match wanted.strip_suffix("|int") {
-                Some(name) => (name, true),
-                None => (wanted, false),
-            };
+            let name = wanted.strip_suffix("|int").unwrap_or(wanted);
+            let is_number = name != wanted;
             let given = meta.get(name).and_then(|value| value.as_text().cloned());
             let given = given.filter(|value| !value.is_empty());
             let part = match (given, is_number) {
@@ -205,41 +203,32 @@ fn contains(m: &mut Machine<'_>, place: &Value, wanted: &Value) -> Result<bool, 
 /// Builds nested maps from names with slashes.
 fn explode(
     m: &mut Machine<'_>,
-    entries: impl Iterator<Item = (Value, Value)>,
+    entries: &mut dyn Iterator<Item = (Value, Value)>,
 ) -> Result<Value, Stop> {
-    let whole = Value::dict(BTreeMap::new());
+    let whole = Rc::new(Map::new(DICT, BTreeMap::new()));
     for (name, value) in entries {
         m.spend(value.as_bytes().map_or(0, <[u8]>::len))?;
         name.require_utf8()?;
         let Some(name) = name.as_text().cloned() else { continue };
-        let mut place = whole.clone();
+        let mut map = whole.clone();
         let mut rest: &str = &name;
         while let Some((top, below)) = rest.split_once('/') {
             m.spend(0)?;
-            let Value::Map(map) = place else { break };
-            place = match map.get(top) {
-                None => {
-                    m.spend(BYTES_PER_MAP)?;
-                    let inner = Value::dict(BTreeMap::new());
-                    map.entries.borrow_mut().insert(Key::text(top), inner.clone());
-                    inner
-                }
-                Some(inner @ Value::Map(_)) => inner,
-                Some(_) => {
-                    return Err(
-                        format!("{name:?} is below {top:?}, which has a value itself").into()
-                    );
-                }
+            if map.get(top).is_none() {
+                m.spend(BYTES_PER_MAP)?;
+                map.entries.borrow_mut().insert(Key::text(top), Value::dict(BTreeMap::new()));
+            }
+            let Some(Value::Map(inner)) = map.get(top) else {
+                return Err(format!("{name:?} is below {top:?}, which has a value itself").into());
             };
+            map = inner;
             rest = below;
         }
-        if let Value::Map(map) = place
-            && !rest.is_empty()
-        {
+        if !rest.is_empty() {
             map.entries.borrow_mut().insert(Key::text(rest), value);
         }
     }
-    Ok(whole)
+    Ok(Value::Map(whole))
 }
 
 /// Merges the other arguments into the first one, and returns it.

@@ -18,6 +18,7 @@ use crate::go::letters::{lower, upper};
 use crate::go::machine::{Machine, Stop};
 use crate::go::types::{DICT, INT, LIST, TEXT, TEXTS, Type};
 use crate::go::value::{Key, Value};
+use crate::sort::sorted;
 
 use super::text::{decoded, parts, replace_text};
 use super::{Arguments, Function, collections, convert, function, keys, missing, paths};
@@ -47,8 +48,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     })
     .and(Type::Bytes),
     function("getvs", ONE, |m, a| {
-        let mut found = matching(m, a.text(0))?;
-        found.sort_by(|a, b| a.row.value.cmp(&b.row.value));
+        let found = sorted(&matching(m, a.text(0))?, |a, b| a.row.value.cmp(&b.row.value));
         let values = found.iter().map(|found| Value::of_key(&found.key, &found.row.value));
         Ok(Value::list_of(TEXTS, values.collect()))
     }),
@@ -137,9 +137,7 @@ fn pair(key: Value, value: Value) -> Value {
 }
 
 fn by_length(a: &Arguments, kind: Type, len: fn(&Value) -> Option<usize>) -> Value {
-    let mut items = a.items(0).to_vec();
-    items.sort_by_key(len);
-    Value::list_of(kind, items)
+    Value::list_of(kind, sorted(a.items(0), |a, b| len(a).cmp(&len(b))))
 }
 
 /// Returns a key as a template names it: with a slash before it, and none at its end.
@@ -302,8 +300,6 @@ fn map(_: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 /// Returns the addresses of a host, sorted; none if it can't be resolved.
 fn lookup(m: &Machine<'_>, name: &str, is_wanted: fn(&IpAddr) -> bool) -> Value {
     let found = m.session.host.lookup(name).unwrap_or_default();
-    let mut found: Vec<String> =
-        found.iter().filter(|ip| is_wanted(ip)).map(ToString::to_string).collect();
-    found.sort();
-    Value::texts(found)
+    let found: Vec<String> = found.into_iter().filter(is_wanted).map(|ip| ip.to_string()).collect();
+    Value::texts(sorted(&found, Ord::cmp))
 }

@@ -38,7 +38,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("toUnescapedJSONPretty", ANY, |m, a| to_json(m, a.get(0), true, false)),
     function("toYAML", ANY, |m, a| written(m, yaml::encode(a.get(0))?)),
     function("toTOML", ANY, |m, a| written(m, toml::encode(a.get(0))?)),
-    function("spew_sdump", &[], |m, a| written_as_is(m, spew::dump(a.from(0))?)).and(Type::Any),
+    function("spew_sdump", &[], |m, a| dump(m, a.from(0))).and(Type::Any),
     function("spew_sprintf", TEXT, |_, a| printf(a.get(0), a.from(1))).and(Type::Any),
     // Both print to the terminal in consul-template, and leave the file as it is.
     function("spew_dump", &[], |_, _| Ok(Value::text(""))).and(Type::Any),
@@ -65,14 +65,14 @@ pub(super) fn parse_float(text: &str) -> Option<f64> {
 fn parse(
     m: &mut Machine<'_>,
     text: &str,
-    read: fn(&str) -> Result<Value, String>,
+    read: fn(&str) -> Result<Value, Stop>,
 ) -> Result<Value, Stop> {
     // A character of the text may become a value of its own.
     m.spend(text.len() * 16)?;
     if text.is_empty() {
         return Ok(Value::dict(BTreeMap::new()));
     }
-    Ok(read(text)?)
+    read(text)
 }
 
 pub(super) fn to_json(
@@ -90,7 +90,8 @@ fn written(m: &mut Machine<'_>, text: String) -> Result<Value, Stop> {
     Ok(Value::text(text.trim()))
 }
 
-fn written_as_is(m: &mut Machine<'_>, text: String) -> Result<Value, Stop> {
-    m.spend(text.len())?;
-    Ok(Value::text(text))
+fn dump(m: &mut Machine<'_>, values: &[Value]) -> Result<Value, Stop> {
+    let text = spew::dump(values)?;
+    m.spend(text.len().unwrap_or_default())?;
+    Ok(text)
 }

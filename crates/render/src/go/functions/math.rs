@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use super::{Arguments, Function, function};
+use crate::go::compare::integer;
 use crate::go::machine::Stop;
 use crate::go::types::Type;
 use crate::go::value::Value;
@@ -35,28 +36,22 @@ enum Pair {
     Float(f64, f64),
 }
 
-fn float(value: &Value) -> Option<f64> {
-    match value {
-        Value::Float(float) => Some(*float),
-        _ => value.signed().map(|n| n as f64).or_else(|| value.unsigned().map(|n| n as f64)),
+fn float(value: &Value) -> Result<f64, Stop> {
+    match (value, integer(value)) {
+        (Value::Float(float), _) => Ok(*float),
+        (_, Some(n)) => Ok(n as f64),
+        _ => Err(format!("{} is not a number", value.type_name()).into()),
     }
 }
 
 fn pair(a: &Arguments) -> Result<Pair, Stop> {
     let (first, second) = (a.get(1), a.get(0));
-    for value in [first, second] {
-        if float(value).is_none() {
-            return Err(format!("{} is not a number", value.type_name()).into());
-        }
-    }
+    let floats = Pair::Float(float(first)?, float(second)?);
     if let (Some(x), Some(y)) = (first.unsigned(), second.unsigned()) {
         return Ok(Pair::Unsigned(x, y));
     }
     let signed = |value: &Value| value.signed().or_else(|| value.unsigned().map(|n| n as i64));
-    match (signed(first), signed(second)) {
-        (Some(x), Some(y)) => Ok(Pair::Signed(x, y)),
-        _ => Ok(Pair::Float(float(first).unwrap_or_default(), float(second).unwrap_or_default())),
-    }
+    Ok(signed(first).zip(signed(second)).map_or(floats, |(x, y)| Pair::Signed(x, y)))
 }
 
 fn calculate(

@@ -12,12 +12,9 @@ pub(super) struct Query<'a> {
 impl<'a> Query<'a> {
     /// Takes `|filter`, `~near`, `@datacenter` and `?namespace` off a name.
     pub(super) fn parse(text: &'a str) -> Result<Query<'a>, Stop> {
-        let (rest, filter) = match text.split_once('|') {
-            Some((rest, filter)) => (rest, Some(filter)),
-            None => (text, None),
-        };
+        let filter = text.split_once('|').map(|(_, filter)| filter);
         // All instances are listed by node: an agent doesn't measure how far the others are.
-        let rest = rest.split_once('~').map_or(rest, |(rest, _)| rest);
+        let rest = text.split_once(['|', '~']).map_or(text, |(rest, _)| rest);
         let (name, datacenter) = split_datacenter(rest)?;
         Ok(Query { name, datacenter, filter })
     }

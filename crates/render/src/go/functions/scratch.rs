@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::go::machine::{Machine, Stop};
-use crate::go::types::Type;
+use crate::go::types::{DICT, Type};
 use crate::go::value::{Key, Map, Value};
 
 /// The type of the object that `scratch` returns. Its values are stored in the `Machine`.
@@ -54,9 +54,8 @@ fn run(machine: &mut Machine<'_>, method: &str, arguments: &[Value]) -> Result<V
                 Some(Value::Map(map)) => map,
                 Some(_) => return Err(format!("{name:?} is not a map").into()),
                 None => {
-                    let map = Value::dict(BTreeMap::new());
-                    put(machine, &scratch, name, map.clone())?;
-                    let Value::Map(map) = map else { return Ok(Value::Nil) };
+                    let map = Rc::new(Map::new(DICT, BTreeMap::new()));
+                    put(machine, &scratch, name, Value::Map(map.clone()))?;
                     map
                 }
             };

@@ -13,6 +13,7 @@ use crate::go::parser::parse;
 use crate::go::types::{INT, TEXT, Type};
 use crate::go::value::Value;
 use crate::host::{HostAddress, is_within};
+use crate::sort::sorted;
 use crate::syntax::Delimiters;
 
 const ADDRESS: Type = Type::Struct("sockaddr.IfAddr");
@@ -138,16 +139,15 @@ fn is_private(ip: IpAddr) -> bool {
 fn of_scope(m: &Machine<'_>, wants_private: bool) -> Result<Vec<HostAddress>, Stop> {
     let mut found = m.session.host.addresses()?;
     found.retain(|a| is_forwardable(a.ip) && is_private(a.ip) == wants_private);
-    found.sort_by_key(|a| (!a.is_default, a.ip.is_ipv6(), a.prefix_len));
-    Ok(found)
+    let rank = |a: &HostAddress| (!a.is_default, a.ip.is_ipv6(), a.prefix_len);
+    Ok(sorted(&found, |a, b| rank(a).cmp(&rank(b))))
 }
 
 fn of_interface(m: &mut Machine<'_>, a: &Arguments) -> Result<Vec<HostAddress>, Stop> {
     let pattern = m.regex(a.text(0))?;
     let mut found = m.session.host.addresses()?;
     found.retain(|address| pattern.matches(&address.interface) && is_forwardable(address.ip));
-    found.sort_by_key(|address| (address.ip.is_ipv6(), address.prefix_len));
-    Ok(found)
+    Ok(sorted(&found, |a, b| (a.ip.is_ipv6(), a.prefix_len).cmp(&(b.ip.is_ipv6(), b.prefix_len))))
 }
 
 fn attribute(value: &Value, name: &str) -> Result<String, Stop> {
@@ -232,9 +232,9 @@ fn sort(_: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
         };
         if clause.starts_with('-') { order.reverse() } else { order }
     };
-    let mut sorted: Vec<HostAddress> = a.items(1).iter().filter_map(address_of).collect();
-    sorted.sort_by(|a, b| {
+    let addresses: Vec<HostAddress> = a.items(1).iter().filter_map(address_of).collect();
+    let addresses = sorted(&addresses, |a, b| {
         clauses.iter().fold(Ordering::Equal, |order, clause| order.then(compare(a, b, clause)))
     });
-    Ok(to_value(&sorted))
+    Ok(to_value(&addresses))
 }

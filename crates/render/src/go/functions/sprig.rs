@@ -13,12 +13,11 @@ mod versions;
 mod words;
 
 use super::{Function, missing};
-use crate::go::machine::Stop;
-use crate::go::print::string_of;
-use crate::go::value::Value;
+use crate::go::print::{string_of, text_of};
 
 pub(super) static TABLES: &[&[Function]] = &[
     strings::FUNCTIONS,
+    super::text::AFFIXES,
     lists::FUNCTIONS,
     dicts::FUNCTIONS,
     numbers::FUNCTIONS,
@@ -46,10 +45,3 @@ static MISSING: &[Function] = &[
         KEYS,
     ),
 ];
-
-/// Like [`string_of`], for a result that must be UTF-8.
-fn text_of(value: &Value) -> Result<String, Stop> {
-    let string = string_of(value)?;
-    string.require_utf8()?;
-    Ok(string.as_text().map_or_else(String::new, ToString::to_string))
-}

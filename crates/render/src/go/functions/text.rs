@@ -47,14 +47,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
     .keeps_bytes(),
     function("trim", TWO, |_, a| Ok(Value::text(a.text(1).trim_matches(any_of(a.text(0))))))
         .keeps_bytes(),
-    function("trimPrefix", TWO, |_, a| {
-        Ok(Value::text(a.text(1).strip_prefix(a.text(0)).unwrap_or(a.text(1))))
-    })
-    .searches_for(&[0]),
-    function("trimSuffix", TWO, |_, a| {
-        Ok(Value::text(a.text(1).strip_suffix(a.text(0)).unwrap_or(a.text(1))))
-    })
-    .searches_for(&[0]),
     function("trimSpace", ONE, |_, a| Ok(Value::text(a.text(0).trim()))).keeps_bytes(),
     function("replaceAll", THREE, |m, a| replace_text(m, a.text(2), a.text(0), a.text(1), None))
         .searches_for(&[0]),
@@ -71,6 +63,18 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("hmacSHA256Hex", &[Type::Bytes, Type::Bytes], |_, a| {
         Ok(Value::text(digests::hmac_sha256(a.bytes(0), a.bytes(1))))
     }),
+];
+
+/// The functions that Sprig has too.
+pub(super) static AFFIXES: &[Function] = &[
+    function("trimPrefix", TWO, |_, a| {
+        Ok(Value::text(a.text(1).strip_prefix(a.text(0)).unwrap_or(a.text(1))))
+    })
+    .searches_for(&[0]),
+    function("trimSuffix", TWO, |_, a| {
+        Ok(Value::text(a.text(1).strip_suffix(a.text(0)).unwrap_or(a.text(1))))
+    })
+    .searches_for(&[0]),
 ];
 
 /// Replaces `old` at most `max` times.

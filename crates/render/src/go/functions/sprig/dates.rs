@@ -16,12 +16,11 @@ const SECOND: i64 = 1_000_000_000;
 pub(super) static FUNCTIONS: &[Function] = &[
     function("now", &[], |m, _| Ok(Value::Time(now(m)))),
     function("date", &[TEXT, ANY], |m, a| Ok(Value::text(time(m, a.get(1)).format(a.text(0))))),
-    function("dateInZone date_in_zone", &[TEXT, ANY, TEXT], in_zone),
-    function("htmlDate", &[ANY], |m, a| Ok(Value::text(time(m, a.get(0)).format(DAY)))),
-    function("htmlDateInZone", &[ANY, TEXT], |m, a| {
-        is_utc(a.text(1))?;
-        Ok(Value::text(time(m, a.get(0)).format(DAY)))
+    function("dateInZone date_in_zone", &[TEXT, ANY, TEXT], |m, a| {
+        in_zone(m, a.text(0), a.get(1), a.text(2))
     }),
+    function("htmlDate", &[ANY], |m, a| Ok(Value::text(time(m, a.get(0)).format(DAY)))),
+    function("htmlDateInZone", &[ANY, TEXT], |m, a| in_zone(m, DAY, a.get(0), a.text(1))),
     function("dateModify date_modify", &[TEXT, TIME], |m, a| {
         Ok(modified(m, a).unwrap_or(a.get(1).clone()))
     }),
@@ -66,16 +65,11 @@ fn time(m: &Machine<'_>, value: &Value) -> Time {
     }
 }
 
-fn is_utc(zone: &str) -> Result<(), Stop> {
+fn in_zone(m: &Machine<'_>, layout: &str, value: &Value, zone: &str) -> Result<Value, Stop> {
     match zone {
-        "" | "UTC" | "Local" => Ok(()),
+        "" | "UTC" | "Local" => Ok(Value::text(time(m, value).format(layout))),
         _ => Err(format!("the time zone {zone:?} is not known here: only UTC is").into()),
     }
-}
-
-fn in_zone(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
-    is_utc(a.text(2))?;
-    Ok(Value::text(time(m, a.get(1)).format(a.text(0))))
 }
 
 fn modified(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {

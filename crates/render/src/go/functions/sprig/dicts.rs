@@ -36,10 +36,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     function("hasKey", &[DICT, TEXT], |_, a| Ok(Value::Bool(a.map(0)?.get(a.text(1)).is_some()))),
     function("pluck", &[TEXT], |_, a| {
-        let found = a.from(1).iter().filter_map(|map| match map {
-            Value::Map(map) => map.get(a.text(0)),
-            _ => None,
-        });
+        let found = (1..a.len()).filter_map(|at| a.map(at).ok()?.get(a.text(0)));
         Ok(Value::list(found.collect()))
     })
     .and(DICT),

@@ -7,6 +7,7 @@ use crate::go::functions::{Arguments, Function, collections, function};
 use crate::go::machine::{Machine, Stop};
 use crate::go::types::{ANY, LIST, TEXTS, Type};
 use crate::go::value::Value;
+use crate::sort::sorted;
 
 const ONE: &[Type] = &[ANY];
 const TWO: &[Type] = &[ANY, ANY];
@@ -38,8 +39,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("concat", &[], concat).and(ANY),
     function("chunk mustChunk", &[Type::Int, ANY], chunk),
     function("sortAlpha", ONE, |m, a| {
-        let mut texts = texts(m, a.get(0))?;
-        texts.sort_by(|a, b| a.as_bytes().cmp(&b.as_bytes()));
+        let texts = sorted(&texts(m, a.get(0))?, |a, b| a.as_bytes().cmp(&b.as_bytes()));
         Ok(Value::list_of(TEXTS, texts))
     }),
     function("toStrings", ONE, |m, a| Ok(Value::list_of(TEXTS, texts(m, a.get(0))?))),
@@ -151,11 +151,7 @@ fn chunk(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 
 /// Returns the items as texts, without those that have no value. Anything but a list is one item.
 fn texts(m: &mut Machine<'_>, value: &Value) -> Result<Vec<Value>, Stop> {
-    let one = std::slice::from_ref(value);
-    let items = match value {
-        Value::List(list) => &list.items,
-        _ => one,
-    };
+    let items = items(value).unwrap_or(std::slice::from_ref(value));
     let mut texts = Vec::with_capacity(items.len());
     for item in items.iter().filter(|item| !matches!(item, Value::Nil)) {
         let text = string_of(item)?;

@@ -61,14 +61,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         Ok(Value::text(a.text(1).trim_matches(any_of(a.text(0)))))
     })
     .keeps_bytes(),
-    function("trimSuffix", TWO, |_, a| {
-        Ok(Value::text(a.text(1).strip_suffix(a.text(0)).unwrap_or(a.text(1))))
-    })
-    .searches_for(&[0]),
-    function("trimPrefix", TWO, |_, a| {
-        Ok(Value::text(a.text(1).strip_prefix(a.text(0)).unwrap_or(a.text(1))))
-    })
-    .searches_for(&[0]),
     function("contains", TWO, |_, a| Ok(Value::Bool(a.text(1).contains(a.text(0)))))
         .searches_for(&[0]),
     function("hasPrefix", TWO, |_, a| Ok(Value::Bool(a.text(1).starts_with(a.text(0)))))
@@ -120,10 +112,12 @@ pub(super) static FUNCTIONS: &[Function] = &[
     .keeps_bytes(),
     function("regexFind mustRegexFind", TWO, find).keeps_bytes(),
     function("regexFindAll mustRegexFindAll", &[TEXT, TEXT, INT], find_all).keeps_bytes(),
-    function("regexReplaceAll mustRegexReplaceAll", THREE, |m, a| replace(m, a, false))
-        .keeps_bytes(),
+    function("regexReplaceAll mustRegexReplaceAll", THREE, |m, a| {
+        replace_pattern(m, a.text(0), a.text(1), a.text(2))
+    })
+    .keeps_bytes(),
     function("regexReplaceAllLiteral mustRegexReplaceAllLiteral", THREE, |m, a| {
-        replace(m, a, true)
+        replace_pattern(m, a.text(0), a.text(1), &a.text(2).replace('$', "$$"))
     })
     .keeps_bytes(),
     function("regexSplit mustRegexSplit", &[TEXT, TEXT, INT], split).keeps_bytes(),
@@ -188,11 +182,6 @@ fn find_all(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let found = pattern.regex().find_iter(a.text(1)).take(most).map(|found| found.as_str());
     let found: Vec<&str> = found.collect();
     Ok(if found.is_empty() { Value::nil_list(TEXTS) } else { Value::texts(found) })
-}
-
-fn replace(m: &mut Machine<'_>, a: &Arguments, is_literal: bool) -> Result<Value, Stop> {
-    let new: &str = if is_literal { &a.text(2).replace('$', "$$") } else { a.text(2) };
-    replace_pattern(m, a.text(0), a.text(1), new)
 }
 
 /// Splits as Go does: an empty match at either end of the text adds no empty part.

@@ -1,5 +1,6 @@
 //! Sprig's functions for URLs and host names.
 
+use super::words::prefixed;
 use crate::go::functions::{Function, function};
 use crate::go::types::{DICT, Type};
 use crate::go::value::{Key, Value};
@@ -12,10 +13,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         let part = |name: &str| {
             map.get(name).and_then(|value| value.as_text().cloned()).unwrap_or_else(|| "".into())
         };
-        let before = |sign: &str, text: &str| match text {
-            "" => String::new(),
-            text => format!("{sign}{text}"),
-        };
         let [scheme, user, host] = ["scheme", "userinfo", "host"].map(part);
         let scheme = if scheme.is_empty() { String::new() } else { format!("{scheme}:") };
         let user = if user.is_empty() { String::new() } else { format!("{user}@") };
@@ -27,7 +24,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
             ("", _) => format!("//{user}{host}/{path}"),
             (opaque, _) => opaque.to_owned(),
         };
-        let (query, fragment) = (before("?", &part("query")), before("#", &part("fragment")));
+        let (query, fragment) = (prefixed('?', &part("query")), prefixed('#', &part("fragment")));
         Ok(Value::text(format!("{scheme}{place}{query}{fragment}")))
     }),
     function("getHostByName", &[Type::Text], |m, a| {

@@ -41,7 +41,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     function("mustFromJson", &[TEXT], |m, a| {
         m.spend(a.text(0).len() * 16)?;
-        Ok(decode::json(a.text(0))?)
+        decode::json(a.text(0))
     }),
     function("toJson mustToJson", ONE, |m, a| to_json(m, a.get(0), false, true)),
     function("toPrettyJson mustToPrettyJson", ONE, |m, a| to_json(m, a.get(0), true, true)),

@@ -3,7 +3,9 @@
 use std::cmp::Ordering;
 use std::rc::Rc;
 
+use super::words::prefixed;
 use crate::go::functions::{Function, function};
+use crate::go::machine::Stop;
 use crate::go::types::Type;
 use crate::go::value::{Record, Value};
 
@@ -32,16 +34,16 @@ struct Version {
 }
 
 impl Version {
-    fn parse(text: &str) -> Result<Version, String> {
+    fn parse(text: &str) -> Result<Version, Stop> {
         let (version, given) = Version::partial(text)?;
         match given {
-            0 => Err(format!("{text:?} is not a version")),
+            0 => Err(format!("{text:?} is not a version").into()),
             _ => Ok(version),
         }
     }
 
     /// Returns a version, and how many of its numbers are given and not `x`.
-    fn partial(text: &str) -> Result<(Version, usize), String> {
+    fn partial(text: &str) -> Result<(Version, usize), Stop> {
         let wrong = || format!("{text:?} is not a version");
         let rest = text.trim().trim_start_matches('v');
         let (rest, metadata) = rest.split_once('+').unwrap_or((rest, ""));
@@ -79,7 +81,7 @@ fn compare_parts(a: &str, b: &str) -> Ordering {
 }
 
 /// Returns whether a version satisfies all conditions of `>=1.2, <2` or `1.2 - 1.4`.
-fn matches_all(conditions: &str, version: &Version) -> Result<bool, String> {
+fn matches_all(conditions: &str, version: &Version) -> Result<bool, Stop> {
     if let Some((from, to)) = conditions.split_once(" - ") {
         return Ok(matches_one(">=", from, version)? && matches_one("<=", to, version)?);
     }
@@ -98,7 +100,7 @@ fn matches_all(conditions: &str, version: &Version) -> Result<bool, String> {
     Ok(true)
 }
 
-fn matches_one(operator: &str, text: &str, version: &Version) -> Result<bool, String> {
+fn matches_one(operator: &str, text: &str, version: &Version) -> Result<bool, Stop> {
     let (bound, given) = Version::partial(text)?;
     // A prerelease satisfies only conditions that name a prerelease.
     if !version.prerelease.is_empty() && bound.prerelease.is_empty() {
@@ -122,7 +124,7 @@ fn matches_one(operator: &str, text: &str, version: &Version) -> Result<bool, St
         "<=" | "=<" => order.is_le(),
         "~" | "~>" => order.is_ge() && same(given.min(2)),
         "^" => order.is_ge() && same(first_set.map_or(given, |at| at + 1)),
-        other => return Err(format!("{other:?} is not a comparison of versions")),
+        other => return Err(format!("{other:?} is not a comparison of versions").into()),
     })
 }
 
@@ -139,12 +141,12 @@ impl Record for Version {
         Value::Nil
     }
 
-    fn call(&self, method: &str, arguments: &[Value]) -> Option<Result<Value, String>> {
+    fn call(&self, method: &str, arguments: &[Value]) -> Option<Result<Value, Stop>> {
         let number =
             |at: usize| Ok(Value::Uint64(self.numbers.get(at).copied().unwrap_or_default()));
         let other = || match arguments {
             [Value::Record(other)] => Version::parse(&other.text().unwrap_or_default()),
-            _ => Err("a version is needed".to_owned()),
+            _ => Err("a version is needed".into()),
         };
         let holds = |test: fn(Ordering) -> bool| {
             other().map(|other| Value::Bool(test(self.compare(&other))))
@@ -167,11 +169,8 @@ impl Record for Version {
 
     fn text(&self) -> Option<String> {
         let [major, minor, patch] = self.numbers;
-        let part = |sign: char, text: &str| match text {
-            "" => String::new(),
-            text => format!("{sign}{text}"),
-        };
-        let (prerelease, metadata) = (part('-', &self.prerelease), part('+', &self.metadata));
+        let prerelease = prefixed('-', &self.prerelease);
+        let metadata = prefixed('+', &self.metadata);
         Some(format!("{major}.{minor}.{patch}{prerelease}{metadata}"))
     }
 }

@@ -21,6 +21,11 @@ fn map_initials(text: &str, is_separator: fn(char) -> bool, change: fn(char) -> 
     pairs.map(|(before, c)| if is_separator(before) { change(c) } else { c }).collect()
 }
 
+/// Puts a sign before a text, unless that is empty.
+pub(super) fn prefixed(sign: char, text: &str) -> String {
+    if text.is_empty() { String::new() } else { format!("{sign}{text}") }
+}
+
 pub(super) fn swapped(text: &str) -> String {
     text.chars().map(|c| if c.is_uppercase() { lower_letter(c) } else { upper_letter(c) }).collect()
 }
