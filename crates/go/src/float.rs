@@ -25,11 +25,8 @@ pub fn format(value: f64, verb: char, precision: Option<usize>) -> String {
 /// Writes an exponent with a sign and at least two digits.
 fn with_exponent(text: &str) -> String {
     let Some((mantissa, exponent)) = text.split_once('e') else { return text.to_owned() };
-    let (sign, digits) = match exponent.strip_prefix('-') {
-        Some(digits) => ('-', digits),
-        None => ('+', exponent),
-    };
-    format!("{mantissa}e{sign}{digits:0>2}")
+    let exponent: i32 = exponent.parse().unwrap_or_default();
+    format!("{mantissa}e{exponent:+03}")
 }
 
 /// Writes large and small numbers with an exponent, and others without.
@@ -37,21 +34,16 @@ fn general(value: f64, precision: Option<usize>) -> String {
     let significant = precision.map(|precision| precision.max(1));
     let text = match significant {
         None => format!("{value:e}"),
-        Some(digits) => {
-            let text = format!("{value:.*e}", digits - 1);
-            let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-            let mantissa = match mantissa.contains('.') {
-                true => mantissa.trim_end_matches('0').trim_end_matches('.'),
-                false => mantissa,
-            };
-            format!("{mantissa}e{exponent}")
-        }
+        Some(digits) => format!("{value:.*e}", digits - 1),
     };
-    let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+    let (mut mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+    if mantissa.contains('.') {
+        mantissa = mantissa.trim_end_matches('0').trim_end_matches('.');
+    }
     let exponent: i32 = exponent.parse().unwrap_or_default();
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count();
     if exponent < -4 || exponent >= significant.map_or(6, int) {
-        return with_exponent(&text);
+        return with_exponent(&format!("{mantissa}e{exponent}"));
     }
     let decimals = (int(digits) - 1 - exponent).max(0);
     format!("{value:.*}", usize::try_from(decimals).unwrap_or_default())

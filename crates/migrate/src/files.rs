@@ -21,7 +21,7 @@ pub(super) fn entries(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     for entry in fs::read_dir(dir).with_context(context)? {
         paths.push(entry.with_context(context)?.path());
     }
-    paths.sort();
+    paths.sort_unstable();
     Ok(paths)
 }
 

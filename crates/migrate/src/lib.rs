@@ -64,7 +64,7 @@ pub fn translate(paths: &[PathBuf]) -> anyhow::Result<Migrated> {
         consul_template::translate(hcl_files, &mut migrated);
     }
     reloads::reconcile(&mut migrated);
-    migrated.notes.sort();
+    migrated.notes.sort_unstable();
     migrated.notes.dedup();
     Ok(migrated)
 }

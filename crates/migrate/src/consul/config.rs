@@ -89,9 +89,10 @@ fn to_yaml(root: &Value) -> String {
 
 /// Returns the members of an object in the order of the output.
 fn members(object: &Value) -> Vec<(String, Yaml)> {
-    let mut members: Vec<_> = object.as_object().into_iter().flatten().collect();
-    members.sort_by_key(|(key, _)| FIRST.iter().position(|it| it == key).unwrap_or(FIRST.len()));
-    members.into_iter().map(|(key, value)| (key.clone(), convert(value))).collect()
+    let first = FIRST.iter().filter_map(|key| object.as_object()?.get_key_value(*key));
+    let all = object.as_object().into_iter().flatten();
+    let others = all.filter(|(key, _)| !FIRST.contains(&key.as_str()));
+    first.chain(others).map(|(key, value)| (key.clone(), convert(value))).collect()
 }
 
 fn convert(value: &Value) -> Yaml {

@@ -70,7 +70,7 @@ impl Listeners {
 
     /// Removes duplicates, and addresses that a wildcard of their family includes.
     fn remove_overlaps(&mut self) {
-        self.addresses.sort();
+        self.addresses.sort_unstable();
         self.addresses.dedup_by(|next, kept| {
             next == kept || (kept.ip().is_unspecified() && kept.is_ipv4() == next.is_ipv4())
         });
