@@ -52,8 +52,7 @@ impl Server {
             return Err(JwtLoginError::Wrong(why));
         }
         let now = self.authenticator.now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        grant_join(state.acl(), &claims, binding.as_ref(), node, &join.services, now)
-            .map_err(JwtLoginError::Wrong)
+        Ok(grant_join(state.acl(), &claims, binding.as_ref(), node, &join.services, now)?)
     }
 
     pub async fn jwt_login(&self, login: &JwtLogin) -> Result<LoggedIn, JwtLoginError> {
@@ -106,14 +105,14 @@ impl Server {
         }
         let now = || self.authenticator.now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let claims = self.authenticator.key_sets.verify(&login.jwt.0, &config, now).await?;
-        let mapped = Claims::mapped(&claims, &config).map_err(JwtLoginError::Wrong)?;
+        let mapped = Claims::mapped(&claims, &config)?;
         // Fetching keys may take seconds, in which an operator may have withdrawn a right.
         let state = self.replica.snapshot();
         let current = state.acl().auth_methods().method(&method.name);
         if current.ok_or(JwtLoginError::NoMethod)?.config != method.config {
             return wrong("the auth method changed during the login: try again");
         }
-        let binding = bind(state.acl(), &method.name, &config, &mapped, &login.datacenter);
-        Ok(Verified { binding: binding.map_err(JwtLoginError::Wrong)?, method, claims })
+        let binding = bind(state.acl(), &method.name, &config, &mapped, &login.datacenter)?;
+        Ok(Verified { binding, method, claims })
     }
 }

@@ -16,7 +16,7 @@ use super::schema;
 fn wrong(filter: &str, fields: Fields) -> String {
     match parse(filter).and_then(|tree| typecheck(&tree, fields)) {
         Ok(checked) => panic!("{filter} is accepted: {checked:?}"),
-        Err(why) => why,
+        Err(why) => why.to_string(),
     }
 }
 
