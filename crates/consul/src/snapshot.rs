@@ -82,7 +82,8 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         if !is_forwardable(&call) {
             return Err(operator::failed(error));
         }
-        return ForwardedRequest::new(&call).write(ForwardedBody::read_upload(body).await?).await;
+        let body = ForwardedBody::read_upload(body).await?;
+        return Ok(ForwardedRequest::new(&call).write(body).await?);
     }
     let pieces = unpack_upload(pieces(body, limits::HTTP_BODY_TIMEOUT));
     let options = RestoreOptions {

@@ -11,7 +11,15 @@ const FROM_ROOT: Renames = &[
     ("remora::agent::kubernetes_sync", &["remora_registration::kubernetes_sync"]),
     ("remora::agent::trace_exporter", &["remora_trace_exporter"]),
     ("remora::agent::", &["remora::agent::"]),
-    ("remora::agent", &["remora::agent", "remora_config"]),
+    (
+        "remora::agent",
+        &[
+            "remora::agent",
+            "remora_config",
+            "remora_registration::kubernetes_sync",
+            "remora_trace_exporter",
+        ],
+    ),
     ("remora::auth_method", &["remora_auth_method"]),
     ("remora::cli::etcd", &["remora::cli::commands::etcd"]),
     ("remora::cluster::auth::acl_bootstrap", &["remora_cluster::handle::acl_bootstrap"]),
@@ -129,7 +137,11 @@ mod tests {
                 "remora::cluster::replication=debug",
                 "remora_cluster::replication=debug,remora_cluster::edge::receiver=debug",
             ),
-            ("remora::agent=warn", "remora::agent=warn,remora_config=warn"),
+            (
+                "remora::agent=warn",
+                "remora::agent=warn,remora_config=warn,remora_registration::kubernetes_sync=warn,\
+                 remora_trace_exporter=warn",
+            ),
             ("remora::presence=warn", "remora_registration=warn"),
             ("remora::web=off", "remora_admin=off"),
         ];
