@@ -110,13 +110,13 @@ impl Agent {
                 why = failed(&core) => return Err(anyhow::Error::msg(why)),
                 Some(pending) = self.control_requests.recv() => match pending.request {
                     ControlRequest::Reload => match signals.or(self.reload(source)).await {
-                        Some(done) => pending.respond(done),
+                        Some(done) => pending.respond(done.map_err(|error| error.to_string())),
                         None => return Ok(Stop::Signal),
                     },
                     ControlRequest::Leave => {
                         let left = self.leave().await;
                         let leaves = left.is_ok();
-                        pending.respond(left);
+                        pending.respond(left.map_err(|error| error.to_string()));
                         if leaves {
                             return Ok(Stop::Left);
                         }
@@ -142,7 +142,7 @@ impl Agent {
 
     /// Leaves the cluster. A server resigns if other servers have the log; the last one only stops.
     /// Any other agent removes its node from the catalog.
-    async fn leave(&mut self) -> Result<(), String> {
+    async fn leave(&mut self) -> Result<()> {
         tracing::info!("leaving the cluster");
         self.core.readiness_gates.open(Gate::Withdrawing);
         let left = self.resign_or_deregister().await;
@@ -152,12 +152,12 @@ impl Agent {
         left
     }
 
-    async fn resign_or_deregister(&mut self) -> Result<(), String> {
+    async fn resign_or_deregister(&mut self) -> Result<()> {
         // Resigning removes the server's node too.
-        let resigned = self.cluster.resign().await.map_err(|error| error.to_string())?;
+        let resigned = self.cluster.resign().await?;
         let follows = self.cluster.cluster_status().role.follows();
         if follows {
-            self.registration.leave().await.map_err(|error| error.to_string())?;
+            self.registration.leave().await?;
         }
         self.withdraws = !resigned && !follows;
         Ok(())
@@ -178,7 +178,7 @@ impl Agent {
 
     /// Applies the settings that a running agent can change. After an error the old ones stay in
     /// use. The error is logged as well as returned, because a client may have sent the request.
-    async fn reload(&mut self, source: &ConfigSource) -> Result<(), String> {
+    async fn reload(&mut self, source: &ConfigSource) -> Result<()> {
         let Some(path) = &source.origin else { return Ok(()) };
         let applied = self.apply_config(path, source).await;
         match &applied {
@@ -201,12 +201,8 @@ impl Agent {
     }
 
     /// Loads and applies the config. Returns the changed keys that need a restart.
-    async fn apply_config(
-        &mut self,
-        origin: &Origin,
-        source: &ConfigSource,
-    ) -> Result<String, String> {
-        let file = origin.load().map_err(|error| error.to_string())?;
+    async fn apply_config(&mut self, origin: &Origin, source: &ConfigSource) -> Result<String> {
+        let file = origin.load()?;
         log_warnings(&file);
         let flags = Flags {
             // Standard input was read at the start. The address stays, even if the host's has
@@ -215,25 +211,24 @@ impl Agent {
             advertise: Some(Advertise::Addr(self.listeners.peer)),
             ..source.flags.clone()
         };
-        let resolved =
-            remora_config::resolve(file.clone(), &flags).map_err(|error| error.to_string())?;
+        let resolved = remora_config::resolve(file.clone(), &flags)?;
         // The steps that can fail without having changed anything come first.
-        remora_files::check(&resolved.files).map_err(|error| error.to_string())?;
+        remora_files::check(&resolved.files)?;
         let port_warning = app_port_warning(&resolved);
-        let upstreams = self.upstreams.bind(resolved.proxy).map_err(|error| error.to_string())?;
+        let upstreams = self.upstreams.bind(resolved.proxy)?;
         let remora_registration::Config { services, checks, check_tls, .. } = resolved.registration;
         // First, because a new check is probed at once.
-        let check_tls = TlsTable::load(&check_tls).map_err(|error| error.to_string())?;
+        let check_tls = TlsTable::load(&check_tls)?;
         let former_tls = self.registration.check_tls().replace(&check_tls);
         if let Err(error) = self.registration.configure(services, checks).await {
             self.registration.check_tls().replace(&former_tls);
-            return Err(error.to_string());
+            return Err(error.into());
         }
         self.links.configure(resolved.links);
         self.upstreams.apply(upstreams);
         self.listeners.publish(&self.upstreams);
         report_app_port(&self.core.status_board, port_warning);
-        self.files.update(&resolved.files).await.map_err(|error| error.to_string())?;
+        self.files.update(&resolved.files).await?;
         for kind in [OwnToken::Default, OwnToken::Dns] {
             if let Some(token) = resolved.cluster.own.get(kind) {
                 self.cluster.set_own_token(kind, &token);

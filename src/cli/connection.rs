@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail};
 use http::HeaderValue;
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
@@ -146,11 +146,10 @@ impl ApiArgs {
             .or_else(|| env_var("REMORA_HTTP_ADDR"))
             .or_else(|| env_var("CONSUL_HTTP_ADDR"))
             .unwrap_or_else(default_address);
-        let files = self.client_files(env_var).map_err(|error| CliError::usage(anyhow!(error)))?;
+        let files = self.client_files(env_var).map_err(CliError::usage)?;
         let ssl = env_var("CONSUL_HTTP_SSL").is_some_and(|value| is_true(&value));
         let token = self.resolve_token(env_var)?;
-        let endpoint =
-            parse_endpoint(&address, ssl).map_err(|why| CliError::usage(anyhow!(why)))?;
+        let endpoint = parse_endpoint(&address, ssl).map_err(CliError::usage)?;
         if let Some(Token { from, .. }) = &token
             && from.ends_with("_TOKEN_FILE")
             && leaves_cluster(from, &endpoint, &files, env_var)
@@ -217,7 +216,7 @@ impl ApiArgs {
         Ok(token(&from, &read_token_file(&from, &file)?))
     }
 
-    fn client_files(&self, env_var: Environment) -> std::result::Result<ClientFiles, String> {
+    fn client_files(&self, env_var: Environment) -> anyhow::Result<ClientFiles> {
         let ca = self.ca_file.as_ref();
         let ca = named_file(env_var, "--ca-file", ca, ["REMORA_CACERT", "CONSUL_CACERT"]);
         let cert = self.cert_file.as_ref();
@@ -229,8 +228,8 @@ impl ApiArgs {
         let pair = match (cert, key) {
             (None, None) => None,
             (Some(cert), Some(key)) => Some([cert, key]),
-            (Some((name, _)), None) => return Err(format!("{name} needs --key-file as well")),
-            (None, Some((name, _))) => return Err(format!("{name} needs --cert-file as well")),
+            (Some((name, _)), None) => bail!("{name} needs --key-file as well"),
+            (None, Some((name, _))) => bail!("{name} needs --cert-file as well"),
         };
         Ok(ClientFiles { ca, pair, skip_verify: false })
     }

@@ -14,16 +14,29 @@ pub struct Endpoint {
     pub socket: Option<PathBuf>,
 }
 
+/// Why a text is not the address of an agent. Each variant holds the text.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EndpointError {
+    #[error("{0:?}: a unix socket is written like unix:/run/remora.sock")]
+    Socket(String),
+    #[error("{0:?}: the scheme must be http, https or unix")]
+    Scheme(String),
+    #[error("{0:?} is not a valid agent address: write it like host:port")]
+    Syntax(String),
+    #[error("{0:?}: an address of an agent has no path")]
+    Path(String),
+}
+
 /// Parses `host:port`, with or without a scheme, or `unix:/path`. If `ssl` is true, the default
 /// scheme is https.
-pub fn parse_endpoint(address: &str, ssl: bool) -> Result<Endpoint, String> {
+pub fn parse_endpoint(address: &str, ssl: bool) -> Result<Endpoint, EndpointError> {
     let Some(path) = address.trim().strip_prefix("unix:") else {
         let base = base(address, if ssl { "https" } else { "http" })?;
         return Ok(Endpoint { label: base.clone(), base, socket: None });
     };
     let path = path.strip_prefix("//").unwrap_or(path);
     if !path.starts_with('/') {
-        return Err(format!("{address:?}: a unix socket is written like unix:/run/remora.sock"));
+        return Err(EndpointError::Socket(address.to_owned()));
     }
     let base = "http://localhost".to_owned();
     let label = format!("unix:{path}");
@@ -31,23 +44,20 @@ pub fn parse_endpoint(address: &str, ssl: bool) -> Result<Endpoint, String> {
 }
 
 /// Converts `host:port`, with or without a scheme, into a base URL.
-fn base(address: &str, scheme: &str) -> Result<String, String> {
+fn base(address: &str, scheme: &str) -> Result<String, EndpointError> {
     let address = address.trim().trim_end_matches('/');
     let with_scheme = match address.split_once("://") {
         Some(("http" | "https", _)) => address.to_owned(),
-        Some(_) => {
-            return Err(format!("{address:?}: the scheme must be http, https or unix"));
-        }
+        Some(_) => return Err(EndpointError::Scheme(address.to_owned())),
         None if address.parse::<std::net::Ipv6Addr>().is_ok() => {
             format!("{scheme}://[{address}]:{DEFAULT_PORT}")
         }
         None => format!("{scheme}://{address}"),
     };
-    let url = reqwest::Url::parse(&with_scheme).map_err(|_| {
-        format!("{address:?} is not a valid agent address: write it like host:port")
-    })?;
+    let url =
+        reqwest::Url::parse(&with_scheme).map_err(|_| EndpointError::Syntax(address.to_owned()))?;
     if url.path() != "/" || url.query().is_some() || url.fragment().is_some() {
-        return Err(format!("{address:?}: an address of an agent has no path"));
+        return Err(EndpointError::Path(address.to_owned()));
     }
     let bare = address.split_once("://").is_none();
     // `Url::port` is none for the scheme's default port, even if the address names that port.

@@ -40,7 +40,7 @@ pub use acl::{NewToken, Object, ObjectKind};
 pub use agent::{Definitions, TemplateSubject};
 pub use catalog::{CatalogNode, Consistency};
 pub use document::Document;
-pub use endpoint::{Endpoint, parse_endpoint};
+pub use endpoint::{Endpoint, EndpointError, parse_endpoint};
 pub use error::{Error, Result};
 pub use escape::{escape, fits_in_url};
 pub use etcd::{Call, WatchStream, prefix_range};

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use remora_model::{CheckDef, CheckKind, Flaps, Health, HttpTarget, Target, TlsTarget, limits};
 
+use super::error::ConfigError;
 use super::value_types::Period;
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -128,7 +129,7 @@ impl RawCheck {
         }
         let interval = self.interval.map_or(INTERVAL, |period| period.0);
         let timeout = self.timeout.map_or(TIMEOUT.min(interval), |period| period.0);
-        Ok(CheckKind::probe(self.target()?, interval, timeout))
+        Ok(CheckKind::probe(self.target().map_err(|error| error.to_string())?, interval, timeout))
     }
 
     /// Rejects settings that the check's kind does not have.
@@ -160,7 +161,7 @@ impl RawCheck {
         Ok(())
     }
 
-    fn target(&self) -> Result<Target, String> {
+    fn target(&self) -> Result<Target, ConfigError> {
         let tls_target = TlsTarget {
             server_name: self.tls_server_name.clone(),
             skip_verify: self.tls_skip_verify.unwrap_or(false),
@@ -171,7 +172,8 @@ impl RawCheck {
             if !matches!(scheme.as_deref(), Some("http" | "https"))
                 || http::Uri::try_from(url.as_str()).is_err()
             {
-                return Err(format!("http: {url:?} is not an http:// or https:// URL"));
+                let why = format!("{url:?} is not an http:// or https:// URL");
+                return Err(ConfigError::setting("http", why));
             }
             return Ok(Target::Http(HttpTarget {
                 method: self.method.clone().unwrap_or_else(|| "GET".to_owned()),
@@ -184,7 +186,7 @@ impl RawCheck {
         }
         if let Some(argv) = &self.exec {
             if argv.first().is_none_or(String::is_empty) {
-                return Err("exec: needs a program, then its arguments".to_owned());
+                return Err(ConfigError::setting("exec", "needs a program, then its arguments"));
             }
             return Ok(Target::Exec { argv: argv.clone() });
         }
@@ -204,13 +206,13 @@ impl RawCheck {
     }
 }
 
-fn host_port(key: &str, address: &str) -> Result<String, String> {
+fn host_port(key: &str, address: &str) -> Result<String, ConfigError> {
     // As in Consul, an empty host is this machine, and the port may be a name such as `https`.
     let (_, port) = address.rsplit_once(':').unwrap_or_default();
     let is_name = port.starts_with(|c: char| c.is_ascii_alphabetic())
         && port.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     if !is_name && port.parse::<u16>().is_err() {
-        return Err(format!("{key}: {address:?} is not host:port"));
+        return Err(ConfigError::setting(key, format!("{address:?} is not host:port")));
     }
     Ok(address.to_owned())
 }

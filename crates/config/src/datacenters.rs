@@ -149,8 +149,7 @@ impl LinkSection {
         let key = named("key_file", &self.key_file);
         let files = ClientFiles::new(named("ca_file", &self.ca_file), cert, key)
             .ok_or_else(|| ConfigError::setting(section, "needs both cert_file and key_file"))?;
-        let tls =
-            files.config().map_err(|error| ConfigError::setting(section, error.to_string()))?;
+        let tls = files.config().map_err(|error| ConfigError::setting(section, error))?;
         if self.http.is_empty() {
             return Err(ConfigError::setting(format!("{section}.http"), "needs an address"));
         }
@@ -185,10 +184,10 @@ mod tests {
 
     use super::*;
 
-    fn resolve(links: &str) -> Result<Vec<LinkConfig>, String> {
+    fn resolve(links: &str) -> Result<Vec<LinkConfig>, ConfigError> {
         let text = format!("datacenters: {{ {links} }}");
         let file = crate::parse(Path::new("remora.yaml"), &text).unwrap();
-        file.datacenters.resolve("dc1", false, true).map_err(|error| error.to_string())
+        file.datacenters.resolve("dc1", false, true)
     }
 
     #[test]
@@ -229,7 +228,7 @@ mod tests {
             ("a.b: { http: 'https://a' }", "one DNS label"),
             ("DC1: { http: 'https://a' }", "DNS cannot tell"),
         ] {
-            let error = resolve(links).unwrap_err();
+            let error = resolve(links).unwrap_err().to_string();
             assert!(error.contains(expected), "{links}: {error}");
         }
     }

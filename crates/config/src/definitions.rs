@@ -22,6 +22,7 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<DefinitionFile, Conf
         file: file.to_owned(),
         place: error.line.map(|line| format!(":{line}")).unwrap_or_default(),
         key: String::new(),
+        is_unknown_key: error.text.contains(UNKNOWN_KEY),
         message: error.text,
     };
     let consuls = remora_consul::definitions(text).map_err(wrong);
@@ -51,8 +52,8 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<DefinitionFile, Conf
 /// Returns whether to report the error of Remora's own format. If a file is valid in neither
 /// format, the author meant the format in which all keys are known.
 fn prefers_own_error(own: &ConfigError, consuls: &ConfigError) -> bool {
-    let lacks_key = |error: &ConfigError| error.to_string().contains(UNKNOWN_KEY);
-    !lacks_key(own) && lacks_key(consuls)
+    !matches!(own, ConfigError::Invalid { is_unknown_key: true, .. })
+        && matches!(consuls, ConfigError::Invalid { is_unknown_key: true, .. })
 }
 
 fn known_extension(file: &Path) -> Option<&'static str> {
@@ -69,7 +70,7 @@ pub(super) fn services_in(
 ) -> Result<Vec<Service>, ConfigError> {
     let mut files =
         list(dir).map_err(|source| ConfigError::Read { file: dir.to_owned(), source })?;
-    files.sort();
+    files.sort_unstable();
     let (mut services, mut checks) = (Vec::new(), Vec::new());
     for file in files {
         let text = yaml::read(&file)?;
@@ -116,15 +117,15 @@ fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Adds a check from a definition of its own to the service that it names.
 fn attach(services: &mut [Service], file: &Path, check: CheckDef) -> Result<(), ConfigError> {
-    let wrong = |message: String| ConfigError::Invalid {
-        file: file.to_owned(),
-        place: String::new(),
-        key: format!("check {:?}: ", check.name),
-        message,
-    };
     let id = &check.service_id.clone().unwrap_or_default();
     let Some(service) = services.iter_mut().find(|service| service.def.id == *id) else {
-        return Err(wrong(format!("no file in this directory defines the service {id:?}")));
+        return Err(ConfigError::Invalid {
+            file: file.to_owned(),
+            place: String::new(),
+            key: format!("check {:?}: ", check.name),
+            message: format!("no file in this directory defines the service {id:?}"),
+            is_unknown_key: false,
+        });
     };
     service.checks.push(check);
     Ok(())

@@ -15,7 +15,7 @@ pub enum ConfigError {
     Large { file: PathBuf, size: u64, max: u64 },
     /// `place` is `:line:column` if known. `key` is like `services[0].port: `, or empty.
     #[error("{}{place}: {key}{message}", file.display())]
-    Invalid { file: PathBuf, place: String, key: String, message: String },
+    Invalid { file: PathBuf, place: String, key: String, message: String, is_unknown_key: bool },
     /// An error that only shows once flags, environment and file are merged.
     #[error("{key}: {message}")]
     Setting { key: String, message: String },
@@ -29,21 +29,14 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    pub fn setting(key: impl Into<String>, message: impl Into<String>) -> ConfigError {
-        ConfigError::Setting { key: key.into(), message: message.into() }
+    pub fn setting(key: impl Into<String>, message: impl ToString) -> ConfigError {
+        ConfigError::Setting { key: key.into(), message: message.to_string() }
     }
 
     /// Returns whether another start may succeed with the same config, because a file or the
     /// network was late.
     pub fn is_transient(&self) -> bool {
-        match self {
-            ConfigError::Read { .. } | ConfigError::Missing { .. } | ConfigError::Address(_) => {
-                true
-            }
-            ConfigError::Large { .. }
-            | ConfigError::Invalid { .. }
-            | ConfigError::Setting { .. } => false,
-        }
+        matches!(self, Self::Read { .. } | Self::Missing { .. } | Self::Address(_))
     }
 }
 

@@ -223,10 +223,9 @@ mod tests {
     use crate::file_output::*;
     use crate::load::parse;
 
-    fn outputs(text: &str) -> Result<Config, String> {
-        let file = parse(Path::new("c.yaml"), text).map_err(|error| error.to_string())?;
-        let outputs = file_outputs(file.templates, file.files, file.reloads);
-        outputs.map_err(|error| error.to_string())
+    fn outputs(text: &str) -> Result<Config, ConfigError> {
+        let file = parse(Path::new("c.yaml"), text)?;
+        file_outputs(file.templates, file.files, file.reloads)
     }
 
     fn template(keys: &str) -> String {
@@ -283,7 +282,7 @@ mod tests {
             ("reloads: { a: { command: [a], slots: 0 } }".to_owned(), "reloads.a.slots: must be"),
             (files.to_owned(), "files[0].reload: rollback is for templates"),
         ] {
-            let message = outputs(&text).expect_err(&text);
+            let message = outputs(&text).expect_err(&text).to_string();
             assert!(message.contains(expected), "{text}: {message}");
         }
     }

@@ -130,7 +130,7 @@ fn issuer(
     }
     let authority = tls.ca_key.as_deref().map(read_authority).transpose()?;
     ApiIssuer::new(names.into_iter().collect(), agent.lifetimes, authority)
-        .map_err(|error| ConfigError::setting("http.tls.auto", error.to_string()))
+        .map_err(|error| ConfigError::setting("http.tls.auto", error))
 }
 
 /// Returns whether a certificate can be issued for this name.
@@ -141,12 +141,12 @@ pub fn is_host(name: &str) -> bool {
 /// Derives the key for the authority in backups from the file of `http.tls.ca_key`.
 pub fn read_backup_key(file: &Path) -> Result<SealingKey, ConfigError> {
     let key = read_authority(file)?.backup_key();
-    key.map_err(|error| ConfigError::setting("http.tls.ca_key", error.to_string()))
+    key.map_err(|error| ConfigError::setting("http.tls.ca_key", error))
 }
 
 pub(super) fn read_authority(file: &Path) -> Result<ApiAuthority, ConfigError> {
     let key = read_private_key("ca_key", file);
-    let key = key.map_err(|error| ConfigError::setting("http.tls", error.to_string()))?;
+    let key = key.map_err(|error| ConfigError::setting("http.tls", error))?;
     Key::from_pkcs8(&key).and_then(ApiAuthority::new).map_err(|error| {
         ConfigError::setting("http.tls.ca_key", format!("{}: {error}", file.display()))
     })

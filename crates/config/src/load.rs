@@ -39,8 +39,7 @@ impl Origin {
             Origin::Text { name, text } => parse(Path::new(name), text)?,
         };
         for (key, path) in config.paths() {
-            *path = expand_home(path, std::env::home_dir())
-                .map_err(|why| ConfigError::setting(key, why))?;
+            *path = expand_home(key, path, std::env::home_dir())?;
         }
         Ok(config)
     }
@@ -61,16 +60,16 @@ pub fn load(file: &Path) -> Result<File, ConfigError> {
 }
 
 /// Expands `~` as a shell does, to the home directory of the agent's user.
-fn expand_home(path: &Path, home: Option<PathBuf>) -> Result<PathBuf, String> {
-    let shown = path.display();
+fn expand_home(key: &str, path: &Path, home: Option<PathBuf>) -> Result<PathBuf, ConfigError> {
     if !path.as_os_str().as_encoded_bytes().starts_with(b"~") {
         return Ok(path.to_owned());
     }
-    match (path.strip_prefix("~"), home.filter(|home| home.is_absolute())) {
-        (Ok(rest), Some(home)) => Ok(home.join(rest)),
-        (Ok(_), None) => Err(format!("{shown}: no HOME is set that `~` could stand for")),
-        (Err(_), _) => Err(format!("{shown}: `~user` is not supported, only `~` as in ~/a")),
-    }
+    let why = match (path.strip_prefix("~"), home.filter(|home| home.is_absolute())) {
+        (Ok(rest), Some(home)) => return Ok(home.join(rest)),
+        (Ok(_), None) => "no HOME is set that `~` could stand for",
+        (Err(_), _) => "`~user` is not supported, only `~` as in ~/a",
+    };
+    Err(ConfigError::setting(key, format!("{}: {why}", path.display())))
 }
 
 /// Parses a config. Errors name `file`. An empty text is the default config.
@@ -139,11 +138,11 @@ mod tests {
     #[test]
     fn a_tilde_is_the_home_directory() {
         let home = || Some(PathBuf::from("/home/u"));
-        let path = |path: &str, home| expand_home(Path::new(path), home);
-        assert_eq!(path("~/remora", home()), Ok("/home/u/remora".into()));
-        assert_eq!(path("~", home()), Ok("/home/u".into()));
-        assert_eq!(path("/a/~b", None), Ok("/a/~b".into()));
-        assert!(path("~/a", None).is_err() && path("~other/a", home()).is_err());
+        let path = |path: &str, home| expand_home("data_dir", Path::new(path), home).ok();
+        assert_eq!(path("~/remora", home()), Some("/home/u/remora".into()));
+        assert_eq!(path("~", home()), Some("/home/u".into()));
+        assert_eq!(path("/a/~b", None), Some("/a/~b".into()));
+        assert!(path("~/a", None).is_none() && path("~other/a", home()).is_none());
     }
 
     #[test]

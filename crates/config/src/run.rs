@@ -168,9 +168,8 @@ fn check_steps(list: &str, steps: &[Step]) -> Result<(), ConfigError> {
 
 fn check_watches(watches: &[ServiceWatch]) -> Result<(), ConfigError> {
     for (i, watch) in watches.iter().enumerate() {
-        validate_service_name(&watch.service).map_err(|error| {
-            ConfigError::setting(format!("run.watch[{i}].service"), error.to_string())
-        })?;
+        validate_service_name(&watch.service)
+            .map_err(|error| ConfigError::setting(format!("run.watch[{i}].service"), error))?;
     }
     Ok(())
 }
@@ -204,10 +203,10 @@ mod tests {
     use super::*;
     use crate::load::parse;
 
-    fn resolved(yaml: &str, flags: Option<RunSection>) -> Result<Option<AppSpec>, String> {
-        let file = parse(Path::new("c.yaml"), yaml).map_err(|error| error.to_string())?;
+    fn resolved(yaml: &str, flags: Option<RunSection>) -> Result<Option<AppSpec>, ConfigError> {
+        let file = parse(Path::new("c.yaml"), yaml)?;
         let http = ["127.0.0.1:8500".parse().unwrap()];
-        app(file.run, flags, &http).map_err(|error| error.to_string())
+        app(file.run, flags, &http)
     }
 
     #[test]
@@ -237,7 +236,7 @@ mod tests {
             ("run: { command: [a], set_env: { A: \"\\0\" } }\n", "run.set_env.A: contains a NUL"),
             ("run: { command: a }\n", "run.command: "),
         ] {
-            let error = resolved(yaml, None).expect_err(yaml);
+            let error = resolved(yaml, None).expect_err(yaml).to_string();
             assert!(error.contains(expected), "{yaml:?}: {error}");
         }
     }

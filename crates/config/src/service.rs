@@ -11,6 +11,7 @@ use remora_model::{
 };
 
 use super::check::Check;
+use super::error::ConfigError;
 use super::value_types::{given, texts};
 
 /// A service as written. Consul's keys are accepted too.
@@ -64,13 +65,13 @@ pub struct Service {
 }
 
 impl TryFrom<RawService> for Service {
-    type Error = String;
+    type Error = Box<dyn std::error::Error>;
 
     fn try_from(raw: RawService) -> Result<Self, Self::Error> {
-        validate_service_name(&raw.name).map_err(|error| error.to_string())?;
+        validate_service_name(&raw.name)?;
         let id = raw.id.as_deref().unwrap_or(&raw.name);
         if id.is_empty() {
-            return Err("id: must not be empty".to_owned());
+            return Err(ConfigError::setting("id", "must not be empty").into());
         }
         meta(&raw.meta)?;
         let mut def = ServiceDef::new(id, &raw.name);
@@ -85,7 +86,8 @@ impl TryFrom<RawService> for Service {
         def.enable_tag_override = raw.enable_tag_override;
         if let Some(weights) = raw.weights {
             if weights.passing == 0 {
-                return Err("weights.passing: must be greater than 0".to_owned());
+                let error = ConfigError::setting("weights.passing", "must be greater than 0");
+                return Err(error.into());
             }
             def.weights = Weights { passing: weights.passing, warning: weights.warning };
         }
@@ -97,31 +99,30 @@ impl TryFrom<RawService> for Service {
         attributes.put(&mut def)?;
         let checks: Vec<CheckDef> =
             raw.checks.into_iter().chain(raw.check).map(|check| check.0).collect();
-        catalog_limits::check_service(&def)
-            .and_then(|()| catalog_limits::check_count(checks.len()))
-            .and_then(|()| checks.iter().try_for_each(catalog_limits::check_health_check))
-            .map_err(|error| error.to_string())?;
+        catalog_limits::check_service(&def)?;
+        catalog_limits::check_count(checks.len())?;
+        checks.iter().try_for_each(catalog_limits::check_health_check)?;
         Ok(Service { def, checks })
     }
 }
 
-fn address(address: &str) -> Result<&str, String> {
+fn address(address: &str) -> Result<&str, ConfigError> {
     let host = host_of(address);
-    if host != address {
-        return Err(format!("address: {address:?} is more than a host: write {host}"));
-    }
-    match address.parse::<std::net::IpAddr>() {
-        Ok(ip) if ip.is_unspecified() => Err(format!(
-            "address: {address} is a wildcard address, which clients cannot connect to"
-        )),
-        _ => Ok(address),
-    }
+    let why = if host != address {
+        format!("{address:?} is more than a host: write {host}")
+    } else if address.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+        format!("{address} is a wildcard address, which clients cannot connect to")
+    } else {
+        return Ok(address);
+    };
+    Err(ConfigError::setting("address", why))
 }
 
-fn meta(meta: &SortedMap<String>) -> Result<(), String> {
+fn meta(meta: &SortedMap<String>) -> Result<(), ConfigError> {
     let named = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if let Some(key) = meta.keys().find(|key| key.is_empty() || !key.chars().all(named)) {
-        return Err(format!("meta: {key:?} is not a valid key: use letters, digits, '-' or '_'"));
+        let why = format!("{key:?} is not a valid key: use letters, digits, '-' or '_'");
+        return Err(ConfigError::setting("meta", why));
     }
     Ok(())
 }

@@ -42,9 +42,9 @@ pub(super) fn resolve(key: &str, section: &TemplateSection) -> Result<Syntax, Co
 mod tests {
     use super::*;
 
-    fn syntax(keys: &str) -> Result<Syntax, String> {
+    fn syntax(keys: &str) -> Result<Syntax, ConfigError> {
         let section = serde_saphyr::from_str(&format!("{{ destination: out, {keys} }}")).unwrap();
-        resolve("templates[0]", &section).map_err(|error| error.to_string())
+        resolve("templates[0]", &section)
     }
 
     #[test]
@@ -77,7 +77,7 @@ mod tests {
             ("source: a.ctmpl, right_delimiter: ''", "must not be empty"),
             ("source: a.ctmpl, prefix: /a", "needs `engine: confd`"),
         ] {
-            let error = syntax(keys).unwrap_err();
+            let error = syntax(keys).unwrap_err().to_string();
             assert!(error.contains(expected), "{keys}: {error}");
         }
     }

@@ -55,7 +55,7 @@ fn join_token(
 }
 
 fn parse(key: &str, text: &str) -> Result<JoinToken, ConfigError> {
-    JoinToken::parse(text).map_err(|error| ConfigError::setting(key, error.to_string()))
+    JoinToken::parse(text).map_err(|error| ConfigError::setting(key, error))
 }
 
 /// Reads a file that may have a token. `-` is standard input. `what` is the kind of token, for

@@ -45,15 +45,14 @@ mod tests {
 
     use remora_files::TemplateSource;
 
+    use crate::error::ConfigError;
     use crate::file_output::file_outputs;
     use crate::load::parse;
 
     /// Returns the template that an entry becomes.
-    fn contents(entry: &str) -> Result<String, String> {
-        let file = parse(Path::new("c.yaml"), &format!("files: [{{ {entry} }}]"));
-        let file = file.map_err(|error| error.to_string())?;
-        let config = file_outputs(file.templates, file.files, file.reloads);
-        let config = config.map_err(|error| error.to_string())?;
+    fn contents(entry: &str) -> Result<String, ConfigError> {
+        let file = parse(Path::new("c.yaml"), &format!("files: [{{ {entry} }}]"))?;
+        let config = file_outputs(file.templates, file.files, file.reloads)?;
         match &config.templates[0].source {
             TemplateSource::Contents(text) => Ok(text.clone()),
             TemplateSource::Path(path) => panic!("{path:?}"),
@@ -81,7 +80,7 @@ mod tests {
             ("prefix: a, directory: /d, format: json", "files[0].format: needs file"),
             ("prefix: app/, file: /a, format: xml", "files[0].format: "),
         ] {
-            let message = contents(entry).expect_err(entry);
+            let message = contents(entry).expect_err(entry).to_string();
             assert!(message.contains(expected), "{entry}: {message}");
         }
     }

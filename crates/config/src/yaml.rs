@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use serde::de::DeserializeOwned;
+use serde_saphyr::Error;
 
 use remora_model::read_text;
 
@@ -32,6 +33,7 @@ pub fn decode(file: &Path, bytes: &[u8]) -> Result<String, ConfigError> {
         place: String::new(),
         key: String::new(),
         message: error.to_string(),
+        is_unknown_key: false,
     })
 }
 
@@ -44,15 +46,18 @@ pub fn parse_as<T: DeserializeOwned>(file: &Path, text: &str) -> Result<T, Confi
             error.into_inner()
         })
     });
-    parsed.map_err(|error| {
-        let place = match error.location() {
-            Some(at) if at.line() > 0 => format!(":{}:{}", at.line(), at.column()),
-            _ => String::new(),
-        };
-        // The last part of the path is unknown if the key itself is wrong.
-        let key = key.trim_end_matches(['?', '.']);
-        let key = if key.is_empty() { String::new() } else { format!("{key}: ") };
-        let message = explain(error.without_snippet(), text);
-        ConfigError::Invalid { file: file.to_owned(), place, key, message }
-    })
+    parsed.map_err(|error| invalid(file, text, &key, &error))
+}
+
+fn invalid(file: &Path, text: &str, key: &str, error: &Error) -> ConfigError {
+    let place = match error.location() {
+        Some(at) if at.line() > 0 => format!(":{}:{}", at.line(), at.column()),
+        _ => String::new(),
+    };
+    // The last part of the path is unknown if the key itself is wrong.
+    let key = key.trim_end_matches(['?', '.']);
+    let key = if key.is_empty() { String::new() } else { format!("{key}: ") };
+    let message = explain(error.without_snippet(), text);
+    let is_unknown_key = matches!(error.without_snippet(), Error::SerdeUnknownField { .. });
+    ConfigError::Invalid { file: file.to_owned(), place, key, message, is_unknown_key }
 }

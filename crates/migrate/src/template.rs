@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use anyhow::{Result, ensure};
+
 use remora_render::{Engine, Syntax};
 
 use super::note::Place;
@@ -39,18 +41,17 @@ impl Template {
         migrated.templates.push(self);
     }
 
-    fn check(&self) -> Result<(), String> {
-        if Path::new(&self.destination).file_name().is_none() {
-            return Err(format!("the destination {} is not a file", self.destination));
-        }
+    fn check(&self) -> Result<()> {
+        let is_file = Path::new(&self.destination).file_name().is_some();
+        ensure!(is_file, "the destination {} is not a file", self.destination);
         let (name, text) = match &self.source {
             Source::Contents(text) => ("contents", text.clone().into_bytes()),
             // The file may exist only on the host where the agent will run.
             Source::File(path) if !Path::new(path).is_file() => return Ok(()),
             Source::File(path) => (path.as_str(), fs::read(path).unwrap_or_default()),
         };
-        let compiled = remora_render::Template::compile_as(name, &text, &self.syntax);
-        compiled.map(drop).map_err(|error| error.to_string())
+        remora_render::Template::compile_as(name, &text, &self.syntax)?;
+        Ok(())
     }
 
     pub(super) fn to_map(&self) -> Map {

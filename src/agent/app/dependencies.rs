@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use tokio::time::{sleep, timeout};
 
 use remora_cluster::Cluster;
@@ -23,7 +24,7 @@ pub(super) async fn wait(
     cluster: &Cluster,
     dependencies: &[Dependency],
     within: Duration,
-) -> Result<(), String> {
+) -> Result<()> {
     let mut waiting = None;
     let all = async {
         for gate in Gate::ALL {
@@ -48,7 +49,7 @@ pub(super) async fn wait(
         (None, Some(Dependency::Address(address))) => format!("{address} accepts no connection"),
         (None, None) => "the agent was not ready".to_owned(),
     };
-    Err(format!("the command was not started after {}: {missing}", human_duration(within)))
+    bail!("the command was not started after {}: {missing}", human_duration(within))
 }
 
 /// Returns what is missing while a readiness condition is not met.

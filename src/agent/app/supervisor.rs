@@ -2,7 +2,7 @@
 
 use std::future::pending;
 
-use anyhow::{Context as _, Error, Result};
+use anyhow::{Context as _, Result};
 use tokio::time::timeout;
 
 use remora_config::{AppSpec, OnChange, Step};
@@ -184,7 +184,7 @@ async fn wait_until_ready(
         source.until_failure().await
     };
     tokio::select! {
-        ready = ready => ready.map_err(Error::msg)?,
+        ready = ready => ready?,
         failed = failed, if spec.once => failed?,
     }
     wait_until_held(&source.cluster, keys, &spec.env).await.context(NOT_STARTED)?;

@@ -5,11 +5,12 @@ mod variables;
 
 use std::io;
 use std::path::PathBuf;
+use std::str::FromStr;
+
+use anyhow::{Context as _, anyhow, bail};
 
 use remora_cluster::{ClusterError, ConfiguredRole};
-use remora_config::{
-    Advertise, ConfigError, Flags, HttpListen, Listen, LoginSection, Origin, Resolved,
-};
+use remora_config::{ConfigError, Flags, LoginSection, Origin, Resolved};
 use remora_lifecycle::process;
 use remora_model::NodeName;
 use remora_net::BindError;
@@ -159,7 +160,7 @@ pub(super) fn add_flag_hint(error: anyhow::Error) -> anyhow::Error {
         },
         _ => return error,
     };
-    anyhow::anyhow!("{error}; choose another address with {flag} ADDR:PORT")
+    anyhow!("{error}; choose another address with {flag} ADDR:PORT")
 }
 
 impl Args {
@@ -172,10 +173,9 @@ impl Args {
     /// Initializes logging and reads the config.
     fn load(self, more: Flags) -> Result<(Resolved, ConfigSource)> {
         self.log.init()?;
-        let usage = |error: String| CliError::usage(anyhow::Error::msg(error));
-        let variables = Variables::of_this_process().map_err(usage)?;
+        let variables = Variables::of_this_process().map_err(CliError::usage)?;
         process::withhold_variables(variables::OF_THIS_AGENT);
-        let flags = self.flags(&variables, more).map_err(usage)?;
+        let flags = self.flags(&variables, more).map_err(CliError::usage)?;
         let origin = match (self.config, variables.text(variables::CONFIG_YAML)) {
             (Some(path), _) => Origin::File(path),
             (None, Some(text)) => Origin::Text { name: variables::CONFIG_YAML, text: text.into() },
@@ -195,36 +195,25 @@ impl Args {
     }
 
     /// Parses the flags. A variable stands in for a flag that is not given.
-    fn flags(&self, variables: &Variables, more: Flags) -> std::result::Result<Flags, String> {
-        let named = |flag: &str, error: String| format!("{flag}: {error}");
+    fn flags(&self, variables: &Variables, more: Flags) -> anyhow::Result<Flags> {
         let role = match self.role.as_deref() {
             None => None,
             Some("auto") => Some(ConfiguredRole::Auto),
             Some("server") => Some(ConfiguredRole::Server),
             Some("edge") => Some(ConfiguredRole::Edge),
             Some("relay") => Some(ConfiguredRole::Relay),
-            Some(other) => {
-                return Err(format!("--role: {other:?} is none of auto, server, edge and relay"));
-            }
+            Some(other) => bail!("--role: {other:?} is none of auto, server, edge and relay"),
         };
         let node = variables.value("--node", self.node.as_deref(), variables::NODE);
-        let node = node.map(|(source, name)| {
-            NodeName::new(name).map_err(|error| named(source, error.to_string()))
-        });
+        let node = node.map(|(source, name)| NodeName::new(name).context(source));
         let datacenter =
             variables.value("--datacenter", self.datacenter.as_deref(), variables::DATACENTER);
         let services = variables.list("--service", &self.service, variables::SERVICES);
         let upstreams = variables.list("--upstream", &self.upstream, variables::UPSTREAMS);
         let templates = variables.list("--template", &self.template, variables::TEMPLATES);
-        let bind = self.bind.as_deref().map(str::parse::<Listen>).transpose();
-        let advertise = self.advertise.as_deref().map(str::parse::<Advertise>).transpose();
-        let http = self.http.iter().map(|addr| addr.parse::<HttpListen>());
-        let http: std::result::Result<Vec<HttpListen>, _> = http.collect();
-        let dns = self.dns.iter().map(|addr| addr.parse::<Listen>());
-        let dns: std::result::Result<Vec<Listen>, _> = dns.collect();
         Ok(Flags {
-            http: http.map_err(|error| named("--http", error))?,
-            dns: dns.map_err(|error| named("--dns", error.to_string()))?,
+            http: parse_each("--http", &self.http)?,
+            dns: parse_each("--dns", &self.dns)?,
             node: node.transpose()?,
             datacenter: datacenter.map(|(_, name)| name.to_owned()),
             services: services.parse(entries::service_json)?,
@@ -237,9 +226,13 @@ impl Args {
             login: self.login(),
             control_socket: self.control_socket.clone(),
             role,
-            bind: bind.map_err(|error| named("--bind", error))?,
-            advertise: advertise.map_err(|error| named("--advertise", error))?,
+            bind: parse_each("--bind", self.bind.as_slice())?.pop(),
+            advertise: parse_each("--advertise", self.advertise.as_slice())?.pop(),
             ..more
         })
     }
+}
+
+fn parse_each<T: FromStr<Err = String>>(flag: &str, texts: &[String]) -> anyhow::Result<Vec<T>> {
+    texts.iter().map(|text| T::from_str(text).map_err(|why| anyhow!("{flag}: {why}"))).collect()
 }

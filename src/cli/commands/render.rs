@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail};
 use clap::builder::NonEmptyStringValueParser;
 use similar::TextDiff;
 
@@ -95,12 +95,12 @@ impl Args {
 }
 
 /// Parses the name of an engine. In `confd:/app`, `/app` is the prefix of the keys.
-fn engine(name: &str) -> std::result::Result<Engine, String> {
+fn engine(name: &str) -> anyhow::Result<Engine> {
     match name.split_once(':').unwrap_or((name, "")) {
         ("jinja", "") => Ok(Engine::Jinja),
         ("consul-template", "") => Ok(Engine::ConsulTemplate),
         ("confd", prefix) => Ok(Engine::Confd { prefix: prefix.to_owned() }),
-        _ => Err("use jinja, consul-template, confd, or confd:PREFIX".to_owned()),
+        _ => bail!("use jinja, consul-template, confd, or confd:PREFIX"),
     }
 }
 

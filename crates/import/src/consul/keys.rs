@@ -202,7 +202,8 @@ pub(super) async fn plan(
         if change.entry.is_some() && change.expected_index != 0 {
             obstacles.conflicts.push(format!("key {}", change.key));
         }
-        obstacles.refusals.extend(write::check_size(change, &target.settings).err());
+        let refusal = write::check_size(change, &target.settings).err();
+        obstacles.refusals.extend(refusal.map(|why| why.to_string()));
     }
     let locked =
         plan.locked.iter().map(|key| format!("key {key} is locked in Remora: stop its holder"));

@@ -127,7 +127,19 @@ impl Channel {
         request: &impl Message,
         mut receive: impl FnMut(R) -> anyhow::Result<()>,
     ) -> Result<(), Error> {
-        let message = request.encode_to_vec();
+        let mut decode = |message: Bytes| {
+            receive(R::decode(message).map_err(|_| Error::NotEtcd)?).map_err(Error::Receiver)
+        };
+        self.exchange(method, request.encode_to_vec(), &mut decode).await
+    }
+
+    /// The part of a call that needs no message type, so that it is compiled once.
+    async fn exchange(
+        &self,
+        method: &str,
+        message: Vec<u8>,
+        receive: &mut dyn FnMut(Bytes) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let body = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
         let mut request = self.client.post(format!("{}/etcdserverpb.{method}", self.url));
         request = request.header("content-type", "application/grpc").header("te", "trailers");
@@ -150,8 +162,7 @@ impl Channel {
             }
             buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
             while let Some(message) = take_message(&mut buffer)? {
-                let message = R::decode(message).map_err(|_| Error::NotEtcd)?;
-                receive(message).map_err(Error::Receiver)?;
+                receive(message)?;
             }
         }
         Err(Error::Closed)

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use anyhow::{Result, anyhow};
 use serde_json::{Value, json};
 
 use remora_config::{ConfigError, Flags};
@@ -66,17 +67,17 @@ fn slot<'a>(root: &'a mut Value, key: &str) -> &'a mut Value {
 }
 
 /// Validates one top-level key, in a config that needs no file and no network of this host.
-pub(super) fn validate(key: &str, value: Value) -> Result<(), String> {
+pub(super) fn validate(key: &str, value: Value) -> Result<()> {
     let mut root = json!({ "node": "n", "role": "edge", "cluster": { "join": ["localhost:1"] } });
     root[key] = value;
     let describe = |error: ConfigError| match error {
-        ConfigError::Invalid { key, message, .. } => format!("{key}{message}"),
-        error => error.to_string(),
+        ConfigError::Invalid { key, message, .. } => anyhow!("{key}{message}"),
+        error => error.into(),
     };
     let file = remora_config::parse(Path::new(""), &to_yaml(&root)).map_err(describe)?;
     let resolved = remora_config::resolve(file, &Flags::default()).map_err(describe)?;
-    resolved.registration.check().map_err(|error| error.to_string())?;
-    resolved.dns.check(&resolved.registration.node).map_err(|error| error.to_string())
+    resolved.registration.check()?;
+    Ok(resolved.dns.check(&resolved.registration.node)?)
 }
 
 fn to_yaml(root: &Value) -> String {

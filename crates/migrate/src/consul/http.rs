@@ -1,5 +1,6 @@
 //! Translates the HTTP API's listeners, their TLS, `http_config` and the web UI.
 
+use anyhow::anyhow;
 use serde_json::{Value, json};
 
 use super::acl::Acl;
@@ -147,7 +148,7 @@ fn unix_listener(settings: &mut Settings, path: &str) -> Option<String> {
         _ => None,
     };
     let checked = if mode.is_some_and(|mode| mode & 0o020 == 0) {
-        Err("Remora's socket has mode 0660, which is wider than `unix_sockets.mode`".to_owned())
+        Err(anyhow!("Remora's socket has mode 0660, which is wider than `unix_sockets.mode`"))
     } else {
         validate("http", json!({ "listen": [listener] }))
     };

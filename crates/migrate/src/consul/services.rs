@@ -5,6 +5,7 @@
 
 use std::slice;
 
+use anyhow::{Result, bail, ensure};
 use serde_json::Value as Json;
 
 use remora_access::hcl::{Item, Value};
@@ -82,23 +83,22 @@ fn redact(settings: &mut Settings, place: &Place, owner: &str, checks: &mut [Che
     }
 }
 
-fn check_scripts(checks: &[CheckDef], allows_scripts: bool) -> Result<(), String> {
+fn check_scripts(checks: &[CheckDef], allows_scripts: bool) -> Result<()> {
     let is_script = |check: &CheckDef| match &check.kind {
         CheckKind::Probe { target, .. } => matches!(**target, Target::Exec { .. }),
         _ => false,
     };
     if !allows_scripts && checks.iter().any(is_script) {
-        return Err("it has a script check, which these files do not allow: add \
+        bail!(
+            "it has a script check, which these files do not allow: add \
                     `enable_local_script_checks = true` to them if Consul got it as a flag"
-            .to_owned());
+        );
     }
     Ok(())
 }
 
-fn entry(service: &Service, allows_scripts: bool) -> Result<Json, String> {
-    if !service.is_complete {
-        return Err("one of its checks cannot be translated".to_owned());
-    }
+fn entry(service: &Service, allows_scripts: bool) -> Result<Json> {
+    ensure!(service.is_complete, "one of its checks cannot be translated");
     check_scripts(&service.checks, allows_scripts)?;
     let entry = service_yaml::service(&service.def, &service.checks);
     validate("services", Json::Array(vec![entry.clone()]))?;

@@ -2,14 +2,16 @@
 
 use std::path::Path;
 
-use serde::de::DeserializeOwned;
+use anyhow::{Result, anyhow, bail};
 use serde_json::{Value, json};
+
+use remora_config::{ConfigError, FromYaml};
 
 /// Parses `web:8080` or `web:8080/healthz` into a service with a TCP or HTTP check. `source` is the
 /// flag or variable, for errors.
-pub fn service_json(source: &str, text: &str) -> Result<Value, String> {
+pub fn service_json(source: &str, text: &str) -> Result<Value> {
     let Some((name, port, path)) = split_at_port(text) else {
-        return Err(format!("{source} {text:?}: write it like web:8080 or web:8080/healthz"));
+        bail!("{source} {text:?}: write it like web:8080 or web:8080/healthz");
     };
     let check = match path {
         "" => json!({ "tcp": format!("127.0.0.1:{port}"), "interval": "1s" }),
@@ -19,10 +21,10 @@ pub fn service_json(source: &str, text: &str) -> Result<Value, String> {
 }
 
 /// Parses `db:5432` or `api:9000/http` into an upstream on loopback.
-pub fn upstream_json(source: &str, text: &str) -> Result<Value, String> {
+pub fn upstream_json(source: &str, text: &str) -> Result<Value> {
     let parts = split_at_port(text).filter(|(service, port, _)| !service.is_empty() && *port != 0);
     let Some((service, port, protocol)) = parts else {
-        return Err(format!("{source} {text:?}: write it like db:5432 or api:9000/http"));
+        bail!("{source} {text:?}: write it like db:5432 or api:9000/http");
     };
     let listen = format!("127.0.0.1:{port}");
     let protocol = protocol.strip_prefix('/').unwrap_or("tcp");
@@ -35,10 +37,10 @@ pub fn upstream_json(source: &str, text: &str) -> Result<Value, String> {
 }
 
 /// Parses `SOURCE:FILE` or `SOURCE:FILE:COMMAND`, as consul-template has it.
-pub fn template_json(source: &str, text: &str) -> Result<Value, String> {
+pub fn template_json(source: &str, text: &str) -> Result<Value> {
     let mut parts = text.splitn(3, ':').map(|part| Some(part).filter(|part| !part.is_empty()));
     let (Some(template), Some(file)) = (parts.next().flatten(), parts.next().flatten()) else {
-        return Err(format!("{source} {text:?}: write it like app.conf.j2:app.conf"));
+        bail!("{source} {text:?}: write it like app.conf.j2:app.conf");
     };
     let reload = parts.next().flatten().map(|command| ["sh", "-c", command]);
     Ok(json!({ "source": template, "destination": file, "reload": reload }))
@@ -52,13 +54,11 @@ fn split_at_port(text: &str) -> Option<(&str, u16, &str)> {
 }
 
 /// Parses JSON as a section of the config, which fills in the defaults.
-pub fn parse_section<T: DeserializeOwned>(source: &str, section: &Value) -> Result<T, String> {
-    remora_config::parse_as(Path::new(source), &section.to_string()).map_err(|error| match error {
+pub fn parse_section<T: FromYaml>(source: &str, section: &Value) -> Result<T> {
+    T::from_yaml(Path::new(source), &section.to_string()).map_err(|error| match error {
         // The user has not written the text that the position refers to.
-        remora_config::ConfigError::Invalid { key, message, .. } => {
-            format!("{source}: {key}{message}")
-        }
-        error => error.to_string(),
+        ConfigError::Invalid { key, message, .. } => anyhow!("{source}: {key}{message}"),
+        error => error.into(),
     })
 }
 
@@ -68,11 +68,11 @@ mod tests {
 
     use super::*;
 
-    fn upstream(source: &str, text: &str) -> Result<UpstreamSection, String> {
+    fn upstream(source: &str, text: &str) -> Result<UpstreamSection> {
         parse_section(source, &upstream_json(source, text)?)
     }
 
-    fn template(source: &str, text: &str) -> Result<TemplateSection, String> {
+    fn template(source: &str, text: &str) -> Result<TemplateSection> {
         parse_section(source, &template_json(source, text)?)
     }
 
@@ -85,7 +85,7 @@ mod tests {
             assert_eq!(format!("{:?}", section.protocol), protocol);
         }
         for text in ["db", ":1", "db:0", "db:65536", "db:x", "db:1/", "db:1/grpc"] {
-            let error = upstream("REMORA_UPSTREAMS", text).unwrap_err();
+            let error = upstream("REMORA_UPSTREAMS", text).unwrap_err().to_string();
             assert!(error.starts_with("REMORA_UPSTREAMS"), "{text}: {error}");
         }
     }

@@ -7,8 +7,10 @@
 use std::collections::BTreeMap;
 use std::env::{self, VarError};
 
-use serde::de::DeserializeOwned;
+use anyhow::{Result, bail};
 use serde_json::Value;
+
+use remora_config::FromYaml;
 
 use super::entries::parse_section;
 
@@ -37,23 +39,23 @@ pub(super) struct Values {
 
 impl Values {
     /// Parses each value. `to_json` gets the source, for its errors.
-    pub(super) fn parse<T: DeserializeOwned>(
+    pub(super) fn parse<T: FromYaml>(
         &self,
-        to_json: impl Fn(&str, &str) -> Result<Value, String>,
-    ) -> Result<Vec<T>, String> {
+        to_json: fn(&str, &str) -> Result<Value>,
+    ) -> Result<Vec<T>> {
         let source = self.source;
         self.texts.iter().map(|text| parse_section(source, &to_json(source, text)?)).collect()
     }
 }
 
 impl Variables {
-    pub(super) fn of_this_process() -> Result<Variables, String> {
+    pub(super) fn of_this_process() -> Result<Variables> {
         let mut set = BTreeMap::new();
         for name in OF_THIS_AGENT.iter().copied().chain([JOIN, DATACENTER]) {
             match env::var(name) {
                 Ok(value) if !value.trim().is_empty() => drop(set.insert(name, value)),
                 Ok(_) | Err(VarError::NotPresent) => {}
-                Err(VarError::NotUnicode(_)) => return Err(format!("{name}: it is not UTF-8")),
+                Err(VarError::NotUnicode(_)) => bail!("{name}: it is not UTF-8"),
             }
         }
         Ok(Variables(set))
@@ -83,12 +85,12 @@ impl Variables {
         }
     }
 
-    pub(super) fn is_true(&self, name: &str) -> Result<bool, String> {
+    pub(super) fn is_true(&self, name: &str) -> Result<bool> {
         let text = self.text(name).unwrap_or("false").trim();
         match text.to_ascii_lowercase().as_str() {
             "true" | "1" | "yes" | "on" => Ok(true),
             "false" | "0" | "no" | "off" => Ok(false),
-            _ => Err(format!("{name}: {text:?} is neither true nor false")),
+            _ => bail!("{name}: {text:?} is neither true nor false"),
         }
     }
 }
@@ -143,9 +145,9 @@ mod tests {
 
     #[test]
     fn a_switch_is_true_or_false() {
-        assert_eq!(variables(SIDECAR, "True").is_true(SIDECAR), Ok(true));
-        assert_eq!(variables(SIDECAR, "0").is_true(SIDECAR), Ok(false));
-        assert_eq!(variables(NODE, "a").is_true(SIDECAR), Ok(false));
+        assert_eq!(variables(SIDECAR, "True").is_true(SIDECAR).ok(), Some(true));
+        assert_eq!(variables(SIDECAR, "0").is_true(SIDECAR).ok(), Some(false));
+        assert_eq!(variables(NODE, "a").is_true(SIDECAR).ok(), Some(false));
         assert!(variables(SIDECAR, "ture").is_true(SIDECAR).is_err());
     }
 }

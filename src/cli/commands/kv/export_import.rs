@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -127,20 +127,20 @@ pub(in crate::cli) struct Pair {
 }
 
 /// Parses an export, and puts `prefix` before every key.
-pub(in crate::cli) fn parse(bytes: &[u8], prefix: &str) -> std::result::Result<Vec<Pair>, String> {
-    let text = decode_text(bytes).ok_or("not an export of keys: the file is not text")?;
+pub(in crate::cli) fn parse(bytes: &[u8], prefix: &str) -> anyhow::Result<Vec<Pair>> {
+    let text = decode_text(bytes).context("not an export of keys: the file is not text")?;
     let entries: Vec<Map<String, Value>> = serde_json::from_str(&text).map_err(|error| {
         let (line, column) = (error.line(), error.column());
         match error.is_data() {
-            true => format!("line {line}: a list of keys is expected, as `kv export` writes it"),
-            false => format!("line {line}, column {column}: invalid JSON"),
+            true => anyhow!("line {line}: a list of keys is expected, as `kv export` writes it"),
+            false => anyhow!("line {line}, column {column}: invalid JSON"),
         }
     })?;
     let mut seen = HashMap::new();
     let mut pairs = Vec::new();
     for (nth, entry) in (1..).zip(entries) {
-        let invalid = |what: &str| format!("entry {nth}: {what}");
-        let entry = parse_entry(entry).map_err(|what| invalid(&what))?;
+        let invalid = |what: &str| anyhow!("entry {nth}: {what}");
+        let entry = parse_entry(entry).map_err(|what| invalid(&what.to_string()))?;
         let key = match (entry.key, entry.key64) {
             (Some(key), None) => key.into_bytes(),
             (None, Some(key)) => {
@@ -149,9 +149,7 @@ pub(in crate::cli) fn parse(bytes: &[u8], prefix: &str) -> std::result::Result<V
             _ => return Err(invalid("exactly one of key and key64 is required")),
         };
         let key = [prefix.as_bytes(), &key].concat();
-        if key.is_empty() {
-            return Err(invalid("the key is empty"));
-        }
+        ensure!(!key.is_empty(), invalid("the key is empty"));
         let value = STANDARD.decode(entry.value).map_err(|_| invalid("value is not base64"))?;
         if let Some(first) = seen.insert(key.clone(), nth) {
             return Err(invalid(&format!("the key duplicates entry {first}")));
@@ -161,25 +159,25 @@ pub(in crate::cli) fn parse(bytes: &[u8], prefix: &str) -> std::result::Result<V
     Ok(pairs)
 }
 
-fn parse_entry(mut entry: Map<String, Value>) -> std::result::Result<Entry, String> {
+fn parse_entry(mut entry: Map<String, Value>) -> anyhow::Result<Entry> {
     let mut text = |name: &str| match entry.remove(name) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) => Ok(Some(text)),
-        Some(other) => Err(format!("{name} is not a string: {other}")),
+        Some(other) => Err(anyhow!("{name} is not a string: {other}")),
     };
     let (key, key64, value) = (text("key")?, text("key64")?, text("value")?.unwrap_or_default());
     // Recent Consul versions export these fields. The open-source edition has only the defaults.
     for (name, value) in [("namespace", text("namespace")?), ("partition", text("partition")?)] {
         if let Some(value) = value.filter(|value| !["", "default"].contains(&&**value)) {
-            return Err(format!("there is no {name} {value:?} here, only \"default\""));
+            bail!("there is no {name} {value:?} here, only \"default\"");
         }
     }
     let flags = match entry.remove("flags") {
         None => 0,
-        Some(flags) => flags.as_u64().ok_or_else(|| format!("flags is not a number: {flags}"))?,
+        Some(flags) => flags.as_u64().ok_or_else(|| anyhow!("flags is not a number: {flags}"))?,
     };
     match entry.keys().next() {
-        Some(name) => Err(format!("there is no field {name:?}")),
+        Some(name) => bail!("there is no field {name:?}"),
         None => Ok(Entry { key, key64, flags, value }),
     }
 }
@@ -223,7 +221,7 @@ mod tests {
             (r#"[{"key":"a","vlaue":""}]"#, "entry 1: there is no field \"vlaue\""),
         ];
         for (text, expected) in table {
-            let message = parse(text.as_bytes(), "").expect_err(text);
+            let message = parse(text.as_bytes(), "").expect_err(text).to_string();
             assert!(message.contains(expected), "{text}: {message}");
         }
     }
@@ -241,6 +239,6 @@ mod tests {
         assert_eq!(pairs, [pair(b"p/app/a", 42, b"x"), pair(b"p/\xff", 0, b"")]);
         let windows =
             [&b"\xff\xfe"[..], &text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()];
-        assert_eq!(parse(&windows.concat(), "p/").as_ref(), Ok(&pairs));
+        assert_eq!(parse(&windows.concat(), "p/").unwrap(), pairs);
     }
 }

@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use rustix::process::getpgrp;
 use rustix::termios::tcgetpgrp;
 
@@ -56,13 +56,12 @@ pub(super) struct HoldArgs {
     command: Vec<String>,
 }
 
-fn parse_ttl(text: &str) -> std::result::Result<Duration, String> {
-    let ttl = crate::cli::flags::duration(text).map_err(|error| error.to_string())?;
+fn parse_ttl(text: &str) -> anyhow::Result<Duration> {
+    let ttl = crate::cli::flags::duration(text)?;
     let max = remora_model::limits::LEASE_TTL_MAX;
-    if ttl > max {
-        return Err(format!("it is more than {}s", max.as_secs()));
-    }
-    if ttl < MIN_TTL { Err("it is less than 2s".to_owned()) } else { Ok(ttl) }
+    ensure!(ttl <= max, "it is more than {}s", max.as_secs());
+    ensure!(ttl >= MIN_TTL, "it is less than 2s");
+    Ok(ttl)
 }
 
 /// The lock or election that the user wants to acquire.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::StatusCode;
 
@@ -168,24 +168,19 @@ fn store(state: &mut PartialState, read: &Dependency, reply: Reply) -> Fetched {
 
 /// Returns an error if a rendering lacks data that it has read, and a warning for each list that
 /// ACLs have filtered.
-fn check_reads(
-    reads: &BTreeSet<Dependency>,
-    results: &Results,
-) -> std::result::Result<Vec<String>, String> {
+fn check_reads(reads: &BTreeSet<Dependency>, results: &Results) -> anyhow::Result<Vec<String>> {
     let mut warnings = Vec::new();
     for (read, result) in results.iter().filter(|(read, _)| reads.contains(*read)) {
         let subject = describe(read);
         match result {
             Fetched::Complete | Fetched::KeysDenied => {}
-            Fetched::Failed(why) => return Err(format!("cannot read {subject}: {why}")),
+            Fetched::Failed(why) => bail!("cannot read {subject}: {why}"),
             Fetched::List { is_empty, visibility } => {
                 let Some(why) = visibility.why() else { continue };
                 // `node` reads the services, too, whether the template uses them or not.
                 let may_be_unused =
                     *read == Dependency::Services && reads.contains(&Dependency::Nodes);
-                if *is_empty && !may_be_unused {
-                    return Err(format!("cannot read {subject}: {why}"));
-                }
+                ensure!(!*is_empty || may_be_unused, "cannot read {subject}: {why}");
                 warnings.push(format!("{subject} may be incomplete: {why}"));
             }
         }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail, ensure};
 
 use remora_admin_api::TemplateKey;
 use remora_model::{limits, read_text};
@@ -40,15 +40,15 @@ pub(super) fn read_state(file: &Path) -> Result<State> {
     Ok(state_of_keys(keys))
 }
 
-fn parse(bytes: &[u8]) -> std::result::Result<Vec<Pair>, String> {
-    let text = read_text(bytes).map_err(|error| error.to_string())?;
+fn parse(bytes: &[u8]) -> anyhow::Result<Vec<Pair>> {
+    let text = read_text(bytes)?;
     let text = json_syntax::normalize(&text).unwrap_or_else(|| text.into_owned());
     if text.trim_start().starts_with('[') {
         return export_import::parse(text.as_bytes(), "");
     }
-    let document = yaml_tree::parse(&text).map_err(|error| error.to_string())?;
+    let document = yaml_tree::parse(&text)?;
     let Some(Node::Map(entries)) = document.as_deref() else {
-        return Err("expected a map of keys to values, or the output of `kv export`".to_owned());
+        bail!("expected a map of keys to values, or the output of `kv export`");
     };
     let mut keys = Keys::default();
     for entry in entries {
@@ -68,25 +68,22 @@ struct Keys {
 
 impl Keys {
     /// Adds a key, or all keys of a folder.
-    fn insert(&mut self, path: Vec<u8>, entry: &Entry) -> std::result::Result<(), String> {
+    fn insert(&mut self, path: Vec<u8>, entry: &Entry) -> anyhow::Result<()> {
         let line = entry.line;
         self.size += ENTRY_OVERHEAD + path.len();
-        if self.size > limits::CLI_RESPONSE {
-            return Err(format!("line {line}: the keys exceed {} bytes", limits::CLI_RESPONSE));
-        }
+        let max = limits::CLI_RESPONSE;
+        ensure!(self.size <= max, "line {line}: the keys exceed {max} bytes");
         let value = match &*entry.node {
             Node::Scalar(value) => value,
             Node::List(entries) | Node::Map(entries) => {
                 return entries.iter().try_for_each(|one| self.insert(join(&path, &one.name), one));
             }
         };
-        if path.is_empty() {
-            return Err(format!("line {line}: the key is empty"));
-        }
+        ensure!(!path.is_empty(), "line {line}: the key is empty");
         if let Some((other, _)) = self.values.get(&path) {
             let key = String::from_utf8_lossy(&path);
             let first = line.min(*other);
-            return Err(format!("line {}: {key:?} is also on line {first}", line.max(*other)));
+            bail!("line {}: {key:?} is also on line {first}", line.max(*other));
         }
         self.size += value.len();
         self.values.insert(path, (line, value.clone()));
@@ -106,7 +103,7 @@ mod tests {
     use super::*;
 
     /// Returns the keys as `key=value|key=value`.
-    fn keys(bytes: &[u8]) -> std::result::Result<String, String> {
+    fn keys(bytes: &[u8]) -> anyhow::Result<String> {
         let show = |pair: &Pair| {
             format!("{}={}", String::from_utf8_lossy(&pair.key), pair.value.escape_ascii())
         };
@@ -119,7 +116,7 @@ mod tests {
         for text in ["8080", "1.10", "007", "1e3", "-0", "0x1F", big, "true", "yes", "No", "12:30"]
         {
             for file in [format!("a: {text}"), format!(r#"{{"a":{text}}}"#)] {
-                assert_eq!(keys(file.as_bytes()), Ok(format!("a={text}")), "{file}");
+                assert_eq!(keys(file.as_bytes()).unwrap(), format!("a={text}"), "{file}");
             }
         }
     }
@@ -141,7 +138,7 @@ mod tests {
             ("{\"a\": \"\u{7f}\u{85}\"}", r"a=\x7f\xc2\x85"),
             ("{a: //x, b: 'it''s // y', c: http://z}", r"a=//x|b=it\'s // y|c=http://z"),
         ] {
-            assert_eq!(keys(file.as_bytes()).as_deref(), Ok(expected), "{file}");
+            assert_eq!(keys(file.as_bytes()).unwrap(), expected, "{file}");
         }
     }
 
@@ -157,7 +154,7 @@ mod tests {
             let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
             let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
             for bytes in [file.as_bytes(), marked.as_bytes(), little.as_slice(), big.as_slice()] {
-                assert_eq!(keys(bytes).as_deref(), Ok("a/b=x // y"), "{bytes:?}");
+                assert_eq!(keys(bytes).unwrap(), "a/b=x // y", "{bytes:?}");
             }
         }
     }
@@ -181,10 +178,10 @@ mod tests {
             ("- a", "expected a map"),
             (r#"[{"key": "a"}, {"key": "a"}]"#, "entry 2: the key duplicates entry 1"),
         ] {
-            let error = keys(file.as_bytes()).expect_err(file);
+            let error = keys(file.as_bytes()).expect_err(file).to_string();
             assert!(error.starts_with(expected), "{file}: {error}");
         }
-        let error = keys(b"a: 1\nb: \xe9").expect_err("Latin-1");
+        let error = keys(b"a: 1\nb: \xe9").expect_err("Latin-1").to_string();
         assert!(error.starts_with("line 2 has a byte"), "{error}");
     }
 
@@ -194,7 +191,7 @@ mod tests {
         for level in 1..30 {
             file += &format!("a{level}: &a{level} [*a{0}, *a{0}]\n", level - 1);
         }
-        let error = keys(file.as_bytes()).expect_err("too large");
+        let error = keys(file.as_bytes()).expect_err("too large").to_string();
         assert!(error.contains("the keys exceed"), "{error}");
     }
 }

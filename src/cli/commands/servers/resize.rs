@@ -36,10 +36,10 @@ pub(super) struct Args {
     api: ApiArgs,
 }
 
-fn parse_replicas(text: &str) -> std::result::Result<u32, String> {
+fn parse_replicas(text: &str) -> anyhow::Result<u32> {
     let is_valid = |n: &u32| usize::try_from(*n).is_ok_and(|n| (1..=limits::SERVERS).contains(&n));
     let replicas = text.parse().ok().filter(is_valid);
-    replicas.ok_or_else(|| format!("from 1 to {} servers are allowed", limits::SERVERS))
+    replicas.ok_or_else(|| anyhow!("from 1 to {} servers are allowed", limits::SERVERS))
 }
 
 pub(super) async fn run(args: &Args) -> Result {

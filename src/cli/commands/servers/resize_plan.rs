@@ -64,7 +64,7 @@ pub(super) fn next_step(goal: &Goal<'_>, list: &ServerList) -> Step {
 /// Returns `None` once the kept servers, and no others, are the voters.
 fn move_votes(goal: &Goal<'_>, list: &ServerList) -> Option<Step> {
     let mut servers: Vec<&Server> = list.servers.iter().collect();
-    servers.sort_by_key(|server| server.id);
+    servers.sort_unstable_by_key(|server| server.id);
     let is_up = |n| servers.iter().any(|s| goal.ordinal(s) == Some(n) && s.is_alive());
     if let Some(ordinal) = (0..goal.replicas).find(|ordinal| !is_up(*ordinal)) {
         let prefix = goal.prefix;

@@ -99,7 +99,7 @@ fn read_configs(dir: &Path) -> anyhow::Result<Vec<(PathBuf, Value)>> {
             configs.push((server, config));
         }
     }
-    configs.sort_by(|a, b| a.0.cmp(&b.0));
+    configs.sort_unstable_by(|a, b| a.0.cmp(&b.0));
     Ok(configs)
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use anyhow::{Context as _, Error, Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use remora_config::{Advertise, Flags, Service, TemplateSection, UpstreamSection};
@@ -66,11 +66,11 @@ impl Plan {
     pub fn add(&mut self, app: &Description, base: &Path) -> Result<()> {
         let service = app.service.as_ref().context("`service` is missing")?;
         let entry = if service.contains(':') {
-            service_json("the service", service).map_err(Error::msg)?
+            service_json("the service", service)?
         } else {
             json!({ "name": service })
         };
-        let service: Service = parse_section("the service", &entry).map_err(Error::msg)?;
+        let service: Service = parse_section("the service", &entry)?;
         let name = service.def.name.to_lowercase();
         ensure!(
             name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)),
@@ -83,9 +83,8 @@ impl Plan {
         let mut called: BTreeSet<String> = lookups.map(str::to_owned).collect();
         self.app_ports.insert(service.def.port);
         for text in &app.upstream {
-            let entry = upstream_json("--upstream", text).map_err(Error::msg)?;
-            let upstream: UpstreamSection =
-                parse_section("--upstream", &entry).map_err(Error::msg)?;
+            let entry = upstream_json("--upstream", text)?;
+            let upstream: UpstreamSection = parse_section("--upstream", &entry)?;
             self.upstream_ports
                 .extend(upstream.listen.addr().map(|it| (it.port().into(), text.clone())));
             called.insert(upstream.service);
@@ -109,9 +108,8 @@ impl Plan {
     }
 
     fn add_template(&mut self, text: &str, base: &Path) -> Result<()> {
-        let mut entry = template_json("--template", text).map_err(Error::msg)?;
-        let mut template: TemplateSection =
-            parse_section("--template", &entry).map_err(Error::msg)?;
+        let mut entry = template_json("--template", text)?;
+        let mut template: TemplateSection = parse_section("--template", &entry)?;
         template.source = template.source.map(|source| base.join(source));
         let directory = template.destination.parent().filter(|parent| parent.is_absolute());
         let directory = directory.with_context(|| {

@@ -39,7 +39,7 @@ fn list(dir: &Path) -> Result<Vec<String>> {
             names.push(name);
         }
     }
-    names.sort_by(|a, b| b.cmp(a));
+    names.sort_unstable_by(|a, b| b.cmp(a));
     Ok(names)
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::{Result, anyhow, bail, ensure};
 use serde_json::Value;
 
 use remora_consul::Rehearsal;
@@ -67,7 +68,7 @@ pub(super) fn select(mut items: Vec<Item>, source: &str, target: &str, level: u3
             selector.check(&mut item, &rules).and_then(|()| selector.rehearse(&item, &rules))
         {
             selector.blocked.insert((item.kind, name));
-            selection.left_out.push((item, reason));
+            selection.left_out.push((item, reason.to_string()));
         } else {
             selection.copied.push(item);
         }
@@ -87,36 +88,36 @@ impl Selector<'_> {
         }
     }
 
-    fn other_name(&self) -> String {
-        format!(
+    fn other_name(&self) -> anyhow::Error {
+        anyhow!(
             "it is limited to the datacenter {}: set Remora's `datacenter` to that",
             self.source
         )
     }
 
     /// Returns why an item cannot be copied. Drops its links that have no effect.
-    fn check(&self, item: &mut Item, rules: &[Item]) -> Result<(), String> {
+    fn check(&self, item: &mut Item, rules: &[Item]) -> Result<()> {
         self.require(Kind::Method, item.text("AuthMethod"))?;
         match item.kind {
             Kind::Policy if self.effect(item.list("Datacenters")) == Effect::OnlyInConsul => {
                 Err(self.other_name())
             }
             Kind::Token if item.body.contains_key("Rules") => {
-                Err("its legacy rules mix two syntaxes: upgrade the token in Consul".to_owned())
+                bail!("its legacy rules mix two syntaxes: upgrade the token in Consul")
             }
             Kind::Role | Kind::Token => self.check_links(item),
             Kind::Method if item.text("Type") != "jwt" => {
-                Err("Remora has only auth methods of the type jwt".to_owned())
+                bail!("Remora has only auth methods of the type jwt")
             }
             Kind::Method => {
                 let mut own = rules.iter().filter(|rule| rule.text("AuthMethod") == item.id);
                 own.try_for_each(|rule| self.check_binding(rule))
             }
             Kind::Query if item.body.contains_key("Session") => {
-                Err("it ends with its session, which stays in Consul".to_owned())
+                bail!("it ends with its session, which stays in Consul")
             }
             Kind::Query if item.body.get("Service").is_some_and(|it| it["Connect"] == true) => {
-                Err("it selects instances of the service mesh, which Remora lacks".to_owned())
+                bail!("it selects instances of the service mesh, which Remora lacks")
             }
             Kind::Policy | Kind::Rule | Kind::Query => Ok(()),
         }
@@ -124,29 +125,25 @@ impl Selector<'_> {
 
     /// Tries the write. An auth method is tried with its rules, because a login that lacks one could
     /// lack a policy that denies.
-    fn rehearse(&mut self, item: &Item, rules: &[Item]) -> Result<(), String> {
+    fn rehearse(&mut self, item: &Item, rules: &[Item]) -> Result<()> {
         let rules = rules
             .iter()
             .filter(|rule| item.kind == Kind::Method && rule.text("AuthMethod") == item.id);
         for item in Some(item).filter(|item| item.kind != Kind::Rule).into_iter().chain(rules) {
             let body = Value::from(item.with_id()).to_string();
             let written = self.rehearsal.import(item.kind.routes().0, &item.id, body.as_bytes());
-            written.map_err(|why| format!("Remora refuses it: {why}"))?;
+            written.map_err(|why| anyhow!("Remora refuses it: {why}"))?;
         }
         Ok(())
     }
 
-    fn require(&self, kind: Kind, name: &str) -> Result<(), String> {
-        if self.blocked.contains(&(kind, name.to_owned())) {
-            return Err(format!(
-                "it depends on the {} {name}, which is not copied",
-                kind.words().0
-            ));
-        }
+    fn require(&self, kind: Kind, name: &str) -> Result<()> {
+        let is_blocked = self.blocked.contains(&(kind, name.to_owned()));
+        ensure!(!is_blocked, "it depends on the {} {name}, which is not copied", kind.words().0);
         Ok(())
     }
 
-    fn check_links(&self, item: &mut Item) -> Result<(), String> {
+    fn check_links(&self, item: &mut Item) -> Result<()> {
         for (list, kind) in [("Policies", Kind::Policy), ("Roles", Kind::Role)] {
             item.list(list)
                 .iter()
@@ -173,7 +170,7 @@ impl Selector<'_> {
     }
 
     /// Fails if a login could be bound to a role or policy that is not copied.
-    fn check_binding(&self, rule: &Item) -> Result<(), String> {
+    fn check_binding(&self, rule: &Item) -> Result<()> {
         let mut bound = self.blocked.iter().filter(|(kind, name)| may_bind(rule, *kind, name));
         bound.try_for_each(|(kind, name)| self.require(*kind, name))
     }

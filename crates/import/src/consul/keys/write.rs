@@ -1,6 +1,6 @@
 //! Writes changes of keys in transactions that are within the agent's limits.
 
-use anyhow::Result;
+use anyhow::{Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -27,22 +27,18 @@ fn encoded_size(change: &Change) -> usize {
 }
 
 /// Returns the reason and the remedy if the agent would refuse the change for its size.
-pub(super) fn check_size(change: &Change, settings: &Settings) -> std::result::Result<(), String> {
+pub(super) fn check_size(change: &Change, settings: &Settings) -> Result<()> {
     let Change { key, entry: Some(entry), .. } = change else { return Ok(()) };
     let size = |bytes: usize| human_bytes(bytes as u64);
     if key.len() > limits::KEY {
         let start: String = key.chars().take(40).collect();
-        return Err(format!("key {start}... has a name of more than {}", size(limits::KEY)));
+        bail!("key {start}... has a name of more than {}", size(limits::KEY));
     }
-    if entry.value.len() > settings.max_value {
-        return Err(format!("key {key} has {}: raise `limits.value`", size(entry.value.len())));
-    }
+    let bytes = entry.value.len();
+    ensure!(bytes <= settings.max_value, "key {key} has {}: raise `limits.value`", size(bytes));
     let encoded = encoded_size(change);
     if encoded > settings.max_txn && (!fits_in_url(key) || key.starts_with('/')) {
-        return Err(format!(
-            "key {key} needs a transaction of {}: raise `limits.txn`",
-            size(encoded)
-        ));
+        bail!("key {key} needs a transaction of {}: raise `limits.txn`", size(encoded));
     }
     Ok(())
 }
@@ -146,9 +142,14 @@ mod tests {
     fn an_oversized_key_is_refused_with_its_remedy() {
         let settings = Settings { max_value: 1000, max_txn: 1000, ..Settings::default() };
         let check = |key: &str, size| check_size(&change(key, size), &settings);
-        assert_eq!(check("k", 1000), Ok(()));
-        assert!(check("k", 1001).unwrap_err().contains("`limits.value`"));
-        assert!(check("a/../k", 1000).unwrap_err().contains("`limits.txn`"));
-        assert!(check(&"k".repeat(limits::KEY + 1), 0).unwrap_err().contains("a name of more"));
+        check("k", 1000).unwrap();
+        assert!(check("k", 1001).unwrap_err().to_string().contains("`limits.value`"));
+        assert!(check("a/../k", 1000).unwrap_err().to_string().contains("`limits.txn`"));
+        assert!(
+            check(&"k".repeat(limits::KEY + 1), 0)
+                .unwrap_err()
+                .to_string()
+                .contains("a name of more")
+        );
     }
 }

@@ -51,7 +51,7 @@ impl SourceArgs {
         // The certificates of a directory are in a temporary file until the client is built.
         let (tls, _bundle) = self.tls()?;
         Ok(Consul::new(Connection {
-            endpoint: parse_endpoint(&address, ssl).map_err(usage)?,
+            endpoint: parse_endpoint(&address, ssl).map_err(CliError::usage)?,
             tls,
             token: self.token_header(target)?,
             server_name: self

@@ -1,0 +1,30 @@
+//! Parsers of single sections, for other crates.
+
+use std::path::Path;
+
+use crate::{ConfigError, Service, TemplateSection, UpstreamSection, parse_as};
+
+/// A type whose parser is compiled in this crate. A caller of the generic [`parse_as`], or of a
+/// default method, would compile its own copy of the YAML deserializer for every nested type.
+pub trait FromYaml: Sized {
+    /// Parses `text`. Errors name `file`.
+    fn from_yaml(file: &Path, text: &str) -> Result<Self, ConfigError>;
+}
+
+impl FromYaml for Service {
+    fn from_yaml(file: &Path, text: &str) -> Result<Self, ConfigError> {
+        parse_as(file, text)
+    }
+}
+
+impl FromYaml for TemplateSection {
+    fn from_yaml(file: &Path, text: &str) -> Result<Self, ConfigError> {
+        parse_as(file, text)
+    }
+}
+
+impl FromYaml for UpstreamSection {
+    fn from_yaml(file: &Path, text: &str) -> Result<Self, ConfigError> {
+        parse_as(file, text)
+    }
+}
