@@ -7,9 +7,8 @@ use super::schema::{TemplateEngine, TemplateSection};
 
 /// Returns a template's engine and delimiters. `key` names the template in errors.
 pub(super) fn resolve(key: &str, section: &TemplateSection) -> Result<Syntax, ConfigError> {
-    let fail = |name: &str, message: &str| {
-        Err(ConfigError::setting(format!("{key}.{name}"), message.to_owned()))
-    };
+    let fail =
+        |name: &str, message: &str| Err(ConfigError::setting(format!("{key}.{name}"), message));
     let prefix = section.prefix.clone();
     if prefix.is_some() && section.engine != Some(TemplateEngine::Confd) {
         return fail("prefix", "needs `engine: confd`: only confd's templates have a prefix");
