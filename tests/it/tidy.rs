@@ -118,6 +118,24 @@ fn parts_of_the_proxy_use_only_lower_ones() {
 }
 
 #[test]
+fn parts_of_the_state_use_only_lower_ones() {
+    let src = "crates/state/src";
+    let lib = read(&workspace().join(src).join("lib.rs"));
+    let mut allowed = vec!["LEVEL"];
+    for cell in lib.lines().filter_map(|line| line.strip_prefix("//! |")?.split('|').next()) {
+        let part: Vec<&str> = cell.split('`').skip(1).step_by(2).collect();
+        allowed.extend_from_slice(&part);
+        for module in part.into_iter().filter(|name| *name != "State") {
+            assert_uses_only(src, module, &allowed);
+        }
+    }
+    for module in modules(&workspace().join(src)).filter(|it| !it.ends_with("lib")) {
+        let is_listed = allowed.iter().any(|name| module.ends_with(name));
+        assert!(is_listed, "the table in lib.rs lacks {}", module.display());
+    }
+}
+
+#[test]
 fn modules_of_the_config_have_no_import_cycle() {
     let all: Vec<PathBuf> =
         modules(&workspace().join("crates/config/src")).filter(|it| !it.ends_with("lib")).collect();

@@ -4,8 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::NodeId;
 
-use super::State;
-
 /// The kind of an alarm, which decides the writes that it blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum AlarmKind {
@@ -39,16 +37,4 @@ pub enum RaisedBy {
     Quota,
     /// Raised by an operator. Only an operator clears it.
     Client,
-}
-
-impl State {
-    /// Returns the raised alarms, ordered by kind and member.
-    pub fn alarms(&self) -> impl Iterator<Item = Alarm> {
-        self.alarms.keys().copied()
-    }
-
-    /// Returns true if an alarm of this kind is raised.
-    pub fn has_alarm(&self, kind: AlarmKind) -> bool {
-        self.alarms.keys().any(|alarm| alarm.kind == kind)
-    }
 }

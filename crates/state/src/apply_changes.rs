@@ -13,13 +13,12 @@ use super::change::{Change, Changes};
 use super::footprint;
 use super::held_keys::HeldRanges;
 use super::key_diff::KeyDiff;
-use super::mvcc::history::{History, KeyEvent};
-use super::mvcc::history_query::HistoryEvent;
+use super::mvcc::history::{History, HistoryEvent, KeyEvent};
 use super::mvcc::key_table::KeyVersion;
 use super::mvcc::quota_usage;
 use super::mvcc::recent_revisions::RecentRevisions;
 use super::mvcc::revision_log::KeyWrite;
-use super::rows::{Key, KeyRow, Tombstone, unshared};
+use super::rows::{Key, KeyRow, Piece, Staging, Tombstone, unshared};
 use super::snapshot::head::Head;
 use super::topic::{Topic, Touch};
 use super::view::ViewChanges;
@@ -285,6 +284,29 @@ impl State {
         let forgotten: Vec<Key> = forgotten.map(|(_, key)| key.clone()).collect();
         forgotten.iter().for_each(|key| self.remove_tombstone(key));
     }
+
+    pub fn apply_piece(&mut self, piece: &Piece) {
+        if piece.offset == 0 {
+            self.staging = None;
+        }
+        let new = Staging { id: piece.id, at: piece.at, bytes: 0, pieces: OrdMap::new() };
+        let staging = self.staging.get_or_insert(new);
+        staging.at = piece.at;
+        staging.bytes += piece.bytes.len() as u64;
+        staging.pieces.insert(piece.offset, piece.bytes.clone());
+    }
+
+    /// Advances the index of every blocking query on the catalog, on sessions and on prepared
+    /// queries. A client of a lost cluster may wait with a higher index, even on unchanged rows.
+    fn advance_indexes(&mut self, touch: &Touch) {
+        let index = touch.index;
+        self.catalog.advance_indexes(index);
+        for name in self.links.clone().keys() {
+            self.links[name].catalog.advance_indexes(index);
+        }
+        self.sessions.index = index;
+        self.queries.index = index;
+    }
 }
 
 /// Moves a key between the sets of its owners, which are sessions or leases. No set stays empty.
@@ -307,5 +329,13 @@ fn move_key<O: Ord + Copy>(
     }
     if let Some(is) = is {
         sets.entry(is).or_default().insert(key.clone());
+    }
+}
+
+/// Changes rows of data that is yet to be applied.
+pub(crate) fn edit(source: &mut State, changes: &[Change]) {
+    let mut touch = Touch::default();
+    for change in changes {
+        source.apply_row(change, &mut touch);
     }
 }

@@ -6,8 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::Index;
 
-use super::State;
-
 /// Consul's autopilot settings. They are stored and returned, and define when a server counts as
 /// healthy. The number of servers is part of `Settings`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,12 +48,5 @@ impl Autopilot {
     /// Returns how long a healthy server may have been out of contact with the leader.
     pub fn contact_threshold(&self) -> Duration {
         Duration::from_nanos(u64::try_from(self.last_contact_threshold).unwrap_or_default())
-    }
-}
-
-impl State {
-    /// Returns the current autopilot settings.
-    pub fn autopilot(&self) -> &AutopilotRow {
-        &self.autopilot
     }
 }

@@ -16,16 +16,15 @@ use super::alarms::{Alarm, RaisedBy};
 use super::autopilot::AutopilotRow;
 use super::capacity::Capacity;
 use super::catalog::user_events::EventDef;
-use super::import::record::ImportRecord;
+use super::claims::NameChange;
+use super::import_record::ImportRecord;
 use super::links::LinkChange;
 use super::mvcc::history::KeyEvent;
-use super::names::NameChange;
 use super::prepared_query::QueryRow;
 use super::rows::{
     CheckKey, CheckRow, Identity, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, LockDelay,
-    NodeRow, SessionRow, TokenRow,
+    NodeRow, Piece, SessionRow, TokenRow,
 };
-use super::snapshot::restore_staging::Piece;
 
 /// The effect of one log entry. An entry without effect (a blank, a membership change, a command
 /// that changed nothing) still advances `applied`, so that waiters for a log position make
@@ -164,5 +163,16 @@ impl Change {
             change => change.footprint(),
         };
         size_of::<Change>() + row
+    }
+
+    /// Returns this change of the catalog as one of a link's. Other changes have no counterpart.
+    pub fn in_link(self, name: &Arc<str>) -> Option<Change> {
+        let change = match self {
+            Change::Node(name, row) => LinkChange::Node(name, row),
+            Change::Instance(key, row) => LinkChange::Instance(key, row),
+            Change::Check(key, row) => LinkChange::Check(key, row),
+            _ => return None,
+        };
+        Some(Change::Link(name.clone(), change))
     }
 }

@@ -19,14 +19,13 @@ use super::alarms::Alarm;
 use super::autopilot::Autopilot;
 use super::capacity::{Capacity, Resource};
 use super::catalog::user_events::EventDef;
-use super::import::summary::{ImportRejected, ImportSummary};
-use super::links::LinkUpdate;
+use super::decode_depth;
+use super::import_summary::{ImportRejected, ImportSummary};
+use super::links::LinkRow;
 use super::mvcc::range::RangeError;
 use super::names::NameCommand;
 use super::prepared_query::{QueryDef, QueryRejected};
-use super::replacement::Replacement;
-use super::rows::{Key, KeyRow, NodeDef, NodeRow, SessionDef, Settings};
-use super::snapshot::decode_depth;
+use super::rows::{Key, KeyRow, NodeDef, NodeRow, SessionDef, Settings, TokenDef};
 use super::txn_consul::{ConsulTxnOp, ConsulTxnResult};
 use super::txn_etcd::{Txn, TxnDone};
 
@@ -313,13 +312,45 @@ pub struct Trust {
     pub offline: Vec<TokenDef>,
 }
 
-/// The public half of a join token.
+/// Replaces the state, and starts a new lineage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokenDef {
-    pub id: TokenId,
-    pub role: Role,
-    /// The public key that verifies proofs of the token: an uncompressed point on P-256.
-    pub public: Bytes,
+pub struct Replacement {
+    pub source: ReplacementSource,
+    pub lineage: u64,
+    pub safeguards: Safeguards,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplacementSource {
+    /// The backup that was staged under this id.
+    Backup(u128),
+    /// As [`Command::ImportEtcd`].
+    Etcd { id: u128, force: bool },
+    /// As [`Command::Recover`]. It never enters the log, so it is valid at every feature level.
+    Survivor(NodeId),
+}
+
+/// What only the proposer of a [`Replacement`] knows.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Safeguards {
+    /// A number above all that a lost cluster can have issued: see [`Safeguards::floor_at`]. 0 for
+    /// etcd's data if it has etcd's last write, so that its numbers continue.
+    pub floor: u64,
+    /// The credentials of the server's config.
+    pub access: InitialAccess,
+    /// The backup may disable access control that the config doesn't ask for.
+    pub allow_open: bool,
+}
+
+/// Changes the catalog of a link, and then its row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkUpdate {
+    pub name: Arc<str>,
+    /// The term of the leader that has read the other datacenter. Its successor reads a newer catalog.
+    pub term: u64,
+    pub ops: Vec<CatalogOp>,
+    /// `None` removes the link with its catalog.
+    pub row: Option<Arc<LinkRow>>,
 }
 
 /// A join token that the running cluster creates.

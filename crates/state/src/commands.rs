@@ -18,14 +18,14 @@ mod members;
 mod names;
 mod node_ids;
 mod prepared_queries;
-pub(crate) mod quota;
+mod quota;
 mod replace;
 mod response_budget;
 mod restore;
 mod service_limit;
 mod sessions;
 mod take_over;
-pub(crate) mod txn_consul;
+mod txn_consul;
 mod txn_etcd;
 mod user_events;
 
@@ -35,9 +35,7 @@ use remora_model::Applied;
 use super::State;
 use super::change::{Change, Changes};
 use super::command::{Command, CommandRejected, Outcome, Proposal};
-use super::rows::Identity;
-use change_set::ChangeSet;
-pub(crate) use restore::{ID_GAP, keeps_a_lock};
+use change_set::{ChangeSet, change_identity};
 
 impl State {
     /// Evaluates the entry at `at` and returns its outcome and changes, without mutating the state.
@@ -186,16 +184,4 @@ fn evaluate(
             Ok(Outcome::Done)
         }
     }
-}
-
-fn change_identity(
-    change_set: &mut ChangeSet<'_>,
-    change: impl FnOnce(&mut Identity),
-) -> Result<Outcome, CommandRejected> {
-    let mut identity = change_set.state().identity.clone();
-    change(&mut identity);
-    if identity != change_set.state().identity {
-        change_set.push(Change::Identity(identity));
-    }
-    Ok(Outcome::Done)
 }

@@ -9,6 +9,7 @@ use remora_model::{CheckKind, SortedMap, Target, limits};
 use crate::State;
 use crate::change::Change;
 use crate::links::LinkChange;
+use crate::mvcc::history::History;
 use crate::mvcc::quota_usage;
 use crate::prepared_query::QueryRow;
 use crate::rows::{CheckRow, InstanceRow, NodeRow};
@@ -94,7 +95,7 @@ impl State {
     }
 
     /// Returns the memory of those versions in a history that are not among this state's keys.
-    pub(crate) fn old_versions(&self, history: &crate::History) -> u64 {
+    pub(crate) fn old_versions(&self, history: &History) -> u64 {
         let count = history.count().saturating_sub(self.keys.len());
         history.size().saturating_sub(self.keys_size) + count as u64 * VERSION
     }

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use remora_model::{AclId, KeyRange, NodeId, Revision, TokenId, limits};
 
 use super::State;
-use super::key_diff::KeysPosition;
 use super::mvcc::quota_usage;
 use super::rows::{Key, KeyRow};
 
@@ -51,6 +50,14 @@ pub struct HeldKeys {
     /// All keys of the ranges that are held, in order.
     pub(super) rows: Vec<(Key, Arc<KeyRow>)>,
     /// The revision at which the server has read them.
+    pub revision: Revision,
+}
+
+/// The point in the history of the keys at which a server has read them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(super) struct KeysPosition {
+    /// `None` if no server has stated it. No difference can start from such a position.
+    pub lineage: Option<u64>,
     pub revision: Revision,
 }
 

@@ -3,6 +3,4 @@
 pub mod etcd_data;
 pub mod plan;
 mod plan_accounts;
-pub mod record;
 mod safeguards;
-pub mod summary;

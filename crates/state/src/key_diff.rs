@@ -14,17 +14,9 @@ use serde::{Deserialize, Serialize};
 use remora_model::{KeyRange, NodeId, Revision, limits};
 
 use super::State;
-use super::held_keys::{Grants, HeldKeys, KeyGrant, held_ranges};
+use super::held_keys::{Grants, HeldKeys, KeyGrant, KeysPosition, held_ranges};
 use super::mvcc::quota_usage;
 use super::rows::{Key, KeyRow};
-
-/// The point in the history of the keys at which a server has read them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct KeysPosition {
-    /// `None` if no server has stated it. No difference can start from such a position.
-    pub lineage: Option<u64>,
-    pub revision: Revision,
-}
 
 /// What an edge asks for, and what it has already.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

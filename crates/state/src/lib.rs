@@ -2,6 +2,24 @@
 //!
 //! Pure: no clock, no I/O, no random numbers. A clone is O(1) and shares all data, so readers never
 //! block the writer.
+//!
+//! The modules form ordered parts, and each part imports only from itself and those before it.
+//! `tests/it/tidy.rs` reads this table.
+//!
+//! | modules | job |
+//! |---|---|
+//! | `decode_depth`, `interpolation`, `topic`, `tree` | building blocks |
+//! | `alarms`, `autopilot`, `claims`, `import_record`, `import_summary`, `rows`, `scope` | rows |
+//! | `State`, `capacity`, `catalog`, `change`, `footprint`, `held_keys`, `links`, `mvcc`, `prepared_query` | the tables, with their lookups and sizes |
+//! | `command`, `names`, `scan_budget`, `space_effect`, `txn_consul`, `txn_etcd` | requests and their outcomes |
+//! | `datacenter`, `history_query`, `key_diff`, `mirror`, `size_limits` | further queries |
+//! | `authorize`, `authorize_catalog`, `unprivileged` | what a caller may do |
+//! | `snapshot` | snapshots and backups |
+//! | `view` | what an agent with policies replicates |
+//! | `apply_changes`, `invariants` | applies changes to the tables |
+//! | `replacement` | the rules for replacing the whole state |
+//! | `import` | plans an import of etcd's data |
+//! | `commands` | evaluates a command, and returns its changes |
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod alarms;
@@ -12,12 +30,17 @@ mod autopilot;
 mod capacity;
 mod catalog;
 mod change;
+mod claims;
 mod command;
 mod commands;
 mod datacenter;
+mod decode_depth;
 mod footprint;
 mod held_keys;
+mod history_query;
 mod import;
+mod import_record;
+mod import_summary;
 pub mod interpolation;
 mod invariants;
 mod key_diff;
@@ -28,6 +51,8 @@ pub mod names;
 mod prepared_query;
 mod replacement;
 mod rows;
+mod scan_budget;
+mod scope;
 mod size_limits;
 mod snapshot;
 mod space_effect;
@@ -55,12 +80,12 @@ use catalog::Catalog;
 use catalog::recent_changes::RecentChanges;
 use catalog::sessions::Sessions;
 use catalog::user_events::Events;
+use claims::Names;
 use held_keys::HeldRanges;
-use import::record::ImportRecord;
+use import_record::ImportRecord;
 use links::Links;
 use mvcc::key_table::{Keys, Tombstones};
 use mvcc::recent_revisions::RecentRevisions;
-use names::Names;
 use prepared_query::Queries;
 
 pub use alarms::{Alarm, AlarmKind, RaisedBy};
@@ -77,49 +102,47 @@ pub use catalog::user_events::EventDef;
 pub use change::{Change, Changes};
 pub use command::{
     Admission, CatalogOp, CloseOn, ClusterBootstrap, Command, CommandRejected, DeleteRange, Effect,
-    KvCommand, OnBehalfOf, Outcome, Proposal, Put, TokenDef, TokenPut, Trust,
+    KvCommand, LinkUpdate, OnBehalfOf, Outcome, Proposal, Put, Replacement, ReplacementSource,
+    Safeguards, TokenPut, Trust,
 };
 pub use datacenter::{DEFAULT_DATACENTER, OwnDatacenter};
 pub use footprint::{RESERVED_OUTPUT, Usage, reserved_output};
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
+pub use history_query::{EventsPage, EventsQuery, HistoryPage, HistoryQuery};
 pub use import::etcd_data::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, InvalidEtcdData};
-pub use import::record::ImportId;
-pub use import::summary::{ImportConflict, ImportCounts, ImportRejected, ImportSummary};
+pub use import_record::ImportId;
+pub use import_summary::{ImportConflict, ImportCounts, ImportRejected, ImportSummary};
 pub use key_diff::{KeyDiff, KnownKeys};
 pub use links::{
-    Freshness, LinkChange, LinkError, LinkErrorKind, LinkRow, LinkUpdate, LinkedServices, NoPath,
-    Unavailable,
+    Freshness, LinkChange, LinkError, LinkErrorKind, LinkRow, LinkedServices, NoPath, Unavailable,
 };
 pub use mirror::{IMPORT_MARK, MIRRORED, MIRRORED_NODE_CHECK};
 pub use mvcc::folder::FolderEntry;
 pub use mvcc::hash::KeyHash;
-pub use mvcc::history::{History, KeyEvent};
-pub use mvcc::history_query::{EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery};
+pub use mvcc::history::{History, HistoryEvent, KeyEvent};
 pub use mvcc::key_table::KeyVersion;
 pub use mvcc::past::Past;
 pub use mvcc::quota_usage::VERSION as KEY_OVERHEAD;
 pub use mvcc::range::{RangeError, RangeQuery, RangeResult, SortBy};
 pub use mvcc::revision_log::{KeyVersions, RevisionLog};
-pub use prepared_query::{
-    Failover, QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate, is_near_agent, near,
-};
-pub use replacement::{Replacement, ReplacementSource, Safeguards};
+pub use prepared_query::execute::{Failover, is_near_agent, near};
+pub use prepared_query::{QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate};
 pub use rows::{
     Behavior, CheckKey, CheckRow, HistoryMark, Identity, InstanceKey, InstanceRow, Key, KeyRow,
-    LeaseRow, Lock, LockDelay, NodeDef, NodeRow, ServiceCheck, SessionDef, SessionRow, Settings,
-    TokenRow, Tombstone,
+    LeaseRow, Lock, LockDelay, NodeDef, NodeRow, Piece, ServiceCheck, SessionDef, SessionRow,
+    Settings, Staging, TokenDef, TokenRow, Tombstone,
 };
+pub use scope::{SnapshotScope, View};
 pub use size_limits::SizeLimits;
 pub use snapshot::backup::{BackupError, BackupHead, BackupReader, backup_end};
-pub use snapshot::format::{Decoder, SnapshotError, SnapshotScope};
-pub use snapshot::restore_staging::{Piece, Staging};
+pub use snapshot::format::{Decoder, SnapshotError};
 pub use space_effect::SpaceEffect;
 pub use topic::Topic;
 pub use txn_consul::{
     CheckPut, ConsulTxnOp, ConsulTxnResult, ConsulTxnRow, KeyOp, KeyPut, OpError, OpFailure, RowOp,
 };
 pub use txn_etcd::{Compare, Relation, Target, Txn, TxnAnswer, TxnDone, TxnOp};
-pub use view::{StateDiff, View, ViewChanges};
+pub use view::{StateDiff, ViewChanges};
 
 /// The highest feature level that this build supports. All servers must evaluate a command alike,
 /// so a change to the decisions of `State::apply` takes effect only from a new level on.
@@ -420,5 +443,42 @@ impl State {
     /// Returns the history of the keys, or `None` on an edge.
     pub fn history(&self) -> Option<&History> {
         self.history.as_ref()
+    }
+
+    /// Returns the raised alarms, ordered by kind and member.
+    pub fn alarms(&self) -> impl Iterator<Item = Alarm> {
+        self.alarms.keys().copied()
+    }
+
+    /// Returns true if an alarm of this kind is raised.
+    pub fn has_alarm(&self, kind: AlarmKind) -> bool {
+        self.alarms.keys().any(|alarm| alarm.kind == kind)
+    }
+
+    /// Returns the current autopilot settings.
+    pub fn autopilot(&self) -> &AutopilotRow {
+        &self.autopilot
+    }
+
+    /// Returns the backup that is being restored, as far as it was received.
+    pub fn staging(&self) -> Option<&Staging> {
+        self.staging.as_ref()
+    }
+
+    /// Returns etcd's revision at the last import.
+    pub fn imported_revision(&self) -> Option<Revision> {
+        Some(self.import.as_ref()?.head.summary.source_revision)
+    }
+
+    /// Returns the digest of etcd's cluster and keys at the last import. It is 0 after the import of a
+    /// file, and random after an import by release 0.1.
+    pub fn imported_source(&self) -> Option<u32> {
+        Some(ImportId(self.import.as_ref()?.head.id).source())
+    }
+
+    /// Returns the summary of the last import, if it was staged under this id.
+    pub fn import_summary(&self, id: u128) -> Option<&ImportSummary> {
+        let head = &self.import.as_ref()?.head;
+        (head.id == id).then_some(&head.summary)
     }
 }

@@ -11,13 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{Folded, Index};
 
+use crate::State;
 use crate::catalog::recent_changes::RecentChanges;
 use crate::catalog::{Catalog, TableIndexes};
-use crate::change::Change;
-use crate::command::CatalogOp;
+use crate::held_keys::NotHeld;
 use crate::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
 use crate::topic::{Topic, Touch};
-use crate::{NotHeld, State};
 
 /// The folded names of the services that a link replicates.
 pub type LinkedServices = Arc<BTreeSet<Folded>>;
@@ -84,17 +83,6 @@ pub enum Unavailable {
     NotHeld(String, NotHeld),
 }
 
-/// Changes the catalog of a link, and then its row.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LinkUpdate {
-    pub name: Arc<str>,
-    /// The term of the leader that has read the other datacenter. Its successor reads a newer catalog.
-    pub term: u64,
-    pub ops: Vec<CatalogOp>,
-    /// `None` removes the link with its catalog.
-    pub row: Option<Arc<LinkRow>>,
-}
-
 /// A change of one link. Snapshots have the same rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkChange {
@@ -148,19 +136,6 @@ impl LinkErrorKind {
             LinkErrorKind::Incomplete => "incomplete",
             LinkErrorKind::Unconfigured => "unconfigured",
         }
-    }
-}
-
-impl Change {
-    /// Returns this change of the catalog as one of a link's. Other changes have no counterpart.
-    pub fn in_link(self, name: &Arc<str>) -> Option<Change> {
-        let change = match self {
-            Change::Node(name, row) => LinkChange::Node(name, row),
-            Change::Instance(key, row) => LinkChange::Instance(key, row),
-            Change::Check(key, row) => LinkChange::Check(key, row),
-            _ => return None,
-        };
-        Some(Change::Link(name.clone(), change))
     }
 }
 

@@ -10,7 +10,7 @@
 use remora_model::{CheckDef, Folded, Health, Meta, Source};
 
 use super::State;
-use super::names::ServiceNames;
+use super::claims::ServiceNames;
 use super::rows::{CheckRow, InstanceRow, NodeRow};
 
 /// The key in the metadata of a node or an instance that an import has written.

@@ -3,11 +3,9 @@
 pub mod folder;
 pub mod hash;
 pub mod history;
-pub mod history_query;
 pub mod key_table;
 pub mod past;
 pub mod quota_usage;
 pub mod range;
 pub mod recent_revisions;
 pub mod revision_log;
-pub mod scan_budget;

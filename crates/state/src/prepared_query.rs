@@ -1,6 +1,6 @@
 //! Prepared queries by id, name and session.
 
-mod execute;
+pub mod execute;
 mod template;
 
 use std::collections::BTreeMap;
@@ -17,8 +17,6 @@ use remora_model::{Digest, Index, QueryId, SessionId, limits};
 
 use super::State;
 use super::topic::{Topic, Touch};
-
-pub use execute::{Failover, is_near_agent, near};
 
 /// The definition of a prepared query, as the client sent it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

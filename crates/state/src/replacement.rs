@@ -10,16 +10,12 @@ pub(crate) mod locks;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use remora_access::{AclChange, AclPolicy, AclSwitch, DefaultPolicy};
+use remora_model::Revision;
 
-use remora_access::{AclChange, AclPolicy, AclSwitch, DefaultPolicy, InitialAccess};
-use remora_model::{NodeId, Revision};
-
-use crate::change::Change;
-use crate::command::{Command, CommandRejected, Outcome, Proposal};
-use crate::commands::{ID_GAP, keeps_a_lock};
-use crate::topic::Touch;
-use crate::{HistoryMark, State};
+use crate::State;
+use crate::command::Safeguards;
+use crate::rows::{HistoryMark, ID_GAP};
 
 /// 2025-01-01, since 1970. With this origin and tick, numbers have at most 14 digits until 2056,
 /// which is all that Lua's clients print exactly.
@@ -32,36 +28,6 @@ const FLOOR_MAX: u64 = 1 << 52;
 const TICKS_PER_MEMBER_ID: u64 = 1_000;
 /// More writes than a cluster is likely to take after a backup: a week at 1,500 per second.
 const GAP: u64 = 1_000_000_000;
-
-/// Replaces the state, and starts a new lineage.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replacement {
-    pub source: ReplacementSource,
-    pub lineage: u64,
-    pub safeguards: Safeguards,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReplacementSource {
-    /// The backup that was staged under this id.
-    Backup(u128),
-    /// As [`Command::ImportEtcd`].
-    Etcd { id: u128, force: bool },
-    /// As [`Command::Recover`]. It never enters the log, so it is valid at every feature level.
-    Survivor(NodeId),
-}
-
-/// What only the proposer of a [`Replacement`] knows.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Safeguards {
-    /// A number above all that a lost cluster can have issued: see [`Safeguards::floor_at`]. 0 for
-    /// etcd's data if it has etcd's last write, so that its numbers continue.
-    pub floor: u64,
-    /// The credentials of the server's config.
-    pub access: InitialAccess,
-    /// The backup may disable access control that the config doesn't ask for.
-    pub allow_open: bool,
-}
 
 impl Safeguards {
     /// Returns the floor at a time since 1970. Neither a backup nor a new cluster can tell how far
@@ -147,14 +113,6 @@ fn keep_policies_of_agents(base: &State, backup: &mut State) {
     }
 }
 
-/// Changes rows of data that is yet to be applied.
-pub(crate) fn edit(source: &mut State, changes: &[Change]) {
-    let mut touch = Touch::default();
-    for change in changes {
-        source.apply_row(change, &mut touch);
-    }
-}
-
 impl State {
     /// Returns whether `remora recover` has run since `old`. Only that makes member ids jump.
     pub fn is_recovered_since(&self, old: HistoryMark) -> bool {
@@ -164,49 +122,5 @@ impl State {
     pub fn is_recovery_of(&self, old: &State) -> bool {
         self.identity.cluster == old.identity.cluster
             && self.is_recovered_since(old.identity.history_mark())
-    }
-
-    /// Returns a backup of the state that the replacement would lead to. Below `Feature::Replace`,
-    /// a [`Command::Restore`] of that backup stands in for the replacement.
-    pub fn back_up_replaced(&self, replacement: Replacement) -> Result<Vec<u8>, CommandRejected> {
-        // Locks may change hands before that command is applied, so the result must not contain
-        // them. The command keeps only those whose lease has no other key.
-        let held: Vec<_> = locks::queue_entries(self).collect();
-        if self.sessions().any(|session| self.session_keys(session.def.id).next().is_some())
-            || held.iter().any(|(_, row)| !keeps_a_lock(self, row.lease))
-        {
-            let why = "some agents run an older release, which could give a held lock to a second \
-                       client: upgrade them first, or stop the holders of locks";
-            return Err(CommandRejected::Restore(why.to_owned()));
-        }
-        let command = Command::Replace(Box::new(replacement));
-        let (outcome, changes) = self.apply(self.applied, &Proposal { stamp: self.stamp, command });
-        if let Outcome::Refused(refusal) = outcome {
-            return Err(refusal);
-        }
-        let mut replaced = self.clone();
-        replaced.apply_changes(&changes);
-        for (key, row) in held {
-            edit(&mut replaced, &[Change::Key(key.clone(), None)]);
-            if replaced.lease_keys(row.lease).next().is_none() {
-                edit(&mut replaced, &[Change::Lease(row.lease, None)]);
-            }
-        }
-        let mut backup = Vec::new();
-        let written = replaced.back_up(&mut backup);
-        written.map_err(|error| CommandRejected::Restore(error.to_string()))?;
-        Ok(backup)
-    }
-
-    /// Advances the index of every blocking query on the catalog, on sessions and on prepared
-    /// queries. A client of a lost cluster may wait with a higher index, even on unchanged rows.
-    pub(crate) fn advance_indexes(&mut self, touch: &Touch) {
-        let index = touch.index;
-        self.catalog.advance_indexes(index);
-        for name in self.links.clone().keys() {
-            self.links[name].catalog.advance_indexes(index);
-        }
-        self.sessions.index = index;
-        self.queries.index = index;
     }
 }

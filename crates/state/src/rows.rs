@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use remora_model::{
-    CheckDef, ClusterTime, Digest, Folded, Health, Index, LeaseId, NodeId, Revision, ServiceDef,
-    SessionId, SortedMap, Source, TokenId, limits,
+    CheckDef, ClusterTime, Digest, Folded, Health, Index, LeaseId, NodeId, Revision, Role,
+    ServiceDef, SessionId, SortedMap, Source, TokenId, limits,
 };
-
-use super::command::TokenDef;
 
 /// A key: any bytes, 1 to `limits::KEY` of them.
 pub type Key = Bytes;
@@ -246,6 +245,9 @@ impl Default for Settings {
     }
 }
 
+/// How far a recovery advances member ids, so that none is assigned twice.
+pub(crate) const ID_GAP: u64 = 1 << 10;
+
 /// The identity of the cluster, with its settings and counters. There is one row of it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Identity {
@@ -291,6 +293,15 @@ impl HistoryMark {
     }
 }
 
+/// The public half of a join token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenDef {
+    pub id: TokenId,
+    pub role: Role,
+    /// The public key that verifies proofs of the token: an uncompressed point on P-256.
+    pub public: Bytes,
+}
+
 /// A join token as servers store it. It contains no secret that would admit an agent, but still
 /// never leaves the servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -331,4 +342,25 @@ impl CheckKey {
     pub fn new(node: &Folded, id: &str) -> CheckKey {
         CheckKey { node: node.clone(), id: id.into() }
     }
+}
+
+/// The staged pieces of a backup. Only servers have them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Staging {
+    pub id: u128,
+    /// The cluster time of the last piece.
+    pub at: ClusterTime,
+    /// The number of bytes so far.
+    pub bytes: u64,
+    /// The pieces by their offset.
+    pub pieces: OrdMap<u64, Bytes>,
+}
+
+/// One piece of a staged backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Piece {
+    pub id: u128,
+    pub at: ClusterTime,
+    pub offset: u64,
+    pub bytes: Bytes,
 }

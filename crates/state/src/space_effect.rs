@@ -4,9 +4,9 @@
 use remora_access::{AclCommand, AuthMethodCommand, UserCommand};
 
 use crate::command::{CatalogOp, Command, KvCommand};
-use crate::commands::quota;
 use crate::names::NameCommand;
 use crate::txn_consul::{ConsulTxnOp, RowOp};
+use crate::txn_etcd::{Txn, TxnOp};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpaceEffect {
@@ -39,7 +39,7 @@ impl Command {
             | Command::LeaseGrant { .. }
             | Command::SessionCreate(_)
             | Command::QueryPut { .. } => false,
-            Command::EtcdTxn(_) => !quota::grows(self),
+            Command::EtcdTxn(_) => !grows(self),
             Command::ConsulTxn(ops) => !ops.iter().any(puts_row),
             Command::Catalog(ops)
             | Command::Name(
@@ -113,4 +113,26 @@ fn is_acl_deletion(command: &AclCommand) -> bool {
             | AclCommand::Expire
             | AclCommand::AuthMethod(Delete(_) | RuleDelete(_) | Logout(_))
     )
+}
+
+/// Returns true if the command may need more space.
+pub(crate) fn grows(command: &Command) -> bool {
+    match command {
+        Command::Put(_)
+        | Command::LeaseGrant { .. }
+        | Command::SessionCreate(_)
+        | Command::Kv(KvCommand::Set { .. } | KvCommand::Acquire { .. }) => true,
+        Command::EtcdTxn(txn) => puts(txn),
+        Command::ConsulTxn(ops) => ops.iter().any(ConsulTxnOp::grows),
+        _ => false,
+    }
+}
+
+/// Returns true if any branch contains a put.
+fn puts(txn: &Txn) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        TxnOp::Put(_) => true,
+        TxnOp::Txn(txn) => puts(txn),
+        TxnOp::Range(_) | TxnOp::Delete(_) => false,
+    })
 }

@@ -10,10 +10,10 @@ use remora_model::{KeyRange, LeaseId, Revision};
 
 use super::State;
 use super::command::{CommandRejected, DeleteRange, Put};
+use super::decode_depth;
 use super::mvcc::range::{RangeQuery, RangeResult};
-use super::mvcc::scan_budget::ScanBudget;
 use super::rows::{Key, KeyRow};
-use super::snapshot::decode_depth;
+use super::scan_budget::ScanBudget;
 
 /// A transaction: one of two branches of operations is run. All conditions are evaluated before any
 /// operation, including those of nested transactions.

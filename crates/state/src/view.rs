@@ -10,7 +10,6 @@ mod diff;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_access::CatalogRights;
 use remora_model::{AclId, Folded, Member, NodeId, Role, Source, fold};
 
 use super::State;
@@ -18,20 +17,12 @@ use super::catalog::{Catalog, InstanceEntry};
 use super::held_keys::{HeldRanges, NotHeld};
 use super::links::Link;
 use super::rows::{CheckRow, InstanceRow};
+use super::scope::View;
 use super::snapshot::head::Head;
 use super::topic::Touch;
 
 pub use changes::ViewChanges;
 pub use diff::StateDiff;
-
-/// Decides which rows an agent with policies holds.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct View {
-    pub agent: NodeId,
-    pub role: Role,
-    pub policies: Arc<[AclId]>,
-    pub rights: CatalogRights,
-}
 
 /// How much of a node a view has. Each includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,7 +14,7 @@ use crate::command::{Command, CommandRejected, Outcome};
 use crate::footprint::{RESERVED_OUTPUT, Usage, reserved_output};
 use crate::mvcc::quota_usage::STEP;
 use crate::rows::CheckRow;
-use crate::space_effect::SpaceEffect;
+use crate::space_effect::{SpaceEffect, grows};
 
 pub(super) fn put(
     change_set: &mut ChangeSet<'_>,
@@ -63,7 +63,7 @@ pub(super) fn fits(
     }
     let after = change_set.state().usage();
     // Other commands add only the lock delays of the sessions that they end.
-    let writes_keys = quota::grows(command) || quota::releases(command);
+    let writes_keys = grows(command) || quota::releases(command);
     let keys_fit = !writes_keys || after.keys <= before.keys || after.live() <= bounds.live();
     let max_catalog = match command {
         // Another datacenter must not stop the registrations of this one.

@@ -7,6 +7,8 @@ use remora_model::{Applied, ClusterTime, Index, Revision};
 
 use crate::State;
 use crate::change::{Change, Changes};
+use crate::command::{CommandRejected, Outcome};
+use crate::rows::Identity;
 use crate::topic::Touch;
 
 /// Collects the row changes of a command. A step that reads after an earlier step has written sees
@@ -130,4 +132,16 @@ impl<'a> ChangeSet<'a> {
         let (index, revision) = self.jump.unwrap_or(next);
         Changes { applied: self.at, stamp: self.stamp, index, revision, rows: self.rows }
     }
+}
+
+pub(super) fn change_identity(
+    change_set: &mut ChangeSet<'_>,
+    change: impl FnOnce(&mut Identity),
+) -> Result<Outcome, CommandRejected> {
+    let mut identity = change_set.state().identity.clone();
+    change(&mut identity);
+    if identity != change_set.state().identity {
+        change_set.push(Change::Identity(identity));
+    }
+    Ok(Outcome::Done)
 }

@@ -9,8 +9,8 @@ use super::change_set::ChangeSet;
 use super::members;
 use crate::State;
 use crate::change::Change;
+use crate::claims::{Exclusion, NameChange};
 use crate::command::{Admission, CommandRejected, Outcome};
-use crate::names::{Exclusion, NameChange};
 
 type Decision = Result<Outcome, CommandRejected>;
 

@@ -4,10 +4,9 @@ use remora_model::Feature;
 
 use super::change_set::ChangeSet;
 use crate::change::Change;
-use crate::command::{CommandRejected, Outcome};
+use crate::command::{CommandRejected, Outcome, Safeguards};
 use crate::import::plan::{Plan, plan};
-use crate::import::summary::ImportRejected;
-use crate::replacement::Safeguards;
+use crate::import_summary::ImportRejected;
 use crate::rows::Identity;
 
 pub(super) fn import_etcd(

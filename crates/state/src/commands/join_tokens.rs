@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use remora_model::{AclId, ClusterTime, Feature, Member, NodeId, Role, TokenId, limits};
 
-use super::change_identity;
-use super::change_set::ChangeSet;
+use super::change_set::{ChangeSet, change_identity};
 use crate::State;
 use crate::change::Change;
+use crate::claims::NameChange;
 use crate::command::{Admission, CommandRejected, Outcome, TokenPut, Trust};
-use crate::names::NameChange;
 use crate::rows::TokenRow;
 
 /// Returns the bootstrap join token: the one whose key the cluster was created with, if any.

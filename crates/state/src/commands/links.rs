@@ -8,8 +8,8 @@ use super::catalog;
 use super::change_set::ChangeSet;
 use crate::State;
 use crate::change::Change;
-use crate::command::{CatalogOp, CommandRejected, Outcome};
-use crate::links::{LinkChange, LinkUpdate};
+use crate::command::{CatalogOp, CommandRejected, LinkUpdate, Outcome};
+use crate::links::LinkChange;
 
 pub(super) fn update(
     change_set: &mut ChangeSet<'_>,

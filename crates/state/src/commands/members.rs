@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use remora_model::{Feature, Folded, Member, NodeId, Role, limits};
 
-use super::change_set::ChangeSet;
-use super::{acl, catalog, change_identity, join_tokens, names, service_limit};
+use super::change_set::{ChangeSet, change_identity};
+use super::{acl, catalog, join_tokens, names, service_limit};
 use crate::State;
 use crate::change::Change;
+use crate::claims::NameChange;
 use crate::command::{Admission, ClusterBootstrap, CommandRejected, Outcome};
-use crate::names::{JoinGrant, NameChange};
+use crate::names::JoinGrant;
 use crate::rows::Identity;
 
 /// The id of the cluster's first member. It is fixed, because the Raft log must name the member

@@ -11,11 +11,9 @@ use super::{catalog, exclusions, members, service_limit};
 use crate::State;
 use crate::catalog::agent_health::PRESENCE_CHECK;
 use crate::change::Change;
+use crate::claims::{CHALLENGE_TIMEOUT, Challenge, NameChange, NameClaim, Rival};
 use crate::command::{Admission, CatalogOp, CommandRejected, Outcome};
-use crate::names::{
-    CHALLENGE_TIMEOUT, Challenge, JoinGrant, LONG_PRESENCE_TTL, NameChange, NameClaim, NameCommand,
-    Rival,
-};
+use crate::names::{JoinGrant, LONG_PRESENCE_TTL, NameCommand};
 
 type Decision = Result<Outcome, CommandRejected>;
 

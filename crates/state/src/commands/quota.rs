@@ -11,8 +11,8 @@ use crate::change::Change;
 use crate::command::{Command, CommandRejected, KvCommand, Outcome};
 use crate::mvcc::quota_usage;
 use crate::rows::{Key, Settings};
+use crate::space_effect::grows;
 use crate::txn_consul::ConsulTxnOp;
-use crate::txn_etcd::{Txn, TxnOp};
 
 /// Checks that no alarm blocks the command.
 pub(super) fn allows(state: &State, command: &Command) -> Result<(), CommandRejected> {
@@ -50,28 +50,6 @@ fn is_write(command: &Command) -> bool {
         Command::ConsulTxn(ops) => ops.iter().any(ConsulTxnOp::writes_key),
         _ => false,
     }
-}
-
-/// Returns true if the command may need more space.
-pub(crate) fn grows(command: &Command) -> bool {
-    match command {
-        Command::Put(_)
-        | Command::LeaseGrant { .. }
-        | Command::SessionCreate(_)
-        | Command::Kv(KvCommand::Set { .. } | KvCommand::Acquire { .. }) => true,
-        Command::EtcdTxn(txn) => puts(txn),
-        Command::ConsulTxn(ops) => ops.iter().any(ConsulTxnOp::grows),
-        _ => false,
-    }
-}
-
-/// Returns true if any branch contains a put.
-fn puts(txn: &Txn) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|op| match op {
-        TxnOp::Put(_) => true,
-        TxnOp::Txn(txn) => puts(txn),
-        TxnOp::Range(_) | TxnOp::Delete(_) => false,
-    })
 }
 
 /// Returns true if the command releases a lock. A release also writes a value, but must succeed in

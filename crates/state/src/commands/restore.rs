@@ -15,12 +15,10 @@ use super::{acl, auth, members, node_ids, sessions};
 use crate::State;
 use crate::change::Change;
 use crate::command::{CommandRejected, Outcome};
-use crate::rows::{Key, LockDelay, SessionRow};
-use crate::snapshot::restore_staging::Piece;
+use crate::rows::{ID_GAP, Key, LockDelay, Piece, SessionRow};
 
-/// How far counters are advanced when the newest acknowledged writes may be lost, so that no id,
+/// How far counters are advanced when the newest acknowledged writes may be lost, so that no
 /// revision or index is assigned twice.
-pub(crate) const ID_GAP: u64 = 1 << 10;
 const REVISION_GAP: Revision = 1 << 20;
 const INDEX_GAP: Index = 1 << 20;
 
@@ -125,7 +123,7 @@ fn keys(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
 
 /// Returns true if the lease is attached to lock keys only. A lease that also has other keys is
 /// removed, so that its client learns that they are gone.
-pub(crate) fn keeps_a_lock(base: &State, id: LeaseId) -> bool {
+pub(super) fn keeps_a_lock(base: &State, id: LeaseId) -> bool {
     let mut keys = base.lease_keys(id).peekable();
     base.supports(Feature::RestoreKeepsLocks)
         && keys.peek().is_some()

@@ -9,8 +9,8 @@ use super::{catalog, join_tokens, txn_consul};
 use crate::State;
 use crate::authorize_catalog::has_foreign_id;
 use crate::change::Change;
+use crate::claims::{NameChange, ServiceNames};
 use crate::command::{Admission, CatalogOp, Command, CommandRejected, Outcome, TokenPut};
-use crate::names::{NameChange, ServiceNames};
 use crate::rows::NodeDef;
 
 /// Creates a join token with a limit.

@@ -14,9 +14,9 @@ use super::{catalog, kv_consul, kv_etcd, sessions};
 use crate::State;
 use crate::authorize_catalog::CatalogAuthorizer;
 use crate::change::Change;
-use crate::command::{CatalogOp, CommandRejected, Outcome};
-use crate::mvcc::scan_budget::ScanBudget;
+use crate::command::{CatalogOp, Command, CommandRejected, Outcome};
 use crate::rows::{Key, KeyRow};
+use crate::scan_budget::ScanBudget;
 use crate::txn_consul::{
     CheckPut, ConsulTxnOp, ConsulTxnResult, ConsulTxnRow, KeyOp, OpError, OpFailure, RowOp,
 };
@@ -351,11 +351,11 @@ fn merge_key_changes(change_set: &mut ChangeSet<'_>) {
 
 impl State {
     /// Returns whether a command writes a check that some agents could not decode.
-    pub fn has_unsupported_check(&self, command: &crate::Command) -> bool {
+    pub fn has_unsupported_check(&self, command: &Command) -> bool {
         !self.supports(Feature::SessionChecks)
             && match command {
-                crate::Command::Catalog(ops) => ops.iter().any(puts_session_check),
-                crate::Command::ConsulTxn(ops) => {
+                Command::Catalog(ops) => ops.iter().any(puts_session_check),
+                Command::ConsulTxn(ops) => {
                     ops.iter().filter_map(change).any(|op| puts_session_check(&op))
                 }
                 _ => false,

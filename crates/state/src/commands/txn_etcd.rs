@@ -8,7 +8,7 @@ use super::response_budget::ResponseBudget;
 use crate::State;
 use crate::command::{CommandRejected, DeleteRange, Outcome, Put};
 use crate::mvcc::range::RangeQuery;
-use crate::mvcc::scan_budget::ScanBudget;
+use crate::scan_budget::ScanBudget;
 use crate::txn_etcd::{Txn, TxnAnswer, TxnDone, TxnOp};
 
 /// The branch that a transaction takes, with those of its nested transactions.

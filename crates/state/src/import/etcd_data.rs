@@ -13,14 +13,16 @@ use remora_access::{
 };
 use remora_model::{KeyRange, LeaseId, Revision, limits};
 
+use crate::State;
+use crate::import_summary::printable;
 use crate::mvcc::key_table::KeyVersion;
 use crate::rows::{Key, KeyRow, LeaseRow};
-use crate::{SnapshotScope, State};
+use crate::scope::SnapshotScope;
+
+use InvalidEtcdData as E;
 
 /// The highest revision that is accepted. It leaves room for all later writes.
 const REVISION_MAX: Revision = Revision::MAX / 2;
-/// The number of bytes of a key or name that a message shows.
-const SHOWN: usize = 256;
 
 /// An etcd store at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -83,8 +85,6 @@ pub enum InvalidEtcdData {
     #[error("etcd's data cannot be compressed: {0}")]
     Compression(String),
 }
-
-use InvalidEtcdData as E;
 
 impl EtcdData {
     /// Validates the data and returns the body for `PUT /admin/import/etcd`.
@@ -208,11 +208,4 @@ fn at_most(actual: usize, max: usize, what: &str, name: &[u8]) -> Result<(), Inv
         return Ok(());
     }
     Err(E::OverLimit { what: format!("{what} \"{}\"", printable(name)), actual, max })
-}
-
-/// Returns the start of a key or name as text without control characters.
-pub(super) fn printable(name: &[u8]) -> String {
-    let start = String::from_utf8_lossy(name.get(..SHOWN).unwrap_or(name));
-    let ellipsis = if name.len() > SHOWN { "..." } else { "" };
-    format!("{}{ellipsis}", start.escape_debug())
 }

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use remora_model::{Feature, Index, LeaseId, Revision};
 
 use super::etcd_data::validate;
-use super::record::{ImportHead, ImportRecord};
-use super::summary::{Action, ImportCounts, ImportRejected, ImportSummary, Table};
 use super::{plan_accounts, safeguards};
+use crate::State;
+use crate::alarms::AlarmKind;
 use crate::change::Change;
+use crate::command::Safeguards;
+use crate::import_record::{ImportHead, ImportRecord};
+use crate::import_summary::{Action, ImportCounts, ImportRejected, ImportSummary, Table};
 use crate::mvcc::quota_usage;
-use crate::replacement::Safeguards;
 use crate::rows::{Key, KeyRow, LeaseRow};
-use crate::{AlarmKind, SnapshotScope, State};
+use crate::scope::SnapshotScope;
 
 /// The changes of an import.
 pub(crate) struct Plan {

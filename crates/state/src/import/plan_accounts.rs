@@ -7,10 +7,10 @@ use remora_access::{AuthSwitch, ROOT, User, UserChange};
 use remora_model::limits;
 
 use super::plan::Plan;
-use super::record::ImportHead;
-use super::summary::{Action, ImportCounts, ImportRejected, Table};
 use crate::State;
 use crate::change::Change;
+use crate::import_record::ImportHead;
+use crate::import_summary::{Action, ImportCounts, ImportRejected, Table};
 
 type Names = BTreeSet<Arc<str>>;
 

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use remora_access::{ROOT, User, UserChange};
 use remora_model::Revision;
 
-use super::record::ImportRecord;
-use super::summary::ImportSummary;
 use crate::State;
+use crate::apply_changes::edit;
 use crate::change::Change;
+use crate::command::Safeguards;
+use crate::import_record::ImportRecord;
+use crate::import_summary::ImportSummary;
 use crate::replacement::locks::{copy_key, queue_entries, requeue};
-use crate::replacement::{Safeguards, edit};
 
 const CONTENDED: &str = "is a lock that a client of Remora holds too";
 

@@ -27,6 +27,15 @@ pub struct KeyEvent {
     pub row: Option<Arc<KeyRow>>,
 }
 
+/// A key put or deleted at a revision.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryEvent {
+    pub revision: Revision,
+    pub event: KeyEvent,
+    /// The key's previous row. `None` if it wasn't requested, didn't exist or was compacted.
+    pub prev: Option<Arc<KeyRow>>,
+}
+
 /// The history of the keys, for reads at past revisions and for watches that start there. Revisions
 /// below `compacted` can't be read. The events of that very revision still can.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,8 +6,7 @@ use imbl::OrdMap;
 
 use remora_model::{Revision, limits};
 
-use super::history::KeyEvent;
-use super::history_query::HistoryEvent;
+use super::history::{HistoryEvent, KeyEvent};
 
 /// The events after revision `since`. Bounded: the oldest revisions are evicted first.
 #[derive(Debug, Clone, Default)]

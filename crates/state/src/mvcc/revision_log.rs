@@ -89,7 +89,7 @@ impl KeyVersions {
     }
 
     /// Returns the key's version before this revision, unless it was absent or is compacted.
-    pub(super) fn replaced(&self, key: &[u8]) -> Option<&Arc<KeyVersion>> {
+    pub(crate) fn replaced(&self, key: &[u8]) -> Option<&Arc<KeyVersion>> {
         let writes = self.writes();
         let at = writes.binary_search_by(|write| write.version.key[..].cmp(key)).ok()?;
         writes[at].replaced.as_ref()

@@ -8,11 +8,10 @@ use std::sync::Arc;
 
 use remora_model::{Feature, LeaseId, Revision, lease_of_lock_key};
 
-use super::edit;
 use crate::State;
+use crate::apply_changes::edit;
 use crate::change::Change;
-use crate::commands::ID_GAP;
-use crate::rows::{Key, KeyRow, Lock};
+use crate::rows::{ID_GAP, Key, KeyRow, Lock};
 
 /// The last segment of the key in which a Consul semaphore lists its holders. No session holds it.
 const HOLDER_LIST: &[u8] = b".lock";

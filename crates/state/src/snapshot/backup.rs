@@ -10,8 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{Applied, Index, Revision, limits};
 
-use super::format::{Decoder, SnapshotError, SnapshotScope};
-use crate::{State, Usage};
+use super::format::{Decoder, SnapshotError};
+use crate::State;
+use crate::footprint::Usage;
+use crate::rows::Staging;
+use crate::scope::SnapshotScope;
 
 const MAGIC: &[u8; 8] = b"rmrbkup\0";
 /// The magic bytes of a gzip file.
@@ -306,6 +309,16 @@ fn read_head(bytes: &[u8]) -> Result<Option<(BackupHead, &[u8])>, BackupError> {
     let (head, sealed) = postcard::take_from_bytes(head)
         .map_err(|_| BackupError::Head("this release cannot decode it".to_owned()))?;
     Ok(Some((BackupHead { sealed_authority: sealed.to_vec(), ..head }, rest)))
+}
+
+impl Staging {
+    pub fn read(&self, target: &State) -> Result<State, BackupError> {
+        let mut reader = BackupReader::for_restore(target);
+        for piece in self.pieces.values() {
+            reader.push(piece)?;
+        }
+        reader.finish().map(|(_, state)| state)
+    }
 }
 
 #[cfg(test)]

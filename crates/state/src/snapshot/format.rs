@@ -13,6 +13,7 @@ use remora_model::{Revision, limits};
 
 use super::sections::{self, Tables};
 use crate::State;
+use crate::scope::SnapshotScope;
 
 pub const MAGIC: &[u8; 8] = b"rmrsnap\0";
 const VERSION: u32 = 1;
@@ -21,15 +22,6 @@ pub const SECTION_HEAD: usize = 9;
 /// A section is closed when it reaches this many bytes.
 const SECTION: usize = 64 * 1024;
 const END: u8 = 255;
-
-/// The part of the state that a snapshot contains.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SnapshotScope {
-    /// The part that all agents have: keys, catalog, leases, members.
-    Shared,
-    /// The shared part, and what only servers have: the history, the join tokens and other secrets.
-    Server,
-}
 
 /// Why a snapshot can't be loaded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]

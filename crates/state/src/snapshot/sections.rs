@@ -8,20 +8,22 @@ use serde::de::DeserializeOwned;
 use remora_access::{AclChange, UserChange};
 use remora_model::{Folded, Index, Member, NodeId, Revision, TokenId};
 
-use super::format::{SectionWriter, SnapshotError, SnapshotScope};
+use super::format::{SectionWriter, SnapshotError};
 use super::head::Head;
 use super::history_rows::{CurrentVersions, HistoryLoader, kept_rows};
-use super::restore_staging::{Piece, Staging};
 use crate::State;
 use crate::autopilot::AutopilotRow;
 use crate::catalog::row_table::OnNode;
-use crate::import::record::ImportRecord;
+use crate::claims::NameChange;
+use crate::import_record::ImportRecord;
 use crate::links::LinkChange;
 use crate::mvcc::history::History;
 use crate::mvcc::recent_revisions::RecentRevisions;
-use crate::names::NameChange;
 use crate::prepared_query::QueryRow;
-use crate::rows::{CheckKey, InstanceKey, Key, KeyRow, LockDelay, SessionRow, Tombstone};
+use crate::rows::{
+    CheckKey, InstanceKey, Key, KeyRow, LockDelay, Piece, SessionRow, Staging, Tombstone,
+};
+use crate::scope::SnapshotScope;
 use crate::topic::Touch;
 
 const HEAD: u8 = 1;

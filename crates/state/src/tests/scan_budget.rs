@@ -4,7 +4,7 @@ use remora_access::Caller;
 use remora_model::{ClusterTime, Feature, KeyRange, LeaseId, limits};
 
 use super::{TestStore, put};
-use crate::mvcc::scan_budget::ScanBudget;
+use crate::scan_budget::ScanBudget;
 use crate::{
     Command, CommandRejected, Compare, ConsulTxnOp, DeleteRange, KeyOp, Outcome, Put, RangeQuery,
     Relation, SortBy, Target, Txn, TxnOp,

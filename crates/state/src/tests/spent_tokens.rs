@@ -6,7 +6,8 @@ use std::time::Duration;
 use remora_model::{AclId, ClusterTime, Folded, NodeId, NodeName, Role, TokenId};
 
 use super::{TestStore, founder};
-use crate::names::{NameChange, NameCommand};
+use crate::claims::NameChange;
+use crate::names::NameCommand;
 use crate::{
     Admission, Change, Command, CommandRejected, Outcome, SnapshotScope, State, TokenDef, TokenPut,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use remora_model::{ClusterTime, NodeId, NodeName, Role, TokenId, limits};
 
 use super::{TestStore, founder};
-use crate::names::NameChange;
+use crate::claims::NameChange;
 use crate::{
     Admission, Change, Command, CommandRejected, Outcome, SnapshotScope, State, TokenDef, TokenPut,
 };

@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{Applied, Folded, Index, NodeId, SessionId};
 
+use super::NodePart;
 use super::diff::{NodeDiff, StateDiff};
-use super::{NodePart, View};
 use crate::State;
 use crate::change::Change;
+use crate::claims::NameChange;
 use crate::links::LinkChange;
-use crate::names::NameChange;
 use crate::rows::CheckKey;
+use crate::scope::View;
 use crate::snapshot::head::Head;
 
 /// The changes that an upstream sends to an agent with policies. Without rows, only the log

@@ -4,8 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::Revision;
 
-use super::etcd_data::printable;
-
 /// The number of conflicts that a summary lists.
 const CONFLICTS_LISTED: usize = 100;
 
@@ -149,4 +147,14 @@ pub enum ImportRejected {
     Alarm,
     #[error("there would be {count} {table}, and the limit is {max}: delete some first")]
     TooMany { table: String, count: u64, max: u64 },
+}
+
+/// The number of bytes of a key or name that a message shows.
+const SHOWN: usize = 256;
+
+/// Returns the start of a key or name as text without control characters.
+pub(super) fn printable(name: &[u8]) -> String {
+    let start = String::from_utf8_lossy(name.get(..SHOWN).unwrap_or(name));
+    let ellipsis = if name.len() > SHOWN { "..." } else { "" };
+    format!("{}{ellipsis}", start.escape_debug())
 }

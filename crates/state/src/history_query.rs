@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{KeyRange, Revision, limits};
 
-use super::history::KeyEvent;
-use super::key_table::KeyVersion;
-use super::quota_usage;
-use super::range::RangeError;
-use super::revision_log::RevisionLog;
 use crate::State;
 use crate::command::CommandRejected;
+use crate::mvcc::history::{HistoryEvent, KeyEvent};
+use crate::mvcc::key_table::KeyVersion;
+use crate::mvcc::quota_usage;
+use crate::mvcc::range::RangeError;
+use crate::mvcc::revision_log::RevisionLog;
 use crate::rows::{Key, KeyRow};
 use crate::txn_etcd::{Txn, TxnDone};
 
@@ -76,15 +76,6 @@ pub struct EventsPage {
     pub next: Revision,
     /// The newest revision that exists.
     pub current: Revision,
-}
-
-/// A key put or deleted at a revision.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HistoryEvent {
-    pub revision: Revision,
-    pub event: KeyEvent,
-    /// The key's previous row. `None` if it wasn't requested, didn't exist or was compacted.
-    pub prev: Option<Arc<KeyRow>>,
 }
 
 /// A page of events under construction.

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use remora_model::{Feature, KeyRange, limits};
 
-use super::key_table::KeyVersion;
-use super::past::Past;
-use super::range::{RangeQuery, SortBy};
 use crate::State;
 use crate::command::CommandRejected;
+use crate::mvcc::key_table::KeyVersion;
+use crate::mvcc::past::Past;
+use crate::mvcc::range::{RangeQuery, SortBy};
 
 /// The bytes of keys and compared values that count as one more key.
 const BYTES_PER_KEY: u64 = 1024;

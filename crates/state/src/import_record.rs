@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{Index, Revision};
 
-use super::summary::ImportSummary;
-use crate::State;
+use crate::import_summary::ImportSummary;
 use crate::rows::{Key, KeyRow, LeaseRow};
 
 /// Lets the next import recognize the same data, and tell etcd's rows from the cluster's own.
@@ -56,7 +55,7 @@ impl ImportId {
         self.0 >> 64 == Self::TAG
     }
 
-    fn source(&self) -> u32 {
+    pub(crate) fn source(&self) -> u32 {
         (self.0 >> 32) as u32
     }
 }
@@ -68,24 +67,5 @@ impl ImportRecord {
 
     pub(super) fn has_lease(&self, lease: &LeaseRow) -> bool {
         lease.index == self.head.index
-    }
-}
-
-impl State {
-    /// Returns etcd's revision at the last import.
-    pub fn imported_revision(&self) -> Option<Revision> {
-        Some(self.import.as_ref()?.head.summary.source_revision)
-    }
-
-    /// Returns the digest of etcd's cluster and keys at the last import. It is 0 after the import of a
-    /// file, and random after an import by release 0.1.
-    pub fn imported_source(&self) -> Option<u32> {
-        Some(ImportId(self.import.as_ref()?.head.id).source())
-    }
-
-    /// Returns the summary of the last import, if it was staged under this id.
-    pub fn import_summary(&self, id: u128) -> Option<&ImportSummary> {
-        let head = &self.import.as_ref()?.head;
-        (head.id == id).then_some(&head.summary)
     }
 }
