@@ -21,18 +21,17 @@ use remora_cluster::OwnToken;
 use remora_model::{AclId, limits};
 use remora_state::{Command, Outcome, State, Topic};
 
-use super::blocking::cached_query::{self, CacheableQuery, CachedBody};
-use super::blocking::{self, Class, QueryIndex, View};
-use super::http::auth::AclFilter;
-use super::http::decode::{self, DecodeError, Fields};
-use super::http::error::{ConsulError, Result, plain};
-use super::http::request::{ConsulRequest, HttpResult, read_body};
-use super::http::response;
-use super::routes::Endpoint;
-use crate::routes::AclPath;
+use crate::blocking::cached_query::{self, CacheableQuery, CachedBody};
+use crate::blocking::{self, Class, QueryIndex, View};
+use crate::http::acl_filter::AclFilter;
+use crate::http::decode::{self, DecodeError, Fields};
+use crate::http::error::{ConsulError, Result, plain};
+use crate::http::response;
+use crate::request::{ConsulRequest, HttpResult, read_body};
+use crate::routes::{AclPath, Endpoint};
 
 pub use rehearsal::Rehearsal;
-pub use token::{HIDDEN, parse_rfc3339};
+pub use token::parse_rfc3339;
 
 /// What the decoding of a write depends on, besides its body.
 struct Write<'a> {
@@ -49,14 +48,14 @@ impl<'a> Write<'a> {
             acl: state.acl(),
             datacenter: call.frontend.cluster.datacenter(),
             path,
-            is_import: is_import(call),
+            is_import: call.is_import(),
         }
     }
 }
 
 pub async fn answer(call: ConsulRequest<'_>, path: AclPath, body: Body) -> HttpResult {
     if !call.frontend.cluster.snapshot().acl().enabled() {
-        return Err(disabled());
+        return Err(ConsulError::acl_disabled());
     }
     match path {
         AclPath::Bootstrap => token::bootstrap(&call, body).await,
@@ -88,11 +87,6 @@ pub async fn answer(call: ConsulRequest<'_>, path: AclPath, body: Body) -> HttpR
         }
         AclPath::AgentToken => agent_token(&call, body).await,
     }
-}
-
-/// Returns the error of all these endpoints while ACLs are disabled.
-pub fn disabled() -> ConsulError {
-    ConsulError::new(StatusCode::UNAUTHORIZED, AclError::Disabled.to_string())
 }
 
 /// Rejects a field that the state would reject for its length, before the field is parsed.
@@ -141,15 +135,9 @@ fn id_of(write: &Write<'_>, given: &str, kind: &str) -> Result<AclId> {
     }
 }
 
-/// Returns whether the request creates a copy of an item of another cluster, which keeps the
-/// fields that clients cannot choose otherwise.
-pub fn is_import(call: &ConsulRequest<'_>) -> bool {
-    call.params.has("import")
-}
-
 /// Returns a random id, which also serves as a secret.
 fn draw() -> AclId {
-    AclId(crate::random_uuid())
+    AclId(crate::context::random_uuid())
 }
 
 /// A list of all items of one kind, as a cacheable query. All kinds share one index.

@@ -1,7 +1,6 @@
 //! `/v1/agent`: services and checks of this node.
 
 mod agent_self;
-pub mod check_target;
 mod control;
 pub mod definition;
 mod host;
@@ -10,7 +9,6 @@ pub mod members;
 mod metrics;
 mod monitor;
 mod service_health;
-pub mod user_events;
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher as _};
@@ -22,19 +20,20 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use remora_access::{Denied, Level, RequiredPermission, Resource};
 use remora_cluster::Consistency;
 use remora_lifecycle::ControlRequest;
-use remora_model::{CheckDef, Folded, Health, Source};
+use remora_model::{CheckDef, Folded, Health};
 use remora_registration::{RegistrationError, name_checks, restrict_alias};
 use remora_state::{CatalogOp, Command, InstanceRow, State, Topic};
 
-use super::blocking;
-use super::catalog::json::{AgentServiceJson, CheckJson};
-use super::filter::rows::{Check, Service};
-use super::filter::{Filter, schema};
-use super::http::error::ConsulError;
-use super::http::params::Options;
-use super::http::request::{ConsulRequest, HttpResult, read_body};
-use super::http::{go_json, response};
+use crate::blocking;
+use crate::catalog::only;
+use crate::filter::rows::{Check, Service};
+use crate::filter::{Filter, schema};
+use crate::http::error::ConsulError;
+use crate::http::params::Options;
+use crate::http::{go_json, response};
+use crate::request::{ConsulRequest, HttpResult, read_body};
 use crate::routes::AgentEndpoint;
+use crate::row_json::{AgentServiceJson, CheckJson, is_registered};
 
 pub async fn answer(call: ConsulRequest<'_>, part: AgentEndpoint) -> HttpResult {
     match part {
@@ -55,12 +54,6 @@ pub async fn answer(call: ConsulRequest<'_>, part: AgentEndpoint) -> HttpResult 
 pub use agent_self::itself;
 
 const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
-
-/// Returns whether a client or a config file registered the row with this agent. `/v1/agent` shows
-/// neither rows from the catalog API nor the agent's own.
-pub fn is_registered(source: Source) -> bool {
-    matches!(source, Source::Api | Source::Config)
-}
 
 pub async fn services(call: ConsulRequest<'_>) -> HttpResult {
     let filter = Filter::of(&call.params, schema::SERVICE)?;
@@ -194,12 +187,6 @@ pub async fn deregister(call: ConsulRequest<'_>) -> HttpResult {
     }
     call.propose(Command::Catalog(ops)).await?;
     Ok(response::empty(StatusCode::OK))
-}
-
-/// Returns the item if there is exactly one.
-pub fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
-    let first = items.next()?;
-    items.next().is_none().then_some(first)
 }
 
 pub async fn register_check(call: ConsulRequest<'_>, body: Body) -> HttpResult {

@@ -4,14 +4,8 @@
 //! state after 1 s only if this agent has no contact with the leader. Otherwise it waits up to 7 s,
 //! so that load does not break read-your-writes.
 
-pub mod cache;
-pub mod cache_entry;
-pub mod cache_key;
-pub mod cached_body;
 pub mod cached_query;
-pub mod leader_loss;
 mod linked_query;
-pub mod query;
 pub mod rights;
 #[cfg(test)]
 mod tests;
@@ -32,11 +26,11 @@ use remora_model::{Index, limits};
 use remora_replica::Watch;
 use remora_state::{State, Topic};
 
-use super::ConsulContext;
-use super::http::error::ConsulError;
-use super::http::params::{Mode, Options};
-use super::http::request::ConsulRequest;
-use super::http::response::{self, QueryMeta};
+use crate::context::ConsulContext;
+use crate::http::error::ConsulError;
+use crate::http::params::{Mode, Options};
+use crate::http::response::{self, QueryMeta};
+use crate::request::ConsulRequest;
 
 use rights::RightsWatch;
 

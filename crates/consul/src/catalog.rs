@@ -1,9 +1,7 @@
 //! `/v1/catalog`: nodes, services and their instances, read and written directly.
 
-pub mod cursors;
 pub mod dump;
 pub mod health;
-pub mod json;
 pub mod register;
 pub mod service_query;
 
@@ -17,14 +15,14 @@ use remora_access::Resource;
 use remora_model::Folded;
 use remora_state::{Command, InstanceRow, InstanceView, NodeRow, State, Topic};
 
-use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
-use super::filter::rows::{Node, Service, ServiceNode};
-use super::filter::{Filter, schema};
-use super::http::auth::AclFilter;
-use super::http::error::Result;
-use super::http::params;
-use super::http::request::{ConsulRequest, HttpResult, read_body};
-use json::{NodeJson, ServiceJson, ServiceNodeJson};
+use crate::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
+use crate::filter::rows::{Node, Service, ServiceNode};
+use crate::filter::{Filter, schema};
+use crate::http::acl_filter::AclFilter;
+use crate::http::error::Result;
+use crate::http::params;
+use crate::request::{ConsulRequest, HttpResult, read_body};
+use crate::row_json::{NodeJson, ServiceJson, ServiceNodeJson};
 use service_query::{ServiceSelector, matches_meta, near};
 
 /// Returns the own datacenter, then the linked ones.
@@ -337,7 +335,7 @@ fn look_up<'a>(state: &'a State, asked: &str) -> Option<(&'a Folded, &'a Arc<Nod
     if asked.len() < MIN_ID_PREFIX {
         return None;
     }
-    super::agent::only(state.nodes_with_id_prefix(asked))
+    only(state.nodes_with_id_prefix(asked))
 }
 
 pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
@@ -353,4 +351,10 @@ pub async fn deregister(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let op = register::deregister(&body, call.frontend.cluster.datacenter())?;
     call.propose(Command::Catalog(vec![op])).await?;
     call.json(&true)
+}
+
+/// Returns the item if there is exactly one.
+pub fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
+    let first = items.next()?;
+    items.next().is_none().then_some(first)
 }

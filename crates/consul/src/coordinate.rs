@@ -7,12 +7,10 @@ use serde_json::json;
 use remora_access::{Level, RequiredPermission, Resource};
 use remora_state::State;
 
-use super::blocking::{self, Class, QueryIndex};
-use super::http::decode;
-use super::http::error::ConsulError;
-use super::http::params;
-use super::http::request::{ConsulRequest, HttpResult, read_body};
-use super::http::response;
+use crate::blocking::{self, Class, QueryIndex};
+use crate::http::error::ConsulError;
+use crate::http::{decode, params, response};
+use crate::request::{ConsulRequest, HttpResult, read_body};
 
 /// The number of dimensions of Consul's coordinates.
 const DIMENSIONS: usize = 8;

@@ -13,14 +13,15 @@ use remora_forward::{REPEAT_PAUSE, ServerStopping};
 use remora_link::{ForwardError, Forwarded, VIA_LINK};
 use remora_model::{CallError, Role};
 
-use crate::ConsulContext;
-use crate::http::auth::request_token;
+use crate::context::ConsulContext;
 use crate::http::decode;
 use crate::http::error::ConsulError;
-use crate::http::forward::{ForwardedRequest, with_first_params};
 use crate::http::params::{self, Options, Params};
-use crate::http::request::{ConsulRequest, HttpResult, whole};
-use crate::routes::{Endpoint as E, Operator};
+use crate::request::auth::request_token;
+use crate::request::forward::{ForwardedRequest, with_first_params};
+use crate::request::{ConsulRequest, Destination, HttpResult, whole};
+use crate::routes::handling::Datacenter;
+use crate::routes::{Endpoint as E, Route};
 
 /// The time in which a stopping server ends a forwarded blocking query with the current result.
 const LAST_READ_TIMEOUT: Duration = Duration::from_millis(800);
@@ -35,29 +36,21 @@ const NO_NODE: &str =
 #[derive(Debug, Clone, Copy)]
 pub struct ForeignToken;
 
-/// The datacenter that serves a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Destination {
-    /// The own one. Handlers reject any other that the request names.
-    Local,
-    /// The replicated catalog of this one.
-    Replica(String),
-    Remote(String),
-}
-
 pub async fn destination(
     frontend: &ConsulContext,
-    endpoint: E,
+    route: &Route,
     params: &Params<'_>,
     headers: &HeaderMap,
 ) -> Result<Destination, ConsulError> {
     let Some(name) = params::datacenter(params) else { return Ok(Destination::Local) };
-    let Some(destination) = classify(endpoint, params.has("consistent"), name) else {
-        return Ok(Destination::Local);
+    let destination = match route.handling.datacenter {
+        Datacenter::Own => return Ok(Destination::Local),
+        Datacenter::Forward => Destination::Remote,
+        Datacenter::Replica | Datacenter::Lookup if params.has("consistent") => Destination::Remote,
+        Datacenter::Replica | Datacenter::Lookup | Datacenter::ReplicaOnly => Destination::Replica,
     };
     // The agent may inherit its name, but its status must not wait for a leader.
-    if matches!(endpoint, E::StatusLeader | E::StatusPeers) && name == frontend.cluster.datacenter()
-    {
+    if route.class() == "status" && name == frontend.cluster.datacenter() {
         return Ok(Destination::Local);
     }
     let state = frontend.cluster.synced().await?;
@@ -71,7 +64,7 @@ pub async fn destination(
         )));
     }
     match state.link(name) {
-        Some(_) => Ok(destination),
+        Some(_) => Ok(destination(name.to_owned())),
         // As in Consul, a registration ignores the parameter. With links, a typo must not write here.
         None if state.links().is_empty() && frontend.links.is_empty() => Ok(Destination::Local),
         None => Err(params::no_path()),
@@ -109,31 +102,6 @@ fn own_token<'a>(params: &'a Params<'_>, headers: &'a HeaderMap) -> Option<&'a s
     request_token(params, headers).filter(|token| *token != ANONYMOUS_SECRET)
 }
 
-/// Returns `None` for the endpoints of the agent itself, for streams and for snapshots.
-fn classify(endpoint: E, is_consistent: bool, name: &str) -> Option<Destination> {
-    let is_replicated = match endpoint {
-        E::TemplateData => true,
-        _ if is_lookup(endpoint) => !is_consistent,
-        E::HealthChecks | E::HealthNode | E::HealthState | E::CatalogServices => !is_consistent,
-        E::Operator(Operator::Keyring) => return None,
-        E::Kv | E::Txn | E::CatalogRegister | E::CatalogDeregister | E::CatalogDump => false,
-        E::SessionCreate | E::SessionDestroy | E::SessionRenew => false,
-        E::SessionInfo | E::SessionNode | E::SessionList => false,
-        E::Acl(_) | E::Queries | E::Query | E::EventFire | E::Operator(_) => false,
-        E::StatusLeader | E::StatusPeers | E::CoordinateNodes | E::CoordinateNode => false,
-        _ => return None,
-    };
-    let name = name.to_owned();
-    Some(if is_replicated { Destination::Replica(name) } else { Destination::Remote(name) })
-}
-
-/// Returns whether the endpoint reads addresses from the catalog.
-fn is_lookup(endpoint: E) -> bool {
-    use E::{CatalogNode, CatalogNodeServices, CatalogNodes, CatalogService, HealthService};
-    [HealthService, CatalogService, CatalogNodes, CatalogNode, CatalogNodeServices]
-        .contains(&endpoint)
-}
-
 /// Forwards a request, through a server if this agent is none. Only the other datacenter knows the
 /// caller's token, so the request is neither authorized here, nor given a default token.
 pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> HttpResult {
@@ -153,7 +121,8 @@ pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> 
     {
         return Err(ConsulError::internal(NO_NODE));
     }
-    let has_addresses = is_read && (is_lookup(endpoint) || endpoint == E::Query);
+    let is_lookup = call.route.handling.datacenter == Datacenter::Lookup;
+    let has_addresses = is_read && (is_lookup || endpoint == E::Query);
     let (method, uri, headers) = (call.method, call.uri.clone(), call.headers);
     let token = own_token(&call.params, headers);
     let is_anonymous = token.is_none() && frontend.cluster.snapshot().acl().enabled();

@@ -33,7 +33,7 @@ const KEYS: [&str; 4] = ["service", "services", "check", "checks"];
 /// Returns the definitions in a text, services first. A file that only configures Consul's agent
 /// has none.
 pub fn definitions(text: &str) -> Result<DefinitionFile, DecodeError> {
-    let syntax = |SyntaxError { line, what, .. }| DecodeError { text: what, line: Some(line) };
+    let syntax = |SyntaxError { line, what, .. }| DecodeError::on_line(what, Some(line));
     definitions_of_items(&hcl::document(text).map_err(syntax)?)
 }
 
@@ -59,7 +59,7 @@ fn of(root: Map<String, Value>, lines: Lines) -> Result<DefinitionFile, DecodeEr
     }
     if let Some((written, meant)) = root.keys().find_map(|key| Some((key, misspelt(key)?))) {
         let text = format!("{written}: {UNKNOWN_KEY}: write `{meant}`");
-        return Err(DecodeError { text, line: lines.get(written).copied() });
+        return Err(DecodeError::on_line(text, lines.get(written).copied()));
     }
     let mut root = decode::written(root, lines);
     let mut services = root.objects(&["Service"], "")?;
@@ -101,7 +101,7 @@ fn add_service(file: &mut DefinitionFile, fields: Fields) -> Result<(), DecodeEr
 fn placed(error: DefinitionError, line: Option<usize>) -> DecodeError {
     match error {
         DefinitionError::Unreadable(error) => error,
-        DefinitionError::Invalid(failure) => DecodeError { text: failure.text.into_owned(), line },
+        DefinitionError::Invalid(failure) => DecodeError::on_line(failure.text.into_owned(), line),
     }
 }
 
@@ -117,7 +117,7 @@ fn object(
         let Some((name, labels)) = names.split_first() else { continue };
         if labels.len() > limits::DEFINITION_LABELS {
             let text = format!("{name}: a block has at most {} labels", limits::DEFINITION_LABELS);
-            return Err(DecodeError { text, line: Some(*line) });
+            return Err(DecodeError::on_line(text, Some(*line)));
         }
         let known =
             members.get(name).map_or(0, |known: &Value| known.as_array().map_or(1, Vec::len));
@@ -151,7 +151,7 @@ fn value(
             "a key with the keys around it is longer than {} bytes",
             limits::DEFINITION_PATH
         );
-        return Err(DecodeError { text, line: Some(line) });
+        return Err(DecodeError::on_line(text, Some(line)));
     }
     Ok(match value {
         hcl::Value::Text(text) => text.clone().into(),
@@ -160,7 +160,7 @@ fn value(
             Ok(value) => value,
             Err(_) => {
                 let text = format!("{path}: {word} is neither a number nor a quoted string");
-                return Err(DecodeError { text, line: Some(line) });
+                return Err(DecodeError::on_line(text, Some(line)));
             }
         },
         hcl::Value::List(values) => {

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use axum::body::Body;
@@ -23,16 +23,16 @@ use remora_telemetry::set_route;
 
 use crate::agent::{self, maintenance, members};
 use crate::catalog::{self, health};
-use crate::datacenter::{self, Destination};
+use crate::context::ConsulContext;
 use crate::http::error::{ConsulError, plain};
-use crate::http::forward::ForwardedRequest;
 use crate::http::params::{self, Mode, Params};
-use crate::http::request::{ConsulRequest, HttpResult, failed_read, moved};
-use crate::http::{auth, gzip, response, scope};
-use crate::placement::{Placement, key_ranges, placement};
+use crate::http::{gzip, response, scope};
+use crate::placement::{Location, Placement, audit_keys, key_ranges, locate, placement};
+use crate::request::forward::ForwardedRequest;
+use crate::request::{ConsulRequest, Destination, HttpResult, auth, failed_read, moved};
 use crate::routes::{self, AclPath, Endpoint, Found, Route};
 use crate::{
-    ConsulContext, acl, blocking, coordinate, kv, operator, prepared_query, service_mesh, session,
+    acl, blocking, coordinate, datacenter, kv, operator, prepared_query, service_mesh, session,
     snapshot, status, template_data, txn, user_events, watch_stream,
 };
 
@@ -46,12 +46,11 @@ pub fn answer(
     async move {
         let begun = Instant::now();
         let raw = parts.uri.path();
-        let (route, rest) = match locate(raw, parts.uri.query(), &parts.method) {
+        let (route, rest) = match find_route(raw, parts.uri.query(), &parts.method) {
             Ok(located) => located,
             Err(response) => {
-                let response = *response;
                 frontend.requests.count("unknown", response.status());
-                return response;
+                return *response;
             }
         };
         set_route(parts.method.as_str(), || route.path.to_owned());
@@ -88,30 +87,11 @@ async fn enter(
         let text = "Endpoint is blocked by agent configuration";
         return Err(ConsulError::new(StatusCode::FORBIDDEN, text));
     }
-    if parts.method == Method::OPTIONS {
-        let mut response = match route.endpoint {
-            // Consul has this body for this path alone.
-            Endpoint::Query => response::json_body(Body::from("{}")),
-            _ => response::empty(StatusCode::OK),
-        };
-        response.headers_mut().insert(ALLOW, HeaderValue::from_static(route.methods.allow()));
-        return Ok(response);
-    }
-    let methods = route.methods_for(&rest);
-    if !methods.allows(&parts.method) {
-        let text = format!("method {} not allowed", parts.method);
-        let mut response = ConsulError::new(StatusCode::METHOD_NOT_ALLOWED, text).into_response();
-        let allow = methods.allow();
-        let allow = match route.endpoint {
-            Endpoint::Query => allow.trim_start_matches("OPTIONS,"),
-            _ => allow,
-        };
-        response.headers_mut().insert(ALLOW, HeaderValue::from_static(allow));
-        return Ok(response);
+    if !route.methods_for(&rest).allows(&parts.method) {
+        return Ok(list_methods(route, &parts.method, &rest));
     }
     let params = Params::parse(parts.uri.query()).map_err(|_| ConsulError::internal(""))?;
-    let destination =
-        datacenter::destination(frontend, route.endpoint, &params, &parts.headers).await;
+    let destination = datacenter::destination(frontend, route, &params, &parts.headers).await;
     if parts.extensions.get::<datacenter::ForeignToken>().is_some() {
         datacenter::admit_foreign(frontend, destination.as_ref().ok(), &params, &parts.headers)
             .boxed()
@@ -125,9 +105,12 @@ async fn enter(
         Destination::Remote(_) => RoutePermission::Open,
         Destination::Local | Destination::Replica(_) => route.permission(method),
     };
-    let request_auth = auth::authenticate(frontend, permission, &params, parts)
+    let (requester, secret) = auth::authenticate(frontend, permission, &params, parts)
         .await
         .map_err(|failure| failed_read(route, method, failure))?;
+    // The secret of the anonymous token is public.
+    let has_own_token = requester.caller != Caller::Nobody
+        && auth::request_token(&params, &parts.headers).is_some();
     let hidden = Arc::<AtomicBool>::default();
     let call = ConsulRequest {
         frontend,
@@ -137,33 +120,53 @@ async fn enter(
         uri: &parts.uri,
         params,
         headers: &parts.headers,
-        requester: request_auth.requester.clone(),
-        secret: request_auth.secret.clone(),
+        requester,
+        secret,
         hidden: hidden.clone(),
         from_edge: parts.extensions.get::<FromEdge>().map(|edge| edge.0),
         sent_at: parts.extensions.get().copied(),
         destination,
     };
-    AuditEntry::record(|entry| call.audit_keys(entry));
-    if let Destination::Remote(name) = &call.destination {
-        let response = datacenter::forward(&call, name, body).boxed().await;
-        return response.map_err(|failure| call.failed_read(failure));
-    }
-    if call.from_edge.is_some() && placement(&call) == Placement::Local {
-        return Err(ConsulError::new(StatusCode::FORBIDDEN, NOT_FORWARDED));
-    }
-    let mut response = if matches!(call.requester.caller, Caller::Host(_)) {
-        serve_host(call, body).boxed().await?
-    } else if frontend.cluster.may_forward() {
-        serve_on_edge(call, body).boxed().await?
-    } else {
-        serve_locally(call, body).await?
+    AuditEntry::record(|entry| audit_keys(&call, entry));
+    let is_host = matches!(call.requester.caller, Caller::Host(_));
+    let mut response = match locate(&call.destination, is_host, frontend.cluster.may_forward()) {
+        Location::Remote(name) => {
+            let response = datacenter::forward(&call, name, body).boxed().await;
+            return response.map_err(|failure| call.failed_read(failure));
+        }
+        _ if call.from_edge.is_some() && placement(&call) == Placement::Local => {
+            return Err(ConsulError::new(StatusCode::FORBIDDEN, NOT_FORWARDED));
+        }
+        Location::Host => serve_host(call, body).boxed().await?,
+        Location::Edge => serve_on_edge(call, body).boxed().await?,
+        Location::Local => serve_locally(call, body).await?,
     };
-    request_auth.note(&hidden, &mut response);
+    // Tells the client that another token would show more.
+    if has_own_token && hidden.load(Ordering::Relaxed) {
+        response.headers_mut().insert(auth::FILTERED, HeaderValue::from_static("true"));
+    }
     if cached {
         response::add_cache_miss(response.headers_mut());
     }
     Ok(response)
+}
+
+/// Answers OPTIONS, or a method that the route does not allow. Consul answers both differently for
+/// a prepared query.
+fn list_methods(route: &Route, method: &Method, rest: &[u8]) -> Response<Body> {
+    let is_query = route.endpoint == Endpoint::Query;
+    let (mut response, allow) = if method != Method::OPTIONS {
+        let text = format!("method {method} not allowed");
+        let allow = route.methods_for(rest).allow();
+        let allow = if is_query { allow.trim_start_matches("OPTIONS,") } else { allow };
+        (ConsulError::new(StatusCode::METHOD_NOT_ALLOWED, text).into_response(), allow)
+    } else if is_query {
+        (response::json_body(Body::from("{}")), route.methods.allow())
+    } else {
+        (response::empty(StatusCode::OK), route.methods.allow())
+    };
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static(allow));
+    response
 }
 
 /// Returns whether a path is blocked. The decoded path is compared, because routes are found by it:
@@ -327,20 +330,17 @@ async fn serve_locally(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     }
 }
 
-type Located<'a> = (&'static Route, Cow<'a, [u8]>);
-
 /// Returns the route of a path and what follows it, or the response if the path alone determines
 /// it.
-fn locate<'a>(
+fn find_route<'a>(
     raw: &'a str,
     query: Option<&str>,
     method: &Method,
-) -> Result<Located<'a>, Box<Response<Body>>> {
+) -> Result<(&'static Route, Cow<'a, [u8]>), Box<Response<Body>>> {
     let bad = || Box::new(plain(StatusCode::BAD_REQUEST, "400 Bad Request"));
     let decoded = url::decode(raw, false).map_err(|_| bad())?;
     // Keys are bytes, so their paths are neither cleaned nor rejected.
-    if raw.starts_with(routes::KV)
-        && let Some(rest) = raw.get(routes::KV.len()..)
+    if let Some(rest) = raw.strip_prefix(routes::KV)
         && let Some(route) = routes::ROUTES.first()
     {
         let rest = url::decode(rest, false).map_err(|_| bad())?;
@@ -353,18 +353,12 @@ fn locate<'a>(
         return Err(Box::new(moved(&cleaned, query, method)));
     }
     match routes::find(&decoded) {
-        Found::Route(route, rest) => {
-            let from = decoded.len() - rest.len();
-            let rest = match decoded {
-                Cow::Borrowed(bytes) => Cow::Borrowed(bytes.get(from..).unwrap_or_default()),
-                Cow::Owned(bytes) => Cow::Owned(bytes.get(from..).unwrap_or_default().to_vec()),
-            };
-            Ok((route, rest))
-        }
+        Found::Route(route, rest) => match decoded {
+            Cow::Borrowed(path) => Ok((route, Cow::Borrowed(&path[route.path.len()..]))),
+            Cow::Owned(_) => Ok((route, Cow::Owned(rest.to_vec()))),
+        },
         Found::NeedsSlash => {
-            let mut slashed = decoded.into_owned();
-            slashed.push(b'/');
-            Err(Box::new(moved(&slashed, query, method)))
+            Err(Box::new(moved(&[&decoded[..], &b"/"[..]].concat(), query, method)))
         }
         Found::Unknown if decoded.starts_with(b"/v1/") => Err(Box::new(plain(
             StatusCode::NOT_FOUND,

@@ -13,16 +13,17 @@ use remora_http::url;
 use remora_model::{Feature, KeyRange, Revision, SessionId};
 use remora_state::{Command, Key, KvCommand, Outcome, State, Topic};
 
-use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
-use super::blocking::{self, Class};
-use super::catalog::json::KeyJson;
-use super::http::auth::AclFilter;
-use super::http::error::ConsulError;
-use super::http::go_json;
-use super::http::params::Options;
-use super::http::request::{ConsulRequest, HttpResult, moved, whole};
-use super::http::response::{self, QueryMeta};
-use super::{routes, session};
+use crate::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
+use crate::blocking::{self, Class};
+use crate::http::acl_filter::AclFilter;
+use crate::http::error::ConsulError;
+use crate::http::go_json;
+use crate::http::params::Options;
+use crate::http::response::{self, QueryMeta};
+use crate::request::{ConsulRequest, HttpResult, moved, whole};
+use crate::routes;
+use crate::row_json::KeyJson;
+use crate::session;
 
 pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     match *call.method {

@@ -1,11 +1,34 @@
 //! The Consul-shaped HTTP API: keys, sessions, catalog, health, agent and status, with blocking
 //! queries.
+//!
+//! The modules are ordered, and each uses only those before it:
+//!
+//! | module | job |
+//! |---|---|
+//! | `http` | parameters, decoding, errors and responses |
+//! | `attributes`, `check_target`, `mesh_upstreams` | the parts of a registration |
+//! | `row_json`, `filter` | the JSON of rows; `?filter=` |
+//! | `routes`, `route_rules` | the table of routes; what the HTTP server needs of it |
+//! | `cache`, `context` | cached queries; the settings and the data that all requests share |
+//! | `request` | a request as its handler sees it: its caller, and forwarding to a server |
+//! | `blocking` | consistency modes and blocking queries |
+//! | `status`, `coordinate`, `service_mesh`, `operator`, `snapshot` | handlers: the cluster |
+//! | `catalog`, `session`, `kv`, `txn`, `prepared_query`, `acl` | handlers: its data |
+//! | `agent`, `user_events`, `template_data`, `watch_stream` | handlers: this agent; streams |
+//! | `definition_file` | files with services and checks |
+//! | `placement`, `datacenter` | which agent and which datacenter serve a request |
+//! | `dispatch` | checks a request, and calls its handler |
+//!
+//! A request enters at `dispatch` and goes up the table.
 
 mod acl;
 mod agent;
 mod attributes;
 mod blocking;
+mod cache;
 mod catalog;
+mod check_target;
+mod context;
 mod coordinate;
 mod datacenter;
 mod definition_file;
@@ -17,8 +40,10 @@ mod mesh_upstreams;
 mod operator;
 mod placement;
 mod prepared_query;
+mod request;
 mod route_rules;
 mod routes;
+mod row_json;
 mod service_mesh;
 mod session;
 mod snapshot;
@@ -30,146 +55,22 @@ mod txn;
 mod user_events;
 mod watch_stream;
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
-
 use axum::Router;
-use prometheus_client::metrics::gauge::Gauge;
-use rand::RngExt as _;
-use tokio::sync::{Notify, Semaphore};
 
-use remora_cluster::Cluster;
-use remora_forward::Forwarder;
-use remora_http::HttpMetrics;
-use remora_lifecycle::rng::Rng;
-use remora_lifecycle::{AgentControl, Shutdown, TaskContext};
-use remora_link::Links;
-use remora_model::limits;
-use remora_registration::Registration;
-use remora_telemetry::{Logs, Metrics};
+use context::frontend;
 
-use agent::user_events::UserEvents;
-use blocking::cached_query::ResponseCache;
-
-pub use acl::{HIDDEN, Rehearsal, parse_rfc3339};
+pub use acl::{Rehearsal, parse_rfc3339};
 pub use attributes::{Attributes, NamedPort, RawLocality};
+pub use context::{AgentSettings, Config, Handles};
 pub use datacenter::ForeignToken;
 pub use definition_file::{
     Definition, DefinitionFile, definitions, definitions_in, definitions_of_items,
 };
 pub use http::decode::{DecodeError, UNKNOWN_KEY};
+pub use http::response::HIDDEN;
 pub use mesh_upstreams::DroppedUpstream;
 pub use route_rules::ROUTE_RULES;
 pub use snapshot::{BackupFileError, Unpacker, UploadError, unpack_upload};
-
-/// The settings of the Consul API.
-#[derive(Debug, Clone)]
-pub struct Config {
-    /// Largest value of a key in bytes.
-    pub kv_value_limit: usize,
-    /// Largest body of a transaction in bytes, unless a value may be larger.
-    pub txn_body_limit: usize,
-    /// Operations in one transaction.
-    pub txn_ops: usize,
-    /// The shortest TTL that a session may have.
-    pub session_ttl_min: Duration,
-    /// Prefixes of paths that are rejected.
-    pub blocked: Vec<String>,
-    pub agent_settings: AgentSettings,
-}
-
-impl Config {
-    /// Returns the size in bytes of the largest body that is accepted, except for a restore.
-    pub fn max_body(&self) -> usize {
-        limits::HTTP_BODY.max(self.kv_value_limit).max(self.txn_body_limit)
-    }
-}
-
-/// The settings of this agent that `agent/self` and `agent/host` show.
-#[derive(Debug, Clone)]
-pub struct AgentSettings {
-    pub data_dir: Option<PathBuf>,
-    /// The first DNS domain.
-    pub domain: String,
-    /// The address at which other agents reach this one.
-    pub peer: SocketAddr,
-    pub dns: Vec<SocketAddr>,
-    /// The addresses in the format of `status`.
-    pub http: Vec<String>,
-}
-
-impl Default for AgentSettings {
-    fn default() -> Self {
-        let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, 8300));
-        let domain = "consul".to_owned();
-        AgentSettings { data_dir: None, domain, peer, dns: Vec::new(), http: Vec::new() }
-    }
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Config {
-            kv_value_limit: limits::KV_VALUE,
-            txn_body_limit: limits::KV_TXN,
-            txn_ops: limits::TXN_OPS,
-            session_ttl_min: limits::SESSION_TTL.0,
-            blocked: Vec::new(),
-            agent_settings: AgentSettings::default(),
-        }
-    }
-}
-
-/// The parts of the agent that the API uses.
-pub struct Handles {
-    pub cluster: Cluster,
-    pub forwarder: Forwarder,
-    pub links: Links,
-    pub registration: Registration,
-    pub requests: HttpMetrics,
-    pub metrics: Metrics,
-    pub logs: Logs,
-    /// Controls the agent as a whole.
-    pub agent_control: AgentControl,
-    pub context: TaskContext,
-}
-
-/// The data that all requests share.
-struct ConsulContext {
-    config: Config,
-    cluster: Cluster,
-    forwarder: Forwarder,
-    links: Links,
-    registration: Registration,
-    requests: HttpMetrics,
-    telemetry: Telemetry,
-    agent_control: AgentControl,
-    shutdown: Shutdown,
-    limits: RequestLimits,
-    user_events: Arc<UserEvents>,
-    /// The cache of recent queries and their responses.
-    cache: ResponseCache,
-    cursors: catalog::cursors::Cursors,
-}
-
-/// The sources of `agent/metrics` and `agent/monitor`.
-struct Telemetry {
-    metrics: Metrics,
-    logs: Logs,
-    /// The time since which the metrics count.
-    started: SystemTime,
-}
-
-/// Limits and counts of long requests, and the signal that ends them early.
-struct RequestLimits {
-    /// Permits for restores of snapshots.
-    restores: Semaphore,
-    /// The number of open event streams.
-    streams: Gauge,
-    /// Notifies waiting queries that need a leader of its loss.
-    leader_loss: Arc<Notify>,
-}
 
 /// Returns the API as a router that has only a fallback: it handles every path that no other
 /// frontend claims.
@@ -180,45 +81,4 @@ pub fn router(config: Config, handles: Handles) -> Router {
 /// Returns the path of each route, with its methods as in an `Allow` header.
 pub fn route_table() -> impl Iterator<Item = (&'static str, &'static str)> {
     routes::ROUTES.iter().map(|route| (route.path, route.methods.allow()))
-}
-
-fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
-    let Handles { cluster, metrics, logs, context, .. } = handles;
-    let cache = ResponseCache::new(cluster.clone(), &metrics);
-    context.spawn_until_shutdown("response cache", cache.clone().clear_on_permission_change());
-    let help = "Open streams of /v1/watch";
-    let streams = metrics.register("consul_streams", help, Gauge::default());
-    let user_events = Arc::new(UserEvents::default());
-    context.spawn_until_shutdown("events", {
-        let (user_events, cluster) = (user_events.clone(), cluster.clone());
-        let readiness_gates = context.readiness_gates.clone();
-        async move { user_events.follow(&cluster, &readiness_gates).await }
-    });
-    let leader_loss = Arc::new(Notify::default());
-    context.spawn_until_shutdown("leader lookout", {
-        let (leader_loss, cluster) = (leader_loss.clone(), cluster.clone());
-        async move { blocking::leader_loss::watch(&leader_loss, &cluster).await }
-    });
-    let cursors = catalog::cursors::Cursors::default();
-    context.spawn_until_shutdown("link cursors", cursors.clone().maintain(cluster.clone()));
-    Arc::new(ConsulContext {
-        cursors,
-        config,
-        cluster,
-        forwarder: handles.forwarder,
-        links: handles.links,
-        registration: handles.registration,
-        requests: handles.requests,
-        telemetry: Telemetry { metrics, logs, started: SystemTime::now() },
-        agent_control: handles.agent_control,
-        shutdown: context.shutdown,
-        limits: RequestLimits { restores: Semaphore::new(limits::RESTORES), streams, leader_loss },
-        user_events,
-        cache,
-    })
-}
-
-/// Returns a random UUID, for the id of a new item.
-fn random_uuid() -> u128 {
-    uuid::Builder::from_random_bytes(Rng.random()).into_uuid().as_u128()
 }

@@ -11,10 +11,10 @@ use remora_cluster::{AdminError, AdminRequest};
 use remora_model::{Member, NodeId};
 use remora_state::State;
 
-use super::blocking;
-use super::http::error::ConsulError;
-use super::http::request::{ConsulRequest, HttpResult};
-use super::http::response;
+use crate::blocking;
+use crate::http::error::ConsulError;
+use crate::http::response;
+use crate::request::{ConsulRequest, HttpResult};
 use crate::routes::Operator;
 
 pub async fn answer(call: ConsulRequest<'_>, operator: Operator, body: Body) -> HttpResult {

@@ -17,15 +17,14 @@ use remora_state::{
     Topic,
 };
 
-use super::acl::is_import;
-use super::blocking::cached_query::{self, CacheableQuery, CachedBody};
-use super::blocking::{self, Class, QueryIndex, View};
-use super::catalog::json::HealthJson;
-use super::http::auth::AclFilter;
-use super::http::error::{ConsulError, Result};
-use super::http::request::{ConsulRequest, HttpResult, read_body};
-use super::http::response::{self, BodyMeta, Created};
+use crate::blocking::cached_query::{self, CacheableQuery, CachedBody};
+use crate::blocking::{self, Class, QueryIndex, View};
+use crate::http::acl_filter::AclFilter;
+use crate::http::error::{ConsulError, Result};
+use crate::http::response::{self, BodyMeta, Created};
+use crate::request::{ConsulRequest, HttpResult, read_body};
 use crate::routes::{EXECUTE, EXPLAIN};
+use crate::row_json::HealthJson;
 use json::{Dns, ExecuteResponse, ExplainResponse, QueryJson};
 
 /// The number of random ids that are tried, in case some are taken.
@@ -46,7 +45,7 @@ async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     call.check_scope()?;
     let body = read_body(body).await?;
     let read = body::read(&body)?;
-    if is_import(&call) {
+    if call.is_import() {
         return import(&call, read).await;
     }
     if !read.id.is_empty() {
@@ -54,7 +53,7 @@ async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     }
     let mut def = read.check(call.frontend.cluster.snapshot().identity().level)?;
     for _ in 0..ID_ATTEMPTS {
-        def.id = QueryId(crate::random_uuid());
+        def.id = QueryId(crate::context::random_uuid());
         let command = Command::QueryPut { def: def.clone(), new: true };
         match call.frontend.cluster.propose_for(&call.requester, command).await? {
             Outcome::Refused(CommandRejected::Query(QueryRejected::Exists(_))) => {}

@@ -2,7 +2,7 @@
 
 use remora_http::{RequestKind, RouteRules};
 
-use crate::routes::KV;
+use crate::routes::{self, Found, KV};
 
 /// What the HTTP server must know about Consul's routes.
 pub const ROUTE_RULES: RouteRules = RouteRules {
@@ -20,14 +20,12 @@ pub const ROUTE_RULES: RouteRules = RouteRules {
     ..RouteRules::DEFAULT
 };
 
-const CHECK_UPDATES: [&str; 4] = ["pass/", "warn/", "fail/", "update/"];
-
 fn kind(path: &str) -> Option<RequestKind> {
-    if path.starts_with("/v1/session/renew/") {
-        return Some(RequestKind::Read);
+    // The requests of other frontends do not pay for a search of the table.
+    match path.starts_with("/v1/").then(|| routes::find(path.as_bytes()))? {
+        Found::Route(route, _) => Some(route.handling.audit).filter(|it| *it != RequestKind::Write),
+        Found::NeedsSlash | Found::Unknown => None,
     }
-    let check = path.strip_prefix("/v1/agent/check/")?;
-    CHECK_UPDATES.iter().any(|update| check.starts_with(update)).then_some(RequestKind::CheckUpdate)
 }
 
 #[cfg(test)]

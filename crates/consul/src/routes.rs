@@ -1,6 +1,7 @@
 //! The routes of the Consul API: path, methods, metrics class, permission.
 
 mod endpoints;
+pub mod handling;
 
 use http::Method;
 
@@ -9,6 +10,7 @@ use remora_model::Health;
 
 use crate::filter::schema;
 use AclPath as P;
+use handling::*;
 
 pub use endpoints::{AclPath, AgentEndpoint, Mesh, Operator};
 
@@ -80,19 +82,18 @@ pub enum Endpoint {
 
 /// The HTTP methods that a route allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Methods {
-    Get,
-    Put,
-    Post,
-    Delete,
-    GetPut,
-    PutPost,
-    GetPost,
-    GetDelete,
-    GetPutDelete,
-    /// GET, PUT, POST and DELETE.
-    Every,
-}
+pub struct Methods(&'static str);
+
+const GET: Methods = Methods("OPTIONS,GET");
+const PUT: Methods = Methods("OPTIONS,PUT");
+const POST: Methods = Methods("OPTIONS,POST");
+const DELETE: Methods = Methods("OPTIONS,DELETE");
+const GET_PUT: Methods = Methods("OPTIONS,GET,PUT");
+const PUT_POST: Methods = Methods("OPTIONS,PUT,POST");
+const GET_POST: Methods = Methods("OPTIONS,GET,POST");
+const GET_DELETE: Methods = Methods("OPTIONS,GET,DELETE");
+const GET_PUT_DELETE: Methods = Methods("OPTIONS,GET,PUT,DELETE");
+const EVERY: Methods = Methods("OPTIONS,GET,POST,PUT,DELETE");
 
 impl Methods {
     pub fn allows(self, method: &Method) -> bool {
@@ -101,18 +102,7 @@ impl Methods {
 
     /// Returns the value of the `Allow` header.
     pub fn allow(self) -> &'static str {
-        match self {
-            Methods::Get => "OPTIONS,GET",
-            Methods::Put => "OPTIONS,PUT",
-            Methods::Post => "OPTIONS,POST",
-            Methods::Delete => "OPTIONS,DELETE",
-            Methods::GetPut => "OPTIONS,GET,PUT",
-            Methods::PutPost => "OPTIONS,PUT,POST",
-            Methods::GetPost => "OPTIONS,GET,POST",
-            Methods::GetDelete => "OPTIONS,GET,DELETE",
-            Methods::GetPutDelete => "OPTIONS,GET,PUT,DELETE",
-            Methods::Every => "OPTIONS,GET,POST,PUT,DELETE",
-        }
+        self.0
     }
 }
 
@@ -127,6 +117,7 @@ pub struct Route {
     pub right: RoutePermission,
     /// The required permission for methods other than GET, if it differs.
     pub change: Option<RoutePermission>,
+    pub handling: Handling,
 }
 
 const fn route(
@@ -134,44 +125,42 @@ const fn route(
     methods: Methods,
     endpoint: Endpoint,
     right: RoutePermission,
+    handling: Handling,
 ) -> Route {
-    Route { path, methods, endpoint, right, change: None }
+    Route { path, methods, endpoint, right, change: None, handling }
 }
 
 const READ_ACL: RoutePermission = reads(Resource::Acl, Path);
+const WRITE_OPERATOR: RoutePermission = writes(Resource::Operator, Path);
 
 /// Returns a route that reads the ACL tables with GET, and writes them with any other method.
 const fn acl(path: &'static str, methods: Methods, of: AclPath) -> Route {
-    route(path, methods, Endpoint::Acl(of), READ_ACL).changed_by(writes(Resource::Acl, Path))
+    route(path, methods, Endpoint::Acl(of), READ_ACL, ANY_DC)
+        .changed_by(writes(Resource::Acl, Path))
 }
 
-const fn part(
-    path: &'static str,
-    methods: Methods,
-    of: AgentEndpoint,
-    right: RoutePermission,
-) -> Route {
-    route(path, methods, Endpoint::Agent(of), right)
+const fn part(path: &'static str, methods: Methods, of: A, right: RoutePermission) -> Route {
+    route(path, methods, Endpoint::Agent(of), right, LOCAL)
 }
 
 /// Returns a route that changes a service or a check of this agent.
-const fn registration(path: &'static str, endpoint: Endpoint) -> Route {
-    route(path, Methods::Put, endpoint, writes(Resource::Service, Message))
+const fn registration(path: &'static str, endpoint: Endpoint, handling: Handling) -> Route {
+    route(path, PUT, endpoint, writes(Resource::Service, Message), handling)
 }
 
-const fn operator(path: &'static str, methods: Methods, of: Operator) -> Route {
+const fn operator(path: &'static str, methods: Methods, of: Operator, handling: Handling) -> Route {
     let right = reads(Resource::Operator, Path);
-    route(path, methods, Endpoint::Operator(of), right).changed_by(writes(Resource::Operator, Path))
+    route(path, methods, Endpoint::Operator(of), right, handling).changed_by(WRITE_OPERATOR)
 }
 
 /// Returns a route of the service mesh. It has no data to protect.
 const fn mesh_route(path: &'static str, methods: Methods, of: Mesh) -> Route {
-    route(path, methods, Endpoint::Mesh(of), ValidToken)
+    route(path, methods, Endpoint::Mesh(of), ValidToken, LOCAL)
 }
 
 /// Returns a route that lists the mesh's rows about a service.
 const fn mesh_list(path: &'static str, of: Mesh) -> Route {
-    route(path, Methods::Get, Endpoint::Mesh(of), Rows(Resource::Service))
+    route(path, GET, Endpoint::Mesh(of), Rows(Resource::Service), LOCAL)
 }
 
 impl Route {
@@ -200,7 +189,7 @@ impl Route {
     pub fn methods_for(&self, rest: &[u8]) -> Methods {
         let is_read_only = [EXECUTE, EXPLAIN].iter().any(|end| rest.ends_with(end.as_bytes()));
         match self.endpoint {
-            Endpoint::Query if is_read_only => Methods::Get,
+            Endpoint::Query if is_read_only => GET,
             _ => self.methods,
         }
     }
@@ -240,8 +229,8 @@ pub const KV: &str = "/v1/kv/";
 /// The path for the health of a service, in single reads and in event streams.
 pub const HEALTH_SERVICE: &str = "/v1/health/service/";
 
+use AgentEndpoint as A;
 use Endpoint as E;
-use Methods as M;
 use NameSource::{Agent, Message, Path};
 use Operator as Op;
 use Resource as R;
@@ -250,145 +239,135 @@ use RoutePermission::{Backup, Management, Open, Rows, ValidToken};
 /// The routes in the order of the search: frequent ones first, and longer paths before their
 /// prefixes.
 pub const ROUTES: &[Route] = &[
-    route("/v1/kv/", M::GetPutDelete, E::Kv, reads(R::Key, Message))
+    route("/v1/kv/", GET_PUT_DELETE, E::Kv, reads(R::Key, Message), KEYS)
         .changed_by(writes(R::Key, Message)),
-    route(HEALTH_SERVICE, M::Get, E::HealthService, Rows(R::Service)),
-    route("/v1/catalog/service/", M::Get, E::CatalogService, Rows(R::Service)),
-    route("/v1/catalog/services", M::Get, E::CatalogServices, Rows(R::Service)),
-    registration("/v1/agent/check/pass/", E::AgentCheckReport(Health::Passing)),
-    registration("/v1/agent/check/warn/", E::AgentCheckReport(Health::Warning)),
-    registration("/v1/agent/check/fail/", E::AgentCheckReport(Health::Critical)),
-    registration("/v1/agent/check/update/", E::AgentCheckUpdate),
-    registration("/v1/agent/check/register", E::AgentCheckRegister),
-    registration("/v1/agent/check/deregister/", E::AgentCheckDeregister),
-    registration("/v1/agent/service/register", E::AgentRegister),
-    registration("/v1/agent/service/deregister/", E::AgentDeregister),
-    registration("/v1/agent/service/maintenance/", E::AgentServiceMaintenance),
-    route("/v1/agent/maintenance", M::Put, E::AgentMaintenance, writes(R::Node, Agent)),
-    route("/v1/agent/service/", M::Get, E::AgentService, reads(R::Service, Message)),
-    route("/v1/agent/services", M::Get, E::AgentServices, Rows(R::Service)),
-    route("/v1/agent/checks", M::Get, E::AgentChecks, Rows(R::Service)),
-    route("/v1/agent/self", M::Get, E::AgentSelf, reads(R::Agent, Agent)),
-    part(
-        "/v1/agent/health/service/id/",
-        M::Get,
-        AgentEndpoint::HealthById,
-        reads(R::Service, Message),
-    ),
-    part(
-        "/v1/agent/health/service/name/",
-        M::Get,
-        AgentEndpoint::HealthByName,
-        reads(R::Service, Path),
-    ),
-    part("/v1/agent/host", M::Get, AgentEndpoint::Host, reads(R::Operator, Path)),
-    part("/v1/agent/version", M::Get, AgentEndpoint::Version, reads(R::Agent, Agent)),
-    part("/v1/agent/metrics", M::Get, AgentEndpoint::Metrics, reads(R::Agent, Agent)),
-    part("/v1/agent/metrics/stream", M::Get, AgentEndpoint::MetricsStream, reads(R::Agent, Agent)),
+    route(HEALTH_SERVICE, GET, E::HealthService, Rows(R::Service), INSTANCES),
+    route("/v1/catalog/service/", GET, E::CatalogService, Rows(R::Service), INSTANCES),
+    route("/v1/catalog/services", GET, E::CatalogServices, Rows(R::Service), LISTING),
+    registration("/v1/agent/check/pass/", E::AgentCheckReport(Health::Passing), HEARTBEAT),
+    registration("/v1/agent/check/warn/", E::AgentCheckReport(Health::Warning), HEARTBEAT),
+    registration("/v1/agent/check/fail/", E::AgentCheckReport(Health::Critical), HEARTBEAT),
+    registration("/v1/agent/check/update/", E::AgentCheckUpdate, HEARTBEAT),
+    registration("/v1/agent/check/register", E::AgentCheckRegister, LOCAL),
+    registration("/v1/agent/check/deregister/", E::AgentCheckDeregister, LOCAL),
+    registration("/v1/agent/service/register", E::AgentRegister, LOCAL),
+    registration("/v1/agent/service/deregister/", E::AgentDeregister, REMOVAL),
+    registration("/v1/agent/service/maintenance/", E::AgentServiceMaintenance, LOCAL),
+    route("/v1/agent/maintenance", PUT, E::AgentMaintenance, writes(R::Node, Agent), LOCAL),
+    route("/v1/agent/service/", GET, E::AgentService, reads(R::Service, Message), LOCAL),
+    route("/v1/agent/services", GET, E::AgentServices, Rows(R::Service), LOCAL),
+    route("/v1/agent/checks", GET, E::AgentChecks, Rows(R::Service), LOCAL),
+    route("/v1/agent/self", GET, E::AgentSelf, reads(R::Agent, Agent), LOCAL),
+    part("/v1/agent/health/service/id/", GET, A::HealthById, reads(R::Service, Message)),
+    part("/v1/agent/health/service/name/", GET, A::HealthByName, reads(R::Service, Path)),
+    part("/v1/agent/host", GET, A::Host, reads(R::Operator, Path)),
+    part("/v1/agent/version", GET, A::Version, reads(R::Agent, Agent)),
+    part("/v1/agent/metrics", GET, A::Metrics, reads(R::Agent, Agent)),
+    part("/v1/agent/metrics/stream", GET, A::MetricsStream, reads(R::Agent, Agent)),
     // A log may contain anything.
-    part("/v1/agent/monitor", M::Get, AgentEndpoint::Monitor, reads(R::Operator, Path)),
-    part("/v1/agent/join/", M::Put, AgentEndpoint::Join, writes(R::Agent, Agent)),
-    part("/v1/agent/leave", M::Put, AgentEndpoint::Leave, writes(R::Agent, Agent)),
-    part("/v1/agent/force-leave/", M::Put, AgentEndpoint::ForceLeave, writes(R::Operator, Path)),
-    part("/v1/agent/reload", M::Put, AgentEndpoint::Reload, writes(R::Agent, Agent)),
-    route("/v1/agent/members", M::Get, E::AgentMembers, Rows(R::Node)),
-    route("/v1/health/checks/", M::Get, E::HealthChecks, Rows(R::Service)),
-    route("/v1/health/node/", M::Get, E::HealthNode, Rows(R::Node)),
-    route("/v1/health/state/", M::Get, E::HealthState, Rows(R::Node)),
-    route("/v1/catalog/datacenters", M::Get, E::CatalogDatacenters, ValidToken),
-    route("/v1/catalog/nodes", M::Get, E::CatalogNodes, Rows(R::Node)),
-    route("/v1/catalog/node/", M::Get, E::CatalogNode, Rows(R::Node)),
-    route("/v1/catalog/node-services/", M::Get, E::CatalogNodeServices, Rows(R::Node)),
-    route("/v1/catalog/register", M::Put, E::CatalogRegister, writes(R::Node, Message)),
-    route("/v1/catalog/deregister", M::Put, E::CatalogDeregister, writes(R::Node, Message)),
-    route("/v1/internal/ui/nodes", M::Get, E::CatalogDump, Rows(R::Node)),
+    part("/v1/agent/monitor", GET, A::Monitor, reads(R::Operator, Path)),
+    part("/v1/agent/join/", PUT, A::Join, writes(R::Agent, Agent)),
+    part("/v1/agent/leave", PUT, A::Leave, writes(R::Agent, Agent)),
+    route("/v1/agent/force-leave/", PUT, E::Agent(A::ForceLeave), WRITE_OPERATOR, MEMBERS),
+    part("/v1/agent/reload", PUT, A::Reload, writes(R::Agent, Agent)),
+    route("/v1/agent/members", GET, E::AgentMembers, Rows(R::Node), MEMBERS),
+    route("/v1/health/checks/", GET, E::HealthChecks, Rows(R::Service), CHECKS),
+    route("/v1/health/node/", GET, E::HealthNode, Rows(R::Node), LISTING),
+    route("/v1/health/state/", GET, E::HealthState, Rows(R::Node), LISTING),
+    route("/v1/catalog/datacenters", GET, E::CatalogDatacenters, ValidToken, LOCAL),
+    route("/v1/catalog/nodes", GET, E::CatalogNodes, Rows(R::Node), NODES),
+    route("/v1/catalog/node/", GET, E::CatalogNode, Rows(R::Node), NODES),
+    route("/v1/catalog/node-services/", GET, E::CatalogNodeServices, Rows(R::Node), NODES),
+    route("/v1/catalog/register", PUT, E::CatalogRegister, writes(R::Node, Message), CATALOG),
+    route("/v1/catalog/deregister", PUT, E::CatalogDeregister, writes(R::Node, Message), ANY_DC),
+    route("/v1/internal/ui/nodes", GET, E::CatalogDump, Rows(R::Node), CATALOG),
     mesh_list("/v1/catalog/connect/", Mesh::Instances(schema::SERVICE_NODE)),
     mesh_list("/v1/health/connect/", Mesh::Instances(schema::HEALTH)),
     mesh_list("/v1/health/ingress/", Mesh::Instances(schema::HEALTH)),
     mesh_list("/v1/catalog/gateway-services/", Mesh::Empty("Missing gateway name", "null")),
-    route("/v1/query", M::GetPost, E::Queries, Rows(R::Query))
+    route("/v1/query", GET_POST, E::Queries, Rows(R::Query), ANY_DC)
         .changed_by(writes(R::Query, Message)),
-    route("/v1/query/", M::GetPutDelete, E::Query, Rows(R::Query))
+    route("/v1/query/", GET_PUT_DELETE, E::Query, Rows(R::Query), QUERY)
         .changed_by(writes(R::Query, Message)),
-    route("/v1/event/fire/", M::PutPost, E::EventFire, writes(R::Event, Path)),
-    route("/v1/event/list", M::Get, E::EventList, Rows(R::Event)),
-    operator("/v1/operator/raft/configuration", M::Get, Op::RaftConfiguration),
-    operator("/v1/operator/raft/peer", M::Delete, Op::RaftPeer),
-    operator("/v1/operator/raft/transfer-leader", M::Post, Op::TransferLeader),
-    operator("/v1/operator/autopilot/configuration", M::GetPut, Op::AutopilotConfiguration),
-    operator("/v1/operator/autopilot/health", M::Get, Op::AutopilotHealth),
-    operator("/v1/operator/autopilot/state", M::Get, Op::AutopilotState),
-    operator("/v1/operator/usage", M::Get, Op::Usage),
-    route("/v1/operator/keyring", M::Every, E::Operator(Op::Keyring), reads(R::Keyring, Path))
+    route("/v1/event/fire/", PUT_POST, E::EventFire, writes(R::Event, Path), ANY_DC),
+    route("/v1/event/list", GET, E::EventList, Rows(R::Event), LOCAL),
+    operator("/v1/operator/raft/configuration", GET, Op::RaftConfiguration, ANY_DC),
+    operator("/v1/operator/raft/peer", DELETE, Op::RaftPeer, ANY_DC),
+    operator("/v1/operator/raft/transfer-leader", POST, Op::TransferLeader, ANY_DC),
+    operator("/v1/operator/autopilot/configuration", GET_PUT, Op::AutopilotConfiguration, ANY_DC),
+    operator("/v1/operator/autopilot/health", GET, Op::AutopilotHealth, ANY_DC),
+    operator("/v1/operator/autopilot/state", GET, Op::AutopilotState, ANY_DC),
+    operator("/v1/operator/usage", GET, Op::Usage, CATALOG),
+    route("/v1/operator/keyring", EVERY, E::Operator(Op::Keyring), reads(R::Keyring, Path), LOCAL)
         .changed_by(writes(R::Keyring, Path)),
-    route("/v1/coordinate/datacenters", M::Get, E::CoordinateDatacenters, ValidToken),
-    route("/v1/coordinate/nodes", M::Get, E::CoordinateNodes, Rows(R::Node)),
-    route("/v1/coordinate/node/", M::Get, E::CoordinateNode, reads(R::Node, Path)),
-    route("/v1/coordinate/update", M::Put, E::CoordinateUpdate, writes(R::Node, Message)),
-    mesh_route("/v1/config", M::Put, Mesh::Config),
-    mesh_route("/v1/config/", M::GetDelete, Mesh::Config),
-    mesh_route("/v1/connect/ca/roots", M::Get, Mesh::Disabled(true)),
-    mesh_route("/v1/connect/ca/configuration", M::GetPut, Mesh::Disabled(false)),
-    mesh_route("/v1/connect/intentions", M::Get, Mesh::Empty("", "[]")),
-    mesh_route("/v1/connect/intentions/match", M::Get, Mesh::IntentionMatch),
-    mesh_route("/v1/connect/intentions/check", M::Get, Mesh::IntentionCheck),
-    mesh_route("/v1/connect/intentions/", M::Get, Mesh::Intention),
-    mesh_route("/v1/agent/connect/authorize", M::Post, Mesh::Authorize),
-    mesh_route("/v1/agent/connect/ca/roots", M::Get, Mesh::Disabled(false)),
-    mesh_route("/v1/agent/connect/ca/leaf/", M::Get, Mesh::Disabled(false)),
-    mesh_route("/v1/discovery-chain/", M::GetPost, Mesh::Disabled(true)),
-    mesh_route("/v1/exported-services", M::Get, Mesh::CrossCluster("exported services")),
-    mesh_route("/v1/imported-services", M::Get, Mesh::CrossCluster("imported services")),
-    mesh_route("/v1/peerings", M::Get, Mesh::CrossCluster("peerings")),
-    mesh_route("/v1/peering/", M::Every, Mesh::CrossCluster("peerings")),
-    mesh_route("/v1/partitions", M::Get, Mesh::CrossCluster("partitions")),
-    mesh_route("/v1/partition/", M::Every, Mesh::CrossCluster("partitions")),
-    route("/v1/snapshot", M::GetPut, E::Snapshot, Backup).changed_by(Management),
-    route("/v1/txn", M::Put, E::Txn, writes(R::Key, Message)),
-    route("/v1/session/create", M::Put, E::SessionCreate, writes(R::Session, Message)),
-    route("/v1/session/destroy/", M::Put, E::SessionDestroy, writes(R::Session, Message)),
-    route("/v1/session/renew/", M::Put, E::SessionRenew, writes(R::Session, Message)),
-    route("/v1/session/info/", M::Get, E::SessionInfo, Rows(R::Session)),
-    route("/v1/session/node/", M::Get, E::SessionNode, Rows(R::Session)),
-    route("/v1/session/list", M::Get, E::SessionList, Rows(R::Session)),
-    route("/v1/acl/bootstrap", M::Put, E::Acl(P::Bootstrap), ValidToken),
-    acl("/v1/acl/tokens", M::Get, P::Tokens),
-    acl("/v1/acl/token", M::Put, P::TokenNew),
-    route("/v1/acl/token/self", M::Get, E::Acl(P::TokenSelf), ValidToken),
-    acl("/v1/acl/token/", M::GetPutDelete, P::Token),
-    acl("/v1/acl/policies", M::Get, P::Policies),
-    acl("/v1/acl/templated-policies", M::Get, P::Templates),
-    acl("/v1/acl/templated-policy/name/", M::Get, P::Template),
-    route("/v1/acl/templated-policy/preview/", M::Post, E::Acl(P::TemplatePreview), READ_ACL),
-    acl("/v1/acl/policy", M::Put, P::PolicyNew),
-    acl("/v1/acl/policy/name/", M::Get, P::PolicyNamed),
-    acl("/v1/acl/policy/", M::GetPutDelete, P::Policy),
-    acl("/v1/acl/roles", M::Get, P::Roles),
-    acl("/v1/acl/role", M::Put, P::RoleNew),
-    acl("/v1/acl/role/name/", M::Get, P::RoleNamed),
-    acl("/v1/acl/role/", M::GetPutDelete, P::Role),
-    acl("/v1/acl/auth-methods", M::Get, P::AuthMethods),
-    acl("/v1/acl/auth-method", M::Put, P::AuthMethod),
-    acl("/v1/acl/auth-method/", M::GetPutDelete, P::AuthMethod),
-    acl("/v1/acl/binding-rules", M::Get, P::BindingRules),
-    acl("/v1/acl/binding-rule", M::Put, P::BindingRule),
-    acl("/v1/acl/binding-rule/", M::GetPutDelete, P::BindingRule),
-    route("/v1/acl/login", M::Post, E::Acl(P::Login), ValidToken),
-    route("/v1/acl/logout", M::Post, E::Acl(P::Logout), ValidToken),
-    route("/v1/acl/replication", M::Get, E::Acl(P::Replication), ValidToken),
-    acl("/v1/acl/list", M::Get, P::Legacy),
-    acl("/v1/acl/info/", M::Get, P::Legacy),
-    acl("/v1/acl/create", M::Put, P::Legacy),
-    acl("/v1/acl/update", M::Put, P::Legacy),
-    acl("/v1/acl/destroy/", M::Put, P::Legacy),
-    acl("/v1/acl/clone/", M::Put, P::Legacy),
-    route("/v1/acl/rules/translate", M::Post, E::Acl(P::Legacy), READ_ACL),
-    acl("/v1/acl/rules/translate/", M::Get, P::Legacy),
-    route("/v1/agent/token/", M::Put, E::Acl(P::AgentToken), writes(R::Agent, Agent)),
-    route("/v1/watch", M::Get, E::Watch, reads(R::Key, Message)),
-    route("/v1/agent/template-data", M::Get, E::TemplateData, reads(R::Key, Message)),
-    route("/v1/status/leader", M::Get, E::StatusLeader, Open),
-    route("/v1/status/peers", M::Get, E::StatusPeers, Open),
+    route("/v1/coordinate/datacenters", GET, E::CoordinateDatacenters, ValidToken, LOCAL),
+    route("/v1/coordinate/nodes", GET, E::CoordinateNodes, Rows(R::Node), ANY_DC),
+    route("/v1/coordinate/node/", GET, E::CoordinateNode, reads(R::Node, Path), ANY_DC),
+    route("/v1/coordinate/update", PUT, E::CoordinateUpdate, writes(R::Node, Message), LOCAL),
+    mesh_route("/v1/config", PUT, Mesh::Config),
+    mesh_route("/v1/config/", GET_DELETE, Mesh::Config),
+    mesh_route("/v1/connect/ca/roots", GET, Mesh::Disabled(true)),
+    mesh_route("/v1/connect/ca/configuration", GET_PUT, Mesh::Disabled(false)),
+    mesh_route("/v1/connect/intentions", GET, Mesh::Empty("", "[]")),
+    mesh_route("/v1/connect/intentions/match", GET, Mesh::IntentionMatch),
+    mesh_route("/v1/connect/intentions/check", GET, Mesh::IntentionCheck),
+    mesh_route("/v1/connect/intentions/", GET, Mesh::Intention),
+    mesh_route("/v1/agent/connect/authorize", POST, Mesh::Authorize),
+    mesh_route("/v1/agent/connect/ca/roots", GET, Mesh::Disabled(false)),
+    mesh_route("/v1/agent/connect/ca/leaf/", GET, Mesh::Disabled(false)),
+    mesh_route("/v1/discovery-chain/", GET_POST, Mesh::Disabled(true)),
+    mesh_route("/v1/exported-services", GET, Mesh::CrossCluster("exported services")),
+    mesh_route("/v1/imported-services", GET, Mesh::CrossCluster("imported services")),
+    mesh_route("/v1/peerings", GET, Mesh::CrossCluster("peerings")),
+    mesh_route("/v1/peering/", EVERY, Mesh::CrossCluster("peerings")),
+    mesh_route("/v1/partitions", GET, Mesh::CrossCluster("partitions")),
+    mesh_route("/v1/partition/", EVERY, Mesh::CrossCluster("partitions")),
+    route("/v1/snapshot", GET_PUT, E::Snapshot, Backup, SNAPSHOT).changed_by(Management),
+    route("/v1/txn", PUT, E::Txn, writes(R::Key, Message), KEYS),
+    route("/v1/session/create", PUT, E::SessionCreate, writes(R::Session, Message), ANY_DC),
+    route("/v1/session/destroy/", PUT, E::SessionDestroy, writes(R::Session, Message), ANY_DC),
+    route("/v1/session/renew/", PUT, E::SessionRenew, writes(R::Session, Message), RENEWAL),
+    route("/v1/session/info/", GET, E::SessionInfo, Rows(R::Session), KEYS),
+    route("/v1/session/node/", GET, E::SessionNode, Rows(R::Session), KEYS),
+    route("/v1/session/list", GET, E::SessionList, Rows(R::Session), KEYS),
+    route("/v1/acl/bootstrap", PUT, E::Acl(P::Bootstrap), ValidToken, ANY_DC),
+    acl("/v1/acl/tokens", GET, P::Tokens),
+    acl("/v1/acl/token", PUT, P::TokenNew),
+    route("/v1/acl/token/self", GET, E::Acl(P::TokenSelf), ValidToken, ANY_DC),
+    acl("/v1/acl/token/", GET_PUT_DELETE, P::Token),
+    acl("/v1/acl/policies", GET, P::Policies),
+    acl("/v1/acl/templated-policies", GET, P::Templates),
+    acl("/v1/acl/templated-policy/name/", GET, P::Template),
+    route("/v1/acl/templated-policy/preview/", POST, E::Acl(P::TemplatePreview), READ_ACL, ANY_DC),
+    acl("/v1/acl/policy", PUT, P::PolicyNew),
+    acl("/v1/acl/policy/name/", GET, P::PolicyNamed),
+    acl("/v1/acl/policy/", GET_PUT_DELETE, P::Policy),
+    acl("/v1/acl/roles", GET, P::Roles),
+    acl("/v1/acl/role", PUT, P::RoleNew),
+    acl("/v1/acl/role/name/", GET, P::RoleNamed),
+    acl("/v1/acl/role/", GET_PUT_DELETE, P::Role),
+    acl("/v1/acl/auth-methods", GET, P::AuthMethods),
+    acl("/v1/acl/auth-method", PUT, P::AuthMethod),
+    acl("/v1/acl/auth-method/", GET_PUT_DELETE, P::AuthMethod),
+    acl("/v1/acl/binding-rules", GET, P::BindingRules),
+    acl("/v1/acl/binding-rule", PUT, P::BindingRule),
+    acl("/v1/acl/binding-rule/", GET_PUT_DELETE, P::BindingRule),
+    route("/v1/acl/login", POST, E::Acl(P::Login), ValidToken, ANY_DC),
+    route("/v1/acl/logout", POST, E::Acl(P::Logout), ValidToken, ANY_DC),
+    route("/v1/acl/replication", GET, E::Acl(P::Replication), ValidToken, ANY_DC),
+    acl("/v1/acl/list", GET, P::Legacy),
+    acl("/v1/acl/info/", GET, P::Legacy),
+    acl("/v1/acl/create", PUT, P::Legacy),
+    acl("/v1/acl/update", PUT, P::Legacy),
+    acl("/v1/acl/destroy/", PUT, P::Legacy),
+    acl("/v1/acl/clone/", PUT, P::Legacy),
+    route("/v1/acl/rules/translate", POST, E::Acl(P::Legacy), READ_ACL, ANY_DC),
+    acl("/v1/acl/rules/translate/", GET, P::Legacy),
+    route("/v1/agent/token/", PUT, E::Acl(P::AgentToken), writes(R::Agent, Agent), ANY_DC),
+    route("/v1/watch", GET, E::Watch, reads(R::Key, Message), WATCH),
+    route("/v1/agent/template-data", GET, E::TemplateData, reads(R::Key, Message), TEMPLATE),
+    route("/v1/status/leader", GET, E::StatusLeader, Open, ANY_DC),
+    route("/v1/status/peers", GET, E::StatusPeers, Open, ANY_DC),
 ];
 
 /// The result of looking up a decoded path.

@@ -7,12 +7,12 @@ use remora_access::DefaultPolicy;
 use remora_model::QueryId;
 use remora_state::State;
 
-use super::blocking::{self, Class, QueryIndex};
-use super::filter::Filter;
-use super::http::decode;
-use super::http::error::{ConsulError, Result};
-use super::http::request::{ConsulRequest, HttpResult, read_body};
-use super::http::response::{self, QueryMeta};
+use crate::blocking::{self, Class, QueryIndex};
+use crate::filter::Filter;
+use crate::http::decode;
+use crate::http::error::{ConsulError, Result};
+use crate::http::response::{self, QueryMeta};
+use crate::request::{ConsulRequest, HttpResult, read_body};
 use crate::routes::Mesh;
 
 const DISABLED: &str = "Connect must be enabled in order to use this endpoint";

@@ -11,13 +11,13 @@ use remora_cluster::{Consistency, KeepAlive, TtlStatus};
 use remora_model::{Folded, SessionId};
 use remora_state::{Command, CommandRejected, Outcome, State, Topic};
 
-use super::blocking::Class;
-use super::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
-use super::http::auth::AclFilter;
-use super::http::error::{ConsulError, Result};
-use super::http::params::Options;
-use super::http::request::{ConsulRequest, HttpResult, read_body};
-use super::http::response::Created;
+use crate::blocking::Class;
+use crate::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
+use crate::http::acl_filter::AclFilter;
+use crate::http::error::{ConsulError, Result};
+use crate::http::params::Options;
+use crate::http::response::Created;
+use crate::request::{ConsulRequest, HttpResult, read_body};
 use json::SessionJson;
 
 /// The number of random ids that are tried, in case some are taken.
@@ -39,7 +39,7 @@ pub async fn create(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let name = call.frontend.cluster.name();
     let mut def = body::decode(&body, name.as_str(), call.frontend.config.session_ttl_min)?;
     for _ in 0..ID_ATTEMPTS {
-        def.id = SessionId(crate::random_uuid());
+        def.id = SessionId(crate::context::random_uuid());
         let command = Command::SessionCreate(def.clone());
         return match call.frontend.cluster.propose_for(&call.requester, command).await? {
             Outcome::Refused(CommandRejected::SessionExists(_)) => continue,

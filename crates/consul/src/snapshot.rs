@@ -17,13 +17,13 @@ use remora_http::pieces;
 use remora_model::limits;
 use remora_state::State;
 
-use super::blocking::{self, Class};
-use super::http::error::ConsulError;
-use super::http::forward::ForwardedRequest;
-use super::http::params::Mode;
-use super::http::request::{ConsulRequest, HttpResult};
-use super::http::response;
-use super::operator;
+use crate::blocking::{self, Class};
+use crate::http::error::ConsulError;
+use crate::http::params::Mode;
+use crate::http::response;
+use crate::operator;
+use crate::request::forward::ForwardedRequest;
+use crate::request::{ConsulRequest, HttpResult};
 
 pub use format::BackupFileError;
 pub use unpack::{Unpacker, UploadError, unpack_upload};

@@ -1,6 +1,6 @@
 //! `/v1/status`: the leader and the voters.
 
-use super::http::request::{ConsulRequest, HttpResult};
+use crate::request::{ConsulRequest, HttpResult};
 
 pub fn leader(call: &ConsulRequest<'_>) -> HttpResult {
     call.options_in_any_namespace()?;

@@ -18,13 +18,12 @@ use remora_forward::Subject;
 use remora_model::{CheckDef, CheckKind, KeyRange};
 use remora_state::{CheckRow, InstanceKey, NodeDef, NodeRow, State};
 
-use super::blocking::{self, Class};
-use super::http::auth::AclFilter;
-use super::http::error::{ConsulError, Result};
-use super::http::params::Params;
-use super::http::request::{ConsulRequest, HttpResult};
-use super::http::response;
-use super::placement::Placement;
+use crate::blocking::{self, Class};
+use crate::http::acl_filter::AclFilter;
+use crate::http::error::{ConsulError, Result};
+use crate::http::params::Params;
+use crate::http::response;
+use crate::request::{ConsulRequest, HttpResult};
 
 /// The subject of a request.
 enum Read<'a> {
@@ -49,13 +48,13 @@ impl<'a> Read<'a> {
     }
 }
 
-/// Returns where an edge with policies serves a request. It answers lists from its view, as it does
-/// for its own templates.
-pub fn placement(params: &Params<'_>) -> Placement {
-    match Read::of(params) {
-        Some(Read::Key(_) | Read::Prefix(_)) => Placement::Holder(Subject::Keys),
-        Some(Read::Service(name)) => Placement::Holder(Subject::Services(vec![name.to_owned()])),
-        Some(Read::Services | Read::Nodes) | None => Placement::Local,
+/// Returns what an edge with policies must hold. It answers lists from its view, as it does for its
+/// own templates.
+pub fn subject(params: &Params<'_>) -> Option<Subject> {
+    match Read::of(params)? {
+        Read::Key(_) | Read::Prefix(_) => Some(Subject::Keys),
+        Read::Service(name) => Some(Subject::Services(vec![name.to_owned()])),
+        Read::Services | Read::Nodes => None,
     }
 }
 

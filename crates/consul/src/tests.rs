@@ -36,7 +36,8 @@ use remora_lifecycle::{AgentControl, Gate, Shutdown, TaskContext};
 use remora_model::NodeName;
 use remora_telemetry::{Logs, Metrics};
 
-use super::{ConsulContext, Handles};
+use crate::Handles;
+use crate::context::ConsulContext;
 
 /// A limit for reading a body. A body that ends does so much sooner.
 const STREAM: Duration = Duration::from_secs(60);

@@ -14,12 +14,12 @@ use remora_state::{
     Command, CommandRejected, ConsulTxnOp, ConsulTxnRow, OpError, OpFailure, Outcome, State,
 };
 
-use super::blocking::{self, Class};
-use super::catalog::json::{CheckJson, KeyJson, NodeJson, ServiceJson};
-use super::http::error::ConsulError;
-use super::http::params::Options;
-use super::http::request::{ConsulRequest, HttpResult, whole};
-use super::http::response::{self, BodyMeta, QueryMeta};
+use crate::blocking::{self, Class};
+use crate::http::error::ConsulError;
+use crate::http::params::Options;
+use crate::http::response::{self, BodyMeta, QueryMeta};
+use crate::request::{ConsulRequest, HttpResult, whole};
+use crate::row_json::{CheckJson, KeyJson, NodeJson, ServiceJson};
 use body::DecodedOp;
 
 pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {

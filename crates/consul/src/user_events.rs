@@ -11,11 +11,11 @@ use remora_cluster::Consistency;
 use remora_go::regexp::PatternBudget;
 use remora_state::{Command, CommandRejected, EventDef, Outcome, State, Topic};
 
-use super::agent::user_events::NumberedEvent;
-use super::blocking;
-use super::http::error::{ConsulError, Result};
-use super::http::request::{ConsulRequest, HttpResult, read_body};
-use super::http::response;
+use crate::blocking;
+use crate::context::user_events::NumberedEvent;
+use crate::http::error::{ConsulError, Result};
+use crate::http::response;
+use crate::request::{ConsulRequest, HttpResult, read_body};
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -54,7 +54,7 @@ pub async fn fire(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let payload = read_body(body).await?;
     let filter = |name: &str| call.params.get(name).unwrap_or_default().to_owned();
     let event = EventDef {
-        id: crate::random_uuid(),
+        id: crate::context::random_uuid(),
         name,
         payload,
         node: filter("node"),

@@ -11,19 +11,16 @@ use futures::stream::once;
 use futures::{FutureExt as _, StreamExt as _};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Response};
-use tokio::time::Instant;
 
 use remora_access::Resource;
-use remora_go::duration;
-use remora_model::limits;
 
-use super::blocking::rights::RightsWatch;
-use super::blocking::{self, Class, cached_query};
-use super::http::error::ConsulError;
-use super::http::forward::ForwardedRequest;
-use super::http::params::{self, Options};
-use super::http::request::{ConsulRequest, HttpResult};
-use super::http::response;
+use crate::blocking::rights::RightsWatch;
+use crate::blocking::{self, Class, cached_query};
+use crate::http::error::ConsulError;
+use crate::http::params::{self, Options};
+use crate::http::response;
+use crate::request::forward::ForwardedRequest;
+use crate::request::{ConsulRequest, HttpResult};
 use cursor::Cursor;
 use events::EventStream;
 
@@ -37,7 +34,7 @@ const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let (mode, max_stale) = params::consistency(&call.params)?;
     call.check_scope()?;
-    let until = until(&call)?;
+    let until = call.stream_end()?;
     let resume_from = resume_position(&call)?;
     let mut subscriptions = subscription::all(&call)?;
     let count = subscriptions.len();
@@ -95,14 +92,4 @@ fn resume_position(call: &ConsulRequest<'_>) -> Result<Option<Cursor>, ConsulErr
         Cursor::parse(text).ok_or_else(unknown)
     };
     given.map(parse).transpose()
-}
-
-/// Returns the time at which the stream ends, or `None` if it lasts until the client disconnects.
-pub fn until(call: &ConsulRequest<'_>) -> Result<Option<Instant>, ConsulError> {
-    let Some(text) = call.params.non_empty("wait") else {
-        return Ok(None);
-    };
-    let wait = duration::parse(text).ok().and_then(duration::positive);
-    let wait = wait.ok_or_else(|| ConsulError::bad("Invalid wait time"))?;
-    Ok(Some(Instant::now() + wait.min(limits::STREAM_WAIT_MAX)))
 }

@@ -19,8 +19,8 @@ use super::{change, check_length, delete, fields, listed, read, undecoded};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::{ConsulError, Result};
-use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
+use crate::request::{ConsulRequest, HttpResult};
 
 const KIND: &str = "AuthMethod";
 

@@ -11,7 +11,7 @@ use remora_state::Command;
 use super::json::TokenJson;
 use crate::http::decode::{self, DecodeError};
 use crate::http::error::ConsulError;
-use crate::http::request::{ConsulRequest, HttpResult, read_body};
+use crate::request::{ConsulRequest, HttpResult, read_body};
 
 pub(super) async fn login(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let body = read_body(body).await?;

@@ -8,7 +8,8 @@ use remora_model::ClusterTime;
 use super::{Write, auth_method, binding_rule, check_level, policy, role, token, undecoded};
 use crate::http::decode;
 use crate::http::error::{ConsulError, Result};
-use crate::{prepared_query, txn};
+use crate::prepared_query;
+use crate::txn;
 
 /// ACL tables that start empty, and take writes through the decoders and the decisions of real ones.
 #[derive(Clone)]

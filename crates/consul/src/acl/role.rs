@@ -10,8 +10,8 @@ use super::{Write, change, delete, fields, id, id_of, links, listed, read, undec
 use crate::blocking::cached_query::CachedBody;
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::{ConsulError, Result};
-use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
+use crate::request::{ConsulRequest, HttpResult};
 
 const KIND: &str = "Role";
 

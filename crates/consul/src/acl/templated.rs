@@ -9,7 +9,7 @@ use remora_model::AclId;
 use super::{fields, undecoded};
 use crate::http::decode::{DecodeError, Fields};
 use crate::http::error::{ConsulError, Result};
-use crate::http::request::{ConsulRequest, HttpResult};
+use crate::request::{ConsulRequest, HttpResult};
 
 const SCHEMA: &str = r#"{"type":"object","properties":{"name":{"type":"string","minLength":1}},"required":["name"]}"#;
 

@@ -19,13 +19,12 @@ use super::json::{Bootstrapped, Expanded, TokenJson, ends};
 use super::{Write, change, delete, draw, fields, id, links, missing, read, undecoded};
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::{ConsulError, Result};
-use crate::http::request::{ConsulRequest, HttpResult, read_body};
+use crate::http::response::HIDDEN;
+use crate::request::{ConsulRequest, HttpResult, read_body};
 
 const KIND: &str = "Token";
 /// The number of secrets that are requested from other agents at once.
 const SECRETS_AT_ONCE: usize = 32;
-/// Replaces a secret that the caller may not see.
-pub const HIDDEN: &str = "<hidden>";
 
 /// The fields of a token in a request body.
 struct TokenRequest {

@@ -11,9 +11,9 @@ use remora_go::duration;
 use remora_model::{CheckKind, Health, Role, SortedMap, nanos};
 use remora_state::State;
 
-use super::is_registered;
 use super::members::{CONSUL_VERSION, MemberJson, member};
-use crate::http::request::{ConsulRequest, HttpResult};
+use crate::request::{ConsulRequest, HttpResult};
+use crate::row_json::is_registered;
 
 const REVISION: &str = concat!("remora-", env!("CARGO_PKG_VERSION"));
 /// The build date. It is unknown, so this is Go's zero time.

@@ -8,9 +8,9 @@ use remora_model::Role;
 use remora_state::{CatalogOp, Command};
 
 use crate::http::error::ConsulError;
-use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
 use crate::operator::failed;
+use crate::request::{ConsulRequest, HttpResult};
 
 /// The port on which agents listen for each other, for addresses without a port.
 const DEFAULT_PEER_PORT: u16 = 8300;

@@ -8,9 +8,9 @@ use remora_model::{
     catalog_limits, limits,
 };
 
-use super::check_target::CheckRequest;
 use crate::attributes::Attributes;
 use crate::catalog::register::{read_weights, service_def};
+use crate::check_target::CheckRequest;
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::{ConsulError, Result};
 use crate::mesh_upstreams::{self, DroppedUpstream};

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use remora_lifecycle::run_blocking;
 
 use crate::http::error::ConsulError;
-use crate::http::request::{ConsulRequest, HttpResult};
+use crate::request::{ConsulRequest, HttpResult};
 
 pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let path =

@@ -9,8 +9,8 @@ use remora_state::CheckRow;
 
 use super::{done, own};
 use crate::http::error::{ConsulError, Result};
-use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
+use crate::request::{ConsulRequest, HttpResult};
 
 /// Handles `agent/service/maintenance/:id`.
 pub async fn of_service(call: ConsulRequest<'_>) -> HttpResult {

@@ -12,7 +12,7 @@ use remora_state::{PRESENCE_CHECK, State};
 
 use crate::filter::{Filter, schema};
 use crate::http::error::ConsulError;
-use crate::http::request::{ConsulRequest, HttpResult};
+use crate::request::{ConsulRequest, HttpResult};
 
 /// The version of Consul whose API this is. Clients read it to learn which features they can use.
 pub const CONSUL_VERSION: &str = "1.21.0";

@@ -15,10 +15,10 @@ use tokio::time::sleep;
 use remora_access::{Level, RequiredPermission, Resource};
 use remora_telemetry::{Kind, Sample, prometheus, samples};
 
-use crate::ConsulContext;
 use crate::blocking::cached_query;
-use crate::http::request::{ConsulRequest, HttpResult};
+use crate::context::ConsulContext;
 use crate::http::response;
+use crate::request::{ConsulRequest, HttpResult};
 
 const PROMETHEUS: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");

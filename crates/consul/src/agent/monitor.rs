@@ -10,8 +10,8 @@ use remora_access::{Level, RequiredPermission, Resource};
 use remora_telemetry::LogLine;
 
 use crate::http::error::ConsulError;
-use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
+use crate::request::{ConsulRequest, HttpResult};
 
 /// Parses a log level as Consul does: case is ignored, and the default is `info`.
 fn verbosity(word: &str) -> Option<tracing::Level> {

@@ -11,11 +11,11 @@ use remora_access::{Level, RequiredPermission, Resource};
 use remora_model::{Health, Source};
 use remora_state::{CheckRow, InstanceRow, State};
 
-use super::{is_registered, own, read_latest};
-use crate::catalog::json::{AgentServiceJson, node_and_instance};
+use super::{own, read_latest};
 use crate::http::error::ConsulError;
-use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response;
+use crate::request::{ConsulRequest, HttpResult};
+use crate::row_json::{AgentServiceJson, is_registered, node_and_instance};
 
 const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");
@@ -139,7 +139,7 @@ fn checks<'a>(state: &'a State, instance: &InstanceRow) -> Vec<&'a CheckRow> {
     let is_drain = |row: &CheckRow| row.source == Source::System && row.def.is_maintenance();
     let mut rows: Vec<&CheckRow> =
         rows.map(|row| &**row).filter(|row| is_registered(row.source) || is_drain(row)).collect();
-    rows.sort_by_key(|row| (row.def.is_maintenance(), &row.def.id));
+    rows.sort_unstable_by_key(|row| (row.def.is_maintenance(), &row.def.id));
     rows
 }
 

@@ -8,17 +8,16 @@ use remora_model::Index;
 use super::linked_query::LinkedQuery;
 use super::rights::RightsWatch;
 use super::{Class, End, wait_for_change};
-use crate::ConsulContext;
+use crate::context::ConsulContext;
 use crate::http::error::{ConsulError, Result};
 use crate::http::params::Options;
-use crate::http::request::{ConsulRequest, HttpResult};
 use crate::http::response::{self, QueryMeta};
+use crate::request::{ConsulRequest, HttpResult};
 
-pub use super::cache::ResponseCache;
-pub use super::cache_entry::{CacheEntry, QueryResult, ResponseVersion};
-pub use super::cache_key::CacheKey;
-pub use super::cached_body::CachedBody;
-pub use super::query::{CacheableQuery, QueryIndex};
+pub use crate::cache::entry::{CacheEntry, QueryResult, ResponseVersion};
+pub use crate::cache::key::CacheKey;
+pub use crate::cache::query::{CacheableQuery, QueryIndex};
+pub use crate::http::cached_body::CachedBody;
 
 /// The response to a query, with its freshness.
 pub struct CachedResponse {

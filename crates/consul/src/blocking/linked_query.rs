@@ -4,7 +4,7 @@ use remora_model::Index;
 use remora_state::{State, Topic};
 
 use super::cached_query::{CacheableQuery, CachedBody, QueryIndex};
-use crate::http::auth::AclFilter;
+use crate::http::acl_filter::AclFilter;
 use crate::http::error::Result;
 
 pub struct LinkedQuery {

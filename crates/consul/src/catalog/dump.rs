@@ -12,13 +12,13 @@ use remora_link::{CLUSTER_HEADER, CURSOR_HEADER};
 use remora_model::{Folded, limits};
 use remora_state::{InstanceRow, State, Topic};
 
-use super::cursors::{Cursor, TOPICS};
-use super::json::{CheckJson, NodeJson, ServiceJson};
 use crate::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use crate::blocking::{self, Class, View};
-use crate::http::auth::AclFilter;
+use crate::context::cursors::{Cursor, TOPICS};
+use crate::http::acl_filter::AclFilter;
 use crate::http::error::{ConsulError, Result};
-use crate::http::request::{ConsulRequest, HttpResult};
+use crate::request::{ConsulRequest, HttpResult};
+use crate::row_json::{CheckJson, NodeJson, ServiceJson};
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]

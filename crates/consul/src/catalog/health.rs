@@ -7,15 +7,15 @@ use remora_go::strconv::parse_bool;
 use remora_model::{Folded, Health};
 use remora_state::{CheckRow, State, Topic};
 
-use super::json::{CheckJson, HealthJson, state_filter};
 use super::service_query::{ServiceSelector, matches_meta};
 use crate::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use crate::filter::rows::{Check, Instance};
 use crate::filter::{Filter, schema};
-use crate::http::auth::AclFilter;
+use crate::http::acl_filter::AclFilter;
 use crate::http::error::{ConsulError, Result};
 use crate::http::params;
-use crate::http::request::{ConsulRequest, HttpResult};
+use crate::request::{ConsulRequest, HttpResult};
+use crate::row_json::{CheckJson, HealthJson, state_filter};
 
 /// Handles `health/service/:name`. `tag`, `node-meta`, `passing`, `filter` and `near` select or
 /// order the rows, and do not change the index.

@@ -12,19 +12,16 @@ use remora_model::{
 };
 use remora_state::{CatalogOp, NodeDef, State};
 
-use crate::agent::check_target::CheckRequest;
 use crate::attributes::{Attributes, RawLocality};
+use crate::check_target::CheckRequest;
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::{ConsulError, Result};
 use crate::http::params;
 
 /// Decoding errors have Go's text. Consul explains only one unknown field: `Namespace`.
 fn undecodable(error: DecodeError) -> ConsulError {
-    let why = if error.text == "json: unknown field \"Namespace\"" {
-        " - Namespaces are a Consul Enterprise feature"
-    } else {
-        ""
-    };
+    let is_namespace = error.unknown_field.as_deref() == Some("Namespace");
+    let why = if is_namespace { " - Namespaces are a Consul Enterprise feature" } else { "" };
     ConsulError::bad(format!("Request decode failed: {error}{why}"))
 }
 

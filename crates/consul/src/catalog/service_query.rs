@@ -4,10 +4,10 @@ use remora_model::Folded;
 use remora_state::{InstanceView, NodeRow};
 
 use crate::blocking::cached_query::CachedBody;
-use crate::http::auth::AclFilter;
+use crate::http::acl_filter::AclFilter;
 use crate::http::error::Result;
 use crate::http::params;
-use crate::http::request::ConsulRequest;
+use crate::request::ConsulRequest;
 
 /// The parameters that the queries of health and catalog share.
 pub struct ServiceSelector {

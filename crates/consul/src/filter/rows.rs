@@ -4,7 +4,7 @@ use remora_filter::{Datum, Row};
 use remora_model::ServiceDef;
 use remora_state::{CheckRow, InstanceRow, InstanceView, NodeRow, State};
 
-use crate::catalog::json::{interval_and_timeout, node_and_instance};
+use crate::row_json::{interval_and_timeout, node_and_instance};
 
 /// An instance as agents, and the nodes of the catalog, show it.
 pub struct Service<'a>(pub &'a InstanceRow);

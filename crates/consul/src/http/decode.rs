@@ -20,11 +20,17 @@ pub struct DecodeError {
     pub text: String,
     /// The line in a file, if it is known.
     pub line: Option<usize>,
+    /// The member of a body that no decoder took, if that is the error.
+    pub(crate) unknown_field: Option<String>,
 }
 
 impl DecodeError {
     pub fn new(text: impl Into<String>) -> DecodeError {
-        DecodeError { text: text.into(), line: None }
+        DecodeError::on_line(text.into(), None)
+    }
+
+    pub(crate) fn on_line(text: String, line: Option<usize>) -> DecodeError {
+        DecodeError { text, line, unknown_field: None }
     }
 }
 
@@ -221,7 +227,7 @@ impl Fields {
             Source::File(lines) => lines.get(path).copied(),
             _ => None,
         };
-        DecodeError { text: format!("{path}: {what}"), line }
+        DecodeError::on_line(format!("{path}: {what}"), line)
     }
 
     /// Returns the line on which the object begins.
@@ -478,13 +484,13 @@ impl Fields {
         // Any other partition than the default one has been refused already.
         let is_known =
             |name: &str| !self.source.is_file() && name.eq_ignore_ascii_case("Partition");
-        match self.members.iter().find(|(name, _)| !is_known(name)) {
-            None => Ok(()),
-            Some((name, _)) if self.source.is_file() => {
-                Err(self.at(&format!("{}{name}", self.path), UNKNOWN_KEY))
-            }
-            Some((name, _)) => Err(DecodeError::new(format!("json: unknown field {name:?}"))),
+        let mut names = self.members.iter().map(|(name, _)| name);
+        let Some(name) = names.find(|name| !is_known(name)) else { return Ok(()) };
+        if self.source.is_file() {
+            return Err(self.at(&format!("{}{name}", self.path), UNKNOWN_KEY));
         }
+        let text = format!("json: unknown field {name:?}");
+        Err(DecodeError { text, line: None, unknown_field: Some(name.clone()) })
     }
 
     fn members_of(&mut self, names: &[&str], target: &str) -> Result<Map<String, Value>> {

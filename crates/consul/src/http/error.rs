@@ -27,6 +27,8 @@ pub struct ConsulError {
     pub with_index: bool,
     /// True if this agent's policies keep it from answering, and a server could.
     pub not_held: bool,
+    /// True if the caller's token does not exist.
+    pub bad_token: bool,
 }
 
 /// A result whose error is sent to the client, unless another error type is given.
@@ -34,7 +36,7 @@ pub type Result<T, E = ConsulError> = std::result::Result<T, E>;
 
 impl ConsulError {
     pub fn new(status: StatusCode, text: impl Into<Cow<'static, str>>) -> ConsulError {
-        ConsulError { status, text: text.into(), with_index: false, not_held: false }
+        Self { status, text: text.into(), with_index: false, not_held: false, bad_token: false }
     }
 
     pub fn bad(text: impl Into<Cow<'static, str>>) -> ConsulError {
@@ -47,6 +49,11 @@ impl ConsulError {
 
     pub fn busy(text: impl Into<Cow<'static, str>>) -> ConsulError {
         ConsulError::new(StatusCode::TOO_MANY_REQUESTS, text)
+    }
+
+    /// Returns the error of the ACL endpoints while ACLs are disabled.
+    pub fn acl_disabled() -> ConsulError {
+        ConsulError::new(StatusCode::UNAUTHORIZED, AclError::Disabled.to_string())
     }
 
     /// Converts an error about a body. `option` is the option in Consul's manual that limits its
@@ -90,8 +97,6 @@ impl ConsulError {
     }
 }
 
-/// The error text for a token that does not exist.
-pub const UNKNOWN_TOKEN: &str = "ACL not found";
 /// The error text that every client knows.
 pub const NO_LEADER: &str = "No cluster leader";
 /// The error text of an agent that never had a state. It begins with [`NO_LEADER`], because clients
@@ -190,7 +195,7 @@ impl From<CommandRejected> for ConsulError {
             CommandRejected::Acl(error @ AclError::Bootstrapped(_)) => {
                 ConsulError::new(StatusCode::FORBIDDEN, error.to_string())
             }
-            CommandRejected::Acl(AclError::Disabled) => crate::acl::disabled(),
+            CommandRejected::Acl(AclError::Disabled) => ConsulError::acl_disabled(),
             other => ConsulError::internal(other.to_string()),
         }
     }
@@ -200,12 +205,13 @@ impl From<CommandRejected> for ConsulError {
 impl From<Denied> for ConsulError {
     fn from(denied: Denied) -> ConsulError {
         AuditEntry::record(AuditEntry::deny);
+        let bad_token = matches!(denied, Denied::Token);
         let text: Cow<'static, str> = match denied {
             Denied::Nobody | Denied::Permission => "Permission denied".into(),
-            Denied::Token => UNKNOWN_TOKEN.into(),
+            Denied::Token => "ACL not found".into(),
             Denied::MissingPermission(lack) => format!("Permission denied: {lack}").into(),
         };
-        ConsulError::new(StatusCode::FORBIDDEN, text)
+        ConsulError { bad_token, ..ConsulError::new(StatusCode::FORBIDDEN, text) }
     }
 }
 

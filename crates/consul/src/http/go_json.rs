@@ -30,7 +30,8 @@ pub fn to_vec<T: Serialize>(value: &T, pretty: bool) -> Result<Vec<u8>, TooLarge
 }
 
 fn to_vec_within<T: Serialize>(value: &T, pretty: bool, max: usize) -> Result<Vec<u8>, TooLarge> {
-    let body = encode_body_within(max, |out| {
+    // A trait object, so that `encode_body_within` is not compiled again for each type.
+    let encode: &dyn Fn(&mut BodyWriter) = &|out: &mut BodyWriter| {
         if pretty {
             let indented = Escaping::html(PrettyFormatter::with_indent(b"    "));
             write(value, out, indented);
@@ -38,8 +39,8 @@ fn to_vec_within<T: Serialize>(value: &T, pretty: bool, max: usize) -> Result<Ve
         } else {
             write(value, out, Escaping::html(CompactFormatter));
         }
-    });
-    body.ok_or(TooLarge { max })
+    };
+    encode_body_within(max, encode).ok_or(TooLarge { max })
 }
 
 fn write<T: Serialize, F: Formatter>(value: &T, out: &mut BodyWriter, formatter: F) {

@@ -10,9 +10,12 @@ use serde::Serialize;
 use remora_model::nanos;
 use remora_state::LinkRow;
 
+use super::cached_body::CachedBody;
 use super::error::ConsulError;
 use super::go_json;
-use crate::blocking::cached_query::CachedBody;
+
+/// Replaces a secret that the caller may not see.
+pub const HIDDEN: &str = "<hidden>";
 
 pub const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");

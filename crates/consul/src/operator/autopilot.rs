@@ -17,8 +17,8 @@ use remora_state::{Autopilot, Command, Outcome, State};
 use super::{id, servers};
 use crate::http::decode::{self, DecodeError};
 use crate::http::error::ConsulError;
-use crate::http::request::{ConsulRequest, HttpResult, read_body};
 use crate::http::response;
+use crate::request::{ConsulRequest, HttpResult, read_body};
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]

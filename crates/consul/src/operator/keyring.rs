@@ -8,7 +8,7 @@ use remora_go::strconv;
 
 use crate::http::decode::{self, DecodeError};
 use crate::http::error::ConsulError;
-use crate::http::request::{ConsulRequest, HttpResult, read_body};
+use crate::request::{ConsulRequest, HttpResult, read_body};
 
 pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let bad = |why: String| ConsulError::bad(format!("Bad request: {why}"));

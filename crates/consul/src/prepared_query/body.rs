@@ -4,9 +4,9 @@ use remora_go::duration;
 use remora_model::{QueryId, SessionId, limits};
 use remora_state::{QueryDef, QueryTarget, QueryTemplate};
 
-use crate::acl::HIDDEN;
 use crate::http::decode::{self, DecodeError, Fields};
 use crate::http::error::{ConsulError, Result};
+use crate::http::response::HIDDEN;
 
 /// A decoded query that has not been validated yet.
 pub struct RawQuery {

@@ -7,9 +7,8 @@ use serde::Serialize;
 use remora_model::Index;
 use remora_state::QueryRow;
 
-use crate::acl::HIDDEN;
-use crate::catalog::json::HealthJson;
-use crate::http::response::BodyMeta;
+use crate::http::response::{BodyMeta, HIDDEN};
+use crate::row_json::HealthJson;
 
 /// The definition of a prepared query in a response.
 #[derive(Serialize)]

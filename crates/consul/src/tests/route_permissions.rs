@@ -8,7 +8,7 @@ use remora_model::KeyRange;
 use super::access::{change, login, user};
 use super::acl::{SECRETS, enable, token};
 use super::{Api, TestResponse};
-use crate::routes::{Methods, ROUTES, Route};
+use crate::routes::{ROUTES, Route};
 
 /// The enabled kind of access control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -258,19 +258,7 @@ fn example(route: &Route, permission: RoutePermission, item_ids: &ItemIds) -> (S
 async fn walk(auth_mode: AuthMode) {
     let harness = Harness::new(auth_mode).await;
     for route in ROUTES {
-        let methods: &[&str] = match route.methods {
-            Methods::Get => &["GET"],
-            Methods::Put => &["PUT"],
-            Methods::Post => &["POST"],
-            Methods::Delete => &["DELETE"],
-            Methods::GetPut => &["GET", "PUT"],
-            Methods::PutPost => &["PUT", "POST"],
-            Methods::GetPost => &["GET", "POST"],
-            Methods::GetDelete => &["GET", "DELETE"],
-            Methods::Every => &["GET", "PUT", "POST", "DELETE"],
-            Methods::GetPutDelete => &["GET", "PUT", "DELETE"],
-        };
-        for method in methods {
+        for method in route.methods.allow().split(',').filter(|method| *method != "OPTIONS") {
             let permission = route.permission(&method.parse().unwrap());
             for caller_kind in ALL_CALLERS {
                 let item_ids = harness.create_items().await;

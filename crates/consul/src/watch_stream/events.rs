@@ -17,9 +17,9 @@ use remora_replica::Watch;
 
 use super::cursor::Cursor;
 use super::subscription::Subscription;
-use crate::ConsulContext;
 use crate::blocking::cached_query::{CachedBody, QueryResult};
 use crate::blocking::rights::RightsWatch;
+use crate::context::ConsulContext;
 use crate::http::error::ConsulError;
 use crate::http::go_json;
 

@@ -16,8 +16,8 @@ use crate::catalog::service_query::ServiceSelector;
 use crate::filter::Filter;
 use crate::http::error::ConsulError;
 use crate::http::params::Params;
-use crate::http::request::ConsulRequest;
 use crate::kv::{Keys, OneKey};
+use crate::request::ConsulRequest;
 use crate::routes;
 
 /// The kind of item that a subscription watches.

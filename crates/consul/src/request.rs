@@ -1,5 +1,8 @@
 //! A request as its handler sees it.
 
+pub mod auth;
+pub mod forward;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -9,23 +12,35 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use serde::Serialize;
+use tokio::time::Instant;
 
 use remora_access::RequiredPermission;
 use remora_cluster::AuthenticatedCaller;
 use remora_forward::SentAt;
+use remora_go::duration;
 use remora_http::{BodyError, collect, url};
 use remora_model::{NodeId, limits};
 use remora_state::{Command, Outcome, State};
 
-use super::error::{ConsulError, Result};
-use super::params::{self, Options, Params};
-use crate::ConsulContext;
-use crate::blocking::cached_query::CacheKey;
-use crate::datacenter::Destination;
+use crate::cache::key::CacheKey;
+use crate::context::ConsulContext;
+use crate::http::error::{ConsulError, Result};
+use crate::http::params::{self, Options, Params};
+use crate::http::{response, scope};
 use crate::routes::Route;
 
 /// The result of a handler.
 pub type HttpResult = Result<Response<Body>>;
+
+/// The datacenter that serves a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Destination {
+    /// The own one. Handlers reject any other that the request names.
+    Local,
+    /// The replicated catalog of this one.
+    Replica(String),
+    Remote(String),
+}
 
 /// A request whose endpoint has been found.
 #[derive(Clone)]
@@ -54,7 +69,7 @@ pub struct ConsulRequest<'a> {
 impl ConsulRequest<'_> {
     pub fn options(&self) -> Result<Options> {
         let options = self.options_in_any_namespace()?;
-        super::scope::check_options(&self.params)?;
+        scope::check_options(&self.params)?;
         Ok(options)
     }
 
@@ -90,13 +105,27 @@ impl ConsulRequest<'_> {
         Options::parse(&self.params, cache_control, self.datacenter())
     }
 
+    /// Returns whether the request creates a copy of an item of another cluster, which keeps the
+    /// fields that clients cannot choose otherwise.
+    pub fn is_import(&self) -> bool {
+        self.params.has("import")
+    }
+
+    /// Returns the time at which a stream ends, or `None` if it lasts until the client disconnects.
+    pub fn stream_end(&self) -> Result<Option<Instant>> {
+        let Some(text) = self.params.non_empty("wait") else { return Ok(None) };
+        let wait = duration::parse(text).ok().and_then(duration::positive);
+        let wait = wait.ok_or_else(|| ConsulError::bad("Invalid wait time"))?;
+        Ok(Some(Instant::now() + wait.min(limits::STREAM_WAIT_MAX)))
+    }
+
     pub fn pretty(&self) -> bool {
         self.params.has("pretty")
     }
 
     /// Responds with JSON, which is indented if the request has `?pretty`.
     pub fn json(&self, value: &impl Serialize) -> HttpResult {
-        Ok(super::response::json(value, self.pretty()))
+        Ok(response::json(value, self.pretty()))
     }
 
     /// Returns the rest of the path as text. Bytes that are not UTF-8 match nothing.

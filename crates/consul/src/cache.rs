@@ -1,5 +1,9 @@
 //! Cache of recent queries and their responses, bounded in bytes.
 
+pub mod entry;
+pub mod key;
+pub mod query;
+
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -15,10 +19,11 @@ use remora_replica::Watch;
 use remora_state::State;
 use remora_telemetry::Metrics;
 
-use super::cache_entry::WaiterGuard;
-use super::cached_body::CachedBody;
-use super::cached_query::{CacheEntry, CacheKey, CacheableQuery, QueryResult};
+use crate::http::cached_body::CachedBody;
 use crate::http::error::Result;
+use entry::{CacheEntry, QueryResult, WaiterGuard};
+use key::CacheKey;
+use query::CacheableQuery;
 
 /// Returns the bytes up to which a shard keeps more than its newest response.
 fn shard_capacity() -> usize {

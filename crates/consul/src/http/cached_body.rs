@@ -5,7 +5,7 @@ use std::hash::{BuildHasher as _, Hash as _, Hasher as _, RandomState};
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::http::go_json::{self, TooLarge};
+use super::go_json::{self, TooLarge};
 
 /// The encoded result of a query.
 #[derive(Debug, Clone)]

@@ -10,8 +10,10 @@ use tokio::task::AbortHandle;
 use remora_model::Index;
 use remora_state::{State, Topic};
 
-use super::cached_query::{CacheKey, CacheableQuery, CachedBody, QueryIndex};
-use crate::http::auth::AclFilter;
+use super::key::CacheKey;
+use super::query::{CacheableQuery, QueryIndex};
+use crate::http::acl_filter::AclFilter;
+use crate::http::cached_body::CachedBody;
 use crate::http::error::Result;
 
 /// The response to a query in one state.

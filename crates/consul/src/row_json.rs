@@ -14,8 +14,8 @@ use remora_model::{
 };
 use remora_state::{CheckRow, InstanceRow, InstanceView, KeyRow, NodeRow, State};
 
-use crate::agent::check_target::CheckFieldsWriter;
 use crate::attributes::{self, LocalityJson, MetaJson, PortJson};
+use crate::check_target::CheckFieldsWriter;
 
 /// A key of `/v1/kv`.
 pub struct KeyJson<'a> {
@@ -403,4 +403,10 @@ pub fn state_filter(word: &[u8]) -> Option<Option<Health>> {
         b"any" => Some(None),
         _ => str::from_utf8(word).ok()?.parse().ok().map(Some),
     }
+}
+
+/// Returns whether a client or a config file registered the row with this agent. `/v1/agent` shows
+/// neither rows from the catalog API nor the agent's own.
+pub fn is_registered(source: Source) -> bool {
+    matches!(source, Source::Api | Source::Config)
 }

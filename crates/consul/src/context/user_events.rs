@@ -11,7 +11,7 @@ use remora_lifecycle::{Gate, ReadinessGates};
 use remora_model::{NodeName, limits};
 use remora_state::{EventDef, State, Topic};
 
-use super::is_registered;
+use crate::row_json::is_registered;
 
 /// An event with its number.
 pub type NumberedEvent = (u64, Arc<EventDef>);

@@ -11,12 +11,11 @@ use remora_forward::{ForwardError, ForwardedBody, Forwarder, Lifetime};
 use remora_http::Streamed;
 use remora_state::is_near_agent;
 
+use super::ConsulRequest;
 use super::auth::{FILTERED, request_token};
-use super::error::Result;
-use super::params::Options;
-use super::request::ConsulRequest;
+use crate::http::error::Result;
+use crate::http::params::Options;
 use crate::routes::{EXECUTE, Endpoint};
-use crate::watch_stream;
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
@@ -46,7 +45,7 @@ impl ForwardedRequest {
         }
         let is_stream = call.route.endpoint == Endpoint::Watch;
         let deadline = if is_stream {
-            watch_stream::until(call).ok().flatten()
+            call.stream_end().ok().flatten()
         } else {
             let blocking = Options::of_agent(&call.params).ok().filter(|options| options.index > 0);
             blocking.map(|options| Instant::now() + options.wait)

@@ -1,83 +1,55 @@
-//! Checks the token against the route's permission, then filters the response by the token's ACLs.
+//! Checks the token against the route's permission.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use axum::body::Body;
-use bytes::Bytes;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
 
 use remora_access::{
-    Area, Authorizer, Caller, Denied, Level, NameSource, RequiredPermission, Resource,
-    RoutePermission,
+    Area, Authorizer, Denied, Level, NameSource, RequiredPermission, Resource, RoutePermission,
 };
-use remora_cluster::{AuditOps, AuthenticatedCaller, Credential};
+use remora_cluster::{AuditOps as _, AuthenticatedCaller, Credential};
 use remora_http::{AuditEntry, ControlSocket, token};
-use remora_model::{CheckDef, Folded, Health, KeyRange, ServiceDef, Source};
+use remora_model::{CheckDef, Folded, Health, ServiceDef, Source};
 use remora_registration::RegistrationError;
-use remora_state::{CatalogOp, CheckKey, CheckRow, InstanceRow, SessionRow, State};
+use remora_state::{CatalogOp, CheckKey, State};
 
-use super::error::{ConsulError, UNKNOWN_TOKEN};
-use super::params::Params;
-use super::request::ConsulRequest;
-use crate::placement::key_ranges;
-use crate::routes::Endpoint;
-use crate::{ConsulContext, acl};
+use super::ConsulRequest;
+use crate::context::ConsulContext;
+use crate::http::acl_filter::AclFilter;
+use crate::http::error::ConsulError;
+use crate::http::params::Params;
 
 const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
 pub const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
 
-/// The caller of a request, with its token.
-pub struct RequestAuth {
-    pub requester: AuthenticatedCaller,
-    /// The secret of the token.
-    pub secret: Option<String>,
-    /// True if the request itself has a token.
-    has_token: bool,
-}
-
 /// Authenticates the caller by the token of the request, or by the agent's default token if the
-/// request has none.
+/// request has none. Also returns the secret of that token.
 pub async fn authenticate(
     frontend: &ConsulContext,
     permission: RoutePermission,
     params: &Params<'_>,
     parts: &Parts,
-) -> Result<RequestAuth, ConsulError> {
+) -> Result<(AuthenticatedCaller, Option<String>), ConsulError> {
     if permission == RoutePermission::Open {
-        let requester = AuthenticatedCaller::nobody();
-        return Ok(RequestAuth { requester, secret: None, has_token: false });
+        return Ok((AuthenticatedCaller::nobody(), None));
     }
     let credential = request_token(params, &parts.headers);
-    let has_token = credential.is_some();
-    if !has_token && parts.extensions.get::<ControlSocket>().is_some() {
-        let requester = frontend.cluster.authenticate(&Credential::Host).await?;
-        return Ok(RequestAuth { requester, secret: None, has_token });
+    if credential.is_none() && parts.extensions.get::<ControlSocket>().is_some() {
+        return Ok((frontend.cluster.authenticate(&Credential::Host).await?, None));
     }
     let own = || frontend.forwarder.default_token(&parts.extensions);
     let credential: Option<Arc<str>> = credential.map(Into::into).or_else(own);
     let secret = credential.as_deref().map(str::to_owned);
     let credential = credential.map_or(Credential::Nothing, Credential::Token);
-    let requester = frontend.cluster.authenticate(&credential).await?;
-    Ok(RequestAuth { requester, secret, has_token })
+    Ok((frontend.cluster.authenticate(&credential).await?, secret))
 }
 
 /// Returns the token of a request. The parameter takes precedence over headers.
 pub fn request_token<'a>(params: &'a Params<'_>, headers: &'a HeaderMap) -> Option<&'a str> {
     params.get("token").filter(|token| !token.is_empty()).or_else(|| token(headers))
-}
-
-impl RequestAuth {
-    /// Adds a header if rows were hidden and the request has a token. It tells the client that
-    /// another token would show more.
-    pub fn note(&self, hidden: &AtomicBool, response: &mut Response<Body>) {
-        // The secret of the anonymous token is public.
-        let is_known = self.has_token && self.requester.caller != Caller::Nobody;
-        if is_known && hidden.load(Ordering::Relaxed) {
-            response.headers_mut().insert(FILTERED, HeaderValue::from_static("true"));
-        }
-    }
 }
 
 /// Adds the default policy, which every response has. It is `allow` while ACLs are disabled. A
@@ -91,7 +63,7 @@ pub fn note_default(frontend: &ConsulContext, response: &mut Response<Body>) {
 /// Extends the error for an unknown token if ACLs are not bootstrapped yet. Clients look for this
 /// text.
 pub fn explained(frontend: &ConsulContext, failure: ConsulError) -> ConsulError {
-    if failure.status != StatusCode::FORBIDDEN || failure.text != UNKNOWN_TOKEN {
+    if !failure.bad_token {
         return failure;
     }
     let switch = frontend.cluster.snapshot().acl().switch();
@@ -118,7 +90,7 @@ impl ConsulRequest<'_> {
         if matches!(permission, RoutePermission::Requires(Resource::Acl, ..))
             && !state.acl().enabled()
         {
-            return Err(acl::disabled());
+            return Err(ConsulError::acl_disabled());
         }
         if !state.requires_authentication() {
             return Ok(());
@@ -161,17 +133,6 @@ impl ConsulRequest<'_> {
             RoutePermission::Backup => authorizer.may(RequiredPermission::Backup)?,
         }
         Ok(())
-    }
-
-    /// Adds the keys that the URL names to the request's line in the audit log.
-    pub fn audit_keys(&self, entry: &AuditEntry) {
-        if self.route.endpoint != Endpoint::Kv || self.method == Method::GET {
-            key_ranges(self).iter().flatten().for_each(|range| entry.add_range(range));
-        } else if self.method == Method::DELETE && self.params.has("recurse") {
-            entry.add_range(&KeyRange::prefix(&Bytes::copy_from_slice(&self.rest)));
-        } else {
-            entry.add_key(&self.rest);
-        }
     }
 
     /// Returns the caller's permissions in this state.
@@ -242,101 +203,5 @@ impl ConsulRequest<'_> {
 
     pub fn node(&self) -> Folded {
         self.frontend.cluster.name().folded()
-    }
-}
-
-/// Filters rows by the permissions of one caller.
-///
-/// Apply it before any parameter that selects rows. Otherwise the header [`FILTERED`] confirms
-/// guesses of what hidden rows contain.
-pub struct AclFilter<'a> {
-    pub state: &'a State,
-    /// Decides without recording that a row was hidden.
-    pub authorizer: Authorizer<'a>,
-    hidden: &'a AtomicBool,
-}
-
-impl<'a> AclFilter<'a> {
-    /// Returns an error if the caller's credential is invalid.
-    pub fn new(
-        state: &'a State,
-        caller: &'a Caller,
-        hidden: &'a AtomicBool,
-    ) -> Result<AclFilter<'a>, ConsulError> {
-        Ok(AclFilter { state, authorizer: state.authorizer_or_anonymous(caller)?, hidden })
-    }
-
-    /// Returns this filter for the rows of another state.
-    pub fn for_state<'b>(&'b self, state: &'b State) -> AclFilter<'b> {
-        AclFilter { state, authorizer: self.authorizer.clone(), hidden: self.hidden }
-    }
-
-    pub fn may(&self, need: RequiredPermission<'_>) -> Result<(), ConsulError> {
-        Ok(self.authorizer.may(need)?)
-    }
-
-    /// Checks that a user may read the whole range. Callers with ACL rules get only the keys that
-    /// they may read, so only the key list policy refuses them.
-    pub fn may_list(&self, range: &KeyRange) -> Result<(), ConsulError> {
-        if self.authorizer.uses_acl_rules() && !self.authorizer.lacks_list(&range.key) {
-            return Ok(());
-        }
-        self.may(RequiredPermission::Read(range))
-    }
-
-    /// Returns whether the caller manages the cluster, and so sees what is hidden from other
-    /// callers.
-    pub fn manages(&self) -> bool {
-        self.authorizer.may(RequiredPermission::Root).is_ok()
-    }
-
-    fn note(&self, seen: bool) -> bool {
-        if !seen {
-            self.hidden.store(true, Ordering::Relaxed);
-        }
-        seen
-    }
-
-    pub fn named(&self, resource: Resource, name: &str) -> bool {
-        self.note(self.authorizer.sees(resource, name))
-    }
-
-    pub fn service(&self, name: &str) -> bool {
-        self.named(Resource::Service, name)
-    }
-
-    pub fn node(&self, name: &str) -> bool {
-        self.named(Resource::Node, name)
-    }
-
-    pub fn instance(&self, row: &InstanceRow) -> bool {
-        self.note(self.state.is_instance_visible(&self.authorizer, row))
-    }
-
-    pub fn check(&self, row: &CheckRow) -> bool {
-        self.note(self.state.is_check_visible(&self.authorizer, row))
-    }
-
-    /// Like [`Self::check`], on the agent that runs the check: permission for the service is
-    /// sufficient to see its checks.
-    pub fn own_check(&self, row: &CheckRow) -> bool {
-        self.note(self.state.is_own_check_visible(&self.authorizer, row))
-    }
-
-    pub fn session(&self, row: &SessionRow) -> bool {
-        self.named(Resource::Session, &row.def.node)
-    }
-
-    /// Returns the parts of a range whose keys the caller may see, in order.
-    pub fn visible_keys(&self, range: &KeyRange) -> Vec<KeyRange> {
-        let mut parts = self.authorizer.split_keys(range);
-        parts.retain(|part| {
-            let is_visible = self.authorizer.sees_key(&part.key);
-            self.note(is_visible || self.state.keys_in(part).next().is_none());
-            is_visible
-        });
-        // Whether a wholly hidden range has keys is hidden too.
-        self.note(!parts.is_empty());
-        parts
     }
 }

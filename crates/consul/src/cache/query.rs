@@ -3,8 +3,8 @@
 use remora_model::Index;
 use remora_state::{State, Topic};
 
-use super::cached_query::CachedBody;
-use crate::http::auth::AclFilter;
+use crate::http::acl_filter::AclFilter;
+use crate::http::cached_body::CachedBody;
 use crate::http::error::Result;
 
 /// The index of a response. Clients wait for an index above it.
