@@ -28,7 +28,7 @@ const STREAM_GRACE: Duration = Duration::from_millis(100);
 enum Current {
     Closed,
     Connecting,
-    Open(TunnelSender<Body>),
+    Open(TunnelSender),
 }
 
 /// An HTTP/2 connection to a server, shared by forwarded requests.
@@ -91,7 +91,7 @@ impl Tunnel {
     }
 
     /// Returns the sending side, or `None` if connecting fails. Callers share one attempt.
-    async fn sender(self: &Arc<Self>) -> Option<TunnelSender<Body>> {
+    async fn sender(self: &Arc<Self>) -> Option<TunnelSender> {
         let must_connect = self.current.send_if_modified(|current| {
             let is_closed = matches!(current, Current::Closed);
             if is_closed {

@@ -86,39 +86,36 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub struct Streamed;
 
 /// Sends requests through a tunnel. Clones share the connection.
-pub struct TunnelSender<B>(client::conn::http2::SendRequest<B>);
+#[derive(Clone)]
+pub struct TunnelSender(client::conn::http2::SendRequest<axum::body::Body>);
 
-impl<B> Clone for TunnelSender<B> {
-    fn clone(&self) -> Self {
-        TunnelSender(self.0.clone())
-    }
-}
+/// The sending side of a tunnel, and the future that drives it.
+type Opened = (TunnelSender, BoxFuture<'static, ()>);
 
-impl<B> TunnelSender<B>
-where
-    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,
-{
+impl TunnelSender {
     /// Returns the sending side of a tunnel, and the future that drives it. That ends when the
     /// connection breaks, or when no sender and no request is left. Dropping it aborts them.
-    pub async fn open(
-        stream: Connection,
-    ) -> hyper::Result<(TunnelSender<B>, impl Future<Output = ()> + Send)> {
+    ///
+    /// Both futures are boxed, so that this and [`crate::client`] share one instantiation of h2.
+    pub fn open(stream: Connection) -> BoxFuture<'static, hyper::Result<Opened>> {
         let (executor, tasks) = mpsc::unbounded();
         let mut http2 = client::conn::http2::Builder::new(DriverExecutor(executor));
         configure!(http2)
             .keep_alive_while_idle(true)
             .initial_max_send_streams(limits::HTTP2_STREAMS as usize);
-        let (sender, connection) = http2.handshake(TokioIo::new(stream)).await?;
-        let connection =
-            connection.unwrap_or_else(|error| tracing::debug!(%error, "tunnel to a server broke"));
-        let driver = join(tasks.for_each_concurrent(None, identity).boxed(), connection).map(drop);
-        Ok((TunnelSender(sender), driver))
+        Box::pin(async move {
+            let (sender, connection) = http2.handshake(TokioIo::new(stream)).await?;
+            let connection = connection
+                .unwrap_or_else(|error| tracing::debug!(%error, "tunnel to a server broke"));
+            let driver = join(tasks.for_each_concurrent(None, identity).boxed(), connection);
+            Ok((TunnelSender(sender), driver.map(drop).boxed()))
+        })
     }
 
     /// Sends a request. Its URI needs a scheme and an authority.
     pub async fn send(
         &mut self,
-        mut request: Request<B>,
+        mut request: Request<axum::body::Body>,
     ) -> Result<Response<axum::body::Body>, CallError> {
         request_report(request.headers_mut());
         request.headers_mut().remove(BUFFERED);
@@ -244,7 +241,6 @@ pub async fn serve_tunnel(
 mod tests {
     use std::convert::Infallible;
 
-    use http_body_util::{Empty, Full};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
     use super::*;
@@ -316,7 +312,8 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         });
-        let request = Request::put("http://localhost/").body(Full::from(vec![0; 1 << 20]));
+        let request =
+            Request::put("http://localhost/").body(axum::body::Body::from(vec![0; 1 << 20]));
         let response = sender.send(request.unwrap()).await.unwrap();
         assert_eq!(response.into_body().collect().await.unwrap().to_bytes().len(), 1 << 20);
     }
@@ -347,15 +344,16 @@ mod tests {
         {
             let (client, mut server) = duplex(4096);
             let (mut sender, driver) = TunnelSender::open(Box::new(client)).await.unwrap();
-            let request = Request::delete("http://localhost/").body(Empty::new()).unwrap();
+            let request =
+                || Request::delete("http://localhost/").body(axum::body::Body::empty()).unwrap();
             let (sent, (), ()) =
-                tokio::join!(sender.send(request.clone()), leave(&mut server, last_stream), driver);
+                tokio::join!(sender.send(request()), leave(&mut server, last_stream), driver);
             assert_eq!(
                 matches!(sent.unwrap_err(), CallError::NotSent(_)),
                 may_retry,
                 "{last_stream:?}"
             );
-            assert!(matches!(sender.send(request).await, Err(CallError::NotSent(_))));
+            assert!(matches!(sender.send(request()).await, Err(CallError::NotSent(_))));
         }
     }
 }

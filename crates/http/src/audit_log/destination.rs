@@ -59,10 +59,7 @@ impl Destination {
             let at_path = fs::metadata(&self.path).map(id).ok();
             self.file.take_if(|file| file.metadata().map(id).ok() != at_path);
         }
-        let file = match self.file.take() {
-            Some(file) => file,
-            None => append(&self.path)?,
-        };
+        let file = self.file.take().map_or_else(|| append(&self.path), Ok)?;
         Ok(self.file.insert(file))
     }
 }

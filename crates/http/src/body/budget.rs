@@ -43,15 +43,6 @@ impl BodyBudget {
     }
 }
 
-impl Table {
-    fn insert(&mut self, pool: &'static Pool) -> (u64, Arc<Notify>) {
-        let signal = Arc::new(Notify::new());
-        self.next_id += 1;
-        self.bodies.insert(self.next_id, (pool.reserve(0), signal.clone()));
-        (self.next_id, signal)
-    }
-}
-
 impl Reservation<'_> {
     /// Raises the share, and evicts the oldest bodies until all fit. That may include this one,
     /// unless it is the last: a body of any legal size must be able to arrive.
@@ -62,8 +53,13 @@ impl Reservation<'_> {
         self.bytes = bytes;
         let pool = self.budget.pool;
         let mut table = self.budget.table.lock();
-        let id = self.entry.get_or_insert_with(|| table.insert(pool)).0;
-        let Some((size, _)) = table.bodies.get_mut(&id) else { return };
+        let (id, _) = self.entry.get_or_insert_with(|| {
+            let (id, signal) = (table.next_id, Arc::new(Notify::new()));
+            table.next_id += 1;
+            table.bodies.insert(id, (pool.reserve(0), signal.clone()));
+            (id, signal)
+        });
+        let Some((size, _)) = table.bodies.get_mut(id) else { return };
         size.resize(bytes);
         while pool.used() > pool.allowance()
             && table.bodies.len() > 1
