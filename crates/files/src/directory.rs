@@ -83,16 +83,22 @@ impl Directory {
             prepared.kept = true;
             return prepared;
         }
+        let scratch_dir = self.scratch_dir.as_deref();
         prepared.wanted.cluster = Some(cluster);
         prepared.wanted.files.extend(self.owned.files.intersection(&layout.held).cloned());
         for (file, value) in layout.files {
-            match self.stage(&file, &value, required) {
-                Ok(Some(staged)) => prepared.staged.push((file.clone(), staged)),
-                Ok(None) => {}
-                Err(StageError::Refused(refused)) => {
-                    prepared.refused.insert(file.clone(), refused);
+            let destination = self.root.join(&file);
+            match self.check_destination(&file) {
+                Ok(()) => match atomic_write::stage(&destination, &value, required, scratch_dir) {
+                    Ok(staged) => prepared.staged.extend(staged.map(|it| (file.clone(), it))),
+                    Err(error) => prepared.problems.push(error.to_string()),
+                },
+                // If it is a file of Remora whose key was deleted, `finish` removes it.
+                Err(LayoutError::NotADirectory(parent)) if self.owned.files.contains(&parent) => {
+                    let why = format!("{parent:?} must be removed before {file:?} can be written");
+                    prepared.problems.push(why);
                 }
-                Err(StageError::Problem(problem)) => prepared.problems.push(problem),
+                Err(refused) => _ = prepared.refused.insert(file.clone(), refused),
             }
             prepared.wanted.files.insert(file);
         }
@@ -110,31 +116,17 @@ impl Directory {
         listed.filter(|file| !layout.is_obstructed_by(file)).cloned().collect()
     }
 
-    fn stage(
-        &self,
-        file: &str,
-        value: &[u8],
-        required: RequiredAttributes,
-    ) -> Result<Option<StagedFile>, StageError> {
+    fn check_destination(&self, file: &str) -> Result<(), LayoutError> {
         if let Some(parent) = self.obstructing_parent(file) {
-            // If it is a file of Remora whose key was deleted, `finish` removes it.
-            return Err(if self.owned.files.contains(&parent) {
-                StageError::Problem(format!(
-                    "{parent:?} must be removed before {file:?} can be written"
-                ))
-            } else {
-                StageError::Refused(LayoutError::NotADirectory(parent))
-            });
+            return Err(LayoutError::NotADirectory(parent));
         }
-        let destination = self.root.join(file);
         // This also applies if the content is equal: the file is not Remora's to update later.
-        if let Ok(there) = fs::symlink_metadata(&destination)
+        if let Ok(there) = fs::symlink_metadata(self.root.join(file))
             && (there.is_symlink() || (there.is_file() && !self.owned.files.contains(file)))
         {
-            return Err(StageError::Refused(LayoutError::Foreign));
+            return Err(LayoutError::Foreign);
         }
-        atomic_write::stage(&destination, value, required, self.scratch_dir.as_deref())
-            .map_err(|error| StageError::Problem(error.to_string()))
+        Ok(())
     }
 
     /// Returns the first part of the path to `file` that exists and is not a real directory. A
@@ -234,10 +226,4 @@ impl Directory {
         atomic_write::sync_directory(parent);
         Ok(true)
     }
-}
-
-/// Why a file was not staged.
-enum StageError {
-    Refused(LayoutError),
-    Problem(String),
 }

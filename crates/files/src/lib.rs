@@ -42,6 +42,7 @@ use tokio::sync::{oneshot, watch};
 
 use remora_cluster::Cluster;
 use remora_lifecycle::{Shutdown, Subject, TaskContext, process};
+use remora_model::{KeyPath, PathDialect};
 use remora_render::{OWN_DATACENTER, OWN_NODE};
 use remora_telemetry::Metrics;
 
@@ -111,7 +112,13 @@ pub fn start(
     let mut files = Files {
         cluster: cluster.clone(),
         readiness: Arc::downgrade(&readiness),
-        reloads: Reloads::new(cluster, context, &file_metrics, &progress),
+        reloads: Reloads {
+            by_spec: BTreeMap::new(),
+            cluster: cluster.clone(),
+            context: context.clone(),
+            file_metrics: file_metrics.clone(),
+            progress: progress.clone(),
+        },
         context: context.clone(),
         tried: TriedCommands::open(config.data_dir.as_deref()),
         file_metrics,
@@ -226,7 +233,8 @@ impl Files {
                 self.spawn("files-for-each", runner, ForEachJob { templates, writer: writer() })
             }
             Definition::Prefix(spec) => {
-                self.spawn("files-prefix", runner, PrefixJob::new(&spec.prefix, writer()))
+                let folder = KeyPath::folder(&spec.prefix, PathDialect::Native);
+                self.spawn("files-prefix", runner, PrefixJob { folder, writer: writer() })
             }
         };
         Running { definition, stop, ended }

@@ -11,8 +11,11 @@ use super::attributes::{self, CopiedAttributes};
 use super::error::WriteError;
 
 /// Copies `file` to `copy`, and replaces a copy that is there already. Does nothing if there is no
-/// file.
-pub(super) fn keep(file: &Path, copy: &Path) -> Result<(), WriteError> {
+/// file. A `text` is stored instead of the file's content, and only the agent can read that copy.
+pub(super) fn keep(file: &Path, text: Option<&[u8]>, copy: &Path) -> Result<(), WriteError> {
+    if let Some(text) = text {
+        return store(file, None, text, copy);
+    }
     let had = match fs::metadata(file) {
         Ok(had) => had,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -20,11 +23,6 @@ pub(super) fn keep(file: &Path, copy: &Path) -> Result<(), WriteError> {
     };
     let text = fs::read(file).map_err(WriteError::io("read", file))?;
     store(file, Some(&had), &text, copy)
-}
-
-/// Like [`keep`], for a text that `file` may no longer have. Only the agent can read the copy.
-pub(super) fn keep_text(file: &Path, text: &[u8], copy: &Path) -> Result<(), WriteError> {
-    store(file, None, text, copy)
 }
 
 fn store(file: &Path, had: Option<&Metadata>, text: &[u8], copy: &Path) -> Result<(), WriteError> {

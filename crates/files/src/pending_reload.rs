@@ -55,8 +55,8 @@ impl PendingReload {
         if let Some(file) = &self.rollback
             && !self.is_marked()
         {
-            keep_old_text(file, last_text, &self.beside)
-                .or_else(|_| keep_old_text(file, last_text, &self.fallback))?;
+            old_text::keep(file, last_text, &old_text_of(&self.beside))
+                .or_else(|_| old_text::keep(file, last_text, &old_text_of(&self.fallback)))?;
             content = self.old_text().map(|text| checksum::trailer(&text)).unwrap_or_default();
         }
 
@@ -94,13 +94,6 @@ impl PendingReload {
         remove(&old_text_of(&self.fallback));
         remove(&self.beside);
         remove(&self.fallback);
-    }
-}
-
-fn keep_old_text(file: &Path, text: Option<&[u8]>, mark: &Path) -> Result<(), WriteError> {
-    match text {
-        Some(text) => old_text::keep_text(file, text, &old_text_of(mark)),
-        None => old_text::keep(file, &old_text_of(mark)),
     }
 }
 

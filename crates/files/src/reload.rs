@@ -30,18 +30,18 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// The reloads in use. Files with equal settings share one entry.
 pub(super) struct Reloads {
-    by_spec: BTreeMap<ReloadSpec, Arc<Reload>>,
-    cluster: Cluster,
-    context: TaskContext,
-    file_metrics: FileMetrics,
-    progress: watch::Sender<Progress>,
+    pub(super) by_spec: BTreeMap<ReloadSpec, Arc<Reload>>,
+    pub(super) cluster: Cluster,
+    pub(super) context: TaskContext,
+    pub(super) file_metrics: FileMetrics,
+    pub(super) progress: watch::Sender<Progress>,
 }
 
 /// Changed files that wait for a run, each with the channel for its rollback requests.
 type ChangedFiles = BTreeMap<PendingReload, mpsc::Sender<Rollback>>;
 
 /// A reload, and the files that need it to run.
-struct Reload {
+pub(super) struct Reload {
     spec: ReloadSpec,
     /// Number of files that have seen a change and were not written yet.
     unwritten: AtomicUsize,
@@ -68,21 +68,6 @@ pub(super) struct Rollback {
 }
 
 impl Reloads {
-    pub(super) fn new(
-        cluster: &Cluster,
-        context: &TaskContext,
-        file_metrics: &FileMetrics,
-        progress: &watch::Sender<Progress>,
-    ) -> Reloads {
-        Reloads {
-            by_spec: BTreeMap::new(),
-            cluster: cluster.clone(),
-            context: context.clone(),
-            file_metrics: file_metrics.clone(),
-            progress: progress.clone(),
-        }
-    }
-
     /// Returns the reload handle of a file.
     pub(super) fn handle(&mut self, spec: &ReloadSpec, pending: PendingReload) -> ReloadHandle {
         self.by_spec.retain(|_, reload| reload.demand.borrow().files > 0);
@@ -323,13 +308,11 @@ impl ReloadTask {
         }
         let output = ended?;
         tracing::info!(reload = spec.title(), output, "reloaded");
-        self.report(
-            Level::Ok,
-            match &spec.action {
-                ReloadAction::Command(_) => "the last reload succeeded".to_owned(),
-                ReloadAction::Signal { .. } => output,
-            },
-        );
+        let text = match &spec.action {
+            ReloadAction::Command(_) => "the last reload succeeded".to_owned(),
+            ReloadAction::Signal { .. } => output,
+        };
+        self.report(Level::Ok, text);
         Ok(())
     }
 

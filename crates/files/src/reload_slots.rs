@@ -32,6 +32,22 @@ pub(super) struct Slot {
     key: Key,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum SlotError {
+    #[error(transparent)]
+    Propose(#[from] remora_cluster::ProposeError),
+    #[error(transparent)]
+    Read(#[from] remora_cluster::ReadError),
+    #[error(transparent)]
+    Refused(remora_state::CommandRejected),
+    #[error(transparent)]
+    NotHeld(NotHeld),
+    #[error("the queue position is lost")]
+    Lost,
+    #[error("the lease of the queue position has expired")]
+    Expired,
+}
+
 /// Waits for a slot. Returns `None` if the cluster cannot be asked. Calls `waiting` with the number
 /// of agents that are ahead.
 pub(super) async fn acquire(
@@ -54,6 +70,7 @@ pub(super) async fn acquire(
             }
             Err(error) => error,
         };
+        let error = error.to_string();
         if lost_since.get_or_insert_with(Instant::now).elapsed() >= CLUSTER_TIMEOUT {
             tracing::warn!(lock = slots.lock, error, "reloading without waiting for a slot");
             return None;
@@ -65,7 +82,7 @@ pub(super) async fn acquire(
 
 impl Slot {
     /// Takes a place at the end of the queue.
-    async fn enter(cluster: &Cluster, slots: &Slots) -> Result<Slot, String> {
+    async fn enter(cluster: &Cluster, slots: &Slots) -> Result<Slot, SlotError> {
         let lease = LeaseId(rng::random_range(1..=i64::MAX));
         let key = Key::from(lock_key(slots.lock.as_bytes(), lease));
         let slot = Slot { cluster: cluster.clone(), lease, key: key.clone() };
@@ -82,16 +99,15 @@ impl Slot {
         }
     }
 
-    async fn propose(&self, command: Command) -> Result<(), String> {
+    async fn propose(&self, command: Command) -> Result<(), SlotError> {
         let caller = self.cluster.own_token_caller(OwnToken::Default);
-        match self.cluster.propose(command.by(caller)).await {
-            Ok(Outcome::Refused(refusal)) => Err(refusal.to_string()),
-            Ok(_) => Ok(()),
-            Err(error) => Err(error.to_string()),
+        match self.cluster.propose(command.by(caller)).await? {
+            Outcome::Refused(refusal) => Err(SlotError::Refused(refusal)),
+            _ => Ok(()),
         }
     }
 
-    async fn reach_front(&self, slots: &Slots, waiting: &impl Fn(usize)) -> Result<(), String> {
+    async fn reach_front(&self, slots: &Slots, waiting: &impl Fn(usize)) -> Result<(), SlotError> {
         let prefix = Key::from([slots.lock.as_bytes(), b"/"].concat());
         let mut renewal = Instant::now() + RENEWAL;
         loop {
@@ -102,8 +118,7 @@ impl Slot {
                 // With policies, the places ahead come together with this one, and need no check.
                 if ahead < slots.count && state.holds_all_keys() {
                     // This agent's state may be stale.
-                    let state = self.cluster.read(Consistency::Linearizable).await;
-                    let state = state.map_err(|error| error.to_string())?;
+                    let state = self.cluster.read(Consistency::Linearizable).await?;
                     ahead = self.ahead(slots, &prefix, &state)?;
                 }
                 if ahead < slots.count {
@@ -123,17 +138,17 @@ impl Slot {
 
     /// Returns whether this agent has the keys of the queue. An agent with policies receives keys
     /// separately from the log's changes, so its own key may arrive late.
-    fn sees_queue(&self, prefix: &Key, state: &State) -> Result<bool, String> {
+    fn sees_queue(&self, prefix: &Key, state: &State) -> Result<bool, SlotError> {
         match state.holds_range(&KeyRange::prefix(prefix)) {
             Ok(()) => Ok(state.holds_all_keys() || state.key(&self.key).is_some()),
             Err(NotHeld::Pending(_)) => Ok(false),
-            Err(why) => Err(why.to_string()),
+            Err(why) => Err(SlotError::NotHeld(why)),
         }
     }
 
     /// Returns how many places are ahead of this one.
-    fn ahead(&self, slots: &Slots, prefix: &Key, state: &State) -> Result<usize, String> {
-        let own = state.key(&self.key).ok_or("the queue position is lost")?.create;
+    fn ahead(&self, slots: &Slots, prefix: &Key, state: &State) -> Result<usize, SlotError> {
+        let own = state.key(&self.key).ok_or(SlotError::Lost)?.create;
         // Other keys below the prefix may belong to a lock with a longer name.
         let is_place = |key: &Key, lease| {
             lease_of_lock_key(key) == Some(lease) && lock_key(slots.lock.as_bytes(), lease) == *key
@@ -142,11 +157,10 @@ impl Slot {
         Ok(places.filter(|(key, row)| is_place(key, row.lease) && row.create < own).count())
     }
 
-    async fn renew(&self) -> Result<(), String> {
-        match self.cluster.keep_alive(KeepAlive::Lease(self.lease)).await {
-            Ok(TtlStatus::For(_)) => Ok(()),
-            Ok(TtlStatus::Gone) => Err("the lease of the queue position has expired".to_owned()),
-            Err(error) => Err(error.to_string()),
+    async fn renew(&self) -> Result<(), SlotError> {
+        match self.cluster.keep_alive(KeepAlive::Lease(self.lease)).await? {
+            TtlStatus::For(_) => Ok(()),
+            TtlStatus::Gone => Err(SlotError::Expired),
         }
     }
 
@@ -159,7 +173,10 @@ impl Slot {
                 match self.renew().await {
                     Ok(()) => sleep(RENEWAL).await,
                     Err(error) => {
-                        tracing::debug!(error, "cannot renew the slot of a reload");
+                        tracing::debug!(
+                            error = error.to_string(),
+                            "cannot renew the slot of a reload"
+                        );
                         sleep(RETRY).await;
                     }
                 }

@@ -177,13 +177,9 @@ impl FileJob for TemplateJob {
         let (result, written) = match outcome {
             WriteOutcome::Committed(method) => {
                 tracing::info!(file = %self.spec.destination.display(), "written");
-                self.shrink_guard.record_large_enough();
                 (write_result(method), 1)
             }
-            WriteOutcome::Unchanged => {
-                self.shrink_guard.record_large_enough();
-                (RunResult::Done, 0)
-            }
+            WriteOutcome::Unchanged => (RunResult::Done, 0),
             WriteOutcome::Waiting(missing) => (RunResult::Waiting(missing), 0),
             WriteOutcome::TooSmall { old, new, limit } => {
                 let until = self.shrink_guard.record_too_small(limit, Instant::now());
@@ -196,6 +192,9 @@ impl FileJob for TemplateJob {
         };
         let topics = reads.rows.into_iter().flat_map(topics).collect();
         let is_current = matches!(result, RunResult::Done | RunResult::Warned(_));
+        if is_current {
+            self.shrink_guard.record_large_enough();
+        }
         let rolls_back = self.spec.reload.as_ref().is_some_and(|reload| reload.rollback);
         if is_current && (rolls_back || self.spec.guard.shrink.is_some()) {
             self.last_text = reads.text;
@@ -240,7 +239,7 @@ pub(super) fn commit(
 ) -> WriteOutcome {
     let prepare = || {
         if spec.backup {
-            old_text::keep(&spec.destination, &spec.destination.with_added_extension("bak"))?;
+            old_text::keep(&spec.destination, None, &spec.destination.with_added_extension("bak"))?;
         }
         pending_reload.map_or(Ok(()), |reload| reload.mark(last_text))
     };

@@ -128,19 +128,16 @@ pub(super) struct Runner {
 }
 
 impl Runner {
-    pub(super) async fn run(mut self, mut job: impl FileJob) {
+    /// Returns `None` once `stop` has begun.
+    pub(super) async fn run(mut self, mut job: impl FileJob) -> Option<()> {
         let stop = self.stop.clone();
         self.status_board.set(&self.subject, Level::Warning, "waiting for the first sync");
-        if stop.or(self.synced()).await.is_none() {
-            return;
-        }
+        stop.or(self.synced()).await?;
         // The last shutdown has deregistered this agent's instances. But the app kept running, and
         // the existing files still contain them.
         if job.may_name_instances() {
             let returned = tokio::time::timeout(OWN_INSTANCES_TIMEOUT, self.returned());
-            if stop.or(returned).await.is_none() {
-                return;
-            }
+            let _ = stop.or(returned).await?;
         }
         let mut last = None;
         let mut debounce = Debounce::new(self.wait);
@@ -152,9 +149,9 @@ impl Runner {
             self.reload_handle.as_ref().is_some_and(|reload| reload.pending.is_marked());
         let mut pending_write = self.reload_handle.as_ref().map(ReloadHandle::begin_write);
         loop {
-            let Some(state) = stop.or(self.state(&topics)).await else { return };
+            let state = stop.or(self.state(&topics)).await?;
             let begun = Instant::now();
-            let Some(mut report) = job.act(&state, &stop).await else { return };
+            let mut report = job.act(&state, &stop).await?;
             if self.new_check.is_some() && report.result.outdated().is_none() {
                 stop.or(self.try_new_check(job.destinations().0, &mut report)).await;
             }
@@ -202,9 +199,7 @@ impl Runner {
                     self.roll_back(&mut job, rollback).await;
                 }
             };
-            if stop.or(idle).await.is_none() {
-                return;
-            }
+            stop.or(idle).await?;
         }
     }
 

@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use remora_http::client::{fetch, method};
+use remora_http::client::{FetchError, fetch, method};
 use remora_model::{Health, HttpTarget};
 use remora_net::dial::Dialer;
 
@@ -13,9 +13,8 @@ pub(super) async fn run(
     target: &HttpTarget,
     keep: usize,
     until: Instant,
-) -> Result<(Health, String), String> {
-    let fetched = fetch(dialer, target, keep, until).await;
-    let (status, body) = fetched.map_err(|error| error.to_string())?;
+) -> Result<(Health, String), FetchError> {
+    let (status, body) = fetch(dialer, target, keep, until).await?;
     let code = status.as_u16();
     let health = match code {
         200..=299 => Health::Passing,

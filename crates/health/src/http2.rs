@@ -1,58 +1,32 @@
 //! HTTP/2 PING and gRPC health checks.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use h2::client::{self, SendRequest};
-use h2::{Ping, RecvStream};
+use h2::{Ping, RecvStream, client};
 use http::{HeaderMap, Request, header};
 
+use remora_http::GRPC_CODES;
 use remora_http::client::while_driven;
 use remora_model::{Health, TlsTarget};
-use remora_net::Connection;
 use remora_net::dial::{Dialer, normalize_address};
+
+use super::probe_error::ProbeError;
 
 const ALPN: &[&[u8]] = &[b"h2"];
 /// Most bytes of a response that are kept. One of `grpc.health.v1` has a few bytes.
 const MAX_RESPONSE: usize = 1024;
 /// The value `SERVING` of `grpc.health.v1`'s `ServingStatus`.
 const SERVING: u64 = 1;
-/// The names of gRPC's codes, by number.
-const CODES: [&str; 17] = [
-    "OK",
-    "Canceled",
-    "Unknown",
-    "InvalidArgument",
-    "DeadlineExceeded",
-    "NotFound",
-    "AlreadyExists",
-    "PermissionDenied",
-    "ResourceExhausted",
-    "FailedPrecondition",
-    "Aborted",
-    "OutOfRange",
-    "Unimplemented",
-    "Internal",
-    "Unavailable",
-    "DataLoss",
-    "Unauthenticated",
-];
-
-async fn http2_handshake(
-    io: Connection,
-) -> Result<(SendRequest<Bytes>, client::Connection<Connection>), String> {
-    client::handshake(io).await.map_err(|error| format!("http2: {error}"))
-}
 
 pub(super) async fn ping(
     dialer: &Dialer,
     address: &str,
     with: Option<&TlsTarget>,
-) -> Result<(), String> {
-    let io = dialer.open(address, with, ALPN).await.map_err(|error| error.to_string())?;
-    let (_client, mut connection) = http2_handshake(io.stream).await?;
-    let mut pinger =
-        connection.ping_pong().ok_or("http2: cannot send a PING on this connection")?;
-    let pong = while_driven(connection, pinger.ping(Ping::opaque())).await;
-    pong.map(drop).map_err(|error| format!("http2: {error}"))
+) -> Result<(), ProbeError> {
+    let io = dialer.open(address, with, ALPN).await?;
+    let (_client, mut connection) = client::handshake(io.stream).await?;
+    let mut pinger = connection.ping_pong().ok_or(ProbeError::NoPing)?;
+    while_driven(connection, pinger.ping(Ping::opaque())).await?;
+    Ok(())
 }
 
 pub(super) async fn grpc(
@@ -60,25 +34,19 @@ pub(super) async fn grpc(
     address: &str,
     service: &str,
     with: Option<&TlsTarget>,
-) -> Result<(Health, String), String> {
-    let unavailable = |why: String| {
-        format!(
-            "rpc error: code = Unavailable desc = connection error: desc = \"transport: Error \
-             while dialing {why}\""
-        )
-    };
-    let authority = normalize_address(address).map_err(|error| unavailable(error.to_string()))?;
-    let io = dialer.open(&authority, with, ALPN).await;
-    let io = io.map_err(|error| unavailable(error.to_string()))?;
-    let (mut client, connection) = http2_handshake(io.stream).await.map_err(unavailable)?;
+) -> Result<(Health, String), ProbeError> {
+    let authority = normalize_address(address).map_err(unavailable)?;
+    let io = dialer.open(&authority, with, ALPN).await.map_err(unavailable)?;
+    let handshake = client::handshake(io.stream).await.map_err(ProbeError::Http2);
+    let (mut client, connection) = handshake.map_err(unavailable)?;
     let scheme = if with.is_some() { "https" } else { "http" };
     let request = Request::post(format!("{scheme}://{authority}/grpc.health.v1.Health/Check"))
         .header(header::CONTENT_TYPE, "application/grpc")
         .header(header::TE, "trailers")
         .header(header::USER_AGENT, "Consul Health Check")
         .body(())
-        .map_err(|error| unavailable(error.to_string()))?;
-    let broken = |error: h2::Error| format!("rpc error: code = Unavailable desc = {error}");
+        .map_err(unavailable)?;
+    let broken = |error: h2::Error| ProbeError::Rpc("UNAVAILABLE", error.to_string());
     let exchange = async {
         let (answer, mut body) = client.send_request(request, false).map_err(broken)?;
         body.send_data(encode_request(service), true).map_err(broken)?;
@@ -86,25 +54,27 @@ pub(super) async fn grpc(
         check_status(&head.headers)?;
         let (message, trailers) = read_message(body).await.map_err(broken)?;
         check_status(&trailers)?;
-        Ok::<_, String>(message)
+        Ok::<_, ProbeError>(message)
     };
     let message = while_driven(connection, exchange).await?;
     match status(&message) {
         SERVING => Ok((Health::Passing, format!("gRPC check {address}: success"))),
-        _ => Err("gRPC application didn't report service healthy".to_owned()),
+        _ => Ok((Health::Critical, "gRPC application didn't report service healthy".to_owned())),
     }
 }
 
+fn unavailable(why: impl std::fmt::Display) -> ProbeError {
+    let message = format!("connection error: desc = \"transport: Error while dialing {why}\"");
+    ProbeError::Rpc("UNAVAILABLE", message)
+}
+
 /// Returns an error for a status other than OK, in the headers or in the trailers.
-fn check_status(headers: &HeaderMap) -> Result<(), String> {
+fn check_status(headers: &HeaderMap) -> Result<(), ProbeError> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let Some(status) = text("grpc-status") else { return Ok(()) };
-    if status == "0" {
-        return Ok(());
-    }
-    let code = status.parse::<usize>().ok().and_then(|code| CODES.get(code));
+    let Some(status) = text("grpc-status").filter(|status| *status != "0") else { return Ok(()) };
+    let code = status.parse::<usize>().ok().and_then(|code| GRPC_CODES.get(code));
     let why = text("grpc-message").unwrap_or_default();
-    Err(format!("rpc error: code = {} desc = {why}", code.unwrap_or(&"Unknown")))
+    Err(ProbeError::Rpc(code.copied().unwrap_or("UNKNOWN"), why.to_owned()))
 }
 
 /// Returns the framed `HealthCheckRequest`, which has one string: the service.

@@ -9,6 +9,7 @@ mod http;
 mod http2;
 mod output;
 mod probe;
+mod probe_error;
 mod probe_times;
 mod runner;
 mod timers;

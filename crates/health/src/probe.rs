@@ -7,9 +7,10 @@ use tokio::time::{Instant, timeout_at};
 use remora_model::{CheckDef, CheckKind, Health, Target};
 use remora_net::dial::Dialer;
 
+use super::probe_error::ProbeError;
 use super::{exec, http, http2, udp};
 
-const GRPC_TIMEOUT: &str = "rpc error: code = DeadlineExceeded desc = context deadline exceeded";
+const GRPC_TIMEOUT: &str = "context deadline exceeded";
 
 /// A check that this agent runs itself.
 #[derive(Debug, Clone)]
@@ -35,40 +36,42 @@ impl Probe {
 
     /// Runs the probe, which ends within its timeout.
     pub(super) async fn run(&self, dialer: &Dialer) -> (Health, String) {
-        self.try_run(dialer).await.unwrap_or_else(|output| (Health::Critical, output))
+        self.try_run(dialer).await.unwrap_or_else(|error| (Health::Critical, error.to_string()))
     }
 
-    async fn try_run(&self, dialer: &Dialer) -> Result<(Health, String), String> {
+    async fn try_run(&self, dialer: &Dialer) -> Result<(Health, String), ProbeError> {
         let until = Instant::now() + self.timeout;
         match &self.target {
             // `exec` handles the timeout itself: it has to stop the program with all its children.
             Target::Exec { argv } => Ok(exec::run(argv, self.timeout, self.keep).await),
             // Only the status has to arrive in time: the body may go on.
-            Target::Http(target) => http::run(dialer, target, self.keep, until).await,
+            Target::Http(target) => Ok(http::run(dialer, target, self.keep, until).await?),
             Target::Tcp { address, tls } => {
                 let open = dialer.open(address, tls.as_ref(), &[]);
-                let opened = timeout_at(until, open).await.map_err(|_| dial_timeout(address))?;
-                drop(opened.map_err(|error| error.to_string())?);
+                timeout_at(until, open)
+                    .await
+                    .map_err(|_| ProbeError::Timeout(address.clone()))??;
                 Ok((Health::Passing, format!("TCP connect {address}: Success")))
             }
             Target::Udp { address } => {
                 let probe = udp::run(address, self.timeout);
-                timeout_at(until, probe).await.map_err(|_| dial_timeout(address))??;
+                timeout_at(until, probe)
+                    .await
+                    .map_err(|_| ProbeError::Timeout(address.clone()))??;
                 Ok((Health::Passing, format!("UDP connect {address}: Success")))
             }
             Target::H2Ping { address, tls } => {
                 let probe = http2::ping(dialer, address, tls.as_ref());
-                timeout_at(until, probe).await.map_err(|_| dial_timeout(address))??;
+                timeout_at(until, probe)
+                    .await
+                    .map_err(|_| ProbeError::Timeout(address.clone()))??;
                 Ok((Health::Passing, "HTTP2 ping was successful".to_owned()))
             }
             Target::Grpc { address, service, tls } => {
                 let call = http2::grpc(dialer, address, service, tls.as_ref());
-                timeout_at(until, call).await.map_err(|_| GRPC_TIMEOUT.to_owned())?
+                let result = timeout_at(until, call).await;
+                result.map_err(|_| ProbeError::Rpc("DEADLINE_EXCEEDED", GRPC_TIMEOUT.to_owned()))?
             }
         }
     }
-}
-
-fn dial_timeout(address: &str) -> String {
-    format!("dial tcp {address}: i/o timeout")
 }

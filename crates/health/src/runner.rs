@@ -83,9 +83,10 @@ impl ProbeTrigger {
 
 impl Runner {
     /// Creates a runner, and the channel on which the findings arrive. While the channel is full,
-    /// the probes wait.
+    /// the probes wait. A check runs every second for `recovery` after it turns critical.
     pub fn new(
         tls: TlsTable,
+        recovery: Duration,
         context: &TaskContext,
         metrics: &Metrics,
     ) -> Result<(Runner, mpsc::Receiver<CheckUpdate>), HealthError> {
@@ -100,7 +101,7 @@ impl Runner {
             probes: metrics.counter("health_probes", "Health checks run"),
             status_changes: metrics.counter("health_turns", "Health check status changes"),
             times: ProbeTimes::default(),
-            recovery: Duration::ZERO,
+            recovery,
             status_board: context.status_board.clone(),
             trigger: ProbeTrigger(broadcast::Sender::new(1)),
         };
@@ -111,11 +112,6 @@ impl Runner {
     /// Returns the times of the last and next run of each check.
     pub fn times(&self) -> ProbeTimes {
         self.shared.times.clone()
-    }
-
-    /// Makes later checks run every second, for this long after they turn critical.
-    pub fn set_recovery(&mut self, recovery: Duration) {
-        self.shared.recovery = recovery;
     }
 
     pub fn trigger(&self) -> ProbeTrigger {

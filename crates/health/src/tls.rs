@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use remora_lifecycle::{Level, StatusBoard};
+use remora_lifecycle::StatusBoard;
 use remora_model::Folded;
 use remora_net::dial::Dialer;
 use remora_tls::{ClientFiles, TlsConnector};
@@ -63,8 +63,8 @@ impl TlsTable {
     /// Warns while some files are unusable, because the agent could not start with them.
     pub(super) fn report(&self, board: &StatusBoard) {
         let error = self.0.lock().iter().find_map(|(_, connector)| connector.error());
-        let Some(error) = error else { return board.clear("check_tls") };
-        board.set("check_tls", Level::Warning, format!("the last good files stay in use: {error}"));
+        let problem = error.map(|error| format!("the last good files stay in use: {error}"));
+        board.warn_or_clear("check_tls", problem);
     }
 
     /// Returns the dialer of the first entry that matches a check, or else `default`.

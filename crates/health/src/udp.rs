@@ -1,6 +1,5 @@
 //! UDP health checks.
 
-use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -8,7 +7,8 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
 use remora_net::dial::{lookup, normalize_address};
-use remora_text::errors::os_error_text;
+
+use super::probe_error::ProbeError;
 
 /// The payload of a UDP probe. The target need not understand it.
 const HELLO: &[u8] = b"remora health check\n";
@@ -17,23 +17,21 @@ const ERROR_WAIT: f64 = 0.9;
 
 /// Probes the addresses within the timeout, whatever their number is. If all of them fail, the
 /// first error is returned.
-pub(super) async fn run(address: &str, timeout: Duration) -> Result<(), String> {
+pub(super) async fn run(address: &str, timeout: Duration) -> Result<(), ProbeError> {
     let until = Instant::now() + timeout.mul_f64(ERROR_WAIT);
-    let address = normalize_address(address).map_err(|error| error.to_string())?;
-    let mut first = None;
-    for to in lookup(&address).await.map_err(|error| error.to_string())? {
-        match probe_udp(to, until).await {
-            Ok(()) => return Ok(()),
-            Err(why) => _ = first.get_or_insert(why),
-        }
+    let mut result = Ok(());
+    // `lookup` fails if there is no address.
+    for to in lookup(&normalize_address(address)?).await? {
+        let Err(error) = probe_udp(to, until).await else { return Ok(()) };
+        result = result.and(Err(error));
     }
-    Err(first.unwrap_or_default())
+    result
 }
 
 /// Sends a datagram. A missing reply is as good as a reply: only an error from the network, such as
 /// an unreachable port, is a failure.
-async fn probe_udp(to: SocketAddr, until: Instant) -> Result<(), String> {
-    let failed = |error: io::Error| format!("dial udp {to}: connect: {}", os_error_text(&error));
+async fn probe_udp(to: SocketAddr, until: Instant) -> Result<(), ProbeError> {
+    let failed = |error| ProbeError::UdpSend { to, error };
     let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any).await.map_err(failed)?;
     socket.connect(to).await.map_err(failed)?;
@@ -41,6 +39,6 @@ async fn probe_udp(to: SocketAddr, until: Instant) -> Result<(), String> {
     let mut reply = [0; 1];
     match timeout_at(until, socket.recv(&mut reply)).await {
         Ok(Ok(_)) | Err(_) => Ok(()),
-        Ok(Err(error)) => Err(format!("read udp {to}: read: {}", os_error_text(&error))),
+        Ok(Err(error)) => Err(ProbeError::UdpRead { to, error }),
     }
 }

@@ -3,11 +3,9 @@
 //! An alias copies the output of other checks, so it reads them with the rights of whoever registered
 //! it. It does so at each evaluation, because rights change, and an id can pass to another service.
 
-use std::sync::Arc;
-
 use remora_access::{Caller, Denied, RequiredPermission, Resource};
 use remora_model::{CheckDef, CheckKind, Feature, Folded, Health};
-use remora_state::{CheckRow, State};
+use remora_state::State;
 
 use super::local_state::Check;
 
@@ -121,16 +119,17 @@ pub(super) fn evaluate(check: &Check, own: &Folded, state: &State) -> (Health, S
             (Health::Passing, "All checks passing.".to_owned())
         }
         Some(worst) if hides_output => (worst.status, "An aliased check is failing.".to_owned()),
-        Some(worst) => (worst.status, failing(worst)),
+        Some(worst) => (
+            worst.status,
+            format!("Aliased check {:?} failing: {}", &*worst.def.name, worst.output),
+        ),
     }
-}
-
-fn failing(row: &Arc<CheckRow>) -> String {
-    format!("Aliased check {:?} failing: {}", &*row.def.name, row.output)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use remora_access::{AclCommand, DefaultPolicy};
     use remora_cluster::Cluster;
     use remora_model::{Applied, ClusterTime, NodeName, Source};

@@ -14,7 +14,6 @@ mod heartbeat;
 mod kubernetes_sync;
 mod latest_results;
 mod local_state;
-mod metrics;
 mod persist;
 mod plan;
 mod published_checks;
@@ -38,6 +37,8 @@ use remora_health::Runner;
 use remora_lifecycle::TaskContext;
 use remora_model::limits;
 use remora_telemetry::Metrics;
+
+use worker::Worker;
 
 pub use alias_check::restrict_alias;
 pub use check_ids::name_checks;
@@ -67,27 +68,19 @@ pub fn start(
     let recovery = config.recovery;
     let mut local = config.local_state()?;
     local.approved_checks = persisted.approved_checks();
-    let (mut runner, findings) = Runner::new(check_tls.clone(), &context, metrics)?;
-    runner.set_recovery(recovery);
+    let (runner, findings) = Runner::new(check_tls.clone(), recovery, &context, metrics)?;
     let (probe_times, probes) = (runner.times(), runner.trigger());
     let (requests, received) = mpsc::channel(limits::REGISTRATION_QUEUE);
     let gone = Arc::new(Notify::new());
     // The heartbeats stop with the worker. After a withdrawal nothing may register the node again.
     let stop_heartbeats = context.shutdown.child();
     let heartbeat_context = TaskContext { shutdown: stop_heartbeats.clone(), ..context.clone() };
-    let registration_metrics = metrics::RegistrationMetrics::new(metrics);
-    let missed = registration_metrics.missed_beats.clone();
-    let beats =
-        heartbeat::beat(cluster.clone(), heartbeat_context, presence_ttl, gone.clone(), missed);
     let node = local.folded.clone();
-    let inputs = worker::Inputs { requests: received, findings, gone };
-    let worker = worker::Worker::new(
-        cluster,
-        context.clone(),
-        (local, persisted),
-        runner,
-        registration_metrics,
-    );
+    let inputs = worker::Inputs { requests: received, findings, gone: gone.clone() };
+    let worker = Worker::new(cluster.clone(), context.clone(), local, persisted, runner, metrics);
+    let help = "Heartbeats of this agent that were not acknowledged";
+    let missed = metrics.counter("presence_missed_beats", help);
+    let beats = heartbeat::beat(cluster, heartbeat_context, presence_ttl, gone, missed);
     let latest = worker.timers.latest.clone();
     context.tasks.spawn("presence-heartbeat", beats);
     context.tasks.spawn("presence", async move {

@@ -88,14 +88,10 @@ pub(super) fn check(def: &CheckDef) -> Result<(), RegistrationError> {
 }
 
 pub(super) fn counts(services: usize, checks: usize) -> Result<(), RegistrationError> {
-    if services > limits::INSTANCES_PER_AGENT {
-        return Err(RegistrationError::Limit {
-            what: "services",
-            max: limits::INSTANCES_PER_AGENT,
-        });
-    }
-    if checks > limits::CHECKS_PER_AGENT {
-        return Err(RegistrationError::Limit { what: "checks", max: limits::CHECKS_PER_AGENT });
-    }
-    Ok(())
+    check_count("services", services, limits::INSTANCES_PER_AGENT)?;
+    check_count("checks", checks, limits::CHECKS_PER_AGENT)
+}
+
+fn check_count(what: &'static str, count: usize, max: usize) -> Result<(), RegistrationError> {
+    if count > max { Err(RegistrationError::Limit { what, max }) } else { Ok(()) }
 }

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
@@ -18,12 +20,12 @@ use remora_health::{CheckUpdate, Runner, expired, log_status_change};
 use remora_lifecycle::{Gate, Level, TaskContext, subject};
 use remora_model::{CheckKind, Folded, Health, Index, NodeId, Source, limits};
 use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
+use remora_telemetry::Metrics;
 
 use super::catalog_update::{CatalogUpdate, Pending};
 use super::check_timers::CheckTimers;
 use super::handle::{Answer, Request};
 use super::local_state::{Check, Edit, LocalState};
-use super::metrics::RegistrationMetrics;
 use super::persist::PersistedState;
 use super::plan::LocalRequest;
 use super::scope::LastComparison;
@@ -67,17 +69,20 @@ pub(super) struct Worker {
     /// A check that was registered by API has or had credentials.
     has_credentials: bool,
     key_fetch: Option<BoxFuture<'static, ()>>,
-    metrics: RegistrationMetrics,
+    services: Gauge,
+    failures: Counter,
 }
 
 impl Worker {
     pub(super) fn new(
         cluster: Cluster,
         context: TaskContext,
-        (local, persisted): (LocalState, PersistedState),
+        local: LocalState,
+        persisted: PersistedState,
         runner: Runner,
-        metrics: RegistrationMetrics,
+        metrics: &Metrics,
     ) -> Worker {
+        let services_help = "Instances that this agent runs, those of Remora itself included";
         let mut worker = Worker {
             cluster,
             context,
@@ -92,7 +97,8 @@ impl Worker {
             withdrawn: false,
             has_credentials: false,
             key_fetch: None,
-            metrics,
+            services: metrics.gauge("presence_services", services_help),
+            failures: metrics.counter("presence_failures", "Failed catalog updates of this agent"),
         };
         let checks: Vec<Arc<str>> =
             worker.local.checks().map(|check| check.def.id.clone()).collect();
@@ -487,7 +493,7 @@ impl Worker {
         // has to be retried.
         self.sync.is_dirty = true;
         self.context.status_board.set(subject::REGISTRATION, Level::Warning, error.to_string());
-        self.metrics.failures.inc();
+        self.failures.inc();
         self.back_off(now);
         for report in catalog_update.reports {
             let _ = report.send(Err(error.clone()));
@@ -570,7 +576,7 @@ impl Worker {
             self.update_check(&id);
         }
         let services = i64::try_from(self.local.service_count()).unwrap_or(i64::MAX);
-        self.metrics.services.set(services);
+        self.services.set(services);
     }
 
     /// Updates the probe and the timers of a check that was added, changed or removed.

@@ -29,7 +29,7 @@ impl Harness {
     fn new() -> Harness {
         let context = TaskContext::default();
         let (runner, findings) =
-            Runner::new(Default::default(), &context, &Metrics::default()).unwrap();
+            Runner::new(Default::default(), Duration::ZERO, &context, &Metrics::default()).unwrap();
         Harness { context, runner, findings }
     }
 
