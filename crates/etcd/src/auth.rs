@@ -16,8 +16,8 @@ use super::error::{EtcdError, Result};
 use super::kv::{header, header_now, write};
 
 /// Has the leader apply a change of users, roles or permissions.
-async fn change(ctx: &CallContext, command: UserCommand) -> Result<ResponseHeader> {
-    Ok(write(ctx, Command::Account(command)).await?.1)
+async fn change(ctx: &CallContext, command: UserCommand) -> Result<Option<ResponseHeader>> {
+    Ok(Some(write(ctx, Command::Account(command)).await?.1))
 }
 
 /// Returns the current state, if the caller has the permission in it.
@@ -28,16 +28,14 @@ async fn read(ctx: &CallContext, need: RequiredPermission<'_>) -> Result<Arc<Sta
 }
 
 pub(super) async fn enable(ctx: CallContext, _: AuthEnableRequest) -> Result<AuthEnableResponse> {
-    let header = change(&ctx, UserCommand::Enable).await?;
-    Ok(AuthEnableResponse { header: Some(header) })
+    Ok(AuthEnableResponse { header: change(&ctx, UserCommand::Enable).await? })
 }
 
 pub(super) async fn disable(
     ctx: CallContext,
     _: AuthDisableRequest,
 ) -> Result<AuthDisableResponse> {
-    let header = change(&ctx, UserCommand::Disable).await?;
-    Ok(AuthDisableResponse { header: Some(header) })
+    Ok(AuthDisableResponse { header: change(&ctx, UserCommand::Disable).await? })
 }
 
 pub(super) async fn status(ctx: CallContext, _: AuthStatusRequest) -> Result<AuthStatusResponse> {
@@ -74,8 +72,7 @@ pub(super) async fn add_user(
         }
     };
     let command = UserCommand::UserAdd { name: request.name.into(), hash };
-    let header = change(&ctx, command).await?;
-    Ok(AuthUserAddResponse { header: Some(header) })
+    Ok(AuthUserAddResponse { header: change(&ctx, command).await? })
 }
 
 pub(super) async fn delete_user(
@@ -83,7 +80,7 @@ pub(super) async fn delete_user(
     request: AuthUserDeleteRequest,
 ) -> Result<AuthUserDeleteResponse> {
     let header = change(&ctx, UserCommand::UserDelete(request.name.into())).await?;
-    Ok(AuthUserDeleteResponse { header: Some(header) })
+    Ok(AuthUserDeleteResponse { header })
 }
 
 pub(super) async fn change_password(
@@ -93,8 +90,7 @@ pub(super) async fn change_password(
     let password = Zeroizing::new(request.password);
     let hash = ctx.frontend.cluster.hash_password(password).await?;
     let command = UserCommand::ChangePassword { name: request.name.into(), hash };
-    let header = change(&ctx, command).await?;
-    Ok(AuthUserChangePasswordResponse { header: Some(header) })
+    Ok(AuthUserChangePasswordResponse { header: change(&ctx, command).await? })
 }
 
 pub(super) async fn grant_role(
@@ -103,7 +99,7 @@ pub(super) async fn grant_role(
 ) -> Result<AuthUserGrantRoleResponse> {
     let (user, role) = (request.user.into(), request.role.into());
     let header = change(&ctx, UserCommand::GrantRole { user, role }).await?;
-    Ok(AuthUserGrantRoleResponse { header: Some(header) })
+    Ok(AuthUserGrantRoleResponse { header })
 }
 
 pub(super) async fn revoke_role(
@@ -112,7 +108,7 @@ pub(super) async fn revoke_role(
 ) -> Result<AuthUserRevokeRoleResponse> {
     let (user, role) = (request.name.into(), request.role.into());
     let header = change(&ctx, UserCommand::RevokeRole { user, role }).await?;
-    Ok(AuthUserRevokeRoleResponse { header: Some(header) })
+    Ok(AuthUserRevokeRoleResponse { header })
 }
 
 /// Returns a user's roles. Users may read their own.
@@ -141,7 +137,7 @@ pub(super) async fn add_role(
     request: AuthRoleAddRequest,
 ) -> Result<AuthRoleAddResponse> {
     let header = change(&ctx, UserCommand::RoleAdd(request.name.into())).await?;
-    Ok(AuthRoleAddResponse { header: Some(header) })
+    Ok(AuthRoleAddResponse { header })
 }
 
 pub(super) async fn delete_role(
@@ -149,7 +145,7 @@ pub(super) async fn delete_role(
     request: AuthRoleDeleteRequest,
 ) -> Result<AuthRoleDeleteResponse> {
     let header = change(&ctx, UserCommand::RoleDelete(request.role.into())).await?;
-    Ok(AuthRoleDeleteResponse { header: Some(header) })
+    Ok(AuthRoleDeleteResponse { header })
 }
 
 /// Returns a role's permissions. Users may read the roles that they have.
@@ -197,8 +193,7 @@ pub(super) async fn grant_permission(
     };
     let permission = Permission { kind, range: KeyRange { key: perm.key, end: perm.range_end } };
     let command = UserCommand::GrantPermission { role: request.name.into(), permission };
-    let header = change(&ctx, command).await?;
-    Ok(AuthRoleGrantPermissionResponse { header: Some(header) })
+    Ok(AuthRoleGrantPermissionResponse { header: change(&ctx, command).await? })
 }
 
 pub(super) async fn revoke_permission(
@@ -207,6 +202,5 @@ pub(super) async fn revoke_permission(
 ) -> Result<AuthRoleRevokePermissionResponse> {
     let range = KeyRange { key: request.key, end: request.range_end };
     let command = UserCommand::RevokePermission { role: request.role.into(), range };
-    let header = change(&ctx, command).await?;
-    Ok(AuthRoleRevokePermissionResponse { header: Some(header) })
+    Ok(AuthRoleRevokePermissionResponse { header: change(&ctx, command).await? })
 }

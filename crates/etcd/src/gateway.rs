@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::State;
 use bytes::Bytes;
-use futures::future::{FutureExt as _, TryFutureExt as _};
+use futures::future::FutureExt as _;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
@@ -202,11 +202,8 @@ fn dispatch(
         Call::Watch => Ok(streamed(leader, watch::answers(ctx, input.requests(most)))),
         Call::Observe => Ok(streamed(leader, election::observe(ctx, json::read(body, most)?))),
         Call::Snapshot => Ok(streamed(leader, maintenance::snapshot(ctx, json::read(body, most)?))),
-        Call::Downgrade => {
-            let reply = unary::start(ctx, call, Encoded::Json(body))
-                .map_err(maintenance::without_action)?;
-            Ok(reply.map_err(maintenance::without_action).boxed())
-        }
+        Call::Downgrade => unary::start(ctx, call, Encoded::Json(body))
+            .map_err(|error| maintenance::unknown_action(body).unwrap_or(error)),
         _ => unary::start(ctx, call, Encoded::Json(body)),
     }
 }

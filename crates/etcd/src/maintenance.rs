@@ -20,7 +20,7 @@ use super::error::{EtcdError, Result};
 use super::kv::{count, header, header_at, header_now, unexpected, write};
 use super::members::{id_of, member_of};
 
-pub(super) use downgrade::{downgrade, without_action};
+pub(super) use downgrade::{downgrade, unknown_action};
 pub(super) use snapshot::snapshot;
 
 fn kind(alarm: i32) -> Result<Option<AlarmKind>> {

@@ -5,26 +5,26 @@ mod range;
 mod request_body;
 mod response_body;
 mod router;
-mod services;
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _};
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use tonic::Status;
 
 use remora_access::Call;
 
-use super::EtcdContext;
-use super::Protocol;
 use super::auth_interceptor::{CallContext, credential_of_rpc};
 use super::error::{Code, EtcdError, Result, http_status};
 use super::require_leader::LeaderRequirement;
+use super::unary::{self, Encoded, Reply};
+use super::{EtcdContext, Protocol, election, lease, maintenance, pages, watch};
 use request_body::{RequestMessages, check_txn};
-use services::{Handler, Messages};
+use response_body::{Messages, encoded};
 
 pub(super) use request_body::decode;
 pub(super) use response_body::{encode, encode_into, single, trailers};
@@ -39,8 +39,20 @@ async fn serve(
 ) -> Result<Response<Body>> {
     let (head, body) = request.into_parts();
     let mut requests = RequestMessages::new(body, frontend.config.message_limit());
-    let responses = match services::handler(call) {
-        Handler::Unary(handler) => {
+    let responses = match call {
+        Call::LeaseKeepAlive => {
+            let ctx = begin(frontend, call, &head).await;
+            ctx.map(|ctx| encoded(lease::answers(ctx, requests.decoded())))
+        }
+        Call::Watch => {
+            let ctx = begin(frontend, call, &head).await;
+            ctx.map(|ctx| watch::broadcasts(ctx, requests.decoded()).map(|it| it?.encode()).boxed())
+        }
+        Call::RangeStream | Call::Observe | Call::Snapshot => {
+            let request = requests.single().await?;
+            begin(frontend, call, &head).await.and_then(|ctx| start_stream(ctx, call, &request))
+        }
+        _ => {
             let mut request = requests.single().await?;
             let waits_for_others = matches!(call, Call::Lock | Call::Campaign);
             if call == Call::Txn {
@@ -52,7 +64,7 @@ async fn serve(
             drop(requests);
             let begun = Instant::now();
             let response =
-                async { handler(begin(frontend, call, &head).await?, call, request)?.await };
+                async { start_unary(begin(frontend, call, &head).await?, call, request)?.await };
             let response = response.await;
             if !waits_for_others {
                 frontend.requests.time("grpc", begun);
@@ -60,15 +72,24 @@ async fn serve(
             frontend.counts.handled.ended(call, response.as_ref().err().map(|error| error.code));
             return counted(frontend, response);
         }
-        Handler::ServerStream(handler) => {
-            let request = requests.single().await?;
-            begin(frontend, call, &head).await.and_then(|ctx| handler(ctx, request))
-        }
-        Handler::Bidirectional(handler) => {
-            begin(frontend, call, &head).await.map(|ctx| handler(ctx, requests))
-        }
     };
     counted(frontend, stream(frontend, call, &head, responses))
+}
+
+fn start_unary(ctx: CallContext, call: Call, request: Bytes) -> Result<Reply> {
+    match call {
+        Call::Range => Ok(range::respond(ctx, decode(request)?).boxed()),
+        _ => unary::start(ctx, call, Encoded::Protobuf(request)),
+    }
+}
+
+/// Decoding from a slice copies the request, so that a stream does not hold the receive buffer.
+fn start_stream(ctx: CallContext, call: Call, request: &[u8]) -> Result<Messages<Bytes>> {
+    Ok(match call {
+        Call::Snapshot => encoded(maintenance::snapshot(ctx, decode(request)?)),
+        Call::Observe => encoded(election::observe(ctx, decode(request)?)),
+        _ => encoded(pages::range_stream(ctx, decode(request)?)),
+    })
 }
 
 async fn begin(frontend: &Arc<EtcdContext>, call: Call, head: &Parts) -> Result<CallContext> {

@@ -239,10 +239,8 @@ fn response(asked: &Request, answer: TxnAnswer) -> Response {
                 prev_kvs: kv::key_values(&prev, false),
             })
         }
-        (_, TxnAnswer::Txn(done)) => Response::ResponseTxn(TxnResponse {
-            header: Some(ResponseHeader::default()),
-            succeeded: done.succeeded,
-            responses: Vec::new(),
-        }),
+        (_, TxnAnswer::Txn(done)) => {
+            Response::ResponseTxn(answered(&TxnRequest::default(), done, header(0)))
+        }
     }
 }

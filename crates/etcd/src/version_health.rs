@@ -59,14 +59,10 @@ async fn problem(frontend: &EtcdContext, query: &str) -> Option<String> {
 }
 
 fn health_of(why: Option<String>) -> Response<Body> {
-    match why {
-        None => r#"{"health":"true","reason":""}"#.into_response(),
-        Some(why) => {
-            let reason = serde_json::Value::from(why);
-            let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
-            (StatusCode::SERVICE_UNAVAILABLE, [NOSNIFF], body).into_response()
-        }
-    }
+    let Some(why) = why else { return r#"{"health":"true","reason":""}"#.into_response() };
+    let reason = serde_json::Value::from(why);
+    let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
+    (StatusCode::SERVICE_UNAVAILABLE, [NOSNIFF], body).into_response()
 }
 
 /// Returns the response to any method but GET.

@@ -293,7 +293,7 @@ impl WatchStream {
         let (id, watcher, permit) = match watcher {
             Ok(accepted) => accepted,
             Err(refused) => {
-                let cancel_reason = refused.reason();
+                let cancel_reason = refused.to_string();
                 let now = self.now();
                 let refused = WatchResponse { created: true, canceled: true, cancel_reason, ..now };
                 return self.send(refused, &[NO_WATCH]).await;
@@ -397,7 +397,7 @@ impl WatchStream {
             self.ctx.frontend.cluster.snapshot().authorize(&self.ctx.requester.caller, read);
         let Err(refused) = allowed.map_err(WatchRejected::Denied) else { return Ok(()) };
         self.ctx.audit(|entry| watch_ids.iter().for_each(|_| audit_watch(entry, range, false)));
-        let (watch_ids, cancel_reason) = (self.groups.remove(id), refused.reason());
+        let (watch_ids, cancel_reason) = (self.groups.remove(id), refused.to_string());
         self.send(WatchResponse { canceled: true, cancel_reason, ..self.now() }, &watch_ids).await
     }
 

@@ -28,9 +28,15 @@ fn unknown() -> EtcdError {
     EtcdError::new(Code::Unknown, "etcdserver: unknown method")
 }
 
-/// Replaces the gateway's parse error for an unknown action number by etcd's own error.
-pub(crate) fn without_action(error: EtcdError) -> EtcdError {
-    if error.message.contains("invalid value: integer") { unknown() } else { error }
+/// Returns etcd's own error if a JSON request has an action number that the gateway cannot parse.
+pub(crate) fn unknown_action(body: &[u8]) -> Option<EtcdError> {
+    #[derive(serde::Deserialize)]
+    struct Numbered {
+        action: i64,
+    }
+    let Numbered { action } =
+        serde_json::Deserializer::from_slice(body).into_iter::<Numbered>().next()?.ok()?;
+    (!i32::try_from(action).is_ok_and(DowngradeAction::is_valid)).then(unknown)
 }
 
 /// Returns whether the text is `X.Y` or `X.Y.Z`.

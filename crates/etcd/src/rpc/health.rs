@@ -12,9 +12,9 @@ use remora_cluster::Consistency;
 use remora_etcd_proto::healthpb::health_check_response::ServingStatus;
 use remora_etcd_proto::healthpb::{HealthCheckRequest, HealthCheckResponse};
 
+use super::counted;
 use super::request_body::{RequestMessages, decode};
-use super::response_body::{encode, single, streamed};
-use super::{counted, services};
+use super::response_body::{encode, encoded, single, streamed};
 use crate::EtcdContext;
 use crate::error::{Code, EtcdError, Result};
 
@@ -59,7 +59,7 @@ pub(super) async fn watch(frontend: &Arc<EtcdContext>, body: Body) -> Result<Res
         let status = changed(&frontend, &service, last).await?;
         Some((Ok(response(status)), (frontend, service, Some(status))))
     });
-    counted(frontend, Ok(streamed(services::encoded(changes.boxed()))))
+    counted(frontend, Ok(streamed(encoded(changes.boxed()))))
 }
 
 /// Returns the status once it differs from the last one; none at shutdown.

@@ -14,7 +14,7 @@ use remora_http::collect;
 use remora_http::grpc_framing::{PREFIX, message_len};
 use remora_model::limits;
 
-use super::services::Messages;
+use super::response_body::Messages;
 use crate::Protocol;
 use crate::error::{Code, EtcdError, Result};
 use crate::frame_reader::FrameReader;

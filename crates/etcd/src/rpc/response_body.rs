@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use axum::body::Body;
 use bytes::{BufMut as _, Bytes, BytesMut};
-use futures::StreamExt as _;
+use futures::stream::{BoxStream, StreamExt as _};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::Frame;
@@ -15,11 +15,16 @@ use tonic::Status;
 
 use remora_http::grpc_framing::PREFIX;
 
-use super::services::Messages;
 use crate::error::{Code, EtcdError, Result};
 
 /// Messages of a stream that are ready together are sent in one frame, until it has this size.
 const COALESCED: usize = 32 * 1024;
+
+pub(super) type Messages<M> = BoxStream<'static, Result<M>>;
+
+pub(super) fn encoded<M: Message + 'static>(responses: Messages<M>) -> Messages<Bytes> {
+    responses.map(|response| encode(&response?)).boxed()
+}
 
 /// Returns a message with its prefix.
 pub(crate) fn encode(message: &impl Message) -> Result<Bytes> {

@@ -25,7 +25,7 @@ use remora_http::collect;
 use remora_model::limits;
 
 use super::request_body::{RequestMessages, decode};
-use super::services::encoded;
+use super::response_body::encoded;
 use super::{health, response_body, serve};
 use crate::Protocol;
 use crate::auth_interceptor::{LoopbackUrl, credential_of_rpc};
@@ -69,7 +69,8 @@ impl Rpc {
 
     async fn answer(self, request: Request<Body>) -> Response<Body> {
         let uri = request.uri().clone();
-        let Some((service, method)) = service_and_method(&uri) else {
+        let names = uri.path().strip_prefix('/').and_then(|path| path.rsplit_once('/'));
+        let Some((service, method)) = names else {
             let why = format!("malformed method name: {:?}", uri.path());
             return Status::unimplemented(why).into_http();
         };
@@ -192,11 +193,6 @@ async fn read_range_request(frontend: &EtcdContext, body: Body) -> Result<(Range
     let encoded = encoded.map_err(|error| EtcdError::from_body(&error, Protocol::Grpc, max))?;
     let message = RequestMessages::new(Body::from(encoded.clone()), max).single().await;
     Ok((message.and_then(decode).unwrap_or_default(), encoded))
-}
-
-/// Returns the service and the method.
-fn service_and_method(uri: &Uri) -> Option<(&str, &str)> {
-    uri.path().strip_prefix('/')?.rsplit_once('/')
 }
 
 /// Returns none once the deadline has passed.

@@ -47,43 +47,33 @@ pub(super) struct Watcher {
 }
 
 /// Why a watch is rejected, with etcd's own texts.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum WatchRejected {
+    #[error("mvcc: watcher range is empty")]
     EmptyRange,
+    #[error("mvcc: duplicate watch ID provided on the WatchStream")]
     DuplicateId,
     /// A negative revision.
+    #[error("etcdserver: mvcc: required revision has been compacted")]
     NegativeRevision,
+    #[error("rpc error: code = {}", denial_text(.0))]
     Denied(Denied),
+    #[error(
+        "etcdserver: too many watches: at most {} on a stream, and {} on an agent",
+        limits::WATCHES_PER_STREAM,
+        Class::Watches.pool().allowance() / WATCH
+    )]
     TooMany,
 }
 
-impl WatchRejected {
-    pub fn reason(self) -> String {
-        let reason = match self {
-            WatchRejected::EmptyRange => "mvcc: watcher range is empty",
-            WatchRejected::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream",
-            WatchRejected::Denied(Denied::Nobody) => {
-                "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
-            }
-            // Clients compare this text, to log in again.
-            WatchRejected::Denied(Denied::Token) => {
-                "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
-            }
-            WatchRejected::Denied(Denied::Permission | Denied::MissingPermission(_)) => {
-                "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
-            }
-            WatchRejected::NegativeRevision => {
-                "etcdserver: mvcc: required revision has been compacted"
-            }
-            WatchRejected::TooMany => {
-                return format!(
-                    "etcdserver: too many watches: at most {} on a stream, and {} on an agent",
-                    limits::WATCHES_PER_STREAM,
-                    Class::Watches.pool().allowance() / WATCH
-                );
-            }
-        };
-        reason.to_owned()
+fn denial_text(denied: &Denied) -> &'static str {
+    match denied {
+        Denied::Nobody => "InvalidArgument desc = etcdserver: user name is empty",
+        // Clients compare this text, to log in again.
+        Denied::Token => "Unauthenticated desc = etcdserver: invalid auth token",
+        Denied::Permission | Denied::MissingPermission(_) => {
+            "PermissionDenied desc = etcdserver: permission denied"
+        }
     }
 }
 
