@@ -67,10 +67,7 @@ impl StatusStream {
             verdict => self.was_valid |= verdict.is_ok(),
         }
         let status = status::read(&self.parts, &caller).await;
-        let page = match serde_json::to_value(status).unwrap_or_default() {
-            Value::Object(page) => page,
-            _ => Map::new(),
-        };
+        let Ok(Value::Object(page)) = serde_json::to_value(status) else { return None };
         let line = Value::Object(difference(&self.sent, &page));
         self.sent = page;
         Some(Bytes::from(format!("{line}\n")))

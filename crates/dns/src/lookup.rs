@@ -281,7 +281,8 @@ impl<'a> Lookup<'a> {
             let rows = rows.take(NAMES);
             names.extend(rows.filter_map(|row| {
                 let ttl = self.zone.service_ttl.of(Folded::of(&row.def.name).as_str());
-                Some((self.service_name(&row.def.name)?, ttl))
+                let labels = row.def.name.split('.').chain(["service", self.datacenter]);
+                Some((self.domain.name.below(labels)?, ttl))
             }));
         }
         let mut answers = RecordSet::default();
@@ -293,10 +294,6 @@ impl<'a> Lookup<'a> {
             }
         }
         answers
-    }
-
-    fn service_name(&self, service: &str) -> Option<WireName> {
-        self.domain.name.below(service.split('.').chain(["service", self.datacenter]))
     }
 }
 

@@ -125,6 +125,14 @@ impl<'a> Message<'a> {
         }
     }
 
+    /// Fills in the length field at `at` with the number of bytes after it.
+    fn set_length(&mut self, at: usize) {
+        let length = u16::try_from(self.out.len() - at - 2).unwrap_or(u16::MAX);
+        if let Some(place) = self.out.get_mut(at..at + 2) {
+            place.copy_from_slice(&length.to_be_bytes());
+        }
+    }
+
     /// Counts the record written since `start`, or removes it if the message is too long.
     fn finish_record(&mut self, section: Section, start: usize) -> bool {
         if self.out.len() > self.limit {
@@ -158,10 +166,7 @@ impl<'a> Message<'a> {
         for number in [serial, soa.refresh, soa.retry, soa.expire, soa.min_ttl] {
             self.out.extend_from_slice(&number.to_be_bytes());
         }
-        let length = u16::try_from(self.out.len() - length_at - 2).unwrap_or(u16::MAX);
-        if let Some(place) = self.out.get_mut(length_at..length_at + 2) {
-            place.copy_from_slice(&length.to_be_bytes());
-        }
+        self.set_length(length_at);
         self.finish_record(section, start)
     }
 
@@ -212,10 +217,7 @@ impl<'a> Message<'a> {
             self.out.extend_from_slice(&[0, OPTION_EXTENDED, 0, 2]);
             self.out.extend_from_slice(&extended.to_be_bytes());
         }
-        let length = u16::try_from(self.out.len() - length_at - 2).unwrap_or(u16::MAX);
-        if let Some(place) = self.out.get_mut(length_at..length_at + 2) {
-            place.copy_from_slice(&length.to_be_bytes());
-        }
+        self.set_length(length_at);
         if let Some(count) = self.counts.get_mut(Section::Additional as usize) {
             *count = count.saturating_add(1);
         }

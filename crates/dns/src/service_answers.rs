@@ -41,7 +41,7 @@ impl ServiceAnswers {
         let mut records: Vec<String> = answer
             .map(|answer| answer.answers.iter().map(|record| record.data.to_string()).collect())
             .unwrap_or_default();
-        records.sort();
+        records.sort_unstable();
         records
     }
 

@@ -152,7 +152,7 @@ impl Listener {
     /// handshake, and while not too many clients are being rejected at once.
     fn refuse(&self, upstream: Arc<Upstream>, client: Accepted, context: &TaskContext) {
         if upstream.config.protocol == Protocol::Http
-            && !client.has_tls()
+            && client.tls.is_none()
             && let Ok(permit) = self.refused.clone().try_acquire_owned()
         {
             let shutdown = context.shutdown.clone();

@@ -238,7 +238,8 @@ impl Proxy {
     pub fn apply(&self, bound: BoundUpstreams) {
         let mut running = self.running.lock();
         let mut before = std::mem::take(&mut *running);
-        let labels: Vec<String> = before.iter().map(Running::label).collect();
+        let labels: Vec<String> =
+            before.iter().map(|one| one.listener.upstream.load().label.clone()).collect();
         for BoundUpstream { config, tls, socket, _own } in bound.upstreams {
             let same = |one: &Running| socket.is_none() && one.configured() == config.listen;
             let kept = before.iter().position(same).map(|position| before.remove(position));
@@ -370,9 +371,5 @@ impl Running {
     /// Returns the listen address as configured.
     fn configured(&self) -> Listen {
         self.listener.upstream.load().config.listen.clone()
-    }
-
-    fn label(&self) -> String {
-        self.listener.upstream.load().label.clone()
     }
 }

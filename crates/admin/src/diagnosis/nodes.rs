@@ -30,10 +30,9 @@ pub(super) enum NodeState {
 pub(super) fn find(status: &AgentStatus, catalog: &Catalog) -> Nodes {
     let mut nodes = BTreeMap::new();
     for (name, failure) in &catalog.nodes {
-        nodes.insert(name.to_lowercase(), failing_node(name, failure));
-    }
-    for Node { problem, .. } in nodes.values_mut() {
-        problem.since = catalog.node_changes.get(&problem.name).cloned();
+        let mut node = failing_node(name, failure);
+        node.problem.since = catalog.node_changes.get(&node.problem.name).cloned();
+        nodes.insert(name.to_lowercase(), node);
     }
     if !cluster::is_isolated(status) {
         for member in status.members.iter().filter(|member| member.alive) {

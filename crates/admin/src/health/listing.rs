@@ -75,7 +75,7 @@ pub struct Page<R> {
 impl Selection {
     pub fn page<R: Row>(&self, mut rows: Vec<R>) -> Page<R> {
         let total = rows.len();
-        let tags = frequent_tags(&rows);
+        let tags = frequent_tags(&mut rows.iter().flat_map(|row| row.tags()));
         let mut statuses = BTreeMap::new();
         for row in &rows {
             *statuses.entry(row.status()).or_default() += 1;
@@ -112,15 +112,15 @@ fn contains_words(row: &impl Row, search: &str) -> bool {
     search.split_whitespace().all(|word| text.contains(word))
 }
 
-fn frequent_tags(rows: &[impl Row]) -> Vec<Arc<str>> {
+fn frequent_tags(tags: &mut dyn Iterator<Item = &Arc<str>>) -> Vec<Arc<str>> {
     let mut counts: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
-    for tag in rows.iter().flat_map(|row| row.tags()) {
+    for tag in tags {
         *counts.entry(tag).or_default() += 1;
     }
     let mut counts: Vec<_> = counts.into_iter().collect();
-    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    counts.sort_unstable_by_key(|&(tag, count)| (std::cmp::Reverse(count), tag));
     let mut tags: Vec<_> = counts.into_iter().take(MAX_TAGS).map(|(tag, _)| tag.clone()).collect();
-    tags.sort();
+    tags.sort_unstable();
     tags
 }
 

@@ -156,11 +156,11 @@ pub fn list(state: &State, ranges: &[KeyRange], prefix: &[u8], selection: &Selec
         }
     }
     // The sorts are stable, so ties stay in the order of their names.
-    match selection.sort {
-        Column::Name => entries.sort_by_key(|entry| entry.row.is_some()),
-        Column::Size => entries.sort_by_key(|entry| entry.size),
-        Column::Revision => entries.sort_by_key(|entry| entry.revision),
-    }
+    entries.sort_by_key(|entry| match selection.sort {
+        Column::Name => i64::from(entry.row.is_some()),
+        Column::Size => entry.size as i64,
+        Column::Revision => entry.revision,
+    });
     if selection.descending {
         entries.reverse();
     }

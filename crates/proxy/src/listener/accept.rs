@@ -33,7 +33,7 @@ pub(crate) enum ListeningSocket {
 pub(crate) struct Accepted {
     pub stream: Stream,
     pub addr: ClientAddr,
-    tls: Option<ServerTls>,
+    pub tls: Option<ServerTls>,
 }
 
 impl ListeningSocket {
@@ -60,10 +60,6 @@ impl ListeningSocket {
 }
 
 impl Accepted {
-    pub(crate) fn has_tls(&self) -> bool {
-        self.tls.is_some()
-    }
-
     /// Reads the header of the PROXY protocol if the upstream expects one, then performs the TLS
     /// handshake if the listener has TLS. The error is a text for the log.
     pub(crate) async fn prepare(

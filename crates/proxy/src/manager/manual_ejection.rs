@@ -72,11 +72,10 @@ impl Proxy {
             &*target.endpoint.id == id && node.is_none_or(|node| &*target.endpoint.node == node)
         };
         let found: Vec<_> = targets.filter(|(_, target)| is_wanted(target)).collect();
-        match found.is_empty() {
-            true => {
-                Err(EjectionError::NoInstance { service: service.to_owned(), id: id.to_owned() })
-            }
-            false => Ok(found),
+        if found.is_empty() {
+            let (service, id) = (service.to_owned(), id.to_owned());
+            return Err(EjectionError::NoInstance { service, id });
         }
+        Ok(found)
     }
 }

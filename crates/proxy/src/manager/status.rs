@@ -65,7 +65,7 @@ pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamIns
         listen: listen.to_string(),
         state: "none".to_owned(),
         recent_unserved: summary.unserved,
-        errors: Some(upstream.meter.unserved_total()),
+        errors: Some(upstream.meter.unserved.get()),
         recent: recent(summary),
         unreadable: None,
         instance: None,
@@ -92,14 +92,14 @@ pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamIns
             weight: target.endpoint.weight,
             active: target.load.outstanding(),
             latency_ms: millis(target.load.latency(now)),
-            refusals: target.meter.series.refusals(),
-            ejections: target.meter.series.ejections(),
+            refusals: target.meter.series.counts.refusals.get(),
+            ejections: target.meter.series.counts.ejections.get(),
             reason: target.reason(),
             ejected_until: until.map(|until| date(until.saturating_sub(now))),
         };
         UpstreamInstance {
             state: state.to_owned(),
-            errors: Some(target.meter.series.errors()),
+            errors: Some(target.meter.series.counts.errors.get()),
             recent: recent(target.meter.recent.summary(now)),
             instance: Some(observed),
             ..empty.clone()

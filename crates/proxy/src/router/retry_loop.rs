@@ -179,9 +179,7 @@ impl<C: Client> Search<'_, '_, C> {
             poll_fn(|cx| Poll::Ready(check_client(self.exchange.client, cx))).await?;
             // Not cancelled with the request: impatient clients would hide an unreachable host.
             match Box::pin(route.connect_http1()).await {
-                Ok(Some(stream)) => {
-                    return Ok(Ok((http1(stream), false)));
-                }
+                Ok(Some(stream)) => return Ok(Ok((http1(stream), false))),
                 Ok(None) => {}
                 Err(error) => return Ok(Err(error)),
             }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -36,16 +37,12 @@ impl Departure {
         let mut deadline = self.deadline.subscribe();
         loop {
             let current = *deadline.borrow_and_update();
-            let passed = async {
-                match current {
-                    Some(current) => sleep_until(current).await,
-                    None => pending().await,
-                }
-            };
+            let passed = OptionFuture::from(current.map(sleep_until));
             tokio::select! {
                 biased;
-                Ok(()) = deadline.changed() => {}
-                () = passed => return,
+                // The sender is a field of `self`, so the channel stays open.
+                _ = deadline.changed() => {}
+                Some(()) = passed => return,
             }
         }
     }

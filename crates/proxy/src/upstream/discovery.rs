@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use remora_lifecycle::{Level, Shutdown, StatusBoard, Subject};
+use remora_lifecycle::{Level, StatusBoard, Subject};
 use remora_model::{Endpoint, Folded, Health, Locality};
 use remora_replica::Watch;
 use remora_state::{NotHeld, State, Topic, Unavailable};
@@ -41,8 +41,6 @@ impl RebuildPace {
 pub(crate) struct EndpointWatch {
     upstream: Arc<Upstream>,
     starter: Starter,
-    /// Begins when new requests and connections use another upstream.
-    replaced: Shutdown,
     watch: Watch,
     last: Option<Instances>,
     /// The instances of this node when the agent began to stop.
@@ -51,19 +49,14 @@ pub(crate) struct EndpointWatch {
 
 impl EndpointWatch {
     /// Creates the watch. The endpoint set is up to date when this returns.
-    pub(crate) fn new(
-        upstream: Arc<Upstream>,
-        starter: Starter,
-        replaced: Shutdown,
-    ) -> EndpointWatch {
+    pub(crate) fn new(upstream: Arc<Upstream>, starter: Starter) -> EndpointWatch {
         let targets = upstream.config.targets();
         let watch = starter.cluster.watch(targets.iter().flat_map(|target| {
             // The datacenter may turn out to be the agent's own.
             let local = Topic::Service(Folded::new(&target.service));
             local.clone().in_datacenter(target.datacenter.as_deref()).into_iter().chain([local])
         }));
-        let mut endpoint_watch =
-            EndpointWatch { upstream, starter, replaced, watch, last: None, own: None };
+        let mut endpoint_watch = EndpointWatch { upstream, starter, watch, last: None, own: None };
         endpoint_watch.refresh();
         endpoint_watch
     }
@@ -85,7 +78,8 @@ impl EndpointWatch {
                 _ = prune.tick() => {
                     self.upstream.prune();
                     // Only this task still holds the upstream.
-                    if self.replaced.has_begun() && Arc::strong_count(&self.upstream) == 1 {
+                    let upstream = &self.upstream;
+                    if upstream.replaced.has_begun() && Arc::strong_count(upstream) == 1 {
                         return;
                     }
                 }
@@ -109,7 +103,7 @@ impl EndpointWatch {
             && self.last.as_ref() != Some(&instances)
         {
             self.upstream.replace(&instances);
-            if !self.replaced.has_begun() {
+            if !self.upstream.replaced.has_begun() {
                 report(&self.upstream, &instances, &self.starter.context.status_board);
             }
             self.last = Some(instances);
@@ -255,11 +249,8 @@ fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard
         let has_suffix = upstream.config.targets().iter().any(|it| it.service.contains('@'));
         let hint =
             if has_suffix { "; specify a datacenter with `datacenter`, not `@`" } else { "" };
-        status_board.set(
-            &subject,
-            Level::Warning,
-            format!("no healthy instance of {service}{hint}"),
-        );
+        let text = format!("no healthy instance of {service}{hint}");
+        status_board.set(&subject, Level::Warning, text);
     } else {
         tracing::info!(%service, count, "upstream's instances have changed");
         status_board.set(&subject, Level::Ok, format!("balances over {count} instances"));

@@ -62,16 +62,16 @@ struct Series {
 }
 
 /// The totals of one instance, which `status` and the balancer need whichever series it counts in.
-struct Counts {
-    errors: Counter,
-    refusals: Counter,
-    ejections: Counter,
+pub(crate) struct Counts {
+    pub errors: Counter,
+    pub refusals: Counter,
+    pub ejections: Counter,
     series: ArcSwap<Series>,
 }
 
 /// Counts the events of one instance. Its series are removed with the last handle.
 pub(crate) struct SeriesHandle {
-    counts: Arc<Counts>,
+    pub counts: Arc<Counts>,
     owner: Arc<InstanceSeries>,
     /// None once released.
     key: Mutex<Option<SeriesKey>>,
@@ -250,18 +250,6 @@ impl SeriesHandle {
         self.counts.series.load().ejections.inc();
     }
 
-    pub(crate) fn errors(&self) -> u64 {
-        self.counts.errors.get()
-    }
-
-    pub(crate) fn refusals(&self) -> u64 {
-        self.counts.refusals.get()
-    }
-
-    pub(crate) fn ejections(&self) -> u64 {
-        self.counts.ejections.get()
-    }
-
     /// Gives up the series of an instance that has left, even if requests to it are still open.
     pub(crate) fn release(&self) {
         let key = self.key.lock().take();
@@ -329,7 +317,9 @@ mod tests {
         }
         assert_eq!(scrape(&metrics, AGGREGATED), (1, 10_000 - INSTANCE_SERIES_PER_SERVICE));
         assert!(metrics.encode().len() < 1 << 20);
-        assert!(handles.iter().all(|handle| (handle.errors(), handle.ejections()) == (1, 1)));
+        for SeriesHandle { counts, .. } in &handles {
+            assert_eq!((counts.errors.get(), counts.ejections.get()), (1, 1));
+        }
     }
 
     #[test]
@@ -342,7 +332,7 @@ mod tests {
         last.failed();
         assert_eq!(scrape(&metrics, ERRORS), (2, 2), "the shared series keeps its count");
         assert_eq!(scrape(&metrics, AGGREGATED), (1, 0));
-        assert_eq!(last.errors(), 2);
+        assert_eq!(last.counts.errors.get(), 2);
         drop(last);
         assert_eq!(scrape(&metrics, ERRORS), (0, 0), "no series outlives its service");
     }

@@ -75,7 +75,8 @@ pub(crate) struct UpstreamMetrics {
     connections: Counter,
     pub connect_failures: Counter,
     pub refused: Counter,
-    unserved: Counter,
+    /// Requests and connections for this service that got no instance since the agent's start.
+    pub unserved: Counter,
     /// Statistics of the last minute, for `status`. They include instances that have left.
     pub recent: Arc<UpstreamRequests>,
     active: Gauge,
@@ -84,12 +85,8 @@ pub(crate) struct UpstreamMetrics {
 
 impl ProxyMetrics {
     pub(crate) fn new(metrics: &Metrics) -> ProxyMetrics {
-        let counters = |name: &str, help: &str| {
-            metrics.register(name, help, Family::<Labels, Counter>::default())
-        };
-        let gauges = |name: &str, help: &str| {
-            metrics.register(name, help, Family::<Labels, Gauge>::default())
-        };
+        let counters = |name: &str, help: &str| metrics.register(name, help, Family::default());
+        let gauges = |name: &str, help: &str| metrics.register(name, help, Family::default());
         ProxyMetrics {
             instances: Arc::new(InstanceSeries::new(metrics)),
             grpc_calls: counters("proxy_grpc_calls", "gRPC calls by service and status code"),
@@ -233,12 +230,6 @@ impl UpstreamMetrics {
     /// metrics of their own, so they count only in the recent statistics.
     pub(crate) fn limited(&self, now: Duration) {
         self.recent.unserved(now);
-    }
-
-    /// Returns how many requests and connections for this service got no instance since the agent's
-    /// start.
-    pub(crate) fn unserved_total(&self) -> u64 {
-        self.unserved.get()
     }
 
     pub(crate) fn instance(&self, endpoint: &Endpoint) -> InstanceMetrics {

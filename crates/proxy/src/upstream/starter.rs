@@ -1,7 +1,6 @@
 //! Starts upstreams: each with the watch of its instances.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -63,8 +62,7 @@ impl Starter {
             // It never has instances of its own, and a gauge of 0 would report an outage.
             self.meters.forget(&upstream.label);
         } else {
-            let replaced = upstream.replaced.clone();
-            let watch = EndpointWatch::new(upstream.clone(), self.clone(), replaced);
+            let watch = EndpointWatch::new(upstream.clone(), self.clone());
             self.context.tasks.spawn("proxy endpoints", watch.run());
         }
         upstream
@@ -106,9 +104,6 @@ impl Starter {
 /// port.
 fn pseudonym(node: &str, listen: &Listen) -> String {
     let Some(addr) = listen.addr() else { return format!("{node}-unix") };
-    let ip = match addr.ip() {
-        IpAddr::V4(ip) => ip.to_string(),
-        IpAddr::V6(ip) => ip.to_string().replace(':', "-"),
-    };
+    let ip = addr.ip().to_string().replace(':', "-");
     format!("{node}-{ip}:{}", addr.port())
 }

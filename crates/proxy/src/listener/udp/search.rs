@@ -87,7 +87,7 @@ async fn resolve(upstream: &Upstream, target: &EndpointTarget) -> Result<SocketA
     let addrs = addresses(&target.endpoint).await?;
     // An instance may listen at only one address of its host, and there is no handshake that would
     // show at which. So each error moves on to the next.
-    let errors = usize::try_from(target.meter.series.errors()).unwrap_or(0);
+    let errors = usize::try_from(target.meter.series.counts.errors.get()).unwrap_or(0);
     let addr = errors.checked_rem(addrs.len()).and_then(|position| addrs.get(position));
     let addr = *addr.ok_or("its host has no address")?;
     upstream.connector.refuse_own_listener(&ListenAddr::Udp(addr)).map_err(|error| error.reason)?;

@@ -64,7 +64,7 @@ impl State {
         let timeouts = &search.upstream.config.timeouts;
         let used = Instant::now();
         let end = used + timeouts.connect.min(timeouts.idle);
-        let trial = Trial { end, errors: picked.target.meter.series.errors() };
+        let trial = Trial { end, errors: picked.target.meter.series.counts.errors.get() };
         State {
             used,
             picked_at: used,
@@ -264,7 +264,7 @@ impl Session {
         let mut state = self.state.lock();
         let now = Instant::now();
         if let Some(trial) = state.trial.take_if(|trial| trial.end <= now)
-            && trial.errors == self.target.meter.series.errors()
+            && trial.errors == self.target.meter.series.counts.errors.get()
         {
             self.record_success(&mut state);
         }
