@@ -173,10 +173,8 @@ impl Slot {
                 match self.renew().await {
                     Ok(()) => sleep(RENEWAL).await,
                     Err(error) => {
-                        tracing::debug!(
-                            error = error.to_string(),
-                            "cannot renew the slot of a reload"
-                        );
+                        let error = error.to_string();
+                        tracing::debug!(error, "cannot renew the slot of a reload");
                         sleep(RETRY).await;
                     }
                 }

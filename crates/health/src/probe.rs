@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use remora_model::{CheckDef, CheckKind, Health, Target};
 use remora_net::dial::Dialer;
 
-use super::probe_error::ProbeError;
+use super::probe_error::ProbeError::{self, Timeout};
 use super::{exec, http, http2, udp};
 
 const GRPC_TIMEOUT: &str = "context deadline exceeded";
@@ -48,23 +48,17 @@ impl Probe {
             Target::Http(target) => Ok(http::run(dialer, target, self.keep, until).await?),
             Target::Tcp { address, tls } => {
                 let open = dialer.open(address, tls.as_ref(), &[]);
-                timeout_at(until, open)
-                    .await
-                    .map_err(|_| ProbeError::Timeout(address.clone()))??;
+                timeout_at(until, open).await.map_err(|_| Timeout(address.clone()))??;
                 Ok((Health::Passing, format!("TCP connect {address}: Success")))
             }
             Target::Udp { address } => {
                 let probe = udp::run(address, self.timeout);
-                timeout_at(until, probe)
-                    .await
-                    .map_err(|_| ProbeError::Timeout(address.clone()))??;
+                timeout_at(until, probe).await.map_err(|_| Timeout(address.clone()))??;
                 Ok((Health::Passing, format!("UDP connect {address}: Success")))
             }
             Target::H2Ping { address, tls } => {
                 let probe = http2::ping(dialer, address, tls.as_ref());
-                timeout_at(until, probe)
-                    .await
-                    .map_err(|_| ProbeError::Timeout(address.clone()))??;
+                timeout_at(until, probe).await.map_err(|_| Timeout(address.clone()))??;
                 Ok((Health::Passing, "HTTP2 ping was successful".to_owned()))
             }
             Target::Grpc { address, service, tls } => {

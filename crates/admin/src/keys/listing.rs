@@ -155,7 +155,7 @@ pub fn list(state: &State, ranges: &[KeyRange], prefix: &[u8], selection: &Selec
             }
         }
     }
-    // The sorts are stable, so ties stay in the order of their names.
+    // The sort is stable, so ties stay in the order of their names.
     entries.sort_by_key(|entry| match selection.sort {
         Column::Name => i64::from(entry.row.is_some()),
         Column::Size => entry.size as i64,
