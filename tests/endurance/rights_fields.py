@@ -6,7 +6,7 @@ from pathlib import Path
 from .cluster import require
 
 SOURCES = Path(__file__).parents[2] / "crates/consul/src"
-DECODERS = ("agent/definition.rs", "agent/check_target.rs", "attributes.rs", "catalog/register.rs")
+DECODERS = ("agent/definition.rs", "check_target.rs", "attributes.rs", "catalog/register.rs")
 
 # Each class but the last ones has a table of cases in `rights_lending`, with these keys.
 DIALED_BY_UPSTREAMS = {"Address", "Port", "Ports", "SocketPath", "Meta"}

@@ -119,9 +119,18 @@ fn parts_of_the_proxy_use_only_lower_ones() {
 
 #[test]
 fn parts_of_the_state_use_only_lower_ones() {
-    let src = "crates/state/src";
+    assert_ordered_as_listed("crates/state/src", vec!["LEVEL"]);
+}
+
+#[test]
+fn parts_of_consul_use_only_lower_ones() {
+    assert_ordered_as_listed("crates/consul/src", Vec::new());
+}
+
+/// Checks a crate against the table at the top of its `lib.rs`. All parts may use `common`.
+fn assert_ordered_as_listed(src: &str, common: Vec<&str>) {
     let lib = read(&workspace().join(src).join("lib.rs"));
-    let mut allowed = vec!["LEVEL"];
+    let mut allowed = common;
     for cell in lib.lines().filter_map(|line| line.strip_prefix("//! |")?.split('|').next()) {
         let part: Vec<&str> = cell.split('`').skip(1).step_by(2).collect();
         allowed.extend_from_slice(&part);
