@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use serde_json::{Map, Value};
 
-use remora_consul::{DecodeError, Definition, DefinitionFile, UNKNOWN_KEY};
+use remora_consul::{DecodeError, Definition, DefinitionFile};
 use remora_model::CheckDef;
 
 use super::check::Check;
@@ -22,7 +22,7 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<DefinitionFile, Conf
         file: file.to_owned(),
         place: error.line.map(|line| format!(":{line}")).unwrap_or_default(),
         key: String::new(),
-        is_unknown_key: error.text.contains(UNKNOWN_KEY),
+        is_unknown_key: error.unknown_field.is_some(),
         message: error.text,
     };
     let consuls = remora_consul::definitions(text).map_err(wrong);

@@ -59,7 +59,8 @@ fn of(root: Map<String, Value>, lines: Lines) -> Result<DefinitionFile, DecodeEr
     }
     if let Some((written, meant)) = root.keys().find_map(|key| Some((key, misspelt(key)?))) {
         let text = format!("{written}: {UNKNOWN_KEY}: write `{meant}`");
-        return Err(DecodeError::on_line(text, lines.get(written).copied()));
+        let error = DecodeError::on_line(text, lines.get(written).copied());
+        return Err(DecodeError { unknown_field: Some(written.clone()), ..error });
     }
     let mut root = decode::written(root, lines);
     let mut services = root.objects(&["Service"], "")?;

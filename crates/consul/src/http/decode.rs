@@ -20,8 +20,8 @@ pub struct DecodeError {
     pub text: String,
     /// The line in a file, if it is known.
     pub line: Option<usize>,
-    /// The member of a body that no decoder took, if that is the error.
-    pub(crate) unknown_field: Option<String>,
+    /// The member of a body or file that no decoder took, if that is the error.
+    pub unknown_field: Option<String>,
 }
 
 impl DecodeError {
@@ -486,11 +486,12 @@ impl Fields {
             |name: &str| !self.source.is_file() && name.eq_ignore_ascii_case("Partition");
         let mut names = self.members.iter().map(|(name, _)| name);
         let Some(name) = names.find(|name| !is_known(name)) else { return Ok(()) };
-        if self.source.is_file() {
-            return Err(self.at(&format!("{}{name}", self.path), UNKNOWN_KEY));
-        }
-        let text = format!("json: unknown field {name:?}");
-        Err(DecodeError { text, line: None, unknown_field: Some(name.clone()) })
+        let error = if self.source.is_file() {
+            self.at(&format!("{}{name}", self.path), UNKNOWN_KEY)
+        } else {
+            DecodeError::new(format!("json: unknown field {name:?}"))
+        };
+        Err(DecodeError { unknown_field: Some(name.clone()), ..error })
     }
 
     fn members_of(&mut self, names: &[&str], target: &str) -> Result<Map<String, Value>> {

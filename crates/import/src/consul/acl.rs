@@ -21,7 +21,7 @@ use super::origins::Origins;
 use super::target::{Obstacles, Target};
 use crate::report::{Report, omitted};
 use read::Side;
-use select::{INEFFECTIVE, Selection, select};
+use select::{Reason, Selection, select};
 
 pub(super) use plan::{Mode, plan};
 pub(super) use rights::check_access;
@@ -110,7 +110,7 @@ async fn read_both(
                     .extend(loss.map(|right| format!("{} loses {right}.", item.label())));
             }
             match reason {
-                Some(reason) => selection.left_out.push((item.clone(), reason)),
+                Some(reason) => selection.left_out.push((item.clone(), Reason::Blocked(reason))),
                 None => selection.copied.push(item.clone()),
             }
         }
@@ -120,7 +120,8 @@ async fn read_both(
 
 fn report_omissions(selection: &Selection, report: &mut Report) {
     selection.losses.iter().for_each(|loss| report.note(loss));
-    for (item, reason) in selection.left_out.iter().filter(|(_, reason)| reason != INEFFECTIVE) {
+    for (item, reason) in &selection.left_out {
+        let Reason::Blocked(reason) = reason else { continue };
         let kind = if item.kind == Kind::Query { omitted::QUERIES } else { omitted::ACLS };
         report.omit(kind, item.label(), reason);
     }

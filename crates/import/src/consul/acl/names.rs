@@ -37,6 +37,7 @@ pub(super) fn refusals(items: &[Item], selection: &Selection) -> Vec<String> {
 mod tests {
     use serde_json::json;
 
+    use super::super::select::Reason;
     use super::*;
 
     #[test]
@@ -57,7 +58,7 @@ mod tests {
                 ("left out", vec![item("3", "a")], Some(item("1", "c")), 1),
                 ("other ids", vec![item("3", "a"), item("4", "c"), token("c")], None, 1),
             ] {
-                let left_out = Vec::from_iter(left_out.map(|item| (item, String::new())));
+                let left_out = Vec::from_iter(left_out.map(|item| (item, Reason::Ineffective)));
                 let found = refusals(&items, &Selection { copied, left_out, losses: Vec::new() });
                 assert_eq!(found.len(), expected, "{case}: {found:?}");
             }

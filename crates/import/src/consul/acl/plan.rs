@@ -9,7 +9,7 @@ use super::super::items::{Action, Item, Kind, Present};
 use super::super::origins::Origins;
 use super::super::target::{Obstacles, Target};
 use super::read::Side;
-use super::select::{INEFFECTIVE, Selection};
+use super::select::{Reason, Selection};
 use super::{
     CHANGED, GONE, IN_DOUBT, LINKED, Scope, extra, gains, names, read_both, report_omissions,
     rights,
@@ -207,8 +207,8 @@ impl Planner<'_> {
             if self.mode.follows() && admits && is_deleted(item) {
                 self.note(&format!("deleting {label} in Remora: {reason}"));
             }
-            if reason == INEFFECTIVE {
-                report.skip(label, reason);
+            if *reason == Reason::Ineffective {
+                report.skip(label, reason.to_string());
             }
         }
     }

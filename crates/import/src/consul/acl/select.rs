@@ -14,14 +14,20 @@ use super::super::items::{Item, Kind, text_at};
 use super::super::target::field;
 use super::logins::may_bind;
 
-/// The one reason to leave an item out that takes no right from anybody.
-pub(super) const INEFFECTIVE: &str = "it applies only in other datacenters";
+/// Why an item is left out.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum Reason {
+    /// The one reason that takes no right from anybody.
+    #[error("it applies only in other datacenters")]
+    Ineffective,
+    #[error("{0}")]
+    Blocked(String),
+}
 
 #[derive(Default)]
 pub(super) struct Selection {
     pub(super) copied: Vec<Item>,
-    /// Each with the reason.
-    pub(super) left_out: Vec<(Item, String)>,
+    pub(super) left_out: Vec<(Item, Reason)>,
     /// A sentence for each token that loses a right.
     pub(super) losses: Vec<String>,
 }
@@ -63,12 +69,12 @@ pub(super) fn select(mut items: Vec<Item>, source: &str, target: &str, level: u3
             && selector.effect(item.list("Datacenters")) == Effect::NotInConsul
         {
             selector.ineffective.insert(name);
-            selection.left_out.push((item, INEFFECTIVE.to_owned()));
+            selection.left_out.push((item, Reason::Ineffective));
         } else if let Err(reason) =
             selector.check(&mut item, &rules).and_then(|()| selector.rehearse(&item, &rules))
         {
             selector.blocked.insert((item.kind, name));
-            selection.left_out.push((item, reason.to_string()));
+            selection.left_out.push((item, Reason::Blocked(reason.to_string())));
         } else {
             selection.copied.push(item);
         }
