@@ -15,8 +15,11 @@ use super::upstream::InstanceTlsSection;
 pub struct CheckTlsSection {
     service: Option<String>,
     check: Option<String>,
+    #[serde(alias = "ca_file")]
     pub(super) ca: Option<PathBuf>,
+    #[serde(alias = "cert_file")]
     pub(super) cert: Option<PathBuf>,
+    #[serde(alias = "key_file")]
     pub(super) key: Option<PathBuf>,
 }
 
@@ -40,4 +43,32 @@ pub(super) fn resolve(sections: &[CheckTlsSection]) -> Result<Vec<CheckTls>, Con
         entries.push(CheckTls { service, check, files });
     }
     Ok(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::datacenters::LinkSection;
+    use crate::yaml::parse_as;
+
+    #[test]
+    fn each_tls_block_of_a_client_accepts_both_spellings() {
+        let file = Path::new("c.yaml");
+        let paths = ["a", "b", "c"].map(|path| Some(PathBuf::from(path)));
+        for (text, expected) in [
+            ("ca: a\ncert: b\nkey: c", Some(paths.clone())),
+            ("ca_file: a\ncert_file: b\nkey_file: c", Some(paths.clone())),
+            ("ca: a\ncert_file: b\nkey: c", Some(paths)),
+            ("ca: a\nca_file: b", None),
+        ] {
+            let check = parse_as::<CheckTlsSection>(file, text).ok();
+            assert_eq!(check.map(|it| [it.ca, it.cert, it.key]), expected, "{text}");
+            let upstream = parse_as::<InstanceTlsSection>(file, text).ok();
+            assert_eq!(upstream.map(|it| [it.ca, it.cert, it.key]), expected, "{text}");
+            let link = parse_as::<LinkSection>(file, &format!("http: [a]\n{text}")).ok();
+            assert_eq!(link.map(|it| [it.ca_file, it.cert_file, it.key_file]), expected, "{text}");
+        }
+    }
 }

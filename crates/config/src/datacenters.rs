@@ -31,8 +31,11 @@ pub struct DatacentersSection(pub(super) Vec<(String, LinkSection)>);
 pub(super) struct LinkSection {
     #[serde(deserialize_with = "texts")]
     http: Vec<String>,
+    #[serde(alias = "ca")]
     pub(super) ca_file: Option<PathBuf>,
+    #[serde(alias = "cert")]
     pub(super) cert_file: Option<PathBuf>,
+    #[serde(alias = "key")]
     pub(super) key_file: Option<PathBuf>,
     server_name: Option<String>,
     #[serde(default, deserialize_with = "given")]

@@ -81,8 +81,11 @@ struct FallbackSection {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct InstanceTlsSection {
+    #[serde(alias = "ca_file")]
     pub ca: Option<PathBuf>,
+    #[serde(alias = "cert_file")]
     pub cert: Option<PathBuf>,
+    #[serde(alias = "key_file")]
     pub key: Option<PathBuf>,
     pub server_name: Option<String>,
     #[serde(deserialize_with = "given")]
