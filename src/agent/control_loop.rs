@@ -188,7 +188,8 @@ impl Agent {
             Ok(needs_restart) => {
                 let text = format!("{needs_restart}: changed, but needs a restart to take effect");
                 tracing::warn!(%path, "{text}");
-                self.core.status_board.set(subject::CONFIG, Level::Warning, text);
+                let board = &self.core.status_board;
+                board.set_with_advice(subject::CONFIG, Level::Warning, text, "Restart the agent.");
             }
             Err(error) => {
                 tracing::error!(%path, %error, "cannot reload the config: the old one stays in use");

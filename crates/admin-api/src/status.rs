@@ -167,5 +167,8 @@ pub struct BoardEntry {
     /// `ok`, `warning` or `failed`.
     pub level: String,
     pub text: String,
+    /// What the operator should do.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub advice: String,
     pub for_s: u64,
 }

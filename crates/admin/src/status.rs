@@ -176,6 +176,7 @@ pub(super) fn status_board(parts: &AdminParts) -> Vec<BoardEntry> {
             }
             .to_owned(),
             text: entry.text,
+            advice: entry.advice.to_owned(),
             for_s: entry.since.elapsed().as_secs(),
         })
         .collect()

@@ -25,7 +25,9 @@ pub enum Level {
 pub struct StatusEntry {
     pub level: Level,
     pub text: String,
-    /// When the entry got this level and text.
+    /// What the operator should do, or empty.
+    pub advice: &'static str,
+    /// When the entry got this level, text and advice.
     pub since: Instant,
 }
 
@@ -39,18 +41,24 @@ impl StatusBoard {
     /// Sets the entry of a subject. `subject` is `part` or `part/thing`, for example
     /// `files//etc/nginx/upstreams.conf`. A full board ignores new subjects.
     pub fn set(&self, subject: &str, level: Level, text: impl Into<String>) {
-        let text = text.into();
+        self.set_with_advice(subject, level, text.into(), "");
+    }
+
+    /// Like [`StatusBoard::set`], with a sentence that tells the operator what to do.
+    pub fn set_with_advice(&self, subject: &str, level: Level, text: String, advice: &'static str) {
         let mut entries = self.entries.lock();
         if let Some(entry) = entries.get(subject)
             && entry.level == level
             && entry.text == text
+            && entry.advice == advice
         {
             return;
         }
         if entries.len() >= limits::STATUS_ENTRIES && !entries.contains_key(subject) {
             return;
         }
-        entries.insert(subject.to_owned(), StatusEntry { level, text, since: Instant::now() });
+        let entry = StatusEntry { level, text, advice, since: Instant::now() };
+        entries.insert(subject.to_owned(), entry);
     }
 
     pub fn clear(&self, subject: &str) {

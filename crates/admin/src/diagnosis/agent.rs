@@ -62,8 +62,6 @@ fn describe(entry: &BoardEntry, now: SystemTime) -> Problem {
         _ => (Kind::Agent, entry.subject.clone()),
     };
     let (summary, output) = entry.text.split_once('\n').unwrap_or((&entry.text, ""));
-    let needs_restart = entry.subject == subject::CONFIG && entry.text.contains("needs a restart");
-    let advice = if needs_restart { "Restart the agent." } else { "" };
     let problem = Problem::new(level, kind, &name, summary.to_owned()).with_output(output);
-    Problem { advice: advice.to_owned(), since: since(entry, now), ..problem }
+    Problem { advice: entry.advice.clone(), since: since(entry, now), ..problem }
 }

@@ -294,3 +294,10 @@ fn the_problems_of_edges_are_grouped_by_cause() {
     assert_eq!((file.level, file.command.as_str()), (Level::Critical, ""));
     assert_eq!(service.effects[0].title(), "upstream db: on e1, e2, e3 and 2 more: no instance");
 }
+
+#[test]
+fn a_problem_has_the_advice_of_its_board_entry() {
+    let board = json!([{ "subject": "config", "level": "warning", "advice": "Restart." }]);
+    let report = run(&status(&[], json!({ "board": board })), &Catalog::default());
+    assert_eq!(report.problems[0].advice, "Restart.");
+}
