@@ -330,13 +330,15 @@ async fn serve_locally(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     }
 }
 
+type RouteMatch<'a> = (&'static Route, Cow<'a, [u8]>);
+
 /// Returns the route of a path and what follows it, or the response if the path alone determines
 /// it.
 fn find_route<'a>(
     raw: &'a str,
     query: Option<&str>,
     method: &Method,
-) -> Result<(&'static Route, Cow<'a, [u8]>), Box<Response<Body>>> {
+) -> Result<RouteMatch<'a>, Box<Response<Body>>> {
     let bad = || Box::new(plain(StatusCode::BAD_REQUEST, "400 Bad Request"));
     let decoded = url::decode(raw, false).map_err(|_| bad())?;
     // Keys are bytes, so their paths are neither cleaned nor rejected.

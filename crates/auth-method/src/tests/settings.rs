@@ -198,5 +198,5 @@ fn claims_are_found_by_name_or_by_pointer() {
     assert_eq!(mapped.list["one"], ["b".into()]);
     let claims = json!({ "many": [["a"]] });
     let why = Claims::mapped(claims.as_object().unwrap(), &config).unwrap_err();
-    assert_eq!(why, "error converting claim 'many' to string: it is a list");
+    assert_eq!(why.to_string(), "error converting claim 'many' to string: it is a list");
 }
