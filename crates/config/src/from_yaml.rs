@@ -2,7 +2,11 @@
 
 use std::path::Path;
 
-use crate::{ConfigError, Service, TemplateSection, UpstreamSection, parse_as};
+use super::error::ConfigError;
+use super::schema::TemplateSection;
+use super::service::Service;
+use super::upstream::UpstreamSection;
+use super::yaml::parse_as;
 
 /// A type whose parser is compiled in this crate. A caller of the generic [`parse_as`], or of a
 /// default method, would compile its own copy of the YAML deserializer for every nested type.

@@ -21,20 +21,31 @@ use remora_model::limits;
 use remora_state::{NotHeld, Topic};
 use remora_telemetry::set_route;
 
+use crate::acl;
 use crate::agent::{self, maintenance, members};
+use crate::blocking;
 use crate::catalog::{self, health};
 use crate::context::ConsulContext;
+use crate::coordinate;
+use crate::datacenter;
 use crate::http::error::{ConsulError, plain};
 use crate::http::params::{self, Mode, Params};
 use crate::http::{gzip, response, scope};
+use crate::kv;
+use crate::operator;
 use crate::placement::{Location, Placement, audit_keys, key_ranges, locate, placement};
+use crate::prepared_query;
 use crate::request::forward::ForwardedRequest;
 use crate::request::{ConsulRequest, Destination, HttpResult, auth, failed_read, moved};
 use crate::routes::{self, AclPath, Endpoint, Found, Route};
-use crate::{
-    acl, blocking, coordinate, datacenter, kv, operator, prepared_query, service_mesh, session,
-    snapshot, status, template_data, txn, user_events, watch_stream,
-};
+use crate::service_mesh;
+use crate::session;
+use crate::snapshot;
+use crate::status;
+use crate::template_data;
+use crate::txn;
+use crate::user_events;
+use crate::watch_stream;
 
 /// Handles every path that no other frontend claims.
 pub fn answer(

@@ -32,7 +32,7 @@ fn unknown() -> EtcdError {
 pub(crate) fn unknown_action(body: &[u8]) -> Option<EtcdError> {
     #[derive(serde::Deserialize)]
     struct Numbered {
-        action: i64,
+        action: i128,
     }
     let Numbered { action } =
         serde_json::Deserializer::from_slice(body).into_iter::<Numbered>().next()?.ok()?;
