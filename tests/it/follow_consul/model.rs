@@ -236,3 +236,20 @@ fn a_token_that_is_revoked_after_an_interrupted_import_does_not_return() {
     }
     assert_eq!(exist(), [false, true]);
 }
+
+#[test]
+fn a_crash_of_remora_loses_no_token_in_flight() {
+    let mut setup = Setup::new();
+    let _consul = setup.start_consul();
+    for _ in 0..600 {
+        put(&setup.consul, "/v1/acl/token", json!({ "Description": "static" }));
+    }
+    let remora = setup.remora.at(&setup.server.spec.loopback.http());
+    let copied =
+        || remora.get("/v1/acl/tokens").map_or(0, |it| it.text().matches("static").count());
+    let _import = setup.import(TOKEN, &["--only-acls"]);
+    wait_until("the copy has begun", || copied() > 0);
+    setup.server.kill();
+    setup.server.launch_again();
+    wait_until("all tokens are copied", || copied() == 600);
+}

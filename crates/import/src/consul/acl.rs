@@ -39,7 +39,7 @@ const LINKED: &str = "it came from Consul, where it is deleted or can no longer 
                       may deny something: `remora import consul --only-acls --force --prune` \
                       deletes it only once no token or role links it";
 const IN_DOUBT: &str = "its copy was interrupted, and it may have been revoked in Remora since: \
-                        replace it in Consul. `--only-acls --force` copies it, unless it is of a login";
+                        replace it in Consul, or let its client log in again";
 
 /// What is copied, and from which datacenter.
 #[derive(Default)]

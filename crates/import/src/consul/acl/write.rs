@@ -1,10 +1,11 @@
 //! Carries out a plan, in an order in which no token has more rights than before or after it.
 
 use anyhow::Result;
-use futures::future::try_join_all;
+use futures::future::join_all;
+use tokio::time::sleep;
 
 use remora_admin_api::{AclRequest, DefaultPolicyParam};
-use remora_client::Error;
+use remora_client::{Error, Reason, retry_delays};
 
 use super::super::items::{Action, Item, Kind};
 use super::super::origins::{Delivery, Origins};
@@ -93,23 +94,31 @@ async fn write_all<'a>(
     let mut rejected = Vec::new();
     for batch in writes.chunks(CONCURRENCY) {
         origins.record(batch.iter().map(|(item, _)| (item, Delivery::Unconfirmed)))?;
-        let replies = try_join_all(batch.iter().map(|(item, action)| write(target, item, action)));
+        let replies = join_all(batch.iter().map(|(item, action)| write(target, item, action)));
         let mut deliveries = Vec::new();
-        for ((item, action), reply) in batch.iter().zip(replies.await?) {
-            let is_absent =
-                reply.is_some() && matches!(action, Action::Create | Action::Replace(_));
-            deliveries.push((item, if is_absent { Delivery::Absent } else { Delivery::Copied }));
+        let mut failure = None;
+        for ((item, action), reply) in batch.iter().zip(replies.await) {
             match reply {
-                Some(rejection) => rejected.push((item, rejection)),
-                None => origins.set_current(item),
+                Ok(None) => {
+                    deliveries.push((item, Delivery::Copied));
+                    origins.set_current(item);
+                }
+                Ok(Some(rejection)) => {
+                    let is_new = matches!(action, Action::Create | Action::Replace(_));
+                    deliveries
+                        .push((item, if is_new { Delivery::Absent } else { Delivery::Copied }));
+                    rejected.push((item, rejection));
+                }
+                Err(error) => failure = Some(error),
             }
         }
         origins.record(deliveries)?;
+        failure.map_or(Ok(()), Err)?;
     }
     Ok(rejected)
 }
 
-/// Writes an item, and returns the agent's rejection if there is one.
+/// Writes an item, and returns the agent's rejection if there is one. Fails if the outcome is unknown.
 async fn write(target: &Target<'_>, item: &Item, action: &Action) -> Result<Option<Error>> {
     let api = &target.api;
     if let Action::Replace(id) = action {
@@ -120,16 +129,54 @@ async fn write(target: &Target<'_>, item: &Item, action: &Action) -> Result<Opti
             api.update_object(item.kind, id, &item.body).await.map(drop)
         }
         Action::Fill => api.update_object(item.kind, &item.id, &item.body).await.map(drop),
-        Action::Create | Action::Replace(_) => {
-            match api.import_object(item.kind, &item.with_id()).await {
-                // A repeated request fails if its first attempt has succeeded.
-                Err(_) if api.object(item.kind, &item.id).await.is_ok() => Ok(()),
-                created => created,
-            }
-        }
+        Action::Create | Action::Replace(_) => create(target, item).await,
     };
     match written {
-        Err(error) if error.status().is_none() => Err(error.into()),
+        Err(error) if is_outcome_unknown(&error) => Err(error.into()),
         written => Ok(written.err()),
+    }
+}
+
+/// Outlasts a restart of the agent, because no later round repeats the creation of a token.
+async fn create(target: &Target<'_>, item: &Item) -> Result<(), Error> {
+    let mut delays = retry_delays();
+    loop {
+        let Err(error) = target.api.import_object(item.kind, &item.with_id()).await else {
+            return Ok(());
+        };
+        // A repeated request fails if its first attempt has succeeded.
+        let Err(lookup) = target.api.object(item.kind, &item.id).await else { return Ok(()) };
+        let error = if is_outcome_unknown(&lookup) { lookup } else { error };
+        match delays.next() {
+            Some(delay) if matches!(error, Error::Transport { .. }) => sleep(delay).await,
+            _ => return Err(error),
+        }
+    }
+}
+
+/// A 429 counts too, because it may have ended the retries of a request that was sent.
+fn is_outcome_unknown(error: &Error) -> bool {
+    error.status().is_none_or(|status| matches!(status.as_u16(), 429 | 502..=504))
+        || error.has_reason(Reason::Election)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_final_rejection_proves_that_nothing_was_written() {
+        for (status, message, expected) in [
+            (500_u16, "rpc error making call: timed out", true),
+            (500, "No cluster leader", true),
+            (504, "", true),
+            (500, "Invalid Token: SecretID is already in use", false),
+            (403, "Permission denied", false),
+        ] {
+            let status = status.try_into().unwrap();
+            let error =
+                Error::Rejected { status, message: message.into(), explanation: String::new() };
+            assert_eq!(is_outcome_unknown(&error), expected, "{message}");
+        }
     }
 }
