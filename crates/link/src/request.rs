@@ -9,6 +9,7 @@ use futures::TryStreamExt as _;
 use http::header::{ACCEPT_ENCODING, AsHeaderName, CONTENT_ENCODING};
 use http::response::Parts;
 use http::{HeaderValue, Request, StatusCode};
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
 
@@ -27,11 +28,20 @@ const MAX_ERROR_TEXT: usize = 300;
 /// A response of this size waits for no other, so that large catalogs delay no change.
 const SMALL: usize = 128 * 1024;
 
+/// The right to the last part of the pool, which has room for any one response. So responses that
+/// have filled the rest finish one after the other.
+static HEADROOM: Mutex<()> = Mutex::const_new(());
+
+struct Memory {
+    reserved: Reservation,
+    headroom: Option<MutexGuard<'static, ()>>,
+}
+
 pub struct Response {
     pub head: Parts,
     pub arrived: Instant,
     bytes: Vec<u8>,
-    _memory: Reservation,
+    _memory: Memory,
 }
 
 /// Returns a response with the status 200 or 410. `target` has a query; `limit` is the time for its head.
@@ -63,21 +73,23 @@ pub async fn get(
 
 /// Keeps the body as it was sent. Decoding it during the transfer would make all links wait for the
 /// slowest, because there is memory for only one decoded catalog.
-async fn read_body(body: Body) -> Result<(Vec<u8>, Reservation), LinkError> {
+async fn read_body(body: Body) -> Result<(Vec<u8>, Memory), LinkError> {
     let (pool, max) = (Class::Links.pool(), budget().link_response());
-    let (mut chunks, mut bytes, mut memory) =
-        (body.into_data_stream(), Vec::new(), pool.reserve(0));
+    let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
+    let mut memory = Memory { reserved: pool.reserve(0), headroom: None };
     loop {
         let chunk = timeout(SILENCE_TIMEOUT, chunks.try_next()).await.map_err(timed_out)?;
         let chunk = chunk
             .map_err(|why| error(Unreachable, &format!("the response is incomplete: {why}")))?;
         let Some(chunk) = chunk else { return Ok((bytes, memory)) };
-        memory.resize(bytes.len() + chunk.len());
-        if memory.bytes() > max {
+        let len = bytes.len() + chunk.len();
+        memory.reserved.resize(len);
+        if len > max {
             return Err(error(Invalid, &InvalidCatalog::TooLong(max).to_string()));
         }
-        if memory.bytes() > SMALL && pool.used() > pool.allowance().max(max) {
-            return Err(error(Invalid, "the responses of other links have taken the memory"));
+        if len > SMALL && memory.headroom.is_none() && pool.used() + max > pool.allowance() {
+            memory.headroom =
+                Some(timeout(TRANSFER_TIMEOUT, HEADROOM.lock()).await.map_err(timed_out)?);
         }
         bytes.extend_from_slice(&chunk);
     }

@@ -33,6 +33,7 @@ pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) 
     let mut observations = Observations::new();
     // Until this process has been in a cluster with a leader, that may have been down for any time.
     let mut has_had_leader = false;
+    let mut first_commit = None;
     loop {
         let min_age = if has_had_leader { Duration::ZERO } else { GRACE };
         let links = config.borrow_and_update().clone();
@@ -40,20 +41,20 @@ pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) 
         known.extend(links.iter().map(|link| link.config.name.clone()));
         let term = leader_term(&cluster);
         let outdated = async {
-            loop {
-                let mut is_current = true;
+            while leader_term(&cluster) == term {
                 let is_outdated_or_idle = |status: ClusterStatus| {
-                    is_current = leader_term(&cluster) == term;
-                    let follows = status.synced && status.leader.is_some_and(|id| id != status.id);
-                    has_had_leader |= is_current && (term.is_some() || follows);
-                    let is_unused = links.is_empty() && cluster.snapshot().links().is_empty();
-                    !is_current || is_unused || !cluster.may_lead()
+                    // A restarted server remembers its leader, so only a new commit is evidence.
+                    let follows = status.synced
+                        && status.committed > 0
+                        && status.committed > *first_commit.get_or_insert(status.committed)
+                        && status.raft != Some(RaftRole::Leader);
+                    has_had_leader |= term.is_some() || follows;
+                    leader_term(&cluster) != term || is_idle(&cluster, &links)
                 };
                 cluster.until_status(is_outdated_or_idle).await;
-                if !is_current {
-                    break;
+                if leader_term(&cluster) == term && is_idle(&cluster, &links) {
+                    rows.changed().await;
                 }
-                rows.changed().await;
             }
         };
         tokio::select! {
@@ -62,6 +63,11 @@ pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) 
             () = lead(&cluster, term, &links, &known, min_age, &mut observations) => {}
         }
     }
+}
+
+/// Returns whether this agent would have nothing to do after an election.
+fn is_idle(cluster: &Cluster, links: &[Arc<Link>]) -> bool {
+    !cluster.may_lead() || links.is_empty() && cluster.snapshot().links().is_empty()
 }
 
 /// Returns the term in which this agent is the leader of a cluster that supports links.

@@ -234,10 +234,13 @@ async fn the_responses_of_all_links_share_one_budget() {
         async |server: &Scripted| request::get(&config(&[]), server, "/?", Duration::MAX).await;
     let pool = Class::Links.pool();
     let others = pool.reserve(pool.max());
-    assert!(read(&large).await.is_err_and(|error| error.text.contains("memory")));
+    let first = read(&large).await.unwrap();
+    let mut second = Box::pin(read(&large));
+    assert!((&mut second).now_or_never().is_none());
     assert!(read(&small).await.is_ok());
+    drop(first);
+    let _second = second.await.unwrap();
     drop(others);
-    let _held = read(&large).await.unwrap();
     assert_eq!(pool.used(), 1 << 20);
 }
 
