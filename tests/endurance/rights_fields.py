@@ -27,7 +27,7 @@ HARMLESS = {
         EnableTagOverride FailuresBeforeCritical FailuresBeforeWarning SuccessBeforePassing Interval
         IntervalDuration Timeout TimeoutDuration TTL OutputMaxSize Passing Warning Region Zone""",
     "contains other fields": "Check Checks Definition Locality Weights",
-    "is refused": "Docker DockerContainerID OSService",
+    "is refused": "Docker DockerContainerID Namespace OSService",
 }
 
 
