@@ -61,15 +61,14 @@ pub enum Class {
     Compression,
     /// What an edge receives from servers for its clients.
     Events,
+    /// On a server, the responses of other datacenters until they are decoded.
     Transfers,
     Backups,
     PastRanges,
-    /// The responses of other datacenters, as they were sent, until they are decoded.
-    Links,
 }
 
 impl Class {
-    const ALL: [Class; 18] = [
+    const ALL: [Class; 17] = [
         Class::Connections,
         Class::ReadBuffers,
         Class::Streams,
@@ -87,7 +86,6 @@ impl Class {
         Class::Transfers,
         Class::Backups,
         Class::PastRanges,
-        Class::Links,
     ];
 
     pub fn pool(self) -> &'static Pool {
@@ -105,7 +103,7 @@ impl Class {
             Class::Watches => (limit / 4).min(limits::WATCHES * WATCH),
             Class::IncompleteBodies => (limit / 4).min(limits::INCOMPLETE_BODIES),
             Class::Requests => limit / limits::REQUEST_MEMORY_DIVISOR * REQUEST_COPIES,
-            Class::Proposals | Class::Links => limit / 8,
+            Class::Proposals => limit / 8,
             Class::Backlogs => limit / limits::RESPONSE_BACKLOG_DIVISOR,
             Class::Compression => (limit / 16).min(limits::GZIP_MEMORY),
             Class::ReadBuffers | Class::Events => limit / 16,

@@ -74,7 +74,7 @@ pub async fn get(
 /// Keeps the body as it was sent. Decoding it during the transfer would make all links wait for the
 /// slowest, because there is memory for only one decoded catalog.
 async fn read_body(body: Body) -> Result<(Vec<u8>, Memory), LinkError> {
-    let (pool, max) = (Class::Links.pool(), budget().link_response());
+    let (pool, max) = (Class::Transfers.pool(), budget().link_response());
     let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
     let mut memory = Memory { reserved: pool.reserve(0), headroom: None };
     loop {

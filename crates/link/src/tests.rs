@@ -232,7 +232,7 @@ async fn the_responses_of_all_links_share_one_budget() {
     let (large, small) = (server(|| ok(vec![b' '; 1 << 20])), server(|| ok("[]")));
     let read =
         async |server: &Scripted| request::get(&config(&[]), server, "/?", Duration::MAX).await;
-    let pool = Class::Links.pool();
+    let pool = Class::Transfers.pool();
     let others = pool.reserve(pool.max());
     let first = read(&large).await.unwrap();
     let mut second = Box::pin(read(&large));
