@@ -127,6 +127,15 @@ pub enum AclCommand {
         token: Box<AclTokenPut>,
     },
     KeyListPolicy(bool),
+    /// Like `NamedTokenPut`, and records the import. With `once`, a recorded token is refused.
+    ImportToken {
+        name: String,
+        method: Option<Arc<str>>,
+        token: Box<AclTokenPut>,
+        once: bool,
+    },
+    /// Like `TokenDelete`, but no revocation: if the token exists, its import is forgotten.
+    WithdrawToken(AclId),
 }
 
 impl AclCommand {
@@ -137,7 +146,8 @@ impl AclCommand {
             | AclCommand::Reset(token)
             | AclCommand::TokenPut(token) => Some(token),
             AclCommand::AuthMethod(AuthMethodCommand::Login { token, .. })
-            | AclCommand::NamedTokenPut { token, .. } => Some(token),
+            | AclCommand::NamedTokenPut { token, .. }
+            | AclCommand::ImportToken { token, .. } => Some(token),
             _ => None,
         }
     }
@@ -152,6 +162,9 @@ impl AclCommand {
                 if put.rule.bind_type == BindType::TemplatedPolicy =>
             {
                 Feature::AclTemplates.level()
+            }
+            AclCommand::ImportToken { .. } | AclCommand::WithdrawToken(_) => {
+                Feature::ImportedTokens.level()
             }
             AclCommand::AuthMethod(_) => Feature::AuthMethods.level(),
             _ => 0,
@@ -227,6 +240,8 @@ pub enum AclError {
     NoMethod(Arc<str>),
     #[error("the AuthMethod field of an Binding Rule is immutable")]
     FixedMethod,
+    #[error("Invalid Token: it was imported before, and has been revoked")]
+    Revoked,
 }
 
 /// The kind of an ACL object, for error texts.
@@ -329,13 +344,14 @@ impl Acl {
                 None => AclDecision::default(),
             }),
             AclCommand::TokenPut(put) => self.put_token(put, when),
-            AclCommand::TokenDelete(ANONYMOUS) => Err(E::KeepsAnonymous),
-            AclCommand::TokenDelete(id) => Ok(match self.token(*id) {
-                Some(_) => delete_tokens(&[*id]),
-                None => AclDecision::default(),
-            }),
+            AclCommand::TokenDelete(id) | AclCommand::WithdrawToken(id) => match self.token(*id) {
+                _ if *id == ANONYMOUS => Err(E::KeepsAnonymous),
+                Some(_) => Ok(delete_tokens(&[*id])),
+                None => Ok(AclDecision::default()),
+            },
             AclCommand::AuthMethod(command) => self.decide_login(command, when),
-            AclCommand::NamedTokenPut { name, method, token } => {
+            AclCommand::NamedTokenPut { name, method, token }
+            | AclCommand::ImportToken { name, method, token, .. } => {
                 check_length("Name", name.len(), limits::ACL_DESCRIPTION)?;
                 let mut decided = match method.clone() {
                     Some(method) => self.decide_login(

@@ -131,10 +131,17 @@ impl Client {
         self.send_json(Method::PUT, kind.routes().0, object).await?.json()
     }
 
-    /// Creates an object under the ID that it has.
-    pub async fn import_object(&self, kind: ObjectKind, object: &Object) -> Result {
+    /// Creates an object under the ID that it has. A revoked token returns only with `force`.
+    pub async fn import_object(&self, kind: ObjectKind, object: &Object, force: bool) -> Result {
         let method = if kind == ObjectKind::Query { Method::POST } else { Method::PUT };
-        self.send_json(method, &format!("{}?import", kind.routes().0), object).await?.check()
+        let query = if force { "import" } else { "import=once" };
+        self.send_json(method, &format!("{}?{query}", kind.routes().0), object).await?.check()
+    }
+
+    /// Deletes an object so that it can be imported again.
+    pub async fn withdraw_object(&self, kind: ObjectKind, id: &str) -> Result {
+        let target = format!("{}?import", object_path(kind, id));
+        self.send(Method::DELETE, &target, Vec::new()).await?.check()
     }
 
     /// Returns the updated object. For a prepared query, the agent returns nothing.

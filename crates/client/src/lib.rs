@@ -176,9 +176,9 @@ impl Client {
         for delay in retry_delays().filter(|_| self.retries) {
             let Some(attempt) = request.try_clone() else { break };
             let reply = self.read(self.start(attempt).await?, limits::CLI_RESPONSE).await?;
-            let is_election = reply.status.is_server_error()
-                && Reason::Election.matches(reply.status, &String::from_utf8_lossy(&reply.body));
-            if !(matches!(reply.status.as_u16(), 429 | 502..=504) || is_election) {
+            if reply.status.is_success()
+                || !Reason::Unavailable.matches(reply.status, &String::from_utf8_lossy(&reply.body))
+            {
                 return Ok(reply);
             }
             tokio::time::sleep(delay).await;

@@ -68,11 +68,13 @@ const KNOWN: [(&[&str], &str); 11] = [
 #[derive(Debug, Clone, Copy)]
 pub enum Reason {
     AuthDisabled,
-    Election,
     LeaseExists,
     NothingRestored,
+    RevokedToken,
     StaleKey,
     StaleRow,
+    /// An election, an overload or a gateway's failure. The request may have taken effect.
+    Unavailable,
     UnknownCheck,
     UnknownNode,
     UnknownParameter,
@@ -83,12 +85,16 @@ impl Reason {
         let begins = |code: u16, text: &str| status == code && message.starts_with(text);
         match self {
             Reason::AuthDisabled => message.contains("authentication is not enabled"),
-            // Consul's API also has the status 500 for invalid input.
-            Reason::Election => begins(500, "No cluster leader") || begins(500, "rpc error"),
             Reason::LeaseExists => message.contains("lease already exists"),
             Reason::NothingRestored => begins(503, "nothing was "),
+            Reason::RevokedToken => begins(500, "Invalid Token: it was imported before"),
             Reason::StaleKey => status == 409 && message.contains("stale"),
             Reason::StaleRow => status == 409 && message.ends_with("index is stale"),
+            Reason::Unavailable => {
+                // Consul's API also has the status 500 for invalid input.
+                let is_election = begins(500, "No cluster leader") || begins(500, "rpc error");
+                is_election || matches!(status.as_u16(), 429 | 502..=504)
+            }
             Reason::UnknownCheck => message.contains("Unknown check ID"),
             Reason::UnknownNode => message.contains("No node found with name"),
             Reason::UnknownParameter => begins(400, "the parameters are"),

@@ -73,6 +73,8 @@ pub enum Feature {
     /// A restore keeps semaphores, and brings back no lock and no lock delay from any earlier
     /// history of its own cluster.
     RestoreKeepsSemaphores,
+    /// Servers record which ACL tokens were imported.
+    ImportedTokens,
 }
 
 impl Feature {
@@ -95,7 +97,8 @@ impl Feature {
             | Datacenter
             | Rights
             | Exclusion
-            | RestoreKeepsSemaphores => 7,
+            | RestoreKeepsSemaphores
+            | ImportedTokens => 7,
         }
     }
 }
@@ -140,6 +143,7 @@ mod tests {
             (Rights, 7),
             (Exclusion, 7),
             (RestoreKeepsSemaphores, 7),
+            (ImportedTokens, 7),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

@@ -628,6 +628,8 @@ pub const ACL_POLICIES: usize = 10_000;
 pub const ACL_ROLES: usize = 10_000;
 /// Maximum ACL tokens of a cluster.
 pub const ACL_TOKENS: usize = 100_000;
+/// Maximum records of imported tokens. Beyond it, the latest [`ACL_TOKENS`] are kept.
+pub const IMPORTED_TOKENS: usize = 110_000;
 /// Maximum auth methods of a cluster.
 pub const ACL_AUTH_METHODS: usize = 1_000;
 /// Maximum binding rules of a cluster.

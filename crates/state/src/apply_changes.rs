@@ -148,6 +148,9 @@ impl State {
             Change::Secret(id, secret) => {
                 put_row(&mut self.secrets, id, secret.as_ref().filter(|_| is_server));
             }
+            Change::ImportedToken(id, index) => {
+                put_row(&mut self.imported_tokens, id, index.as_ref().filter(|_| is_server));
+            }
             Change::MemberPolicies(id, policies) => {
                 put_row(&mut self.member_policies, id, policies.as_ref());
                 touch.topics.extend([Topic::Members, Topic::Policies(*id)]);

@@ -176,6 +176,7 @@ impl State {
             | AclCommand::Reset(_)
             | AclCommand::Enable { .. }
             | AclCommand::AuthMethod(AuthMethodCommand::Login { .. })
+            | AclCommand::ImportToken { method: Some(_), .. }
             | AclCommand::Disable => authorizer.may(RequiredPermission::Root),
             // A token that was created by a login may log itself out.
             AclCommand::AuthMethod(AuthMethodCommand::Logout(id)) => {

@@ -96,6 +96,8 @@ pub enum Change {
     Capacity(NodeId, Option<Capacity>),
     /// Sent from feature level 7 on.
     Datacenter(Arc<str>),
+    /// The index at which an ACL token was imported. Servers only; from feature level 7 on.
+    ImportedToken(AclId, Option<Index>),
 }
 
 impl Changes {
@@ -114,6 +116,7 @@ impl Changes {
                     | Change::Imported(_)
                     | Change::Password(..)
                     | Change::Secret(..)
+                    | Change::ImportedToken(..)
                     | Change::TokenPolicies(..)
                     | Change::Name(NameChange::TokenServices(..))
                     | Change::Name(NameChange::MemberToken(..))

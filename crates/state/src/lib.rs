@@ -214,6 +214,8 @@ pub struct State {
     passwords: OrdMap<Arc<str>, PasswordHash>,
     /// Servers only: the secrets of ACL tokens, encrypted so that only servers can read them.
     secrets: OrdMap<AclId, EncryptedSecret>,
+    /// Servers only: when ACL tokens were imported, including those that were revoked since.
+    imported_tokens: OrdMap<AclId, Index>,
     /// Servers only: a backup that is being restored.
     staging: Option<Staging>,
     /// Servers only: the last import of etcd's data.
@@ -275,6 +277,7 @@ impl State {
             token_policies: OrdMap::new(),
             passwords: OrdMap::new(),
             secrets: OrdMap::new(),
+            imported_tokens: OrdMap::new(),
             staging: None,
             import: None,
         }

@@ -110,6 +110,7 @@ fn is_acl_deletion(command: &AclCommand) -> bool {
         AclCommand::PolicyDelete(_)
             | AclCommand::RoleDelete(_)
             | AclCommand::TokenDelete(_)
+            | AclCommand::WithdrawToken(_)
             | AclCommand::Expire
             | AclCommand::AuthMethod(Delete(_) | RuleDelete(_) | Logout(_))
     )

@@ -156,10 +156,6 @@ fn run(consul_has_acls: bool) {
         }
         (0..25).for_each(|step| model.step(format!("{phase}-{step}")));
         if phase % 2 == 1 {
-            // A login that is in flight at the kill would count as revoked.
-            wait_until("the logins are copied", || {
-                model.tokens.iter().all(|it| model.is_valid(&it.0))
-            });
             drop(follower);
             follower = setup.follow(TOKEN);
         }
@@ -230,15 +226,13 @@ fn a_token_that_is_revoked_after_an_interrupted_import_does_not_return() {
     }
     let exist = || paths.each_ref().map(|path| setup.remora.get(path).unwrap().status == 200);
     let refusal = setup.import(TOKEN, &["--only-acls"]).finish().unwrap_err();
-    assert!(refusal.contains("may be revoked") && exist() == [false, false], "{refusal}");
-    if let Err(output) = setup.import(TOKEN, &["--only-acls", "--force"]).finish() {
-        assert!(output.contains("its copy was interrupted"), "{output}");
-    }
+    assert!(refusal.contains("--force") && exist() == [false, false], "{refusal}");
+    setup.import(TOKEN, &["--only-acls", "--force"]).finish().unwrap();
     assert_eq!(exist(), [false, true]);
 }
 
 #[test]
-fn a_crash_of_remora_loses_no_token_in_flight() {
+fn a_crash_of_remora_and_the_importer_loses_no_token_in_flight() {
     let mut setup = Setup::new();
     let _consul = setup.start_consul();
     for _ in 0..600 {
@@ -247,9 +241,12 @@ fn a_crash_of_remora_loses_no_token_in_flight() {
     let remora = setup.remora.at(&setup.server.spec.loopback.http());
     let copied =
         || remora.get("/v1/acl/tokens").map_or(0, |it| it.text().matches("static").count());
-    let _import = setup.import(TOKEN, &["--only-acls"]);
+    let import = setup.import(TOKEN, &["--only-acls"]);
     wait_until("the copy has begun", || copied() > 0);
     setup.server.kill();
+    drop(import);
     setup.server.launch_again();
-    wait_until("all tokens are copied", || copied() == 600);
+    wait_until("the server is back", || copied() > 0);
+    setup.import(TOKEN, &["--only-acls"]).finish().unwrap();
+    assert_eq!(copied(), 600);
 }

@@ -86,9 +86,9 @@ fn the_name_of_the_program_is_not_repeated() {
 fn reasons_are_recognized() {
     for (reason, status, message, expected) in [
         (Reason::AuthDisabled, 400, "etcdserver: authentication is not enabled", true),
-        (Reason::Election, 500, "No cluster leader", true),
-        (Reason::Election, 500, "rpc error making call: EOF", true),
-        (Reason::Election, 500, "invalid key: rpc error", false),
+        (Reason::Unavailable, 500, "No cluster leader", true),
+        (Reason::Unavailable, 500, "rpc error making call: EOF", true),
+        (Reason::Unavailable, 500, "invalid key: rpc error", false),
         (Reason::LeaseExists, 400, "etcdserver: lease already exists", true),
         (Reason::NothingRestored, 503, "nothing was restored", true),
         (Reason::NothingRestored, 503, "Service Unavailable", false),

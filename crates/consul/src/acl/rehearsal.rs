@@ -48,7 +48,7 @@ impl Rehearsal {
         let command = match route {
             "/v1/acl/policy" => policy::decode_put(&write, fields)?,
             "/v1/acl/role" => role::decode_put(&write, fields)?,
-            "/v1/acl/token" => token::decode_put(&write, fields)?.0,
+            "/v1/acl/token" => token::decode_put(&write, fields, None)?.0,
             "/v1/acl/binding-rule" => binding_rule::decode_put(&write, fields)?,
             "/v1/acl/auth-method" => {
                 fields.skip(&["Name"]);

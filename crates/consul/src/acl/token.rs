@@ -12,7 +12,7 @@ use remora_access::{
     Level, Links, RequiredPermission, Resource, SecretId,
 };
 use remora_go::duration;
-use remora_model::{AclId, limits, unix_nanos};
+use remora_model::{AclId, limits, unix_nanos, Feature};
 use remora_state::{Outcome, State};
 
 use super::json::{Bootstrapped, Expanded, TokenJson, ends};
@@ -104,6 +104,9 @@ pub(super) async fn one(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
                 let why = "Deletion of the request's authorization token is not permitted";
                 return Err(ConsulError::internal(why));
             }
+            if call.is_import() && state.supports(Feature::ImportedTokens) {
+                return delete(call, AclCommand::WithdrawToken(id)).await;
+            }
             delete(call, AclCommand::TokenDelete(id)).await
         }
         _ => get(call, id(&name, "token").map_err(ConsulError::with_index)?).await,
@@ -145,13 +148,17 @@ async fn secret(call: &ConsulRequest<'_>, state: &State, id: AclId) -> String {
 pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpResult {
     let fields = fields(body, KIND).await?;
     let state = call.frontend.cluster.snapshot();
-    let (command, secret) = decode_put(&Write::new(call, &state, path), fields)?;
+    let once = call.params.get("import") == Some("once");
+    let once = state.supports(Feature::ImportedTokens).then_some(once);
+    let (command, secret) = decode_put(&Write::new(call, &state, path), fields, once)?;
     respond(call, command, secret).await
 }
 
+/// `once` is that of [`AclCommand::ImportToken`], if the cluster records imports.
 pub(super) fn decode_put(
     write: &Write<'_>,
     fields: Fields,
+    once: Option<bool>,
 ) -> Result<(AclCommand, Option<Arc<str>>)> {
     let wanted = wanted(write, fields)?;
     let accessor = match write.path {
@@ -191,7 +198,9 @@ pub(super) fn decode_put(
         ttl,
     };
     let method = Some(wanted.auth_method).filter(|name| is_copy && !name.is_empty()).map(Arc::from);
-    let command = if wanted.name != write.acl.token_name(accessor) {
+    let command = if is_copy && let Some(once) = once {
+        AclCommand::ImportToken { name: wanted.name, method, token: Box::new(put), once }
+    } else if wanted.name != write.acl.token_name(accessor) {
         AclCommand::NamedTokenPut { name: wanted.name, method, token: Box::new(put) }
     } else if let Some(method) = method {
         AclCommand::AuthMethod(AuthMethodCommand::Login { method, token: Box::new(put) })

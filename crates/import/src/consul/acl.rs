@@ -38,8 +38,6 @@ const GONE: &str = "it came from Consul, where it is deleted or can no longer be
 const LINKED: &str = "it came from Consul, where it is deleted or can no longer be copied, and it \
                       may deny something: `remora import consul --only-acls --force --prune` \
                       deletes it only once no token or role links it";
-const IN_DOUBT: &str = "its copy was interrupted, and it may have been revoked in Remora since: \
-                        replace it in Consul, or let its client log in again";
 
 /// What is copied, and from which datacenter.
 #[derive(Default)]
@@ -183,9 +181,7 @@ pub(super) async fn compare(
         }
     }
     for item in selection.copied {
-        if origins.is_in_doubt(&item, &present) {
-            report.differ(item.label(), IN_DOUBT);
-        } else if origins.is_logged_out(&item, &present) {
+        if origins.is_logged_out(&item, &present) {
             report.skip(item.label(), "it has logged out in Remora, or a restore has removed it");
         } else if !matches!(present.action(&item), Action::Keep(_)) {
             let reason =

@@ -22,9 +22,6 @@ pub(super) struct Origins {
     /// A digest of each item as it was last copied. Only a difference to that is a change in Consul.
     #[serde(default)]
     versions: BTreeMap<String, Vec<u8>>,
-    /// The tokens whose last write or deletion has an unknown outcome.
-    #[serde(default)]
-    unconfirmed: BTreeSet<String>,
     /// The index of Consul's tokens when `versions` were copied.
     #[serde(default)]
     pub(super) acl_index: u64,
@@ -36,14 +33,6 @@ pub(super) struct Origins {
     pub(super) baseline: Option<Baseline>,
     #[serde(skip)]
     path: PathBuf,
-}
-
-/// What the importer's own requests have made of a token in Remora.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) enum Delivery {
-    Unconfirmed,
-    Copied,
-    Absent,
 }
 
 /// Consul's keys when Remora last had all of them. A rollback may discard only these versions.
@@ -86,39 +75,11 @@ impl Origins {
         path.push(".origins");
         let path = PathBuf::from(path);
         let known = state_file::load::<Origins>(&path)?.filter(|it| it.cluster == cluster);
-        let journal = if known.is_some() { state_file::load_journal(&path)? } else { Vec::new() };
-        let mut origins =
-            Origins { cluster: cluster.to_owned(), path, ..known.unwrap_or_default() };
-        origins.replay(journal);
-        Ok(origins)
+        Ok(Origins { cluster: cluster.to_owned(), path, ..known.unwrap_or_default() })
     }
 
     pub(super) fn save(&self) -> Result<()> {
         state_file::save(&self.path, self)
-    }
-
-    /// Records the deliveries of tokens durably. Otherwise a token that is revoked in Remora after
-    /// an interrupted import would look like one that was never copied.
-    pub(super) fn record<'a>(
-        &mut self,
-        deliveries: impl IntoIterator<Item = (&'a Item, Delivery)>,
-    ) -> Result<()> {
-        let tokens = deliveries.into_iter().filter(|(item, _)| item.kind == Kind::Token);
-        let entries: Vec<_> = tokens.map(|(item, delivery)| (name(item), delivery)).collect();
-        state_file::append_to_journal(&self.path, &entries)?;
-        self.replay(entries);
-        Ok(())
-    }
-
-    fn replay(&mut self, entries: Vec<(String, Delivery)>) {
-        for (name, delivery) in entries {
-            self.unconfirmed.remove(&name);
-            match delivery {
-                Delivery::Unconfirmed => _ = self.unconfirmed.insert(name),
-                Delivery::Copied => _ = self.versions.entry(name).or_default(),
-                Delivery::Absent => _ = self.versions.remove(&name),
-            }
-        }
     }
 
     pub(super) fn has_items(&self) -> bool {
@@ -139,26 +100,25 @@ impl Origins {
     pub(super) fn is_revoked(&self, item: &Item, in_remora: &Present<'_>) -> bool {
         item.kind == Kind::Token
             && in_remora.find(item).is_none()
-            && (self.versions.contains_key(&name(item)) || self.unconfirmed.contains(&name(item)))
+            && self.versions.contains_key(&name(item))
     }
 
     pub(super) fn is_logged_out(&self, item: &Item, in_remora: &Present<'_>) -> bool {
         !item.text("AuthMethod").is_empty() && self.is_revoked(item, in_remora)
     }
 
-    /// Returns whether a token that counts as revoked may instead never have arrived.
-    pub(super) fn is_in_doubt(&self, item: &Item, in_remora: &Present<'_>) -> bool {
-        self.unconfirmed.contains(&name(item)) && self.is_revoked(item, in_remora)
-    }
-
     pub(super) fn set_current(&mut self, item: &Item) {
-        self.unconfirmed.remove(&name(item));
         self.versions.insert(name(item), version(item));
     }
 
     /// Makes the next round compare the item with Remora's.
     pub(super) fn set_outdated(&mut self, item: &Item) {
         self.versions.entry(name(item)).and_modify(Vec::clear);
+    }
+
+    /// Records that the importer deletes the item, so that its absence is no revocation.
+    pub(super) fn set_withdrawn(&mut self, item: &Item) {
+        self.versions.remove(&name(item));
     }
 
     /// Returns whether Remora was restored since the last call.

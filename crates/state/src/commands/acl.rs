@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use remora_access::table_diff::puts;
 use remora_access::{
-    AclChange, AclCommand, AclDecision, AclSwitch, AclToken, AuthMethodChange, WallClock, When,
+    AclChange, AclCommand, AclDecision, AclError, AclSwitch, AclToken, AuthMethodChange, WallClock, When,
 };
+use remora_model::limits;
 
 use super::change_set::ChangeSet;
 use crate::State;
@@ -29,9 +31,41 @@ pub(super) fn change(
         level: change_set.base().identity.level,
     };
     let AclDecision { changes, secrets, row } = change_set.state().acl.decide(command, when)?;
+    record_import(change_set, command)?;
     change_set.extend(changes.into_iter().map(Change::Acl));
     change_set.extend(secrets.into_iter().map(|(id, secret)| Change::Secret(id, secret)));
     Ok(row.map_or(Outcome::Done, Outcome::Acl))
+}
+
+/// An importer that has lost a response cannot tell a token that never arrived from one that was
+/// revoked since. With this record, it can repeat any creation.
+fn record_import(change_set: &mut ChangeSet<'_>, command: &AclCommand) -> Result<(), AclError> {
+    let base = change_set.base();
+    match command {
+        AclCommand::ImportToken { token, once, .. } => {
+            if *once && base.imported_tokens.contains_key(&token.accessor) {
+                return Err(AclError::Revoked);
+            }
+            change_set.push(Change::ImportedToken(token.accessor, Some(change_set.index())));
+            trim_imports(change_set);
+        }
+        AclCommand::WithdrawToken(id) if base.acl.token(*id).is_some() => {
+            change_set.push(Change::ImportedToken(*id, None));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Keeps as many records as one round of an importer can create. It has saved those of earlier ones.
+fn trim_imports(change_set: &mut ChangeSet<'_>) {
+    let records = &change_set.state().imported_tokens;
+    if records.len() > limits::IMPORTED_TOKENS {
+        let mut oldest: Vec<_> = records.iter().map(|(id, index)| (*index, *id)).collect();
+        oldest.sort_unstable();
+        oldest.truncate(oldest.len() - limits::ACL_TOKENS);
+        change_set.extend(oldest.into_iter().map(|(_, id)| Change::ImportedToken(id, None)));
+    }
 }
 
 /// Restores tokens, policies and roles to those of the backup: tokens deleted since then return,
@@ -43,6 +77,11 @@ pub(super) fn restore(change_set: &mut ChangeSet<'_>, base: &State, backup: &Sta
         return;
     }
     let (index, stamp) = (change_set.index(), change_set.stamp());
+    // The current records stay: a token that the restore removes may have been revoked before.
+    if !backup.imported_tokens.is_empty() {
+        change_set.extend(puts(&backup.imported_tokens, Change::ImportedToken));
+        trim_imports(change_set);
+    }
     let with_new_expiry = |token: &AclToken| {
         let ends = token.ends.map(|ends| stamp.plus(ends.since(backup.stamp)));
         Arc::new(AclToken { ends, ..token.clone() })

@@ -81,10 +81,11 @@ const IMPORT_OWN_KEYS: u8 = 138;
 /// Both are absent below feature level 5.
 const MEMBER_TOKENS: u8 = 139;
 const TRACKED_TOKENS: u8 = 140;
-/// All three are absent below feature level 7.
+/// All four are absent below feature level 7.
 const LOST_AT: u8 = 141;
 const EXCLUSIONS: u8 = 142;
 const TOKEN_INDEXES: u8 = 143;
+const IMPORTED_TOKENS: u8 = 144;
 
 /// Writes every row of a part of the state.
 pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
@@ -144,6 +145,7 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
             state.names.lost_at.iter().try_for_each(|row| out.row(LOST_AT, &row))?;
             state.names.exclusions.iter().try_for_each(|row| out.row(EXCLUSIONS, &row))?;
             state.names.token_indexes.iter().try_for_each(|row| out.row(TOKEN_INDEXES, &row))?;
+            state.imported_tokens.iter().try_for_each(|row| out.row(IMPORTED_TOKENS, &row))?;
             if let Some(record) = &state.import {
                 out.row(IMPORT, &record.head)?;
                 record.own_keys.iter().try_for_each(|key| out.row(IMPORT_OWN_KEYS, key))?;
@@ -258,6 +260,7 @@ impl Tables {
     fn take_server_part(&mut self, kind: u8, rows: &[u8]) -> Result<(), RowError> {
         match kind {
             SECRETS => load(rows, &mut self.state.secrets),
+            IMPORTED_TOKENS => load(rows, &mut self.state.imported_tokens),
             PASSWORDS => load(rows, &mut self.state.passwords),
             TOKENS => load(rows, &mut self.state.tokens),
             TOKEN_POLICIES => load(rows, &mut self.state.token_policies),

@@ -330,3 +330,55 @@ fn a_cluster_can_be_bootstrapped_with_acls() {
     assert!(store.state.acl().enabled());
     assert!(denied(&store.by(&Caller::Nobody, Command::Compact(1))).is_some());
 }
+
+fn import(once: bool) -> C {
+    C::ImportToken { name: String::new(), method: None, token: Box::new(token(50, &[])), once }
+}
+
+/// Tries every sequence of four steps: import, forced import, revocation, withdrawal, restart, and the
+/// restore of a backup from before the import.
+#[test]
+fn an_import_repeats_a_creation_unless_the_token_was_revoked() {
+    let empty = TestStore::with_tokens().state;
+    let saved = backup(&empty);
+    for number in 0..6_u32.pow(4) {
+        let mut store = TestStore { state: empty.clone(), entries: Vec::new() };
+        let steps = [1, 6, 36, 216].map(|place| number / place % 6);
+        let (mut exists, mut is_revoked) = (false, false);
+        for step in steps.into_iter().chain([0]) {
+            match step {
+                0 | 1 => {
+                    let outcome = store.apply(ClusterTime(0), Command::Acl(import(step == 0)));
+                    is_revoked &= step == 0;
+                    let refusal = Outcome::Refused(AclError::Revoked.into());
+                    assert_eq!(outcome == refusal, is_revoked, "{steps:?}");
+                    exists = !is_revoked;
+                }
+                2 => store.acl(C::TokenDelete(AclId(50))),
+                3 => store.acl(C::WithdrawToken(AclId(50))),
+                4 => assert!(matches!(restore(&mut store, &saved, 4096), Outcome::Restored { .. })),
+                _ => {
+                    let bytes = store.state.encode(SnapshotScope::Server);
+                    store.state = State::decode(&bytes, SnapshotScope::Server).unwrap();
+                }
+            }
+            is_revoked |= exists && matches!(step, 2 | 4);
+            exists &= !matches!(step, 2..=4);
+            assert_eq!(store.state.acl().token(AclId(50)).is_some(), exists, "{steps:?}");
+        }
+    }
+}
+
+#[test]
+fn the_latest_records_of_imports_are_kept_and_backed_up() {
+    use remora_model::limits::{ACL_TOKENS, IMPORTED_TOKENS};
+    let mut store = TestStore::with_tokens();
+    store.state.imported_tokens.extend((1000..).map(|id| (AclId(id), 1_u64)).take(IMPORTED_TOKENS));
+    store.acl(import(true));
+    store.acl(C::TokenDelete(AclId(50)));
+    assert_eq!(store.state.imported_tokens.len(), ACL_TOKENS);
+    let mut other = TestStore::founded();
+    restore(&mut other, &backup(&store.state), 1 << 19);
+    let outcome = other.apply(ClusterTime(0), Command::Acl(import(true)));
+    assert_eq!(outcome, Outcome::Refused(AclError::Revoked.into()));
+}

@@ -11,11 +11,11 @@ use super::super::target::{Obstacles, Target};
 use super::read::Side;
 use super::select::{Reason, Selection};
 use super::{
-    CHANGED, GONE, IN_DOUBT, LINKED, Scope, extra, gains, names, read_both, report_omissions,
+    CHANGED, GONE, LINKED, Scope, extra, gains, names, read_both, report_omissions,
     rights,
 };
 use crate::consul::Options;
-use crate::report::{Report, omitted};
+use crate::report::Report;
 
 const UNKNOWN: &str = "only Remora has it, and the record of the earlier import is missing (see \
                        --state): delete it if it was deleted in Consul. From now on, it counts as \
@@ -56,6 +56,8 @@ pub(in crate::consul) struct Plan {
     /// What came from Consul and is gone there.
     pub(super) deletions: Vec<Item>,
     pub(super) enables_key_list_policy: bool,
+    /// Whether tokens that were revoked in Remora return, except those of logins.
+    pub(super) restores_tokens: bool,
 }
 
 impl Plan {
@@ -107,13 +109,9 @@ pub(in crate::consul) async fn plan(
     if origins.enter_history(history) {
         planner.review_after_restore(origins);
     }
-    for item in &selection.copied {
-        if mode.follows() && origins.is_in_doubt(item, &planner.present) {
-            report.omit(omitted::ACLS, item.label(), IN_DOUBT);
-        }
-    }
     let (writes, unchanged) = planner.plan_writes(origins, obstacles);
-    let mut plan = Plan { writes, deletions, enables_key_list_policy };
+    let restores_tokens = mode.forces() && !mode.follows();
+    let mut plan = Plan { writes, deletions, enables_key_list_policy, restores_tokens };
     planner.prevent_gains(&mut plan, origins, obstacles);
     for &kind in &scope.kinds {
         let plural = kind.words().1;

@@ -2,13 +2,12 @@
 
 use anyhow::Result;
 use futures::future::join_all;
-use tokio::time::sleep;
 
 use remora_admin_api::{AclRequest, DefaultPolicyParam};
-use remora_client::{Error, Reason, retry_delays};
+use remora_client::{Error, Reason};
 
 use super::super::items::{Action, Item, Kind};
-use super::super::origins::{Delivery, Origins};
+use super::super::origins::Origins;
 use super::super::target::Target;
 use super::plan::Plan;
 use super::read::Side;
@@ -21,9 +20,13 @@ pub(in crate::consul) async fn apply(
     plan: &Plan,
     origins: &mut Origins,
 ) -> Result<Rejections> {
-    for item in plan.writes.iter().map(|(item, _)| item).chain(&plan.deletions) {
-        origins.set_outdated(item);
+    for (item, action) in &plan.writes {
+        match action {
+            Action::Replace(_) => origins.set_withdrawn(item),
+            _ => origins.set_outdated(item),
+        }
     }
+    plan.deletions.iter().for_each(|item| origins.set_withdrawn(item));
     origins.save()?;
     if plan.enables_key_list_policy {
         let default_policy = if target.api.acl_settings().await?.default_policy == "allow" {
@@ -41,12 +44,11 @@ pub(in crate::consul) async fn apply(
             .await?;
     }
     // First, because a revoked token or login must not get the new rights of its policies.
-    prune(target, plan, Kind::Token, origins).await?;
-    prune(target, plan, Kind::Method, origins).await?;
+    prune(target, plan, Kind::Token).await?;
+    prune(target, plan, Kind::Method).await?;
     let mut rejections = Rejections::new();
     for kind in Kind::ACLS.into_iter().chain([Kind::Query]) {
-        let writes: Vec<_> = plan.writes.iter().filter(|(item, _)| item.kind == kind).collect();
-        for (item, rejection) in write_all(target, &writes, origins).await? {
+        for (item, rejection) in write_all(target, plan, kind, origins).await? {
             // Tokens would be linked to an older policy or role of that name.
             if matches!(kind, Kind::Policy | Kind::Role) {
                 return Err(with_hint(rejection.into(), &format!("stopped at {}", item.label())));
@@ -60,14 +62,14 @@ pub(in crate::consul) async fn apply(
     }
     // Last, because a policy may deny something to a token that was not yet updated.
     for kind in [Kind::Query, Kind::Rule, Kind::Role, Kind::Policy] {
-        prune(target, plan, kind, origins).await?;
+        prune(target, plan, kind).await?;
     }
     origins.save()?;
     Ok(rejections)
 }
 
 /// Makes the plan's deletions of one kind, except of what a token or role still links.
-async fn prune(target: &Target<'_>, plan: &Plan, kind: Kind, origins: &mut Origins) -> Result<()> {
+async fn prune(target: &Target<'_>, plan: &Plan, kind: Kind) -> Result<()> {
     let gone: Vec<_> = plan.deletions.iter().filter(|item| item.kind == kind).collect();
     // Read again: a token's update may have been rejected, or a token created since the plan.
     let holders = if matches!(kind, Kind::Policy | Kind::Role) && !gone.is_empty() {
@@ -77,87 +79,58 @@ async fn prune(target: &Target<'_>, plan: &Plan, kind: Kind, origins: &mut Origi
     };
     for item in gone {
         if !holders.iter().any(|holder| holder.links(item)) {
-            origins.record([(item, Delivery::Unconfirmed)])?;
-            target.api.delete_object(kind, &item.id).await?;
-            origins.record([(item, Delivery::Absent)])?;
+            target.api.withdraw_object(kind, &item.id).await?;
         }
     }
     Ok(())
 }
 
-/// Returns the items that the agent has rejected.
+/// Makes the plan's writes of one kind, and returns the items that the agent has rejected.
 async fn write_all<'a>(
     target: &Target<'_>,
-    writes: &[&'a (Item, Action)],
+    plan: &'a Plan,
+    kind: Kind,
     origins: &mut Origins,
 ) -> Result<Vec<(&'a Item, Error)>> {
+    let writes: Vec<_> = plan.writes.iter().filter(|(item, _)| item.kind == kind).collect();
     let mut rejected = Vec::new();
     for batch in writes.chunks(CONCURRENCY) {
-        origins.record(batch.iter().map(|(item, _)| (item, Delivery::Unconfirmed)))?;
-        let replies = join_all(batch.iter().map(|(item, action)| write(target, item, action)));
-        let mut deliveries = Vec::new();
-        let mut failure = None;
-        for ((item, action), reply) in batch.iter().zip(replies.await) {
+        let replies = join_all(batch.iter().map(|(item, how)| write(target, plan, item, how)));
+        for ((item, _), reply) in batch.iter().zip(replies.await) {
             match reply {
-                Ok(None) => {
-                    deliveries.push((item, Delivery::Copied));
-                    origins.set_current(item);
+                Err(error) if is_outcome_unknown(&error) => return Err(error.into()),
+                Err(error) if !error.has_reason(Reason::RevokedToken) => {
+                    rejected.push((item, error));
                 }
-                Ok(Some(rejection)) => {
-                    let is_new = matches!(action, Action::Create | Action::Replace(_));
-                    deliveries
-                        .push((item, if is_new { Delivery::Absent } else { Delivery::Copied }));
-                    rejected.push((item, rejection));
-                }
-                Err(error) => failure = Some(error),
+                // An earlier attempt has copied a revoked token.
+                _ => origins.set_current(item),
             }
         }
-        origins.record(deliveries)?;
-        failure.map_or(Ok(()), Err)?;
     }
     Ok(rejected)
 }
 
-/// Writes an item, and returns the agent's rejection if there is one. Fails if the outcome is unknown.
-async fn write(target: &Target<'_>, item: &Item, action: &Action) -> Result<Option<Error>> {
+async fn write(target: &Target<'_>, plan: &Plan, item: &Item, action: &Action) -> Result<(), Error> {
     let api = &target.api;
-    if let Action::Replace(id) = action {
-        api.delete_object(item.kind, id).await?;
-    }
-    let written = match action {
+    match action {
         Action::Update(id) | Action::Keep(id) => {
-            api.update_object(item.kind, id, &item.body).await.map(drop)
+            return api.update_object(item.kind, id, &item.body).await.map(drop);
         }
-        Action::Fill => api.update_object(item.kind, &item.id, &item.body).await.map(drop),
-        Action::Create | Action::Replace(_) => create(target, item).await,
+        Action::Fill => return api.update_object(item.kind, &item.id, &item.body).await.map(drop),
+        Action::Replace(id) => api.withdraw_object(item.kind, id).await?,
+        Action::Create => {}
+    }
+    let force = plan.restores_tokens && item.text("AuthMethod").is_empty();
+    let Err(error) = api.import_object(item.kind, &item.with_id(), force).await else {
+        return Ok(());
     };
-    match written {
-        Err(error) if is_outcome_unknown(&error) => Err(error.into()),
-        written => Ok(written.err()),
-    }
+    // A repeated request fails if its first attempt has succeeded.
+    let lookup = api.object(item.kind, &item.id).await.map(drop);
+    lookup.map_err(|lookup| if is_outcome_unknown(&lookup) { lookup } else { error })
 }
 
-/// Outlasts a restart of the agent, because no later round repeats the creation of a token.
-async fn create(target: &Target<'_>, item: &Item) -> Result<(), Error> {
-    let mut delays = retry_delays();
-    loop {
-        let Err(error) = target.api.import_object(item.kind, &item.with_id()).await else {
-            return Ok(());
-        };
-        // A repeated request fails if its first attempt has succeeded.
-        let Err(lookup) = target.api.object(item.kind, &item.id).await else { return Ok(()) };
-        let error = if is_outcome_unknown(&lookup) { lookup } else { error };
-        match delays.next() {
-            Some(delay) if matches!(error, Error::Transport { .. }) => sleep(delay).await,
-            _ => return Err(error),
-        }
-    }
-}
-
-/// A 429 counts too, because it may have ended the retries of a request that was sent.
 fn is_outcome_unknown(error: &Error) -> bool {
-    error.status().is_none_or(|status| matches!(status.as_u16(), 429 | 502..=504))
-        || error.has_reason(Reason::Election)
+    error.status().is_none() || error.has_reason(Reason::Unavailable)
 }
 
 #[cfg(test)]
