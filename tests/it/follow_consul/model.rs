@@ -250,3 +250,25 @@ fn a_crash_of_remora_and_the_importer_loses_no_token_in_flight() {
     setup.import(TOKEN, &["--only-acls"]).finish().unwrap();
     assert_eq!(copied(), 600);
 }
+
+#[test]
+fn a_stopped_task_stays_out_while_its_host_has_no_agent() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let mut host = Host::start(&setup, "a");
+    host.tasks = vec!["_nomad-task-1".to_owned(), "app".to_owned()];
+    host.tasks.iter().for_each(|id| register(&host.old, id));
+    let follower = setup.follow(TOKEN);
+    wait_until("both are mirrored", || passing(&setup.remora, "task") == 2);
+    host.move_to(&setup);
+    for id in &host.tasks {
+        put(&host.current, &format!("/v1/agent/service/deregister/{id}"), "");
+    }
+    wait_until("both are gone", || passing(&setup.remora, "task") == 0);
+    put(&host.old, "/v1/agent/service/register", json!({ "Name": "marker" }));
+    wait_until("the importer has seen the node", || passing(&setup.remora, "marker") == 1);
+    host.remora.take().unwrap().stop();
+    wait_until("the app has moved back", || passing(&setup.remora, "task") > 0);
+    follower.stop().unwrap();
+    assert!(!setup.remora.get("/v1/catalog/service/task").unwrap().text().contains("_nomad"));
+}

@@ -107,8 +107,10 @@ impl Diff {
             (Some(source), _, None) => {
                 if self.put(place, &source.own, target.map(|target| &target.own), overwrite) {
                     for (id, instance) in wanted {
-                        let place = Place { node, instance: Some(id) };
-                        self.put(place, instance, present.get(id), overwrite);
+                        if present.contains_key(id) || !self.takeovers.has_ended(&fold(node), id) {
+                            let place = Place { node, instance: Some(id) };
+                            self.put(place, instance, present.get(id), overwrite);
+                        }
                     }
                 }
             }
@@ -133,12 +135,11 @@ impl Diff {
         let place = Place { node: agent.name(), instance: None };
         let guard = agent.heartbeat().map(|check| place.check_op("delete-cas", check, check.index));
         let removal = place.op("delete-cas", &agent.own.row, agent.own.row.index);
-        let mut mirror = Diff::default();
-        mirror.add(Some(source), None, Overwrite::Mirrored, |_| false);
-        if let Some(node) = mirror.writes.first_mut() {
+        let first = self.writes.len();
+        self.add(Some(source), None, Overwrite::Mirrored, |_| false);
+        if let Some(node) = self.writes.get_mut(first) {
             node.ops.splice(..0, guard.into_iter().chain([removal]));
         }
-        self.writes.append(&mut mirror.writes);
     }
 
     /// Mirrors the instances that the host's new agent has not registered yet. The node's checks

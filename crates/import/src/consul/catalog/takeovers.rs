@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::Node;
 
+/// Begins the ids of Nomad's tasks. They contain the allocation, so no later task has the same.
+const NOMAD_TASK: &str = "_nomad-task-";
+
 /// What the importer has seen in Remora, by node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::consul) struct Takeovers(BTreeMap<String, Host>);
@@ -28,6 +31,12 @@ impl Takeovers {
         self.0.get(node).is_some_and(|host| host.taken.contains(id))
     }
 
+    /// Returns whether a taken instance stays out even if its host has no Remora agent. Other apps
+    /// may have moved back under the same id.
+    pub(super) fn has_ended(&self, node: &str, id: &str) -> bool {
+        id.starts_with(NOMAD_TASK) && self.0.get(node).is_some_and(|it| it.stopped.contains(id))
+    }
+
     /// Records a node as both sides have it now.
     pub(super) fn observe(
         &mut self,
@@ -37,7 +46,14 @@ impl Takeovers {
         history: &str,
     ) {
         let mut old = self.0.remove(name).unwrap_or_default();
-        let Some(target) = target else { return };
+        let Some(target) = target else {
+            old.stopped.retain(|id| id.starts_with(NOMAD_TASK));
+            if source.is_some() && !old.stopped.is_empty() {
+                let host = Host { taken: old.stopped.clone(), stopped: old.stopped, ..Host::default() };
+                self.0.insert(name.to_owned(), host);
+            }
+            return;
+        };
         let ids = source.iter().flat_map(|node| node.instances.keys());
         let present = ids.filter(|id| target.instances.contains_key(*id));
         let (mirrored, mut taken): (_, BTreeSet<_>) =
