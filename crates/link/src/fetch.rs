@@ -1,17 +1,18 @@
 //! Reads the catalog of another datacenter whenever it changes.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Mutex, MutexGuard, watch};
+use tokio::time::{Instant, sleep, timeout};
 
 use remora_http::url::encode_query;
 use remora_lifecycle::{Backoff, run_blocking};
 use remora_model::limits;
-use remora_state::LinkErrorKind::Invalid;
+use remora_state::LinkErrorKind::{Invalid, Unreachable};
 use remora_state::{LinkError, State};
 
 use crate::decode::Catalog;
@@ -29,6 +30,9 @@ const SHORT_WAIT: Duration = Duration::from_secs(5);
 /// The time to build a whole catalog.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(20);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
+/// A link pauses as long as a transfer took, to leave half of the WAN to others. It counts as
+/// current meanwhile.
+const MAX_TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The pause after a response as a multiple of its decoding time, which bounds a link's CPU share.
 const PAUSE_FACTOR: u32 = 3;
@@ -112,7 +116,7 @@ impl Reader<'_> {
         loop {
             let limit = wait + if cursor.is_some() { SHORT_WAIT } else { BUILD_TIMEOUT };
             let target = target(config, index, cursor, wait);
-            let response = request::get(config, server, &target, limit).await?;
+            let (response, turn) = self.receive(server, &target, limit).await?;
             if response.head.status == StatusCode::GONE && cursor.take().is_some() {
                 index = 0;
                 continue;
@@ -121,8 +125,7 @@ impl Reader<'_> {
             index =
                 number.ok_or_else(|| error(Invalid, "the response has no X-Consul-Index"))?.max(1);
             let next = response.number(CURSOR_HEADER);
-            let transfer = response.arrived.elapsed();
-            let turn = if response.is_small() { None } else { Some(self.turn.lock().await) };
+            let transfer = response.transfer.min(MAX_TRANSFER_PAUSE);
             let begun = Instant::now();
             let catalog = self.decode(response).await;
             *pause = (transfer + begun.elapsed() * PAUSE_FACTOR).max(MIN_PAUSE);
@@ -141,6 +144,28 @@ impl Reader<'_> {
             backoff.reset();
             paused.await;
         }
+    }
+
+    /// Returns a response once it may be decoded. Whatever delays that beyond `limit` is an outage,
+    /// but the request continues, because another one would take as long.
+    async fn receive(
+        &self,
+        server: &dyn RemoteServer,
+        target: &str,
+        limit: Duration,
+    ) -> Result<(Response, Option<MutexGuard<'_, ()>>), LinkError> {
+        let mut received = pin!(async {
+            let response = request::get(&self.link.config, server, target, limit).await?;
+            let turn = if response.is_small() { None } else { Some(self.turn.lock().await) };
+            Ok((response, turn))
+        });
+        if let Ok(result) = timeout(limit, &mut received).await {
+            return result;
+        }
+        let text = "the catalog is overdue: its transfer is slow, or waits for another link's";
+        let why = error(Unreachable, &format!("{}: {text}", server.address()));
+        self.observed.send_modify(|observation| observation.fail(why));
+        received.await
     }
 
     async fn decode(&self, response: Response) -> Result<Catalog, LinkError> {

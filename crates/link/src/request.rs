@@ -35,11 +35,13 @@ static HEADROOM: Mutex<()> = Mutex::const_new(());
 struct Memory {
     reserved: Reservation,
     headroom: Option<MutexGuard<'static, ()>>,
+    waited: Duration,
 }
 
 pub struct Response {
     pub head: Parts,
-    pub arrived: Instant,
+    /// The time that the body took, without the wait for memory.
+    pub transfer: Duration,
     bytes: Vec<u8>,
     _memory: Memory,
 }
@@ -61,9 +63,10 @@ pub async fn get(
     let sent = timeout(limit, server.send(request, TRANSFER_TIMEOUT)).await.map_err(timed_out)?;
     let (head, body) = sent.map_err(|why| error(Unreachable, &why.to_string()))?.into_parts();
     let arrived = Instant::now();
-    let (bytes, _memory) = read_body(body).await?;
+    let (bytes, memory) = read_body(body).await?;
+    let transfer = arrived.elapsed().saturating_sub(memory.waited);
     let status = head.status;
-    let response = Response { head, arrived, bytes, _memory };
+    let response = Response { head, transfer, bytes, _memory: memory };
     if matches!(status, StatusCode::OK | StatusCode::GONE) {
         return Ok(response);
     }
@@ -76,7 +79,7 @@ pub async fn get(
 async fn read_body(body: Body) -> Result<(Vec<u8>, Memory), LinkError> {
     let (pool, max) = (Class::Transfers.pool(), budget().link_response());
     let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
-    let mut memory = Memory { reserved: pool.reserve(0), headroom: None };
+    let mut memory = Memory { reserved: pool.reserve(0), headroom: None, waited: Duration::ZERO };
     loop {
         let chunk = timeout(SILENCE_TIMEOUT, chunks.try_next()).await.map_err(timed_out)?;
         let chunk = chunk
@@ -88,8 +91,10 @@ async fn read_body(body: Body) -> Result<(Vec<u8>, Memory), LinkError> {
             return Err(error(Invalid, &InvalidCatalog::TooLong(max).to_string()));
         }
         if len > SMALL && memory.headroom.is_none() && pool.used() + max > pool.allowance() {
+            let begun = Instant::now();
             memory.headroom =
                 Some(timeout(TRANSFER_TIMEOUT, HEADROOM.lock()).await.map_err(timed_out)?);
+            memory.waited = begun.elapsed();
         }
         bytes.extend_from_slice(&chunk);
     }

@@ -244,6 +244,59 @@ async fn the_responses_of_all_links_share_one_budget() {
     assert_eq!(pool.used(), 1 << 20);
 }
 
+fn large_catalog() -> String {
+    json!([node("a", json!([]), json!([]))]).to_string() + &" ".repeat(200_000)
+}
+
+/// Takes 100 s, but is never silent for long.
+fn slow_catalog() -> Result<Response<Body>, CallError> {
+    use futures::StreamExt as _;
+    let chunks = [large_catalog()].into_iter().chain(vec![" ".to_owned(); 99]);
+    ok(Body::from_stream(futures::stream::iter(chunks).then(async |chunk| {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        Ok::<_, CallError>(chunk)
+    })))
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_overdue_catalog_is_an_outage_until_it_arrives() {
+    let _budget = BUDGET.lock().await;
+    let pool = Class::Transfers.pool();
+    let _others = pool.reserve(pool.max());
+    for cause in ["its transfer", "another transfer", "another commit"] {
+        let is_slow = cause == "its transfer";
+        let remote = server(if is_slow { slow_catalog } else { || ok(large_catalog()) });
+        let link = Link::new(config(&[&remote]));
+        let (observed, mut receiver) = watch::channel(Observation::Pending);
+        let turn = &tokio::sync::Mutex::new(());
+        let reader =
+            fetch::Reader { link: &link, observed: &observed, stored: &State::default, turn };
+        let links = async {
+            let other = async {
+                if cause == "another transfer" {
+                    let slow = server(slow_catalog);
+                    request::get(&config(&[]), &*slow, "/?", Duration::MAX).await.unwrap();
+                } else if cause == "another commit" {
+                    let _turn = turn.lock().await;
+                    tokio::time::sleep(Duration::from_secs(100)).await;
+                }
+            };
+            tokio::join!(other, tokio::time::sleep(Duration::from_secs(2)).then(|()| reader.run()))
+        };
+        let writer = async {
+            receiver.changed().await.unwrap();
+            assert!(receiver.borrow().outage().expect(cause).error.text.contains("overdue"));
+            receiver.changed().await.unwrap();
+            assert!(matches!(*receiver.borrow(), Observation::Catalog(_)), "{cause}");
+            assert_eq!(remote.requests.lock().unwrap().len(), 1, "{cause}");
+            observed.send_replace(Observation::Committed { is_complete: true });
+            tokio::time::sleep(Duration::from_secs(if is_slow { 11 } else { 1 })).await;
+            assert_eq!(remote.requests.lock().unwrap().len(), 2, "{cause}");
+        };
+        futures::future::select(Box::pin(links), Box::pin(writer)).await;
+    }
+}
+
 fn apply(state: &mut State, command: Command) {
     let at = Applied { term: 1, index: state.applied().index + 1 };
     let (outcome, changes) = state.apply(at, &Proposal { stamp: ClusterTime(0), command });
