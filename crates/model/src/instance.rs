@@ -84,6 +84,8 @@ impl ServiceDef {
 /// The address of an instance, with its weight for the balancer.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Endpoint {
+    /// None in the agent's own datacenter.
+    pub datacenter: Option<Arc<str>>,
     pub node: Arc<str>,
     pub id: Arc<str>,
     /// An IP address or a host name.
@@ -95,6 +97,14 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// Returns a name of the node that is unique across datacenters: `NODE` or `NODE@DATACENTER`.
+    pub fn qualified_node(&self) -> Arc<str> {
+        match &self.datacenter {
+            Some(datacenter) => format!("{}@{datacenter}", self.node).into(),
+            None => self.node.clone(),
+        }
+    }
+
     /// Returns the host if it is an IP address.
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()

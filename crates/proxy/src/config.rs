@@ -74,11 +74,6 @@ pub struct Target {
 }
 
 impl Target {
-    /// Returns what follows the names of its nodes and its service, so that they differ from local ones.
-    pub(crate) fn suffix(&self) -> String {
-        self.datacenter.as_ref().map(|name| format!("@{name}")).unwrap_or_default()
-    }
-
     pub(crate) fn contains(&self, instance: &ServiceDef) -> bool {
         Folded::new(&instance.name) == Folded::new(&self.service) && self.matches_tags(instance)
     }
@@ -90,9 +85,10 @@ impl Target {
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let suffix = self.datacenter.as_ref().map(|name| format!("@{name}")).unwrap_or_default();
         match &self.tag {
-            Some(tag) => write!(f, "{tag}.{}{}", self.service, self.suffix()),
-            None => write!(f, "{}{}", self.service, self.suffix()),
+            Some(tag) => write!(f, "{tag}.{}{suffix}", self.service),
+            None => write!(f, "{}{suffix}", self.service),
         }
     }
 }

@@ -69,7 +69,8 @@ impl Proxy {
             upstream.targets().into_iter().map(move |target| (upstream.clone(), target))
         });
         let is_wanted = |target: &EndpointTarget| {
-            &*target.endpoint.id == id && node.is_none_or(|node| &*target.endpoint.node == node)
+            &*target.endpoint.id == id
+                && node.is_none_or(|node| &*target.endpoint.qualified_node() == node)
         };
         let found: Vec<_> = targets.filter(|(_, target)| is_wanted(target)).collect();
         if found.is_empty() {

@@ -86,7 +86,7 @@ pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamIns
             _ => "fallback",
         };
         let observed = InstanceDetails {
-            node: target.endpoint.node.to_string(),
+            node: target.endpoint.qualified_node().to_string(),
             id: target.endpoint.id.to_string(),
             address: target.address(),
             weight: target.endpoint.weight,

@@ -246,7 +246,7 @@ async fn changes_between_requests_do_not_favour_the_first_instance() {
     let upstream = alone(config);
     let endpoint = |port: u16, weight| {
         let (node, id, host) = ("here".into(), port.to_string().into(), "127.0.0.1".into());
-        (Tier::default(), Endpoint { node, id, host, port, socket: None, weight })
+        (Tier::default(), Endpoint { datacenter: None, node, id, host, port, socket: None, weight })
     };
     let mut known: BTreeMap<u16, Arc<endpoint::EndpointTarget>> = BTreeMap::new();
     for round in 0..100 {
@@ -298,7 +298,7 @@ fn a_host_name_waits_for_no_thread() {
         let app = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (node, id, host) = ("here".into(), "one".into(), "localhost".into());
         let port = app.local_addr().unwrap().port();
-        let endpoint = Endpoint { node, id, host, port, socket: None, weight: 1 };
+        let endpoint = Endpoint { datacenter: None, node, id, host, port, socket: None, weight: 1 };
         let connected = connector().connect(&endpoint, &DUMMY_ADDR, Alpn::None).await;
         assert!(connected.is_ok());
     });

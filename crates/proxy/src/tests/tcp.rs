@@ -79,7 +79,7 @@ async fn connections_to_instances_have_tcp_keepalive() {
     let app = echo("one").await;
     let (host, port) = ("127.0.0.1".into(), app.addr.port());
     let (node, id) = ("here".into(), "one".into());
-    let endpoint = Endpoint { node, id, host, port, socket: None, weight: 1 };
+    let endpoint = Endpoint { datacenter: None, node, id, host, port, socket: None, weight: 1 };
     let connector = connect::Connector {
         timeout: DEADLINE,
         handshake_timeout: DEADLINE,

@@ -128,17 +128,13 @@ pub(crate) fn standing(
     endpoint: &Endpoint,
     (before, duration): (Standing, Duration),
 ) -> Standing {
+    let Endpoint { datacenter, node, id, .. } = endpoint;
     let mut targets = config.targets();
-    let linked = targets.iter().filter(|target| target.datacenter.is_some()).find_map(|target| {
-        Some((target.datacenter.clone(), endpoint.node.strip_suffix(&target.suffix())?))
-    });
-    let (datacenter, node) = linked.unwrap_or((None, &endpoint.node));
-    targets.retain(|target| target.datacenter == datacenter);
+    targets.retain(|target| target.datacenter.as_deref() == datacenter.as_deref());
     // An expired link is no reason to close a connection that still works.
-    let remote = datacenter.map(|name| state.link_catalog(&name));
+    let remote = datacenter.as_deref().map(|name| state.link_catalog(name));
     let catalog = remote.as_ref().unwrap_or(state);
-    let endpoint = &Endpoint { node: node.into(), ..endpoint.clone() };
-    let key = InstanceKey::new(&Folded::new(node), &endpoint.id);
+    let key = InstanceKey::new(&Folded::new(node), id);
     let Some(view) = catalog.instance_view(&key) else {
         // The cluster removes the node of a lost agent after a grace time. A much earlier removal is
         // an operator's.
@@ -149,10 +145,9 @@ pub(crate) fn standing(
     };
     let def = &view.instance.def;
     let is_local = remote.is_none() && view.instance.node == *own_node;
+    let now = view.endpoint(is_local).map(|now| Endpoint { datacenter: datacenter.clone(), ..now });
     let is_member = targets.iter().any(|target| target.contains(def))
-        && view
-            .endpoint(is_local)
-            .is_some_and(|now| EndpointKey::of(&now) == EndpointKey::of(endpoint));
+        && now.is_some_and(|now| EndpointKey::of(&now) == EndpointKey::of(endpoint));
     let failing = || view.all_checks().filter(|check| check.status == Health::Critical);
     let is_agent_lost = failing().any(|check| check.def.kind == CheckKind::Presence);
     let drains = [CheckDef::DRAINING, CheckDef::DRAINED];

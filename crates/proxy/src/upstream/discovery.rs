@@ -119,7 +119,8 @@ impl EndpointWatch {
     /// removes its node from the catalog, but the apps on it may still have to find each other.
     fn keep_own(&mut self, instances: &mut Instances) {
         let own = |(_, endpoint): &(Tier, Endpoint)| {
-            endpoint.node.eq_ignore_ascii_case(self.starter.cluster.name().as_str())
+            endpoint.datacenter.is_none()
+                && endpoint.node.eq_ignore_ascii_case(self.starter.cluster.name().as_str())
         };
         let before = self.last.iter().flat_map(|last| &last.endpoints).filter(|it| own(it));
         let kept = self.own.get_or_insert_with(|| before.cloned().collect());
@@ -157,7 +158,8 @@ pub(crate) fn healthy_instances(
                 continue;
             }
         };
-        let (state, suffix) = (remote.as_ref().unwrap_or(state), target.suffix());
+        let state = remote.as_ref().unwrap_or(state);
+        let datacenter = target.datacenter.as_deref().map(Arc::<str>::from);
         let earlier = targets.iter().take(priority).filter(|it| it.datacenter == target.datacenter);
         for view in state.instances(&target.service) {
             let def = &view.instance.def;
@@ -171,13 +173,10 @@ pub(crate) fn healthy_instances(
             let is_healthy = view.health() != Health::Critical;
             let mut failing = view.all_checks().filter(|it| it.status == Health::Critical);
             if (is_healthy || failing.all(|it| it.def.is_drained()))
-                && let Some(mut endpoint) = view.endpoint(is_local)
+                && let Some(endpoint) = view.endpoint(is_local)
             {
-                if remote.is_some() {
-                    endpoint.node = format!("{}{suffix}", endpoint.node).into();
-                }
                 let list = if is_healthy { &mut instances.endpoints } else { &mut drained };
-                list.push((tier, endpoint));
+                list.push((tier, Endpoint { datacenter: datacenter.clone(), ..endpoint }));
             }
         }
         // It may have healthy instances, so no later target replaces it.

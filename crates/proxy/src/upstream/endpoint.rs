@@ -42,6 +42,7 @@ pub(crate) struct EndpointTarget {
 /// Identifies an instance at an address: everything but the weight.
 #[derive(PartialEq, Eq, Hash)]
 pub(crate) struct EndpointKey<'e> {
+    datacenter: Option<&'e str>,
     node: &'e str,
     id: &'e str,
     host: &'e str,
@@ -51,8 +52,9 @@ pub(crate) struct EndpointKey<'e> {
 
 impl<'e> EndpointKey<'e> {
     pub(crate) fn of(endpoint: &'e Endpoint) -> EndpointKey<'e> {
-        let Endpoint { node, id, host, port, socket, weight: _ } = endpoint;
-        EndpointKey { node, id, host, port: *port, socket: socket.as_deref() }
+        let Endpoint { datacenter, node, id, host, port, socket, weight: _ } = endpoint;
+        let datacenter = datacenter.as_deref();
+        EndpointKey { datacenter, node, id, host, port: *port, socket: socket.as_deref() }
     }
 }
 
@@ -97,7 +99,7 @@ impl EndpointTarget {
         meter: InstanceMetrics,
     ) -> EndpointTarget {
         EndpointTarget {
-            identity: format!("{}/{}", endpoint.node, endpoint.id),
+            identity: format!("{}/{}", endpoint.qualified_node(), endpoint.id),
             endpoint,
             load,
             health: Arc::default(),

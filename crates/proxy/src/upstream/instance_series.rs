@@ -111,7 +111,7 @@ impl InstanceSeries {
 
     /// Returns the handle of an instance that joins the set of an upstream.
     pub(crate) fn add(self: &Arc<Self>, service: &str, endpoint: &Endpoint) -> SeriesHandle {
-        let node = endpoint.node.clone();
+        let node = endpoint.qualified_node();
         let key = SeriesKey { service: service.to_owned(), node, address: address(endpoint) };
         let mut table = self.table.lock();
         let counts = if let Some((handles, counts)) = table.instances.get_mut(&key) {
@@ -282,6 +282,7 @@ mod tests {
 
     fn add(series: &Arc<InstanceSeries>, service: &str, count: usize) -> Vec<SeriesHandle> {
         let endpoint = |nth: usize| Endpoint {
+            datacenter: None,
             node: format!("n{nth}").into(),
             id: "i".into(),
             host: "127.0.0.1".into(),

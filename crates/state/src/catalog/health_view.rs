@@ -57,7 +57,7 @@ impl<'a> InstanceView<'a> {
 
     /// Returns the endpoint to connect to. `None` if the port is invalid and there is no unix
     /// socket. A path means something only on the instance's own node, so `is_local` is required
-    /// for one.
+    /// for one. A catalog does not know its datacenter, so the reader of a remote one sets that.
     pub fn endpoint(&self, is_local: bool) -> Option<Endpoint> {
         let path = self.instance.def.socket_path();
         let socket = (is_local && !path.is_empty()).then_some(path);
@@ -66,6 +66,7 @@ impl<'a> InstanceView<'a> {
             return None;
         }
         Some(Endpoint {
+            datacenter: None,
             node: self.node.def.name.clone(),
             id: self.instance.def.id.clone(),
             host: self.host(),
