@@ -51,7 +51,7 @@ impl Tunnel {
         let begun = Instant::now();
         let mut up = Direction::default();
         let mut down = Direction::default();
-        let mut timer = Timer::new();
+        let mut timer = Timer::default();
         let mut active = begun;
         let mut verdict = None;
         // Polled only when it wakes the task, instead of for each piece of data.

@@ -58,7 +58,7 @@ pub(crate) async fn serve(listener: &Listener, stream: Stream, addr: ClientAddr)
     let caller = Caller::new(addr, matches!(stream, Stream::Tls(_)));
     let client = Http1Peer::new(Socket::new(stream));
     let mut connection =
-        Connection { listener, client, caller, timer: Timer::new(), accepted: Instant::now() };
+        Connection { listener, client, caller, timer: Timer::default(), accepted: Instant::now() };
     // Also for the first request: connection pools open connections before they need them.
     let mut max_wait = listener.upstream.load().config.timeouts.keep_alive;
     let next = loop {

@@ -134,7 +134,8 @@ impl Session {
         let end = match self.route(&head, client.has_frames(), &mut upstream) {
             Ok(mut request) => {
                 drop(head);
-                forward(&upstream, &self.caller, &mut request, &mut client, &mut Timer::new()).await
+                let mut timer = Timer::default();
+                forward(&upstream, &self.caller, &mut request, &mut client, &mut timer).await
             }
             Err(failure) => {
                 let recipient = convert::recipient(&head);

@@ -32,28 +32,29 @@ impl IdleTimeout {
 
 /// The timer for all timeouts of a connection. Deadlines move with every byte and are seldom
 /// reached, so the timer is only reset if it fired too early or would fire too late.
-pub(crate) struct Timer(Pin<Box<Sleep>>);
+///
+/// It starts with its first deadline. Each HTTP/2 request has a timer, and an earlier start would
+/// wake the runtime's driver and then the request for nothing.
+#[derive(Default)]
+pub(crate) struct Timer(Option<Pin<Box<Sleep>>>);
 
 impl Timer {
-    pub(crate) fn new() -> Timer {
-        Timer(Box::pin(sleep_until(Instant::now())))
-    }
-
     /// Returns once `end` has passed. `end` may move meanwhile.
     pub(crate) async fn past(&mut self, end: impl Fn() -> Instant) {
         poll_fn(|cx| self.poll_past(cx, end())).await;
     }
 
     pub(crate) fn poll_past(&mut self, cx: &mut Context<'_>, end: Instant) -> Poll<()> {
-        if self.0.deadline() > end {
-            self.0.as_mut().reset(end);
+        let sleep = self.0.get_or_insert_with(|| Box::pin(sleep_until(end)));
+        if sleep.deadline() > end {
+            sleep.as_mut().reset(end);
         }
         loop {
-            ready!(self.0.as_mut().poll(cx));
-            if self.0.deadline() >= end {
+            ready!(sleep.as_mut().poll(cx));
+            if sleep.deadline() >= end {
                 return Poll::Ready(());
             }
-            self.0.as_mut().reset(end);
+            sleep.as_mut().reset(end);
         }
     }
 }
