@@ -8,6 +8,8 @@ use h2::client::ResponseFuture;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 
+use remora_model::limits;
+
 use super::convert;
 use crate::message::failure::Failure;
 use crate::message::head::{Head, Request, Response, ResponseContext};
@@ -22,6 +24,9 @@ pub(crate) struct Http2Peer {
     receiving: Receiving,
     /// The frame that waits for the peer's flow-control window.
     queued: Option<Frame>,
+    /// The size up to which the next frame does not wait for the window. h2 gives a new stream its
+    /// window only when it writes the head, so a small request would take two writes.
+    credit: usize,
     /// Counts the stream to an instance until it has ended.
     _lease: Option<Lease>,
 }
@@ -44,7 +49,8 @@ enum Receiving {
 impl Http2Peer {
     pub(crate) fn of_client(body: RecvStream, responder: SendResponse<Bytes>) -> Http2Peer {
         let sending = Sending::Head(responder);
-        Http2Peer { sending, receiving: Receiving::Body(body), queued: None, _lease: None }
+        let receiving = Receiving::Body(body);
+        Http2Peer { sending, receiving, queued: None, credit: 0, _lease: None }
     }
 
     /// Opens a stream with the head of the request.
@@ -60,7 +66,8 @@ impl Http2Peer {
             Ok((response, body)) => (Sending::Body(body), Receiving::Head(response)),
             Err(error) => (Sending::Unopened, Receiving::Failed(Break::Failed(error.to_string()))),
         };
-        Ok(Http2Peer { sending, receiving, queued: None, _lease: Some(lease) })
+        let credit = limits::HTTP2_FRAME;
+        Ok(Http2Peer { sending, receiving, queued: None, credit, _lease: Some(lease) })
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -161,7 +168,9 @@ impl Peer for Http2Peer {
         let Sending::Body(stream) = &mut self.sending else {
             return Poll::Ready(Err(self.failure()));
         };
-        if !matches!(frame, Frame::Trailers(_)) && frame.size() > 0 && !has_capacity(stream, cx) {
+        let credit = std::mem::take(&mut self.credit);
+        let needs_window = !matches!(frame, Frame::Trailers(_)) && frame.size() > credit;
+        if needs_window && !has_capacity(stream, cx) {
             self.queued = Some(frame);
             return self.poll_closed(cx).map(Err);
         }
