@@ -35,10 +35,10 @@ const HALF_CLOSE_DELAY: Duration = Duration::from_secs(1);
 const STALL_TIME: Duration = Duration::from_secs(1);
 
 /// The state of a request that outlasts its attempts.
-pub(crate) struct Exchange<'x, C> {
+pub(crate) struct Exchange<'x> {
     pub upstream: &'x Arc<Upstream>,
     pub request: &'x Request,
-    pub client: &'x mut C,
+    pub client: &'x mut dyn Client,
     pub body: RequestBody,
     /// When a frame or a head last moved.
     pub progressed: Instant,
@@ -182,13 +182,13 @@ impl Attempt {
     }
 }
 
-impl<'x, C: Client> Exchange<'x, C> {
+impl<'x> Exchange<'x> {
     pub(crate) fn new(
         upstream: &'x Arc<Upstream>,
         request: &'x Request,
-        client: &'x mut C,
+        client: &'x mut dyn Client,
         timer: &'x mut Timer,
-    ) -> Exchange<'x, C> {
+    ) -> Exchange<'x> {
         let is_safe = request.repeatable == Repeatable::Safe;
         let max_retried = if is_safe { upstream.config.retry_on.max_body } else { 0 };
         Exchange {

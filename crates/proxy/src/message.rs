@@ -105,8 +105,9 @@ pub(crate) trait Peer {
     fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
-/// A peer that gets responses.
-pub(crate) trait Client: Peer {
+/// A peer that gets responses. It is used as a trait object, so that the router and the exchange
+/// are compiled once for both versions of HTTP.
+pub(crate) trait Client: Peer + Send {
     /// Queues the head of an interim or a final response.
     fn push_head(&mut self, response: Response) -> Result<(), Break>;
 }

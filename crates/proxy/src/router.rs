@@ -72,7 +72,7 @@ pub(crate) async fn forward(
     upstream: &Arc<Upstream>,
     caller: &Caller,
     request: &mut Request,
-    client: &mut impl Client,
+    client: &mut dyn Client,
     timer: &mut Timer,
 ) -> End {
     upstream.place_new_session(&mut request.key);
@@ -108,7 +108,7 @@ pub(crate) async fn reject(
     caller: &Caller,
     failure: &Failure,
     recipient: Recipient,
-    client: &mut impl Client,
+    client: &mut dyn Client,
 ) -> End {
     let report = Report { upstream, caller, request: None, begun: Instant::now() };
     send_failure(&report, failure, recipient, client).await
@@ -118,7 +118,7 @@ async fn send_failure(
     report: &Report<'_>,
     failure: &Failure,
     recipient: Recipient,
-    client: &mut impl Client,
+    client: &mut dyn Client,
 ) -> End {
     report.failure(failure, recipient.is_grpc);
     let (response, body) =
@@ -131,7 +131,7 @@ async fn send_failure(
 }
 
 /// Ends the client's response, with a frame of the proxy's own if there is one.
-async fn send_last(upstream: &Upstream, mut frame: Option<Frame>, client: &mut impl Client) -> End {
+async fn send_last(upstream: &Upstream, mut frame: Option<Frame>, client: &mut dyn Client) -> End {
     let mut transfer = Transfer::new(frame.is_some());
     let mut next_frame = |_: &mut Context<'_>| Poll::Ready(frame.take().ok_or(Break::Closed));
     let sending = poll_fn(|cx| transfer.poll(cx, &mut next_frame, client));
@@ -142,8 +142,8 @@ async fn send_last(upstream: &Upstream, mut frame: Option<Frame>, client: &mut i
 }
 
 /// Passes the instance's response to the client, and the rest of the request to the instance.
-async fn pass_response<C: Client>(
-    exchange: &mut Exchange<'_, C>,
+async fn pass_response(
+    exchange: &mut Exchange<'_>,
     mut attempt: Box<Attempt>,
     response: Response,
     report: &Report<'_>,
@@ -218,8 +218,8 @@ fn end_refused_upload(status: u16, cause: Break, request: &Request) -> End {
 
 /// Ends a response that cannot be completed, so that the client sees what a direct connection would
 /// have shown it.
-async fn abort<C: Client>(
-    exchange: &mut Exchange<'_, C>,
+async fn abort(
+    exchange: &mut Exchange<'_>,
     mut attempt: Box<Attempt>,
     stop: Stop,
     is_grpc: bool,

@@ -7,14 +7,14 @@ use tokio::time::Instant;
 
 use super::endpoint_peer::EndpointPeer;
 use super::{Attempt, Exchange, HALF_CLOSE_DELAY, HalfClose, Phase, Stop};
-use crate::message::{Break, Client};
+use crate::message::Break;
 use crate::policy::{Fault, Outcome};
 
 /// Nearly all requests end within this time. Only longer ones watch for the end of their instance
 /// and of the upstream.
 const WATCH_DELAY: Duration = Duration::from_millis(500);
 
-impl<C: Client> Exchange<'_, C> {
+impl Exchange<'_> {
     /// Returns when the attempt fails for lack of progress, and with which fault. A gRPC call has
     /// its own deadline, and a stream may be silent indefinitely.
     fn progress_deadline(&self, attempt: &Attempt) -> Option<(Instant, Fault)> {

@@ -39,7 +39,7 @@ impl Transfer {
         &mut self,
         cx: &mut Context<'_>,
         next_frame: impl FnMut(&mut Context<'_>) -> Poll<Result<Frame, Break>>,
-        receiver: &mut (impl Peer + ?Sized),
+        receiver: &mut dyn Peer,
     ) -> Poll<Result<(), TransferError>> {
         self.waits_for_sender = false;
         self.waits_for_receiver = true;
@@ -52,7 +52,7 @@ impl Transfer {
         &mut self,
         cx: &mut Context<'_>,
         mut next_frame: impl FnMut(&mut Context<'_>) -> Poll<Result<Frame, Break>>,
-        receiver: &mut (impl Peer + ?Sized),
+        receiver: &mut dyn Peer,
     ) -> Poll<Result<(), TransferError>> {
         for _ in 0..STEPS_PER_TURN {
             if let Some(end) = &self.end {
@@ -105,7 +105,7 @@ impl RequestBody {
     pub(crate) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
-        client: &mut impl Peer,
+        client: &mut dyn Peer,
     ) -> Poll<Result<Frame, Break>> {
         if self.is_released {
             if let Some(frame) = self.kept.pop_front() {

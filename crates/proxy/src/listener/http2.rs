@@ -9,13 +9,12 @@ use bytes::Bytes;
 use h2::server::{self, SendResponse};
 use h2::{Reason, RecvStream};
 use http::request::Parts;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::io::{InspectReader, InspectWriter};
 
 use remora_http::EscapePaths;
 use remora_model::limits;
-use remora_net::Rewind;
+use remora_net::{Connection, Rewind};
 
 use super::Listener;
 use crate::exchange::convert;
@@ -46,10 +45,13 @@ struct Session {
 
 /// Serves a client until it disconnects, is idle for too long, or the listener closes.
 pub(crate) async fn serve(listener: &Listener, socket: Socket, caller: Caller) {
-    let activity = IdleTimeout::new();
+    let activity = Arc::new(IdleTimeout::new());
     let session = Arc::new(Session { listener: listener.clone(), caller });
-    let touch = |_: &[u8]| activity.touch();
-    let stream = InspectWriter::new(InspectReader::new(socket.stream, touch), touch);
+    let touched = activity.clone();
+    let touch = move |_: &[u8]| touched.touch();
+    let stream = InspectWriter::new(InspectReader::new(socket.stream, touch.clone()), touch);
+    // Connections to instances have the same type, so h2's codec is compiled once.
+    let stream: Connection = Box::new(EscapePaths::new(Rewind::new(socket.input, stream)));
     let timeouts = listener.upstream.load().config.timeouts;
     let handshake = server::Builder::new()
         .max_header_list_size(u32::try_from(limits::HTTP_HEADERS).unwrap_or(u32::MAX))
@@ -58,7 +60,7 @@ pub(crate) async fn serve(listener: &Listener, socket: Socket, caller: Caller) {
         .max_pending_accept_reset_streams(limits::HTTP2_STREAMS as usize)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .handshake(EscapePaths::new(Rewind::new(socket.input, stream)));
+        .handshake(stream);
     let Ok(Ok(mut connection)) = timeout(timeouts.head, handshake).await else { return };
     let end = listener.closing.or(async {
         tokio::select! {
@@ -80,7 +82,7 @@ impl Session {
     /// Serves requests until `end` returns. Returns false if the connection ends first.
     async fn accept_until(
         self: &Arc<Session>,
-        connection: &mut server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+        connection: &mut server::Connection<Connection, Bytes>,
         end: impl Future,
     ) -> bool {
         let accepting = async { while self.begin(connection.accept().await) {} };

@@ -16,7 +16,7 @@ use crate::exchange::http2::Http2Peer;
 use crate::exchange::{Attempt, Exchange, Stop};
 use crate::message::failure::{self, Failure};
 use crate::message::head::{Response, Version};
-use crate::message::{Break, Client, Peer, grpc};
+use crate::message::{Break, Client, grpc};
 use crate::policy::{self, Fault, Outcome};
 use crate::transport::connect::ConnectError;
 use crate::upstream::Preference;
@@ -41,8 +41,8 @@ impl From<Failure> for NoResponse {
 }
 
 /// Returns the attempt whose response the client gets, with the head of that response.
-pub(super) async fn find_response<C: Client>(
-    exchange: &mut Exchange<'_, C>,
+pub(super) async fn find_response(
+    exchange: &mut Exchange<'_>,
     caller: &Caller,
 ) -> Result<(Box<Attempt>, Response), NoResponse> {
     let request = exchange.request;
@@ -61,8 +61,8 @@ pub(super) async fn find_response<C: Client>(
     }
 }
 
-struct Search<'s, 'x, C> {
-    exchange: &'s mut Exchange<'x, C>,
+struct Search<'s, 'x> {
+    exchange: &'s mut Exchange<'x>,
     caller: &'s Caller,
     attempts: Attempts,
     /// The request must use a connection that only its client uses.
@@ -71,7 +71,7 @@ struct Search<'s, 'x, C> {
     last_response: Option<(Box<Attempt>, Response)>,
 }
 
-impl<C: Client> Search<'_, '_, C> {
+impl Search<'_, '_> {
     async fn run(&mut self) -> Result<(Box<Attempt>, Response), NoResponse> {
         let mut same_instance = None;
         let mut is_first = true;
@@ -306,9 +306,9 @@ impl<C: Client> Search<'_, '_, C> {
 }
 
 /// Decides whether the request is sent again, as far as its body allows that.
-fn retry<C: Client>(
+fn retry(
     attempts: &mut Attempts,
-    exchange: &Exchange<'_, C>,
+    exchange: &Exchange<'_>,
     target: &Arc<EndpointTarget>,
     fault: (Fault, &str),
 ) -> Option<NextAttempt> {
@@ -327,7 +327,7 @@ fn is_unproven_http1(instance: &EndpointPeer, target: &EndpointTarget) -> bool {
 }
 
 /// Fails if the client has cancelled its request. A half-close is no cancellation.
-fn check_client(client: &mut impl Peer, cx: &mut Context<'_>) -> Result<(), NoResponse> {
+fn check_client(client: &mut dyn Client, cx: &mut Context<'_>) -> Result<(), NoResponse> {
     match client.poll_closed(cx) {
         Poll::Ready(Break::Closed) | Poll::Pending => Ok(()),
         Poll::Ready(cause) => Err(NoResponse::ClientGone(cause)),
@@ -336,7 +336,7 @@ fn check_client(client: &mut impl Peer, cx: &mut Context<'_>) -> Result<(), NoRe
 
 /// Waits for a future, unless the client cancels its request.
 async fn unless_gone<F: Future>(
-    client: &mut impl Peer,
+    client: &mut dyn Client,
     future: F,
 ) -> Result<F::Output, NoResponse> {
     let mut future = pin!(future);
