@@ -11,6 +11,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use h2::Reason;
 use tokio::time::{Instant, timeout};
 
@@ -34,7 +35,7 @@ use retry_loop::{NoResponse, find_response};
 /// What all requests of one client connection share.
 pub(crate) struct Caller {
     pub addr: ClientAddr,
-    addr_text: Arc<str>,
+    addr_text: Bytes,
     is_secure: bool,
     private_pools: PrivatePools,
 }

@@ -41,12 +41,12 @@ impl Version {
 
     /// Adds the `Via` field for a message that arrived in this version.
     fn write_via(self, head: &mut Head, via: &str) {
-        let version = match self {
+        let version: &[u8] = match self {
             Version::Http10 => b"1.0 ",
             Version::Http11 => b"1.1 ",
             Version::Http2 => b"2.0 ",
         };
-        head.push_joined("Via", [version, via.as_bytes()]);
+        head.push_joined("Via", &[version, via.as_bytes()]);
     }
 }
 

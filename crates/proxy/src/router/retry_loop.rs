@@ -1,7 +1,7 @@
 //! Tries instances until one responds, as the policy allows.
 
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
@@ -78,7 +78,7 @@ impl Search<'_, '_> {
         loop {
             let picked = match same_instance.take() {
                 Some(picked) => picked,
-                None => unless_gone(self.exchange.client, self.attempts.next()).await??,
+                None => unless_gone(self.exchange.client, pin!(self.attempts.next())).await??,
             };
             let Some(mut attempt) = self.begin(picked).await? else { continue };
             // The wait for an instance is not the instance's time.
@@ -159,7 +159,7 @@ impl Search<'_, '_> {
         for _ in 0..2 {
             let versions = *route.target.versions.lock();
             if versions.tries_http2(request) {
-                let lease = Box::pin(route.lease_http2(pool, request.client.is_grpc));
+                let lease = pin!(route.lease_http2(pool, request.client.is_grpc));
                 match unless_gone(self.exchange.client, lease).await? {
                     Ok(Some((lease, is_reused))) => {
                         let head = rules.apply(&request.head, endpoint, is_secure);
@@ -334,12 +334,12 @@ fn check_client(client: &mut dyn Client, cx: &mut Context<'_>) -> Result<(), NoR
     }
 }
 
-/// Waits for a future, unless the client cancels its request.
+/// Waits for a future, unless the client cancels its request. The caller pins the future, which
+/// would otherwise be stored twice.
 async fn unless_gone<F: Future>(
     client: &mut dyn Client,
-    future: F,
+    mut future: Pin<&mut F>,
 ) -> Result<F::Output, NoResponse> {
-    let mut future = pin!(future);
     poll_fn(|cx| {
         if let Poll::Ready(output) = future.as_mut().poll(cx) {
             return Poll::Ready(Ok(output));

@@ -1,6 +1,6 @@
 //! Metrics per upstream.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
@@ -72,6 +72,8 @@ pub(crate) struct UpstreamMetrics {
     families: Arc<ProxyMetrics>,
     /// By the first digit of the status. The first one counts all other statuses.
     requests: [Counter; 6],
+    /// By status code. A series exists only once a call has ended with its code.
+    grpc_calls: [OnceLock<Counter>; GRPC_CODES.len()],
     connections: Counter,
     pub connect_failures: Counter,
     pub refused: Counter,
@@ -141,6 +143,7 @@ impl ProxyMetrics {
             service: service.to_owned(),
             families: self.clone(),
             requests: STATUS_CLASSES.map(class),
+            grpc_calls: Default::default(),
             connections: self.connections.get_or_create(&of()).clone(),
             connect_failures: self.connect_failures.get_or_create(&of()).clone(),
             refused: self.refused.get_or_create(&of()).clone(),
@@ -247,10 +250,15 @@ impl UpstreamMetrics {
         self.families.dropped_datagrams.get_or_create(&labels).inc_by(count as u64);
     }
 
-    /// Counts a gRPC call by its status code.
+    /// Counts a gRPC call by the name of its status code.
     pub(crate) fn grpc_call(&self, code: &str) {
-        let labels = vec![("service", self.service.clone()), ("code", code.to_owned())];
-        self.families.grpc_calls.get_or_create(&labels).inc();
+        let mut counters = GRPC_CODES.iter().zip(&self.grpc_calls);
+        let Some((_, counter)) = counters.find(|(name, _)| **name == code) else { return };
+        let counter = counter.get_or_init(|| {
+            let labels = vec![("service", self.service.clone()), ("code", code.to_owned())];
+            self.families.grpc_calls.get_or_create(&labels).clone()
+        });
+        counter.inc();
     }
 
     pub(crate) fn request(&self, status: u16) {

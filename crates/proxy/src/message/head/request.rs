@@ -1,8 +1,8 @@
 //! The head of a request, as the instance gets it.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
+use bytes::Bytes;
 use httparse::Header;
 
 use remora_model::limits;
@@ -21,7 +21,7 @@ use crate::message::repeatable::Repeatable;
 pub(crate) struct Hop<'h> {
     pub client: IpAddr,
     /// `client` as text.
-    pub client_text: Arc<str>,
+    pub client_text: Bytes,
     pub service: &'h str,
     /// The listener's name in `Via`.
     pub via: &'h str,
@@ -284,7 +284,7 @@ impl<'i> RequestLine<'i> {
     /// Announces the end of the body, which an HTTP/2 client marks in its frames.
     fn write_framing(&self, head: &mut Head, body: &Body, summary: &Summary<'_>) {
         if *body == Body::CHUNKED {
-            head.push("Transfer-Encoding", b"chunked");
+            head.push_shared("Transfer-Encoding", &Bytes::from_static(b"chunked"));
         } else if summary.length.is_none() && matches!(self.method, b"POST" | b"PUT" | b"PATCH") {
             // Some servers respond with 411 otherwise.
             head.push("Content-Length", b"0");
@@ -295,10 +295,16 @@ impl<'i> RequestLine<'i> {
     fn write_forwarding_fields(&self, head: &mut Head, fields: &[Header<'_>], hop: &Hop<'_>) {
         let of_kind = |kind| fields.iter().filter(move |one| field(one.name) == kind);
         let earlier = of_kind(Field::ForwardedFor).filter(|one| !one.value.is_empty());
-        let earlier = earlier.flat_map(|one| [one.value, b", "]);
-        head.push_joined("X-Forwarded-For", earlier.chain([hop.client_text.as_bytes()]));
+        let mut parts: Vec<&[u8]> = earlier.flat_map(|one| [one.value, b", "]).collect();
+        if parts.is_empty() {
+            head.push_shared("X-Forwarded-For", &hop.client_text);
+        } else {
+            parts.push(&hop.client_text);
+            head.push_joined("X-Forwarded-For", &parts);
+        }
         if of_kind(Field::ForwardedProto).next().is_none() {
-            head.push("X-Forwarded-Proto", if hop.is_secure { b"https" } else { b"http" });
+            let scheme = Bytes::from_static(if hop.is_secure { b"https" } else { b"http" });
+            head.push_shared("X-Forwarded-Proto", &scheme);
         }
         self.version.write_via(head, hop.via);
         head.end();
@@ -339,8 +345,8 @@ fn write_connection_fields(head: &mut Head, upgrade: Option<&[u8]>, accepts_trai
         head.push("Connection", b"upgrade");
         head.push("Upgrade", protocol);
     } else if accepts_trailers {
-        head.push("Connection", b"TE");
-        head.push("TE", b"trailers");
+        head.push_shared("Connection", &Bytes::from_static(b"TE"));
+        head.push_shared("TE", &Bytes::from_static(b"trailers"));
     }
 }
 

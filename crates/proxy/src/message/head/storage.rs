@@ -3,22 +3,23 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use http::header::{CONNECTION, TRANSFER_ENCODING, UPGRADE};
+use http::header::{CONNECTION, CONTENT_LENGTH, TE, TRANSFER_ENCODING, UPGRADE, VIA};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use httparse::Header;
 
 use super::fields::{lines, write};
 
-/// The fields that the proxy adds. Not every app of HTTP/1 recognizes them in lower case.
-const OWN_NAMES: [&str; 7] = [
-    "Connection",
-    "Content-Length",
-    "TE",
-    "Transfer-Encoding",
-    "Via",
-    "X-Forwarded-For",
-    "X-Forwarded-Proto",
+/// The names of the fields that the proxy adds, for each version. Not every app of HTTP/1 recognizes
+/// them in lower case, and parsing them for HTTP/2 would allocate.
+static OWN_NAMES: [(&str, HeaderName); 7] = [
+    ("Connection", CONNECTION),
+    ("Content-Length", CONTENT_LENGTH),
+    ("TE", TE),
+    ("Transfer-Encoding", TRANSFER_ENCODING),
+    ("Via", VIA),
+    ("X-Forwarded-For", HeaderName::from_static("x-forwarded-for")),
+    ("X-Forwarded-Proto", HeaderName::from_static("x-forwarded-proto")),
 ];
 
 /// The field of HTTP/2 that a [`Header`] borrows from, if there is one.
@@ -38,6 +39,22 @@ pub(crate) struct Http2Head {
     pub fields: HeaderMap,
 }
 
+impl Http2Head {
+    fn append(&mut self, name: &str, mut value: Bytes) {
+        // Spaces around a value make it malformed (RFC 9113, section 8.2.1).
+        if value.trim_ascii().len() < value.len() {
+            value = value.slice_ref(value.trim_ascii());
+        }
+        let own = OWN_NAMES.iter().find(|own| own.0 == name);
+        let parsed = own.map_or_else(|| HeaderName::try_from(name), |own| Ok(own.1.clone()));
+        match (parsed, HeaderValue::from_maybe_shared(value)) {
+            (Ok(name), Ok(value)) => _ = self.fields.append(name, value),
+            // Values consist of received fields, addresses and validated settings.
+            _ => tracing::error!(name, "HTTP/2 cannot carry a header field of the proxy"),
+        }
+    }
+}
+
 impl Head {
     /// Returns a head of HTTP/1.1 that begins with this line.
     pub(crate) fn with_line(parts: &[&[u8]]) -> Head {
@@ -53,34 +70,27 @@ impl Head {
 
     /// Adds a field.
     pub(crate) fn push(&mut self, name: &str, value: &[u8]) {
-        self.push_joined(name, [value]);
+        self.push_joined(name, &[value]);
     }
 
     /// Adds a field whose value is the concatenation of these parts.
-    pub(crate) fn push_joined<'v>(
-        &mut self,
-        name: &str,
-        parts: impl IntoIterator<Item = &'v [u8]>,
-    ) {
-        let join =
-            |out: &mut Vec<u8>| parts.into_iter().for_each(|part| out.extend_from_slice(part));
+    pub(crate) fn push_joined(&mut self, name: &str, parts: &[&[u8]]) {
         match self {
             Head::Text(text) => {
                 text.extend_from_slice(name.as_bytes());
                 text.extend_from_slice(b": ");
-                join(text);
+                parts.iter().for_each(|part| text.extend_from_slice(part));
                 text.extend_from_slice(b"\r\n");
             }
-            Head::Http2(head) => {
-                let mut value = Vec::new();
-                join(&mut value);
-                // Spaces around a value make it malformed (RFC 9113, section 8.2.1).
-                match (HeaderName::try_from(name), HeaderValue::try_from(value.trim_ascii())) {
-                    (Ok(name), Ok(value)) => _ = head.fields.append(name, value),
-                    // Values consist of received fields, addresses and validated settings.
-                    _ => tracing::error!(name, "HTTP/2 cannot carry a header field of the proxy"),
-                }
-            }
+            Head::Http2(head) => head.append(name, parts.concat().into()),
+        }
+    }
+
+    /// Adds a field whose value many messages have. Over HTTP/2 it is not copied.
+    pub(super) fn push_shared(&mut self, name: &str, value: &Bytes) {
+        match self {
+            Head::Text(text) => write(text, name, value),
+            Head::Http2(head) => head.append(name, value.clone()),
         }
     }
 
@@ -203,8 +213,8 @@ impl Head {
         let end: &[u8] = if line.is_some() { b"\r\n" } else { b"" };
         let mut text = line.unwrap_or_default().into_bytes();
         for (name, value) in fields {
-            let own = OWN_NAMES.into_iter().find(|own| name == own);
-            write(&mut text, own.unwrap_or(name.as_str()), value.as_bytes());
+            let own = OWN_NAMES.iter().find(|own| own.1 == *name);
+            write(&mut text, own.map_or(name.as_str(), |own| own.0), value.as_bytes());
         }
         text.extend_from_slice(end);
         text.into()
