@@ -3,12 +3,14 @@
 use std::convert::Infallible;
 
 use ::http::{HeaderMap, Request, Response};
+use allocation_counter::AllocationInfo;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::runtime::Builder;
 
 use super::*;
 
@@ -17,6 +19,7 @@ async fn instance(name: &'static str, status: &'static str) -> App {
     let requests = Arc::new(AtomicUsize::new(0));
     let counted = requests.clone();
     let app = App::tcp(name, move |stream| {
+        stream.set_nodelay(true).unwrap();
         let counted = counted.clone();
         let answer = service_fn(move |request: Request<Incoming>| {
             let counted = counted.clone();
@@ -45,6 +48,7 @@ async fn instance(name: &'static str, status: &'static str) -> App {
 
 async fn client(harness: &Harness) -> SendRequest<Full<Bytes>> {
     let stream = TcpStream::connect(harness.addr).await.unwrap();
+    stream.set_nodelay(true).unwrap();
     let (client, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
     client
@@ -55,10 +59,18 @@ async fn call(
     client: &mut SendRequest<Full<Bytes>>,
     kind: &str,
 ) -> (Response<()>, String, HeaderMap) {
+    call_with(client, kind, Bytes::from_static(b"question")).await
+}
+
+async fn call_with(
+    client: &mut SendRequest<Full<Bytes>>,
+    kind: &str,
+    message: Bytes,
+) -> (Response<()>, String, HeaderMap) {
     let request = Request::post("http://api/pkg.Service/Method")
         .header("content-type", kind)
         .header("te", "trailers")
-        .body(Full::new(Bytes::from_static(b"question")))
+        .body(Full::new(message))
         .unwrap();
     let response = soon(client.send_request(request)).await.unwrap();
     let (head, body) = response.into_parts();
@@ -66,6 +78,47 @@ async fn call(
     let trailers = body.trailers().cloned().unwrap_or_default();
     let text = String::from_utf8(body.to_bytes().to_vec()).unwrap();
     (Response::from_parts(head, ()), text, trailers)
+}
+
+/// Returns what the proxy allocates for the cheapest of several calls whose message is echoed. The
+/// others also pay for opening connections, for growing their buffers, or for background tasks.
+fn measure_call(message_size: usize) -> AllocationInfo {
+    // Allocations are counted per thread, so only the proxy runs on this one.
+    let proxy = Builder::new_current_thread().enable_all().build().unwrap();
+    let peers = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let app = peers.block_on(instance("one", "0"));
+    let harness = proxy.block_on(Harness::with(upstream(Protocol::Http), &[&app]));
+    proxy.block_on(harness.wait_for_instances(1));
+    let client = peers.block_on(client(&harness));
+    let message = Bytes::from(vec![b'x'; message_size]);
+    let calls = (0..20).map(|_| {
+        let mut client = client.clone();
+        let message = message.clone();
+        let calling = peers.spawn(async move {
+            let (_, text, trailers) = call_with(&mut client, "application/grpc", message).await;
+            assert_eq!(text.len(), "one ".len() + message_size);
+            assert_eq!(trailers["grpc-status"], "0");
+        });
+        allocation_counter::measure(|| proxy.block_on(calling).unwrap())
+    });
+    calls.min_by_key(|allocated| allocated.bytes_total).unwrap()
+}
+
+#[test]
+fn a_call_takes_few_allocations() {
+    let AllocationInfo { count_total, bytes_total, .. } = measure_call(8);
+    assert!(
+        count_total <= 50 && bytes_total <= 16_000,
+        "{count_total} allocations of {bytes_total} bytes"
+    );
+}
+
+/// h2 allocates the buffers into which it reads. Each copy would add one byte per byte.
+#[test]
+fn a_large_message_is_not_copied() {
+    const SIZE: usize = 1024 * 1024;
+    let per_byte = measure_call(SIZE).bytes_total as f64 / (2 * SIZE) as f64;
+    assert!(per_byte < 2.0, "{per_byte:.2} bytes allocated per forwarded byte");
 }
 
 #[tokio::test]
