@@ -16,8 +16,8 @@ use super::error::{EtcdError, Result};
 use super::kv::{header, header_now, write};
 
 /// Has the leader apply a change of users, roles or permissions.
-async fn change(ctx: &CallContext, command: UserCommand) -> Result<Option<ResponseHeader>> {
-    Ok(Some(write(ctx, Command::Account(command)).await?.1))
+async fn change(ctx: &CallContext, command: UserCommand) -> Result<ResponseHeader> {
+    Ok(write(ctx, Command::Account(command)).await?.1)
 }
 
 /// Returns the current state, if the caller has the permission in it.
@@ -28,14 +28,14 @@ async fn read(ctx: &CallContext, need: RequiredPermission<'_>) -> Result<Arc<Sta
 }
 
 pub(super) async fn enable(ctx: CallContext, _: AuthEnableRequest) -> Result<AuthEnableResponse> {
-    Ok(AuthEnableResponse { header: change(&ctx, UserCommand::Enable).await? })
+    Ok(AuthEnableResponse { header: Some(change(&ctx, UserCommand::Enable).await?) })
 }
 
 pub(super) async fn disable(
     ctx: CallContext,
     _: AuthDisableRequest,
 ) -> Result<AuthDisableResponse> {
-    Ok(AuthDisableResponse { header: change(&ctx, UserCommand::Disable).await? })
+    Ok(AuthDisableResponse { header: Some(change(&ctx, UserCommand::Disable).await?) })
 }
 
 pub(super) async fn status(ctx: CallContext, _: AuthStatusRequest) -> Result<AuthStatusResponse> {
@@ -72,7 +72,7 @@ pub(super) async fn add_user(
         }
     };
     let command = UserCommand::UserAdd { name: request.name.into(), hash };
-    Ok(AuthUserAddResponse { header: change(&ctx, command).await? })
+    Ok(AuthUserAddResponse { header: Some(change(&ctx, command).await?) })
 }
 
 pub(super) async fn delete_user(
@@ -80,7 +80,7 @@ pub(super) async fn delete_user(
     request: AuthUserDeleteRequest,
 ) -> Result<AuthUserDeleteResponse> {
     let header = change(&ctx, UserCommand::UserDelete(request.name.into())).await?;
-    Ok(AuthUserDeleteResponse { header })
+    Ok(AuthUserDeleteResponse { header: Some(header) })
 }
 
 pub(super) async fn change_password(
@@ -90,7 +90,7 @@ pub(super) async fn change_password(
     let password = Zeroizing::new(request.password);
     let hash = ctx.frontend.cluster.hash_password(password).await?;
     let command = UserCommand::ChangePassword { name: request.name.into(), hash };
-    Ok(AuthUserChangePasswordResponse { header: change(&ctx, command).await? })
+    Ok(AuthUserChangePasswordResponse { header: Some(change(&ctx, command).await?) })
 }
 
 pub(super) async fn grant_role(
@@ -99,7 +99,7 @@ pub(super) async fn grant_role(
 ) -> Result<AuthUserGrantRoleResponse> {
     let (user, role) = (request.user.into(), request.role.into());
     let header = change(&ctx, UserCommand::GrantRole { user, role }).await?;
-    Ok(AuthUserGrantRoleResponse { header })
+    Ok(AuthUserGrantRoleResponse { header: Some(header) })
 }
 
 pub(super) async fn revoke_role(
@@ -108,7 +108,7 @@ pub(super) async fn revoke_role(
 ) -> Result<AuthUserRevokeRoleResponse> {
     let (user, role) = (request.name.into(), request.role.into());
     let header = change(&ctx, UserCommand::RevokeRole { user, role }).await?;
-    Ok(AuthUserRevokeRoleResponse { header })
+    Ok(AuthUserRevokeRoleResponse { header: Some(header) })
 }
 
 /// Returns a user's roles. Users may read their own.
@@ -137,7 +137,7 @@ pub(super) async fn add_role(
     request: AuthRoleAddRequest,
 ) -> Result<AuthRoleAddResponse> {
     let header = change(&ctx, UserCommand::RoleAdd(request.name.into())).await?;
-    Ok(AuthRoleAddResponse { header })
+    Ok(AuthRoleAddResponse { header: Some(header) })
 }
 
 pub(super) async fn delete_role(
@@ -145,7 +145,7 @@ pub(super) async fn delete_role(
     request: AuthRoleDeleteRequest,
 ) -> Result<AuthRoleDeleteResponse> {
     let header = change(&ctx, UserCommand::RoleDelete(request.role.into())).await?;
-    Ok(AuthRoleDeleteResponse { header })
+    Ok(AuthRoleDeleteResponse { header: Some(header) })
 }
 
 /// Returns a role's permissions. Users may read the roles that they have.
@@ -193,7 +193,7 @@ pub(super) async fn grant_permission(
     };
     let permission = Permission { kind, range: KeyRange { key: perm.key, end: perm.range_end } };
     let command = UserCommand::GrantPermission { role: request.name.into(), permission };
-    Ok(AuthRoleGrantPermissionResponse { header: change(&ctx, command).await? })
+    Ok(AuthRoleGrantPermissionResponse { header: Some(change(&ctx, command).await?) })
 }
 
 pub(super) async fn revoke_permission(
@@ -202,5 +202,5 @@ pub(super) async fn revoke_permission(
 ) -> Result<AuthRoleRevokePermissionResponse> {
     let range = KeyRange { key: request.key, end: request.range_end };
     let command = UserCommand::RevokePermission { role: request.role.into(), range };
-    Ok(AuthRoleRevokePermissionResponse { header: change(&ctx, command).await? })
+    Ok(AuthRoleRevokePermissionResponse { header: Some(change(&ctx, command).await?) })
 }

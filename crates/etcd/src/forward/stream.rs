@@ -24,16 +24,17 @@ use remora_etcd_proto::{
     LeaderRequest, LeaderResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchRequest,
     WatchResponse,
 };
+use remora_forward::ForwardError;
 use remora_http::Streamed;
 use remora_http::grpc_framing::PREFIX;
 use remora_lifecycle::Backoff;
-use remora_model::{KeyRange, LeaseId, limits};
+use remora_model::{CallError, KeyRange, LeaseId, limits};
 
 use super::resume::{KeepAlives, Observer, Resumable, Verdict, Watches};
 use super::{ForwardedCall, REPEAT_PAUSE, connection_lost, etcd_error};
 use crate::error::{Code, EtcdError, Result};
 use crate::lock_queue::queue_prefix;
-use crate::rpc::encode;
+use crate::rpc::{decode, encode};
 use crate::{require_leader, watch};
 
 /// Longest pause before a stream is resumed. Streams that are interrupted for lack of memory would
@@ -150,8 +151,15 @@ struct Upstream<Q> {
     opened: Instant,
 }
 
+/// Why the stream to a server has ended, or could not be opened.
+struct Failure {
+    error: EtcdError,
+    /// The server is gone, or this agent has given up unread events.
+    is_transient: bool,
+}
+
 impl<S: Resumable> ForwardedStream<S> {
-    async fn open(&mut self) -> Result<()> {
+    async fn open(&mut self) -> Result<(), Failure> {
         let ForwardedCall { frontend, call, lifetime, head, .. } = &self.call;
         let has_requests = self.requests.is_some();
         let mut sender = None;
@@ -165,37 +173,39 @@ impl<S: Resumable> ForwardedStream<S> {
             Request::from_parts(head.clone(), Body::from_stream(frames))
         };
         let response = frontend.forwarder.send(request, *lifetime).await;
-        let (head, body) = response.map_err(|error| etcd_error(*call, error))?.into_parts();
+        let is_transient = matches!(response, Err(ForwardError::Call(CallError::Lost(_))));
+        let response = response.map_err(|error| etcd_error(*call, error));
+        let (head, body) = response.map_err(|error| Failure { error, is_transient })?.into_parts();
         check_status(&head.headers)?;
         if !head.status.is_success() {
             // Not a lost connection: the same server would refuse each attempt to resume.
             let message = format!("the server has refused the stream with HTTP {}", head.status);
-            return Err(EtcdError::unavailable(message));
+            return Err(Failure { error: EtcdError::unavailable(message), is_transient: false });
         }
         self.upstream =
             Some(Upstream { requests: sender, responses: body, opened: Instant::now() });
         Ok(())
     }
 
-    /// Opens the stream again if `cause` means that its server is gone, or that this agent has
-    /// given up unread events. Otherwise, and if that fails, returns `cause`: the client then resumes
-    /// the stream itself, with a new token.
-    async fn resume(&mut self, cause: EtcdError) -> Result<()> {
+    /// Opens the stream again if `cause` is transient. Otherwise, and if that fails, returns its
+    /// error: the client then resumes the stream itself, with a new token.
+    async fn resume(&mut self, cause: Failure) -> Result<()> {
         if self.upstream.take().is_some_and(|it| it.opened.elapsed() > MAX_RESUME_PAUSE) {
             self.backoff.reset();
         }
-        let (mut error, mut pause) = (cause.clone(), self.backoff.next_delay().max(REPEAT_PAUSE));
-        while (error == EtcdError::stopped() || error == connection_lost())
+        let mut is_transient = cause.is_transient;
+        let mut pause = self.backoff.next_delay().max(REPEAT_PAUSE);
+        while is_transient
             && self.state.can_resume()
             && !self.call.frontend.context.shutdown.has_begun()
         {
             sleep(std::mem::replace(&mut pause, REPEAT_PAUSE)).await;
             match self.open().await {
                 Ok(()) => return Ok(()),
-                Err(next) => error = next,
+                Err(next) => is_transient = next.is_transient,
             }
         }
-        Err(cause)
+        Err(cause.error)
     }
 
     /// Passes requests on until there is a response for the client.
@@ -235,19 +245,25 @@ impl<S: Resumable> ForwardedStream<S> {
 }
 
 /// Returns the next message of a response from a tunnel, which delivers each as one frame.
-async fn next_message<M: Message + Default>(body: &mut Body) -> Result<Option<M>> {
-    let Some(Ok(frame)) = body.frame().await else { return Err(connection_lost()) };
+async fn next_message<M: Message + Default>(body: &mut Body) -> Result<Option<M>, Failure> {
+    let Some(Ok(frame)) = body.frame().await else {
+        return Err(Failure { error: connection_lost(), is_transient: true });
+    };
     if let Some(trailers) = frame.trailers_ref() {
         return check_status(trailers).map(|()| None);
     }
     let mut message = frame.into_data().unwrap_or_default();
     message.advance(PREFIX.min(message.len()));
-    M::decode(message).map(Some).map_err(|error| EtcdError::new(Code::Internal, format!("{error}")))
+    decode(message).map(Some).map_err(|error| Failure { error, is_transient: false })
 }
 
-fn check_status(headers: &HeaderMap) -> Result<()> {
+fn check_status(headers: &HeaderMap) -> Result<(), Failure> {
     match Status::from_header_map(headers) {
-        Some(status) if status.code() != Code::Ok => Err(status.into()),
+        Some(status) if status.code() != Code::Ok => {
+            let error = EtcdError::from(status);
+            // Released servers report their stop only by etcd's text.
+            Err(Failure { is_transient: error == EtcdError::stopped(), error })
+        }
         _ => Ok(()),
     }
 }
