@@ -23,10 +23,11 @@ pub(crate) mod shared_settings;
 mod staged_upload;
 pub mod unprivileged;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use futures::FutureExt;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use remora_model::{LeaseId, NodeId, NodeName, Revision, SessionId, limits};
@@ -87,6 +88,8 @@ pub struct Cluster {
     own: OwnTokens,
     server_stability: Arc<ServerStability>,
     proposal_metrics: Arc<ProposalMetrics>,
+    /// Published from the first wait for the loss of the leader on.
+    has_leader: Arc<OnceLock<watch::Receiver<bool>>>,
 }
 
 impl Cluster {
@@ -113,6 +116,7 @@ impl Cluster {
             own: config.own.clone(),
             server_stability: Arc::new(ServerStability::new(SystemTime::now())),
             proposal_metrics: Arc::new(ProposalMetrics::register(metrics)),
+            has_leader: Arc::default(),
         }
     }
 

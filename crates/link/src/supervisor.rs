@@ -9,7 +9,7 @@ use futures::future::join_all;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use remora_cluster::{Cluster, ClusterStatus, RaftRole};
+use remora_cluster::Cluster;
 use remora_model::Feature;
 use remora_state::{Freshness, LinkErrorKind, LinkRow, Topic};
 
@@ -27,33 +27,30 @@ const UNCONFIGURED: &str =
 type Observations = BTreeMap<Arc<str>, watch::Sender<Observation>>;
 
 pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) {
-    let mut rows = cluster.watch([Topic::Links]);
+    // The feature level belongs to the topic of the members.
+    let mut rows = cluster.watch([Topic::Links, Topic::Members]);
     // The names of the links that this process has had in its config.
     let mut known: BTreeSet<Arc<str>> = BTreeSet::new();
     let mut observations = Observations::new();
     // Until this process has been in a cluster with a leader, that may have been down for any time.
     let mut has_had_leader = false;
-    let mut first_commit = None;
     loop {
+        has_had_leader |= cluster.has_followed_leader();
         let min_age = if has_had_leader { Duration::ZERO } else { GRACE };
         let links = config.borrow_and_update().clone();
         known.retain(|name| cluster.snapshot().link(name).is_some());
         known.extend(links.iter().map(|link| link.config.name.clone()));
-        let term = leader_term(&cluster);
+        let leader_term = cluster.leader_term();
+        let is_supported = cluster.snapshot().supports(Feature::Links);
+        let term = leader_term.filter(|_| is_supported);
+        has_had_leader |= term.is_some();
         let outdated = async {
-            while leader_term(&cluster) == term {
-                let is_outdated_or_idle = |status: ClusterStatus| {
-                    // A restarted server remembers its leader, so only a new commit is evidence.
-                    let follows = status.synced
-                        && status.committed > 0
-                        && status.committed > *first_commit.get_or_insert(status.committed)
-                        && status.raft != Some(RaftRole::Leader);
-                    has_had_leader |= term.is_some() || follows;
-                    leader_term(&cluster) != term || is_idle(&cluster, &links)
-                };
-                cluster.until_status(is_outdated_or_idle).await;
-                if leader_term(&cluster) == term && is_idle(&cluster, &links) {
-                    rows.changed().await;
+            while cluster.snapshot().supports(Feature::Links) == is_supported {
+                // Without links, this agent has nothing to do after an election.
+                let has_links = !links.is_empty() || !cluster.snapshot().links().is_empty();
+                tokio::select! {
+                    () = cluster.until_leader_term_changes(leader_term), if has_links => return,
+                    () = rows.changed() => {}
                 }
             }
         };
@@ -63,18 +60,6 @@ pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) 
             () = lead(&cluster, term, &links, &known, min_age, &mut observations) => {}
         }
     }
-}
-
-/// Returns whether this agent would have nothing to do after an election.
-fn is_idle(cluster: &Cluster, links: &[Arc<Link>]) -> bool {
-    !cluster.may_lead() || links.is_empty() && cluster.snapshot().links().is_empty()
-}
-
-/// Returns the term in which this agent is the leader of a cluster that supports links.
-fn leader_term(cluster: &Cluster) -> Option<u64> {
-    let status = cluster.cluster_status();
-    let is_supported = cluster.snapshot().supports(Feature::Links);
-    (status.raft == Some(RaftRole::Leader) && is_supported).then_some(status.term)
 }
 
 /// Never returns.

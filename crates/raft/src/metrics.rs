@@ -34,6 +34,8 @@ pub(super) fn publish_status(core: &Core, replica: &Replica, metrics: &Metrics) 
     // openraft has already replayed everything that was known to be committed.
     let mut synced = replica.snapshot().applied().index > 0;
     let mut led = None;
+    let mut first_commit = None;
+    let mut has_followed = false;
     let mut read_status = move || {
         let (server, data) = (server.borrow_watched().clone(), data.borrow_watched().clone());
         let mut status = Status::of(&server, &data);
@@ -42,6 +44,11 @@ pub(super) fn publish_status(core: &Core, replica: &Replica, metrics: &Metrics) 
         });
         synced |= status.leader.is_some() && caught_up;
         status.synced = synced;
+        // A restarted server remembers its leader, so only a new commit is evidence.
+        if let Some(committed) = status.committed.filter(|_| synced) {
+            has_followed |= committed > *first_commit.get_or_insert(committed) && !status.leads();
+        }
+        status.has_followed = has_followed;
         term.set(i64::try_from(status.term).unwrap_or(i64::MAX));
         applied.set(status.applied.map_or(0, |at| i64::try_from(at.index).unwrap_or(i64::MAX)));
         if status.leader.is_some() && std::mem::replace(&mut led, status.leader) != status.leader {

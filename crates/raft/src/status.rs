@@ -44,6 +44,8 @@ pub struct Status {
     /// True if the state may be served: replay has reached everything that was known to be
     /// committed.
     pub synced: bool,
+    /// True once this process has seen another leader commit an entry.
+    pub has_followed: bool,
     /// On the leader, the index up to which each other server is known to have the log.
     pub matched: BTreeMap<NodeId, Option<u64>>,
     /// On the leader, when it sent the last request that a quorum has answered.
@@ -69,7 +71,7 @@ impl Status {
         let others = self.matched.iter().filter(|(id, _)| self.voters.contains(id));
         let others = others.filter(|(_, matched)| self.leads() && matched.is_some());
         let mut transfer_candidates: Vec<_> = others.map(|(id, at)| (*at, *id)).collect();
-        transfer_candidates.sort_by(|left, right| right.cmp(left));
+        transfer_candidates.sort_unstable_by(|left, right| right.cmp(left));
         transfer_candidates.into_iter().map(|(_, id)| id).collect()
     }
 
@@ -93,6 +95,7 @@ impl Status {
             committed: position(&data.cluster_committed).max(position(&data.last_applied)),
             applied: position(&data.last_applied),
             synced: false,
+            has_followed: false,
             matched: matched.filter(|(other, _)| *other != id).collect(),
             quorum_acked: data.last_quorum_acked.as_deref().map(|acked| acked.0),
         }

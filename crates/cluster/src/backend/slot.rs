@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use remora_model::{NodeId, Role};
@@ -28,6 +29,7 @@ pub enum Phase {
 /// agents' requests read it. Every request does so several times, so a read takes no lock.
 pub struct BackendSlot {
     phase: ArcSwap<Phase>,
+    pub phase_changed: Notify,
     /// The role that this agent reports while it joins.
     expected_role: Role,
     since: Instant,
@@ -37,6 +39,7 @@ impl BackendSlot {
     pub fn new(config: &Config) -> BackendSlot {
         BackendSlot {
             phase: ArcSwap::from_pointee(Phase::Joining),
+            phase_changed: Notify::new(),
             expected_role: if config.may_serve() { Role::Server } else { config.follower_role() },
             since: Instant::now(),
         }
@@ -44,6 +47,7 @@ impl BackendSlot {
 
     pub fn publish(&self, phase: Phase) {
         self.phase.store(Arc::new(phase));
+        self.phase_changed.notify_waiters();
     }
 
     pub fn phase(&self) -> Phase {

@@ -1,62 +1,95 @@
-//! Waits for the first sync, and for the loss of the leader.
+//! Waits for the first sync, and for changes of the leader.
 //!
-//! The waits sample the status. Contact is lost by the passing of time, which no event announces,
-//! and a subscription to Raft's status would wake its task for every write.
+//! The leader is sampled. Contact is lost by the passing of time, which no event announces, and a
+//! subscription to Raft's status would wake its task a hundred times per second under load.
 
+use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use super::Cluster;
-use crate::peer::status::ClusterStatus;
+use crate::peer::status::RaftRole;
 
-const SYNC_INTERVAL: Duration = Duration::from_millis(50);
-const STATUS_INTERVAL: Duration = Duration::from_millis(100);
+const TERM_INTERVAL: Duration = Duration::from_millis(100);
 const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
     /// Returns once this agent has a state to answer from, however long that takes.
     pub async fn until_synced(&self) {
-        while !self.is_synced() {
-            sleep(SYNC_INTERVAL).await;
+        loop {
+            let next_phase = self.backend_slot.phase_changed.notified();
+            if let Some(backend) = self.backend_slot.backend() {
+                backend.until_synced().await;
+            }
+            if self.is_synced() {
+                return;
+            }
+            next_phase.await;
         }
     }
 
     /// Returns once this agent has had no leader for `duration`. A loss counts from the first check
     /// that finds it, so time for which the agent was suspended before that check is not included.
     pub async fn until_leaderless(&self, duration: Duration) {
-        until_lost(duration, || self.cluster_status().leader.is_some()).await;
+        let slot = Arc::downgrade(&self.backend_slot);
+        let has_leader = move || slot.upgrade().and_then(|it| it.cluster_status().leader).is_some();
+        let samples = self.has_leader.get_or_init(|| publish(has_leader.clone()));
+        until_lost(duration, samples.clone(), has_leader).await;
     }
 
-    /// Returns once the status meets the condition.
-    pub async fn until_status(&self, mut condition: impl FnMut(ClusterStatus) -> bool) {
-        while !condition(self.cluster_status()) {
-            sleep(STATUS_INTERVAL).await;
+    /// Returns the term in which this agent is the leader, if it is.
+    pub fn leader_term(&self) -> Option<u64> {
+        let status = self.cluster_status();
+        (status.raft == Some(RaftRole::Leader)).then_some(status.term)
+    }
+
+    /// Returns once [`Cluster::leader_term`] differs from `term`.
+    pub async fn until_leader_term_changes(&self, term: Option<u64>) {
+        while self.leader_term() == term {
+            if self.backend_slot.edge().is_some() {
+                return pending().await;
+            }
+            sleep(TERM_INTERVAL).await;
         }
     }
 
-    /// Returns false once this agent has joined as an edge or a relay.
-    pub fn may_lead(&self) -> bool {
-        self.backend_slot.edge().is_none()
+    /// Returns true if this is a server that has followed a working leader since its start.
+    pub fn has_followed_leader(&self) -> bool {
+        self.backend_slot.server().is_some_and(|server| server.raft.status().has_followed)
     }
 }
 
-async fn until_lost(duration: Duration, has_leader: impl Fn() -> bool) {
-    let mut since = None;
-    loop {
-        let now = Instant::now();
-        if has_leader() {
-            since = None;
-        } else if now - *since.get_or_insert(now) >= duration {
+/// Starts the task that samples for all waiters. It ends after the last receiver.
+fn publish(has_leader: impl Fn() -> bool + Send + 'static) -> watch::Receiver<bool> {
+    let (sender, samples) = watch::channel(has_leader());
+    tokio::spawn(async move {
+        while timeout(LEADER_INTERVAL, sender.closed()).await.is_err() {
+            let sample = has_leader();
+            sender.send_if_modified(|last| std::mem::replace(last, sample) != sample);
+        }
+    });
+    samples
+}
+
+async fn until_lost(
+    duration: Duration,
+    mut samples: watch::Receiver<bool>,
+    has_leader: impl Fn() -> bool,
+) {
+    while samples.wait_for(|has_leader| !has_leader).await.is_ok() {
+        // The leader may have returned since the last sample.
+        if timeout(duration, samples.changed()).await.is_err() && !has_leader() {
             return;
         }
-        sleep(LEADER_INTERVAL).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::timeout;
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -72,9 +105,9 @@ mod tests {
             ("L--------", 7, Some(8)),
         ] {
             let start = Instant::now();
-            let second = || usize::try_from(start.elapsed().as_secs()).unwrap();
-            let has_leader = || timeline.chars().nth(second()) != Some('-');
-            let lost = until_lost(Duration::from_secs(threshold), has_leader);
+            let second = move || usize::try_from(start.elapsed().as_secs()).unwrap();
+            let has_leader = move || timeline.chars().nth(second()) != Some('-');
+            let lost = until_lost(Duration::from_secs(threshold), publish(has_leader), has_leader);
             let is_lost = timeout(Duration::from_secs(60), lost).await.is_ok();
             assert_eq!(is_lost.then(second), expected, "{timeline}");
         }

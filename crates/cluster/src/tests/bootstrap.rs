@@ -303,6 +303,7 @@ fn the_only_voter_reports_no_silence_of_its_quorum() {
             applied: None,
             synced: true,
             matched: BTreeMap::new(),
+            has_followed: false,
             quorum_acked: Some(now - acked),
         };
         reported_silence(status.quorum_silence(now))

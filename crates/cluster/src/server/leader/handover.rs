@@ -227,6 +227,7 @@ mod tests {
             applied: None,
             synced: true,
             matched: answers.iter().map(|(id, _)| (NodeId(*id), Some(9 - id))).collect(),
+            has_followed: false,
             quorum_acked: None,
         };
         let call = CallStart { at: Instant::now(), committed: 0, leader: status.leader };
