@@ -109,9 +109,9 @@ impl PreparedRaft {
             dir: config.dir.clone(),
             disk_usage: disk_usage.clone(),
         };
-        tokio::spawn(maintenance.run());
+        tokio::spawn(maintenance.run(status.clone()));
         let proposer = Proposer {
-            core: core.clone(),
+            metrics: core.metrics(),
             queue: WriteQueue::start(core.clone()),
             replica,
             clock,
@@ -120,7 +120,7 @@ impl PreparedRaft {
             timeout: config.proposal_timeout,
             lost_after: config.election_max * 2,
         };
-        let service = RaftService::new(core.clone(), opened, lease.clone());
+        let service = Arc::new(RaftService::new(core.clone(), opened, lease.clone()));
         let membership_lock = Mutex::default();
         let inner = Inner {
             config,
@@ -160,7 +160,7 @@ struct Inner {
     config: Config,
     core: Core,
     proposer: Proposer,
-    service: RaftService,
+    service: Arc<RaftService>,
     lease: LeaderLease,
     acknowledged: Arc<AckTracker>,
     log: LogStore,

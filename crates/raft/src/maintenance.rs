@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, sleep};
@@ -17,6 +16,8 @@ use remora_replica::Replica;
 use super::config::LogSizes;
 use super::handle::Core;
 use super::snapshot_check;
+use super::status::Role;
+use super::status_watch::StatusWatch;
 use super::storage::disk_usage::DiskUsage;
 use super::storage::log_store::LogStore;
 use super::storage::retention::Retention;
@@ -54,17 +55,16 @@ struct Progress {
 
 impl Maintenance {
     /// Runs until Raft stops.
-    pub(super) async fn run(self) {
-        let mut server = self.core.server_metrics();
+    pub(super) async fn run(self, mut status: StatusWatch) {
         let mut progress = Progress::default();
         let mut verified_at = Instant::now();
         let mut resume_at = Instant::now();
         loop {
-            // A follower's metrics change with each request of the leader.
-            let stopped = async { while server.changed().await.is_ok() {} };
+            // openraft's own metrics would wake this task for each request of the leader.
+            let stopped = status.wait_for(|status| status.role == Role::Stopped);
             tokio::select! {
                 biased;
-                () = stopped => return,
+                _ = stopped => return,
                 () = sleep(CHECK_INTERVAL) => {}
                 // Large writes can fill a small disk within one interval.
                 () = self.pressure.until_grown() => {}

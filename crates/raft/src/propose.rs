@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason};
+use openraft::{Instant as _, RaftMetrics};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -15,11 +15,11 @@ use remora_model::{Applied, ClusterTime, limits};
 use remora_replica::Replica;
 use remora_state::{Command, Effect, SpaceEffect};
 
+use super::channels::WatchRx;
 use super::clock::ClusterClock;
 use super::error::ProposeError;
-use super::handle::Core;
 use super::storage::wal::FillLevel;
-use super::types::{EncodedProposal, applied};
+use super::types::{EncodedProposal, Types, applied};
 use super::write_batches::WriteQueue;
 
 /// How long a proposal is retried while no quorum answers this leader. It may just have been
@@ -29,7 +29,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_mi
 
 /// Proposes commands on the leader, and limits how many are in flight.
 pub(super) struct Proposer {
-    pub(super) core: Core,
+    pub(super) metrics: WatchRx<RaftMetrics<Types>>,
     pub(super) queue: WriteQueue,
     pub(super) replica: Replica,
     pub(super) clock: Arc<ClusterClock>,
@@ -127,11 +127,10 @@ impl Proposer {
 
     /// Returns the term in which this server leads.
     fn leading(&self) -> Result<u64, ProposeError> {
-        if let Err(fatal) = &self.core.metrics().borrow_watched().running_state {
+        let server = self.metrics.borrow_watched();
+        if let Err(fatal) = &server.running_state {
             return Err(ProposeError::Stopped(fatal.to_string()));
         }
-        let metrics = self.core.server_metrics();
-        let server = metrics.borrow_watched();
         if server.current_leader == Some(server.id) {
             return Ok(server.vote.leader_id().term);
         }
@@ -140,8 +139,7 @@ impl Proposer {
 
     /// Returns true if a quorum has answered this leader before, but not within `lost_after`.
     fn has_lost_quorum(&self) -> bool {
-        let metrics = self.core.data_metrics();
-        let data = metrics.borrow_watched();
+        let data = self.metrics.borrow_watched();
         data.last_quorum_acked.as_deref().is_some_and(|acked| acked.elapsed() > self.lost_after)
     }
 

@@ -42,7 +42,6 @@ enum RequestError {
 }
 
 /// Handles the Raft requests of other servers.
-#[derive(Clone)]
 pub struct RaftService {
     core: Core,
     lease: LeaderLease,
@@ -52,17 +51,17 @@ pub struct RaftService {
     incarnation: u64,
     /// Set once another server reports that this one's log lacks entries which this one
     /// acknowledged.
-    lost: Arc<watch::Sender<bool>>,
+    lost: watch::Sender<bool>,
     /// Held while a snapshot chunk is handled: one at a time, whichever server sends it. It has the
     /// last snapshot that did not fit into memory, which is not received again.
-    receive_lock: Arc<Mutex<Option<SnapshotId>>>,
-    lag: Arc<parking_lot::Mutex<CommitLag>>,
+    receive_lock: Mutex<Option<SnapshotId>>,
+    lag: parking_lot::Mutex<CommitLag>,
 }
 
 impl RaftService {
     pub(crate) fn new(core: Core, opened: Storage, lease: LeaderLease) -> RaftService {
         let Storage { incarnation, log, pressure, snapshots: store, .. } = opened;
-        let lost = Arc::new(watch::Sender::new(false));
+        let lost = watch::Sender::new(false);
         let (receive_lock, lag) = Default::default();
         RaftService { core, lease, store, pressure, log, incarnation, lost, receive_lock, lag }
     }
@@ -94,7 +93,7 @@ impl RaftService {
 
     /// Answers a request. The caller must poll the future once before it handles the next request
     /// of the same sender. This keeps appends in order.
-    pub fn handle(&self, body: &Bytes) -> impl Future<Output = Bytes> + Send + use<> {
+    pub fn handle(self: &Arc<Self>, body: &Bytes) -> impl Future<Output = Bytes> + Send + use<> {
         let request = messages::decode::<Request>(body);
         let service = self.clone();
         async move {
@@ -124,7 +123,8 @@ impl RaftService {
                 };
                 Ok(Response::Vote((&reply).into(), self.extent()))
             }
-            Request::Chunk(chunk) => self.chunk(chunk).await,
+            // Boxed, so that appends don't carry the memory of this future.
+            Request::Chunk(chunk) => Box::pin(self.chunk(chunk)).await,
             Request::Transfer(transfer) => {
                 let reply = self.core.handle_transfer_leader(transfer.into()).await;
                 Ok(Response::Transfer(reply.map_err(stopped)?.into()))

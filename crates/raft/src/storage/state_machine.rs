@@ -107,7 +107,8 @@ impl StateMachine {
             "entry {at:?} is applied after {:?}",
             self.last
         );
-        if self.last.is_none_or(|last| applied(&last).term < at.term) {
+        let begins_term = self.last.is_none_or(|last| applied(&last).term < at.term);
+        if begins_term {
             self.signals.note(StatusSignal::Term(at.term));
         }
         let reply = match &entry.payload {
@@ -137,7 +138,9 @@ impl StateMachine {
             }
         };
         self.last = Some(entry.log_id);
-        self.clock.note(at.term, self.writer.state().stamp(), Instant::now());
+        if begins_term {
+            self.clock.note(at.term, self.writer.state().stamp(), Instant::now());
+        }
         Ok(reply)
     }
 }

@@ -34,10 +34,11 @@ impl WalError {
     /// Like [`WalError::io`], for an operation that needs disk space. A copy-on-write file system
     /// such as btrfs or ZFS needs some even to overwrite a file that has its full size.
     pub(super) fn grow(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
-        let path = path.to_owned();
         move |source| match source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => WalError::NoRoom(path),
-            _ => WalError::Io { action, path, source },
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                WalError::NoRoom(path.into())
+            }
+            _ => WalError::Io { action, path: path.into(), source },
         }
     }
 

@@ -50,6 +50,7 @@ struct Frame {
 
 struct Current {
     file: Box<dyn DiskFile>,
+    path: PathBuf,
     header: Header,
     last_index: Option<u64>,
     size: usize,
@@ -107,7 +108,8 @@ impl SegmentWriter {
                 let path = segment::path(dir, last.header.sequence);
                 let file = disk.open(&path).map_err(WalError::io("open", &path))?;
                 let (header, last_index) = (last.header, last.last_index);
-                let current = Current { file, header, last_index, size: last.size, at: last.end };
+                let current =
+                    Current { file, path, header, last_index, size: last.size, at: last.end };
                 (current, last.next_frame)
             }
             None => {
@@ -188,9 +190,8 @@ impl SegmentWriter {
             }
         }
         frame::seal(&mut bytes, self.current.header.salt, self.next_frame);
-        let path = segment::path(&self.dir, self.current.header.sequence);
         let write = || self.current.file.write_at(&bytes, self.current.at as u64);
-        let write = || write().map_err(WalError::grow("write", &path));
+        let write = || write().map_err(WalError::grow("write", &self.current.path));
         match write() {
             // Spare segments are of no use while the current one has no room.
             Err(error) if error.is_full() && self.spares.release() => write()?,
@@ -204,9 +205,8 @@ impl SegmentWriter {
 
     /// Syncs what was written.
     pub(super) fn sync(&mut self) -> Result<(), WalError> {
-        let path = segment::path(&self.dir, self.current.header.sequence);
         let frame = self.frame.take();
-        self.current.file.sync().map_err(WalError::grow("sync", &path))?;
+        self.current.file.sync().map_err(WalError::grow("sync", &self.current.path))?;
         if let Some(Frame { len, carried, first_index, last_index, purges }) = frame {
             if let Some(first) = first_index {
                 let Current { header, at, .. } = self.current;
@@ -333,5 +333,5 @@ fn begin(
     let path = segment::path(dir, header.sequence);
     disk.rename(&spare, &path).map_err(WalError::io("rename a spare segment to", &path))?;
     disk.sync_dir(dir).map_err(WalError::io("sync", dir))?;
-    Ok(Current { file, header, last_index: None, size, at: segment::HEADER })
+    Ok(Current { file, path, header, last_index: None, size, at: segment::HEADER })
 }
