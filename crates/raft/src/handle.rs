@@ -112,6 +112,7 @@ impl PreparedRaft {
         tokio::spawn(maintenance.run(status.clone()));
         let proposer = Proposer {
             metrics: core.metrics(),
+            server_metrics: core.server_metrics(),
             queue: WriteQueue::start(core.clone()),
             replica,
             clock,

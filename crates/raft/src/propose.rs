@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason};
-use openraft::{Instant as _, RaftMetrics};
+use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -30,6 +31,8 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_mi
 /// Proposes commands on the leader, and limits how many are in flight.
 pub(super) struct Proposer {
     pub(super) metrics: WatchRx<RaftMetrics<Types>>,
+    /// The source of the status. It shows a new leader slightly before `metrics` does.
+    pub(super) server_metrics: WatchRx<RaftServerMetrics<Types>>,
     pub(super) queue: WriteQueue,
     pub(super) replica: Replica,
     pub(super) clock: Arc<ClusterClock>,
@@ -127,10 +130,10 @@ impl Proposer {
 
     /// Returns the term in which this server leads.
     fn leading(&self) -> Result<u64, ProposeError> {
-        let server = self.metrics.borrow_watched();
-        if let Err(fatal) = &server.running_state {
+        if let Err(fatal) = &self.metrics.borrow_watched().running_state {
             return Err(ProposeError::Stopped(fatal.to_string()));
         }
+        let server = self.server_metrics.borrow_watched();
         if server.current_leader == Some(server.id) {
             return Ok(server.vote.leader_id().term);
         }

@@ -114,7 +114,8 @@ pub struct Feed {
 }
 
 impl Feed {
-    pub(super) fn push(&self, published: &[Arc<Published>]) {
+    pub(super) fn push(&self, published: Vec<Arc<Published>>) {
+        let Some(last) = published.last().map(|entry| entry.changes.applied) else { return };
         let mut ring = self.ring.lock();
         for entry in published {
             // `after` searches by position, and receivers take a gap for a damaged stream.
@@ -126,7 +127,7 @@ impl Feed {
                 entry.changes.applied
             );
             ring.weight += entry.weight();
-            ring.entries.push_back(entry.clone());
+            ring.entries.push_back(entry);
         }
         while ring.entries.len() > limits::RING_ENTRIES || ring.weight > Cache::RecentChanges.max()
         {
@@ -135,9 +136,7 @@ impl Feed {
             ring.base = oldest.changes.applied;
         }
         drop(ring);
-        if let Some(last) = published.last() {
-            self.tick.send_replace(last.changes.applied);
-        }
+        self.tick.send_replace(last);
     }
 
     pub(super) fn reset(&self, at: Applied) {

@@ -244,14 +244,14 @@ impl Writer {
     /// Applies the changes of this agent's view, and shows them to readers.
     pub fn apply_view_changes(&mut self, changes: ViewChanges) {
         self.touched.extend(self.state.apply_view_changes(changes));
-        self.publish_state(&[]);
+        self.publish_state(Vec::new());
     }
 
     /// Updates the keys that this edge holds, if its policies restrict them, and shows them to
     /// readers. The log position stays the same.
     pub fn hold_keys(&mut self, diff: &KeyDiff) {
         self.touched.extend(self.state.hold_keys(diff));
-        self.publish_state(&[]);
+        self.publish_state(Vec::new());
     }
 
     /// Returns true if the entries that are not published yet hold so much memory that it is time to.
@@ -276,7 +276,7 @@ impl Writer {
             // The state was restored: receivers need a snapshot, and all subscribers read again.
             return self.install(self.state.clone());
         }
-        self.publish_state(&pending);
+        self.publish_state(pending);
     }
 
     /// Returns the state as readers get it. Its tokens expire by the wall clock, so every check of
@@ -287,7 +287,7 @@ impl Writer {
     }
 
     /// Shows readers the state, and wakes the subscribers. `entries` have led to it.
-    fn publish_state(&mut self, entries: &[Arc<Published>]) {
+    fn publish_state(&mut self, entries: Vec<Arc<Published>>) {
         let state = self.copy_for_readers();
         let before = self.shared.root.swap(state.clone()).revision();
         if self.feed_enabled {

@@ -28,6 +28,8 @@ const HEAD: usize = 9;
 const HELLO: usize = HEAD + MAGIC.len() + 3;
 /// Frames up to this length are combined into one write.
 const MAX_COALESCED: usize = 64 * 1024;
+/// A read has room for at least one TLS record.
+const MIN_READ: usize = 16 * 1024;
 /// Each side sends a ping once it has sent nothing for this long. That is longer than the default
 /// interval of an edge's heartbeats, so that an idle edge needs no pings besides.
 pub(crate) const PING: Duration = Duration::from_secs(2);
@@ -115,7 +117,10 @@ impl Reader {
 
     fn parse(&mut self) -> io::Result<Option<Frame>> {
         let Some((length, rest)) = self.buffer.split_first_chunk::<LENGTH>() else {
-            self.buffer.reserve(MAX_COALESCED);
+            // The last frame may still be in use, and then `reserve` allocates a new buffer.
+            if !self.buffer.try_reclaim(MAX_COALESCED) && self.buffer.capacity() < MIN_READ {
+                self.buffer.reserve(MAX_COALESCED);
+            }
             return Ok(None);
         };
         let length = u32::from_le_bytes(*length) as usize;

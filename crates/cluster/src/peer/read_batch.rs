@@ -1,6 +1,5 @@
 //! Batches reads of this agent's clients: they share one read index and one state.
 
-use std::future::Future;
 use std::sync::{Arc, Weak};
 
 use tokio::sync::mpsc::error::TrySendError;
@@ -50,21 +49,18 @@ impl ReadBatcher {
     }
 
     /// Returns a state with everything that was acknowledged before the call.
-    pub fn read(&self) -> impl Future<Output = Answer> + use<> {
-        let queue = self.queue.clone();
+    pub async fn read(&self) -> Answer {
         let until = Instant::now() + limits::LEADER_TIMEOUT;
-        async move {
-            let (reply, answer) = oneshot::channel();
-            match queue.try_send(PendingRead { until, scope: Scope::current(), reply }) {
-                Ok(()) => {}
-                Err(TrySendError::Full(waiting)) => {
-                    let queued = timeout_at(until, queue.send(waiting)).await;
-                    queued.map_err(|_| ReadError::NoLeader)?.map_err(|_| stopped())?;
-                }
-                Err(TrySendError::Closed(_)) => return Err(stopped()),
+        let (reply, answer) = oneshot::channel();
+        match self.queue.try_send(PendingRead { until, scope: Scope::current(), reply }) {
+            Ok(()) => {}
+            Err(TrySendError::Full(waiting)) => {
+                let queued = timeout_at(until, self.queue.send(waiting)).await;
+                queued.map_err(|_| ReadError::NoLeader)?.map_err(|_| stopped())?;
             }
-            answer.await.unwrap_or_else(|_| Err(stopped()))
+            Err(TrySendError::Closed(_)) => return Err(stopped()),
         }
+        answer.await.unwrap_or_else(|_| Err(stopped()))
     }
 }
 

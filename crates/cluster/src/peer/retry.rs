@@ -5,7 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use remora_lifecycle::Backoff;
 use remora_model::{CallError, Revision, limits};
@@ -116,16 +116,16 @@ pub async fn propose_and_wait(
     command: &Command,
 ) -> Result<(Outcome, Revision), ProposeError> {
     let (effect, index) = propose(client, command).await?;
-    let deadline = Instant::now() + limits::LEADER_TIMEOUT;
-    match timeout_at(deadline, client.catch_up(replica, index)).await {
-        Ok(()) => {
-            let revision = effect.revision().unwrap_or_else(|| replica.snapshot().revision());
-            Ok((effect.outcome, revision))
-        }
-        Err(_) => Err(ProposeError::Unknown(format!(
+    // The leader has applied it already, and is spared the timer and the subscription.
+    if replica.snapshot().applied().index < index
+        && Box::pin(timeout(limits::LEADER_TIMEOUT, client.catch_up(replica, index))).await.is_err()
+    {
+        return Err(ProposeError::Unknown(format!(
             "it is in the log at {index}, but this agent does not receive the log"
-        ))),
+        )));
     }
+    let revision = effect.revision().unwrap_or_else(|| replica.snapshot().revision());
+    Ok((effect.outcome, revision))
 }
 
 /// Returns a state with everything that was acknowledged before the call.

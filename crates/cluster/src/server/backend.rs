@@ -339,16 +339,20 @@ impl Server {
     }
 
     async fn propose_here(&self, command: &Command) -> ProposeAttempt {
-        if !command.is_bootstrap() && !self.replica.snapshot().is_bootstrapped() {
+        let state = self.replica.snapshot();
+        if !command.is_bootstrap() && !state.is_bootstrapped() {
             return ProposeAttempt::NotYet;
         }
-        let current = self.replica.snapshot().identity().level;
+        let current = state.identity().level;
         if command.min_level() > current {
             let refusal = CommandRejected::Level { asked: command.min_level(), current };
             return ProposeAttempt::Failed(ProposeError::Outdated(refusal.to_string()));
         }
+        let is_unprivileged = state.is_unprivileged(command);
+        // A waiting proposal must not keep an old state in memory.
+        drop(state);
         // In the log, a command that changes nothing costs as much as any other.
-        if self.replica.snapshot().is_unprivileged(command) {
+        if is_unprivileged {
             let Ok(state) = Box::pin(self.read_batcher.read()).await else {
                 return ProposeAttempt::NotYet;
             };

@@ -78,11 +78,12 @@ async fn runnable_readers_join_a_batch_before_it_is_sent() {
 #[tokio::test]
 async fn a_read_never_uses_an_earlier_read_index() {
     let (client, reads, _writer) = batcher();
-    let first = tokio::spawn(reads.read());
+    let earlier = reads.clone();
+    let first = tokio::spawn(async move { earlier.read().await });
     while client.asked.load(Ordering::Relaxed) == 0 {
         yield_now().await;
     }
-    let second = tokio::spawn(reads.read());
+    let second = tokio::spawn(async move { reads.read().await });
     yield_now().await;
     client.gate.notify_one();
     first.await.unwrap().unwrap();

@@ -35,7 +35,7 @@ impl RecentChanges {
             Topic::Service(name) => Some(name.clone()),
             _ => None,
         });
-        let services: Arc<[Folded]> = services.collect();
+        let services: Vec<Folded> = services.collect();
         if services.is_empty() {
             return;
         }
@@ -43,7 +43,7 @@ impl RecentChanges {
             *self = RecentChanges::after(index);
             return;
         }
-        self.log.insert(index, services);
+        self.log.insert(index, services.into());
         if self.log.len() > limits::RECENT_CHANGES
             && let Some((oldest, _)) = self.log.get_min()
         {
