@@ -109,16 +109,12 @@ pub fn start(
     }
     let progress = watch::Sender::default();
     let readiness = Arc::new(Readiness(context.clone()));
+    let reloads =
+        Reloads::new(cluster.clone(), context.clone(), file_metrics.clone(), progress.clone());
     let mut files = Files {
         cluster: cluster.clone(),
         readiness: Arc::downgrade(&readiness),
-        reloads: Reloads {
-            by_spec: BTreeMap::new(),
-            cluster: cluster.clone(),
-            context: context.clone(),
-            file_metrics: file_metrics.clone(),
-            progress: progress.clone(),
-        },
+        reloads,
         context: context.clone(),
         tried: TriedCommands::open(config.data_dir.as_deref()),
         file_metrics,

@@ -30,11 +30,11 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// The reloads in use. Files with equal settings share one entry.
 pub(super) struct Reloads {
-    pub(super) by_spec: BTreeMap<ReloadSpec, Arc<Reload>>,
-    pub(super) cluster: Cluster,
-    pub(super) context: TaskContext,
-    pub(super) file_metrics: FileMetrics,
-    pub(super) progress: watch::Sender<Progress>,
+    by_spec: BTreeMap<ReloadSpec, Arc<Reload>>,
+    cluster: Cluster,
+    context: TaskContext,
+    file_metrics: FileMetrics,
+    progress: watch::Sender<Progress>,
 }
 
 /// Changed files that wait for a run, each with the channel for its rollback requests.
@@ -68,6 +68,15 @@ pub(super) struct Rollback {
 }
 
 impl Reloads {
+    pub(super) fn new(
+        cluster: Cluster,
+        context: TaskContext,
+        file_metrics: FileMetrics,
+        progress: watch::Sender<Progress>,
+    ) -> Reloads {
+        Reloads { by_spec: BTreeMap::new(), cluster, context, file_metrics, progress }
+    }
+
     /// Returns the reload handle of a file.
     pub(super) fn handle(&mut self, spec: &ReloadSpec, pending: PendingReload) -> ReloadHandle {
         self.by_spec.retain(|_, reload| reload.demand.borrow().files > 0);
