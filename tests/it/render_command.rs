@@ -275,6 +275,7 @@ fn a_denied_read_is_an_error_that_names_it() {
     ] {
         let error = render(source, token).expect_err(source);
         assert!(error.contains(expected), "{source}: {error}");
+        assert!(!error.contains("this agent's policies"), "{source}: {error}");
     }
     for (source, expected) in [
         // The default is used only until the key has been fetched.

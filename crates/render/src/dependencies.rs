@@ -56,6 +56,8 @@ pub(super) struct RecordedReads {
     pub(super) reads: BTreeSet<Dependency>,
     /// Keys that the template requires and that don't exist.
     pub(super) missing: BTreeSet<String>,
+    /// The keys whose denial has ended the rendering.
+    pub(super) denied: Option<String>,
 }
 
 /// Why a template may not read something.
@@ -132,10 +134,19 @@ impl Session {
         Ok(BTreeSet::from_iter(links.chain([self.datacenter()])).into_iter().collect())
     }
 
+    /// Like [`Session::try_keys`], for a caller that fails the rendering if the read is denied.
+    pub(super) fn keys(&self, path: &KeyPath) -> Result<KeyListing<Arc<KeyRow>>, ReadRejected> {
+        let listing = self.try_keys(path);
+        if let Err(ReadRejected::NotHeld(NotHeld::Denied(keys))) = &listing {
+            self.recorded.lock().denied = Some(keys.clone());
+        }
+        listing
+    }
+
     /// Returns the keys of a path, and records each spelling that can change them. An agent with
     /// policies replicates keys only once something subscribes to them, so the template waits until
     /// they have arrived.
-    pub(super) fn keys(&self, path: &KeyPath) -> Result<KeyListing<Arc<KeyRow>>, ReadRejected> {
+    pub(super) fn try_keys(&self, path: &KeyPath) -> Result<KeyListing<Arc<KeyRow>>, ReadRejected> {
         let path = path.clone().until_found(|key| self.state.key(key).is_some());
         let holds = |source: &KeySource| {
             let read = if source.is_prefix() { Dependency::Prefix } else { Dependency::Key };

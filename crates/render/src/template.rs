@@ -40,6 +40,8 @@ pub struct Template {
 pub struct Rendering {
     pub outcome: Outcome,
     pub reads: BTreeSet<Dependency>,
+    /// The keys whose denial has ended the rendering, such as `the key "a"`.
+    pub denied: Option<String>,
 }
 
 /// The text of a rendering, or the reason why there is none.
@@ -230,7 +232,7 @@ impl Template {
             Ok(text) => Outcome::Text(text),
             Err(error) => Outcome::Failed(error),
         };
-        Rendering { outcome, reads: recorded.reads }
+        Rendering { outcome, reads: recorded.reads, denied: recorded.denied }
     }
 
     fn render_jinja(&self, session: &Arc<Session>, variables: Value) -> Result<Vec<u8>, Error> {

@@ -11,8 +11,10 @@ use remora_admin_api::{TemplateAgent, TemplateData};
 use remora_client::{Client, Error, Listing, TemplateSubject, Visibility};
 use remora_files::environment;
 use remora_model::limits::RENDER_ROUNDS;
-use remora_render::{Dependency, OWN_DATACENTER, OWN_NODE, Outcome, Template};
-use remora_state::{NotHeld, State};
+use remora_render::{
+    Dependency, Error as RenderError, OWN_DATACENTER, OWN_NODE, Outcome, Template,
+};
+use remora_state::State;
 
 use super::partial_state::{PartialState, key_range};
 use super::render_once;
@@ -54,7 +56,7 @@ pub(super) fn render(api: &Client, template: &Template) -> Result<Outcome> {
     let mut results = Results::from([(Dependency::Datacenters, Fetched::Complete)]);
     let mut ages = BTreeMap::new();
     for _ in 0..RENDER_ROUNDS {
-        let rendering = render_once(template, state.snapshot(), environment.clone());
+        let mut rendering = render_once(template, state.snapshot(), environment.clone());
         let new: Vec<&Dependency> =
             rendering.reads.iter().filter(|read| !results.contains_key(*read)).collect();
         if new.is_empty() {
@@ -67,15 +69,16 @@ pub(super) fn render(api: &Client, template: &Template) -> Result<Outcome> {
                     note!("remora: {name}: {}", staleness(&datacenter, age));
                 }
             }
-            if !is_denial(&rendering.outcome)
-                && let Some(warning) = warn_of_spellings(&rendering.reads, &results)
+            if let Some(keys) = &rendering.denied
+                && let Outcome::Failed(RenderError::Evaluation { what, .. }) =
+                    &mut rendering.outcome
             {
+                // The state attributes a denial to an agent's policies, but here it is the caller's.
+                *what = format!("permission denied: the token may not read {keys}");
+            } else if let Some(warning) = warn_of_spellings(&rendering.reads, &results) {
                 note!("remora: {name}: {warning}");
             }
-            return match rendering.outcome {
-                Outcome::Failed(error) => Err(anyhow!(reword_denial(&error.to_string())).into()),
-                outcome => Ok(outcome),
-            };
+            return Ok(rendering.outcome);
         }
         let replies = runtime.block_on(fetch(api, &new))?;
         for (read, reply) in new.into_iter().zip(replies) {
@@ -85,17 +88,6 @@ pub(super) fn render(api: &Client, template: &Template) -> Result<Outcome> {
         }
     }
     Err(anyhow!("{name} still reads new keys or services after {RENDER_ROUNDS} renderings").into())
-}
-
-/// The state attributes a denial to the policies of an agent, but here it is the caller's.
-fn reword_denial(message: &str) -> String {
-    let of_agent = NotHeld::Denied(String::new()).to_string();
-    message.replace(&of_agent, "permission denied: the token may not read ")
-}
-
-fn is_denial(outcome: &Outcome) -> bool {
-    let denial = NotHeld::Denied(String::new()).to_string();
-    matches!(outcome, Outcome::Failed(error) if error.to_string().contains(&denial))
 }
 
 /// Renders a template that reads nothing from the cluster. For any other, returns `failure`.

@@ -263,7 +263,7 @@ fn below(m: &mut Machine<'_>, folder: &str, folders_only: bool) -> Result<Value,
 /// Returns whether a key exists and may be read. A policy for `app/` does not cover the key `app`,
 /// and must be enough to list that folder.
 fn is_visible(m: &mut Machine<'_>, name: &str) -> Result<bool, Stop> {
-    match m.session.keys(&key_path(m, name)) {
+    match m.session.try_keys(&key_path(m, name)) {
         Ok(listing) => {
             m.spend(listing.scanned)?;
             Ok(!listing.keys.is_empty())
