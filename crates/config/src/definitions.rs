@@ -23,7 +23,7 @@ pub fn parse_definitions(file: &Path, text: &str) -> Result<DefinitionFile, Conf
         place: error.line.map(|line| format!(":{line}")).unwrap_or_default(),
         key: String::new(),
         is_unknown_key: error.unknown_field.is_some(),
-        message: error.text,
+        message: error.to_string(),
     };
     let consuls = remora_consul::definitions(text).map_err(wrong);
     if known_extension(file) == Some("hcl") {

@@ -15,9 +15,11 @@ use remora_model::{SortedMap, check_json_tree, read_text};
 
 /// An error in a body, with Go's text, or in a file, with a text for the person who wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text}")]
+#[error("{text}{}", .value.as_ref().map(|value| format!(", not {value}")).unwrap_or_default())]
 pub struct DecodeError {
     pub text: String,
+    /// The value in a file that has the wrong type. It may be a secret, so `text` omits it.
+    pub value: Option<String>,
     /// The line in a file, if it is known.
     pub line: Option<usize>,
     /// The member of a body or file that no decoder took, if that is the error.
@@ -30,7 +32,7 @@ impl DecodeError {
     }
 
     pub(crate) fn on_line(text: String, line: Option<usize>) -> DecodeError {
-        DecodeError { text, line, unknown_field: None }
+        DecodeError { text, value: None, line, unknown_field: None }
     }
 }
 
@@ -270,7 +272,8 @@ impl Fields {
                 _ => "a block of its own",
             };
             let path = format!("{}{}", self.path, self.taken);
-            return self.at(&path, &format!("must be {wanted}, not {value}"));
+            let error = self.at(&path, &format!("must be {wanted}"));
+            return DecodeError { value: Some(value.to_string()), ..error };
         }
         let value = match value {
             Value::Number(number) if NUMBERS.contains(&target) => format!("number {number}"),

@@ -161,11 +161,10 @@ fn decode(settings: &mut Settings, kind: &str, found: &Found<Value>) -> Option<D
     match remora_consul::definitions_of_items(&[item]) {
         Ok(file) => Some(file),
         Err(error) => {
-            // The rest of the text is the invalid value, which may be a secret.
-            let reason = error.text.split(", not ").next().unwrap_or_default();
             let place = Place { line: error.line.or(found.place.line), ..found.place.clone() };
             let name = text_of(&found.value, "name").unwrap_or_default();
-            settings.note(&place, format!("{name:?} is left out: {reason}"));
+            // The whole error has the invalid value, which may be a secret.
+            settings.note(&place, format!("{name:?} is left out: {}", error.text));
             None
         }
     }
