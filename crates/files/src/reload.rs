@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use remora_cluster::Cluster;
-use remora_lifecycle::{Backoff, Level, StatusBoard, Subject, TaskContext, rng};
+use remora_lifecycle::{Backoff, Level, StatusBoard, Subject, TaskContext, rng, run_blocking};
 
 use super::config::{ReloadAction, ReloadSpec};
 use super::error::CommandError;
@@ -341,8 +341,7 @@ impl ReloadTask {
         let again: BTreeSet<PendingReload> = self.reload.changed.lock().keys().cloned().collect();
         let settled = changed.into_keys().filter(move |pending| !again.contains(pending));
         // The result does not matter: `settle` logs a failure, and the runtime logs a panic.
-        let _ =
-            tokio::task::spawn_blocking(move || settled.for_each(|pending| pending.settle())).await;
+        let _ = run_blocking(move || settled.for_each(|pending| pending.settle())).await;
     }
 }
 

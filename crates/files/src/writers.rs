@@ -1,7 +1,8 @@
 //! Runs the blocking work of templates and prefixes: rendering, reading and writing files.
 
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
+
+use remora_lifecycle::run_blocking;
 
 use super::error::WriteError;
 
@@ -15,5 +16,5 @@ pub(super) async fn run<T: Send + 'static>(
 ) -> Result<T, WriteError> {
     // The semaphore is never closed.
     let _permit = WRITERS.acquire().await;
-    spawn_blocking(work).await.map_err(|error| WriteError::Interrupted(error.to_string()))
+    run_blocking(work).await.map_err(|error| WriteError::Interrupted(error.to_string()))
 }

@@ -1,18 +1,27 @@
 //! Runs blocking work on other threads; in the simulation on the same one.
 
+use std::any::Any;
 use std::io;
 use std::thread::{Builder, JoinHandle};
 
 use super::rng::is_seeded;
 
+type Output = Box<dyn Any + Send>;
+type Work = Box<dyn FnOnce() -> Output + Send>;
+
 /// Runs blocking work without blocking other tasks. Fails only if the work panicked.
 pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    if is_seeded() {
-        return Ok(work());
-    }
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
+    let work: Work = Box::new(move || -> Output { Box::new(work()) });
+    let output = if is_seeded() { work() } else { spawn(work).await.map_err(io::Error::other)? };
+    let Ok(output) = output.downcast::<T>() else { unreachable!("the work returns this type") };
+    Ok(*output)
+}
+
+/// Not generic, so that tokio's code for a task is compiled once for all blocking work.
+fn spawn(work: Work) -> tokio::task::JoinHandle<Output> {
+    tokio::task::spawn_blocking(work)
 }
 
 /// Runs work on a new thread. In a simulation the work is done before this returns.

@@ -1,5 +1,7 @@
 //! The context of long-running components: tasks, shutdown, readiness, status board.
 
+use futures::future::BoxFuture;
+
 use super::{ReadinessGates, Shutdown, StatusBoard, Tasks};
 
 /// The handles that every long-running component gets. Clones share them.
@@ -18,6 +20,11 @@ impl TaskContext {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
+        // Boxed, so that the code that waits for the shutdown is compiled once for all tasks.
+        self.spawn_boxed(name, Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let shutdown = self.shutdown.clone();
         self.tasks.spawn(name, async move {
             shutdown.or(task).await;
