@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use futures::future::BoxFuture;
 use http::header::{CONNECTION, EXPECT, TRANSFER_ENCODING, UPGRADE};
 use http::uri::{Authority, Scheme};
 use http::{Extensions, HeaderName, Request, Response, Uri, Version};
@@ -115,16 +116,16 @@ impl Forwarder {
     /// it, because it stops or is behind: see [`ForwardedBody`].
     pub async fn send(
         &self,
-        request: impl FnMut() -> Request<Body>,
+        mut request: impl FnMut() -> Request<Body> + Send,
         lifetime: Lifetime,
     ) -> Result<Response<Body>, ForwardError> {
-        self.send_within(request, lifetime, limits::LEADER_TIMEOUT).await
+        self.send_within(&mut request, lifetime, limits::LEADER_TIMEOUT).await
     }
 
     /// Forwards a read, and repeats it if its server fails. `request` is called for each attempt.
     pub async fn read(
         &self,
-        request: impl Fn() -> Request<Body>,
+        request: impl Fn() -> Request<Body> + Send,
         lifetime: Lifetime,
     ) -> Result<Response<Body>, ForwardError> {
         self.read_within(request, lifetime, limits::LEADER_TIMEOUT).await
@@ -135,7 +136,7 @@ impl Forwarder {
     /// and takes no response from after a restore that it has not followed yet.
     pub async fn read_stale(
         &self,
-        request: impl Fn() -> Request<Body>,
+        request: impl Fn() -> Request<Body> + Send,
         lifetime: Lifetime,
         ranges: &[KeyRange],
     ) -> Option<Response<Body>> {
@@ -153,7 +154,7 @@ impl Forwarder {
 
     async fn read_within(
         &self,
-        mut request: impl Fn() -> Request<Body>,
+        mut request: impl Fn() -> Request<Body> + Send,
         lifetime: Lifetime,
         server_timeout: Duration,
     ) -> Result<Response<Body>, ForwardError> {
@@ -163,29 +164,32 @@ impl Forwarder {
                 result => return result,
             }
         }
-        self.send_within(request, lifetime, server_timeout).await
+        self.send_within(&mut request, lifetime, server_timeout).await
     }
 
-    async fn send_within(
-        &self,
-        mut request: impl FnMut() -> Request<Body>,
+    /// Takes and returns trait objects, so that no frontend compiles its own copy of the tunnel.
+    fn send_within<'a>(
+        &'a self,
+        request: &'a mut (dyn FnMut() -> Request<Body> + Send),
         lifetime: Lifetime,
         server_timeout: Duration,
-    ) -> Result<Response<Body>, ForwardError> {
-        let tunnel = match lifetime {
-            Lifetime::Short => &self.short,
-            Lifetime::Long => &self.long,
-        };
-        let deadline = Instant::now() + server_timeout;
-        let mut response = tunnel.send(|| to_http2(request()), deadline).await?;
-        // The connection to the client has its own version.
-        *response.version_mut() = Version::default();
-        let history = History::take(response.headers_mut());
-        response.extensions_mut().insert(history);
-        if response.headers_mut().remove(server::STOPPING).is_some() {
-            response.extensions_mut().insert(ServerStopping);
-        }
-        Ok(response)
+    ) -> BoxFuture<'a, Result<Response<Body>, ForwardError>> {
+        Box::pin(async move {
+            let tunnel = match lifetime {
+                Lifetime::Short => &self.short,
+                Lifetime::Long => &self.long,
+            };
+            let deadline = Instant::now() + server_timeout;
+            let mut response = tunnel.send(|| to_http2(request()), deadline).await?;
+            // The connection to the client has its own version.
+            *response.version_mut() = Version::default();
+            let history = History::take(response.headers_mut());
+            response.extensions_mut().insert(history);
+            if response.headers_mut().remove(server::STOPPING).is_some() {
+                response.extensions_mut().insert(ServerStopping);
+            }
+            Ok(response)
+        })
     }
 }
 

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use futures::future::select;
+use futures::future::{BoxFuture, select};
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use tokio::time::timeout;
@@ -63,29 +63,35 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    pub(crate) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, LookupError> {
-        if is_localhost(host) {
-            return Ok(loopback());
-        }
-        let listed = in_hosts_file(&self.hosts, host);
-        if !listed.is_empty() {
-            return Ok(interleave_families(listed));
-        }
-        let settings = self.dns.settings();
-        let mut failure = None;
-        for name in candidates(host, &settings) {
-            match addresses_of(&name, &settings).await {
-                Ok(found) if found.is_empty() => {}
-                Ok(found) => return Ok(interleave_families(found)),
-                // A server that does not respond for one name does not respond for the next one
-                // either.
-                Err(error @ (AskError::Silent(_) | AskError::Unreachable(..))) => {
-                    return Err(LookupError::Server(error));
-                }
-                Err(error) => _ = failure.get_or_insert(error),
+    /// Boxed, so that the crates that resolve names share one copy of the DNS client.
+    pub(crate) fn addresses<'a>(
+        &'a self,
+        host: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<IpAddr>, LookupError>> {
+        Box::pin(async move {
+            if is_localhost(host) {
+                return Ok(loopback());
             }
-        }
-        Err(failure.map_or(LookupError::NoSuchHost, LookupError::Server))
+            let listed = in_hosts_file(&self.hosts, host);
+            if !listed.is_empty() {
+                return Ok(interleave_families(listed));
+            }
+            let settings = self.dns.settings();
+            let mut failure = None;
+            for name in candidates(host, &settings) {
+                match addresses_of(&name, &settings).await {
+                    Ok(found) if found.is_empty() => {}
+                    Ok(found) => return Ok(interleave_families(found)),
+                    // A server that does not respond for one name does not respond for the next one
+                    // either.
+                    Err(error @ (AskError::Silent(_) | AskError::Unreachable(..))) => {
+                        return Err(LookupError::Server(error));
+                    }
+                    Err(error) => _ = failure.get_or_insert(error),
+                }
+            }
+            Err(failure.map_or(LookupError::NoSuchHost, LookupError::Server))
+        })
     }
 }
 
