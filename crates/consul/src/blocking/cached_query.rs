@@ -52,32 +52,38 @@ pub async fn of_catalog_or(
     missing: impl FnOnce() -> ConsulError,
     make: impl FnOnce() -> Result<Box<dyn CacheableQuery>>,
 ) -> HttpResult {
-    let cached = async {
-        let options = call.options()?;
-        let key = call.key(about);
-        let Some(datacenter) = call.linked() else {
-            return read(call, Class::Catalog, &options, key, make).await;
-        };
-        let make = || -> Result<Box<dyn CacheableQuery>> {
-            Ok(Box::new(LinkedQuery { datacenter: datacenter.to_owned(), query: make()? }))
-        };
-        let mut cached = read(call, Class::Catalog, &options, key, make).await?;
-        let link = call.frontend.cluster.snapshot().link(datacenter).cloned();
-        let age = link.as_ref().and_then(|link| link.age());
-        if options.max_stale.is_some_and(|max| age > Some(max)) {
-            return Err(ConsulError::internal(format!(
-                "No path to datacenter {datacenter:?}: its catalog is older than the request's max_stale"
-            )));
-        }
-        cached.freshness.add_age_of(link.as_deref());
-        Ok(cached)
+    let options = call.options().map_err(ConsulError::with_index)?;
+    let make = || -> Result<Box<dyn CacheableQuery>> {
+        let query = make()?;
+        let Some(datacenter) = call.linked() else { return Ok(query) };
+        Ok(Box::new(LinkedQuery { datacenter: datacenter.to_owned(), query }))
     };
-    let cached = cached.await.map_err(ConsulError::with_index)?;
+    let entry =
+        call.frontend.cache.entry(call.key(about), make).map_err(ConsulError::with_index)?;
+    let cached = read_catalog(call, &options, entry).await.map_err(ConsulError::with_index)?;
     let mut response = cached.respond(missing)?;
     if cached.cache_hit {
         response::add_cache_hit(response.headers_mut());
     }
     Ok(response)
+}
+
+async fn read_catalog(
+    call: &ConsulRequest<'_>,
+    options: &Options,
+    entry: Arc<CacheEntry>,
+) -> Result<CachedResponse> {
+    let mut cached = read_entry(call, Class::Catalog, options, entry).await?;
+    let Some(datacenter) = call.linked() else { return Ok(cached) };
+    let link = call.frontend.cluster.snapshot().link(datacenter).cloned();
+    let age = link.as_ref().and_then(|link| link.age());
+    if options.max_stale.is_some_and(|max| age > Some(max)) {
+        return Err(ConsulError::internal(format!(
+            "No path to datacenter {datacenter:?}: its catalog is older than the request's max_stale"
+        )));
+    }
+    cached.freshness.add_age_of(link.as_deref());
+    Ok(cached)
 }
 
 /// Answers a query from the cache. `make` creates the query if the cache does not have it.
@@ -88,8 +94,18 @@ pub async fn read(
     key: CacheKey,
     make: impl FnOnce() -> Result<Box<dyn CacheableQuery>>,
 ) -> Result<CachedResponse> {
+    let entry = call.frontend.cache.entry(key, make)?;
+    read_entry(call, class, options, entry).await
+}
+
+/// Not generic, so that all routes share one copy of the wait.
+async fn read_entry(
+    call: &ConsulRequest<'_>,
+    class: Class,
+    options: &Options,
+    entry: Arc<CacheEntry>,
+) -> Result<CachedResponse> {
     let frontend = call.frontend;
-    let entry = frontend.cache.entry(key, make)?;
     let mut cache_hit = call.params.has("cached") && entry.is_cache_hit();
     let rights =
         (options.index > 0).then(|| RightsWatch::new(&frontend.cluster, &call.requester.caller));
