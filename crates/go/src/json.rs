@@ -1,16 +1,16 @@
 //! Writes strings and floats as Go's `encoding/json` does.
 
-use std::io;
+use std::io::{Result, Write};
 
 use serde::Serialize as _;
-use serde_json::ser::{CompactFormatter, Formatter, Serializer};
+use serde_json::ser::{Formatter, Serializer};
 
 use super::float;
 
 /// Returns a string in quotes. `escapes_html` also escapes `<`, `>` and `&`, which is Go's default.
 pub fn format_string(text: &str, escapes_html: bool) -> String {
     let mut out = Vec::with_capacity(text.len() + 2);
-    let formatter = Escaping { inner: CompactFormatter, escapes_html };
+    let formatter = GoFormatter { escapes_html, ..GoFormatter::html(false) };
     // Writing a string to a vector cannot fail, and the result is UTF-8.
     _ = text.serialize(&mut Serializer::with_formatter(&mut out, formatter));
     String::from_utf8(out).unwrap_or_default()
@@ -23,26 +23,47 @@ pub fn format_float(value: f64) -> Option<String> {
     value.is_finite().then(|| float::format(value, verb, None).replace("e-0", "e-"))
 }
 
-/// A formatter that adds Go's escape sequences to those of serde_json.
-pub struct Escaping<F> {
-    inner: F,
+/// A formatter that adds Go's escape sequences to those of serde_json. It writes both compact and
+/// indented JSON: with a second type, each serialized type would be compiled twice.
+pub struct GoFormatter {
     escapes_html: bool,
+    is_pretty: bool,
+    depth: usize,
+    /// True if the innermost array or object has no member yet.
+    is_empty: bool,
 }
 
-impl<F> Escaping<F> {
-    /// Returns a formatter that escapes for HTML, with the white space of `inner`.
-    pub fn html(inner: F) -> Escaping<F> {
-        Escaping { inner, escapes_html: true }
+impl GoFormatter {
+    /// Returns a formatter that escapes for HTML. `is_pretty` indents by four spaces.
+    pub fn html(is_pretty: bool) -> GoFormatter {
+        GoFormatter { escapes_html: true, is_pretty, depth: 0, is_empty: false }
+    }
+
+    fn open<W: ?Sized + Write>(&mut self, out: &mut W, bracket: &[u8]) -> Result<()> {
+        self.depth += 1;
+        self.is_empty = true;
+        out.write_all(bracket)
+    }
+
+    fn close<W: ?Sized + Write>(&mut self, out: &mut W, bracket: &[u8]) -> Result<()> {
+        self.depth -= 1;
+        if self.is_pretty && !self.is_empty {
+            self.begin_line(out)?;
+        }
+        self.is_empty = false;
+        out.write_all(bracket)
+    }
+
+    #[cold]
+    fn begin_line<W: ?Sized + Write>(&self, out: &mut W) -> Result<()> {
+        out.write_all(b"\n")?;
+        (0..self.depth).try_for_each(|_| out.write_all(b"    "))
     }
 }
 
-impl<F: Formatter> Formatter for Escaping<F> {
-    fn write_string_fragment<W: ?Sized + io::Write>(
-        &mut self,
-        writer: &mut W,
-        fragment: &str,
-    ) -> io::Result<()> {
-        let bytes = fragment.as_bytes();
+impl Formatter for GoFormatter {
+    fn write_string_fragment<W: ?Sized + Write>(&mut self, out: &mut W, text: &str) -> Result<()> {
+        let bytes = text.as_bytes();
         let mut from = 0;
         for (at, byte) in bytes.iter().enumerate() {
             let (escape, len): (&[u8], usize) = match byte {
@@ -53,55 +74,43 @@ impl<F: Formatter> Formatter for Escaping<F> {
                 0xe2 if bytes.get(at..at + 3) == Some(b"\xe2\x80\xa9") => (b"\\u2029", 3),
                 _ => continue,
             };
-            writer.write_all(bytes.get(from..at).unwrap_or_default())?;
-            writer.write_all(escape)?;
+            out.write_all(bytes.get(from..at).unwrap_or_default())?;
+            out.write_all(escape)?;
             from = at + len;
         }
-        writer.write_all(bytes.get(from..).unwrap_or_default())
+        out.write_all(bytes.get(from..).unwrap_or_default())
     }
 
-    fn begin_array<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.inner.begin_array(writer)
+    fn begin_array<W: ?Sized + Write>(&mut self, out: &mut W) -> Result<()> {
+        self.open(out, b"[")
     }
 
-    fn end_array<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.inner.end_array(writer)
+    fn end_array<W: ?Sized + Write>(&mut self, out: &mut W) -> Result<()> {
+        self.close(out, b"]")
     }
 
-    fn begin_array_value<W: ?Sized + io::Write>(
-        &mut self,
-        writer: &mut W,
-        first: bool,
-    ) -> io::Result<()> {
-        self.inner.begin_array_value(writer, first)
+    fn begin_array_value<W: ?Sized + Write>(&mut self, out: &mut W, first: bool) -> Result<()> {
+        self.is_empty = false;
+        if !first {
+            out.write_all(b",")?;
+        }
+        if self.is_pretty { self.begin_line(out) } else { Ok(()) }
     }
 
-    fn end_array_value<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.inner.end_array_value(writer)
+    fn begin_object<W: ?Sized + Write>(&mut self, out: &mut W) -> Result<()> {
+        self.open(out, b"{")
     }
 
-    fn begin_object<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.inner.begin_object(writer)
+    fn end_object<W: ?Sized + Write>(&mut self, out: &mut W) -> Result<()> {
+        self.close(out, b"}")
     }
 
-    fn end_object<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.inner.end_object(writer)
+    fn begin_object_key<W: ?Sized + Write>(&mut self, out: &mut W, first: bool) -> Result<()> {
+        self.begin_array_value(out, first)
     }
 
-    fn begin_object_key<W: ?Sized + io::Write>(
-        &mut self,
-        writer: &mut W,
-        first: bool,
-    ) -> io::Result<()> {
-        self.inner.begin_object_key(writer, first)
-    }
-
-    fn begin_object_value<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.inner.begin_object_value(writer)
-    }
-
-    fn end_object_value<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.inner.end_object_value(writer)
+    fn begin_object_value<W: ?Sized + Write>(&mut self, out: &mut W) -> Result<()> {
+        if self.is_pretty { out.write_all(b": ") } else { out.write_all(b":") }
     }
 }
 
@@ -118,6 +127,18 @@ mod tests {
         }
         assert_eq!(format_string("<&>", false), r#""<&>""#);
         assert_eq!(format_string("<&>", true), r#""\u003c\u0026\u003e""#);
+    }
+
+    #[test]
+    fn white_space_is_that_of_serde_json() {
+        let value = serde_json::json!({ "a": [], "b": [{}, [1, { "c": [[]] }], 2], "d": {} });
+        let indented = format!("{value:#}").replace("  ", "    ");
+        for (is_pretty, expected) in [(false, value.to_string()), (true, indented)] {
+            let mut out = Vec::new();
+            let formatter = GoFormatter::html(is_pretty);
+            value.serialize(&mut Serializer::with_formatter(&mut out, formatter)).unwrap();
+            assert_eq!(String::from_utf8(out).unwrap(), expected);
+        }
     }
 
     #[test]

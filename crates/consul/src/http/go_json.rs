@@ -1,9 +1,9 @@
 //! Encodes responses as Go encodes JSON, within the size that a response may have.
 
 use serde::Serialize;
-use serde_json::ser::{CompactFormatter, Formatter, PrettyFormatter, Serializer};
+use serde_json::Serializer;
 
-use remora_go::json::Escaping;
+use remora_go::json::GoFormatter;
 use remora_http::{BodyWriter, encode_body_within, max_response_size};
 
 use super::error::ConsulError;
@@ -32,24 +32,18 @@ pub fn to_vec<T: Serialize>(value: &T, pretty: bool) -> Result<Vec<u8>, TooLarge
 fn to_vec_within<T: Serialize>(value: &T, pretty: bool, max: usize) -> Result<Vec<u8>, TooLarge> {
     // A trait object, so that `encode_body_within` is not compiled again for each type.
     let encode: &dyn Fn(&mut BodyWriter) = &|out: &mut BodyWriter| {
+        let mut serializer = Serializer::with_formatter(&mut *out, GoFormatter::html(pretty));
+        // The writer fails only beyond its limit, which `encode_body_within` reports.
+        if let Err(error) = value.serialize(&mut serializer)
+            && !error.is_io()
+        {
+            unreachable!("responses have string keys: {error}");
+        }
         if pretty {
-            let indented = Escaping::html(PrettyFormatter::with_indent(b"    "));
-            write(value, out, indented);
             out.put(b"\n");
-        } else {
-            write(value, out, Escaping::html(CompactFormatter));
         }
     };
     encode_body_within(max, encode).ok_or(TooLarge { max })
-}
-
-fn write<T: Serialize, F: Formatter>(value: &T, out: &mut BodyWriter, formatter: F) {
-    // The writer fails only beyond its limit, which `encode_body_within` reports.
-    if let Err(error) = value.serialize(&mut Serializer::with_formatter(out, formatter))
-        && !error.is_io()
-    {
-        unreachable!("responses have string keys: {error}");
-    }
 }
 
 #[cfg(test)]
