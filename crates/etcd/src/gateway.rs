@@ -1,6 +1,7 @@
 //! The JSON gateway: `POST /v3/…`.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -12,7 +13,6 @@ use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use serde::Serialize;
-use tokio::time::Instant;
 
 use remora_access::Call;
 use remora_cluster::Credential;
@@ -62,7 +62,7 @@ async fn serve(frontend: &Arc<EtcdContext>, request: Request<Body>) -> Result<Re
     if request.method() != Method::POST {
         return Err(EtcdError::new(Code::Unimplemented, "Method Not Allowed"));
     }
-    let deadline = grpc_timeout::of(request.headers(), Instant::now())?;
+    let deadline = grpc_timeout::of(request.headers())?;
     let leader = LeaderRequirement::of(&frontend.cluster, request.headers(), Protocol::Gateway);
     let (head, body) = request.into_parts();
     forward::check_origin(Some(call), &head.extensions)?;
@@ -70,7 +70,8 @@ async fn serve(frontend: &Arc<EtcdContext>, request: Request<Body>) -> Result<Re
     let mut body = GatewayBody::read(call, body, frontend.config.message_limit()).await?;
     let reject =
         |error: EtcdError| if is_stream(call) { Ok(error.into_stream()) } else { Err(error) };
-    let answer = async {
+    // Pinned, or each function that it is passed to would hold another copy of it.
+    let answer = pin!(async {
         if let Err(error) = leader.check() {
             return reject(error);
         }
@@ -84,7 +85,7 @@ async fn serve(frontend: &Arc<EtcdContext>, request: Request<Body>) -> Result<Re
             Ok(ctx) => dispatch(ctx, call, leader, &mut body)?.await,
             Err(error) => reject(error),
         }
-    };
+    });
     let answer = grpc_timeout::within(deadline, answer).await;
     // A stream is counted when it begins: a later error is only a line of its body.
     frontend.counts.handled.ended(call, answer.as_ref().err().map(|error| error.code));

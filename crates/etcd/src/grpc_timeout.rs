@@ -13,12 +13,12 @@ use super::error::{EtcdError, Result};
 const HEADER: &str = "grpc-timeout";
 
 /// Returns the deadline of a call; none if the client didn't set one.
-pub(super) fn of(headers: &HeaderMap, now: Instant) -> Result<Option<Instant>> {
+pub(super) fn of(headers: &HeaderMap) -> Result<Option<Instant>> {
     let Some(value) = headers.get(HEADER) else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());
     match duration(&text) {
         // A time beyond the clock's range is no deadline.
-        Some(duration) => Ok(now.checked_add(duration)),
+        Some(duration) => Ok(Instant::now().checked_add(duration)),
         None => Err(EtcdError::invalid(format!("invalid grpc-timeout: {text}"))),
     }
 }

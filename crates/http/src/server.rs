@@ -279,11 +279,13 @@ async fn run_connection<C>(
 where
     C: GracefulConnection<Error = hyper::Error>,
 {
+    // Each poll locks the signal, so connections on different threads must not share one.
+    let shutdown = server.context.shutdown.child();
     let mut look = Instant::now();
     loop {
         tokio::select! {
             ended = &mut both => return ended,
-            () = server.context.shutdown.begun() => break,
+            () = shutdown.begun() => break,
             () = tokio::time::sleep_until(look) => {}
         }
         match timer.check(Instant::now(), timeouts) {
@@ -295,7 +297,7 @@ where
                 tokio::select! {
                     ended = &mut both => return ended,
                     () = tokio::time::sleep(timeouts.head) => return Ok(()),
-                    () = server.context.shutdown.begun() => break,
+                    () = shutdown.begun() => break,
                 }
             }
         }

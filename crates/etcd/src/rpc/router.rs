@@ -1,4 +1,4 @@
-//! Routes gRPC calls to their service, and other requests to the HTTP router.
+//! Routes calls to their gRPC service or to the gateway, and other requests to the HTTP router.
 //!
 //! The router enforces the deadline of each call. For unknown services and methods it returns the
 //! errors that gRPC clients expect.
@@ -10,10 +10,11 @@ use std::task::{Context, Poll};
 
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::State;
 use axum::routing::future::RouteFuture;
 use futures::future::{BoxFuture, Either, FutureExt as _};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Request, Response, Uri, Version};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, Version};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use tower::{BoxError, Service};
@@ -32,7 +33,7 @@ use crate::auth_interceptor::{LoopbackUrl, credential_of_rpc};
 use crate::error::{Code, EtcdError, Result};
 use crate::forward::{self, ForwardedCall};
 use crate::require_leader::LeaderRequirement;
-use crate::{EtcdContext, grpc_metrics, grpc_timeout};
+use crate::{EtcdContext, gateway, grpc_metrics, grpc_timeout};
 
 /// The names of the services, as in request paths.
 pub(crate) const SERVICES: &[&str] = &[
@@ -54,7 +55,7 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    /// Returns a router that handles gRPC requests, and passes all others to `rest`.
+    /// Returns a router that handles etcd's calls, and passes all other requests to `rest`.
     pub fn before(self, rest: Router) -> GrpcRouter {
         GrpcRouter { rpc: self, rest, via: None }
     }
@@ -62,9 +63,15 @@ impl Rpc {
     /// Neither generic nor async, so that the code of all methods is compiled once, and here.
     fn start(
         &self,
+        protocol: Protocol,
         request: Request<Body>,
     ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        self.clone().answer(request).map(Ok).boxed()
+        match protocol {
+            Protocol::Grpc => self.clone().answer(request).map(Ok).boxed(),
+            Protocol::Gateway => {
+                gateway::answer(State(self.frontend.clone()), request).map(Ok).boxed()
+            }
+        }
     }
 
     async fn answer(self, request: Request<Body>) -> Response<Body> {
@@ -74,7 +81,7 @@ impl Rpc {
             let why = format!("malformed method name: {:?}", uri.path());
             return Status::unimplemented(why).into_http();
         };
-        let deadline = match grpc_timeout::of(request.headers(), Instant::now()) {
+        let deadline = match grpc_timeout::of(request.headers()) {
             Ok(deadline) => deadline,
             // gRPC itself reports this as an internal error.
             Err(error) => return Status::internal(error.message).into_http(),
@@ -248,7 +255,10 @@ where
             request.extensions_mut().insert(via.clone());
         }
         if is_rpc(request.version(), request.headers()) {
-            Either::Left(self.rpc.start(request.map(Body::new)))
+            Either::Left(self.rpc.start(Protocol::Grpc, request.map(Body::new)))
+        } else if request.method() == Method::POST && request.uri().path().starts_with("/v3/") {
+            // The gateway parses the path itself, and axum's routing allocates a dozen times.
+            Either::Left(self.rpc.start(Protocol::Gateway, request.map(Body::new)))
         } else {
             Either::Right(self.rest.call(request))
         }
