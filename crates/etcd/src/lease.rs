@@ -180,7 +180,7 @@ pub(super) async fn leases(
     if rights.uses_acl_rules() && !rights.may_any(Resource::Key, Level::Write) {
         leases.retain(|lease| state.lease_keys(lease.id).next().is_some());
     }
-    leases.sort_by_key(|lease| lease.index);
+    leases.sort_unstable_by_key(|lease| (lease.index, lease.id));
     let leases = leases.iter().map(|lease| LeaseStatus { id: lease.id.0 }).collect();
     let header = Some(header(&ctx.frontend, &state));
     Ok(LeaseLeasesResponse { header, leases })

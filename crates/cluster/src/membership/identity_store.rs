@@ -86,7 +86,7 @@ impl IdentityStore {
 
     /// Stores the addresses that `peers` returns after a restart.
     pub async fn save_peers(&self, mut peers: Vec<SocketAddr>) {
-        peers.sort();
+        peers.sort_unstable();
         peers.truncate(limits::SERVERS);
         if self.identity().is_none_or(|identity| identity.peers == peers) {
             return;

@@ -201,7 +201,7 @@ async fn discover_servers(pool: &ConnectionPool, join: &[String]) -> Vec<SocketA
             addrs.extend(member.others.into_iter().map(|(_, addr)| addr));
         }
     }
-    addrs.sort();
+    addrs.sort_unstable();
     addrs.dedup();
     addrs
 }

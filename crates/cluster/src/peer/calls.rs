@@ -63,7 +63,8 @@ impl<T> Call<T> {
         to: SocketAddr,
         within: Duration,
     ) -> impl Future<Output = Result<T, RequestError>> + Send + use<T> {
-        pool.call(to, RpcChannel::Control, encode(&self.request), within).map(self.decoder(to))
+        pool.call(to, RpcChannel::Control, encode_request(&self.request), within)
+            .map(self.decoder(to))
     }
 
     /// Like [`Call::send`], as a part of the trace that the running future works for.
@@ -73,7 +74,7 @@ impl<T> Call<T> {
         to: SocketAddr,
         within: Duration,
     ) -> impl Future<Output = Result<T, RequestError>> + Send + use<T> {
-        traced::call(pool, to, encode(&self.request), within).map(self.decoder(to))
+        traced::call(pool, to, encode_request(&self.request), within).map(self.decoder(to))
     }
 
     /// Like [`Call::send_traced`], for a caller that has a choice of agents: if this one cannot
@@ -84,7 +85,7 @@ impl<T> Call<T> {
         to: SocketAddr,
         within: Duration,
     ) -> Result<T, RequestError> {
-        let answer = traced::call(pool, to, encode(&self.request), within).await;
+        let answer = traced::call(pool, to, encode_request(&self.request), within).await;
         let response = decode_response(answer, to)?;
         if is_declined(&response) {
             return Err(RequestError::Declined(to));
@@ -99,7 +100,7 @@ impl<T> Call<T> {
         within: Duration,
     ) -> Result<T, RequestError> {
         let decoder = self.decoder(connection.caller.addr);
-        decoder(connection.call(encode(&self.request), within).await)
+        decoder(connection.call(encode_request(&self.request), within).await)
     }
 
     /// Returns the function that decodes the answer of the agent at `from`. It does not borrow the
@@ -111,6 +112,11 @@ impl<T> Call<T> {
         let accept = self.accept;
         move |answer| accept(decode_response(answer, from)?).ok_or(RequestError::Unexpected(from))
     }
+}
+
+/// Not generic, or each crate that awaits a call would compile the serializer of all commands.
+fn encode_request(request: &PeerRequest) -> Bytes {
+    encode(request)
 }
 
 fn decode_response(

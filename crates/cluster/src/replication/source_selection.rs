@@ -40,7 +40,7 @@ pub struct SourceCandidate {
 pub fn order(mut all: Vec<SourceCandidate>, random: u64) -> Vec<SocketAddr> {
     all.sort_by_key(|candidate| (candidate.addr, candidate.rank));
     all.dedup_by_key(|candidate| candidate.addr);
-    all.sort_by_key(|candidate| (candidate.failed, candidate.rank));
+    all.sort_unstable_by_key(|candidate| (candidate.failed, candidate.rank, candidate.addr));
     let rest = all.split_first().map(|(first, _)| (first.failed, first.rank));
     let best = all.iter().take_while(|c| Some((c.failed, c.rank)) == rest).count();
     if let Some(equals) = all.get_mut(..best) {

@@ -279,7 +279,7 @@ fn nodes_of(change_set: &mut ChangeSet<'_>, agents: &[NodeId]) -> Vec<Folded> {
     let state = change_set.state();
     let mut nodes: Vec<Folded> =
         agents.iter().flat_map(|agent| state.nodes_of_agent(*agent)).cloned().collect();
-    nodes.sort();
+    nodes.sort_unstable();
     nodes.dedup();
     nodes
 }
