@@ -1,5 +1,6 @@
 //! The JSON gateway against a cluster of one, request by request.
 
+mod allocations;
 mod auth;
 mod headers;
 mod large;

@@ -1,5 +1,6 @@
 //! Tests of Raft with one server and with three, in one process, on real files.
 
+mod allocations;
 pub mod faulty_disk;
 mod full_disk;
 mod log_cache;

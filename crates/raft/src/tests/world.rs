@@ -168,6 +168,31 @@ impl Transport for Port {
     }
 }
 
+/// Starts a voter in each directory, all on the current runtime. Returns the leader.
+pub async fn start_here(dirs: &[TempDir]) -> RaftHandle {
+    let switch = Arc::new(Switch::default());
+    for (id, dir) in (1..).zip(dirs) {
+        let sizes = LogSizes { segment_bytes: 4 << 20, ..LogSizes::default() };
+        let config = Config { sizes, ..config(id, dir) };
+        let port = Arc::new(Port { from: id, switch: switch.clone() });
+        let (writer, _) = remora_replica::new(SnapshotScope::Server);
+        let raft = RaftHandle::open(config, writer, port, &Metrics::default()).await.unwrap();
+        switch.servers.lock().insert(id, raft);
+    }
+    let first = switch.servers.lock()[&1].clone();
+    form_cluster(&first, dirs.len() as u64).await;
+    first
+}
+
+async fn form_cluster(first: &RaftHandle, servers: u64) {
+    first.bootstrap().await.unwrap();
+    first.propose(bootstrap_command()).await.unwrap();
+    for id in 2..=servers {
+        first.add_learner(NodeId(id)).await.unwrap();
+    }
+    first.change_voters((1..=servers).map(NodeId).collect()).await.unwrap();
+}
+
 struct Server {
     runtime: Runtime,
     raft: RaftHandle,
@@ -215,14 +240,7 @@ impl Cluster {
             Cluster { here, switch, dirs, disks, marks, servers: BTreeMap::new(), silence };
         (1..=servers).for_each(|id| cluster.start(id));
         let first = cluster.raft(1);
-        cluster.here.block_on(async {
-            first.bootstrap().await.unwrap();
-            first.propose(bootstrap_command()).await.unwrap();
-            for id in 2..=servers {
-                first.add_learner(NodeId(id)).await.unwrap();
-            }
-            first.change_voters((1..=servers).map(NodeId).collect()).await.unwrap();
-        });
+        cluster.here.block_on(form_cluster(&first, servers));
         cluster
     }
 
