@@ -275,7 +275,7 @@ mod tests {
             ("service {\n name = \"a\"\n meta = 5\n}", 3, "service.meta: must be a block"),
         ] {
             let error = definitions(text).unwrap_err();
-            assert!(error.text.starts_with(expected), "{text}: {error}");
+            assert!(error.to_string().starts_with(expected), "{text}: {error}");
             assert_eq!(error.line, Some(line), "{text}");
         }
     }
