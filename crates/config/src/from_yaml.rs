@@ -32,3 +32,9 @@ impl FromYaml for UpstreamSection {
         parse_as(file, text)
     }
 }
+
+impl FromYaml for serde_json::Value {
+    fn from_yaml(file: &Path, text: &str) -> Result<Self, ConfigError> {
+        parse_as(file, text)
+    }
+}
