@@ -145,3 +145,25 @@ fn the_status_explains_a_datacenter_in_the_name_of_a_service() {
     let server = Agent::start(spec.with(&format!("upstreams: [{upstream}]")));
     wait_until("the hint", || run_ok(&server, "remora status").contains("not `@`"));
 }
+
+#[test]
+fn a_request_that_a_current_datacenter_has_received_is_not_retried_in_a_stale_one() {
+    let mut remote = remote_server();
+    let spec = AgentSpec::server("server");
+    let (near, far) = (spec.loopback.0, remote.spec.loopback.0);
+    let _far = App::start("far", far, 8080);
+    let near_app = App::start("near", near, 8080);
+    let targets = "service: web, datacenter: dc2, fallback: [{ datacenter: dc1 }]";
+    let upstream = format!("{targets}, protocol: http, try_timeout: 1s, timeout: 3s");
+    let spec = spec.with(&format!("upstreams: [{{ {upstream}, listen: '{near}:9001' }}]"));
+    let server = Agent::start(spec.with(&link_to(remote.spec.loopback, "")));
+    register(&remote.client(), "vm", &far.to_string(), "web", "passing");
+    register(&server.client(), "vm", &near.to_string(), "web", "passing");
+    let caller = Client::new(&format!("{near}:9001"));
+    let is_served_by = |name: &str| caller.get("/who").is_ok_and(|it| it.text() == name);
+    wait_until("the first target", || is_served_by("far"));
+    remote.kill();
+    wait_until("the current target", || is_served_by("near"));
+    near_app.pause();
+    assert_eq!(caller.get("/who").unwrap().status, 504);
+}
