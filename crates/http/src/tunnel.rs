@@ -188,19 +188,23 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for DriverExecutor {
 }
 
 /// Serves the requests of one tunnel until it ends, or until the agent stops. `from` is what the
-/// audit log calls the other end.
-pub async fn serve_tunnel(
+/// audit log calls the other end. Boxed, so that the caller does not compile h2's codec again.
+pub fn serve_tunnel(
     stream: Connection,
     from: Arc<str>,
     handler: Handler,
     audit: Option<AuditLog>,
     shutdown: Shutdown,
-) {
+) -> BoxFuture<'static, ()> {
+    let audit = AuditedClient { log: audit, from, is_edge: true, routes: handler.routes() };
+    serve(stream, handler, audit, shutdown).boxed()
+}
+
+async fn serve(stream: Connection, handler: Handler, audit: AuditedClient, shutdown: Shutdown) {
     let mut http2 = server::conn::http2::Builder::new(TokioExecutor::new());
     configure!(http2)
         .max_concurrent_streams(limits::HTTP2_STREAMS)
         .max_send_buf_size(limits::RESPONSE_CHUNK);
-    let audit = AuditedClient { log: audit, from, is_edge: true, routes: handler.routes() };
     let work = Work::default();
     let counted = work.clone();
     let backlogs = Backlogs::default();
