@@ -82,7 +82,10 @@ impl ResponseCache {
         if let Some(stored) = self.shard(&key).entries.get(&key) {
             return Ok(stored.entry.clone());
         }
-        let query = make()?;
+        Ok(self.add_entry(key, make()?))
+    }
+
+    fn add_entry(&self, key: CacheKey, query: Box<dyn CacheableQuery>) -> Arc<CacheEntry> {
         let key = Arc::new(key);
         let entry = Arc::new(CacheEntry::new(key.clone(), query));
         let mut shard = self.shard(&key);
@@ -91,14 +94,14 @@ impl ResponseCache {
             shard.entries.entry(key.clone()).or_insert(StoredEntry { entry: entry.clone(), size });
         if !Arc::ptr_eq(&stored.entry, &entry) {
             // Another caller has added the entry in the meantime.
-            return Ok(stored.entry.clone());
+            return stored.entry.clone();
         }
         shard.eviction_queue.push_back(key.clone());
         shard.bytes += size;
         // A query that is denied never has a response, but its key takes memory too.
         let freed = shard.evict(&key);
         self.0.bytes.inc_by(signed(size) - signed(freed));
-        Ok(entry)
+        entry
     }
 
     /// Returns the response to a query in this state or a newer one.
