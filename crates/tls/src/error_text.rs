@@ -18,6 +18,11 @@ pub fn is_not_tls(error: &(dyn Error + 'static)) -> bool {
     find_cause(error).is_some_and(is_other_protocol)
 }
 
+/// Returns whether the peer has ended the connection with an alert.
+pub fn is_alert(error: &(dyn Error + 'static)) -> bool {
+    matches!(find_cause(error), Some(rustls::Error::AlertReceived(_)))
+}
+
 fn is_other_protocol(error: &rustls::Error) -> bool {
     use InvalidMessage::{InvalidContentType, UnknownProtocolVersion};
     matches!(error, rustls::Error::InvalidMessage(InvalidContentType | UnknownProtocolVersion))

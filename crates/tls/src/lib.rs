@@ -20,6 +20,6 @@ pub use client::{Trust, client_tls};
 pub use client_files::ClientFiles;
 pub use client_name::ClientName;
 pub use connector::{HandshakeError, TlsConnector};
-pub use error_text::{certificate_fault, is_not_tls, tls_error_text};
+pub use error_text::{certificate_fault, is_alert, is_not_tls, tls_error_text};
 pub use pem::{PemError, read_private_key};
 pub use server::{AcceptError, CertificateSource, ServerTls, TlsFiles};

@@ -12,7 +12,7 @@ use prost::Message;
 use remora_client::{Call, retry_delays};
 use remora_model::limits;
 use remora_text::printable;
-use remora_tls::{ClientFiles, is_not_tls, tls_error_text};
+use remora_tls::{ClientFiles, is_alert, is_not_tls, tls_error_text};
 
 use crate::usage;
 
@@ -67,7 +67,7 @@ impl From<reqwest::Error> for Error {
             return Error::NotTls;
         }
         match tls_error_text(&error) {
-            Some(text) if text.contains("alert") => {
+            Some(_) if is_alert(&error) => {
                 Error::Tls("etcd requires a client certificate that it trusts".to_owned())
             }
             Some(text) => Error::Tls(printable(&text)),
