@@ -1,4 +1,7 @@
 //! The handle through which the frontends use the cluster.
+//!
+//! Methods that call other agents return boxed futures: each crate that awaits an `async fn` compiles
+//! its own copy of it, with the connections and codecs that it uses.
 
 pub mod acl_bootstrap;
 mod admin;
@@ -183,7 +186,7 @@ impl Cluster {
     /// `limits::LEADER_TIMEOUT`. The server has applied at least as much of the log as this agent.
     pub async fn read_history(&self, query: &HistoryQuery) -> Result<HistoryPage, ReadError> {
         match self.backend_slot.edge() {
-            Some(edge) => history::read(&edge, query).boxed().await,
+            Some(edge) => history::read(&edge, query).await,
             None => Ok(self.snapshot().read_history(query)),
         }
     }

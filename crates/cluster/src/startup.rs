@@ -10,6 +10,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
 use remora_identity::LocalMember;
 use remora_lifecycle::{Backoff, Level, Shutdown, TaskContext, rng};
 use remora_model::{NodeId, Role};
@@ -45,75 +47,82 @@ use crate::server::join_server::JoinServer;
 
 /// Starts the backend. Returns at once if other agents have to be asked first. Until they
 /// have answered, the handle reports that it has not synced.
-pub async fn start(
+///
+/// Boxed, because the caller of an `async fn` would compile its own copy of Raft and all tasks.
+pub fn start(
     mut config: Config,
     context: TaskContext,
     metrics: &Metrics,
-) -> Result<Cluster, ClusterError> {
-    config.check()?;
-    let identity_store = IdentityStore::load(&config, &context.status_board)?;
-    let (writer, replica) = remora_replica::new(SnapshotScope::Server);
-    let agent_credentials =
-        AgentCredentials::load(&config, identity_store.clone(), replica.clone())?;
-    if let Some(store) = identity_store.as_ref().filter(|_| !config.may_serve()) {
-        // All servers that the config lists may have been replaced.
-        let mut peers = store.peers();
-        peers.retain(|peer| !config.join.contains(peer));
-        config.join.extend(peers);
-    }
-    let listener = bind(&mut config)?;
-    // Another process may be using the configured port of an agent that does not listen.
-    let port = if listener.is_some() { config.advertise.port() } else { 0 };
-    let peer_info =
-        PeerInfo::without_cluster(rng::random(), SocketAddr::new(config.advertise.ip(), port));
-    let backend_slot = Arc::new(BackendSlot::new(&config));
-    let closing = Shutdown::default();
-    let tls = PeerTls::new(agent_credentials.clone());
-    let network = config.environment.network.clone();
-    let direct = ConnectionPool::new(&context.tasks, &closing, network, &tls);
-    // Weak, because the backend owns the pool.
-    let slot = Arc::downgrade(&backend_slot);
-    let pool = RelayedNetwork::over(direct, move || slot.upgrade()?.edge()?.selector.relay());
-    let peer_service = Arc::new(PeerService::new(backend_slot.clone(), peer_info));
-    let cluster = Cluster::new(
-        &config,
-        replica.clone(),
-        peer_service.clone(),
-        Some(pool.clone()),
-        agent_credentials.clone(),
-        metrics,
-    );
-    event_log::watch(&cluster, &context);
-    let comparison =
-        shared_settings::compare(cluster.clone(), config.shared_settings.clone(), context.clone());
-    context.spawn_until_shutdown("shared settings", comparison);
-    let renewal = CertRenewal {
-        agent_credentials: agent_credentials.clone(),
-        pool: pool.clone(),
-        replica: replica.clone(),
-        join: config.join.clone(),
-        context: context.clone(),
-    };
-    let startup = Startup {
-        config,
-        context,
-        metrics: metrics.clone(),
-        agent_credentials,
-        pool,
-        peer_service,
-        replica,
-        backend_slot,
-        cluster: cluster.clone(),
-        listening: closing.child(),
-        closing,
-    };
-    if let Some(listener) = listener {
-        startup.listen(listener, &tls);
-    }
-    let identity_store = identity_store.filter(|_| startup.config.may_serve());
-    startup.resume_or_join(identity_store, writer).await?;
-    renewal.spawn(metrics);
-    Ok(cluster)
+) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
+    Box::pin(async move {
+        config.check()?;
+        let identity_store = IdentityStore::load(&config, &context.status_board)?;
+        let (writer, replica) = remora_replica::new(SnapshotScope::Server);
+        let agent_credentials =
+            AgentCredentials::load(&config, identity_store.clone(), replica.clone())?;
+        if let Some(store) = identity_store.as_ref().filter(|_| !config.may_serve()) {
+            // All servers that the config lists may have been replaced.
+            let mut peers = store.peers();
+            peers.retain(|peer| !config.join.contains(peer));
+            config.join.extend(peers);
+        }
+        let listener = bind(&mut config)?;
+        // Another process may be using the configured port of an agent that does not listen.
+        let port = if listener.is_some() { config.advertise.port() } else { 0 };
+        let peer_info =
+            PeerInfo::without_cluster(rng::random(), SocketAddr::new(config.advertise.ip(), port));
+        let backend_slot = Arc::new(BackendSlot::new(&config));
+        let closing = Shutdown::default();
+        let tls = PeerTls::new(agent_credentials.clone());
+        let network = config.environment.network.clone();
+        let direct = ConnectionPool::new(&context.tasks, &closing, network, &tls);
+        // Weak, because the backend owns the pool.
+        let slot = Arc::downgrade(&backend_slot);
+        let pool = RelayedNetwork::over(direct, move || slot.upgrade()?.edge()?.selector.relay());
+        let peer_service = Arc::new(PeerService::new(backend_slot.clone(), peer_info));
+        let cluster = Cluster::new(
+            &config,
+            replica.clone(),
+            peer_service.clone(),
+            Some(pool.clone()),
+            agent_credentials.clone(),
+            metrics,
+        );
+        event_log::watch(&cluster, &context);
+        let comparison = shared_settings::compare(
+            cluster.clone(),
+            config.shared_settings.clone(),
+            context.clone(),
+        );
+        context.spawn_until_shutdown("shared settings", comparison);
+        let renewal = CertRenewal {
+            agent_credentials: agent_credentials.clone(),
+            pool: pool.clone(),
+            replica: replica.clone(),
+            join: config.join.clone(),
+            context: context.clone(),
+        };
+        let startup = Startup {
+            config,
+            context,
+            metrics: metrics.clone(),
+            agent_credentials,
+            pool,
+            peer_service,
+            replica,
+            backend_slot,
+            cluster: cluster.clone(),
+            listening: closing.child(),
+            closing,
+        };
+        if let Some(listener) = listener {
+            startup.listen(listener, &tls);
+        }
+        let identity_store = identity_store.filter(|_| startup.config.may_serve());
+        startup.resume_or_join(identity_store, writer).await?;
+        renewal.spawn(metrics);
+        Ok(cluster)
+    })
 }
 
 /// Binds the listener for other agents, if this one may become a server or a relay. Replaces an

@@ -37,7 +37,7 @@ impl GatewayBody {
 
     /// Returns each request as soon as it is complete. As in etcd, an invalid one ends the requests
     /// without an error.
-    pub fn requests<Q: Message + DeserializeOwned + 'static>(
+    pub fn requests<Q: Message + DeserializeOwned + Default + 'static>(
         &mut self,
         max: usize,
     ) -> BoxStream<'static, Result<Q>> {

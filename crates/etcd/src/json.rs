@@ -62,25 +62,36 @@ impl ObjectScanner {
 /// Parses a message. JSON in etcd's own form is parsed directly. Other forms are normalized and
 /// parsed a second time, with an erased deserializer: each further type of deserializer would add a
 /// copy of the code of all messages to the binary.
-pub(super) fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M> {
+pub(super) fn first<M: DeserializeOwned + Default>(body: &[u8]) -> Result<M> {
     let mut stream = Deserializer::from_slice(body);
     let strict = match M::deserialize(&mut stream) {
         Ok(message) => return Ok(message),
         Err(error) if error.is_eof() => return Err(EtcdError::invalid("unexpected EOF")),
         Err(error) => error,
     };
-    let refused = || EtcdError::invalid(format!("proto: {}", located::<M>(body, &strict)));
+    let mut message = M::default();
+    parse_normalized(body, &strict, &mut |from| {
+        message = erased_serde::deserialize(from)?;
+        Ok(())
+    })?;
+    Ok(message)
+}
+
+/// Parses a message and stores it, so that its callers are compiled once for all messages.
+type Parse<'a> = dyn FnMut(&mut dyn Erased<'_>) -> erased_serde::Result<()> + 'a;
+
+fn parse_normalized(body: &[u8], strict: &serde_json::Error, parse: &mut Parse<'_>) -> Result<()> {
     remora_model::check_json_tree(body).map_err(|error| EtcdError::invalid(error.to_string()))?;
     let mut values = Deserializer::from_slice(body).into_iter::<Value>();
-    let Some(Ok(mut value)) = values.next() else { return Err(refused()) };
+    let Some(Ok(mut value)) = values.next() else { return Err(locate(body, strict, parse)) };
     // A `Value` keeps the last of two fields with the same name, which are an error in a message.
     if strict.to_string().contains("duplicate field") {
-        return Err(refused());
+        return Err(locate(body, strict, parse));
     }
     normalize(&mut value);
     for _ in 0..=UNKNOWN_NAMES {
-        let error = match erased_serde::deserialize(&mut <dyn Erased>::erase(&value)) {
-            Ok(message) => return Ok(message),
+        let error = match parse(&mut <dyn Erased>::erase(&value)) {
+            Ok(()) => return Ok(()),
             Err(error) => error.to_string(),
         };
         // Unknown enum names count as unset.
@@ -89,17 +100,17 @@ pub(super) fn first<M: DeserializeOwned>(body: &[u8]) -> Result<M> {
             break;
         }
     }
-    Err(refused())
+    Err(locate(body, strict, parse))
 }
 
 /// Returns the error with the path of its field. Finding the path takes another parse, so only
 /// errors pay for it.
-fn located<M: DeserializeOwned>(body: &[u8], strict: &serde_json::Error) -> String {
+fn locate(body: &[u8], strict: &serde_json::Error, parse: &mut Parse<'_>) -> EtcdError {
     let mut stream = Deserializer::from_slice(body);
     let mut track = Track::new();
     let tracked = serde_path_to_error::Deserializer::new(&mut stream, &mut track);
-    let is_invalid = erased_serde::deserialize::<M>(&mut <dyn Erased>::erase(tracked)).is_err();
-    match track.path() {
+    let is_invalid = parse(&mut <dyn Erased>::erase(tracked)).is_err();
+    let why = match track.path() {
         path if is_invalid && path.iter().next().is_some() && strict.is_data() => {
             let (place, why) = (strict.line(), strict.to_string());
             let at = format!(" at line {place} column {}", strict.column());
@@ -108,7 +119,8 @@ fn located<M: DeserializeOwned>(body: &[u8], strict: &serde_json::Error) -> Stri
             format!("(line {place}:{column}): invalid value for field {path}: {why}")
         }
         _ => strict.to_string(),
-    }
+    };
+    EtcdError::invalid(format!("proto: {why}"))
 }
 
 /// Removes the fields with that value. Returns whether there were any.

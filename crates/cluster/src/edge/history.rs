@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
 use remora_state::{HistoryPage, HistoryQuery};
 
 use super::Edge;
@@ -12,7 +14,12 @@ use crate::peer::error::ReadError;
 pub const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Retries for up to `limits::LEADER_TIMEOUT`.
-pub async fn read(edge: &Edge, query: &HistoryQuery) -> Result<HistoryPage, ReadError> {
-    let call = calls::read_history(query.clone(), edge.replica.snapshot().applied().index);
-    edge.call_with_retry(&call, TIMEOUT).await.ok_or(ReadError::NoLeader)
+pub fn read<'a>(
+    edge: &'a Edge,
+    query: &'a HistoryQuery,
+) -> BoxFuture<'a, Result<HistoryPage, ReadError>> {
+    Box::pin(async move {
+        let call = calls::read_history(query.clone(), edge.replica.snapshot().applied().index);
+        edge.call_with_retry(&call, TIMEOUT).await.ok_or(ReadError::NoLeader)
+    })
 }

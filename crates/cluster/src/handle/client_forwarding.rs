@@ -38,27 +38,29 @@ impl Cluster {
     }
 
     /// Makes one attempt to connect to a server.
-    pub async fn connect_to_server(&self) -> io::Result<ServerConnection> {
-        let edge = self.backend_slot.edge().ok_or(io::ErrorKind::Unsupported)?;
-        let opened = edge.selector.connect_to_server(|addr| open(&edge, addr)).await;
-        let (addr, connection) = opened.map_err(io::Error::other)?;
-        let (stream, revoked) = connection.split();
-        let permissions_changed = self.permissions_changed();
-        let server_changed = until_server_changed(edge.selector.clone(), addr);
-        let superseded = async move {
-            tokio::select! {
-                () = server_changed => {}
-                // The buffers of the connection may have what this agent may no longer read.
-                () = permissions_changed => {}
-            }
-        };
-        let failed = async move {
-            tokio::select! {
-                _ = revoked => {}
-                () = edge.selector.until_server_fails(&edge.pool, addr) => {}
-            }
-        };
-        Ok(ServerConnection { stream, superseded: superseded.boxed(), failed: failed.boxed() })
+    pub fn connect_to_server(&self) -> BoxFuture<'_, io::Result<ServerConnection>> {
+        Box::pin(async move {
+            let edge = self.backend_slot.edge().ok_or(io::ErrorKind::Unsupported)?;
+            let opened = edge.selector.connect_to_server(|addr| open(&edge, addr)).await;
+            let (addr, connection) = opened.map_err(io::Error::other)?;
+            let (stream, revoked) = connection.split();
+            let permissions_changed = self.permissions_changed();
+            let server_changed = until_server_changed(edge.selector.clone(), addr);
+            let superseded = async move {
+                tokio::select! {
+                    () = server_changed => {}
+                    // The buffers of the connection may have what this agent may no longer read.
+                    () = permissions_changed => {}
+                }
+            };
+            let failed = async move {
+                tokio::select! {
+                    _ = revoked => {}
+                    () = edge.selector.until_server_fails(&edge.pool, addr) => {}
+                }
+            };
+            Ok(ServerConnection { stream, superseded: superseded.boxed(), failed: failed.boxed() })
+        })
     }
 
     /// Returns once this agent has no server to forward requests to.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 
 use remora_access::RequiredPermission;
 use remora_model::Revision;
@@ -25,19 +26,21 @@ impl Cluster {
 
     /// Returns a checksum of the keys at `revision`; 0 is the current one. It is the same on all
     /// servers.
-    pub async fn key_hash(
-        &self,
-        requester: &AuthenticatedCaller,
+    pub fn key_hash<'a>(
+        &'a self,
+        requester: &'a AuthenticatedCaller,
         revision: Revision,
-    ) -> Result<KeyHash, ExportError> {
-        let state = self.read(Consistency::Local).await?;
-        match self.backend_slot.edge() {
-            Some(edge) => {
-                let request = self.request(requester, ExportKind::KeyHash(revision));
-                export_client::key_hash(&edge, &request).await
+    ) -> BoxFuture<'a, Result<KeyHash, ExportError>> {
+        Box::pin(async move {
+            let state = self.read(Consistency::Local).await?;
+            match self.backend_slot.edge() {
+                Some(edge) => {
+                    let request = self.request(requester, ExportKind::KeyHash(revision));
+                    export_client::key_hash(&edge, &request).await
+                }
+                None => self.peer_service.scans.key_hash(state, revision).await,
             }
-            None => self.peer_service.scans.key_hash(state, revision).await,
-        }
+        })
     }
 
     /// Returns a backup of everything that was acknowledged before the call.
@@ -48,20 +51,24 @@ impl Cluster {
     /// Like [`Cluster::back_up`], but a server can also export its local state without asking other
     /// servers. An agent that keeps no history asks a server in any case. The backup is interrupted
     /// if the caller loses its permission.
-    pub async fn back_up_at(
-        &self,
+    pub fn back_up_at<'a>(
+        &'a self,
         consistency: Consistency,
-        requester: &AuthenticatedCaller,
-    ) -> Result<Backup, ExportError> {
-        let Backup { len, pieces } = if let Some(edge) = self.backend_slot.edge() {
-            export_client::back_up(&edge, &self.request(requester, ExportKind::Backup)).await?
-        } else {
-            self.read(consistency).await?;
-            let sealed = self.backend_slot.server().map(|server| server.sealed_authority.clone());
-            self.peer_service.scans.back_up(&self.replica, sealed.unwrap_or_default()).await?
-        };
-        let denied = self.until_denied(&requester.caller, |it| it.may(RequiredPermission::Backup));
-        Ok(Backup { len, pieces: pieces.take_until(denied).boxed() })
+        requester: &'a AuthenticatedCaller,
+    ) -> BoxFuture<'a, Result<Backup, ExportError>> {
+        Box::pin(async move {
+            let Backup { len, pieces } = if let Some(edge) = self.backend_slot.edge() {
+                export_client::back_up(&edge, &self.request(requester, ExportKind::Backup)).await?
+            } else {
+                self.read(consistency).await?;
+                let sealed =
+                    self.backend_slot.server().map(|server| server.sealed_authority.clone());
+                self.peer_service.scans.back_up(&self.replica, sealed.unwrap_or_default()).await?
+            };
+            let denied =
+                self.until_denied(&requester.caller, |it| it.may(RequiredPermission::Backup));
+            Ok(Backup { len, pieces: pieces.take_until(denied).boxed() })
+        })
     }
 
     fn request(&self, requester: &AuthenticatedCaller, kind: ExportKind) -> Request {

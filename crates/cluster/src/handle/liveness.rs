@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::time::sleep;
 
 use remora_model::{Feature, NodeId, limits};
@@ -25,28 +26,32 @@ impl Cluster {
     }
 
     /// Like [`Cluster::silent`], with the faults of servers that answer.
-    pub async fn liveness(&self) -> Liveness {
-        if let Some(server) = self.backend_slot.server() {
-            return liveness(&server);
-        }
-        if let Some(edge) = self.backend_slot.edge() {
-            return edge.liveness().await;
-        }
-        let state = self.snapshot();
-        let unreachable = state.members().filter(|member| !state.is_alive(member));
-        Liveness {
-            unreachable: unreachable.map(|member| member.id).collect(),
-            ..Liveness::default()
-        }
+    pub fn liveness(&self) -> BoxFuture<'_, Liveness> {
+        Box::pin(async move {
+            if let Some(server) = self.backend_slot.server() {
+                return liveness(&server);
+            }
+            if let Some(edge) = self.backend_slot.edge() {
+                return edge.liveness().await;
+            }
+            let state = self.snapshot();
+            let unreachable = state.members().filter(|member| !state.is_alive(member));
+            Liveness {
+                unreachable: unreachable.map(|member| member.id).collect(),
+                ..Liveness::default()
+            }
+        })
     }
 
     /// Replaces the problems of this edge or relay at the servers. Returns whether one has them.
-    pub async fn report_problems(&self, report: Bytes) -> bool {
-        let Some(edge) = self.backend_slot.edge().filter(|_| self.takes_reports()) else {
-            return false;
-        };
-        let call = calls::report_problems(edge.id(), report, true);
-        edge.call(&call, limits::LEADER_TIMEOUT).await.is_some()
+    pub fn report_problems(&self, report: Bytes) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(edge) = self.backend_slot.edge().filter(|_| self.takes_reports()) else {
+                return false;
+            };
+            let call = calls::report_problems(edge.id(), report, true);
+            edge.call(&call, limits::LEADER_TIMEOUT).await.is_some()
+        })
     }
 
     /// Returns what edges and relays have reported, if this agent is a server, and whether every
@@ -74,8 +79,8 @@ impl Cluster {
 
     /// Returns why a rolling update must not stop another server now, or `None` if it may. Calls
     /// the other voters.
-    pub async fn update_obstacle(&self) -> Option<String> {
-        rolling_update::obstacle(&*self.backend_slot.server()?).await
+    pub fn update_obstacle(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async move { rolling_update::obstacle(&*self.backend_slot.server()?).await })
     }
 
     /// Returns true if this server's start may be a step of a rolling update: it was stopped while
@@ -86,16 +91,18 @@ impl Cluster {
 
     /// Returns once this agent cannot report that it leaves: no quorum of voters answers, or no
     /// upstream.
-    pub async fn until_cut_off(&self) {
-        loop {
-            let cut_off = match self.backend_slot.server() {
-                Some(server) => !reaches_quorum(&server).await,
-                None => self.backend_slot.edge().is_some_and(|edge| edge.is_cut_off()),
-            };
-            if cut_off {
-                return;
+    pub fn until_cut_off(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            loop {
+                let cut_off = match self.backend_slot.server() {
+                    Some(server) => !reaches_quorum(&server).await,
+                    None => self.backend_slot.edge().is_some_and(|edge| edge.is_cut_off()),
+                };
+                if cut_off {
+                    return;
+                }
+                sleep(CHECK_INTERVAL).await;
             }
-            sleep(CHECK_INTERVAL).await;
-        }
+        })
     }
 }

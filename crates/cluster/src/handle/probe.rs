@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use futures::future::BoxFuture;
+
 use remora_rpc::{ConnectionPool, RpcChannel};
 use remora_text::errors::os_error_text;
 
@@ -24,20 +26,22 @@ pub enum ProbeResult {
 impl Cluster {
     /// Checks which agent is at `host:port`. Changes nothing: an agent joins as its own
     /// configuration says.
-    pub async fn probe(&self, name: &str) -> ProbeResult {
-        let Some(pool) = &self.pool else {
-            return ProbeResult::Foreign("this agent cannot contact others".to_owned());
-        };
-        let addrs = pool.resolve(name).await.unwrap_or_default();
-        let own = self.snapshot().identity().cluster;
-        let mut last = ProbeResult::NoAddress;
-        for addr in addrs {
-            last = self.probe_addr(pool, addr, own).await;
-            if last == ProbeResult::Member {
-                break;
+    pub fn probe<'a>(&'a self, name: &'a str) -> BoxFuture<'a, ProbeResult> {
+        Box::pin(async move {
+            let Some(pool) = &self.pool else {
+                return ProbeResult::Foreign("this agent cannot contact others".to_owned());
+            };
+            let addrs = pool.resolve(name).await.unwrap_or_default();
+            let own = self.snapshot().identity().cluster;
+            let mut last = ProbeResult::NoAddress;
+            for addr in addrs {
+                last = self.probe_addr(pool, addr, own).await;
+                if last == ProbeResult::Member {
+                    break;
+                }
             }
-        }
-        last
+            last
+        })
     }
 
     async fn probe_addr(&self, pool: &ConnectionPool, addr: SocketAddr, own: u128) -> ProbeResult {

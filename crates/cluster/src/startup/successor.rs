@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Repeats, TaskContext, rng};
@@ -26,49 +27,53 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns once this agent's servers are gone, and `cluster.join` leads to a cluster that accepts its
 /// credential. Until then, the agent is more useful with its last state than after a restart.
-pub async fn wait_for_successor(
-    config: &Config,
-    cluster: &Cluster,
-    context: &TaskContext,
-) -> Result<(), ClusterError> {
-    // The agent's own credentials trust only the cluster that it has joined.
-    let (_writer, empty) = remora_replica::new(SnapshotScope::Shared);
-    let credentials = AgentCredentials::load(config, None, empty.clone())?;
-    let (network, tls) = (config.environment.network.clone(), PeerTls::new(credentials.clone()));
-    let pool = ConnectionPool::new(&context.tasks, &context.shutdown, network, &tls);
-    let admission = config.admission(config.follower_role(), credentials.follower_nonce()?);
-    let me = PeerInfo::without_cluster(rng::random(), config.advertise);
-    // By cluster id. All agents see a cluster at about the same time, while it may accept their
-    // credentials minutes apart.
-    let mut first_seen: BTreeMap<u128, Instant> = BTreeMap::new();
-    let mut repeats = Repeats::default();
-    loop {
-        sleep(INTERVAL).await;
-        if !context.status_board.contains(OTHER_CLUSTER) {
-            first_seen.clear();
-            continue;
-        }
-        for agent in discover(&pool, &config.join, &me).await {
-            if let Discovered::Member(_, server) = agent {
-                first_seen.entry(server.cluster).or_insert_with(Instant::now);
+pub fn wait_for_successor<'a>(
+    config: &'a Config,
+    cluster: &'a Cluster,
+    context: &'a TaskContext,
+) -> BoxFuture<'a, Result<(), ClusterError>> {
+    Box::pin(async move {
+        // The agent's own credentials trust only the cluster that it has joined.
+        let (_writer, empty) = remora_replica::new(SnapshotScope::Shared);
+        let credentials = AgentCredentials::load(config, None, empty.clone())?;
+        let (network, tls) =
+            (config.environment.network.clone(), PeerTls::new(credentials.clone()));
+        let pool = ConnectionPool::new(&context.tasks, &context.shutdown, network, &tls);
+        let admission = config.admission(config.follower_role(), credentials.follower_nonce()?);
+        let me = PeerInfo::without_cluster(rng::random(), config.advertise);
+        // By cluster id. All agents see a cluster at about the same time, while it may accept their
+        // credentials minutes apart.
+        let mut first_seen: BTreeMap<u128, Instant> = BTreeMap::new();
+        let mut repeats = Repeats::default();
+        loop {
+            sleep(INTERVAL).await;
+            if !context.status_board.contains(OTHER_CLUSTER) {
+                first_seen.clear();
+                continue;
+            }
+            for agent in discover(&pool, &config.join, &me).await {
+                if let Discovered::Member(_, server) = agent {
+                    first_seen.entry(server.cluster).or_insert_with(Instant::now);
+                }
+            }
+            let ask = |addr| check_join(&credentials, &pool, addr, &admission);
+            let why = match ask_servers(&pool, &empty, &config.join, ask).await {
+                Ok(new) => {
+                    let state = cluster.snapshot();
+                    let old =
+                        JoinPreview::new(&state, state.policies_of(cluster.cluster_status().id));
+                    let since = first_seen.entry(new.cluster).or_insert_with(Instant::now);
+                    let may_wait = since.elapsed() < RESTORE_TIMEOUT;
+                    let Some(lost) = new.lacks(&old).filter(|_| may_wait) else {
+                        return Ok(());
+                    };
+                    format!("it lacks {lost}: waiting up to {RESTORE_TIMEOUT:?} for a restore")
+                }
+                Err(rejection) => rejection.to_string(),
+            };
+            if repeats.is_new(&why) {
+                tracing::warn!(why, "not joining the new cluster yet");
             }
         }
-        let ask = |addr| check_join(&credentials, &pool, addr, &admission);
-        let why = match ask_servers(&pool, &empty, &config.join, ask).await {
-            Ok(new) => {
-                let state = cluster.snapshot();
-                let old = JoinPreview::new(&state, state.policies_of(cluster.cluster_status().id));
-                let since = first_seen.entry(new.cluster).or_insert_with(Instant::now);
-                let may_wait = since.elapsed() < RESTORE_TIMEOUT;
-                let Some(lost) = new.lacks(&old).filter(|_| may_wait) else {
-                    return Ok(());
-                };
-                format!("it lacks {lost}: waiting up to {RESTORE_TIMEOUT:?} for a restore")
-            }
-            Err(rejection) => rejection.to_string(),
-        };
-        if repeats.is_new(&why) {
-            tracing::warn!(why, "not joining the new cluster yet");
-        }
-    }
+    })
 }
