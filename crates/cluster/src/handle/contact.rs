@@ -27,7 +27,8 @@ impl Cluster {
             if self.is_synced() {
                 return;
             }
-            next_phase.await;
+            // No event announces that an edge is no longer outdated.
+            let _ = timeout(LEADER_INTERVAL, next_phase).await;
         }
     }
 
