@@ -252,7 +252,7 @@ fn a_crash_of_remora_and_the_importer_loses_no_token_in_flight() {
 }
 
 #[test]
-fn a_stopped_task_stays_out_while_its_host_has_no_agent() {
+fn a_moved_task_stays_out_until_nomad_moves_back() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
     let mut host = Host::start(&setup, "a");
@@ -265,10 +265,29 @@ fn a_stopped_task_stays_out_while_its_host_has_no_agent() {
         put(&host.current, &format!("/v1/agent/service/deregister/{id}"), "");
     }
     wait_until("both are gone", || passing(&setup.remora, "task") == 0);
-    put(&host.old, "/v1/agent/service/register", json!({ "Name": "marker" }));
-    wait_until("the importer has seen the node", || passing(&setup.remora, "marker") == 1);
     host.remora.take().unwrap().stop();
     wait_until("the app has moved back", || passing(&setup.remora, "task") > 0);
     follower.stop().unwrap();
     assert!(!setup.remora.get("/v1/catalog/service/task").unwrap().text().contains("_nomad"));
+    let _follower = setup.follow(TOKEN);
+    register(&host.old, "_nomad-client-1");
+    wait_until("Nomad has moved back", || passing(&setup.remora, "task") == 3);
+}
+
+#[test]
+fn a_rehearsed_import_can_be_repeated_after_a_restore() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let login = add_auth_method(&setup.consul, "service", "task");
+    let token = setup.consul.with_token("").post("/v1/acl/login", login).unwrap().json();
+    let task = setup.remora.with_token(token["SecretID"].as_str().unwrap());
+    let empty = setup.remora.get("/v1/snapshot").unwrap().body;
+    for state in ["rehearsal", "real"] {
+        assert_eq!(setup.remora.put("/v1/snapshot", empty.clone()).unwrap().status, 200);
+        setup.import(TOKEN, &["--only-acls", "--force", "--state", state]).finish().unwrap();
+        assert_eq!(task.get("/v1/acl/token/self").unwrap().status, 200);
+    }
+    assert_eq!(task.post("/v1/acl/logout", "").unwrap().status, 200);
+    _ = setup.import(TOKEN, &["--only-acls", "--force", "--state", "lost"]).finish();
+    assert_eq!(task.get("/v1/acl/token/self").unwrap().status, 403);
 }

@@ -56,11 +56,17 @@ pub(in crate::consul) struct Plan {
     /// What came from Consul and is gone there.
     pub(super) deletions: Vec<Item>,
     pub(super) enables_key_list_policy: bool,
-    /// Whether tokens that were revoked in Remora return, except those of logins.
-    pub(super) restores_tokens: bool,
+    is_forced: bool,
+    /// Neither the state file nor Remora's items show an earlier import.
+    is_first: bool,
 }
 
 impl Plan {
+    /// Returns whether a token is created even if the servers have recorded its revocation.
+    pub(super) fn restores(&self, token: &Item) -> bool {
+        self.is_forced && (self.is_first || token.text("AuthMethod").is_empty())
+    }
+
     pub(super) fn creates_method(&self, name: &str) -> bool {
         self.creations().any(|item| item.kind == Kind::Method && item.id == name)
     }
@@ -109,9 +115,10 @@ pub(in crate::consul) async fn plan(
     if origins.enter_history(history) {
         planner.review_after_restore(origins);
     }
+    let is_forced = mode.forces() && !mode.follows();
+    let is_first = !origins.has_items() && !extra::shows_earlier_import(&items, &selection.copied);
     let (writes, unchanged) = planner.plan_writes(origins, obstacles);
-    let restores_tokens = mode.forces() && !mode.follows();
-    let mut plan = Plan { writes, deletions, enables_key_list_policy, restores_tokens };
+    let mut plan = Plan { writes, deletions, enables_key_list_policy, is_forced, is_first };
     planner.prevent_gains(&mut plan, origins, obstacles);
     for &kind in &scope.kinds {
         let plural = kind.words().1;

@@ -5,6 +5,7 @@ use futures::future::join_all;
 
 use remora_admin_api::{AclRequest, DefaultPolicyParam};
 use remora_client::{Error, Reason};
+use remora_text::printable;
 
 use super::super::items::{Action, Item, Kind};
 use super::super::origins::Origins;
@@ -99,11 +100,13 @@ async fn write_all<'a>(
         for ((item, _), reply) in batch.iter().zip(replies.await) {
             match reply {
                 Err(error) if is_outcome_unknown(&error) => return Err(error.into()),
-                Err(error) if !error.has_reason(Reason::RevokedToken) => {
-                    rejected.push((item, error));
+                Err(error) if error.has_reason(Reason::RevokedToken) => {
+                    let why = "it was imported before, and then revoked or removed by a restore";
+                    target.console.note(&printable(&format!("{} is not copied: {why}", item.label())));
+                    origins.set_current(item);
                 }
-                // An earlier attempt has copied a revoked token.
-                _ => origins.set_current(item),
+                Err(error) => rejected.push((item, error)),
+                Ok(()) => origins.set_current(item),
             }
         }
     }
@@ -120,8 +123,7 @@ async fn write(target: &Target<'_>, plan: &Plan, item: &Item, action: &Action) -
         Action::Replace(id) => api.withdraw_object(item.kind, id).await?,
         Action::Create => {}
     }
-    let force = plan.restores_tokens && item.text("AuthMethod").is_empty();
-    let Err(error) = api.import_object(item.kind, &item.with_id(), force).await else {
+    let Err(error) = api.import_object(item.kind, &item.with_id(), plan.restores(item)).await else {
         return Ok(());
     };
     // A repeated request fails if its first attempt has succeeded.

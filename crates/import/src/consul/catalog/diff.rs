@@ -11,7 +11,7 @@ use remora_model::fold;
 use remora_state::MIRRORED;
 
 use super::rows::{Node, Row, Subject};
-use super::takeovers::Takeovers;
+use super::takeovers::{Takeovers, is_abandoned};
 
 /// Which differing rows may be replaced. Those of a Remora agent never are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,7 +107,8 @@ impl Diff {
             (Some(source), _, None) => {
                 if self.put(place, &source.own, target.map(|target| &target.own), overwrite) {
                     for (id, instance) in wanted {
-                        if present.contains_key(id) || !self.takeovers.has_ended(&fold(node), id) {
+                        let is_out = self.takeovers.has(&fold(node), id) && is_abandoned(id, Some(source));
+                        if present.contains_key(id) || !is_out {
                             let place = Place { node, instance: Some(id) };
                             self.put(place, instance, present.get(id), overwrite);
                         }

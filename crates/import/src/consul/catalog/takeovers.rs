@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::Node;
 
-/// Begins the ids of Nomad's tasks. They contain the allocation, so no later task has the same.
-const NOMAD_TASK: &str = "_nomad-task-";
-
 /// What the importer has seen in Remora, by node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::consul) struct Takeovers(BTreeMap<String, Host>);
@@ -26,15 +23,16 @@ struct Host {
     stopped: BTreeSet<String>,
 }
 
+/// Returns whether a taken instance stays out even while its host has no Remora agent. Any other
+/// app may have moved back unnoticed, but Nomad registers itself with the agent that it uses.
+pub(super) fn is_abandoned(id: &str, source: Option<&Node>) -> bool {
+    let mut others = source.iter().flat_map(|node| node.instances.keys());
+    id.starts_with("_nomad-task-") && !others.any(|other| other.starts_with("_nomad-client-"))
+}
+
 impl Takeovers {
     pub(super) fn has(&self, node: &str, id: &str) -> bool {
         self.0.get(node).is_some_and(|host| host.taken.contains(id))
-    }
-
-    /// Returns whether a taken instance stays out even if its host has no Remora agent. Other apps
-    /// may have moved back under the same id.
-    pub(super) fn has_ended(&self, node: &str, id: &str) -> bool {
-        id.starts_with(NOMAD_TASK) && self.0.get(node).is_some_and(|it| it.stopped.contains(id))
     }
 
     /// Records a node as both sides have it now.
@@ -46,11 +44,11 @@ impl Takeovers {
         history: &str,
     ) {
         let mut old = self.0.remove(name).unwrap_or_default();
+        let mut abandoned = old.taken.clone();
+        abandoned.retain(|id| is_abandoned(id, source));
         let Some(target) = target else {
-            old.stopped.retain(|id| id.starts_with(NOMAD_TASK));
-            if source.is_some() && !old.stopped.is_empty() {
-                let host = Host { taken: old.stopped.clone(), stopped: old.stopped, ..Host::default() };
-                self.0.insert(name.to_owned(), host);
+            if !abandoned.is_empty() {
+                self.0.insert(name.to_owned(), Host { taken: abandoned, ..Host::default() });
             }
             return;
         };
@@ -66,7 +64,7 @@ impl Takeovers {
         let mut stopped = old.stopped;
         if !target.has_remora_agent() {
             // The host has not moved, has moved back, or is in maintenance.
-            taken.clone_from(&stopped);
+            taken = &stopped | &abandoned;
         } else if !target.is_down() {
             stopped.clone_from(&taken);
             stopped.retain(|id| target.mirrors(id) || !target.instances.contains_key(id));
