@@ -113,10 +113,11 @@ impl Reader<'_> {
         let config = &self.link.config;
         // Whatever the server returns counts, also a lower index after a restore.
         let (mut index, mut cursor, mut wait) = (0, None, Duration::ZERO);
+        let mut transfer = Duration::ZERO;
         loop {
             let limit = wait + if cursor.is_some() { SHORT_WAIT } else { BUILD_TIMEOUT };
             let target = target(config, index, cursor, wait);
-            let (response, turn) = self.receive(server, &target, limit).await?;
+            let (response, turn) = self.receive(server, &target, limit, transfer).await?;
             if response.head.status == StatusCode::GONE && cursor.take().is_some() {
                 index = 0;
                 continue;
@@ -125,10 +126,11 @@ impl Reader<'_> {
             index =
                 number.ok_or_else(|| error(Invalid, "the response has no X-Consul-Index"))?.max(1);
             let next = response.number(CURSOR_HEADER);
-            let transfer = response.transfer.min(MAX_TRANSFER_PAUSE);
+            transfer = response.transfer;
             let begun = Instant::now();
             let catalog = self.decode(response).await;
-            *pause = (transfer + begun.elapsed() * PAUSE_FACTOR).max(MIN_PAUSE);
+            let decoding = begun.elapsed() * PAUSE_FACTOR;
+            *pause = (transfer.min(MAX_TRANSFER_PAUSE) + decoding).max(MIN_PAUSE);
             let catalog = Catalog { has_cursor: next.is_some(), ..catalog? };
             if catalog.changed.is_some() && cursor.is_none() {
                 return Err(error(
@@ -153,13 +155,15 @@ impl Reader<'_> {
         server: &dyn RemoteServer,
         target: &str,
         limit: Duration,
+        last_transfer: Duration,
     ) -> Result<(Response, Option<MutexGuard<'_, ()>>), LinkError> {
         let mut received = pin!(async {
             let response = request::get(&self.link.config, server, target, limit).await?;
             let turn = if response.is_small() { None } else { Some(self.turn.lock().await) };
             Ok((response, turn))
         });
-        if let Ok(result) = timeout(limit, &mut received).await {
+        // A link that is always slow must not flap.
+        if let Ok(result) = timeout(limit + last_transfer * 2, &mut received).await {
             return result;
         }
         let text = "the catalog is overdue: its transfer is slow, or waits for another link's";

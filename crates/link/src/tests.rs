@@ -292,6 +292,8 @@ async fn an_overdue_catalog_is_an_outage_until_it_arrives() {
             observed.send_replace(Observation::Committed { is_complete: true });
             tokio::time::sleep(Duration::from_secs(if is_slow { 11 } else { 1 })).await;
             assert_eq!(remote.requests.lock().unwrap().len(), 2, "{cause}");
+            let next = receiver.wait_for(|it| !matches!(it, Observation::Committed { .. })).await;
+            assert!(next.unwrap().outage().is_none(), "{cause}");
         };
         futures::future::select(Box::pin(links), Box::pin(writer)).await;
     }
