@@ -21,7 +21,7 @@ use hyper_util::server::graceful::GracefulConnection;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use remora_lifecycle::{Level, TaskContext};
+use remora_lifecycle::{Level, TaskContext, absorb_self_wakes};
 use remora_model::limits;
 use remora_net::{Connection, Rewind};
 use remora_tls::ClientName;
@@ -168,7 +168,9 @@ async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>, has_m
     // Boxed, so that its memory is freed before the connection is served.
     match server.context.shutdown.or(incoming.handshake().boxed()).await {
         Some(Ok((stream, name))) => {
-            handle_connection(stream, name, is_trusted, has_memory, audit, server).await;
+            let serving =
+                pin!(handle_connection(stream, name, is_trusted, has_memory, audit, server));
+            absorb_self_wakes(serving).await;
         }
         Some(Err(error)) => tracing::debug!(%error, "HTTP connection rejected"),
         None => {}

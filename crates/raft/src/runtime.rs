@@ -12,7 +12,7 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{self, Instant, Sleep, Timeout, error::Elapsed};
 
 use remora_lifecycle::rng::Rng;
-use remora_lifecycle::run_blocking;
+use remora_lifecycle::{absorb_self_wakes, run_blocking};
 
 use super::channels::{OneshotChannel, Queue, WatchChannel};
 
@@ -38,7 +38,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        tokio::spawn(future)
+        tokio::spawn(absorb_self_wakes(Box::pin(future)))
     }
 
     fn sleep(duration: Duration) -> Sleep {

@@ -13,6 +13,7 @@ use openraft::raft::{WriteOption, WriteResult};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use remora_lifecycle::absorb_self_wakes;
 use remora_model::limits;
 
 use super::handle::Core;
@@ -30,7 +31,7 @@ impl WriteQueue {
     /// Starts the task that submits the batches. It ends when the queue is dropped.
     pub(super) fn start(core: Core) -> WriteQueue {
         let (queue, waiting) = mpsc::channel(limits::PROPOSALS_IN_FLIGHT);
-        tokio::spawn(submit(core, waiting));
+        tokio::spawn(absorb_self_wakes(Box::pin(submit(core, waiting))));
         WriteQueue(queue)
     }
 

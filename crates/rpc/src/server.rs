@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -14,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::coop::unconstrained;
 use tokio::time::{interval, sleep};
 
-use remora_lifecycle::{Shutdown, Tasks};
+use remora_lifecycle::{Shutdown, Tasks, absorb_self_wakes};
 use remora_model::limits;
 use remora_net::{Connection, PeerListener};
 
@@ -119,7 +120,8 @@ async fn connection(
     let served = async {
         match services.get(&channel) {
             Some(Service::Calls(handler) | Service::WatchedCalls(handler, _)) => {
-                answer_calls(caller, reader, writer, handler, stop, &clock).await
+                let answering = pin!(answer_calls(caller, reader, writer, handler, stop, &clock));
+                absorb_self_wakes(answering).await
             }
             Some(Service::Stream(streamer)) => {
                 let pushed = push_stream(caller, reader, writer, streamer);

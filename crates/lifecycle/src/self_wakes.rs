@@ -1,0 +1,89 @@
+//! Polls a future again at once if it has woken itself.
+//!
+//! tokio takes such a wake-up for a yield: it queues the task last, and wakes another thread to steal
+//! it. But the two ends of a channel within one task cause it too, as in hyper and h2 for every
+//! request, and so does a `FuturesUnordered` whenever it has polled all its futures.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+use futures::FutureExt as _;
+use futures::task::AtomicWaker;
+
+/// After this many polls in a row, the task does yield. They share one of tokio's budgets.
+const MAX_POLLS: usize = 3;
+
+#[derive(Default)]
+struct Wakeup {
+    is_woken: AtomicBool,
+    /// Empty while the future is being polled.
+    task: AtomicWaker,
+}
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if !self.is_woken.swap(true, Ordering::AcqRel) {
+            self.task.wake();
+        }
+    }
+}
+
+/// Runs a future, and handles the wake-ups that arrive during a poll without the scheduler.
+pub fn absorb_self_wakes<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
+    let wakeup = Arc::new(Wakeup::default());
+    let waker = Waker::from(wakeup.clone());
+    poll_fn(move |cx| {
+        for _ in 0..MAX_POLLS {
+            wakeup.task.take();
+            // A swap, so that the poll sees what preceded each wake-up that this discards.
+            wakeup.is_woken.swap(false, Ordering::AcqRel);
+            let polled = future.poll_unpin(&mut Context::from_waker(&waker));
+            wakeup.task.register(cx.waker());
+            if polled.is_ready() || !wakeup.is_woken.load(Ordering::Acquire) {
+                return polled;
+            }
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    #[test]
+    fn only_a_future_that_keeps_waking_itself_yields() {
+        for (wakes, expected_polls, yields) in [(0, 1, false), (2, 3, false), (9, MAX_POLLS, true)]
+        {
+            let task = Arc::new(Wakeup::default());
+            let waker = Waker::from(task.clone());
+            let mut polls = 0;
+            let future = poll_fn(|cx| {
+                polls += 1;
+                if polls <= wakes {
+                    cx.waker().wake_by_ref();
+                }
+                Poll::<()>::Pending
+            });
+            let polled = pin!(absorb_self_wakes(future)).poll(&mut Context::from_waker(&waker));
+            assert!(polled.is_pending());
+            assert_eq!((polls, task.is_woken.load(Ordering::Acquire)), (expected_polls, yields));
+        }
+    }
+
+    #[tokio::test]
+    async fn no_wake_up_from_another_thread_is_lost() {
+        let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
+        std::thread::spawn(move || (0..2000).try_for_each(|_| sender.blocking_send(())));
+        absorb_self_wakes(pin!(async { while receiver.recv().await.is_some() {} })).await;
+    }
+}
