@@ -104,6 +104,10 @@ impl EtcdError {
         EtcdError::new(Code::DeadlineExceeded, "context deadline exceeded")
     }
 
+    pub fn no_user() -> EtcdError {
+        EtcdError::invalid("etcdserver: user name is empty")
+    }
+
     pub fn stopped() -> EtcdError {
         EtcdError::unavailable("etcdserver: server stopped")
     }
@@ -275,7 +279,7 @@ impl From<Denied> for EtcdError {
     fn from(denied: Denied) -> EtcdError {
         AuditEntry::record(AuditEntry::deny);
         match denied {
-            Denied::Nobody => EtcdError::invalid("etcdserver: user name is empty"),
+            Denied::Nobody => EtcdError::no_user(),
             Denied::Token => {
                 EtcdError::new(Code::Unauthenticated, "etcdserver: invalid auth token")
             }
@@ -289,7 +293,7 @@ impl From<Denied> for EtcdError {
 impl From<UserError> for EtcdError {
     fn from(error: UserError) -> EtcdError {
         let text = match error {
-            UserError::UserEmpty => return EtcdError::invalid("etcdserver: user name is empty"),
+            UserError::UserEmpty => return EtcdError::no_user(),
             UserError::RoleEmpty => return EtcdError::invalid("etcdserver: role name is empty"),
             UserError::Invalid => {
                 return EtcdError::invalid("etcdserver: invalid auth management");

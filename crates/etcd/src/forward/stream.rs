@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use remora_access::{Denied, RequiredPermission};
+use remora_access::{RequiredPermission};
 use remora_etcd_proto::watch_request::RequestUnion;
 use remora_etcd_proto::{
     LeaderRequest, LeaderResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchRequest,
@@ -122,7 +122,7 @@ impl ForwardedCall {
 
 fn is_denial(error: &EtcdError) -> bool {
     matches!(error.code, Code::PermissionDenied | Code::Unauthenticated)
-        || *error == Denied::Nobody.into()
+        || *error == EtcdError::no_user()
 }
 
 fn gateway_to_grpc(head: &mut Parts, path: &'static str) {
