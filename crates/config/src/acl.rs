@@ -10,7 +10,7 @@ use remora_access::{AclCommand, DefaultPolicy};
 use remora_cluster::{ConfiguredAccess, OwnToken, OwnTokens};
 use remora_model::{limits, unix_nanos, without_line_end};
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::schema::{AclSection, DefaultSetting, File};
 use super::token::{read, read_token};
 
@@ -31,7 +31,7 @@ fn default_policy(section: &AclSection) -> DefaultPolicy {
 }
 
 /// Reads the credentials that a server gives to its cluster.
-pub(super) fn configured_access(file: &File) -> Result<ConfiguredAccess, ConfigError> {
+pub(super) fn configured_access(file: &File) -> Result<ConfiguredAccess> {
     let token_file = file.acl.management_token_file.as_deref();
     if token_file.is_some() && !file.acl.enabled {
         return Err(ConfigError::setting("acl.management_token_file", "needs acl.enabled: true"));
@@ -49,7 +49,7 @@ pub(super) fn configured_access(file: &File) -> Result<ConfiguredAccess, ConfigE
     })
 }
 
-fn management_token(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
+fn management_token(path: &Path) -> Result<Zeroizing<String>> {
     let key = "acl.management_token_file";
     let secret = Zeroizing::new(read_token(key, path)?);
     if secret.parse::<Hyphenated>().is_err() {
@@ -58,7 +58,7 @@ fn management_token(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
     Ok(secret)
 }
 
-fn root_password(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
+fn root_password(path: &Path) -> Result<Zeroizing<String>> {
     let key = "etcd.root_password_file";
     let text = read(key, path, "password")?;
     let password = without_line_end(&text);
@@ -70,7 +70,7 @@ fn root_password(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
 }
 
 /// Reads the tokens from the files that the config names.
-pub fn own_tokens(file: &File) -> Result<OwnTokens, ConfigError> {
+pub fn own_tokens(file: &File) -> Result<OwnTokens> {
     let own = OwnTokens::default();
     for (kind, key, path) in [
         (OwnToken::Default, "acl.token_file", &file.acl.token_file),

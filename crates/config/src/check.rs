@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use remora_model::{CheckDef, CheckKind, Flaps, Health, HttpTarget, Target, TlsTarget, limits};
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::value_types::Period;
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -161,7 +161,7 @@ impl RawCheck {
         Ok(())
     }
 
-    fn target(&self) -> Result<Target, ConfigError> {
+    fn target(&self) -> Result<Target> {
         let tls_target = TlsTarget {
             server_name: self.tls_server_name.clone(),
             skip_verify: self.tls_skip_verify.unwrap_or(false),
@@ -206,7 +206,7 @@ impl RawCheck {
     }
 }
 
-fn host_port(key: &str, address: &str) -> Result<String, ConfigError> {
+fn host_port(key: &str, address: &str) -> Result<String> {
     // As in Consul, an empty host is this machine, and the port may be a name such as `https`.
     let (_, port) = address.rsplit_once(':').unwrap_or_default();
     let is_name = port.starts_with(|c: char| c.is_ascii_alphabetic())

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use remora_model::Folded;
 use remora_registration::CheckTls;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::upstream::InstanceTlsSection;
 
 #[derive(Debug, Clone, Deserialize)]
@@ -23,7 +23,7 @@ pub struct CheckTlsSection {
     pub(super) key: Option<PathBuf>,
 }
 
-pub(super) fn resolve(sections: &[CheckTlsSection]) -> Result<Vec<CheckTls>, ConfigError> {
+pub(super) fn resolve(sections: &[CheckTlsSection]) -> Result<Vec<CheckTls>> {
     let mut entries = Vec::new();
     for (i, section) in sections.iter().cloned().enumerate() {
         let CheckTlsSection { service, check, ca, cert, key } = section;

@@ -15,7 +15,7 @@ use remora_link::{HttpServer, LinkConfig, RemoteServer};
 use remora_model::{Folded, limits};
 use remora_tls::ClientFiles;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::token::read_token;
 use super::value_types::{Period, given, texts};
 
@@ -75,7 +75,7 @@ impl DatacentersSection {
         own: &str,
         translates_wan: bool,
         may_be_server: bool,
-    ) -> Result<Vec<LinkConfig>, ConfigError> {
+    ) -> Result<Vec<LinkConfig>> {
         if !self.0.is_empty() && !may_be_server {
             let why = "only servers have links: other agents get the linked catalogs from them";
             return Err(ConfigError::setting("datacenters", why));
@@ -108,7 +108,7 @@ pub(super) fn check_name(name: &str) -> Result<(), String> {
 }
 
 impl LinkSection {
-    fn resolve(&self, name: &str, translates_wan: bool) -> Result<LinkConfig, ConfigError> {
+    fn resolve(&self, name: &str, translates_wan: bool) -> Result<LinkConfig> {
         // Before the files are used, so that the next reload sees a change in between.
         let files = [&self.ca_file, &self.cert_file, &self.key_file, &self.token_file];
         let files = files.map(|path| std::fs::read(path.as_ref()?).ok());
@@ -146,7 +146,7 @@ impl LinkSection {
         })
     }
 
-    fn servers(&self, section: &str) -> Result<Vec<Arc<dyn RemoteServer>>, ConfigError> {
+    fn servers(&self, section: &str) -> Result<Vec<Arc<dyn RemoteServer>>> {
         let named = |key: &str, path: &Option<PathBuf>| Some((key.to_owned(), path.clone()?));
         let cert = named("cert_file", &self.cert_file);
         let key = named("key_file", &self.key_file);
@@ -187,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    fn resolve(links: &str) -> Result<Vec<LinkConfig>, ConfigError> {
+    fn resolve(links: &str) -> Result<Vec<LinkConfig>> {
         let text = format!("datacenters: {{ {links} }}");
         let file = crate::parse(Path::new("remora.yaml"), &text).unwrap();
         file.datacenters.resolve("dc1", false, true)

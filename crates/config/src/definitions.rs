@@ -9,7 +9,7 @@ use remora_consul::{DecodeError, Definition, DefinitionFile};
 use remora_model::CheckDef;
 
 use super::check::Check;
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::service::Service;
 use super::yaml;
 
@@ -17,7 +17,7 @@ use super::yaml;
 const EXTENSIONS: [&str; 4] = ["hcl", "json", "yaml", "yml"];
 
 /// Parses the definitions in a file, in either form.
-pub fn parse_definitions(file: &Path, text: &str) -> Result<DefinitionFile, ConfigError> {
+pub fn parse_definitions(file: &Path, text: &str) -> Result<DefinitionFile> {
     let wrong = |error: DecodeError| ConfigError::Invalid {
         file: file.to_owned(),
         place: error.line.map(|line| format!(":{line}")).unwrap_or_default(),
@@ -67,7 +67,7 @@ pub(super) fn services_in(
     dir: &Path,
     node_checks: &mut Vec<Check>,
     warnings: &mut Vec<String>,
-) -> Result<Vec<Service>, ConfigError> {
+) -> Result<Vec<Service>> {
     let mut files =
         list(dir).map_err(|source| ConfigError::Read { file: dir.to_owned(), source })?;
     files.sort_unstable();
@@ -116,7 +116,7 @@ fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Adds a check from a definition of its own to the service that it names.
-fn attach(services: &mut [Service], file: &Path, check: CheckDef) -> Result<(), ConfigError> {
+fn attach(services: &mut [Service], file: &Path, check: CheckDef) -> Result<()> {
     let id = &check.service_id.clone().unwrap_or_default();
     let Some(service) = services.iter_mut().find(|service| service.def.id == *id) else {
         return Err(ConfigError::Invalid {

@@ -2,20 +2,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::error::{ConfigError, check_exposure};
+use super::error::{ConfigError, Result, check_count, check_exposure};
 use super::schema::{DnsSection, ForwardSetting, SoaSection};
 use super::value_types::{Listen, Span};
 
-pub(super) fn dns(
-    section: DnsSection,
-    flags: &[Listen],
-) -> Result<remora_dns::Config, ConfigError> {
+pub(super) fn dns(section: DnsSection, flags: &[Listen]) -> Result<remora_dns::Config> {
     let default = remora_dns::Config::default();
     let written = if flags.is_empty() { section.listen.as_deref() } else { Some(flags) };
-    let listen = match written {
-        Some(written) => written.iter().map(|listen| listen.0).collect(),
-        None => default.listen.clone(),
-    };
+    let listen = written.map_or(default.listen, |all| all.iter().map(|listen| listen.0).collect());
     for (i, addr) in listen.iter().enumerate() {
         check_exposure(
             &format!("dns.listen[{i}]"),
@@ -25,13 +19,9 @@ pub(super) fn dns(
         )?;
     }
     let workers = section.workers.unwrap_or(default.workers);
-    if !(1..=64).contains(&workers) {
-        return Err(ConfigError::setting("dns.workers", "from 1 to 64 are allowed"));
-    }
+    check_count("dns.workers", workers, 64, "")?;
     let weight_scale = section.weight_scale.unwrap_or(default.weight_scale);
-    if weight_scale == 0 {
-        return Err(ConfigError::setting("dns.weight_scale", "from 1 to 65535 are allowed"));
-    }
+    check_count("dns.weight_scale", weight_scale.into(), u16::MAX.into(), "")?;
     if section.ignore_acls && section.token_file.is_some() {
         return Err(ConfigError::setting("dns.token_file", "has no effect with dns.ignore_acls"));
     }
@@ -39,7 +29,7 @@ pub(super) fn dns(
     Ok(remora_dns::Config {
         listen,
         insecure: section.insecure,
-        domains: section.domains.unwrap_or_else(|| default.domains.clone()),
+        domains: section.domains.unwrap_or(default.domains),
         datacenter: default.datacenter,
         node_ttl: ttl.node.map_or(default.node_ttl, |span| span.0),
         service_ttl: ttl.services.into_iter().map(|(name, span)| (name, span.0)).collect(),
@@ -67,7 +57,7 @@ fn soa(section: SoaSection, default: remora_dns::Soa) -> remora_dns::Soa {
     }
 }
 
-fn forward(setting: Option<ForwardSetting>) -> Result<remora_dns::Forward, ConfigError> {
+fn forward(setting: Option<ForwardSetting>) -> Result<remora_dns::Forward> {
     let invalid = |what: &str| {
         let message = format!("{what:?} is neither `system`, `off` nor a list of IP addresses");
         ConfigError::setting("dns.forward", message)

@@ -1,10 +1,12 @@
-//! Errors of a config, and the one check that several sections share.
+//! Errors of a config, and the checks that several sections share.
 
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use remora_net::RouteError;
+
+pub(super) type Result<T, E = ConfigError> = std::result::Result<T, E>;
 
 /// Why a config cannot be loaded or resolved.
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +42,14 @@ impl ConfigError {
     }
 }
 
+/// Rejects a number that is not from 1 to `max`. `unit` is empty, or begins with a space.
+pub(super) fn check_count(key: &str, count: usize, max: usize, unit: &str) -> Result<()> {
+    if (1..=max).contains(&count) {
+        return Ok(());
+    }
+    Err(ConfigError::setting(key, format!("from 1 to {max}{unit} are allowed")))
+}
+
 /// Rejects a listener beyond loopback, unless `insecure` is set. `allow` tells the user how to
 /// permit it.
 pub(super) fn check_exposure(
@@ -47,7 +57,7 @@ pub(super) fn check_exposure(
     addr: SocketAddr,
     insecure: bool,
     allow: &str,
-) -> Result<(), ConfigError> {
+) -> Result<()> {
     if insecure || remora_net::is_loopback(addr) {
         return Ok(());
     }

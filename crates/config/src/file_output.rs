@@ -9,7 +9,7 @@ use remora_files::{
 };
 use remora_model::limits;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::schema::{FilesSection, ReloadSection, ReloadSetting, TemplateSection, WaitSection};
 use super::template_syntax;
 use super::value_types::{AccountSetting, Mode, Percent, Span};
@@ -23,7 +23,7 @@ pub(super) fn file_outputs(
     templates: Vec<TemplateSection>,
     files: Vec<FilesSection>,
     reloads: BTreeMap<String, ReloadSection>,
-) -> Result<Config, ConfigError> {
+) -> Result<Config> {
     let mut named = BTreeMap::new();
     for (name, section) in reloads {
         let spec = reload_spec(&format!("reloads.{name}"), Some(&name), section)?;
@@ -49,7 +49,7 @@ fn template(
     key: &str,
     section: TemplateSection,
     named: &BTreeMap<String, ReloadSpec>,
-) -> Result<TemplateSpec, ConfigError> {
+) -> Result<TemplateSpec> {
     let syntax = template_syntax::resolve(key, &section)?;
     let source = match (section.source, section.contents) {
         (Some(path), None) => TemplateSource::Path(path),
@@ -109,7 +109,7 @@ fn directory(
     key: &str,
     section: FilesSection,
     named: &BTreeMap<String, ReloadSpec>,
-) -> Result<PrefixSpec, ConfigError> {
+) -> Result<PrefixSpec> {
     let Some(directory) = section.directory else {
         return Err(ConfigError::setting(key, "needs one of directory and file"));
     };
@@ -146,7 +146,7 @@ fn attributes(
     }
 }
 
-fn wait(key: &str, section: Option<WaitSection>) -> Result<Wait, ConfigError> {
+fn wait(key: &str, section: Option<WaitSection>) -> Result<Wait> {
     let Some(section) = section else { return Ok(Wait::default()) };
     if section.max.0 < section.min.0 {
         return Err(ConfigError::setting(format!("{key}.wait"), "max is less than min"));
@@ -158,7 +158,7 @@ fn reload(
     key: &str,
     setting: Option<ReloadSetting>,
     named: &BTreeMap<String, ReloadSpec>,
-) -> Result<Option<ReloadSpec>, ConfigError> {
+) -> Result<Option<ReloadSpec>> {
     let key = format!("{key}.reload");
     match setting {
         None => Ok(None),
@@ -177,11 +177,7 @@ fn reload(
 }
 
 /// Validates a reload action. `name` is set for an entry of `reloads`.
-fn reload_spec(
-    key: &str,
-    name: Option<&str>,
-    section: ReloadSection,
-) -> Result<ReloadSpec, ConfigError> {
+fn reload_spec(key: &str, name: Option<&str>, section: ReloadSection) -> Result<ReloadSpec> {
     let action = match (section.command, section.signal, section.pid_file) {
         (Some(argv), None, None) => ReloadAction::Command(argv.0),
         (None, Some(signal), Some(pid_file)) => ReloadAction::Signal { signal, pid_file },
@@ -223,7 +219,7 @@ mod tests {
     use crate::file_output::*;
     use crate::load::parse;
 
-    fn outputs(text: &str) -> Result<Config, ConfigError> {
+    fn outputs(text: &str) -> Result<Config> {
         let file = parse(Path::new("c.yaml"), text)?;
         file_outputs(file.templates, file.files, file.reloads)
     }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::error::ConfigError;
+use super::error::Result;
 use super::schema::TemplateSection;
 use super::service::Service;
 use super::upstream::UpstreamSection;
@@ -12,29 +12,29 @@ use super::yaml::parse_as;
 /// default method, would compile its own copy of the YAML deserializer for every nested type.
 pub trait FromYaml: Sized {
     /// Parses `text`. Errors name `file`.
-    fn from_yaml(file: &Path, text: &str) -> Result<Self, ConfigError>;
+    fn from_yaml(file: &Path, text: &str) -> Result<Self>;
 }
 
 impl FromYaml for Service {
-    fn from_yaml(file: &Path, text: &str) -> Result<Self, ConfigError> {
+    fn from_yaml(file: &Path, text: &str) -> Result<Self> {
         parse_as(file, text)
     }
 }
 
 impl FromYaml for TemplateSection {
-    fn from_yaml(file: &Path, text: &str) -> Result<Self, ConfigError> {
+    fn from_yaml(file: &Path, text: &str) -> Result<Self> {
         parse_as(file, text)
     }
 }
 
 impl FromYaml for UpstreamSection {
-    fn from_yaml(file: &Path, text: &str) -> Result<Self, ConfigError> {
+    fn from_yaml(file: &Path, text: &str) -> Result<Self> {
         parse_as(file, text)
     }
 }
 
 impl FromYaml for serde_json::Value {
-    fn from_yaml(file: &Path, text: &str) -> Result<Self, ConfigError> {
+    fn from_yaml(file: &Path, text: &str) -> Result<Self> {
         parse_as(file, text)
     }
 }

@@ -7,12 +7,12 @@ use std::path::Path;
 use remora_files::{Argv, ReloadAction, ReloadSpec};
 use remora_model::{CheckKind, Target};
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::resolved::Resolved;
 
 /// Reports missing programs and unusable paths, for `check-config`. An agent starts regardless,
 /// because a program may be installed later.
-pub fn check_host(config: &Resolved) -> Result<(), ConfigError> {
+pub fn check_host(config: &Resolved) -> Result<()> {
     let templates = config.files.templates.iter().enumerate();
     for (i, template) in templates {
         let key = format!("templates[{i}]");
@@ -48,7 +48,7 @@ pub fn check_host(config: &Resolved) -> Result<(), ConfigError> {
 }
 
 /// Checks that the programs of a template or prefix exist.
-fn check(key: &str, check: Option<&Argv>, reload: Option<&ReloadSpec>) -> Result<(), ConfigError> {
+fn check(key: &str, check: Option<&Argv>, reload: Option<&ReloadSpec>) -> Result<()> {
     check.map_or(Ok(()), |argv| program(&format!("{key}.check"), argv))?;
     match reload.map(|reload| (&reload.name, &reload.action)) {
         Some((None, ReloadAction::Command(argv))) => program(&format!("{key}.reload"), argv),
@@ -59,7 +59,7 @@ fn check(key: &str, check: Option<&Argv>, reload: Option<&ReloadSpec>) -> Result
     }
 }
 
-fn program(key: &str, argv: &[String]) -> Result<(), ConfigError> {
+fn program(key: &str, argv: &[String]) -> Result<()> {
     let Some(program) = argv.first() else { return Ok(()) };
     let runs = |path: &Path| {
         path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)

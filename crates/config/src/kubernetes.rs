@@ -9,7 +9,7 @@ use remora_cluster::{ConfiguredRole, JoinLogin};
 use remora_kubernetes::parse_namespace;
 use remora_model::Digest;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::service::Service;
 
 #[derive(Debug, Clone, Deserialize)]
@@ -26,7 +26,7 @@ impl LoginSection {
         services: &[Service],
         role: ConfiguredRole,
         has_token: bool,
-    ) -> Result<JoinLogin, ConfigError> {
+    ) -> Result<JoinLogin> {
         if matches!(role, ConfiguredRole::Server | ConfiguredRole::Relay) {
             return Err(ConfigError::setting("cluster.login", "only an edge can join with a JWT"));
         }
@@ -58,7 +58,7 @@ pub struct SyncSection {
 
 impl SyncSection {
     /// Returns the namespaces.
-    pub(super) fn resolve(&self) -> Result<BTreeSet<String>, ConfigError> {
+    pub(super) fn resolve(&self) -> Result<BTreeSet<String>> {
         let parse = |(i, name): (usize, &String)| {
             parse_namespace(name).map_err(|why| {
                 ConfigError::setting(format!("kubernetes_sync.namespaces[{i}]"), why)

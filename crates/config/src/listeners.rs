@@ -9,7 +9,7 @@ use remora_cluster::ConfiguredRole;
 use remora_identity::{ApiAuthority, ApiIssuer, Key, SealingKey};
 use remora_tls::{CertificateSource, TlsFiles, read_private_key};
 
-use super::error::{ConfigError, check_exposure};
+use super::error::{ConfigError, Result, check_exposure};
 use super::resolved::HttpConfig;
 use super::schema::{HttpSection, TlsSection};
 use super::upstream::UpstreamSection;
@@ -25,10 +25,7 @@ pub(super) fn addresses(section: &HttpSection) -> Vec<HttpListen> {
 }
 
 /// Checks that listeners and TLS settings fit each other.
-pub(super) fn check(
-    section: &HttpSection,
-    upstreams: &[UpstreamSection],
-) -> Result<(), ConfigError> {
+pub(super) fn check(section: &HttpSection, upstreams: &[UpstreamSection]) -> Result<()> {
     let listen = addresses(section);
     let apis = listen.iter().enumerate().map(|(i, it)| (format!("http.listen[{i}]"), it));
     let metrics = section.metrics_listen.iter().enumerate();
@@ -69,10 +66,7 @@ pub(super) fn check(
     Ok(())
 }
 
-pub(super) fn resolve(
-    section: &HttpSection,
-    agent: &remora_cluster::Config,
-) -> Result<HttpConfig, ConfigError> {
+pub(super) fn resolve(section: &HttpSection, agent: &remora_cluster::Config) -> Result<HttpConfig> {
     let automatic = section.tls.as_ref().filter(|tls| tls.auto);
     let issuer = automatic.map(|tls| issuer(section, tls, agent).map(Arc::new)).transpose()?;
     Ok(HttpConfig {
@@ -88,7 +82,7 @@ pub(super) fn resolve(
     })
 }
 
-fn tls_files(tls: TlsSection, issuer: Option<Arc<ApiIssuer>>) -> Result<TlsFiles, ConfigError> {
+fn tls_files(tls: TlsSection, issuer: Option<Arc<ApiIssuer>>) -> Result<TlsFiles> {
     let certificate = match (tls.cert, tls.key, issuer) {
         (_, _, None) if tls.ca_key.is_some() => {
             return Err(ConfigError::setting("http.tls.ca_key", "needs http.tls.auto: true"));
@@ -109,7 +103,7 @@ fn issuer(
     section: &HttpSection,
     tls: &TlsSection,
     agent: &remora_cluster::Config,
-) -> Result<ApiIssuer, ConfigError> {
+) -> Result<ApiIssuer> {
     // An agent that joins nobody bootstraps a cluster, and so is a server.
     if agent.role != ConfiguredRole::Server && !agent.join.is_empty() {
         let why = "needs `role: server`: other agents must not pass as servers";
@@ -139,12 +133,12 @@ pub fn is_host(name: &str) -> bool {
 }
 
 /// Derives the key for the authority in backups from the file of `http.tls.ca_key`.
-pub fn read_backup_key(file: &Path) -> Result<SealingKey, ConfigError> {
+pub fn read_backup_key(file: &Path) -> Result<SealingKey> {
     let key = read_authority(file)?.backup_key();
     key.map_err(|error| ConfigError::setting("http.tls.ca_key", error))
 }
 
-pub(super) fn read_authority(file: &Path) -> Result<ApiAuthority, ConfigError> {
+pub(super) fn read_authority(file: &Path) -> Result<ApiAuthority> {
     let key = read_private_key("ca_key", file);
     let key = key.map_err(|error| ConfigError::setting("http.tls", error))?;
     Key::from_pkcs8(&key).and_then(ApiAuthority::new).map_err(|error| {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::definitions::services_in;
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::schema::File;
 use super::yaml::{parse_as, read};
 
@@ -21,7 +21,7 @@ pub enum Origin {
 
 impl Origin {
     /// Loads the config, and the services from its `service_dir`.
-    pub fn load(&self) -> Result<File, ConfigError> {
+    pub fn load(&self) -> Result<File> {
         let mut config = self.load_without_service_dir()?;
         if let Some(dir) = &config.service_dir {
             config.services.append(&mut services_in(
@@ -33,7 +33,7 @@ impl Origin {
         Ok(config)
     }
 
-    pub fn load_without_service_dir(&self) -> Result<File, ConfigError> {
+    pub fn load_without_service_dir(&self) -> Result<File> {
         let mut config = match self {
             Origin::File(file) => parse(file, &read(file)?)?,
             Origin::Text { name, text } => parse(Path::new(name), text)?,
@@ -55,12 +55,12 @@ impl fmt::Display for Origin {
 }
 
 /// Loads the config from a file, and the services from its `service_dir`.
-pub fn load(file: &Path) -> Result<File, ConfigError> {
+pub fn load(file: &Path) -> Result<File> {
     Origin::File(file.to_owned()).load()
 }
 
 /// Expands `~` as a shell does, to the home directory of the agent's user.
-fn expand_home(key: &str, path: &Path, home: Option<PathBuf>) -> Result<PathBuf, ConfigError> {
+fn expand_home(key: &str, path: &Path, home: Option<PathBuf>) -> Result<PathBuf> {
     if !path.as_os_str().as_encoded_bytes().starts_with(b"~") {
         return Ok(path.to_owned());
     }
@@ -73,7 +73,7 @@ fn expand_home(key: &str, path: &Path, home: Option<PathBuf>) -> Result<PathBuf,
 }
 
 /// Parses a config. Errors name `file`. An empty text is the default config.
-pub fn parse(file: &Path, text: &str) -> Result<File, ConfigError> {
+pub fn parse(file: &Path, text: &str) -> Result<File> {
     let content = |line: &str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
     if !text.lines().any(content) {
         return Ok(File::default());

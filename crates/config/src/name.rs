@@ -2,7 +2,7 @@
 
 use remora_model::NodeName;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::previous_run::PreviousRun;
 
 /// Returns the agent's name. A container that is recreated has its old volume and a new host name.
@@ -10,14 +10,14 @@ use super::previous_run::PreviousRun;
 pub(super) fn name(
     configured: Option<&NodeName>,
     previous: Option<&PreviousRun>,
-) -> Result<NodeName, ConfigError> {
+) -> Result<NodeName> {
     match configured.or_else(|| previous.map(PreviousRun::name)) {
         Some(name) => Ok(name.clone()),
         None => host_name(),
     }
 }
 
-fn host_name() -> Result<NodeName, ConfigError> {
+fn host_name() -> Result<NodeName> {
     let name = rustix::system::uname();
     let name = name.nodename().to_string_lossy();
     NodeName::new(&name).map_err(|error| {

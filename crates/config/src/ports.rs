@@ -7,14 +7,14 @@ use http::Uri;
 use remora_cluster::ConfiguredRole;
 use remora_model::{CheckDef, CheckKind, ServiceDef, Target};
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::resolved::Resolved;
 use super::value_types::HttpListen;
 
 /// A listener with its config key. The kernel chooses a port in place of 0.
 type NamedListener = (String, SocketAddr);
 
-pub(super) fn check_conflicts(config: &Resolved) -> Result<(), ConfigError> {
+pub(super) fn check_conflicts(config: &Resolved) -> Result<()> {
     // Released sidecars with a join token start with such a config, so they only warn.
     if config.cluster.login.is_some() {
         check_app_ports(config)?;
@@ -42,7 +42,7 @@ fn listeners(config: &Resolved) -> Vec<NamedListener> {
 
 /// An app whose port its sidecar has taken cannot start, and its check would pass at the sidecar.
 /// A listener beyond loopback is exempt, because it may itself be the service.
-pub fn check_app_ports(config: &Resolved) -> Result<(), ConfigError> {
+pub fn check_app_ports(config: &Resolved) -> Result<()> {
     let listeners = listeners(config);
     for (service, checks) in &config.registration.services {
         let probed = checks.iter().filter_map(probed_address);
@@ -73,7 +73,7 @@ fn probed_address(check: &CheckDef) -> Option<SocketAddr> {
     address.replace("localhost:", "127.0.0.1:").parse().ok()
 }
 
-fn find(listeners: Vec<NamedListener>) -> Result<(), ConfigError> {
+fn find(listeners: Vec<NamedListener>) -> Result<()> {
     for (i, (key, addr)) in listeners.iter().enumerate() {
         if let Some((other, _)) = listeners.iter().take(i).find(|(_, other)| overlap(*addr, *other))
         {

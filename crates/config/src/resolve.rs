@@ -13,7 +13,7 @@ use remora_telemetry::Tracer;
 
 use super::acl;
 use super::client_urls;
-use super::error::ConfigError;
+use super::error::{ConfigError, Result, check_count};
 use super::file_output::file_outputs;
 use super::kubernetes::{LoginSection, SyncSection};
 use super::listeners;
@@ -67,7 +67,7 @@ pub struct Flags {
 }
 
 /// Merges the flags into the config file's settings, fills in defaults, and validates the result.
-pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
+pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
     if !flags.http.is_empty() {
         file.http.listen = Some(flags.http.clone());
     }
@@ -110,12 +110,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
         },
         etcd,
         dns,
-        proxy: proxy(
-            upstreams(file.upstreams, own)?,
-            &file.services,
-            cluster.advertise.ip(),
-            recovery,
-        ),
+        proxy: proxy(&file, own, cluster.advertise.ip(), recovery)?,
         files: remora_files::Config {
             data_dir: data_dir.cloned(),
             datacenter,
@@ -136,17 +131,13 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved, ConfigError> {
     Ok(resolved)
 }
 
-fn proxy(
-    mut upstreams: Vec<remora_proxy::UpstreamConfig>,
-    services: &[Service],
-    node: IpAddr,
-    recovery: Duration,
-) -> remora_proxy::Config {
+fn proxy(file: &File, own: &str, node: IpAddr, recovery: Duration) -> Result<remora_proxy::Config> {
+    let mut upstreams = upstreams(file.upstreams.clone(), own)?;
     for upstream in &mut upstreams {
         upstream.timeouts.recovery = recovery;
-        services.iter().for_each(|service| upstream.add_configured(&service.def, node));
+        file.services.iter().for_each(|service| upstream.add_configured(&service.def, node));
     }
-    remora_proxy::Config { upstreams }
+    Ok(remora_proxy::Config { upstreams })
 }
 
 /// Adds the entries of flags to those of the file, whose positions stay the same for errors.
@@ -160,19 +151,16 @@ fn overlay<T: Clone>(entries: &mut Vec<T>, flags: &[T], is_same: impl Fn(&T, &T)
     entries.append(&mut added);
 }
 
-fn etcd(section: &LimitsSection) -> Result<remora_etcd::Config, ConfigError> {
+fn etcd(section: &LimitsSection) -> Result<remora_etcd::Config> {
     let default = remora_etcd::Config::default();
     let txn_ops = section.txn_ops.unwrap_or(default.txn_ops);
-    if txn_ops == 0 || txn_ops > limits::TXN_OPS_MAX {
-        let message = format!("from 1 to {} operations are allowed", limits::TXN_OPS_MAX);
-        return Err(ConfigError::setting("limits.txn_ops", message));
-    }
+    check_count("limits.txn_ops", txn_ops, limits::TXN_OPS_MAX, " operations")?;
     let request_limit = section.request.map_or(default.request_limit, |size| size.0);
     Ok(remora_etcd::Config { request_limit, txn_ops, ..default })
 }
 
 /// Returns the paths of Consul's API that are blocked.
-fn blocked(section: &HttpSection) -> Result<Vec<String>, ConfigError> {
+fn blocked(section: &HttpSection) -> Result<Vec<String>> {
     for (i, path) in section.block.iter().enumerate() {
         if !path.starts_with("/v1/") {
             let key = format!("http.block[{i}]");
@@ -188,7 +176,7 @@ fn datacenter<'a>(file: &'a File, flags: &'a Flags) -> Option<&'a str> {
     flags.datacenter.as_deref().or(file.datacenter.as_deref()).or(implied)
 }
 
-fn session_ttl_min(file: &File) -> Result<Duration, ConfigError> {
+fn session_ttl_min(file: &File) -> Result<Duration> {
     let (default, most) = limits::SESSION_TTL;
     let least = file.sessions.ttl_min.map_or(default, |period| period.0);
     if least > most {
@@ -199,7 +187,7 @@ fn session_ttl_min(file: &File) -> Result<Duration, ConfigError> {
 }
 
 /// Returns the initial settings of a cluster that this agent bootstraps.
-fn settings(file: &File) -> Result<Settings, ConfigError> {
+fn settings(file: &File) -> Result<Settings> {
     let default = Settings::default();
     let voters = file.cluster.voters.unwrap_or(default.voters);
     let standbys = file.cluster.standbys.unwrap_or(default.standbys);
@@ -223,7 +211,7 @@ fn settings(file: &File) -> Result<Settings, ConfigError> {
     Ok(Settings { voters, standbys, quota, history, session_factor, ..default })
 }
 
-fn join_names(join: &[String]) -> Result<(), ConfigError> {
+fn join_names(join: &[String]) -> Result<()> {
     for (i, target) in join.iter().enumerate() {
         let (host, port) = target.rsplit_once(':').unwrap_or_default();
         if host.is_empty() || port.parse::<u16>().is_err() {
@@ -242,7 +230,7 @@ fn peer(
     join: &[String],
     alone: bool,
     route: impl FnOnce() -> Result<IpAddr, remora_net::RouteError>,
-) -> Result<(SocketAddr, SocketAddr), ConfigError> {
+) -> Result<(SocketAddr, SocketAddr)> {
     let configured = flags.bind.or(section.bind).map(|listen| listen.0);
     let bind = configured.unwrap_or(PEER);
     let is_here = |target: &String| {
@@ -283,7 +271,7 @@ fn peer(
 }
 
 /// Checks that an agent with these settings can have the role.
-fn check_role(role: ConfiguredRole, keeps_data: bool, join: &[String]) -> Result<(), ConfigError> {
+fn check_role(role: ConfiguredRole, keeps_data: bool, join: &[String]) -> Result<()> {
     if !keeps_data && role == ConfiguredRole::Server {
         return Err(ConfigError::setting("role", "a server needs a data_dir"));
     }
@@ -306,7 +294,7 @@ fn members(
     flags: &Flags,
     node: NodeName,
     previous: Option<&PreviousRun>,
-) -> Result<(remora_cluster::Config, remora_registration::Config), ConfigError> {
+) -> Result<(remora_cluster::Config, remora_registration::Config)> {
     let section = &file.cluster;
     let join = if flags.join.is_empty() { &section.join } else { &flags.join };
     join_names(join)?;
@@ -316,7 +304,9 @@ fn members(
     let (bind, advertise) = peer(section, flags, join, alone, remora_net::default_route_ip)?;
     let data_dir = flags.data_dir.clone().or(file.data_dir.clone());
     let is_member = previous.is_some_and(PreviousRun::is_member);
-    let token = token::find(flags.token_file.as_ref(), section.token_file.as_ref(), is_member)?;
+    let variable = std::env::var(token::VARIABLE).ok();
+    let token_file = section.token_file.as_ref();
+    let token = token::join_token(flags.token_file.as_ref(), variable, token_file, is_member)?;
     let role = flags.role.or(file.role).unwrap_or_default();
     let login = flags.login.as_ref().or(section.login.as_ref());
     let login =
@@ -402,12 +392,9 @@ fn members(
     Ok((cluster, registration))
 }
 
-fn expect(section: &ClusterSection, join: &[String]) -> Result<u32, ConfigError> {
+fn expect(section: &ClusterSection, join: &[String]) -> Result<u32> {
     let expect = section.expect.unwrap_or(1);
-    if expect == 0 || expect as usize > limits::SERVERS {
-        let message = format!("from 1 to {} servers are allowed", limits::SERVERS);
-        return Err(ConfigError::setting("cluster.expect", message));
-    }
+    check_count("cluster.expect", expect as usize, limits::SERVERS, " servers")?;
     if expect > 1 && join.is_empty() {
         let message = format!("{expect} servers are expected, but cluster.join lists none of them");
         return Err(ConfigError::setting("cluster.expect", message));
@@ -415,7 +402,7 @@ fn expect(section: &ClusterSection, join: &[String]) -> Result<u32, ConfigError>
     Ok(expect)
 }
 
-fn timings(section: &ClusterSection) -> Result<remora_cluster::RaftTimings, ConfigError> {
+fn timings(section: &ClusterSection) -> Result<remora_cluster::RaftTimings> {
     let default = remora_cluster::RaftTimings::default();
     let replace_after = section.replace_after.map_or(default.replace_after, |period| period.0);
     let retire_after = section.retire_after.map_or(default.retire_after, |period| period.0);
@@ -436,7 +423,7 @@ fn timings(section: &ClusterSection) -> Result<remora_cluster::RaftTimings, Conf
 }
 
 /// Returns the lifetimes of certificates. The grace period for a renewal is as long as the TTL.
-fn lifetimes(ttl: Option<Duration>) -> Result<Lifetimes, ConfigError> {
+fn lifetimes(ttl: Option<Duration>) -> Result<Lifetimes> {
     let default = Lifetimes::default();
     let Some(leaf) = ttl else { return Ok(default) };
     if !(Duration::from_secs(5)..=Duration::from_secs(90 * 24 * 3600)).contains(&leaf) {
@@ -454,7 +441,7 @@ fn client_urls(section: &HttpSection, agent: IpAddr) -> Vec<String> {
 }
 
 /// Returns the metadata of this node, which includes its locality.
-fn node_meta(file: &File) -> Result<SortedMap<String>, ConfigError> {
+fn node_meta(file: &File) -> Result<SortedMap<String>> {
     let mut meta = file.meta.clone();
     if let Some(locality) = &file.locality {
         locality.check().map_err(|message| ConfigError::setting("locality", message))?;

@@ -11,7 +11,7 @@ use remora_model::validate_service_name;
 
 use super::app::{AppSpec, Dependency, OnChange, ServiceWatch, Step};
 use super::env_names::EnvNames;
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::value_types::{Argv, HttpListen, Span, given, texts};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -83,12 +83,9 @@ pub(super) fn app(
     file: Option<RunSection>,
     flags: Option<RunSection>,
     http: &[HttpListen],
-) -> Result<Option<AppSpec>, ConfigError> {
-    let section = match (file, flags) {
-        (None, None) => return Ok(None),
-        (Some(section), None) | (None, Some(section)) => section,
-        (Some(file), Some(flags)) => file.overridden_by(flags),
-    };
+) -> Result<Option<AppSpec>> {
+    let merged = file.into_iter().chain(flags).reduce(RunSection::overridden_by);
+    let Some(section) = merged else { return Ok(None) };
     let time = |span: Option<Span>, default| span.map_or(default, |span| span.0);
     let once = section.once.unwrap_or_default();
     let command = section.command.map(|command| command.0).unwrap_or_default();
@@ -136,7 +133,7 @@ pub(super) fn app(
     Ok(Some(spec))
 }
 
-fn check_variables(passed: &[String], set: &BTreeMap<String, String>) -> Result<(), ConfigError> {
+fn check_variables(passed: &[String], set: &BTreeMap<String, String>) -> Result<()> {
     let passed = passed.iter().map(|name| ("run.pass_env", name));
     for (key, name) in passed.chain(set.keys().map(|name| ("run.set_env", name))) {
         if name.is_empty() || name.contains(['=', '\0']) {
@@ -151,14 +148,14 @@ fn check_variables(passed: &[String], set: &BTreeMap<String, String>) -> Result<
     }
 }
 
-fn dependencies(names: &[String]) -> Result<Vec<Dependency>, ConfigError> {
+fn dependencies(names: &[String]) -> Result<Vec<Dependency>> {
     let parsed = names.iter().enumerate().map(|(i, name)| {
         name.parse().map_err(|why: String| ConfigError::setting(format!("run.wait_for[{i}]"), why))
     });
     parsed.collect()
 }
 
-fn check_steps(list: &str, steps: &[Step]) -> Result<(), ConfigError> {
+fn check_steps(list: &str, steps: &[Step]) -> Result<()> {
     if let Some(i) = steps.iter().position(|step| step.lock.as_deref() == Some("")) {
         let key = format!("run.{list}[{i}].lock");
         return Err(ConfigError::setting(key, "a name must not be empty"));
@@ -166,7 +163,7 @@ fn check_steps(list: &str, steps: &[Step]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn check_watches(watches: &[ServiceWatch]) -> Result<(), ConfigError> {
+fn check_watches(watches: &[ServiceWatch]) -> Result<()> {
     for (i, watch) in watches.iter().enumerate() {
         validate_service_name(&watch.service)
             .map_err(|error| ConfigError::setting(format!("run.watch[{i}].service"), error))?;
@@ -203,7 +200,7 @@ mod tests {
     use super::*;
     use crate::load::parse;
 
-    fn resolved(yaml: &str, flags: Option<RunSection>) -> Result<Option<AppSpec>, ConfigError> {
+    fn resolved(yaml: &str, flags: Option<RunSection>) -> Result<Option<AppSpec>> {
         let file = parse(Path::new("c.yaml"), yaml)?;
         let http = ["127.0.0.1:8500".parse().unwrap()];
         app(file.run, flags, &http)

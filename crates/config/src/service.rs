@@ -11,7 +11,7 @@ use remora_model::{
 };
 
 use super::check::Check;
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::value_types::{given, texts};
 
 /// A service as written. Consul's keys are accepted too.
@@ -106,7 +106,7 @@ impl TryFrom<RawService> for Service {
     }
 }
 
-fn address(address: &str) -> Result<&str, ConfigError> {
+fn address(address: &str) -> Result<&str> {
     let host = host_of(address);
     let why = if host != address {
         format!("{address:?} is more than a host: write {host}")
@@ -118,7 +118,7 @@ fn address(address: &str) -> Result<&str, ConfigError> {
     Err(ConfigError::setting("address", why))
 }
 
-fn meta(meta: &SortedMap<String>) -> Result<(), ConfigError> {
+fn meta(meta: &SortedMap<String>) -> Result<()> {
     let named = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if let Some(key) = meta.keys().find(|key| key.is_empty() || !key.chars().all(named)) {
         let why = format!("{key:?} is not a valid key: use letters, digits, '-' or '_'");

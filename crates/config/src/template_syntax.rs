@@ -2,11 +2,11 @@
 
 use remora_render::{Delimiters, Engine, Syntax};
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::schema::{TemplateEngine, TemplateSection};
 
 /// Returns a template's engine and delimiters. `key` names the template in errors.
-pub(super) fn resolve(key: &str, section: &TemplateSection) -> Result<Syntax, ConfigError> {
+pub(super) fn resolve(key: &str, section: &TemplateSection) -> Result<Syntax> {
     let fail =
         |name: &str, message: &str| Err(ConfigError::setting(format!("{key}.{name}"), message));
     let prefix = section.prefix.clone();
@@ -41,7 +41,7 @@ pub(super) fn resolve(key: &str, section: &TemplateSection) -> Result<Syntax, Co
 mod tests {
     use super::*;
 
-    fn syntax(keys: &str) -> Result<Syntax, ConfigError> {
+    fn syntax(keys: &str) -> Result<Syntax> {
         let section = serde_saphyr::from_str(&format!("{{ destination: out, {keys} }}")).unwrap();
         resolve("templates[0]", &section)
     }

@@ -10,10 +10,10 @@ use remora_identity::JoinToken;
 use remora_model::{bare, decode_text, limits};
 use remora_text::errors::os_error_text;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 
 /// The environment variable that holds the token itself.
-const VARIABLE: &str = "REMORA_JOIN_TOKEN";
+pub(super) const VARIABLE: &str = "REMORA_JOIN_TOKEN";
 /// Maximum size of a token file, far more than any token needs. It keeps a wrong path from filling
 /// the memory.
 const MAX_SIZE: usize = 4096;
@@ -21,23 +21,15 @@ const JOIN: &str = "join token";
 /// Means standard input in place of a path.
 const STDIN: &str = "-";
 
-/// Finds the join token, if there is one. `flag` and `file` are paths. A member needs no token to
-/// rejoin, so a missing, unreadable or empty file is no error for it.
-pub(super) fn find(
-    flag: Option<&PathBuf>,
-    file: Option<&PathBuf>,
-    is_member: bool,
-) -> Result<Option<JoinToken>, ConfigError> {
-    join_token(flag, std::env::var(VARIABLE).ok(), file, is_member)
-}
-
-/// Like [`find`]. `environment` is the value of the variable.
-fn join_token(
+/// Finds the join token, if there is one. `flag` and `file` are paths, and `environment` is the
+/// value of [`VARIABLE`]. A member needs no token to rejoin, so a missing, unreadable or empty file
+/// is no error for it.
+pub(super) fn join_token(
     flag: Option<&PathBuf>,
     environment: Option<String>,
     file: Option<&PathBuf>,
     is_member: bool,
-) -> Result<Option<JoinToken>, ConfigError> {
+) -> Result<Option<JoinToken>> {
     let environment = environment.map(Zeroizing::new).filter(|text| !bare(text).is_empty());
     let (key, path) = match (flag, environment, file) {
         (None, Some(text), _) => return parse(VARIABLE, &text).map(Some),
@@ -54,13 +46,13 @@ fn join_token(
     }
 }
 
-fn parse(key: &str, text: &str) -> Result<JoinToken, ConfigError> {
+fn parse(key: &str, text: &str) -> Result<JoinToken> {
     JoinToken::parse(text).map_err(|error| ConfigError::setting(key, error))
 }
 
 /// Reads a file that may have a token. `-` is standard input. `what` is the kind of token, for
 /// errors.
-pub(super) fn read(key: &str, path: &Path, what: &str) -> Result<Zeroizing<String>, ConfigError> {
+pub(super) fn read(key: &str, path: &Path, what: &str) -> Result<Zeroizing<String>> {
     let failed = |why: String| ConfigError::setting(key, format!("{}: {why}", path.display()));
     // The buffer never grows, so no copy of the secret is left in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_SIZE + 1));
@@ -88,7 +80,7 @@ pub(super) fn read(key: &str, path: &Path, what: &str) -> Result<Zeroizing<Strin
 }
 
 /// Reads a token of the Consul API.
-pub(super) fn read_token(key: &str, path: &Path) -> Result<String, ConfigError> {
+pub(super) fn read_token(key: &str, path: &Path) -> Result<String> {
     let text = read(key, path, "token")?;
     match bare(&text) {
         token if token.len() > limits::ACCESS_TOKEN || token.contains(char::is_whitespace) => {
@@ -117,9 +109,8 @@ mod tests {
         };
         let (flag, file) = (stored(0), stored(2));
         let variable = || Some(tokens[1].reveal().to_string());
-        let id = |token: Result<Option<JoinToken>, ConfigError>| {
-            token.expect("it is read").map(|token| token.id())
-        };
+        let id =
+            |token: Result<Option<JoinToken>>| token.expect("it is read").map(|token| token.id());
         let expected = |n: usize| Some(tokens[n].id());
         assert_eq!(id(join_token(Some(&flag), variable(), Some(&file), false)), expected(0));
         assert_eq!(id(join_token(None, variable(), Some(&file), false)), expected(1));

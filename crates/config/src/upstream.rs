@@ -12,7 +12,7 @@ use remora_model::limits;
 use remora_proxy::{EVERY_SERVICE, HashOn, InstanceTls, Policy, Protocol, Target};
 use remora_tls::ClientFiles;
 
-use super::error::{ConfigError, check_exposure};
+use super::error::{ConfigError, Result, check_exposure};
 use super::value_types::{HttpListen, Period, Span, given, texts};
 use requests::RetrySection;
 
@@ -96,7 +96,7 @@ pub struct InstanceTlsSection {
 pub(super) fn upstreams(
     sections: Vec<UpstreamSection>,
     datacenter: &str,
-) -> Result<Vec<remora_proxy::UpstreamConfig>, ConfigError> {
+) -> Result<Vec<remora_proxy::UpstreamConfig>> {
     sections.into_iter().enumerate().map(|(i, section)| section.resolve(i, datacenter)).collect()
 }
 
@@ -108,7 +108,7 @@ fn linked(datacenter: Option<String>, own: &str) -> Result<Option<String>, Strin
 }
 
 impl UpstreamSection {
-    fn resolve(self, i: usize, own: &str) -> Result<remora_proxy::UpstreamConfig, ConfigError> {
+    fn resolve(self, i: usize, own: &str) -> Result<remora_proxy::UpstreamConfig> {
         let invalid = |(key, message): Invalid| {
             ConfigError::setting(format!("upstreams[{i}].{key}"), message)
         };
@@ -293,7 +293,7 @@ impl UpstreamSection {
 }
 
 impl InstanceTlsSection {
-    pub(super) fn resolve(self, section: &str) -> Result<InstanceTls, ConfigError> {
+    pub(super) fn resolve(self, section: &str) -> Result<InstanceTls> {
         let named = |key: &str, file: Option<PathBuf>| Some((format!("{section}.{key}"), file?));
         let ca = named("ca", self.ca);
         let files = ClientFiles::new(ca, named("cert", self.cert), named("key", self.key));

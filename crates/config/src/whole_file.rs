@@ -2,14 +2,11 @@
 
 use remora_render::{Format, key_as_is};
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::schema::{FilesSection, TemplateSection};
 
 /// Returns the template that writes the file of an entry with `file`.
-pub(super) fn template_of(
-    key: &str,
-    section: FilesSection,
-) -> Result<TemplateSection, ConfigError> {
+pub(super) fn template_of(key: &str, section: FilesSection) -> Result<TemplateSection> {
     let (Some(file), None) = (section.file, section.directory) else {
         return Err(ConfigError::setting(key, "needs one of directory and file"));
     };
@@ -45,12 +42,12 @@ mod tests {
 
     use remora_files::TemplateSource;
 
-    use crate::error::ConfigError;
+    use crate::error::Result;
     use crate::file_output::file_outputs;
     use crate::load::parse;
 
     /// Returns the template that an entry becomes.
-    fn contents(entry: &str) -> Result<String, ConfigError> {
+    fn contents(entry: &str) -> Result<String> {
         let file = parse(Path::new("c.yaml"), &format!("files: [{{ {entry} }}]"))?;
         let config = file_outputs(file.templates, file.files, file.reloads)?;
         match &config.templates[0].source {

@@ -9,7 +9,7 @@ use serde_saphyr::Error;
 
 use remora_model::read_text;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, Result};
 use super::yaml_error::explain;
 
 /// Maximum size of a config file, far more than any real one has. It keeps a wrong path from
@@ -17,7 +17,7 @@ use super::yaml_error::explain;
 const MAX_SIZE: u64 = 4 * 1024 * 1024;
 
 /// Reads the text of a file.
-pub(super) fn read(file: &Path) -> Result<String, ConfigError> {
+pub(super) fn read(file: &Path) -> Result<String> {
     let failed = |source| ConfigError::Read { file: file.to_owned(), source };
     let size = fs::metadata(file).map_err(failed)?.len();
     if size > MAX_SIZE {
@@ -27,7 +27,7 @@ pub(super) fn read(file: &Path) -> Result<String, ConfigError> {
 }
 
 /// Decodes text in the encodings that editors use. Errors name `file`.
-pub fn decode(file: &Path, bytes: &[u8]) -> Result<String, ConfigError> {
+pub fn decode(file: &Path, bytes: &[u8]) -> Result<String> {
     read_text(bytes).map(Cow::into_owned).map_err(|error| ConfigError::Invalid {
         file: file.to_owned(),
         place: String::new(),
@@ -38,7 +38,7 @@ pub fn decode(file: &Path, bytes: &[u8]) -> Result<String, ConfigError> {
 }
 
 /// Parses one section of a config. Errors name `file`.
-pub fn parse_as<T: DeserializeOwned>(file: &Path, text: &str) -> Result<T, ConfigError> {
+pub fn parse_as<T: DeserializeOwned>(file: &Path, text: &str) -> Result<T> {
     let mut key = String::new();
     let parsed = serde_saphyr::with_deserializer_from_str(text, |yaml| {
         serde_path_to_error::deserialize(yaml).map_err(|error| {
