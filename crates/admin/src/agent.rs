@@ -25,7 +25,7 @@ use remora_admin_api::{
 use remora_dns::QueryTotals;
 use remora_proxy::Traffic;
 
-use super::cluster::{ApiError, Json, parse};
+use super::cluster::{ApiError, Json, Result, parse};
 use super::credentials::Reader;
 use super::request_body::RequestBody;
 use super::{AdminParts, AdminState, json, traffic};
@@ -91,7 +91,7 @@ async fn authorize_read(
     reader: Reader,
     mut request: Request<Body>,
     next: Next,
-) -> Result<Response, ApiError> {
+) -> Result<Response> {
     let caller = parts.caller(&reader.credential).await;
     request.extensions_mut().insert(caller.clone());
     let need =
@@ -100,7 +100,7 @@ async fn authorize_read(
     Ok(next.run(request).await)
 }
 
-async fn files(parts: AdminState, caller: Extension<Caller>) -> Result<Json<Value>, ApiError> {
+async fn files(parts: AdminState, caller: Extension<Caller>) -> Result<Json<Value>> {
     let state = parts.cluster.snapshot();
     let rights = state.authorizer_or_anonymous(&caller.0)?;
     Ok(Json(parts.frontends.files(&|kind, name| rights.sees(kind, name))))
@@ -122,7 +122,7 @@ async fn dns(parts: AdminState, Path(service): Path<String>, reader: Reader) -> 
     json(&parts.frontends.dns(&service, visibility))
 }
 
-async fn eject(parts: AdminState, body: RequestBody) -> Result<Json<()>, ApiError> {
+async fn eject(parts: AdminState, body: RequestBody) -> Result<Json<()>> {
     let EjectRequest { service, id, node, period } = parse(&body)?;
     let instance = InstanceName { service, id, node };
     let period = period.map_or(Ok(DEFAULT_EJECTION), |text| {
@@ -137,7 +137,7 @@ async fn eject(parts: AdminState, body: RequestBody) -> Result<Json<()>, ApiErro
     parts.frontends.eject(&instance, period).map(Json).map_err(ApiError::Conflict)
 }
 
-async fn readmit(parts: AdminState, body: RequestBody) -> Result<Json<()>, ApiError> {
+async fn readmit(parts: AdminState, body: RequestBody) -> Result<Json<()>> {
     parts.frontends.readmit(&parse(&body)?).map(Json).map_err(ApiError::Conflict)
 }
 
@@ -147,7 +147,7 @@ struct RenderRequest {
     file: String,
 }
 
-async fn render(parts: AdminState, body: RequestBody) -> Result<Json<()>, ApiError> {
+async fn render(parts: AdminState, body: RequestBody) -> Result<Json<()>> {
     let RenderRequest { file } = parse(&body)?;
     if !parts.frontends.render(&file) {
         return Err(ApiError::NotFound(format!("this agent does not write {file:?}")));
@@ -156,7 +156,7 @@ async fn render(parts: AdminState, body: RequestBody) -> Result<Json<()>, ApiErr
 }
 
 /// Takes this agent's instances out of service before their app stops.
-async fn drain(parts: AdminState) -> Result<Json<DrainResponse>, ApiError> {
+async fn drain(parts: AdminState) -> Result<Json<DrainResponse>> {
     let confirmed = parts.frontends.drain().await.map_err(ApiError::Failed)?;
     Ok(Json(DrainResponse { confirmed }))
 }

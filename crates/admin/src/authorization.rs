@@ -13,7 +13,7 @@ use remora_access::{ANONYMOUS, Caller, Denied, Level, RequiredPermission, Resour
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
 use remora_http::TrustedLocalClient;
 
-use super::cluster::ApiError;
+use super::cluster::Result;
 use super::credentials::TokenParam;
 use super::{AdminParts, AdminState, reject_forwarded};
 
@@ -103,7 +103,7 @@ async fn authorize(
     right: Right,
     credential: Credential,
     default_token: Option<Arc<str>>,
-) -> Result<AuthenticatedCaller, ApiError> {
+) -> Result<AuthenticatedCaller> {
     let cluster = &parts.cluster;
     // Both fail until the state is synced: rules that have not arrived yet may forbid the request.
     // A hook does not retry, so a drain waits.

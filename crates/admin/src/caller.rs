@@ -8,7 +8,7 @@ use remora_admin_api::{CallerInfo, Permission};
 use remora_model::KeyRange;
 
 use super::AdminState;
-use super::cluster::{ApiError, Json, parse};
+use super::cluster::{ApiError, Json, Result, parse};
 use super::credentials::Reader;
 use super::request_body::RequestBody;
 
@@ -17,7 +17,7 @@ const MAX_CHECKS: usize = 500;
 /// The resources whose lists are filtered by permissions.
 const LISTED: [Resource; 4] = [Resource::Service, Resource::Node, Resource::Key, Resource::Session];
 
-pub async fn describe(parts: AdminState, reader: Reader) -> Result<Json<CallerInfo>, ApiError> {
+pub async fn describe(parts: AdminState, reader: Reader) -> Result<Json<CallerInfo>> {
     let requester = parts.cluster.authenticate(&reader.credential).await?;
     Ok(Json(description(&parts.cluster.snapshot(), &requester.caller)))
 }
@@ -51,7 +51,7 @@ pub async fn check(
     parts: AdminState,
     reader: Reader,
     body: RequestBody,
-) -> Result<Json<Vec<bool>>, ApiError> {
+) -> Result<Json<Vec<bool>>> {
     let permissions: Vec<Permission> = parse(&body)?;
     if permissions.len() > MAX_CHECKS {
         return Err(ApiError::Request(format!("the body: at most {MAX_CHECKS} permissions")));
@@ -64,10 +64,10 @@ pub async fn check(
         let is_anonymous = reader.has_default_token && is_for_admin_routes(permission);
         is_allowed(if is_anonymous { &anonymous } else { &authorizer }, permission)
     });
-    results.collect::<Result<Vec<bool>, ApiError>>().map(Json)
+    results.collect::<Result<Vec<bool>>>().map(Json)
 }
 
-fn is_allowed(authorizer: &Authorizer<'_>, permission: &Permission) -> Result<bool, ApiError> {
+fn is_allowed(authorizer: &Authorizer<'_>, permission: &Permission) -> Result<bool> {
     let Permission { resource, name, level } = permission;
     let level = match level.as_str() {
         "read" => Level::Read,

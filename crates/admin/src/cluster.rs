@@ -84,6 +84,8 @@ pub(super) enum ApiError {
     Other(StatusCode, String),
 }
 
+pub(super) type Result<T, E = ApiError> = std::result::Result<T, E>;
+
 impl ApiError {
     fn status(&self) -> StatusCode {
         match self {
@@ -133,7 +135,7 @@ impl<T: Serialize> IntoResponse for Json<T> {
 }
 
 /// Parses a JSON body. An empty body is an empty object.
-pub(super) fn parse<T: DeserializeOwned>(body: &RequestBody) -> Result<T, ApiError> {
+pub(super) fn parse<T: DeserializeOwned>(body: &RequestBody) -> Result<T> {
     let body = if body.0.is_empty() { &b"{}"[..] } else { &body.0[..] };
     check_json_size(body).map_err(|error| ApiError::Request(error.to_string()))?;
     serde_json::from_slice(body).map_err(|error| ApiError::Request(format!("the body: {error}")))

@@ -16,8 +16,8 @@ use remora_http::{BodyError, pieces};
 use remora_model::limits;
 use remora_state::{Command, CommandRejected, ImportRejected};
 
-use super::cluster::ApiError;
 use super::cluster::acl::enable_acls;
+use super::cluster::{ApiError, Result};
 use super::snapshot::{Limiter, admit};
 use super::{AdminState, JSON, build_response};
 
@@ -27,7 +27,7 @@ pub async fn etcd(
     Extension(limiter): Limiter,
     Extension(requester): Extension<AuthenticatedCaller>,
     request: Request<Body>,
-) -> Result<Response, ApiError> {
+) -> Result<Response> {
     let _permit = admit(&parts, limiter)?;
     let Some(ImportParams { force, dry_run, stale, source }) = parse_params(request.uri().query())
     else {
@@ -93,7 +93,7 @@ fn parse_params(query: Option<&str>) -> Option<ImportParams> {
 }
 
 /// Reads a body of at most `max` bytes, in pieces of the log. One buffer would double as it grows.
-async fn receive(body: Body, max: u64) -> Result<Vec<Bytes>, ApiError> {
+async fn receive(body: Body, max: u64) -> Result<Vec<Bytes>> {
     let mut pieces = pin!(pieces(body, limits::HTTP_BODY_TIMEOUT));
     let (mut data, mut rest, mut len) = (Vec::new(), Vec::new(), 0);
     while let Some(piece) = pieces.next().await {

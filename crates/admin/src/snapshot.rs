@@ -15,7 +15,7 @@ use remora_consul::{UploadError, unpack_upload};
 use remora_http::{BodyError, pieces};
 use remora_model::limits;
 
-use super::cluster::ApiError;
+use super::cluster::{ApiError, Result};
 use super::{AdminParts, AdminState, build_response, json};
 
 /// Limit of snapshots that one agent receives at the same time.
@@ -32,7 +32,7 @@ pub(super) type Limiter = Extension<Arc<Semaphore>>;
 pub async fn save(
     parts: AdminState,
     Extension(requester): Extension<AuthenticatedCaller>,
-) -> Result<Response, ApiError> {
+) -> Result<Response> {
     parts.cluster.require_server()?;
     let backup = parts.cluster.back_up(&requester).await;
     let Backup { len, pieces } = backup
@@ -50,7 +50,7 @@ pub async fn restore(
     Extension(limiter): Limiter,
     Extension(requester): Extension<AuthenticatedCaller>,
     request: Request<Body>,
-) -> Result<Response, ApiError> {
+) -> Result<Response> {
     let _permit = admit(&parts, limiter)?;
     let mut query = request.uri().query().unwrap_or_default().split('&');
     let allow_open = query.any(|pair| matches!(pair, "allow_open" | "allow_open=true"));
@@ -75,10 +75,7 @@ fn status_of(error: &RestoreError) -> StatusCode {
 
 /// Acquires a permit for a restore. Fails if too many are in flight, or if this agent is
 /// not a server: only servers have the whole state.
-pub(super) fn admit(
-    parts: &AdminParts,
-    limiter: Arc<Semaphore>,
-) -> Result<OwnedSemaphorePermit, ApiError> {
+pub(super) fn admit(parts: &AdminParts, limiter: Arc<Semaphore>) -> Result<OwnedSemaphorePermit> {
     parts.cluster.require_server()?;
     limiter.try_acquire_owned().map_err(|_| ApiError::TooManySnapshots)
 }

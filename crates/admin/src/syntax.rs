@@ -12,7 +12,7 @@ use remora_lifecycle::run_blocking;
 use remora_model::{check_json_tree, limits};
 
 use super::AdminParts;
-use super::cluster::{ApiError, Json};
+use super::cluster::{ApiError, Json, Result};
 use super::request_body::RequestBody;
 
 /// The route needs no permission, so all its callers share one thread, and the memory of one parse.
@@ -37,7 +37,7 @@ pub(super) fn routes(has_ui: bool) -> Router<Arc<AdminParts>> {
     if has_ui { Router::new().route("/status/syntax", post(check)) } else { Router::new() }
 }
 
-async fn check(RequestBody(text): RequestBody) -> Result<Json<Syntax>, ApiError> {
+async fn check(RequestBody(text): RequestBody) -> Result<Json<Syntax>> {
     let turn = TURN.lock().await;
     let parsed = run_blocking(move || {
         // The thread goes on if the client disconnects.

@@ -6,7 +6,7 @@
 mod endpoint_slice;
 mod watch;
 
-use std::error::Error;
+use std::error::Error as _;
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -59,13 +59,12 @@ pub enum ApiServerError {
     TooManyEndpoints(usize),
 }
 
+type Result<T, E = ApiServerError> = std::result::Result<T, E>;
+
 impl From<reqwest::Error> for ApiServerError {
     fn from(error: reqwest::Error) -> ApiServerError {
-        let mut cause: &dyn Error = &error;
-        while let Some(source) = cause.source() {
-            cause = source;
-        }
-        ApiServerError::Unreachable(cause.to_string())
+        let causes = std::iter::successors(error.source(), |&cause| cause.source());
+        ApiServerError::Unreachable(causes.last().unwrap_or(&error).to_string())
     }
 }
 
@@ -105,7 +104,7 @@ pub struct ApiServer {
 
 impl ApiServer {
     /// Finds the API server by the variables that Kubernetes sets in every container.
-    pub fn of_this_pod() -> Result<ApiServer, ApiServerError> {
+    pub fn of_this_pod() -> Result<ApiServer> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let required = |name| variable(name).ok_or(ApiServerError::NoPod(name));
         let host = required("KUBERNETES_SERVICE_HOST")?;
@@ -115,18 +114,14 @@ impl ApiServer {
     }
 
     /// Returns the pod's namespace.
-    pub async fn namespace(&self) -> Result<String, ApiServerError> {
+    pub async fn namespace(&self) -> Result<String> {
         self.read_word("namespace").await
     }
 
     /// Returns the status and the body of a resource.
-    pub async fn get(
-        &self,
-        path: &str,
-        within: Duration,
-    ) -> Result<(StatusCode, String), ApiServerError> {
+    pub async fn get(&self, path: &str, within: Duration) -> Result<(StatusCode, String)> {
         let response = self.request(Method::GET, path, within).await?.send().await?;
-        read_body(response, limits::PEM_FILE).await
+        read_body(response).await
     }
 
     /// Sends a request that is safe to repeat, and retries while the API server is unavailable.
@@ -136,7 +131,7 @@ impl ApiServer {
         method: Method,
         path: &str,
         json: String,
-    ) -> Result<(StatusCode, String), ApiServerError> {
+    ) -> Result<(StatusCode, String)> {
         let kind = if method == Method::PATCH {
             "application/apply-patch+yaml"
         } else {
@@ -151,7 +146,7 @@ impl ApiServer {
                 it.status() != StatusCode::TOO_MANY_REQUESTS && !it.status().is_server_error()
             };
             if retries == MAX_RETRIES || response.as_ref().is_ok_and(is_final) {
-                return read_body(response?, limits::PEM_FILE).await;
+                return read_body(response?).await;
             }
             retries += 1;
             let seconds = response
@@ -168,7 +163,7 @@ impl ApiServer {
         method: Method,
         path: &str,
         timeout: Duration,
-    ) -> Result<RequestBuilder, ApiServerError> {
+    ) -> Result<RequestBuilder> {
         let tls = client_tls(Trust::Only(&self.read("ca.crt").await?));
         let tls = tls.map_err(|_| ApiServerError::Invalid(self.directory.join("ca.crt")))?;
         let client = remora_http::client_builder(tls).user_agent("remora").build()?;
@@ -179,14 +174,14 @@ impl ApiServer {
             .timeout(timeout))
     }
 
-    async fn read(&self, name: &str) -> Result<String, ApiServerError> {
+    async fn read(&self, name: &str) -> Result<String> {
         let path = self.directory.join(name);
         let text = tokio::fs::read_to_string(&path).await;
         text.map_err(|error| ApiServerError::Unreadable { path, why: os_error_text(&error) })
     }
 
     /// Reads a file with one word. Anything else would be quoted in the error about its header.
-    async fn read_word(&self, name: &str) -> Result<String, ApiServerError> {
+    async fn read_word(&self, name: &str) -> Result<String> {
         let text = self.read(name).await?;
         let word = text.trim();
         if word.is_empty() || !word.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -196,22 +191,15 @@ impl ApiServer {
     }
 }
 
-async fn read_body(
-    mut response: Response,
-    max: usize,
-) -> Result<(StatusCode, String), ApiServerError> {
+async fn read_body(mut response: Response) -> Result<(StatusCode, String)> {
     let mut body = Vec::new();
-    while append_chunk(&mut response, &mut body, max).await? {}
+    while append_chunk(&mut response, &mut body, limits::PEM_FILE).await? {}
     check_json_tree(&body)?;
     Ok((response.status(), String::from_utf8_lossy(&body).into_owned()))
 }
 
 /// Returns false at the end of the body.
-async fn append_chunk(
-    response: &mut Response,
-    buffer: &mut Vec<u8>,
-    max: usize,
-) -> Result<bool, ApiServerError> {
+async fn append_chunk(response: &mut Response, buffer: &mut Vec<u8>, max: usize) -> Result<bool> {
     let Some(chunk) = response.chunk().await? else { return Ok(false) };
     buffer.extend_from_slice(&chunk);
     if buffer.len() > max { Err(ApiServerError::TooLarge(max)) } else { Ok(true) }

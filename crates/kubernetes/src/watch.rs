@@ -10,11 +10,13 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use remora_lifecycle::Backoff;
-use remora_model::limits::{KUBERNETES_RESPONSE, PEM_FILE};
+use remora_model::limits::KUBERNETES_RESPONSE;
 use remora_model::{check_json_size, check_json_tree};
 
 use super::endpoint_slice::{EndpointSlice, Instances, Metadata, SERVICE_LABEL, instances};
-use super::{ALL_NAMESPACES, ApiServer, ApiServerError, REQUEST_TIMEOUT, append_chunk, read_body};
+use super::{
+    ALL_NAMESPACES, ApiServer, ApiServerError, REQUEST_TIMEOUT, Result, append_chunk, read_body,
+};
 
 /// This many slices with the maximum of 1,000 endpoints are within the limits of a JSON body.
 const PAGE_SIZE: &str = "8";
@@ -48,7 +50,7 @@ struct Slices {
 
 impl Slices {
     /// Adds a page of a list. Returns the token of the next page, which is empty after the last.
-    fn add_page(&mut self, body: &[u8]) -> Result<String, ApiServerError> {
+    fn add_page(&mut self, body: &[u8]) -> Result<String> {
         check_json_size(body)?;
         let Page { metadata, items } = serde_json::from_slice(body)?;
         self.by_name.extend(items.into_iter().flatten().map(|it| (it.key(), it)));
@@ -58,7 +60,7 @@ impl Slices {
     }
 
     /// Applies complete lines of a watch.
-    fn apply_lines(&mut self, lines: &[u8]) -> Result<(), ApiServerError> {
+    fn apply_lines(&mut self, lines: &[u8]) -> Result<()> {
         for line in lines.split(|byte| *byte == b'\n') {
             check_json_tree(line)?;
             for event in serde_json::Deserializer::from_slice(line).into_iter() {
@@ -69,7 +71,7 @@ impl Slices {
     }
 
     /// Discards the largest slices until the others fit.
-    fn limit_size(&mut self) -> Result<(), ApiServerError> {
+    fn limit_size(&mut self) -> Result<()> {
         while self.by_name.values().map(EndpointSlice::expanded_size).sum::<usize>()
             > KUBERNETES_RESPONSE
         {
@@ -85,7 +87,7 @@ impl Slices {
         self.by_name.values().find_map(EndpointSlice::problem)
     }
 
-    fn apply(&mut self, event: Event) -> Result<(), ApiServerError> {
+    fn apply(&mut self, event: Event) -> Result<()> {
         match event {
             Event::Added(slice) | Event::Modified(slice) => {
                 self.version.clone_from(&slice.metadata.resource_version);
@@ -115,7 +117,7 @@ pub struct SliceWatch<'a> {
 impl SliceWatch<'_> {
     /// Reports all instances and the first unusable slice after each change, and each failure. Never
     /// reports a partial list, and never returns.
-    pub async fn run(&self, report: impl Fn(Result<(Instances, Option<String>), ApiServerError>)) {
+    pub async fn run(&self, report: impl Fn(Result<(Instances, Option<String>)>)) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
         let publish = |slices: &Slices| {
             report(Ok((instances(self.namespace, slices.by_name.values()), slices.problem())))
@@ -137,7 +139,7 @@ impl SliceWatch<'_> {
         }
     }
 
-    async fn list(&self) -> Result<Slices, ApiServerError> {
+    async fn list(&self) -> Result<Slices> {
         let mut slices = Slices::default();
         let mut next = String::new();
         loop {
@@ -151,11 +153,7 @@ impl SliceWatch<'_> {
         }
     }
 
-    async fn watch(
-        &self,
-        mut slices: Slices,
-        publish: impl Fn(&Slices),
-    ) -> Result<Slices, ApiServerError> {
+    async fn watch(&self, mut slices: Slices, publish: impl Fn(&Slices)) -> Result<Slices> {
         let query = [
             ("watch", "true"),
             ("allowWatchBookmarks", "true"),
@@ -171,7 +169,7 @@ impl SliceWatch<'_> {
         Ok(slices)
     }
 
-    async fn get(&self, query: &[(&str, &str)]) -> Result<Response, ApiServerError> {
+    async fn get(&self, query: &[(&str, &str)]) -> Result<Response> {
         let path = match self.namespace {
             ALL_NAMESPACES => "/apis/discovery.k8s.io/v1/endpointslices".to_owned(),
             name => format!("/apis/discovery.k8s.io/v1/namespaces/{name}/endpointslices"),
@@ -182,7 +180,7 @@ impl SliceWatch<'_> {
         if response.status() == StatusCode::OK {
             return Ok(response);
         }
-        let (status, body) = read_body(response, PEM_FILE).await?;
+        let (status, body) = read_body(response).await?;
         Err(ApiServerError::rejected(status, &body))
     }
 }

@@ -8,11 +8,11 @@ use remora_cluster::Consistency;
 use remora_model::unix_nanos;
 use remora_state::Command;
 
-use super::{ApiError, Json, parse};
+use super::{ApiError, Json, Result, parse};
 use crate::AdminState;
 use crate::request_body::RequestBody;
 
-pub(super) async fn show(parts: AdminState) -> Result<Json<AclSettings>, ApiError> {
+pub(super) async fn show(parts: AdminState) -> Result<Json<AclSettings>> {
     let state = parts.cluster.read(Consistency::Local).await?;
     let acl = state.acl();
     let switch = acl.switch();
@@ -28,10 +28,7 @@ pub(super) async fn show(parts: AdminState) -> Result<Json<AclSettings>, ApiErro
     }))
 }
 
-pub(super) async fn switch(
-    parts: AdminState,
-    body: RequestBody,
-) -> Result<Json<AclSettings>, ApiError> {
+pub(super) async fn switch(parts: AdminState, body: RequestBody) -> Result<Json<AclSettings>> {
     let request: AclRequest = parse(&body)?;
     if let Some(command) = request.key_list_policy.map(AclCommand::KeyListPolicy) {
         if parts.cluster.snapshot().identity().level < command.level() {

@@ -13,7 +13,7 @@ use remora_model::{AclId, ClusterTime, Folded, Role, TokenId, limits, validate_s
 use remora_state::names::{NameCommand, ServiceNames};
 use remora_state::{Command, State, TokenDef, TokenPut, TokenRow};
 
-use super::{ApiError, Json, parse};
+use super::{ApiError, Json, Result, parse};
 use crate::AdminState;
 use crate::request_body::RequestBody;
 
@@ -24,10 +24,7 @@ const SERVER_USES: u64 = 1;
 const MAX_LISTED_SPENT: usize = 20;
 const MAX_TTL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-pub(super) async fn create(
-    parts: AdminState,
-    body: RequestBody,
-) -> Result<Json<NewJoinToken>, ApiError> {
+pub(super) async fn create(parts: AdminState, body: RequestBody) -> Result<Json<NewJoinToken>> {
     let request: JoinTokenRequest = parse(&body)?;
     let cluster = &parts.cluster;
     cluster.require_server()?;
@@ -66,7 +63,7 @@ pub(super) async fn create(
 }
 
 /// Returns the services to which the request limits the token, if it does.
-fn services(state: &State, request: &JoinTokenRequest) -> Result<Option<ServiceNames>, ApiError> {
+fn services(state: &State, request: &JoinTokenRequest) -> Result<Option<ServiceNames>> {
     let Some(names) = &request.services else { return Ok(None) };
     let invalid = |why: String| ApiError::Request(format!("services: {why}"));
     if names.is_empty() {
@@ -100,7 +97,7 @@ fn empty_list(field: &str) -> ApiError {
 }
 
 /// Returns the policies to which the request limits the token, if it does.
-fn policies(state: &State, request: &JoinTokenRequest) -> Result<Option<Arc<[AclId]>>, ApiError> {
+fn policies(state: &State, request: &JoinTokenRequest) -> Result<Option<Arc<[AclId]>>> {
     let Some(names) = &request.policies else { return Ok(None) };
     if names.is_empty() {
         return Err(empty_list("policies"));
@@ -123,7 +120,7 @@ fn policies(state: &State, request: &JoinTokenRequest) -> Result<Option<Arc<[Acl
 /// Returns an error if the cluster already keeps `limits::JOIN_TOKENS` tokens. No token is removed
 /// automatically, not even one that admits no new agents: an agent that joined with it may need it
 /// to join again.
-fn check_token_limit(cluster: &Cluster) -> Result<(), ApiError> {
+fn check_token_limit(cluster: &Cluster) -> Result<()> {
     let state = cluster.snapshot();
     let known = state.tokens().count();
     if known < limits::JOIN_TOKENS {
@@ -148,7 +145,7 @@ fn check_token_limit(cluster: &Cluster) -> Result<(), ApiError> {
 }
 
 /// Returns the token's TTL and its number of uses.
-fn ttl_and_uses(request: &JoinTokenRequest) -> Result<(Option<Duration>, Option<u64>), ApiError> {
+fn ttl_and_uses(request: &JoinTokenRequest) -> Result<(Option<Duration>, Option<u64>)> {
     let is_server = request.role == Role::Server;
     let ttl = match &request.ttl {
         None => is_server.then_some(SERVER_TTL),
@@ -165,7 +162,7 @@ fn ttl_and_uses(request: &JoinTokenRequest) -> Result<(Option<Duration>, Option<
     Ok((ttl, request.uses.or(is_server.then_some(SERVER_USES))))
 }
 
-pub(super) async fn list(parts: AdminState) -> Result<Json<Vec<JoinTokenSummary>>, ApiError> {
+pub(super) async fn list(parts: AdminState) -> Result<Json<Vec<JoinTokenSummary>>> {
     parts.cluster.require_server()?;
     let read = parts.cluster.read(Consistency::Linearizable).await;
     let state = read.map_err(|error| ApiError::Failed(error.to_string()))?;
@@ -193,7 +190,7 @@ fn describe(state: &State, row: &TokenRow, now: ClusterTime) -> JoinTokenSummary
 pub(super) async fn retire(
     parts: AdminState,
     Path(text): Path<String>,
-) -> Result<Json<RetireResponse>, ApiError> {
+) -> Result<Json<RetireResponse>> {
     let cluster = &parts.cluster;
     cluster.require_server()?;
     // The error does not repeat the text, which may be the whole token.

@@ -14,11 +14,11 @@ use remora_state::names::NameCommand;
 use remora_state::{Command, Settings};
 use remora_text::units::{human_bytes, human_duration};
 
-use super::{ApiError, Json, parse};
+use super::{ApiError, Json, Result, parse};
 use crate::request_body::RequestBody;
 use crate::{AdminParts, AdminState, status};
 
-pub(super) async fn list(parts: AdminState) -> Result<Json<ServerList>, ApiError> {
+pub(super) async fn list(parts: AdminState) -> Result<Json<ServerList>> {
     parts.cluster.require_server()?;
     let silent = parts.cluster.silent().await;
     let (state, cluster_status) = (parts.cluster.snapshot(), parts.cluster.cluster_status());
@@ -37,7 +37,7 @@ pub(super) async fn list(parts: AdminState) -> Result<Json<ServerList>, ApiError
 pub(super) async fn transfer_leader(
     parts: AdminState,
     body: RequestBody,
-) -> Result<Json<TransferResponse>, ApiError> {
+) -> Result<Json<TransferResponse>> {
     let to = match parse::<TransferRequest>(&body)?.id {
         None => None,
         Some(serde_json::Value::String(name)) => Some(server(&parts, &name)?),
@@ -49,7 +49,7 @@ pub(super) async fn transfer_leader(
 }
 
 /// Returns the server with that name or id.
-fn server(parts: &AdminParts, text: &str) -> Result<NodeId, ApiError> {
+fn server(parts: &AdminParts, text: &str) -> Result<NodeId> {
     parts.cluster.require_server()?;
     let member = parts.cluster.agent(text)?;
     match member.role {
@@ -63,10 +63,7 @@ fn describe(settings: &Settings) -> ClusterSettings {
     ClusterSettings { voters, standbys, quota, history: history.as_secs() }
 }
 
-pub(super) async fn set(
-    parts: AdminState,
-    body: RequestBody,
-) -> Result<Json<ClusterSettings>, ApiError> {
+pub(super) async fn set(parts: AdminState, body: RequestBody) -> Result<Json<ClusterSettings>> {
     let request: SettingsRequest = parse(&body)?;
     parts.cluster.require_server()?;
     let read = parts.cluster.read(Consistency::Linearizable).await;
@@ -109,7 +106,7 @@ pub(super) async fn set(
 pub(super) async fn remove(
     parts: AdminState,
     Path(id): Path<String>,
-) -> Result<Json<RemoveResponse>, ApiError> {
+) -> Result<Json<RemoveResponse>> {
     parts.cluster.require_server()?;
     // A server that only Raft's membership still contains has no name, so its id is not looked
     // up.
@@ -124,15 +121,12 @@ pub(super) async fn remove(
 pub(super) async fn revoke(
     parts: AdminState,
     Path(node): Path<String>,
-) -> Result<Json<RevokeResponse>, ApiError> {
+) -> Result<Json<RevokeResponse>> {
     let id = parts.cluster.revoke(&node).await?;
     Ok(Json(RevokeResponse { revoked: id.0, excluded: parts.cluster.excludes_removed() }))
 }
 
-pub(super) async fn undo_revoke(
-    parts: AdminState,
-    Path(node): Path<String>,
-) -> Result<Json<()>, ApiError> {
+pub(super) async fn undo_revoke(parts: AdminState, Path(node): Path<String>) -> Result<Json<()>> {
     parts.cluster.require_server()?;
     let name = Folded::new(&node);
     if !parts.cluster.read(Consistency::Linearizable).await?.is_excluded(&name) {
