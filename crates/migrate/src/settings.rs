@@ -9,6 +9,8 @@ use remora_access::hcl::{self, Item, Value};
 
 use super::note::{Note, Place};
 
+type Conversion<T> = fn(Value) -> Option<T>;
+
 /// A block of settings. It records which settings were read, so that [`Block::finish`] can report
 /// the rest. A value that cannot be used gets a note, and counts as missing.
 ///
@@ -70,13 +72,18 @@ impl Block {
         Some(last)
     }
 
+    /// Reads a setting, and adds a note if it is not of this kind.
+    fn convert<T>(&mut self, name: &'static str, kind: &str, to: Conversion<T>) -> Option<T> {
+        let converted = to(self.value(name)?);
+        if converted.is_none() {
+            self.note(name, format!("ignored: must be {kind}"));
+        }
+        converted
+    }
+
     /// Returns a string, number or boolean as a string, which may be empty.
     pub(super) fn string(&mut self, name: &'static str) -> Option<String> {
-        let text = scalar(self.value(name)?);
-        if text.is_none() {
-            self.note(name, "ignored: must be a string");
-        }
-        text
+        self.convert(name, "a string", scalar)
     }
 
     /// Returns a string. An empty one counts as missing.
@@ -85,11 +92,7 @@ impl Block {
     }
 
     pub(super) fn flag(&mut self, name: &'static str) -> Option<bool> {
-        let flag = scalar(self.value(name)?).and_then(|text| text.parse().ok());
-        if flag.is_none() {
-            self.note(name, "ignored: must be true or false");
-        }
-        flag
+        self.convert(name, "true or false", |value| scalar(value)?.parse().ok())
     }
 
     /// Returns a duration in Go's format. A number counts nanoseconds.
@@ -112,14 +115,10 @@ impl Block {
 
     /// Returns a list of strings. A single string is a list that is separated by commas.
     pub(super) fn list(&mut self, name: &'static str) -> Vec<String> {
-        let list = match self.value(name) {
-            None => Some(Vec::new()),
-            Some(Value::Text(text)) => Some(text.split_terminator(',').map(Into::into).collect()),
-            Some(value) => strings(value),
-        };
-        if list.is_none() {
-            self.note(name, "ignored: must be a list of strings");
-        }
+        let list = self.convert(name, "a list of strings", |value| match value {
+            Value::Text(text) => Some(text.split_terminator(',').map(Into::into).collect()),
+            value => strings(value),
+        });
         list.unwrap_or_default()
     }
 
