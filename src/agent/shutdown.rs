@@ -54,10 +54,7 @@ impl Agent {
     /// for.
     pub(super) async fn stop_once(self, has_clients: bool) {
         self.unit_state.stopping();
-        let mut again = match Signals::listen() {
-            Ok(signals) => signals,
-            Err(_) => return self.close(has_clients).await,
-        };
+        let Ok(mut again) = Signals::listen() else { return self.close(has_clients).await };
         if again.or(self.close(has_clients)).await.is_none() {
             tracing::warn!("second stop signal: closing open connections");
         }

@@ -10,7 +10,6 @@ use futures::future::{BoxFuture, Fuse, FusedFuture as _};
 use tokio::time::{Instant, timeout};
 
 use remora_config::OnChange;
-use remora_lifecycle::process::Command;
 use remora_lifecycle::{Gate, Level, Repeats, Signal};
 
 use super::changes::{Changes, Event};
@@ -125,21 +124,16 @@ impl<'a, 's> Reaction<'a, 's> {
         false
     }
 
-    /// Returns the command of an app with these inputs, if it can start.
-    fn command_for(&self, inputs: &Inputs) -> Result<Command> {
-        let command = self.app.app_command(inputs)?;
-        command::check_program(&command, &inputs.keys)?;
-        Ok(command)
-    }
-
     /// Returns the inputs of the next app. Returns `None` if they are those of the current one, or
     /// incomplete, which is reported.
     fn successor(&mut self) -> Option<Inputs> {
         let app = &*self.app;
         let changed = app.source.read_complete(app.spec, &app.inputs).and_then(|inputs| {
-            let changed = Some(inputs).filter(|inputs| inputs.differs_from(&app.inputs));
-            changed.as_ref().map(|inputs| self.command_for(inputs)).transpose()?;
-            Ok(changed)
+            if !inputs.differs_from(&app.inputs) {
+                return Ok(None);
+            }
+            command::check_program(&app.app_command(&inputs)?, &inputs.keys)?;
+            Ok(Some(inputs))
         });
         match changed {
             Ok(changed) => {

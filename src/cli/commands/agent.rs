@@ -7,9 +7,9 @@ use std::io;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow};
 
-use remora_cluster::{ClusterError, ConfiguredRole};
+use remora_cluster::ClusterError;
 use remora_config::{ConfigError, Flags, LoginSection, Origin, Resolved};
 use remora_lifecycle::process;
 use remora_model::NodeName;
@@ -166,12 +166,6 @@ pub(super) fn add_flag_hint(error: anyhow::Error) -> anyhow::Error {
 impl Args {
     /// Runs the agent with these flags and `more`, and the app if one is configured.
     pub(super) fn run(self, more: Flags) -> Result<Exit> {
-        let (resolved, source) = self.load(more)?;
-        run_resolved(resolved, source)
-    }
-
-    /// Initializes logging and reads the config.
-    fn load(self, more: Flags) -> Result<(Resolved, ConfigSource)> {
         self.log.init()?;
         let variables = Variables::of_this_process().map_err(CliError::usage)?;
         process::withhold_variables(variables::OF_THIS_AGENT);
@@ -183,7 +177,7 @@ impl Args {
         };
         let (source, file) = ConfigSource::load(origin, flags.clone()).map_err(config_failure)?;
         let resolved = remora_config::resolve(file, &flags).map_err(config_failure)?;
-        Ok((resolved, source))
+        run_resolved(resolved, source)
     }
 
     fn login(&self) -> Option<LoginSection> {
@@ -196,14 +190,11 @@ impl Args {
 
     /// Parses the flags. A variable stands in for a flag that is not given.
     fn flags(&self, variables: &Variables, more: Flags) -> anyhow::Result<Flags> {
-        let role = match self.role.as_deref() {
-            None => None,
-            Some("auto") => Some(ConfiguredRole::Auto),
-            Some("server") => Some(ConfiguredRole::Server),
-            Some("edge") => Some(ConfiguredRole::Edge),
-            Some("relay") => Some(ConfiguredRole::Relay),
-            Some(other) => bail!("--role: {other:?} is none of auto, server, edge and relay"),
-        };
+        let role = self.role.as_deref().map(|name| {
+            serde_json::from_value(name.into())
+                .map_err(|_| anyhow!("--role: {name:?} is none of auto, server, edge and relay"))
+        });
+        let role = role.transpose()?;
         let node = variables.value("--node", self.node.as_deref(), variables::NODE);
         let node = node.map(|(source, name)| NodeName::new(name).context(source));
         let datacenter =

@@ -6,7 +6,7 @@ use anyhow::anyhow;
 
 use remora_admin_api::{JoinTokenRequest, JoinTokenSummary};
 use remora_identity::{JoinToken, OfflineTokens};
-use remora_model::{Folded, Role, TokenId};
+use remora_model::{Folded, TokenId};
 use remora_text::units::human_duration;
 
 use crate::cli::console::output::{self, CommonArgs};
@@ -66,11 +66,7 @@ pub(super) async fn run(args: &Args) -> Result {
 
 async fn create(args: &Args) -> Result {
     let request = JoinTokenRequest {
-        role: match args.role.as_str() {
-            "server" => Role::Server,
-            "relay" => Role::Relay,
-            _ => Role::Edge,
-        },
+        role: serde_json::from_value(args.role.as_str().into())?,
         ttl: args.ttl.clone(),
         uses: args.uses,
         policies: Some(args.policies.clone()).filter(|names| !names.is_empty()),

@@ -31,27 +31,24 @@ pub(in crate::cli) enum Command {
     Del(delete::Args),
     /// List the keys and folders directly below a folder
     #[command(visible_alias = "list")]
-    Ls {
-        /// Folder, such as `app/`; without one the top level
-        #[arg(default_value = "", hide_default_value = true)]
-        folder: String,
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Ls(FolderArgs),
     /// List all keys below a folder, with their values
-    Tree {
-        /// Folder, such as `app/`; without one the top level
-        #[arg(default_value = "", hide_default_value = true)]
-        folder: String,
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Tree(FolderArgs),
     /// Print the changes of a key until interrupted, or run a command for each change
     Watch(watch::Args),
     /// Print keys with their values and flags as JSON
     Export(export_import::ExportArgs),
     /// Write the keys of an export
     Import(export_import::ImportArgs),
+}
+
+#[derive(clap::Args)]
+pub(in crate::cli) struct FolderArgs {
+    /// Folder, such as `app/`; without one the top level
+    #[arg(default_value = "", hide_default_value = true)]
+    folder: String,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(clap::Args)]
@@ -80,10 +77,10 @@ pub(super) async fn run(command: &Command) -> Result {
         Command::Get(args) => get::run(args).await,
         Command::Put(args) => put(args).await,
         Command::Del(args) => delete::run(args).await,
-        Command::Ls { folder, common } => {
+        Command::Ls(FolderArgs { folder, common }) => {
             print_names(&common.api.open()?, &as_folder(folder), "/", common.output).await
         }
-        Command::Tree { folder, common } => tree(&common.api.open()?, folder, common.output).await,
+        Command::Tree(args) => tree(args).await,
         Command::Watch(args) => watch::run(args).await,
         Command::Export(args) => export_import::export(args).await,
         Command::Import(args) => export_import::import(args).await,
@@ -170,17 +167,18 @@ async fn print_names(api: &Client, prefix: &str, separator: &str, form: OutputAr
     if lines.is_empty() { Ok(()) } else { output::print(&lines.join("\n")) }
 }
 
-async fn tree(api: &Client, folder: &str, form: OutputArgs) -> Result {
+async fn tree(FolderArgs { folder, common }: &FolderArgs) -> Result {
+    let api = common.api.open()?;
     let keys = api.keys(&as_folder(folder), Consistency::Default).await?;
     let is_empty = keys.items.is_empty() && keys.omitted == 0;
-    let keys = check_listing(api, folder, keys).await?;
-    if is_empty && !form.json {
+    let keys = check_listing(&api, folder, keys).await?;
+    if is_empty && !common.output.json {
         return Ok(());
     }
     let entries = keys.iter().map(|entry| &entry.value);
     let rows =
         entries.map(|it| [it.key.clone(), it.modify_index.to_string(), format_value(&it.value)]);
-    form.print(&keys, &output::table(["KEY", "REVISION", "VALUE"], rows.collect()))
+    common.output.print(&keys, &output::table(["KEY", "REVISION", "VALUE"], rows.collect()))
 }
 
 /// Returns the keys of a listing. Warns of those that ACLs may hide, and of those that Consul's JSON

@@ -96,16 +96,12 @@ pub(super) async fn import(args: &ImportArgs) -> Result {
     let count = pairs.len();
     let mut written = 0;
     let progress = Progress::new("importing", Unit::Keys, Some(count as u64));
-    let imported = async {
-        let mut puts =
-            stream::iter(pairs).map(|pair| put(&api, pair)).buffer_unordered(MAX_CONCURRENT_WRITES);
-        while puts.try_next().await?.is_some() {
-            written += 1;
-            progress.add(1);
-        }
-        Result::Ok(())
-    }
-    .await;
+    let puts = stream::iter(pairs).map(|pair| put(&api, pair));
+    let confirmed = puts.buffer_unordered(MAX_CONCURRENT_WRITES).inspect_ok(|()| {
+        written += 1;
+        progress.add(1);
+    });
+    let imported = confirmed.try_collect::<()>().await;
     drop(progress);
     if let Err(failure) = imported {
         let message = format!(

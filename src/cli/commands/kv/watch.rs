@@ -151,7 +151,30 @@ impl<'a> KeyWatch<'a> {
 
     fn report(&mut self, is_put: bool, entry: &KeyValue) -> Result {
         self.known.get_or_insert_default().apply(is_put, entry);
-        report(if is_put { "PUT" } else { "DELETE" }, entry, self.args)
+        let kind = if is_put { "PUT" } else { "DELETE" };
+        let KeyValue { key, value, mod_revision: revision, .. } = entry;
+        if !self.args.command.is_empty() {
+            let variables = [
+                ("REMORA_EVENT", kind.into()),
+                ("REMORA_KEY", OsString::from_vec(key.to_vec())),
+                ("REMORA_REVISION", revision.to_string().into()),
+            ];
+            return handler::run(&self.args.command, &variables, value);
+        }
+        let text = str::from_utf8(key);
+        if self.args.common.output.json {
+            let mut row = json!({ "event": kind, "revision": revision });
+            match text {
+                Ok(key) => row["key"] = key.into(),
+                Err(_) => row["key64"] = STANDARD.encode(key).into(),
+            }
+            if is_put {
+                row["value"] = STANDARD.encode(value).into();
+            }
+            return output::print(&row.to_string());
+        }
+        let key = text.map_or_else(|_| format_value(key), printable);
+        output::print(&format!("{kind} {key} {revision} {}", format_value(value)))
     }
 
     /// Reports the changes that were missed, by comparing with a new listing, and resumes after
@@ -179,30 +202,4 @@ impl<'a> KeyWatch<'a> {
         self.next = Some(listing.revision + 1);
         Ok(None)
     }
-}
-
-fn report(kind: &str, entry: &KeyValue, args: &Args) -> Result {
-    let KeyValue { key, value, mod_revision: revision, .. } = entry;
-    if !args.command.is_empty() {
-        let variables = [
-            ("REMORA_EVENT", kind.into()),
-            ("REMORA_KEY", OsString::from_vec(key.to_vec())),
-            ("REMORA_REVISION", revision.to_string().into()),
-        ];
-        return handler::run(&args.command, &variables, value);
-    }
-    let text = str::from_utf8(key);
-    if args.common.output.json {
-        let mut row = json!({ "event": kind, "revision": revision });
-        match text {
-            Ok(key) => row["key"] = key.into(),
-            Err(_) => row["key64"] = STANDARD.encode(key).into(),
-        }
-        if kind == "PUT" {
-            row["value"] = STANDARD.encode(value).into();
-        }
-        return output::print(&row.to_string());
-    }
-    let key = text.map_or_else(|_| format_value(key), printable);
-    output::print(&format!("{kind} {key} {revision} {}", format_value(value)))
 }

@@ -154,7 +154,7 @@ impl<'a> LockAttempt<'a> {
                 Ok(true) => {
                     // If the key was lost since the queue was read, later waiters may have had the
                     // lock already, with higher fencing tokens.
-                    let fence = entries.get(at).map_or(0, |entry| entry.created);
+                    let fence = entries.get(at).map_or(0, |entry| entry.create_revision);
                     match has_key(self.api, name, queue_lease.id, fence).await {
                         Ok(exists) => return Ok(exists.then_some(fence)),
                         Err(failure) => self.tolerate(failure)?,
@@ -252,33 +252,24 @@ fn guard_id(name: &str, slot: u32) -> i64 {
     (id & i64::MAX).max(1)
 }
 
-/// A holder or waiter in the queue.
-#[derive(Debug, PartialEq, Eq)]
-struct QueueEntry {
-    created: i64,
-    lease: i64,
-    value: String,
-}
-
 /// Returns the queue's entries, oldest first. Other keys below the lock's name are ignored.
-fn queue_entries(name: &str, listed: RangeResponse) -> Vec<QueueEntry> {
-    let entry = |KeyValue { key, value, lease, create_revision, .. }| {
-        let is_entry = lease_of_lock_key(&key) == Some(LeaseId(lease))
-            && key == lock_key(name.as_bytes(), LeaseId(lease));
-        let value = printable(&String::from_utf8_lossy(&value));
-        is_entry.then_some(QueueEntry { created: create_revision, lease, value })
-    };
-    let mut entries: Vec<QueueEntry> = listed.kvs.into_iter().filter_map(entry).collect();
-    entries.sort_by_key(|entry| entry.created);
+fn queue_entries(name: &str, listed: RangeResponse) -> Vec<KeyValue> {
+    let mut entries = listed.kvs;
+    entries.retain(|entry| {
+        let lease = LeaseId(entry.lease);
+        lease_of_lock_key(&entry.key) == Some(lease)
+            && entry.key == lock_key(name.as_bytes(), lease)
+    });
+    entries.sort_by_key(|entry| entry.create_revision);
     entries
 }
 
 /// Describes the holder, by its key's value or lease, and counts the other entries ahead.
-fn describe_holder(ahead: &[QueueEntry]) -> String {
+fn describe_holder(ahead: &[KeyValue]) -> String {
     let Some(first) = ahead.first() else { return String::new() };
     let who = match &*first.value {
-        "" => format!("lease {:x}", first.lease),
-        value => value.to_owned(),
+        [] => format!("lease {:x}", first.lease),
+        value => printable(&String::from_utf8_lossy(value)),
     };
     match ahead.len() - 1 {
         0 => format!("{who} has it"),

@@ -91,7 +91,10 @@ impl SourceArgs {
         };
         let ca = named_file("--from-ca-file", &self.from_ca_file, "CONSUL_CACERT");
         let directory = env_var("CONSUL_CAPATH").filter(|_| ca.is_none());
-        let bundle = directory.map(|directory| bundle_of(&directory)).transpose()?;
+        let bundle = directory.map(|directory| {
+            bundle_of(&directory).with_context(|| format!("CONSUL_CAPATH: cannot read {directory}"))
+        });
+        let bundle = bundle.transpose().map_err(CliError::usage)?;
         let ca = ca.or_else(|| Some(("CONSUL_CAPATH".to_owned(), bundle.as_ref()?.path().into())));
         let skip_verify = env_var("CONSUL_HTTP_SSL_VERIFY")
             .is_some_and(|value| ["0", "f", "false"].contains(&&*value.to_ascii_lowercase()));
@@ -114,21 +117,16 @@ fn named_file(flag: &str, given: &Option<PathBuf>, variable: &str) -> Option<(St
 }
 
 /// Joins the certificates of a directory in one temporary file.
-fn bundle_of(directory: &str) -> Result<tempfile::NamedTempFile> {
-    let join = || -> std::io::Result<_> {
-        let mut text = Vec::new();
-        for entry in std::fs::read_dir(directory)? {
-            let path = entry?.path();
-            if path.is_file() {
-                text.extend(std::fs::read(path)?);
-                text.push(b'\n');
-            }
+fn bundle_of(directory: &str) -> std::io::Result<tempfile::NamedTempFile> {
+    let mut text = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.is_file() {
+            text.extend(std::fs::read(path)?);
+            text.push(b'\n');
         }
-        let bundle = tempfile::NamedTempFile::new()?;
-        std::fs::write(&bundle, text)?;
-        Ok(bundle)
-    };
-    join()
-        .with_context(|| format!("CONSUL_CAPATH: cannot read {directory}"))
-        .map_err(CliError::usage)
+    }
+    let bundle = tempfile::NamedTempFile::new()?;
+    std::fs::write(&bundle, text)?;
+    Ok(bundle)
 }
