@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use rustls::Error::{AlertReceived, InvalidCertificate};
 use rustls::{AlertDescription as Alert, CertificateError};
 
-use remora_http::client::is_not_http;
+use remora_http::is_not_http;
 use remora_text::errors::find_cause;
 use remora_tls::{certificate_fault, is_not_tls};
 

@@ -5,10 +5,10 @@ use h2::{Ping, RecvStream, client};
 use http::{HeaderMap, Request, header};
 
 use remora_http::GRPC_CODES;
-use remora_http::client::while_driven;
 use remora_model::{Health, TlsTarget};
 use remora_net::dial::{Dialer, normalize_address};
 
+use super::http::while_driven;
 use super::probe_error::ProbeError;
 
 const ALPN: &[&[u8]] = &[b"h2"];

@@ -10,7 +10,7 @@ pub(super) enum ProbeError {
     #[error(transparent)]
     Dial(#[from] remora_net::dial::DialError),
     #[error(transparent)]
-    Fetch(#[from] remora_http::client::FetchError),
+    Fetch(#[from] super::http::FetchError),
     #[error("dial tcp {0}: i/o timeout")]
     Timeout(String),
     #[error("dial udp {to}: connect: {}", os_error_text(error))]

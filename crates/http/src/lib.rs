@@ -1,9 +1,9 @@
-//! The HTTP/1 and HTTP/2 server: accept loop, TLS, limits, graceful shutdown. Also a small client.
+//! The HTTP/1 and HTTP/2 server: accept loop, TLS, limits, graceful shutdown.
+//! Also the defaults of outgoing requests.
 
 mod audit_log;
 mod blocking_body;
 mod body;
-pub mod client;
 mod conn;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -30,7 +30,6 @@ mod tests;
 pub use audit_log::{AuditEntry, AuditLog};
 pub use blocking_body::written;
 pub use body::{BodyError, collect, pieces};
-pub use client::ACCEPT_JSON;
 pub use conn::h2_authority::is_placeholder as is_placeholder_authority;
 pub use conn::h2_path::EscapePaths;
 pub use grpc_status::{GRPC_CODES, GRPC_STATUS, grpc_status};
@@ -38,7 +37,9 @@ pub use handler::Handler;
 pub use listener::{ControlSocket, HttpListener, UnixSocketListener};
 pub use metrics::{HttpMetrics, RequestTotals};
 pub use origin_check::{FromCheck, HostRules, OriginVerdict, TrustedLocalClient};
-pub use outgoing::{client_builder, proxied_client_builder};
+pub use outgoing::{
+    ACCEPT_JSON, client_builder, is_not_http, mark_from_check, proxied_client_builder,
+};
 pub use read_ahead::{Buffered, ReadAhead};
 pub use response::encoder::{BodyWriter, encode_body, encode_body_within};
 pub use response::prefetch::{Charge, OverBudget, prefetch};

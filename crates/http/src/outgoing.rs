@@ -1,8 +1,16 @@
-//! The defaults of every `reqwest` client.
+//! What outgoing requests share, such as the defaults of every `reqwest` client.
 
+use http::{HeaderMap, HeaderValue};
 use reqwest::ClientBuilder;
 use reqwest::redirect::Policy;
 use rustls::ClientConfig;
+
+use remora_text::errors::find_cause;
+
+use crate::origin_check::FromCheck;
+
+/// Kubernetes serves its keys only as the second type, and answers 406 without it.
+pub const ACCEPT_JSON: &str = "application/json, application/jwk-set+json";
 
 /// Returns a builder whose client connects directly, and follows no redirect unless the caller sets
 /// a policy. A redirect or a proxy would carry a token to another host.
@@ -13,6 +21,16 @@ pub fn client_builder(tls: ClientConfig) -> ClientBuilder {
 /// Like [`client_builder`], but uses the proxy in `HTTPS_PROXY` or `HTTP_PROXY`.
 pub fn proxied_client_builder(tls: ClientConfig) -> ClientBuilder {
     ClientBuilder::new().tls_backend_preconfigured(tls).redirect(Policy::none())
+}
+
+/// Marks a request to this agent's own API as [`FromCheck`].
+pub fn mark_from_check(headers: &mut HeaderMap) {
+    headers.insert(FromCheck::HEADER, HeaderValue::from_static("1"));
+}
+
+/// Returns whether a request failed because the response is not HTTP, such as a TLS alert.
+pub fn is_not_http(error: &(dyn std::error::Error + 'static)) -> bool {
+    find_cause(error).is_some_and(hyper::Error::is_parse)
 }
 
 #[cfg(test)]

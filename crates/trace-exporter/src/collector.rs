@@ -11,7 +11,7 @@ use prometheus_client::metrics::counter::Counter;
 use prost::Message as _;
 use tokio::runtime::Handle;
 
-use remora_http::client::is_not_http;
+use remora_http::is_not_http;
 use remora_text::errors::without_errno;
 use remora_tls::tls_error_text;
 
