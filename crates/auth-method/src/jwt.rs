@@ -130,12 +130,10 @@ impl<'a> Jwt<'a> {
         // With OIDC discovery, the provider signs with its discovery URL as the issuer.
         let bound =
             [&config.bound_issuer, &config.discovery_url].into_iter().find(|s| !s.is_empty());
-        match bound {
-            Some(bound) if bound != issuer => {
-                Err(JwtRejected::Claims("invalid issuer claim (iss)"))
-            }
-            _ => Ok(()),
+        if bound.is_some_and(|bound| bound != issuer) {
+            return Err(JwtRejected::Claims("invalid issuer claim (iss)"));
         }
+        Ok(())
     }
 
     /// Returns a time claim in seconds since 1970, or `None` if the JWT does not have it.

@@ -105,10 +105,8 @@ pub async fn service(call: ConsulRequest<'_>) -> HttpResult {
             let row = own(state, &node, &id);
             row.is_none_or(|row| content_hash(row, &datacenter) != asked)
         };
-        let topics = || vec![Topic::NodeCatalog(node.clone())];
-        if let Some(later) = blocking::until(&call, &options, topics, changed).await? {
-            state = later;
-        }
+        let topics = vec![Topic::NodeCatalog(node.clone())];
+        state = blocking::until(&call, &options, topics, changed).await?;
     }
     let Some(row) = own(&state, &node, &id) else {
         let text = format!("unknown service ID: {id}");

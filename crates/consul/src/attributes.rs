@@ -68,9 +68,7 @@ impl Attributes {
 
 impl RawLocality {
     pub fn read(fields: &mut Fields) -> Result<RawLocality, DecodeError> {
-        let Some(mut given) = fields.object(&["Locality"], "structs.Locality")? else {
-            return Ok(RawLocality::default());
-        };
+        let mut given = fields.object_or_empty(&["Locality"], "structs.Locality")?;
         let place =
             RawLocality { region: given.string(&["Region"])?, zone: given.string(&["Zone"])? };
         given.finish()?;

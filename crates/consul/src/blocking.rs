@@ -161,22 +161,22 @@ pub async fn read_now(
 }
 
 /// Waits until `done` holds, the caller's permissions change, the time runs out, or the agent
-/// stops. Returns `None` if `done` held from the start.
+/// stops. Returns the state at that time.
 pub async fn until(
     call: &ConsulRequest<'_>,
     options: &Options,
-    topics: impl FnOnce() -> Vec<Topic>,
+    topics: Vec<Topic>,
     done: impl Fn(&State) -> bool,
-) -> Result<Option<Arc<State>>, ConsulError> {
+) -> Result<Arc<State>, ConsulError> {
     let frontend = call.frontend;
-    let mut watch = frontend.cluster.watch(topics());
+    let mut watch = frontend.cluster.watch(topics);
     let mut rights = RightsWatch::new(&frontend.cluster, &call.requester.caller);
     if done(&frontend.cluster.snapshot()) {
-        return Ok(None);
+        return Ok(frontend.cluster.snapshot());
     }
     tokio::select! {
-        state = wait(frontend, &mut watch, End::after(options.wait), done) => state.map(Some),
-        () = rights.changed() => Ok(Some(frontend.cluster.snapshot())),
+        state = wait(frontend, &mut watch, End::after(options.wait), done) => state,
+        () = rights.changed() => Ok(frontend.cluster.snapshot()),
     }
 }
 

@@ -141,16 +141,11 @@ pub fn frontend(config: Config, handles: Handles) -> Arc<ConsulContext> {
     let help = "Open streams of /v1/watch";
     let streams = metrics.register("consul_streams", help, Gauge::default());
     let user_events = Arc::new(UserEvents::default());
-    context.spawn_until_shutdown("events", {
-        let (user_events, cluster) = (user_events.clone(), cluster.clone());
-        let readiness_gates = context.readiness_gates.clone();
-        async move { user_events.follow(&cluster, &readiness_gates).await }
-    });
+    let follow = user_events.clone().follow(cluster.clone(), context.readiness_gates.clone());
+    context.spawn_until_shutdown("events", follow);
     let leader_loss = Arc::new(Notify::default());
-    context.spawn_until_shutdown("leader lookout", {
-        let (leader_loss, cluster) = (leader_loss.clone(), cluster.clone());
-        async move { leader_loss::watch(&leader_loss, &cluster).await }
-    });
+    let watch = leader_loss::watch(leader_loss.clone(), cluster.clone());
+    context.spawn_until_shutdown("leader lookout", watch);
     let cursors = Cursors::default();
     context.spawn_until_shutdown("link cursors", cursors.clone().maintain(cluster.clone()));
     Arc::new(ConsulContext {

@@ -318,18 +318,15 @@ async fn delete(call: ConsulRequest<'_>) -> HttpResult {
 }
 
 async fn write(call: &ConsulRequest<'_>, command: KvCommand) -> HttpResult {
-    let held = match call.propose(Command::Kv(command)).await? {
-        Outcome::Kv(held) => held,
-        other => return Err(ConsulError::internal(format!("unexpected outcome {other:?}"))),
-    };
-    call.json(&held)
+    match call.propose(Command::Kv(command)).await? {
+        Outcome::Kv(held) => call.json(&held),
+        other => Err(ConsulError::internal(format!("unexpected outcome {other:?}"))),
+    }
 }
 
 fn key(call: &ConsulRequest<'_>) -> Result<Key, ConsulError> {
-    match call.rest.is_empty() {
-        true => Err(ConsulError::bad("Missing key name")),
-        false => Ok(Bytes::from(call.rest.to_vec())),
-    }
+    call.required("Missing key name")?;
+    Ok(Bytes::from(call.rest.to_vec()))
 }
 
 fn cas(call: &ConsulRequest<'_>) -> Result<Option<Revision>, ConsulError> {

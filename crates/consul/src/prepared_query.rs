@@ -266,11 +266,9 @@ fn visible_instances<'a>(
 
 /// Returns whether only instances in a service mesh are requested, of which there are none.
 fn wants_mesh(call: &ConsulRequest<'_>) -> Result<bool> {
-    match call.params.non_empty("connect") {
-        None => Ok(false),
-        Some(text) => parse_bool(text)
-            .map_err(|why| ConsulError::internal(format!("Error parsing 'connect' value: {why}"))),
-    }
+    let Some(text) = call.params.non_empty("connect") else { return Ok(false) };
+    parse_bool(text)
+        .map_err(|why| ConsulError::internal(format!("Error parsing 'connect' value: {why}")))
 }
 
 /// Returns the node to sort by. The request takes precedence over the query.

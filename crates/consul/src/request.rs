@@ -194,21 +194,16 @@ pub fn moved(to: &[u8], query: Option<&str>, method: &Method) -> Response<Body> 
         Some(query) => format!("{path}?{query}"),
         None => path,
     };
-    let page = if *method == Method::GET {
-        let href = location.replace('&', "&amp;").replace('"', "&#34;");
-        Body::from(format!("<a href=\"{href}\">Moved Permanently</a>.\n\n"))
-    } else {
-        Body::empty()
-    };
-    let mut response = Response::new(page);
+    let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
-    let headers = response.headers_mut();
     if *method == Method::GET {
+        let href = location.replace('&', "&amp;").replace('"', "&#34;");
+        *response.body_mut() = Body::from(format!("<a href=\"{href}\">Moved Permanently</a>.\n\n"));
         let html = HeaderValue::from_static("text/html; charset=utf-8");
-        headers.insert(http::header::CONTENT_TYPE, html);
+        response.headers_mut().insert(http::header::CONTENT_TYPE, html);
     }
     if let Ok(location) = HeaderValue::from_str(&location) {
-        headers.insert(LOCATION, location);
+        response.headers_mut().insert(LOCATION, location);
     }
     response
 }

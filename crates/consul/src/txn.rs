@@ -109,19 +109,15 @@ fn dry_run(
         Some(TxnError { op_index: at, what: flaw.what.clone(), early: flaw.early })
     });
     let mut failures: Vec<TxnError> = flaws.collect();
-    let done = state.dry_run(&call.requester.caller, &ops);
-    let shown = match done {
-        Ok(shown) => shown,
+    match state.dry_run(&call.requester.caller, &ops) {
+        Ok(rows) if failures.is_empty() => return Ok(Ok(rows)),
+        Ok(_) => {}
         Err(found) => {
             let placed = found
                 .into_iter()
                 .filter_map(|failure| Some(OpFailure { op: *places.get(failure.op)?, ..failure }));
             failures.extend(op_errors(wanted, placed.collect()));
-            Vec::new()
         }
-    };
-    if failures.is_empty() {
-        return Ok(Ok(shown));
     }
     // Errors that are found before any operation is tried hide those of the operations.
     if failures.iter().any(|error| error.early) {
@@ -157,12 +153,9 @@ fn respond(
     freshness: Option<&QueryMeta>,
 ) -> Response<Body> {
     let meta = freshness.map(BodyMeta::new);
-    let (results, errors) = match &done {
-        Ok(shown) => {
-            (Some(shown.iter().filter_map(|shown| row_of(call, state, shown)).collect()), None)
-        }
-        Err(errors) => (None, Some(errors.as_slice())),
-    };
+    let rows = done.as_ref().ok();
+    let results = rows.map(|rows| rows.iter().filter_map(|row| row_of(call, state, row)).collect());
+    let errors = done.as_ref().err().map(Vec::as_slice);
     let mut response = response::json(&TxnResponse { results, errors, meta }, call.pretty());
     if done.is_err() {
         response::set_status(&mut response, StatusCode::CONFLICT);

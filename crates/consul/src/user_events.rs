@@ -110,10 +110,7 @@ pub async fn list(call: ConsulRequest<'_>) -> HttpResult {
     if options.index != 0 {
         let changed =
             |state: &State| !matching_events(state).is_ok_and(|it| index(&it) == options.index);
-        let topics = || vec![Topic::Events];
-        if let Some(later) = blocking::until(&call, &options, topics, changed).await? {
-            state = later;
-        }
+        state = blocking::until(&call, &options, vec![Topic::Events], changed).await?;
     }
     let events = matching_events(&state)?;
     let index = index(&events);

@@ -37,10 +37,8 @@ impl ServiceAnswers {
         let (mut rng, mut answer) = (SmallRng::seed_from_u64(rand::random()), Vec::new());
         let age = context.state_age(&state);
         responder.answer(&packet, age, Channel::Tcp, &mut rng, &mut answer);
-        let answer = Message::from_bytes(&answer);
-        let mut records: Vec<String> = answer
-            .map(|answer| answer.answers.iter().map(|record| record.data.to_string()).collect())
-            .unwrap_or_default();
+        let Ok(answer) = Message::from_bytes(&answer) else { return Vec::new() };
+        let mut records: Vec<_> = answer.answers.iter().map(|it| it.data.to_string()).collect();
         records.sort_unstable();
         records
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use remora_lifecycle::{Level, StatusBoard, subject};
-use remora_model::limits;
+use remora_model::{limits, nanos};
 
 use super::DnsContext;
 
@@ -63,8 +63,7 @@ impl Staleness {
     }
 
     fn find(&self, last_contact: Duration) -> Freshness {
-        let nanos = u64::try_from(last_contact.as_nanos()).unwrap_or(u64::MAX);
-        self.last_contact.store(nanos, Ordering::Relaxed);
+        self.last_contact.store(nanos(last_contact), Ordering::Relaxed);
         Freshness::of(last_contact, self.max_stale)
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use remora_identity::{Sha256, checksum};
+use remora_identity::{checksum, digest_of};
 
 use super::atomic_write::directory_of;
 use super::error::WriteError;
@@ -114,8 +114,6 @@ fn remove(mark: &Path) {
 
 /// Returns a unique name for the mark of this path.
 fn name_of(path: &Path) -> String {
-    let mut sum = Sha256::default();
-    sum.update(path.as_os_str().as_encoded_bytes());
-    let sum: String = sum.finish().iter().take(16).map(|byte| format!("{byte:02x}")).collect();
-    format!(".remora-reload-{sum}")
+    let digest = digest_of(path.as_os_str().as_encoded_bytes()).to_string();
+    format!(".remora-reload-{digest:.32}")
 }

@@ -134,13 +134,11 @@ impl ReloadHandle {
 
     /// Waits for a rollback request. A file that was written again after the failed run gets
     /// another run instead.
-    pub(super) async fn rollback(&mut self) -> Rollback {
+    pub(super) async fn rollback(&mut self) -> Option<Rollback> {
         loop {
-            match self.rollbacks.recv().await {
-                Some(rollback) if self.last_request <= rollback.handled => return rollback,
-                Some(rollback) => drop(rollback),
-                // The handle has a sender itself.
-                None => std::future::pending().await,
+            let rollback = self.rollbacks.recv().await?;
+            if self.last_request <= rollback.handled {
+                return Some(rollback);
             }
         }
     }

@@ -269,6 +269,7 @@ impl Runner {
                 return None;
             }
             let mut is_wanted = false;
+            let rollback_request = async { self.reload_handle.as_mut()?.rollback().await };
             tokio::select! {
                 () = watch.changed() => {}
                 () = report.files.changed(), if !file_changed => file_changed = true,
@@ -293,7 +294,7 @@ impl Runner {
                 }
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => return None,
                 () = self.render.wanted.notified() => is_wanted = true,
-                rollback = rollback_request(&mut self.reload_handle) => return Some(rollback),
+                Some(rollback) = rollback_request => return Some(rollback),
             }
             debounce.changed(Instant::now());
             self.update.get_or_insert_with(|| OpenUpdate::begin(&self.progress));
@@ -407,12 +408,5 @@ impl Runner {
             RunResult::Held { .. } => drop(self.unwritten.take()),
             RunResult::Waiting(_) => {}
         }
-    }
-}
-
-async fn rollback_request(reload_handle: &mut Option<ReloadHandle>) -> Rollback {
-    match reload_handle {
-        Some(reload_handle) => reload_handle.rollback().await,
-        None => std::future::pending().await,
     }
 }

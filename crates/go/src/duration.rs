@@ -78,21 +78,15 @@ pub fn positive(nanoseconds: i64) -> Option<Duration> {
 /// Formats a duration as Go does: `0s`, `1.5s`, `100ms`, `1m30s`, `1h0m0s`.
 pub fn format(duration: Duration) -> String {
     let nanoseconds = duration.as_nanos();
-    if nanoseconds == 0 {
-        return "0s".to_owned();
-    }
-    let small = [(1_000_000_000, 1_000_000, "ms"), (1_000_000, 1_000, "µs"), (1_000, 1, "ns")];
-    for (below, unit, name) in small.into_iter().rev() {
-        if nanoseconds < below {
-            return format!("{}{name}", decimal(nanoseconds, unit));
-        }
-    }
     let minutes = nanoseconds / 60_000_000_000;
     let seconds = decimal(nanoseconds % 60_000_000_000, 1_000_000_000);
-    match (minutes / 60, minutes % 60) {
-        (0, 0) => format!("{seconds}s"),
-        (0, minutes) => format!("{minutes}m{seconds}s"),
-        (hours, minutes) => format!("{hours}h{minutes}m{seconds}s"),
+    match nanoseconds {
+        1..1_000 => format!("{nanoseconds}ns"),
+        1_000..1_000_000 => format!("{}µs", decimal(nanoseconds, 1_000)),
+        1_000_000..1_000_000_000 => format!("{}ms", decimal(nanoseconds, 1_000_000)),
+        _ if minutes == 0 => format!("{seconds}s"),
+        _ if minutes < 60 => format!("{minutes}m{seconds}s"),
+        _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
     }
 }
 

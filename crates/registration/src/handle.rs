@@ -189,13 +189,9 @@ impl Registration {
                 }
             }
         };
-        match tokio::time::timeout(WITHDRAW_DEADLINE, tries).await {
-            Ok(done) => done,
-            Err(_) => {
-                let late = format!("no response within {WITHDRAW_DEADLINE:?}");
-                Err(ProposeError::Unknown(late).into())
-            }
-        }
+        let result = tokio::time::timeout(WITHDRAW_DEADLINE, tries).await;
+        let late = |_| ProposeError::Unknown(format!("no response within {WITHDRAW_DEADLINE:?}"));
+        result.map_err(late)?
     }
 
     async fn submit(&self, request: LocalRequest) -> Result<(), RegistrationError> {

@@ -252,8 +252,8 @@ impl LocalState {
         }
     }
 
-    /// Merges an edit whose command was applied with the status and output that its check got
-    /// meanwhile. The agent's own checks are not merged: the edit has their final status.
+    /// Merges an edit with the status and output that its check has now. The agent's own checks are
+    /// not merged: the edit has their final status.
     pub(super) fn updated(&self, edit: Edit) -> Edit {
         match edit {
             Edit::PutCheck(check) if check.source != Source::System => {

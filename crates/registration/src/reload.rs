@@ -55,10 +55,7 @@ pub(super) fn configure(
             return Err(RegistrationError::invalid(field, reason));
         }
         let new = Check { is_configured: true, ..Check::new(def, Source::Config) };
-        edits.push(Edit::PutCheck(match local.check(&new.def.id) {
-            Some(old) => new.with_result(old.status, &old.output),
-            None => new,
-        }));
+        edits.push(local.updated(Edit::PutCheck(new)));
     }
     let left = local.services().filter(|service| service.source == Source::Config);
     for service in left.filter(|service| !named.services.contains(&service.def.id)) {

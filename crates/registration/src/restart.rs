@@ -62,9 +62,7 @@ pub(super) fn checks_to_reset(local: &LocalState, state: &State) -> Vec<Arc<str>
 pub fn app_instances<'a>(state: &'a State, node: &Folded) -> Vec<InstanceView<'a>> {
     let rows = state.instances_on_node(node).filter(|row| row.source != Source::System);
     let is_own = |view: &InstanceView<'_>| view.instance.node == *node;
-    let mut services: Vec<&str> = rows.map(|row| &*row.def.name).collect();
-    services.sort_unstable();
-    services.dedup();
+    let services: BTreeSet<&str> = rows.map(|row| &*row.def.name).collect();
     services.into_iter().flat_map(|service| state.instances(service).filter(is_own)).collect()
 }
 

@@ -1,7 +1,5 @@
 //! Validates services, checks and metadata.
 
-use std::time::Duration;
-
 use remora_model::catalog_limits;
 use remora_model::{
     CheckDef, CheckKind, ServiceDef, SortedMap, given_meta, limits, validate_service_name,
@@ -41,14 +39,13 @@ pub(super) fn meta(field: &str, meta: &SortedMap<String>) -> Result<(), Registra
     catalog_limits::check_meta(meta).map_err(|error| RegistrationError::invalid(field, error))?;
     for (key, _) in given_meta(meta) {
         let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-        let reason = if key.is_empty() {
-            "a key must not be blank".to_owned()
-        } else if !key.chars().all(allowed) {
-            format!("key {key:?} contains invalid characters")
-        } else {
-            continue;
-        };
-        return Err(RegistrationError::invalid(field, reason));
+        if key.is_empty() {
+            return Err(RegistrationError::invalid(field, "a key must not be blank"));
+        }
+        if !key.chars().all(allowed) {
+            let reason = format!("key {key:?} contains invalid characters");
+            return Err(RegistrationError::invalid(field, reason));
+        }
     }
     Ok(())
 }
@@ -66,25 +63,24 @@ pub(super) fn check(def: &CheckDef) -> Result<(), RegistrationError> {
     if def.output_max > limits::CHECK_OUTPUT {
         return refuse("output_max", &format!("must be at most {}", limits::CHECK_OUTPUT));
     }
-    let (interval, timeout) = match &def.kind {
-        CheckKind::Ttl { ttl } if ttl.is_zero() => return refuse("ttl", "must be more than 0"),
-        CheckKind::Presence => return refuse("kind", "only the agent itself has this check"),
-        CheckKind::Probe { interval, timeout, .. } => (*interval, *timeout),
-        CheckKind::Ttl { .. }
+    match &def.kind {
+        CheckKind::Ttl { ttl } if ttl.is_zero() => refuse("ttl", "must be more than 0"),
+        CheckKind::Presence => refuse("kind", "only the agent itself has this check"),
+        CheckKind::Probe { interval, .. } if *interval < limits::CHECK_INTERVAL => {
+            let min = humantime::format_duration(limits::CHECK_INTERVAL);
+            refuse("interval", &format!("must be at least {min}"))
+        }
+        CheckKind::Probe { timeout, .. } if timeout.is_zero() => {
+            refuse("timeout", "must be more than 0")
+        }
+        CheckKind::Probe { .. }
+        | CheckKind::Ttl { .. }
         | CheckKind::Alias { .. }
         | CheckKind::RestrictedAlias { .. }
         | CheckKind::Static
         | CheckKind::Session { .. }
-        | CheckKind::Maintenance => return Ok(()),
-    };
-    if interval < limits::CHECK_INTERVAL {
-        let least = humantime::format_duration(limits::CHECK_INTERVAL);
-        return refuse("interval", &format!("must be at least {least}"));
+        | CheckKind::Maintenance => Ok(()),
     }
-    if timeout == Duration::ZERO {
-        return refuse("timeout", "must be more than 0");
-    }
-    Ok(())
 }
 
 pub(super) fn counts(services: usize, checks: usize) -> Result<(), RegistrationError> {

@@ -481,12 +481,12 @@ impl Worker {
             }
             Err(error) => RegistrationError::Cluster(error),
         };
-        match &error {
-            RegistrationError::Cluster(ProposeError::Unknown(_)) => {
-                self.local.note(&catalog_update.edits)
-            }
+        let is_unknown = matches!(error, RegistrationError::Cluster(ProposeError::Unknown(_)));
+        if is_unknown {
+            self.local.note(&catalog_update.edits);
+        } else {
             // Schedules a write, so that the disk does not keep what was rejected.
-            _ => self.persisted.touch(),
+            self.persisted.touch();
         }
         self.unsent.checks.append(&mut catalog_update.reported);
         // After an unknown outcome the change may still reach the catalog. After a known failure it
@@ -503,7 +503,6 @@ impl Worker {
             self.fail(pending, &error);
         }
         // After an unknown outcome, the queue waits until that write has been cancelled.
-        let is_unknown = matches!(error, RegistrationError::Cluster(ProposeError::Unknown(_)));
         if !self.cluster.holds_name() && (has_waited_for_name || !is_unknown) {
             self.reject_all(&error);
         }

@@ -59,8 +59,7 @@ impl Default for Metrics {
 impl Metrics {
     /// Adds a metric to the registry and returns it.
     pub fn register<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
-        let mut registry = self.registry.lock();
-        registry.register(name, help, metric.clone());
+        self.registry.lock().register(name, help, metric.clone());
         metric
     }
 
@@ -76,15 +75,13 @@ impl Metrics {
 
     /// Adds a metric with the name that another product uses, without a prefix.
     pub fn register_unprefixed<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
-        let mut unprefixed = self.unprefixed.lock();
-        unprefixed.register(name, help, metric.clone());
+        self.unprefixed.lock().register(name, help, metric.clone());
         metric
     }
 
     /// Adds metrics without a prefix, whose values are read at every scrape.
     pub fn read_unprefixed(&self, readings: impl Fn() -> Vec<Reading> + Send + Sync + 'static) {
-        let mut unprefixed = self.unprefixed.lock();
-        unprefixed.register_collector(Box::new(Readings(readings)));
+        self.unprefixed.lock().register_collector(Box::new(Readings(readings)));
     }
 
     /// Returns the OpenMetrics text exposition.

@@ -238,13 +238,11 @@ impl RawCheck {
     /// status.
     fn verify(self, bad_status: &'static str) -> Result<CheckDef> {
         self.reconcile()?;
-        let invalid = |text: &str| Err(ConsulError::bad(format!("Invalid check: {text}")));
-        let initial = match &*self.status {
+        let mut def = self.def;
+        def.initial = match &*self.status {
             "" => Health::Critical,
             status => status.parse().map_err(|_| ConsulError::bad(bad_status))?,
         };
-        let mut def = self.def;
-        def.initial = initial;
         if let Ok(most @ 1..) = usize::try_from(self.output_max) {
             def.output_max = most.min(limits::CHECK_OUTPUT);
         }
@@ -260,7 +258,8 @@ impl RawCheck {
             }
             CheckRequest::Alias { node, service } => CheckKind::Alias { node, service },
             CheckRequest::Unsupported(kind) => {
-                return invalid(&format!("this agent runs no {kind} checks"));
+                let text = format!("Invalid check: this agent runs no {kind} checks");
+                return Err(ConsulError::bad(text));
             }
         };
         Ok(def)

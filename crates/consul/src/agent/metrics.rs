@@ -13,15 +13,13 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use remora_access::{Level, RequiredPermission, Resource};
-use remora_telemetry::{Kind, Sample, prometheus, samples};
+use remora_telemetry::{Format, Kind, Sample, prometheus, samples};
 
 use crate::blocking::cached_query;
 use crate::context::ConsulContext;
 use crate::http::response;
 use crate::request::{ConsulRequest, HttpResult};
 
-const PROMETHEUS: HeaderValue =
-    HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 /// How often a stream sends metrics: the length of Consul's intervals.
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -54,7 +52,8 @@ pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     if call.params.get("format") == Some("prometheus") {
         let text = call.frontend.telemetry.metrics.encode();
         let mut response = response::with_body(Body::from(prometheus(&text)));
-        response.headers_mut().insert(CONTENT_TYPE, PROMETHEUS);
+        let content_type = HeaderValue::from_static(Format::Prometheus.content_type());
+        response.headers_mut().insert(CONTENT_TYPE, content_type);
         return Ok(response);
     }
     Ok(with_metrics(call.frontend, |metrics| response::json(metrics, call.pretty())))

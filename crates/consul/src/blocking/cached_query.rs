@@ -148,12 +148,8 @@ pub async fn wait(
     let mut condition = WaitCondition { asked, seen };
     let mut now = frontend.cache.newest(entry)?.version();
     while !condition.ends(now) {
-        if !matches!(
-            wait_for_change(frontend, end, waiting.versions.changed()).await?,
-            Some(Ok(()))
-        ) {
-            break;
-        }
+        let changed = wait_for_change(frontend, end, waiting.versions.changed()).await?;
+        let Some(Ok(())) = changed else { break };
         now = *waiting.versions.borrow_and_update();
     }
     Ok(())

@@ -104,7 +104,7 @@ async fn resume(call: &ConsulRequest<'_>, id: u64) -> HttpResult {
     let gone = || ConsulError::new(StatusCode::GONE, "the cursor is unknown or outdated");
     let options = call.options()?;
     let cursor = Mutex::new(call.frontend.cursors.take(id).ok_or_else(gone)?);
-    blocking::until(call, &options, || TOPICS.into(), |it| cursor.lock().advance(it) > 0).await?;
+    blocking::until(call, &options, TOPICS.into(), |it| cursor.lock().advance(it) > 0).await?;
     let view =
         blocking::read_now(call.frontend, Class::Catalog, &options, |it| mark(it).index).await?;
     let (state, mut cursor) = (&*view.state, cursor.into_inner());

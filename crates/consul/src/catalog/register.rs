@@ -66,8 +66,7 @@ pub fn register(body: &[u8], datacenter: &str, state: &State) -> Result<Vec<Cata
     if let Some(def) = entry.service {
         ops.push(CatalogOp::PutInstance { node: node.clone(), def, source: Source::Catalog });
     }
-    for check in entry.checks {
-        let Check { def, status, output, .. } = check;
+    for Check { def, status, output, .. } in entry.checks {
         let node = node.clone();
         ops.push(CatalogOp::PutCheck { node, def, status, output, source: Source::Catalog });
     }

@@ -56,7 +56,7 @@ impl UserEvents {
     }
 
     /// Collects events as they are fired, even if no client lists them.
-    pub async fn follow(&self, cluster: &Cluster, readiness_gates: &ReadinessGates) {
+    pub async fn follow(self: Arc<Self>, cluster: Cluster, readiness_gates: ReadinessGates) {
         readiness_gates.wait(Gate::Synced).await;
         let mut watch = cluster.watch([Topic::Events]);
         loop {

@@ -85,16 +85,20 @@ pub struct Node<'a> {
 
 impl Row for Node<'_> {
     fn field(&self, name: &str) -> Datum<'_> {
-        let def = &self.row.def;
-        match name {
-            "ID" => Datum::Text(&def.uuid),
-            "Node" => Datum::Text(&def.name),
-            "Address" => Datum::Text(&def.address),
-            "Datacenter" => Datum::Text(self.datacenter),
-            "Meta" => Datum::TextMap(&def.meta),
-            "TaggedAddresses" => Datum::TextMap(&def.tagged_addresses),
-            _ => Datum::Nothing,
-        }
+        of_node(self.row, self.datacenter, name)
+    }
+}
+
+fn of_node<'a>(row: &'a NodeRow, datacenter: &'a str, name: &str) -> Datum<'a> {
+    let def = &row.def;
+    match name {
+        "ID" => Datum::Text(&def.uuid),
+        "Node" => Datum::Text(&def.name),
+        "Address" => Datum::Text(&def.address),
+        "Datacenter" => Datum::Text(datacenter),
+        "Meta" => Datum::TextMap(&def.meta),
+        "TaggedAddresses" => Datum::TextMap(&def.tagged_addresses),
+        _ => Datum::Nothing,
     }
 }
 
@@ -177,16 +181,10 @@ pub struct ServiceNode<'a> {
 
 impl Row for ServiceNode<'_> {
     fn field(&self, name: &str) -> Datum<'_> {
-        let node = &self.node.def;
-        match (name, name.strip_prefix("Service")) {
-            ("ID", _) => Datum::Text(&node.uuid),
-            ("Node", _) => Datum::Text(&node.name),
-            ("Address", _) => Datum::Text(&node.address),
-            ("Datacenter", _) => Datum::Text(self.datacenter),
-            ("NodeMeta", _) => Datum::TextMap(&node.meta),
-            ("TaggedAddresses", _) => Datum::TextMap(&node.tagged_addresses),
-            (_, Some(of_service_name)) => of_service(&self.instance.def, of_service_name),
-            _ => Datum::Nothing,
+        match name.strip_prefix("Service") {
+            Some(name) => of_service(&self.instance.def, name),
+            None if name == "NodeMeta" => Datum::TextMap(&self.node.def.meta),
+            None => of_node(self.node, self.datacenter, name),
         }
     }
 }

@@ -288,11 +288,8 @@ impl Fields {
     }
 
     pub fn string_if_given(&mut self, names: &[&str]) -> Result<Option<String>> {
-        match self.take_as(names, Shape::Text) {
-            None => Ok(None),
-            Some(Value::String(text)) => Ok(Some(text)),
-            Some(other) => Err(self.mismatch(&other, first(names), "string")),
-        }
+        let Some(value) = self.take(names) else { return Ok(None) };
+        self.text(value, first(names)).map(Some)
     }
 
     /// Like [`Self::strings_if_given`], but `null` counts as an empty list.
@@ -343,22 +340,16 @@ impl Fields {
     }
 
     pub fn strings_if_given(&mut self, names: &[&str]) -> Result<Option<Vec<String>>> {
-        let items = match self.take_as(names, Shape::List) {
-            None => return Ok(None),
-            Some(Value::Array(items)) => items,
-            Some(other) => return Err(self.mismatch(&other, first(names), "[]string")),
-        };
-        items.into_iter().map(|item| self.text(item, first(names))).collect::<Result<_>>().map(Some)
+        let Some(value) = self.take(names) else { return Ok(None) };
+        self.texts(value, first(names)).map(Some)
     }
 
     pub fn map(&mut self, names: &[&str]) -> Result<SortedMap<String>> {
-        let members = self.members_of(names, "map[string]string")?;
-        let text = |(key, value)| Ok((key, self.text(value, first(names))?));
-        members.into_iter().map(text).collect()
+        Ok(self.map_if_given(names)?.unwrap_or_default().into())
     }
 
     pub fn map_if_given(&mut self, names: &[&str]) -> Result<Option<BTreeMap<String, String>>> {
-        let Some(value) = self.take(names) else { return Ok(None) };
+        let Some(value) = self.take_as(names, Shape::Block) else { return Ok(None) };
         let Value::Object(members) = value else {
             return Err(self.mismatch(&value, first(names), "map[string]string"));
         };
@@ -367,18 +358,9 @@ impl Fields {
     }
 
     pub fn map_of_lists(&mut self, names: &[&str]) -> Result<BTreeMap<String, Vec<String>>> {
-        let mut lists = BTreeMap::new();
-        for (key, value) in self.members_of(names, "map[string][]string")? {
-            let items = match if self.source.is_file() { Shape::List.of(value) } else { value } {
-                Value::Null => Vec::new(),
-                Value::Array(items) => items,
-                other => return Err(self.mismatch(&other, first(names), "[]string")),
-            };
-            let items: Result<Vec<String>> =
-                items.into_iter().map(|item| self.text(item, first(names))).collect();
-            lists.insert(key, items?);
-        }
-        Ok(lists)
+        let members = self.members_of(names, "map[string][]string")?;
+        let list = |(key, value)| Ok((key, self.texts(value, first(names))?));
+        members.into_iter().map(list).collect()
     }
 
     /// Returns the members of an object whose names the client chooses.
@@ -398,6 +380,11 @@ impl Fields {
     pub fn object(&mut self, names: &[&str], of: &'static str) -> Result<Option<Fields>> {
         let Some(value) = self.take_as(names, Shape::Block) else { return Ok(None) };
         self.inner(value, first(names), of, Part::Whole).map(Some)
+    }
+
+    /// Like [`Fields::object`], but a missing object has no members, as Go's zero value.
+    pub fn object_or_empty(&mut self, names: &[&str], of: &'static str) -> Result<Fields> {
+        Ok(self.object(names, of)?.unwrap_or_default())
     }
 
     /// Returns one object. A file may have several blocks of it.
@@ -510,6 +497,14 @@ impl Fields {
             Value::String(text) => Ok(text),
             Value::Null => Ok(String::new()),
             other => Err(self.mismatch(&other, name, "string")),
+        }
+    }
+
+    fn texts(&self, value: Value, name: &str) -> Result<Vec<String>> {
+        match if self.source.is_file() { Shape::List.of(value) } else { value } {
+            Value::Array(items) => items.into_iter().map(|item| self.text(item, name)).collect(),
+            Value::Null => Ok(Vec::new()),
+            other => Err(self.mismatch(&other, name, "[]string")),
         }
     }
 }

@@ -190,13 +190,8 @@ fn waiting(params: &Params<'_>) -> Result<(u64, Duration)> {
         },
     };
     let wait = wait.min(limits::WAIT_MAX);
-    let index = match params.non_empty("index") {
-        None => 0,
-        Some(text) if text.bytes().all(|b| b.is_ascii_digit()) => {
-            text.parse().map_err(|_| ConsulError::bad("Invalid index"))?
-        }
-        Some(_) => return Err(ConsulError::bad("Invalid index")),
-    };
+    let index = params.non_empty("index").map_or(Ok(0), strconv::parse_uint);
+    let index = index.map_err(|_| ConsulError::bad("Invalid index"))?;
     Ok((index, wait))
 }
 

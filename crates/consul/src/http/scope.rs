@@ -79,15 +79,11 @@ fn invalid_param(name: &str, why: &str) -> ConsulError {
 
 /// Checks one member of any object in a body.
 pub fn check_field(name: &str, value: &Value) -> Result<(), DecodeError> {
-    let scope = SCOPES
-        .iter()
-        .find(|scope| scope.fields.iter().any(|field| field.eq_ignore_ascii_case(name)));
-    match scope.filter(|scope| {
-        !value.is_null() && value.as_str().is_none_or(|text| scope.is_foreign(text))
-    }) {
-        Some(Scope { why, .. }) => {
-            Err(DecodeError::new(format!("json: unknown field {name:?} - {why}")))
+    for scope @ Scope { fields, why, .. } in &SCOPES {
+        let is_foreign = !value.is_null() && value.as_str().is_none_or(|it| scope.is_foreign(it));
+        if is_foreign && fields.iter().any(|field| field.eq_ignore_ascii_case(name)) {
+            return Err(DecodeError::new(format!("json: unknown field {name:?} - {why}")));
         }
-        None => Ok(()),
     }
+    Ok(())
 }

@@ -13,15 +13,11 @@ use crate::request::{ConsulRequest, HttpResult, read_body};
 pub(super) async fn answer(call: &ConsulRequest<'_>, body: Body) -> HttpResult {
     let bad = |why: String| ConsulError::bad(format!("Bad request: {why}"));
     if let Some(factor) = call.params.non_empty("relay-factor") {
-        match strconv::atoi(factor) {
-            Ok(0..=5) => {}
-            Ok(_) => {
-                let why = "Invalid relay-factor: Relay factor must be in range: [0, 5]";
-                return Err(bad(why.to_owned()));
-            }
-            Err(why) => {
-                return Err(bad(format!("Error parsing relay factor: {why}")));
-            }
+        let factor = strconv::atoi(factor);
+        let factor = factor.map_err(|why| bad(format!("Error parsing relay factor: {why}")))?;
+        if !(0..=5).contains(&factor) {
+            let why = "Invalid relay-factor: Relay factor must be in range: [0, 5]";
+            return Err(bad(why.to_owned()));
         }
     }
     let datacenter = call.frontend.cluster.datacenter();

@@ -18,7 +18,31 @@ pub struct RawQuery {
 }
 
 pub fn read(body: &[u8]) -> Result<RawQuery> {
-    Ok(fields(decode::object(body, "structs.PreparedQuery")?)?)
+    let mut fields = decode::object(body, "structs.PreparedQuery")?;
+    let mut given = fields.object_or_empty(&["Template"], "structs.QueryTemplateOptions")?;
+    let kind = given.string(&["Type"])?;
+    let regexp = given.string(&["Regexp"])?;
+    let remove_empty_tags = given.boolean(&["RemoveEmptyTags"])?;
+    given.finish()?;
+    let mut dns = fields.object_or_empty(&["DNS"], "structs.QueryDNSOptions")?;
+    let ttl_text = dns.string(&["TTL"])?;
+    dns.finish()?;
+    let target = target(fields.object_or_empty(&["Service"], "structs.ServiceQuery")?)?;
+    let (id, session) = (fields.string(&["ID"])?, fields.string(&["Session"])?);
+    let def = QueryDef {
+        id: QueryId(0),
+        name: fields.string(&["Name"])?,
+        session: None,
+        token: fields.string(&["Token"])?,
+        template: QueryTemplate { is_set: false, regexp, remove_empty_tags },
+        target,
+        ttl: None,
+        ttl_text,
+    };
+    // Clients send these back as they read them.
+    fields.skip(&["CreateIndex", "ModifyIndex"]);
+    fields.finish()?;
+    Ok(RawQuery { id, def, session, template: kind })
 }
 
 impl RawQuery {
@@ -92,40 +116,6 @@ fn session_of(text: &str) -> Result<Option<SessionId>> {
     }
 }
 
-fn fields(mut fields: Fields) -> Result<RawQuery, DecodeError> {
-    let (mut template, mut kind) = (QueryTemplate::default(), String::new());
-    if let Some(mut given) = fields.object(&["Template"], "structs.QueryTemplateOptions")? {
-        kind = given.string(&["Type"])?;
-        template.regexp = given.string(&["Regexp"])?;
-        template.remove_empty_tags = given.boolean(&["RemoveEmptyTags"])?;
-        given.finish()?;
-    }
-    let mut ttl_text = String::new();
-    if let Some(mut dns) = fields.object(&["DNS"], "structs.QueryDNSOptions")? {
-        ttl_text = dns.string(&["TTL"])?;
-        dns.finish()?;
-    }
-    let target = match fields.object(&["Service"], "structs.ServiceQuery")? {
-        Some(service) => target(service)?,
-        None => QueryTarget::default(),
-    };
-    let (id, session) = (fields.string(&["ID"])?, fields.string(&["Session"])?);
-    let def = QueryDef {
-        id: QueryId(0),
-        name: fields.string(&["Name"])?,
-        session: None,
-        token: fields.string(&["Token"])?,
-        template,
-        target,
-        ttl: None,
-        ttl_text,
-    };
-    // Clients send these back as they read them.
-    fields.skip(&["CreateIndex", "ModifyIndex"]);
-    fields.finish()?;
-    Ok(RawQuery { id, def, session, template: kind })
-}
-
 fn target(mut fields: Fields) -> Result<QueryTarget, DecodeError> {
     let mut target = QueryTarget {
         service: fields.string(&["Service"])?,
@@ -138,16 +128,13 @@ fn target(mut fields: Fields) -> Result<QueryTarget, DecodeError> {
         connect: fields.boolean(&["Connect"])?,
         ..QueryTarget::default()
     };
-    if let Some(mut failover) = fields.object(&["Failover"], "structs.QueryDatacenterOptions")? {
-        target.nearest = failover.integer(&["NearestN"])?.unwrap_or_default();
-        target.datacenters = failover.strings_if_given(&["Datacenters"])?;
-        if let Some(targets) =
-            failover.objects_if_given(&["Targets"], "structs.QueryFailoverTarget")?
-        {
-            target.elsewhere = Some(targets.into_iter().map(elsewhere).collect::<Result<_, _>>()?);
-        }
-        failover.finish()?;
+    let mut failover = fields.object_or_empty(&["Failover"], "structs.QueryDatacenterOptions")?;
+    target.nearest = failover.integer(&["NearestN"])?.unwrap_or_default();
+    target.datacenters = failover.strings_if_given(&["Datacenters"])?;
+    if let Some(targets) = failover.objects_if_given(&["Targets"], "structs.QueryFailoverTarget")? {
+        target.elsewhere = Some(targets.into_iter().map(elsewhere).collect::<Result<_, _>>()?);
     }
+    failover.finish()?;
     fields.skip(&["SamenessGroup", "Peer"]);
     fields.finish()?;
     Ok(target)

@@ -57,17 +57,15 @@ pub fn decode(body: &[u8], most: usize, value_limit: usize) -> Result<Vec<Decode
         let text = format!("Transaction contains too many operations ({count} > {most})");
         return Err(ConsulError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
-    let long = wanted.iter().find_map(|wanted| {
-        let len = put_of(wanted)?.value.len();
-        (len > value_limit).then_some((&wanted.name, len))
-    });
-    match long {
-        None => Ok(wanted),
-        Some((key, len)) => Err(ConsulError::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            format!("Value for key {key:?} is too large ({len} > {value_limit} bytes)"),
-        )),
+    for op in &wanted {
+        let len = put_of(op).map_or(0, |put| put.value.len());
+        if len > value_limit {
+            let key = &op.name;
+            let text = format!("Value for key {key:?} is too large ({len} > {value_limit} bytes)");
+            return Err(ConsulError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+        }
     }
+    Ok(wanted)
 }
 
 fn put_of(wanted: &DecodedOp) -> Option<&KeyPut> {
@@ -157,7 +155,7 @@ fn row_op<T>(
 
 fn node(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     let verb = fields.text_of(&["Verb"], "api.NodeOp")?;
-    let mut of = fields.object(&["Node"], "api.Node")?.unwrap_or_default();
+    let mut of = fields.object_or_empty(&["Node"], "api.Node")?;
     fields.finish()?;
     let def = register::node_def(&mut of, "Meta")?;
     let index = of.unsigned(&["ModifyIndex"])?;
@@ -180,7 +178,7 @@ fn node(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
 fn instance(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     let verb = fields.text_of(&["Verb"], "api.ServiceOp")?;
     let name = fields.string(&["Node"])?;
-    let mut of = fields.object(&["Service"], "api.AgentService")?.unwrap_or_default();
+    let mut of = fields.object_or_empty(&["Service"], "api.AgentService")?;
     fields.finish()?;
     let index = of.unsigned(&["ModifyIndex"])?;
     of.skip(&["ContentHash", "Datacenter", "Namespace"]);
@@ -202,7 +200,7 @@ fn instance(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
 
 fn check(mut fields: Fields) -> Result<DecodedOp, DecodeError> {
     let verb = fields.text_of(&["Verb"], "api.CheckOp")?;
-    let mut of = fields.object(&["Check"], "api.HealthCheck")?.unwrap_or_default();
+    let mut of = fields.object_or_empty(&["Check"], "api.HealthCheck")?;
     fields.finish()?;
     let index = of.unsigned(&["ModifyIndex"])?;
     of.skip(&["Namespace"]);

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use remora_go::strconv::parse_uint;
 use remora_model::{Index, Revision};
 use remora_state::State;
 
@@ -24,16 +25,12 @@ impl Cursor {
 
     /// Parses the output of `Display`, or the plain index of a catalog response.
     pub fn parse(text: &str) -> Option<Cursor> {
-        let number = |text: &str| {
-            let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-            text.parse::<u64>().ok().filter(|_| digits)
-        };
         let mut parts = text.split('-');
-        let index = number(parts.next()?)?;
+        let index = parse_uint(parts.next()?).ok()?;
         let Some(revision) = parts.next() else {
             return Some(Cursor { index, ..Cursor::BEGINNING });
         };
-        let revision = Revision::try_from(number(revision)?).ok()?;
+        let revision = Revision::try_from(parse_uint(revision).ok()?).ok()?;
         let lineage = parts.next()?;
         // `from_str_radix` accepts a sign.
         let hex = !lineage.is_empty() && lineage.bytes().all(|byte| byte.is_ascii_hexdigit());

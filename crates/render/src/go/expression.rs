@@ -20,7 +20,7 @@ impl<'t> Machine<'t> {
         let value = value.unwrap_or(Value::Nil);
         for name in &pipeline.variables {
             match pipeline.assigns {
-                true => self.frame.set(name, value.clone())?,
+                true => *self.frame.variable(name)? = value.clone(),
                 false => self.frame.declare(name, value.clone()),
             }
         }
@@ -60,7 +60,7 @@ impl<'t> Machine<'t> {
             Operand::Number(number) => untyped(number),
             Operand::Text(text) => Ok(Value::Text(text.clone())),
             Operand::Binary(bytes) => Ok(Value::string(bytes.clone(), || TEMPLATE_TEXT)),
-            Operand::Variable(name) => self.frame.get(name),
+            Operand::Variable(name) => self.frame.variable(name).cloned(),
             Operand::Chain(operand, names) => {
                 let receiver = self.operand(dot, operand)?;
                 self.fields(receiver, names, &[])

@@ -33,13 +33,11 @@ impl Writer<'_> {
         check_nesting(depth)?;
         check_text_len(self.out.len())?;
         match value {
-            Value::Nil => self.out.push_str("null"),
+            _ if value.is_nil() => self.out.push_str("null"),
             Value::Duration(n) => self.out.push_str(&n.to_string()),
             Value::Float(n) => self.float(*n)?,
             Value::Text(text) => self.text(text),
             Value::Time(time) => self.text(&time.format(RFC3339_NANO)),
-            Value::List(list) if list.is_nil => self.out.push_str("null"),
-            Value::Map(map) if map.is_nil => self.out.push_str("null"),
             Value::List(list) => {
                 let mut items = list.items.iter().map(|item| (None, item.clone()));
                 self.items(['[', ']'], &mut items, depth)?;

@@ -354,10 +354,10 @@ impl<'t> Machine<'t> {
             self.spend(0)?;
             match branch.pipeline.variables.as_slice() {
                 [] => {}
-                [name] => self.frame.set(name, item.clone())?,
+                [name] => *self.frame.variable(name)? = item.clone(),
                 [first, second, ..] => {
-                    self.frame.set(first, key)?;
-                    self.frame.set(second, item.clone())?;
+                    *self.frame.variable(first)? = key;
+                    *self.frame.variable(second)? = item.clone();
                 }
             }
             let declared = self.frame.variables.len();
@@ -378,16 +378,10 @@ impl Frame {
         self.variables.push((name.clone(), value));
     }
 
-    pub(super) fn set(&mut self, name: &str, value: Value) -> Result<(), Stop> {
+    /// Returns the innermost variable with this name.
+    pub(super) fn variable(&mut self, name: &str) -> Result<&mut Value, Stop> {
         let variable = self.variables.iter_mut().rev().find(|(known, _)| &**known == name);
-        let (_, place) = variable.ok_or_else(|| format!("the variable ${name} is not declared"))?;
-        *place = value;
-        Ok(())
-    }
-
-    pub(super) fn get(&self, name: &str) -> Result<Value, Stop> {
-        let variable = self.variables.iter().rev().find(|(known, _)| &**known == name);
         let (_, value) = variable.ok_or_else(|| format!("the variable ${name} is not declared"))?;
-        Ok(value.clone())
+        Ok(value)
     }
 }

@@ -30,8 +30,7 @@ fn write(out: &mut Builder, value: &Value, depth: usize) -> Result<(), Stop> {
             out.push_str(&format!("(len={}) {}", text.len(), quoted(text, '"')));
         }
         Value::Binary(binary) => return Err(Stop::not_utf8(&binary.origin)),
-        Value::List(list) if list.is_nil => out.push_str("<nil>"),
-        Value::Map(map) if map.is_nil => out.push_str("<nil>"),
+        _ if value.is_nil() => out.push_str("<nil>"),
         Value::List(list) => {
             let len = list.items.len();
             let len = if len > 0 { format!("(len={len} cap={len}) ") } else { String::new() };

@@ -62,21 +62,18 @@ fn write_table(out: &mut String, path: &[String], entries: Entries) -> Result<()
     for (name, value) in tables {
         let path: Vec<String> = path.iter().cloned().chain([key(&name)]).collect();
         let title = path.join(".");
-        if let Value::List(list) = &value {
-            for item in &list.items {
-                if !out.is_empty() {
-                    out.push('\n');
-                }
-                out.push_str(&format!("{indent}[[{title}]]\n"));
-                write_table(out, &path, self::entries(item)?.unwrap_or_default())?;
+        let (header, items) = match &value {
+            Value::List(list) => (format!("[[{title}]]"), list.items.as_slice()),
+            table => (format!("[{title}]"), std::slice::from_ref(table)),
+        };
+        let has_blank_line = path.len() == 1 || matches!(value, Value::List(_));
+        for item in items {
+            if has_blank_line && !out.is_empty() {
+                out.push('\n');
             }
-            continue;
+            out.push_str(&format!("{indent}{header}\n"));
+            write_table(out, &path, self::entries(item)?.unwrap_or_default())?;
         }
-        if path.len() == 1 && !out.is_empty() {
-            out.push('\n');
-        }
-        out.push_str(&format!("{indent}[{title}]\n"));
-        write_table(out, &path, self::entries(&value)?.unwrap_or_default())?;
     }
     Ok(())
 }

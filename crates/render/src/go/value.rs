@@ -205,9 +205,7 @@ impl Value {
             Value::Uint64(n) => *n != 0,
             Value::Byte(n) => *n != 0,
             Value::Float(n) => *n != 0.0,
-            Value::Text(text) => !text.is_empty(),
-            Value::List(list) => !list.items.is_empty(),
-            Value::Map(map) => !map.entries.borrow().is_empty(),
+            Value::Text(_) | Value::List(_) | Value::Map(_) => self.len() != Some(0),
             Value::Binary(_) | Value::Time(_) | Value::Record(_) => true,
         }
     }

@@ -163,8 +163,7 @@ fn js(text: &str) -> String {
     for c in text.chars() {
         match c {
             '\\' | '\'' | '"' => out.extend(['\\', c]),
-            '<' | '>' | '&' | '=' => out.push_str(&format!("\\u{:04X}", u32::from(c))),
-            c if c < ' ' || !c.is_ascii() && !is_printable(c) => {
+            c if "<>&=".contains(c) || c < ' ' || !c.is_ascii() && !is_printable(c) => {
                 out.push_str(&format!("\\u{:04X}", u32::from(c)));
             }
             c => out.push(c),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use remora_go::strconv;
+use remora_go::strconv::{self, parse_uint};
 
 use super::{Function, function};
 use crate::go::json::{self, Style};
@@ -27,8 +27,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     }),
     function("parseUint", TEXT, |_, a| match a.text(0) {
         "" => Ok(Value::Uint64(0)),
-        text if text.starts_with('+') => Err(not(text, "an integer from 0").into()),
-        text => Ok(Value::Uint64(text.parse().map_err(|_| not(text, "an integer from 0"))?)),
+        text => Ok(Value::Uint64(parse_uint(text).map_err(|_| not(text, "an integer from 0"))?)),
     }),
     function("parseJSON", TEXT, |m, a| parse(m, a.text(0), decode::json)),
     function("parseYAML", TEXT, |m, a| parse(m, a.text(0), decode::yaml)),
