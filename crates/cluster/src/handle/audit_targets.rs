@@ -68,11 +68,15 @@ fn acl_target(command: &AclCommand) -> Option<String> {
         | AclCommand::Disable
         | AclCommand::Expire
         | AclCommand::KeyListPolicy(_) => return None,
-        AclCommand::NamedTokenPut { token, .. } | AclCommand::ImportToken { token, .. } => format!("token:{}", token.accessor),
+        AclCommand::NamedTokenPut { token, .. } | AclCommand::ImportToken { token, .. } => {
+            format!("token:{}", token.accessor)
+        }
         AclCommand::Bootstrap(token) | AclCommand::TokenPut(token) | AclCommand::Reset(token) => {
             format!("token:{}", token.accessor)
         }
-        AclCommand::TokenDelete(id) | AclCommand::WithdrawToken(id) | AclCommand::AuthMethod(Method::Logout(id)) => {
+        AclCommand::TokenDelete(id)
+        | AclCommand::WithdrawToken(id)
+        | AclCommand::AuthMethod(Method::Logout(id)) => {
             format!("token:{id}")
         }
         AclCommand::PolicyPut(policy) => format!("policy:{}", policy.id),

@@ -12,7 +12,7 @@ use remora_access::{
     Level, Links, RequiredPermission, Resource, SecretId,
 };
 use remora_go::duration;
-use remora_model::{AclId, limits, unix_nanos, Feature};
+use remora_model::{AclId, Feature, limits, unix_nanos};
 use remora_state::{Outcome, State};
 
 use super::json::{Bootstrapped, Expanded, TokenJson, ends};

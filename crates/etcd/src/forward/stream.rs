@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use remora_access::{RequiredPermission};
+use remora_access::RequiredPermission;
 use remora_etcd_proto::watch_request::RequestUnion;
 use remora_etcd_proto::{
     LeaderRequest, LeaderResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchRequest,

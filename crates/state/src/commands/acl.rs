@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use remora_access::table_diff::puts;
 use remora_access::{
-    AclChange, AclCommand, AclDecision, AclError, AclSwitch, AclToken, AuthMethodChange, WallClock, When,
+    AclChange, AclCommand, AclDecision, AclError, AclSwitch, AclToken, AuthMethodChange, WallClock,
+    When,
 };
 use remora_model::limits;
 

@@ -11,8 +11,7 @@ use super::super::target::{Obstacles, Target};
 use super::read::Side;
 use super::select::{Reason, Selection};
 use super::{
-    CHANGED, GONE, LINKED, Scope, extra, gains, names, read_both, report_omissions,
-    rights,
+    CHANGED, GONE, LINKED, Scope, extra, gains, names, read_both, report_omissions, rights,
 };
 use crate::consul::Options;
 use crate::report::Report;

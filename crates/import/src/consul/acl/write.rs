@@ -102,7 +102,9 @@ async fn write_all<'a>(
                 Err(error) if is_outcome_unknown(&error) => return Err(error.into()),
                 Err(error) if error.has_reason(Reason::RevokedToken) => {
                     let why = "it was imported before, and then revoked or removed by a restore";
-                    target.console.note(&printable(&format!("{} is not copied: {why}", item.label())));
+                    target
+                        .console
+                        .note(&printable(&format!("{} is not copied: {why}", item.label())));
                     origins.set_current(item);
                 }
                 Err(error) => rejected.push((item, error)),
@@ -113,7 +115,12 @@ async fn write_all<'a>(
     Ok(rejected)
 }
 
-async fn write(target: &Target<'_>, plan: &Plan, item: &Item, action: &Action) -> Result<(), Error> {
+async fn write(
+    target: &Target<'_>,
+    plan: &Plan,
+    item: &Item,
+    action: &Action,
+) -> Result<(), Error> {
     let api = &target.api;
     match action {
         Action::Update(id) | Action::Keep(id) => {
@@ -123,7 +130,8 @@ async fn write(target: &Target<'_>, plan: &Plan, item: &Item, action: &Action) -
         Action::Replace(id) => api.withdraw_object(item.kind, id).await?,
         Action::Create => {}
     }
-    let Err(error) = api.import_object(item.kind, &item.with_id(), plan.restores(item)).await else {
+    let Err(error) = api.import_object(item.kind, &item.with_id(), plan.restores(item)).await
+    else {
         return Ok(());
     };
     // A repeated request fails if its first attempt has succeeded.

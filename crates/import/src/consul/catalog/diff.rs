@@ -107,7 +107,8 @@ impl Diff {
             (Some(source), _, None) => {
                 if self.put(place, &source.own, target.map(|target| &target.own), overwrite) {
                     for (id, instance) in wanted {
-                        let is_out = self.takeovers.has(&fold(node), id) && is_abandoned(id, Some(source));
+                        let is_out =
+                            self.takeovers.has(&fold(node), id) && is_abandoned(id, Some(source));
                         if present.contains_key(id) || !is_out {
                             let place = Place { node, instance: Some(id) };
                             self.put(place, instance, present.get(id), overwrite);
