@@ -165,7 +165,7 @@ async fn listed(
 ) -> HttpResult {
     let options = call.options()?;
     let make = || -> Result<Box<dyn CacheableQuery>> { Ok(Box::new(ListQuery { rows })) };
-    let cached = cached_query::read(call, Class::Keys, &options, call.key(""), make).await?;
+    let cached = cached_query::read(call, &options, make).await?;
     // The caller may have lost its permission while the query waited.
     call.admit(call.route.permission(call.method)).await?;
     cached.respond(|| ConsulError::internal("the ACL query returned no rows"))

@@ -66,7 +66,7 @@ async fn one(call: &ConsulRequest<'_>, options: &Options) -> HttpResult {
     }
     let key = query.key.clone();
     let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> { Ok(Box::new(query)) };
-    let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
+    let cached = cached_query::read(call, options, make).await?;
     Ok(shown(call, options, &key, &cached.evaluated.content, &cached.freshness))
 }
 
@@ -148,7 +148,7 @@ async fn list(call: &ConsulRequest<'_>, options: &Options) -> HttpResult {
     let query = Keys { caller, prefix: prefix.clone(), range, separator, pretty: call.pretty() };
     query.admit(&call.acl_filter(&call.frontend.cluster.snapshot())?)?;
     let make = || -> Result<Box<dyn CacheableQuery>, ConsulError> { Ok(Box::new(query)) };
-    let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
+    let cached = cached_query::read(call, options, make).await?;
     Ok(shown(call, options, &prefix, &cached.evaluated.content, &cached.freshness))
 }
 

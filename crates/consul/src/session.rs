@@ -11,7 +11,6 @@ use remora_cluster::{Consistency, KeepAlive, TtlStatus};
 use remora_model::{Folded, SessionId};
 use remora_state::{Command, CommandRejected, Outcome, State, Topic};
 
-use crate::blocking::Class;
 use crate::blocking::cached_query::{self, CacheableQuery, CachedBody, QueryIndex};
 use crate::http::acl_filter::AclFilter;
 use crate::http::error::{ConsulError, Result};
@@ -107,7 +106,7 @@ fn named(call: &ConsulRequest<'_>) -> Result<SessionId> {
 async fn read(call: &ConsulRequest<'_>, options: &Options, which: SessionSelector) -> HttpResult {
     let query = Sessions { which, pretty: call.pretty() };
     let make = || -> Result<Box<dyn CacheableQuery>> { Ok(Box::new(query)) };
-    let cached = cached_query::read(call, Class::Keys, options, call.key(""), make).await?;
+    let cached = cached_query::read(call, options, make).await?;
     cached.respond(|| ConsulError::internal("the session query returned no rows"))
 }
 

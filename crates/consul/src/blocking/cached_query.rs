@@ -86,16 +86,14 @@ async fn read_catalog(
     Ok(cached)
 }
 
-/// Answers a query from the cache. `make` creates the query if the cache does not have it.
+/// Answers a query of keys, sessions or ACLs. `make` creates the query if the cache does not have it.
 pub async fn read(
     call: &ConsulRequest<'_>,
-    class: Class,
     options: &Options,
-    key: CacheKey,
     make: impl FnOnce() -> Result<Box<dyn CacheableQuery>>,
 ) -> Result<CachedResponse> {
-    let entry = call.frontend.cache.entry(key, make)?;
-    read_entry(call, class, options, entry).await
+    let entry = call.frontend.cache.entry(call.key(""), make)?;
+    read_entry(call, Class::Keys, options, entry).await
 }
 
 /// Not generic, so that all routes share one copy of the wait.

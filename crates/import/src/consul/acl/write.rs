@@ -35,14 +35,8 @@ pub(in crate::consul) async fn apply(
         } else {
             DefaultPolicyParam::Deny
         };
-        target
-            .api
-            .set_acl_settings(&AclRequest {
-                enabled: true,
-                default_policy,
-                key_list_policy: Some(true),
-            })
-            .await?;
+        let request = AclRequest { enabled: true, default_policy, key_list_policy: Some(true) };
+        target.api.set_acl_settings(&request).await?;
     }
     // First, because a revoked token or login must not get the new rights of its policies.
     prune(target, plan, Kind::Token).await?;
