@@ -8,8 +8,6 @@ use h2::client::ResponseFuture;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 
-use remora_model::limits;
-
 use super::convert;
 use crate::message::failure::Failure;
 use crate::message::head::{Head, Request, Response, ResponseContext};
@@ -24,11 +22,8 @@ pub(crate) struct Http2Peer {
     receiving: Receiving,
     /// The frame that waits for the peer's flow-control window.
     queued: Option<Frame>,
-    /// The size up to which the next frame does not wait for the window. h2 gives a new stream its
-    /// window only when it writes the head, so a small request would take two writes.
-    credit: usize,
     /// Counts the stream to an instance until it has ended.
-    _lease: Option<Lease>,
+    lease: Option<Lease>,
 }
 
 enum Sending {
@@ -49,8 +44,7 @@ enum Receiving {
 impl Http2Peer {
     pub(crate) fn of_client(body: RecvStream, responder: SendResponse<Bytes>) -> Http2Peer {
         let sending = Sending::Head(responder);
-        let receiving = Receiving::Body(body);
-        Http2Peer { sending, receiving, queued: None, credit: 0, _lease: None }
+        Http2Peer { sending, receiving: Receiving::Body(body), queued: None, lease: None }
     }
 
     /// Opens a stream with the head of the request.
@@ -66,8 +60,7 @@ impl Http2Peer {
             Ok((response, body)) => (Sending::Body(body), Receiving::Head(response)),
             Err(error) => (Sending::Unopened, Receiving::Failed(Break::Failed(error.to_string()))),
         };
-        let credit = limits::HTTP2_FRAME;
-        Ok(Http2Peer { sending, receiving, queued: None, credit, _lease: Some(lease) })
+        Ok(Http2Peer { sending, receiving, queued: None, lease: Some(lease) })
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -164,15 +157,21 @@ impl Peer for Http2Peer {
     }
 
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Break>> {
-        let Some(frame) = self.queued.take() else { return Poll::Ready(Ok(())) };
+        let Some(mut frame) = self.queued.take() else { return Poll::Ready(Ok(())) };
         let Sending::Body(stream) = &mut self.sending else {
             return Poll::Ready(Err(self.failure()));
         };
-        let credit = std::mem::take(&mut self.credit);
-        let needs_window = !matches!(frame, Frame::Trailers(_)) && frame.size() > credit;
-        if needs_window && !has_capacity(stream, cx) {
-            self.queued = Some(frame);
-            return self.poll_closed(cx).map(Err);
+        while let Frame::Data(data) | Frame::Last(data) = &mut frame
+            && !data.is_empty()
+        {
+            if !has_capacity(stream, cx) {
+                self.queued = Some(frame);
+                return self.poll_closed(cx).map(Err);
+            }
+            // Data beyond an instance's window would keep the stream open after the end of its lease.
+            if self.lease.is_none() || !send_part(stream, data) {
+                break;
+            }
         }
         let sent = match frame {
             Frame::Data(data) => stream.send_data(data, false),
@@ -225,4 +224,11 @@ fn has_capacity(stream: &mut SendStream<Bytes>, cx: &mut Context<'_>) -> bool {
         }
     }
     true
+}
+
+/// Sends the beginning of data that exceeds the window. Returns whether it has.
+fn send_part(stream: &mut SendStream<Bytes>, data: &mut Bytes) -> bool {
+    stream.reserve_capacity(data.len());
+    let capacity = stream.capacity();
+    capacity < data.len() && stream.send_data(data.split_to(capacity), false).is_ok()
 }

@@ -107,10 +107,8 @@ fn measure_call(message_size: usize) -> AllocationInfo {
 #[test]
 fn a_call_takes_few_allocations() {
     let AllocationInfo { count_total, bytes_total, .. } = measure_call(8);
-    assert!(
-        count_total <= 50 && bytes_total <= 16_000,
-        "{count_total} allocations of {bytes_total} bytes"
-    );
+    println!("{count_total} allocations of {bytes_total} bytes");
+    assert!(count_total <= 50 && bytes_total <= 16_000);
 }
 
 /// h2 allocates the buffers into which it reads. Each copy would add one byte per byte.
@@ -118,7 +116,8 @@ fn a_call_takes_few_allocations() {
 fn a_large_message_is_not_copied() {
     const SIZE: usize = 1024 * 1024;
     let per_byte = measure_call(SIZE).bytes_total as f64 / (2 * SIZE) as f64;
-    assert!(per_byte < 2.0, "{per_byte:.2} bytes allocated per forwarded byte");
+    println!("{per_byte:.2} bytes allocated per forwarded byte");
+    assert!(per_byte < 2.0);
 }
 
 #[tokio::test]
@@ -280,4 +279,30 @@ async fn an_ejected_instance_gets_a_trial_on_a_new_connection() {
         apps[0].requests() > 0
     })
     .await;
+}
+
+#[tokio::test]
+async fn an_upload_that_an_instance_leaves_unread_blocks_no_later_call() {
+    for window in [0, 100] {
+        let app = App::tcp("one", move |stream| async move {
+            let mut server = h2::server::Builder::new();
+            server.initial_window_size(window).max_concurrent_streams(1);
+            let mut connection = server.handshake::<_, Bytes>(stream).await.unwrap();
+            let mut unread = Vec::new();
+            while let Some(Ok((request, mut responder))) = connection.accept().await {
+                let head = Response::builder().header("content-type", "application/grpc");
+                let head = head.header("grpc-status", "3").body(()).unwrap();
+                responder.send_response(head, true).unwrap();
+                unread.push(request);
+            }
+        })
+        .await;
+        let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
+        harness.wait_for_instances(1).await;
+        let mut client = client(&harness).await;
+        for _ in 0..4 {
+            let (head, ..) = call_with(&mut client, "application/grpc", vec![0; 500].into()).await;
+            assert_eq!(head.headers()["grpc-status"], "3");
+        }
+    }
 }
