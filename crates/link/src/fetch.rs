@@ -163,7 +163,8 @@ impl Reader<'_> {
             Ok((response, turn))
         });
         // A link that is always slow must not flap.
-        if let Ok(result) = timeout(limit + last_transfer * 2, &mut received).await {
+        let allowance = (last_transfer * 2).min(self.link.config.max_stale);
+        if let Ok(result) = timeout(limit + allowance, &mut received).await {
             return result;
         }
         let text = "the catalog is overdue: its transfer is slow, or waits for another link's";

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::{join_all, select_ok};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use remora_cluster::{Cluster, RaftRole};
 use remora_lifecycle::memory::budget;
@@ -55,7 +55,10 @@ fn name_count(cluster: &Cluster) -> u32 {
 async fn probe(link: &Link, cluster: &Cluster) -> Option<String> {
     cluster.cluster_status().raft.filter(|role| *role != RaftRole::Leader)?;
     let name = &link.config.name;
-    let why = check_rights(&link.config, cluster).await.err()?;
+    // A response that trickles must not delay the results of the other links for long.
+    let limit = INTERVAL * 2 + LAG + PAUSE_PER_NAME * name_count(cluster);
+    let checked = timeout(limit, check_rights(&link.config, cluster)).await;
+    let why = checked.unwrap_or_else(|_| Err("timed out".to_owned())).err()?;
     let is_current = cluster.snapshot().link(name)?.freshness == Freshness::Current;
     is_current.then(|| format!("this server could not take over the link to {name}: {why}"))
 }

@@ -167,3 +167,26 @@ fn a_request_that_a_current_datacenter_has_received_is_not_retried_in_a_stale_on
     near_app.pause();
     assert_eq!(caller.get("/who").unwrap().status, 504);
 }
+
+#[test]
+fn a_follower_warns_of_a_link_that_trickles() {
+    use std::io::Write as _;
+    let (remote, slow) = (remote_server(), Loopback::new());
+    let listener = std::net::TcpListener::bind(slow.http()).unwrap();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            _ = std::io::Read::read(&mut stream, &mut [0; 4096]);
+            _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9999\r\n\r\n");
+            while stream.write_all(b" ").is_ok() {
+                std::thread::sleep(std::time::Duration::from_secs(1));
+            }
+        }
+    });
+    let leader = Agent::start(AgentSpec::server("s1").with(&link_to(remote.spec.loopback, "")));
+    let spec = AgentSpec::server("s2").joining(vec![leader.spec.loopback.peer()]);
+    let follower = Agent::start(spec.with(&link_to(slow, "")));
+    eventually("the warning", TIMEOUT * 2, || {
+        let status = follower.client().get("/status")?.text();
+        if status.contains("link to dc2: timed out") { Ok(()) } else { Err(status) }
+    });
+}
