@@ -127,12 +127,12 @@ pub enum AclCommand {
         token: Box<AclTokenPut>,
     },
     KeyListPolicy(bool),
-    /// Like `NamedTokenPut`, and records the import. With `once`, a recorded token is refused.
+    /// Like `NamedTokenPut`, and records the import. Refuses a token that was imported after `since`.
     ImportToken {
         name: String,
         method: Option<Arc<str>>,
         token: Box<AclTokenPut>,
-        once: bool,
+        since: Index,
     },
     /// Like `TokenDelete`, but no revocation: if the token exists, its import is forgotten.
     WithdrawToken(AclId),

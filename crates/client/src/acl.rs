@@ -131,11 +131,12 @@ impl Client {
         self.send_json(Method::PUT, kind.routes().0, object).await?.json()
     }
 
-    /// Creates an object under the ID that it has. A revoked token returns only with `force`.
-    pub async fn import_object(&self, kind: ObjectKind, object: &Object, force: bool) -> Result {
+    /// Creates an object under the ID that it has. Fails for a token that was imported after the
+    /// index `since`.
+    pub async fn import_object(&self, kind: ObjectKind, object: &Object, since: u64) -> Result {
         let method = if kind == ObjectKind::Query { Method::POST } else { Method::PUT };
-        let query = if force { "import" } else { "import=once" };
-        self.send_json(method, &format!("{}?{query}", kind.routes().0), object).await?.check()
+        let target = format!("{}?import&since={since}", kind.routes().0);
+        self.send_json(method, &target, object).await?.check()
     }
 
     /// Deletes an object so that it can be imported again.

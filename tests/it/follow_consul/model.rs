@@ -284,10 +284,31 @@ fn a_rehearsed_import_can_be_repeated_after_a_restore() {
     let empty = setup.remora.get("/v1/snapshot").unwrap().body;
     for state in ["rehearsal", "real"] {
         assert_eq!(setup.remora.put("/v1/snapshot", empty.clone()).unwrap().status, 200);
-        setup.import(TOKEN, &["--only-acls", "--force", "--state", state]).finish().unwrap();
+        setup.import(TOKEN, &["--only-acls", "--state", state]).finish().unwrap();
         assert_eq!(task.get("/v1/acl/token/self").unwrap().status, 200);
     }
     assert_eq!(task.post("/v1/acl/logout", "").unwrap().status, 200);
     _ = setup.import(TOKEN, &["--only-acls", "--force", "--state", "lost"]).finish();
     assert_eq!(task.get("/v1/acl/token/self").unwrap().status, 403);
+}
+
+#[test]
+fn a_token_that_is_changed_after_an_interrupted_round_stays_changed() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    setup.follow(TOKEN).stop().unwrap();
+    for _ in 0..600 {
+        put(&setup.consul, "/v1/acl/token", json!({ "Description": "static" }));
+    }
+    let tokens = || setup.remora.get("/v1/acl/tokens").unwrap();
+    let follower = setup.import(TOKEN, &["--follow", "--accept=sessions", "--accept=mesh"]);
+    wait_until("the copy has begun", || tokens().text().contains("static"));
+    drop(follower);
+    let copied = tokens().json();
+    let token = copied.as_array().unwrap().iter().find(|it| it["Description"] == "static").unwrap();
+    let path = format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap());
+    put(&setup.remora, &path, json!({ "Description": "static, changed" }));
+    let _follower = setup.follow(TOKEN);
+    wait_until("all tokens are copied", || tokens().text().matches("static").count() == 600);
+    assert!(tokens().text().contains("changed"));
 }

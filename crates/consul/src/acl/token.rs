@@ -12,7 +12,7 @@ use remora_access::{
     Level, Links, RequiredPermission, Resource, SecretId,
 };
 use remora_go::duration;
-use remora_model::{AclId, Feature, limits, unix_nanos};
+use remora_model::{AclId, Feature, Index, limits, unix_nanos};
 use remora_state::{Outcome, State};
 
 use super::json::{Bootstrapped, Expanded, TokenJson, ends};
@@ -148,17 +148,17 @@ async fn secret(call: &ConsulRequest<'_>, state: &State, id: AclId) -> String {
 pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpResult {
     let fields = fields(body, KIND).await?;
     let state = call.frontend.cluster.snapshot();
-    let once = call.params.get("import") == Some("once");
-    let once = state.supports(Feature::ImportedTokens).then_some(once);
-    let (command, secret) = decode_put(&Write::new(call, &state, path), fields, once)?;
+    let since = call.params.number("since")?.unwrap_or(Index::MAX);
+    let since = state.supports(Feature::ImportedTokens).then_some(since);
+    let (command, secret) = decode_put(&Write::new(call, &state, path), fields, since)?;
     respond(call, command, secret).await
 }
 
-/// `once` is that of [`AclCommand::ImportToken`], if the cluster records imports.
+/// `since` is that of [`AclCommand::ImportToken`], if the cluster records imports.
 pub(super) fn decode_put(
     write: &Write<'_>,
     fields: Fields,
-    once: Option<bool>,
+    since: Option<Index>,
 ) -> Result<(AclCommand, Option<Arc<str>>)> {
     let wanted = wanted(write, fields)?;
     let accessor = match write.path {
@@ -198,8 +198,8 @@ pub(super) fn decode_put(
         ttl,
     };
     let method = Some(wanted.auth_method).filter(|name| is_copy && !name.is_empty()).map(Arc::from);
-    let command = if is_copy && let Some(once) = once {
-        AclCommand::ImportToken { name: wanted.name, method, token: Box::new(put), once }
+    let command = if is_copy && let Some(since) = since {
+        AclCommand::ImportToken { name: wanted.name, method, token: Box::new(put), since }
     } else if wanted.name != write.acl.token_name(accessor) {
         AclCommand::NamedTokenPut { name: wanted.name, method, token: Box::new(put) }
     } else if let Some(method) = method {

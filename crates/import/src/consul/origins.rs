@@ -22,6 +22,12 @@ pub(super) struct Origins {
     /// A digest of each item as it was last copied. Only a difference to that is a change in Consul.
     #[serde(default)]
     versions: BTreeMap<String, Vec<u8>>,
+    /// The digests of the items whose creation is planned, or was interrupted.
+    #[serde(default)]
+    pending: BTreeMap<String, Vec<u8>>,
+    /// Remora's index before the first import. The servers' older records are those of a rehearsal.
+    #[serde(default)]
+    pub(super) start: u64,
     /// The index of Consul's tokens when `versions` were copied.
     #[serde(default)]
     pub(super) acl_index: u64,
@@ -107,7 +113,19 @@ impl Origins {
         !item.text("AuthMethod").is_empty() && self.is_revoked(item, in_remora)
     }
 
+    pub(super) fn set_pending(&mut self, item: &Item) {
+        self.pending.insert(name(item), version(item));
+    }
+
+    /// Records the interrupted creations that have succeeded, so that a later change in Remora does
+    /// not look like one in Consul.
+    pub(super) fn confirm_pending(&mut self, in_remora: &[Item]) {
+        let mut pending = std::mem::take(&mut self.pending);
+        self.versions.extend(in_remora.iter().filter_map(|it| pending.remove_entry(&name(it))));
+    }
+
     pub(super) fn set_current(&mut self, item: &Item) {
+        self.pending.remove(&name(item));
         self.versions.insert(name(item), version(item));
     }
 

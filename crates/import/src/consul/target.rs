@@ -43,12 +43,13 @@ pub(super) struct Identity {
     pub(super) cluster: String,
     /// Changes with a restore or a forced recovery.
     pub(super) history: String,
+    pub(super) index: u64,
 }
 
 impl<'a> Target<'a> {
     pub(super) async fn identity(&self) -> Result<Identity> {
         let status = self.api.status().await?.value;
-        Ok(Identity { cluster: status.cluster_id, history: status.history_id })
+        Ok(Identity { cluster: status.cluster_id, history: status.history_id, index: status.index })
     }
 
     pub async fn connect(mut api: Client, console: &'a dyn Console) -> Result<Target<'a>> {

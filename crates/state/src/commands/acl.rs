@@ -43,8 +43,8 @@ pub(super) fn change(
 fn record_import(change_set: &mut ChangeSet<'_>, command: &AclCommand) -> Result<(), AclError> {
     let base = change_set.base();
     match command {
-        AclCommand::ImportToken { token, once, .. } => {
-            if *once && base.imported_tokens.contains_key(&token.accessor) {
+        AclCommand::ImportToken { token, since, .. } => {
+            if base.imported_tokens.get(&token.accessor) > Some(since) {
                 return Err(AclError::Revoked);
             }
             change_set.push(Change::ImportedToken(token.accessor, Some(change_set.index())));

@@ -331,8 +331,8 @@ fn a_cluster_can_be_bootstrapped_with_acls() {
     assert!(denied(&store.by(&Caller::Nobody, Command::Compact(1))).is_some());
 }
 
-fn import(once: bool) -> C {
-    C::ImportToken { name: String::new(), method: None, token: Box::new(token(50, &[])), once }
+fn import(since: u64) -> C {
+    C::ImportToken { name: String::new(), method: None, token: Box::new(token(50, &[])), since }
 }
 
 /// Tries every sequence of four steps: import, forced import, revocation, withdrawal, restart, and the
@@ -348,7 +348,8 @@ fn an_import_repeats_a_creation_unless_the_token_was_revoked() {
         for step in steps.into_iter().chain([0]) {
             match step {
                 0 | 1 => {
-                    let outcome = store.apply(ClusterTime(0), Command::Acl(import(step == 0)));
+                    let since = if step == 0 { 0 } else { store.state.acl().switch().index };
+                    let outcome = store.apply(ClusterTime(0), Command::Acl(import(since)));
                     is_revoked &= step == 0;
                     let refusal = Outcome::Refused(AclError::Revoked.into());
                     assert_eq!(outcome == refusal, is_revoked, "{steps:?}");
@@ -374,11 +375,11 @@ fn the_latest_records_of_imports_are_kept_and_backed_up() {
     use remora_model::limits::{ACL_TOKENS, IMPORTED_TOKENS};
     let mut store = TestStore::with_tokens();
     store.state.imported_tokens.extend((1000..).map(|id| (AclId(id), 1_u64)).take(IMPORTED_TOKENS));
-    store.acl(import(true));
+    store.acl(import(0));
     store.acl(C::TokenDelete(AclId(50)));
     assert_eq!(store.state.imported_tokens.len(), ACL_TOKENS);
     let mut other = TestStore::founded();
     restore(&mut other, &backup(&store.state), 1 << 19);
-    let outcome = other.apply(ClusterTime(0), Command::Acl(import(true)));
+    let outcome = other.apply(ClusterTime(0), Command::Acl(import(0)));
     assert_eq!(outcome, Outcome::Refused(AclError::Revoked.into()));
 }

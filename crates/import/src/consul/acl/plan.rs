@@ -7,7 +7,7 @@ use remora_text::printable;
 use super::super::client::Consul;
 use super::super::items::{Action, Item, Kind, Present};
 use super::super::origins::Origins;
-use super::super::target::{Obstacles, Target};
+use super::super::target::{Identity, Obstacles, Target};
 use super::read::Side;
 use super::select::{Reason, Selection};
 use super::{
@@ -55,17 +55,11 @@ pub(in crate::consul) struct Plan {
     /// What came from Consul and is gone there.
     pub(super) deletions: Vec<Item>,
     pub(super) enables_key_list_policy: bool,
-    is_forced: bool,
-    /// Neither the state file nor Remora's items show an earlier import.
-    is_first: bool,
+    /// With `--force`, Remora's index. Tokens that were revoked until then return, except logins.
+    pub(super) forced_at: Option<u64>,
 }
 
 impl Plan {
-    /// Returns whether a token is created even if the servers have recorded its revocation.
-    pub(super) fn restores(&self, token: &Item) -> bool {
-        self.is_forced && (self.is_first || token.text("AuthMethod").is_empty())
-    }
-
     pub(super) fn creates_method(&self, name: &str) -> bool {
         self.creations().any(|item| item.kind == Kind::Method && item.id == name)
     }
@@ -85,9 +79,10 @@ pub(in crate::consul) async fn plan(
     obstacles: &mut Obstacles,
     report: &mut Report,
 ) -> Result<Plan> {
-    let history = target.identity().await?.history;
+    let Identity { history, index, .. } = target.identity().await?;
     let enables_key_list_policy = scope.lacks_key_list_policy(consul, target).await?;
     let (selection, items) = read_both(consul, target, scope, origins).await?;
+    origins.confirm_pending(&items);
     let has_tokens = scope.kinds.contains(&Kind::Token);
     let own = if has_tokens { Side::Remora(target).own_token().await? } else { None };
     let planner = Planner {
@@ -114,10 +109,12 @@ pub(in crate::consul) async fn plan(
     if origins.enter_history(history) {
         planner.review_after_restore(origins);
     }
-    let is_forced = mode.forces() && !mode.follows();
-    let is_first = !origins.has_items() && !extra::shows_earlier_import(&items, &selection.copied);
+    if !origins.has_items() && !extra::shows_earlier_import(&items, &selection.copied) {
+        origins.start = index;
+    }
+    let forced_at = (mode.forces() && !mode.follows()).then_some(index);
     let (writes, unchanged) = planner.plan_writes(origins, obstacles);
-    let mut plan = Plan { writes, deletions, enables_key_list_policy, is_forced, is_first };
+    let mut plan = Plan { writes, deletions, enables_key_list_policy, forced_at };
     planner.prevent_gains(&mut plan, origins, obstacles);
     for &kind in &scope.kinds {
         let plural = kind.words().1;
@@ -273,7 +270,8 @@ impl Planner<'_> {
                         .conflicts
                         .push(format!("{}, which may be revoked there", item.label()));
                 }
-                Action::Create | Action::Fill => {}
+                Action::Create => origins.set_pending(item),
+                Action::Fill => {}
             }
             writes.push((item.clone(), action));
         }

@@ -90,7 +90,10 @@ async fn write_all<'a>(
     let writes: Vec<_> = plan.writes.iter().filter(|(item, _)| item.kind == kind).collect();
     let mut rejected = Vec::new();
     for batch in writes.chunks(CONCURRENCY) {
-        let replies = join_all(batch.iter().map(|(item, how)| write(target, plan, item, how)));
+        let replies = join_all(batch.iter().map(|(item, action)| {
+            let forced_at = plan.forced_at.filter(|_| item.text("AuthMethod").is_empty());
+            write(target, item, action, forced_at.unwrap_or(origins.start))
+        }));
         for ((item, _), reply) in batch.iter().zip(replies.await) {
             match reply {
                 Err(error) if is_outcome_unknown(&error) => return Err(error.into()),
@@ -109,12 +112,7 @@ async fn write_all<'a>(
     Ok(rejected)
 }
 
-async fn write(
-    target: &Target<'_>,
-    plan: &Plan,
-    item: &Item,
-    action: &Action,
-) -> Result<(), Error> {
+async fn write(target: &Target<'_>, item: &Item, action: &Action, since: u64) -> Result<(), Error> {
     let api = &target.api;
     match action {
         Action::Update(id) | Action::Keep(id) => {
@@ -124,8 +122,7 @@ async fn write(
         Action::Replace(id) => api.withdraw_object(item.kind, id).await?,
         Action::Create => {}
     }
-    let Err(error) = api.import_object(item.kind, &item.with_id(), plan.restores(item)).await
-    else {
+    let Err(error) = api.import_object(item.kind, &item.with_id(), since).await else {
         return Ok(());
     };
     // A repeated request fails if its first attempt has succeeded.
