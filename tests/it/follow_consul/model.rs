@@ -226,7 +226,7 @@ fn a_token_that_is_revoked_after_an_interrupted_import_does_not_return() {
     }
     let exist = || paths.each_ref().map(|path| setup.remora.get(path).unwrap().status == 200);
     let refusal = setup.import(TOKEN, &["--only-acls"]).finish().unwrap_err();
-    assert!(refusal.contains("--force") && exist() == [false, false], "{refusal}");
+    assert!(refusal.contains("revoked") && exist() == [false, false], "{refusal}");
     setup.import(TOKEN, &["--only-acls", "--force"]).finish().unwrap();
     assert_eq!(exist(), [false, true]);
 }
@@ -252,7 +252,7 @@ fn a_crash_of_remora_and_the_importer_loses_no_token_in_flight() {
 }
 
 #[test]
-fn a_moved_task_stays_out_until_nomad_moves_back() {
+fn a_stopped_task_stays_out_while_its_host_has_no_agent() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
     let mut host = Host::start(&setup, "a");
@@ -269,9 +269,6 @@ fn a_moved_task_stays_out_until_nomad_moves_back() {
     wait_until("the app has moved back", || passing(&setup.remora, "task") > 0);
     follower.stop().unwrap();
     assert!(!setup.remora.get("/v1/catalog/service/task").unwrap().text().contains("_nomad"));
-    let _follower = setup.follow(TOKEN);
-    register(&host.old, "_nomad-client-1");
-    wait_until("Nomad has moved back", || passing(&setup.remora, "task") == 3);
 }
 
 #[test]

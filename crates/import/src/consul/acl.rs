@@ -32,6 +32,8 @@ const CONCURRENCY: usize = 16;
 
 const CHANGED: &str = "it is new or changed in Consul, changed in Remora, or depends on a rejected \
                        item: run `remora import consul --only-acls --force --prune`";
+const REVOKED: &str = "it was revoked in Remora, or a restore has removed it: delete it in Consul \
+                       too, because an import with --force would make it valid again";
 const GONE: &str = "it came from Consul, where it is deleted or can no longer be copied: run \
                     `remora import consul --only-acls --force --prune` with a token that does not \
                     depend on it";
@@ -184,9 +186,9 @@ pub(super) async fn compare(
         if origins.is_logged_out(&item, &present) {
             report.skip(item.label(), "it has logged out in Remora, or a restore has removed it");
         } else if !matches!(present.action(&item), Action::Keep(_)) {
-            let reason =
-                rejections.get(&(item.kind, item.id.clone())).map_or(CHANGED, String::as_str);
-            report.differ(item.label(), reason);
+            let cause = if origins.is_revoked(&item, &present) { REVOKED } else { CHANGED };
+            let rejection = rejections.get(&(item.kind, item.id.clone()));
+            report.differ(item.label(), rejection.map_or(cause, String::as_str));
         }
     }
     Ok(())

@@ -11,7 +11,7 @@ use remora_model::fold;
 use remora_state::MIRRORED;
 
 use super::rows::{Node, Row, Subject};
-use super::takeovers::{Takeovers, is_abandoned};
+use super::takeovers::Takeovers;
 
 /// Which differing rows may be replaced. Those of a Remora agent never are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,8 +107,7 @@ impl Diff {
             (Some(source), _, None) => {
                 if self.put(place, &source.own, target.map(|target| &target.own), overwrite) {
                     for (id, instance) in wanted {
-                        let is_out =
-                            self.takeovers.has(&fold(node), id) && is_abandoned(id, Some(source));
+                        let is_out = self.takeovers.is_abandoned(&fold(node), id, source);
                         if present.contains_key(id) || !is_out {
                             let place = Place { node, instance: Some(id) };
                             self.put(place, instance, present.get(id), overwrite);

@@ -23,16 +23,30 @@ struct Host {
     stopped: BTreeSet<String>,
 }
 
-/// Returns whether a taken instance stays out even while its host has no Remora agent. Any other
-/// app may have moved back unnoticed, but Nomad registers itself with the agent that it uses.
-pub(super) fn is_abandoned(id: &str, source: Option<&Node>) -> bool {
-    let mut others = source.iter().flat_map(|node| node.instances.keys());
-    id.starts_with("_nomad-task-") && !others.any(|other| other.starts_with("_nomad-client-"))
+impl Host {
+    /// Returns whether a task of Nomad stays out even while its host has no Remora agent. Any other
+    /// app may have moved back unnoticed, but Nomad registers itself with the agent that it uses. It
+    /// removes its stopped tasks there only a minute later, and restarts a task under the same id.
+    fn has_abandoned(&self, id: &str, source: Option<&Node>) -> bool {
+        if !id.starts_with("_nomad-task-") || !self.taken.contains(id) {
+            return false;
+        }
+        let rows = source.into_iter().flat_map(|node| &node.instances);
+        let mut healthy = rows.filter(|(_, row)| !row.is_critical());
+        let is_back = healthy.clone().any(|(other, _)| other.starts_with("_nomad-client-"));
+        let may_run = !self.stopped.contains(id)
+            || healthy.any(|(other, row)| other == id && !row.checks.is_empty());
+        !(is_back && may_run)
+    }
 }
 
 impl Takeovers {
     pub(super) fn has(&self, node: &str, id: &str) -> bool {
         self.0.get(node).is_some_and(|host| host.taken.contains(id))
+    }
+
+    pub(super) fn is_abandoned(&self, node: &str, id: &str, source: &Node) -> bool {
+        self.0.get(node).is_some_and(|host| host.has_abandoned(id, Some(source)))
     }
 
     /// Records a node as both sides have it now.
@@ -45,10 +59,12 @@ impl Takeovers {
     ) {
         let mut old = self.0.remove(name).unwrap_or_default();
         let mut abandoned = old.taken.clone();
-        abandoned.retain(|id| is_abandoned(id, source));
+        abandoned.retain(|id| old.has_abandoned(id, source));
         let Some(target) = target else {
             if !abandoned.is_empty() {
-                self.0.insert(name.to_owned(), Host { taken: abandoned, ..Host::default() });
+                let stopped = &old.stopped & &abandoned;
+                let host = Host { stopped, taken: abandoned, ..Host::default() };
+                self.0.insert(name.to_owned(), host);
             }
             return;
         };
@@ -88,6 +104,39 @@ mod tests {
             "Services": (instance != b'-').then_some([web]), "Checks": [{ "CheckID": "serfHealth", "Status": "passing" }],
         });
         Node::new(serde_json::from_value(dump).unwrap())
+    }
+
+    #[test]
+    fn a_moved_task_returns_only_if_nomad_is_back_and_it_may_run() {
+        let (client, task) = ("_nomad-client-1", "_nomad-task-1");
+        // The status of each in Consul. "": no check.
+        for (of_client, is_stopped, of_task, returns) in [
+            (None, false, "passing", false),
+            (Some("critical"), false, "passing", false),
+            (Some("passing"), false, "", true),
+            (Some("passing"), false, "critical", true),
+            (Some("passing"), true, "", false),
+            (Some("passing"), true, "critical", false),
+            (Some("passing"), true, "passing", true),
+        ] {
+            let rows =
+                of_client.map(|status| (client, status)).into_iter().chain([(task, of_task)]);
+            let services: Vec<_> = rows.clone().map(|(id, _)| json!({ "ID": id })).collect();
+            let checks: Vec<_> = rows
+                .filter(|(_, status)| !status.is_empty())
+                .map(|(id, status)| json!({ "CheckID": id, "ServiceID": id, "Status": status }))
+                .collect();
+            let dump = json!({ "Node": "vm", "Services": services, "Checks": checks });
+            let source = Node::new(serde_json::from_value(dump).unwrap());
+            let stopped = is_stopped.then(|| task.to_owned()).into_iter().collect();
+            let host = Host { taken: [task.to_owned()].into(), stopped, ..Host::default() };
+            let mut takeovers = Takeovers([("vm".to_owned(), host)].into());
+            // The host reboots, and is mirrored again.
+            takeovers.observe("vm", None, None, "");
+            takeovers.observe("vm", Some(&source), Some(&node(b'-', false, 0)), "");
+            let is_out = takeovers.is_abandoned("vm", task, &source);
+            assert_eq!(is_out, !returns, "{of_client:?} {is_stopped} {of_task:?}");
+        }
     }
 
     #[test]
