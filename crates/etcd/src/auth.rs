@@ -64,13 +64,9 @@ pub(super) async fn add_user(
     request: AuthUserAddRequest,
 ) -> Result<AuthUserAddResponse> {
     let has_none = request.options.is_some_and(|options| options.no_password);
-    let hash = match has_none {
-        true => None,
-        false => {
-            let password = Zeroizing::new(request.password);
-            Some(ctx.frontend.cluster.hash_password(password).await?)
-        }
-    };
+    let password = Zeroizing::new(request.password);
+    let hash =
+        if has_none { None } else { Some(ctx.frontend.cluster.hash_password(password).await?) };
     let command = UserCommand::UserAdd { name: request.name.into(), hash };
     Ok(AuthUserAddResponse { header: Some(change(&ctx, command).await?) })
 }

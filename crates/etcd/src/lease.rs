@@ -19,14 +19,14 @@ use remora_etcd_proto::{
 };
 
 use super::auth_interceptor::CallContext;
-use super::error::{Code, EtcdError};
+use super::error::{Code, EtcdError, Result};
 use super::kv::{header, write};
 
 /// Attempts to draw an unused lease id.
 const ID_ATTEMPTS: usize = 8;
 
 /// Returns the TTL to grant, which is at least `limits::LEASE_TTL_MIN`.
-fn granted(seconds: i64) -> Result<Duration, EtcdError> {
+fn granted(seconds: i64) -> Result<Duration> {
     let seconds = u64::try_from(seconds).unwrap_or(0);
     if seconds > limits::LEASE_TTL_MAX.as_secs() {
         return Err(EtcdError::new(Code::OutOfRange, "etcdserver: too large lease TTL"));
@@ -44,7 +44,7 @@ fn seconds(left: Duration) -> i64 {
 pub(super) async fn grant(
     ctx: CallContext,
     request: LeaseGrantRequest,
-) -> Result<LeaseGrantResponse, EtcdError> {
+) -> Result<LeaseGrantResponse> {
     let ttl = granted(request.ttl)?;
     let mut draws = if request.id == 0 { ID_ATTEMPTS } else { 1 };
     loop {
@@ -69,7 +69,7 @@ pub(super) async fn grant(
 pub(super) async fn revoke(
     ctx: CallContext,
     request: LeaseRevokeRequest,
-) -> Result<LeaseRevokeResponse, EtcdError> {
+) -> Result<LeaseRevokeResponse> {
     let (_, header) = write(&ctx, Command::LeaseRevoke(LeaseId(request.id))).await?;
     ctx.frontend.counts.revoked.inc();
     Ok(LeaseRevokeResponse { header: Some(header) })
@@ -79,7 +79,7 @@ pub(super) async fn revoke(
 async fn keep_alive(
     ctx: &CallContext,
     request: LeaseKeepAliveRequest,
-) -> Result<LeaseKeepAliveResponse, EtcdError> {
+) -> Result<LeaseKeepAliveResponse> {
     let id = LeaseId(request.id);
     ctx.audit(|entry| entry.add_lease(id));
     // Permissions may be revoked while the stream is open. Renewing a lease also keeps its keys, so
@@ -105,8 +105,8 @@ async fn keep_alive(
 /// does a shutdown or the end of the token.
 pub(super) fn answers(
     ctx: CallContext,
-    asked: BoxStream<'static, Result<LeaseKeepAliveRequest, EtcdError>>,
-) -> BoxStream<'static, Result<LeaseKeepAliveResponse, EtcdError>> {
+    asked: BoxStream<'static, Result<LeaseKeepAliveRequest>>,
+) -> BoxStream<'static, Result<LeaseKeepAliveResponse>> {
     let shutdown = ctx.frontend.context.shutdown.clone();
     let caller = &ctx.requester.caller;
     let denied = ctx.frontend.cluster.until_denied(caller, |it| it.may(RequiredPermission::User));
@@ -138,7 +138,7 @@ pub(super) fn answers(
 pub(super) async fn time_to_live(
     ctx: CallContext,
     request: LeaseTimeToLiveRequest,
-) -> Result<LeaseTimeToLiveResponse, EtcdError> {
+) -> Result<LeaseTimeToLiveResponse> {
     let (frontend, id) = (&ctx.frontend, LeaseId(request.id));
     ctx.audit(|entry| entry.add_lease(id));
     ctx.may(&frontend.cluster.snapshot(), RequiredPermission::User)?;
@@ -151,23 +151,16 @@ pub(super) async fn time_to_live(
     }
     let header = Some(header(frontend, &state));
     let (TtlStatus::For(left), Some(lease)) = (left, state.lease(id)) else {
-        let gone = LeaseTimeToLiveResponse { header, id: id.0, ttl: -1, ..Default::default() };
-        return Ok(gone);
+        return Ok(LeaseTimeToLiveResponse { header, id: id.0, ttl: -1, ..Default::default() });
     };
-    let keys = match request.keys {
-        true => state.lease_keys(id).cloned().collect(),
-        false => Vec::new(),
-    };
+    let keys = if request.keys { state.lease_keys(id).cloned().collect() } else { Vec::new() };
     let (ttl, granted_ttl) = (seconds(left), seconds(lease.ttl));
     Ok(LeaseTimeToLiveResponse { header, id: id.0, ttl, granted_ttl, keys })
 }
 
 /// Lists the leases in this agent's state, even without a leader. The call is denied if the caller
 /// may not read a key of one of them.
-pub(super) async fn leases(
-    ctx: CallContext,
-    _: LeaseLeasesRequest,
-) -> Result<LeaseLeasesResponse, EtcdError> {
+pub(super) async fn leases(ctx: CallContext, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {
     let state = ctx.frontend.cluster.read(Consistency::Local).await?;
     let rights = ctx.authorizer(&state)?;
     rights.may(RequiredPermission::User)?;

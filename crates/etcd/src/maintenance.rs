@@ -156,14 +156,13 @@ pub(super) async fn move_leader(
     if to == cluster_status.id {
         return Ok(MoveLeaderResponse { header: None });
     }
+    let bad_transferee = EtcdError::precondition("etcdserver: bad leader transferee");
     if !cluster_status.voters.contains(&to) {
-        return Err(EtcdError::precondition("etcdserver: bad leader transferee"));
+        return Err(bad_transferee);
     }
     match cluster.admin_request(AdminRequest::TransferLeader(Some(to))).await {
         Ok(()) => Ok(MoveLeaderResponse { header: None }),
-        Err(AdminError::Refused(_)) => {
-            Err(EtcdError::precondition("etcdserver: bad leader transferee"))
-        }
+        Err(AdminError::Refused(_)) => Err(bad_transferee),
         Err(AdminError::Propose(error)) => Err(error.into()),
         Err(_) => Err(EtcdError::unavailable(
             "etcdserver: request timed out, leader transfer took too long",

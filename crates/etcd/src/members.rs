@@ -163,12 +163,10 @@ pub(super) async fn remove(
     let frontend = &ctx.frontend;
     let state = frontend.cluster.read(Consistency::Linearizable).await?;
     let id = find_server(&state, request.id).ok_or_else(not_found)?;
-    admin_request(frontend, AdminRequest::RemoveServer(id), || {
-        // etcd returns this error without a code.
-        let text = "etcdserver: re-configuration failed due to not enough started members";
-        EtcdError::new(Code::Unknown, text)
-    })
-    .await?;
+    // etcd returns this error without a code.
+    let text = "etcdserver: re-configuration failed due to not enough started members";
+    let refusal = EtcdError::new(Code::Unknown, text);
+    admin_request(frontend, AdminRequest::RemoveServer(id), refusal).await?;
     let (header, members) = member_list(frontend, &frontend.cluster.snapshot());
     Ok(MemberRemoveResponse { header, members })
 }
@@ -176,7 +174,7 @@ pub(super) async fn remove(
 async fn admin_request(
     frontend: &EtcdContext,
     operation: AdminRequest,
-    refusal: impl FnOnce() -> EtcdError,
+    refusal: EtcdError,
 ) -> Result<()> {
     let done = match operation {
         AdminRequest::RemoveServer(id) => frontend.cluster.remove_server(id).await,
@@ -190,7 +188,7 @@ async fn admin_request(
         AdminError::NoAgent(_) => not_found(),
         AdminError::Refused(why) => {
             tracing::warn!(?operation, why, "admin request rejected");
-            refusal()
+            refusal
         }
         AdminError::Propose(error) => error.into(),
         AdminError::Failed(why) => {
@@ -222,14 +220,12 @@ pub(super) async fn promote(
     request: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse> {
     let frontend = &ctx.frontend;
-    let not_in_sync = || {
-        let text = "etcdserver: can only promote a learner member which is in sync with leader";
-        EtcdError::precondition(text)
-    };
+    let text = "etcdserver: can only promote a learner member which is in sync with leader";
+    let not_in_sync = EtcdError::precondition(text);
     let state = frontend.cluster.read(Consistency::Linearizable).await?;
     let is_provisional = provisional::is_provisional(id_mask(&state), request.id);
     let Some(id) = find_server(&state, request.id) else {
-        return Err(if is_provisional { not_in_sync() } else { not_found() });
+        return Err(if is_provisional { not_in_sync } else { not_found() });
     };
     // The leader may have promoted a new server already, which the tool that added it can't know.
     if !is_provisional && frontend.cluster.cluster_status().voters.contains(&id) {

@@ -82,12 +82,8 @@ impl Report {
         reason: impl Into<String>,
     ) {
         let (name, reason) = (name.into(), reason.into());
-        let omission = Omission {
-            kind,
-            name: name.clone(),
-            reason: reason.clone(),
-            accepted: kind == omitted::EXCLUDED,
-        };
+        let accepted = kind == omitted::EXCLUDED;
+        let omission = Omission { kind, name: name.clone(), reason: reason.clone(), accepted };
         if self.omissions.insert(omission) {
             self.skip(name, reason);
         }

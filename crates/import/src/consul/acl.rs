@@ -118,12 +118,16 @@ async fn read_both(
     Ok((selection, present))
 }
 
+fn omit_item(report: &mut Report, item: &Item, reason: &str) {
+    let kind = if item.kind == Kind::Query { omitted::QUERIES } else { omitted::ACLS };
+    report.omit(kind, item.label(), reason);
+}
+
 fn report_omissions(selection: &Selection, report: &mut Report) {
     selection.losses.iter().for_each(|loss| report.note(loss));
     for (item, reason) in &selection.left_out {
         let Reason::Blocked(reason) = reason else { continue };
-        let kind = if item.kind == Kind::Query { omitted::QUERIES } else { omitted::ACLS };
-        report.omit(kind, item.label(), reason);
+        omit_item(report, item, reason);
     }
 }
 
@@ -211,12 +215,7 @@ pub(super) async fn report_not_rolled_back(
         .chain(extra::only_in_remora(&items, &selection.copied))
         .filter(|item| Some(&item.id) != own.as_ref())
     {
-        let kind = if item.kind == Kind::Query { omitted::QUERIES } else { omitted::ACLS };
-        report.omit(
-            kind,
-            item.label(),
-            "it is new, changed or deleted in Remora: repeat that in Consul",
-        );
+        omit_item(report, item, "it is new, changed or deleted in Remora: repeat that in Consul");
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use reqwest::Url;
@@ -136,9 +136,8 @@ impl Consul {
         }
         let response = request.send().await.map_err(|error| self.failure(&error))?;
         let header = |name| response.headers().get(name)?.to_str().ok();
-        if header("x-consul-results-filtered-by-acls") == Some("true") {
-            return Err(anyhow!("Consul hides results of {}: {USE_MANAGEMENT}", route(path)));
-        }
+        let is_filtered = header("x-consul-results-filtered-by-acls") == Some("true");
+        ensure!(!is_filtered, "Consul hides results of {}: {USE_MANAGEMENT}", route(path));
         let index = header("x-consul-index").and_then(|index| index.parse().ok()).unwrap_or(0);
         let status = response.status();
         let body = response.bytes().await.map_err(|error| self.failure(&error))?;

@@ -115,7 +115,7 @@ impl<'a> Follower<'a> {
         let Follower { consul, target, agent, .. } = *self;
         let listed = async {
             acl::compare(consul, target, scope, &acl::Rejections::new(), origins, report).await?;
-            keys::read_source(consul, "").await?.report_omissions(report);
+            keys::read_source(consul).await?.report_omissions(report);
             catalog::read_source(consul, true).await?.report_omissions(report);
             left_out::list(consul, agent, report).await
         };

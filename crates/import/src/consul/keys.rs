@@ -76,9 +76,9 @@ impl Row {
     }
 }
 
-/// Reads Consul's keys. `query` is empty, or parameters of a blocking query that start with `&`.
-pub(super) async fn read_source(consul: &Consul, query: &str) -> Result<Snapshot> {
-    let response = consul.send(&format!("{ALL_KEYS}{query}")).await?;
+/// Reads Consul's keys.
+pub(super) async fn read_source(consul: &Consul) -> Result<Snapshot> {
+    let response = consul.send(ALL_KEYS).await?;
     let mut snapshot = Snapshot { index: response.index, ..Snapshot::default() };
     // A 404 without an index is not Consul's, and must not pass for an empty store.
     if response.status == StatusCode::NOT_FOUND && response.index > 0 {
@@ -98,9 +98,8 @@ pub(super) async fn read_source(consul: &Consul, query: &str) -> Result<Snapshot
         let is_lossy = row.has_lossy_name();
         let (key, entry) = row.into_pair()?;
         if is_lossy {
-            snapshot
-                .left_out
-                .insert(key, (omitted::KEYS, "Consul's API cannot list a name that is not UTF-8"));
+            let reason = "Consul's API cannot list a name that is not UTF-8";
+            snapshot.left_out.insert(key, (omitted::KEYS, reason));
         } else if entry.session.as_ref().is_some_and(|id| !lasting.contains(id)) {
             let reason = "the key is deleted with its session, so a copy would stay for ever";
             snapshot.left_out.insert(key, (omitted::SESSIONS, reason));
@@ -194,7 +193,7 @@ pub(super) async fn plan(
     obstacles: &mut Obstacles,
     report: &mut Report,
 ) -> Result<Plan> {
-    let (source, present) = futures::try_join!(read_source(consul, ""), read_target(target))?;
+    let (source, present) = futures::try_join!(read_source(consul), read_target(target))?;
     let plan = diff(&source, &present, |_| prune);
     origins.keys.retain(|key| present.contains_key(key));
     origins.keys.extend(source.keys.keys().cloned());
@@ -245,7 +244,7 @@ pub(super) async fn compare(
     origins: &Origins,
     report: &mut Report,
 ) -> Result<()> {
-    let (source, present) = futures::try_join!(read_source(consul, ""), read_target(target))?;
+    let (source, present) = futures::try_join!(read_source(consul), read_target(target))?;
     let plan = diff(&source, &present, |_| prune);
     source.report_omissions(report);
     for key in plan.changes.iter().map(|change| &change.key).chain(&plan.locked) {

@@ -30,47 +30,32 @@ const CONFIG_KINDS: [&str; 16] = [
 pub(super) async fn list(consul: &Consul, agent: &Value, report: &mut Report) -> Result<()> {
     for session in rows(consul, report, "/v1/session/list").await? {
         let name = format!("session {} {}", text_at(&session, "/ID"), text_at(&session, "/Name"));
-        report.omit(
-            omitted::SESSIONS,
-            name.trim_end(),
-            "a session stays in Consul: its client creates a new one",
-        );
+        let reason = "a session stays in Consul: its client creates a new one";
+        report.omit(omitted::SESSIONS, name.trim_end(), reason);
     }
     for intention in rows(consul, report, "/v1/connect/intentions").await? {
         let source = text_at(&intention, "/SourceName");
-        report.omit(
-            omitted::MESH,
-            format!("intention {source} to {}", text_at(&intention, "/DestinationName")),
-            MESH,
-        );
+        let name = format!("intention {source} to {}", text_at(&intention, "/DestinationName"));
+        report.omit(omitted::MESH, name, MESH);
     }
     for kind in CONFIG_KINDS {
         for entry in rows(consul, report, &format!("/v1/config/{kind}")).await? {
-            report.omit(
-                omitted::MESH,
-                format!("config entry {kind} {}", text_at(&entry, "/Name")),
-                MESH,
-            );
+            let name = format!("config entry {kind} {}", text_at(&entry, "/Name"));
+            report.omit(omitted::MESH, name, MESH);
         }
     }
     let datacenters = rows(consul, report, "/v1/catalog/datacenters").await?;
     let own = text_at(agent, "/Config/Datacenter");
     for name in datacenters.iter().filter_map(Value::as_str).filter(|name| *name != own) {
-        report.omit(
-            omitted::FEDERATION,
-            format!("datacenter {name}"),
-            "import each datacenter into its own cluster",
-        );
+        let reason = "import each datacenter into its own cluster";
+        report.omit(omitted::FEDERATION, format!("datacenter {name}"), reason);
     }
     for word in ["namespace", "partition", "peering"] {
         for row in rows(consul, report, &format!("/v1/{word}s")).await? {
             let name = text_at(&row, "/Name");
             if name != "default" {
-                report.omit(
-                    omitted::FEDERATION,
-                    format!("{word} {name}"),
-                    "Remora has no namespaces, partitions or peerings",
-                );
+                let reason = "Remora has no namespaces, partitions or peerings";
+                report.omit(omitted::FEDERATION, format!("{word} {name}"), reason);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The Remora cluster that receives an import: its settings, and what stops an import.
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, ensure};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -62,11 +62,10 @@ impl<'a> Target<'a> {
                 name: String::new(),
                 level: "write".to_owned(),
             };
-            if acl.enabled && !api.has_permission(permission).await? {
-                return Err(anyhow!(
-                    "the token for Remora cannot write all data ({resource}): use a management token"
-                ));
-            }
+            ensure!(
+                !acl.enabled || api.has_permission(permission).await?,
+                "the token for Remora cannot write all data ({resource}): use a management token"
+            );
         }
         let agent = api.describe_agent().await?;
         Ok(Target {
@@ -97,17 +96,14 @@ pub(super) struct Obstacles {
 
 impl Obstacles {
     pub(super) fn check(&self, force: bool) -> Result<()> {
-        if !self.refusals.is_empty() {
-            return Err(anyhow!("nothing was imported:{}", lines(&self.refusals)));
-        }
-        if self.conflicts.is_empty() || force {
-            return Ok(());
-        }
-        Err(anyhow!(
+        ensure!(self.refusals.is_empty(), "nothing was imported:{}", lines(&self.refusals));
+        ensure!(
+            self.conflicts.is_empty() || force,
             "nothing was imported: Remora has {} with other content, which --force overwrites:{}",
             count(self.conflicts.len(), "item"),
             lines(&self.conflicts)
-        ))
+        );
+        Ok(())
     }
 }
 

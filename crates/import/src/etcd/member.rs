@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::Write as _;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use http::HeaderValue;
 
 use remora_client::Call;
@@ -131,13 +131,12 @@ impl Member<'_> {
         let result =
             self.channel.stream("Maintenance/Snapshot", &SnapshotRequest {}, receive).await;
         result.with_context(|| self.label())?;
-        if is_backup(&file, received) {
-            let url = self.url();
-            return Err(anyhow!(
-                "{url} is Remora, not etcd: specify etcd in --from, and Remora in --http-addr. \
-                 Between clusters of Remora, use `remora snapshot save` and `restore`"
-            ));
-        }
+        let url = self.url();
+        ensure!(
+            !is_backup(&file, received),
+            "{url} is Remora, not etcd: specify etcd in --from, and Remora in --http-addr. \
+             Between clusters of Remora, use `remora snapshot save` and `restore`"
+        );
         let snapshot = Snapshot::read(&file).with_context(|| self.label())?;
         check_current(&snapshot, acknowledged).with_context(|| self.label())?;
         Ok(snapshot)
@@ -155,8 +154,8 @@ fn is_backup(file: &File, len: u64) -> bool {
 
 /// A proxy may pass the read and the download to different members.
 fn check_current(snapshot: &Snapshot, acknowledged: i64) -> Result<()> {
-    anyhow::ensure!(snapshot.has_checksum, "the snapshot ends before its checksum; try again");
-    anyhow::ensure!(
+    ensure!(snapshot.has_checksum, "the snapshot ends before its checksum; try again");
+    ensure!(
         snapshot.revision >= acknowledged,
         "the snapshot is at revision {}, behind the cluster's {acknowledged}; specify a member \
          in --from, not a proxy",

@@ -66,11 +66,8 @@ pub async fn roll_back(
         report.omit(omitted::COMPARISON, "passwords", "repeat in etcd any that changed in Remora");
     }
     for (name, _) in diff_accounts(&Side::Etcd(&member), &Side::Remora(&api)).await?.concat() {
-        report.omit(
-            omitted::ACLS,
-            name,
-            "it is new, changed or deleted in Remora: repeat that in etcd",
-        );
+        let reason = "it is new, changed or deleted in Remora: repeat that in etcd";
+        report.omit(omitted::ACLS, name, reason);
     }
     // A lock's queue is ordered by creation, so keys with a lease are created again, in order.
     let deleted: Vec<_> =
@@ -110,10 +107,8 @@ pub async fn roll_back(
         }
     }
     let deletions = stream::iter(deleted).map(async |key| {
-        member
-            .call(&pb::DeleteRangeRequest { key: key.clone(), ..Default::default() })
-            .await
-            .map(drop)
+        let request = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
+        member.call(&request).await.map(drop)
     });
     deletions.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
     for entry in leased {
@@ -133,10 +128,8 @@ pub async fn roll_back(
         let has_expired =
             !ours.contains_key(key) && theirs.get(key).is_some_and(|entry| entry.lease != 0);
         if !has_expired && !is_same(ours.get(key), theirs.get(key)) {
-            report.differ(
-                format!("key {}", key_name(key)),
-                "it changed during the rollback: stop its writers",
-            );
+            let reason = "it changed during the rollback: stop its writers";
+            report.differ(format!("key {}", key_name(key)), reason);
         }
     }
     Ok(report)

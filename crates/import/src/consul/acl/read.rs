@@ -1,6 +1,6 @@
 //! Reads ACL objects and prepared queries, which both sides serve by the same routes.
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -52,7 +52,7 @@ impl Side<'_> {
             let rows = match self.get(route).await? {
                 Some(Value::Array(rows)) => rows,
                 Some(Value::Null) => Vec::new(),
-                _ => return Err(anyhow!("the response to {route} is not a list")),
+                _ => bail!("the response to {route} is not a list"),
             };
             let reads = stream::iter(rows).map(|row| self.complete(kind, row));
             items.extend(reads.buffered(CONCURRENCY).try_concat().await?);
@@ -65,10 +65,8 @@ impl Side<'_> {
     async fn complete(self, kind: Kind, row: Value) -> Result<Vec<Item>> {
         let is_legacy = row.get("Legacy").is_some_and(|legacy| legacy == true);
         let mut item = Item::new(kind, row);
-        if item.id.is_empty() {
-            let word = kind.words().0;
-            return Err(anyhow!("a {word} has no id: wait until Consul has upgraded its ACLs"));
-        }
+        let word = kind.words().0;
+        ensure!(!item.id.is_empty(), "a {word} has no id: wait until Consul has upgraded its ACLs");
         let lacks_secret = kind == Kind::Token && item.text("SecretID").is_empty();
         if matches!(kind, Kind::Policy | Kind::Method) || lacks_secret || is_legacy {
             let route = format!("{}/{}", kind.routes().0, escape(&item.id));
@@ -76,9 +74,8 @@ impl Side<'_> {
             item = Item::new(kind, json);
         }
         let Side::Consul(consul) = self else { return Ok(vec![item]) };
-        if [item.text("SecretID"), item.text("Token")].contains(&HIDDEN) {
-            return Err(anyhow!("Consul hides the secret of {}", item.label()));
-        }
+        let is_hidden = [item.text("SecretID"), item.text("Token")].contains(&HIDDEN);
+        ensure!(!is_hidden, "Consul hides the secret of {}", item.label());
         if kind == Kind::Token && item.body.contains_key("Rules") {
             return split_legacy_token(consul, item).await;
         }

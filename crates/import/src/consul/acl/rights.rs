@@ -1,6 +1,6 @@
 //! Checks that the import sees all of Consul, and that Remora is at least as closed as Consul.
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use serde_json::Value;
 
 use remora_access::{Level, Resource, Rules, parse_rules};
@@ -71,11 +71,10 @@ pub(in crate::consul) async fn check_access(
         report.note("Only Remora has the key list policy enabled: tokens may list less.");
     }
     if has_key_list_policy(agent) && !target.key_list_policy {
-        if target.feature_level < Feature::AclTemplates.level() {
-            return Err(anyhow!(
-                "nothing was imported: `enable_key_list_policy` needs every agent of Remora upgraded"
-            ));
-        }
+        ensure!(
+            target.feature_level >= Feature::AclTemplates.level(),
+            "nothing was imported: `enable_key_list_policy` needs every agent of Remora upgraded"
+        );
         report.note(
             "The import enables Consul's `enable_key_list_policy` in Remora, for all tokens.",
         );
@@ -99,11 +98,10 @@ async fn check_servers_have_no_acls(consul: &Consul) -> Result<()> {
     let has_acls = |member: &Value| {
         field(member, "/Tags/role") == "consul" && field(member, "/Tags/acls") == "1"
     };
-    if members.iter().any(has_acls) {
-        return Err(anyhow!(
-            "Consul's servers have ACLs, and this agent has not: use a server for --from"
-        ));
-    }
+    ensure!(
+        !members.iter().any(has_acls),
+        "Consul's servers have ACLs, and this agent has not: use a server for --from"
+    );
     Ok(())
 }
 

@@ -35,7 +35,7 @@ pub(super) enum Miss {
     LeftOver,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(in crate::consul) struct Checkpoint {
     version: u32,
     /// The id of the Remora cluster. To another one, nothing has been copied.
@@ -70,15 +70,8 @@ impl Copied<Digests> {
 
 impl Checkpoint {
     pub(super) fn new(cluster: String, keys: Copied<Digests>, catalog: Inventory) -> Checkpoint {
-        Checkpoint {
-            version: VERSION,
-            cluster,
-            history: String::new(),
-            misses: BTreeMap::new(),
-            keys,
-            catalog: Copied { index: 0, items: catalog },
-            takeovers: Takeovers::default(),
-        }
+        let catalog = Copied { index: 0, items: catalog };
+        Checkpoint { version: VERSION, cluster, keys, catalog, ..Checkpoint::default() }
     }
 
     /// Returns the checkpoint of an earlier run for this cluster, if there is one.

@@ -49,7 +49,7 @@ pub(super) async fn compare_keys(
     report: &mut Report,
 ) -> Result<()> {
     let (source, present) =
-        futures::try_join!(keys::read_source(rounds.consul, ""), keys::read_target(rounds.target))?;
+        futures::try_join!(keys::read_source(rounds.consul), keys::read_target(rounds.target))?;
     let history = rounds.target.identity().await?.history;
     let in_consul = digests(&source.keys);
     let in_remora = digests(&present);

@@ -1,8 +1,9 @@
 //! Tells what Consul has deleted from what its token may no longer read. Before 1.11, Consul omits
 //! the second from a list without saying so.
 
-use anyhow::{Result, anyhow};
-use serde::{Deserialize, Serialize};
+use anyhow::{Result, bail};
+use serde::Deserialize;
+use serde_json::json;
 
 use super::super::catalog::Inventory;
 use super::super::client::{Consul, USE_MANAGEMENT};
@@ -13,14 +14,6 @@ const MAX_QUESTIONS: usize = 64;
 
 /// A resource of Consul's ACL rules, such as `key`, and a name.
 pub(super) type Item<'a> = (&'static str, &'a str);
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Question<'a> {
-    resource: &'static str,
-    segment: &'a str,
-    access: &'static str,
-}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -45,11 +38,11 @@ pub(super) fn missing<'a>(before: &'a Inventory, now: &Inventory) -> Vec<Item<'a
 /// Fails unless the token may read all items.
 pub(super) async fn check_readable(consul: &Consul, items: &[Item<'_>]) -> Result<()> {
     for items in items.chunks(MAX_QUESTIONS) {
-        let ask = |&(resource, segment): &_| Question { resource, segment, access: "read" };
-        let questions: Vec<Question<'_>> = items.iter().map(ask).collect();
-        let response = consul
-            .request(http::Method::POST, AUTHORIZE, serde_json::to_vec(&questions)?.into())
-            .await?;
+        let questions = items
+            .iter()
+            .map(|(kind, name)| json!({ "Resource": kind, "Segment": name, "Access": "read" }));
+        let body = serde_json::to_vec(&Vec::from_iter(questions))?;
+        let response = consul.request(http::Method::POST, AUTHORIZE, body.into()).await?;
         // Without ACLs, Consul hides nothing.
         if response.body.trim_ascii().ends_with(b"ACL support disabled") {
             return Ok(());
@@ -57,8 +50,7 @@ pub(super) async fn check_readable(consul: &Consul, items: &[Item<'_>]) -> Resul
         let mut verdicts = consul.decode::<Vec<Verdict>>(AUTHORIZE, &response)?.into_iter();
         let denied = items.iter().find(|_| verdicts.next().is_none_or(|verdict| !verdict.allow));
         if let Some((resource, name)) = denied {
-            let why = anyhow!("the token may not read the {resource} {name}: {USE_MANAGEMENT}");
-            return Err(why);
+            bail!("the token may not read the {resource} {name}: {USE_MANAGEMENT}");
         }
     }
     Ok(())

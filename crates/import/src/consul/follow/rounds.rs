@@ -52,7 +52,7 @@ impl Rounds<'_> {
 
     /// Copies the keys that have changed in Consul since the checkpoint.
     pub(super) async fn copy_keys(&self) -> Result<Round> {
-        let source = keys::read_source(self.consul, "").await?;
+        let source = keys::read_source(self.consul).await?;
         let mut now = Copied { index: source.index, items: digests(&source.keys) };
         let mut round = Round { index: source.index, ..Round::default() };
         let mut changed = keys::Snapshot::default();

@@ -77,16 +77,13 @@ async fn plan(consul: &Consul, target: &Target<'_>, report: &mut Report) -> Resu
     let rows = target.api.read_all::<Vec<Row>>(ALL_KEYS).await?;
     ensure!(rows.visibility.why().is_none(), "the token may not read all keys of Remora");
     if rows.omitted > 0 {
-        report.omit(
-            omitted::KEYS,
-            count(rows.omitted, "key"),
-            "Consul's API cannot carry a name that is not UTF-8",
-        );
+        let reason = "Consul's API cannot carry a name that is not UTF-8";
+        report.omit(omitted::KEYS, count(rows.omitted, "key"), reason);
     }
     let keys = rows.items.into_iter().map(Row::into_pair).collect::<Result<_>>()?;
     let ours = Snapshot { keys, ..Snapshot::default() };
     ours.report_omissions(report);
-    let source = read_source(consul, "").await?;
+    let source = read_source(consul).await?;
     let plan = diff(&ours, &source.keys, |_| true);
     Ok(Plan { source, ..plan })
 }
@@ -124,14 +121,13 @@ async fn write(consul: &Consul, batch: &[Change]) -> Result<Response> {
             if body.len() > MAX_TXN_BYTES && fits_in_url(key) =>
         {
             let path = format!("/v1/kv/{}?flags={}&cas={expected_index}", escape(key), entry.flags);
-            let response = consul.request(Method::PUT, &path, entry.value.clone().into()).await?;
+            let mut response =
+                consul.request(Method::PUT, &path, entry.value.clone().into()).await?;
             // Consul redirects a name such as `a//b` to another key.
-            let status = if response.status.is_redirection() {
-                StatusCode::BAD_REQUEST
-            } else {
-                response.status
-            };
-            Ok(Response { status, ..response })
+            if response.status.is_redirection() {
+                response.status = StatusCode::BAD_REQUEST;
+            }
+            Ok(response)
         }
         _ => consul.request(Method::PUT, "/v1/txn", body.into()).await,
     }
