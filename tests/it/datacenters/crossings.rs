@@ -178,7 +178,7 @@ fn a_follower_warns_of_a_link_that_trickles() {
             _ = std::io::Read::read(&mut stream, &mut [0; 4096]);
             _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9999\r\n\r\n");
             while stream.write_all(b" ").is_ok() {
-                std::thread::sleep(std::time::Duration::from_secs(1));
+                std::thread::sleep(Duration::from_secs(1));
             }
         }
     });

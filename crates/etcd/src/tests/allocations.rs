@@ -183,15 +183,15 @@ fn assert_cost(operation: Operation, max_count: u64, max_bytes: u64, max_copies:
 
 #[test]
 fn a_grpc_put_has_bounded_allocations_and_copies() {
-    assert_cost(Operation::GrpcPut, 80, 30_000, 6.0);
+    assert_cost(Operation::GrpcPut, 36, 16_500, 4.9);
 }
 
 #[test]
 fn a_json_put_has_bounded_allocations_and_copies() {
-    assert_cost(Operation::JsonPut, 80, 30_000, 8.0);
+    assert_cost(Operation::JsonPut, 43, 24_500, 3.0);
 }
 
 #[test]
 fn a_grpc_get_has_bounded_allocations_and_copies() {
-    assert_cost(Operation::GrpcGet, 50, 20_000, 4.0);
+    assert_cost(Operation::GrpcGet, 21, 9_000, 2.5);
 }
