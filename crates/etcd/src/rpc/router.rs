@@ -13,7 +13,7 @@ use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::State;
 use axum::routing::future::RouteFuture;
 use futures::future::{BoxFuture, Either, FutureExt as _};
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, Version};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
@@ -69,7 +69,8 @@ impl Rpc {
         match protocol {
             Protocol::Grpc => self.clone().answer(request).map(Ok).boxed(),
             Protocol::Gateway => {
-                gateway::answer(State(self.frontend.clone()), request).map(Ok).boxed()
+                let answer = gateway::answer(State(self.frontend.clone()), request);
+                answer.map(with_content_length).map(Ok).boxed()
             }
         }
     }
@@ -263,6 +264,14 @@ where
             Either::Right(self.rest.call(request))
         }
     }
+}
+
+/// Adds the header as axum's router does. The layers around the body hide its size from hyper.
+fn with_content_length(mut response: Response<Body>) -> Response<Body> {
+    if let Some(len) = response.body().size_hint().exact() {
+        response.headers_mut().entry(CONTENT_LENGTH).or_insert_with(|| len.into());
+    }
+    response
 }
 
 #[cfg(test)]
