@@ -164,13 +164,19 @@ impl Peer for Http2Peer {
         while let Frame::Data(data) | Frame::Last(data) = &mut frame
             && !data.is_empty()
         {
-            if !has_capacity(stream, cx) {
+            // Data beyond an instance's window would keep the stream open after the end of its lease.
+            // Towards a client, `send_data` reserves the rest.
+            let size = if self.lease.is_some() { data.len() } else { 1 };
+            if !has_capacity(stream, cx, size) {
                 self.queued = Some(frame);
                 return self.poll_closed(cx).map(Err);
             }
-            // Data beyond an instance's window would keep the stream open after the end of its lease.
-            if self.lease.is_none() || !send_part(stream, data) {
+            let capacity = stream.capacity();
+            if capacity >= size {
                 break;
+            }
+            if stream.send_data(data.split_to(capacity), false).is_err() {
+                return Poll::Ready(Err(self.refusal(cx)));
             }
         }
         let sent = match frame {
@@ -212,23 +218,14 @@ impl Client for Http2Peer {
     }
 }
 
-/// Returns whether the peer takes more data. If not, the task is woken when that changes.
-///
-/// This reserves one byte only: a stream that waits must not keep the window of the connection
-/// from others. `send_data` reserves the rest.
-fn has_capacity(stream: &mut SendStream<Bytes>, cx: &mut Context<'_>) -> bool {
-    stream.reserve_capacity(1);
+/// Reserves `size` bytes of the window, and returns whether the peer takes any. If not, the task is
+/// woken when that changes.
+fn has_capacity(stream: &mut SendStream<Bytes>, cx: &mut Context<'_>, size: usize) -> bool {
+    stream.reserve_capacity(size);
     while stream.capacity() == 0 {
         if !matches!(stream.poll_capacity(cx), Poll::Ready(Some(Ok(_)))) {
             return false;
         }
     }
     true
-}
-
-/// Sends the beginning of data that exceeds the window. Returns whether it has.
-fn send_part(stream: &mut SendStream<Bytes>, data: &mut Bytes) -> bool {
-    stream.reserve_capacity(data.len());
-    let capacity = stream.capacity();
-    capacity < data.len() && stream.send_data(data.split_to(capacity), false).is_ok()
 }

@@ -108,7 +108,7 @@ fn measure_call(message_size: usize) -> AllocationInfo {
 fn a_call_takes_few_allocations() {
     let AllocationInfo { count_total, bytes_total, .. } = measure_call(8);
     println!("{count_total} allocations of {bytes_total} bytes");
-    assert!(count_total <= 50 && bytes_total <= 16_000);
+    assert!(count_total <= 38 && bytes_total <= 11_000);
 }
 
 /// h2 allocates the buffers into which it reads. Each copy would add one byte per byte.
@@ -305,4 +305,27 @@ async fn an_upload_that_an_instance_leaves_unread_blocks_no_later_call() {
             assert_eq!(head.headers()["grpc-status"], "3");
         }
     }
+}
+
+/// The instance's h2 closes a connection that has too many tiny frames.
+#[tokio::test]
+async fn concurrent_uploads_share_a_small_window() {
+    let app = App::tcp("one", |stream| async move {
+        stream.set_nodelay(true).unwrap();
+        let count = service_fn(async |request: Request<Incoming>| {
+            let len = request.into_body().collect().await?.to_bytes().len();
+            Ok::<_, hyper::Error>(Response::new(len.to_string()))
+        });
+        let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        server.initial_connection_window_size(65_535);
+        _ = server.serve_connection(TokioIo::new(stream), count).await;
+    })
+    .await;
+    let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
+    harness.wait_for_instances(1).await;
+    let uploads = (0..40).map(async |_| {
+        let message = vec![0; 500_000].into();
+        call_with(&mut client(&harness).await, "application/grpc", message).await.1
+    });
+    assert_eq!(futures::future::join_all(uploads).await, ["500000"; 40]);
 }
