@@ -7,6 +7,7 @@ mod takeovers;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 use anyhow::{Result, anyhow};
 
@@ -153,11 +154,12 @@ pub(super) async fn synchronize(
     let present = read::read_nodes(target, names.iter().copied()).await?;
     // After the nodes, so that what a restore has just removed does not pass for deregistered.
     let history = target.identity().await?.history;
+    let now = SystemTime::now();
     let mut diff = Diff { takeovers, ..Diff::default() };
     names.retain(|name| {
         let (source, present, count) =
             (source.nodes.get(*name), present.get(*name), diff.writes.len());
-        diff.takeovers.observe(name, source, present, &history);
+        diff.takeovers.observe(name, source, present, &history, now);
         diff.add(source, present, Overwrite::Imported, |id| contains(removable, name, id));
         diff.writes.len() > count
     });
@@ -165,7 +167,7 @@ pub(super) async fn synchronize(
     let mut failures = write::apply(target, &diff.writes).await?;
     let written = read::read_nodes(target, names.iter().copied()).await?;
     for name in names {
-        diff.takeovers.observe(name, source.nodes.get(name), written.get(name), &history);
+        diff.takeovers.observe(name, source.nodes.get(name), written.get(name), &history, now);
     }
     save(&diff.takeovers)?;
     failures.extend(diff.conflicts.drain(..).map(|name| Failure {

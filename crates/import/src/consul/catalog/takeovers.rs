@@ -2,10 +2,15 @@
 //! agent lists both, and Remora lacks both.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
 use super::rows::Node;
+
+const NOMAD_TASK: &str = "_nomad-task-";
+/// Twice the time after which Nomad removes the tasks that it does not know from its agent.
+const NOMAD_CLEANUP: Duration = Duration::from_secs(120);
 
 /// What the importer has seen in Remora, by node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -21,22 +26,26 @@ struct Host {
     taken: BTreeSet<String>,
     /// Those of `taken` that the agent lacked when it was last up.
     stopped: BTreeSet<String>,
+    /// Since when Nomad has been using Consul's agent.
+    nomad_since: Option<SystemTime>,
+}
+
+/// Nomad registers itself with the agent that it uses.
+fn has_nomad(source: &Node) -> bool {
+    source.instances.iter().any(|(id, row)| id.starts_with("_nomad-client-") && !row.is_critical())
 }
 
 impl Host {
     /// Returns whether a task of Nomad stays out even while its host has no Remora agent. Any other
-    /// app may have moved back unnoticed, but Nomad registers itself with the agent that it uses. It
-    /// removes its stopped tasks there only a minute later, and restarts a task under the same id.
+    /// app may have moved back unnoticed.
     fn has_abandoned(&self, id: &str, source: Option<&Node>) -> bool {
-        if !id.starts_with("_nomad-task-") || !self.taken.contains(id) {
-            return false;
-        }
-        let rows = source.into_iter().flat_map(|node| &node.instances);
-        let mut healthy = rows.filter(|(_, row)| !row.is_critical());
-        let is_back = healthy.clone().any(|(other, _)| other.starts_with("_nomad-client-"));
+        let row = source.and_then(|node| node.instances.get(id));
+        // Nomad restarts a task under the same id.
         let may_run = !self.stopped.contains(id)
-            || healthy.any(|(other, row)| other == id && !row.checks.is_empty());
-        !(is_back && may_run)
+            || row.is_some_and(|row| !row.checks.is_empty() && !row.is_critical());
+        id.starts_with(NOMAD_TASK)
+            && self.taken.contains(id)
+            && !(may_run && source.is_some_and(has_nomad))
     }
 }
 
@@ -56,14 +65,19 @@ impl Takeovers {
         source: Option<&Node>,
         target: Option<&Node>,
         history: &str,
+        now: SystemTime,
     ) {
         let mut old = self.0.remove(name).unwrap_or_default();
+        let nomad_since = source.is_some_and(has_nomad).then(|| old.nomad_since.unwrap_or(now));
+        if nomad_since.is_some_and(|since| since + NOMAD_CLEANUP <= now) {
+            old.stopped.retain(|id| !id.starts_with(NOMAD_TASK));
+        }
         let mut abandoned = old.taken.clone();
         abandoned.retain(|id| old.has_abandoned(id, source));
         let Some(target) = target else {
             if !abandoned.is_empty() {
                 let stopped = &old.stopped & &abandoned;
-                let host = Host { stopped, taken: abandoned, ..Host::default() };
+                let host = Host { stopped, taken: abandoned, nomad_since, ..Host::default() };
                 self.0.insert(name.to_owned(), host);
             }
             return;
@@ -85,12 +99,14 @@ impl Takeovers {
             stopped.clone_from(&taken);
             stopped.retain(|id| target.mirrors(id) || !target.instances.contains_key(id));
         }
-        self.0.insert(name.to_owned(), Host { generation, mirrored, taken, stopped });
+        self.0.insert(name.to_owned(), Host { generation, mirrored, taken, stopped, nomad_since });
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use serde_json::json;
 
     use super::*;
@@ -132,10 +148,12 @@ mod tests {
             let host = Host { taken: [task.to_owned()].into(), stopped, ..Host::default() };
             let mut takeovers = Takeovers([("vm".to_owned(), host)].into());
             // The host reboots, and is mirrored again.
-            takeovers.observe("vm", None, None, "");
-            takeovers.observe("vm", Some(&source), Some(&node(b'-', false, 0)), "");
+            takeovers.observe("vm", None, None, "", UNIX_EPOCH);
+            takeovers.observe("vm", Some(&source), Some(&node(b'-', false, 0)), "", UNIX_EPOCH);
             let is_out = takeovers.is_abandoned("vm", task, &source);
             assert_eq!(is_out, !returns, "{of_client:?} {is_stopped} {of_task:?}");
+            takeovers.observe("vm", Some(&source), None, "", UNIX_EPOCH + NOMAD_CLEANUP);
+            assert_eq!(takeovers.is_abandoned("vm", task, &source), of_client != Some("passing"));
         }
     }
 
@@ -162,7 +180,7 @@ mod tests {
                 let target =
                     node(step.as_bytes()[1], !step.contains('B'), step.contains('N').into());
                 let history = step.contains('R').to_string();
-                takeovers.observe("vm", Some(&source), Some(&target), &history);
+                takeovers.observe("vm", Some(&source), Some(&target), &history, UNIX_EPOCH);
             }
             assert_eq!(takeovers.has("vm", "web"), is_taken, "{steps}");
         }
