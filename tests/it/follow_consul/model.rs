@@ -261,6 +261,8 @@ fn a_stopped_task_stays_out_while_its_host_has_no_agent() {
     let follower = setup.follow(TOKEN);
     wait_until("both are mirrored", || passing(&setup.remora, "task") == 2);
     host.move_to(&setup);
+    put(&host.old, "/v1/agent/service/register", json!({ "Name": "marker" }));
+    wait_until("the importer has seen the move", || passing(&setup.remora, "marker") == 1);
     for id in &host.tasks {
         put(&host.current, &format!("/v1/agent/service/deregister/{id}"), "");
     }
