@@ -16,7 +16,7 @@ fn id(agent: &Agent) -> NodeId {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_transferred_on_request() {
-    let world = World::new();
+    let world = World::new().with_slow_elections();
     let agents = world.servers(3).await;
     // Any server accepts the request: each in turn transfers the leadership to the next one.
     for at in [0, 1, 2] {
