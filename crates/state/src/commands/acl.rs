@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
-use remora_access::table_diff::puts;
 use remora_access::{
     AclChange, AclCommand, AclDecision, AclError, AclSwitch, AclToken, AuthMethodChange, WallClock,
     When,
 };
-use remora_model::limits;
+use remora_model::{Index, limits};
 
 use super::change_set::ChangeSet;
 use crate::State;
 use crate::change::Change;
 use crate::command::{CommandRejected, Outcome};
+
+/// The record of a token that an importer may create again, unless it is revoked meanwhile.
+const WITHDRAWN: Index = 0;
 
 impl State {
     /// Returns this state with the clock by which its tokens expire.
@@ -51,7 +53,11 @@ fn record_import(change_set: &mut ChangeSet<'_>, command: &AclCommand) -> Result
             trim_imports(change_set);
         }
         AclCommand::WithdrawToken(id) if base.acl.token(*id).is_some() => {
-            change_set.push(Change::ImportedToken(*id, None));
+            change_set.push(Change::ImportedToken(*id, Some(WITHDRAWN)));
+            trim_imports(change_set);
+        }
+        AclCommand::TokenDelete(id) if base.imported_tokens.get(id) == Some(&WITHDRAWN) => {
+            change_set.push(Change::ImportedToken(*id, Some(change_set.index())));
         }
         _ => {}
     }
@@ -80,7 +86,10 @@ pub(super) fn restore(change_set: &mut ChangeSet<'_>, base: &State, backup: &Sta
     let (index, stamp) = (change_set.index(), change_set.stamp());
     // The current records stay: a token that the restore removes may have been revoked before.
     if !backup.imported_tokens.is_empty() {
-        change_set.extend(puts(&backup.imported_tokens, Change::ImportedToken));
+        for (id, index) in &backup.imported_tokens {
+            let latest = base.imported_tokens.get(id).max(Some(index));
+            change_set.push(Change::ImportedToken(*id, latest.copied()));
+        }
         trim_imports(change_set);
     }
     let with_new_expiry = |token: &AclToken| {

@@ -344,11 +344,11 @@ fn an_import_repeats_a_creation_unless_the_token_was_revoked() {
     for number in 0..6_u32.pow(4) {
         let mut store = TestStore { state: empty.clone(), entries: Vec::new() };
         let steps = [1, 6, 36, 216].map(|place| number / place % 6);
-        let (mut exists, mut is_revoked) = (false, false);
+        let (mut exists, mut is_revoked, mut was_imported) = (false, false, false);
         for step in steps.into_iter().chain([0]) {
             match step {
                 0 | 1 => {
-                    let since = if step == 0 { 0 } else { store.state.acl().switch().index };
+                    let since = if step == 0 { 0 } else { store.state.index() };
                     let outcome = store.apply(ClusterTime(0), Command::Acl(import(since)));
                     is_revoked &= step == 0;
                     let refusal = Outcome::Refused(AclError::Revoked.into());
@@ -363,7 +363,8 @@ fn an_import_repeats_a_creation_unless_the_token_was_revoked() {
                     store.state = State::decode(&bytes, SnapshotScope::Server).unwrap();
                 }
             }
-            is_revoked |= exists && matches!(step, 2 | 4);
+            was_imported |= exists;
+            is_revoked |= was_imported && step == 2 || exists && step == 4;
             exists &= !matches!(step, 2..=4);
             assert_eq!(store.state.acl().token(AclId(50)).is_some(), exists, "{steps:?}");
         }
