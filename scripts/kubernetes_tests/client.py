@@ -1,5 +1,6 @@
 """A pod that sends requests as an app would: from inside the cluster, and by the names of Services."""
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -81,8 +82,22 @@ class Client:
         namespace.kubectl("wait", "--for=condition=Ready", f"pod/{pod}", f"--timeout={TIMEOUT}s")
         return Client(namespace, pod)
 
-    def shell(self, script: str, stdin: str = "") -> str:
-        return self.namespace.kubectl("exec", "-i", self.pod, "-c", "app", "--", "sh", "-c", script, stdin=stdin)
+    def shell(self, script: str) -> str:
+        return self.namespace.kubectl("exec", self.pod, "-c", "app", "--", "sh", "-c", script)
+
+    def write(self, path: str, text: str) -> None:
+        # Not through `cat > FILE`: containerd discards the input of a command that has closed its output.
+        self.shell(f"printf %s {shlex.quote(text)} > {path}")
+
+    def start_loop(self, script: str, *arguments: str) -> None:
+        """Starts a script that appends to /tmp/log until /tmp/stop exists, and then creates /tmp/stopped."""
+        self.write("/tmp/loop", script)
+        start = f"setsid sh /tmp/loop {shlex.join(arguments)} < /dev/null > /dev/null 2>&1 &"
+        self.shell(f"rm -f /tmp/stop /tmp/stopped; : > /tmp/log; {start}")
+
+    def stop_loop(self) -> None:
+        self.shell("touch /tmp/stop")
+        self.wait_for_success("test -e /tmp/stopped")
 
     def wait_for_success(self, script: str) -> None:
         wait_for(script, lambda: self.shell(f"({script}) > /dev/null"), "")
@@ -90,16 +105,15 @@ class Client:
     @contextmanager
     def count_requests(self, what: str, requests: Mapping[str, str]) -> Iterator[None]:
         """Sends the requests, which are shell commands, from before the block until after it. None may fail."""
-        self.shell("rm -rf /tmp/requests /tmp/stop /tmp/stopped; mkdir /tmp/requests; : > /tmp/log")
+        self.shell("rm -rf /tmp/requests; mkdir /tmp/requests")
         for name, request in requests.items():
             self.wait_for_success(request)
-            self.shell(f"cat > /tmp/requests/{name}", stdin=request)
-        self.shell("cat > /tmp/loop; setsid sh /tmp/loop < /dev/null > /dev/null 2>&1 &", stdin=LOOP)
+            self.write(f"/tmp/requests/{name}", request)
+        self.start_loop(LOOP)
         self.wait_for_lines(len(requests))
         yield
         self.wait_for_lines(len(self.read_log()) + 5 * len(requests))
-        self.shell("touch /tmp/stop")
-        self.wait_for_success("test -e /tmp/stopped")
+        self.stop_loop()
 
         lines = self.read_log()
         failed = [line for line in lines if not line.startswith("ok ")]

@@ -81,8 +81,7 @@ class App:
         service = self.namespace.get("service", self.name)["spec"]["clusterIP"] + ":8080"
         for address in (service, "127.0.0.1:9000", "127.0.0.1:9001"):
             self.caller.wait_for_success(f"wget -qO- http://{address}/short")
-        self.caller.shell("rm -f /tmp/stop /tmp/stopped; : > /tmp/log; cat > /tmp/loop", stdin=CALLER.read_text())
-        self.caller.shell(f"setsid sh /tmp/loop {service} < /dev/null > /dev/null 2>&1 &")
+        self.caller.start_loop(CALLER.read_text(), service)
         self.wait_for_rounds(10)
 
     def wait_for_rounds(self, count: int) -> None:
@@ -96,8 +95,7 @@ class App:
         """Returns the log without the calls that a crashed app had accepted: chance decides which those are."""
         self.wait_for_pods(self.replicas)
         self.wait_for_rounds(10)
-        self.caller.shell("touch /tmp/stop")
-        self.caller.wait_for_success("test -e /tmp/stopped")
+        self.caller.stop_loop()
         dropped: set[str] = set()
         for pod in self.pods():
             dropped.update(Client(self.namespace, pod).shell("cat /state/dropped; : > /state/dropped").split())
