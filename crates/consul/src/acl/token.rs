@@ -148,8 +148,8 @@ async fn secret(call: &ConsulRequest<'_>, state: &State, id: AclId) -> String {
 pub(super) async fn put(call: &ConsulRequest<'_>, path: Option<&str>, body: Body) -> HttpResult {
     let fields = fields(body, KIND).await?;
     let state = call.frontend.cluster.snapshot();
-    let since = call.params.number("since")?.unwrap_or(Index::MAX);
-    let since = state.supports(Feature::ImportedTokens).then_some(since);
+    let since = if call.is_import() { call.params.number("since")? } else { None };
+    let since = state.supports(Feature::ImportedTokens).then_some(since.unwrap_or(Index::MAX));
     let (command, secret) = decode_put(&Write::new(call, &state, path), fields, since)?;
     respond(call, command, secret).await
 }

@@ -77,6 +77,17 @@ async fn ask(api: &Api, method: &str, path: &str, token: &str, body: &str) -> (u
 }
 
 #[tokio::test]
+async fn only_the_import_of_a_token_reads_since() {
+    let api = harness().await;
+    let body = format!(r#"{{"SecretID":"{}"}}"#, SECRETS.weak);
+    for (path, expected) in [("/v1/acl/token?import&since=x", 500), ("/v1/acl/token?since=x", 200)]
+    {
+        let (status, text) = ask(&api, "PUT", path, SECRETS.management, &body).await;
+        assert_eq!(status, expected, "{path}: {text}");
+    }
+}
+
+#[tokio::test]
 async fn a_service_token_registers_its_service_and_no_other() {
     let api = harness().await;
     token(&api, SECRETS.weak, "service \"web\" { policy = \"write\" }").await;
