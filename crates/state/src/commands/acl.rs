@@ -66,6 +66,11 @@ fn record_import(change_set: &mut ChangeSet<'_>, command: &AclCommand) -> Result
 
 /// Keeps as many records as one round of an importer can create. It has saved those of earlier ones.
 fn trim_imports(change_set: &mut ChangeSet<'_>) {
+    // A change adds at most one record. This bound spares most imports a copy of the state.
+    let max_records = change_set.base().imported_tokens.len() + change_set.rows().len();
+    if max_records <= limits::IMPORTED_TOKENS {
+        return;
+    }
     let records = &change_set.state().imported_tokens;
     if records.len() > limits::IMPORTED_TOKENS {
         let mut oldest: Vec<_> = records.iter().map(|(id, index)| (*index, *id)).collect();
