@@ -67,10 +67,10 @@ async fn inspect(
 /// Makes Consul's keys equal to Remora's.
 pub async fn roll_back(args: &Options<'_>, consul: &Consul, target: &Target<'_>) -> Result<Report> {
     let (_, scope) = inspect(args, consul, target, &mut Report::default()).await?;
-    let identity = target.identity().await?;
-    let mut origins = Origins::load(args.state, &identity.cluster)?;
+    let status = target.status().await?;
+    let mut origins = Origins::load(args.state, &status.cluster_id)?;
     if let Some(baseline) = &origins.baseline
-        && (baseline.history != identity.history || !baseline.is_of(consul).await?)
+        && (baseline.history != status.history_id || !baseline.is_of(consul).await?)
     {
         origins.baseline = None;
     }
@@ -92,10 +92,10 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
     let mut obstacles = Obstacles::default();
     let (agent, scope) = inspect(args, consul, target, &mut report).await?;
     state_file::check_writable(args.state)?;
-    let identity = target.identity().await?;
-    let mut origins = Origins::load(args.state, &identity.cluster)?;
-    let history = identity.history.clone();
-    let follower = Follower::new(args, consul, target, &agent, identity);
+    let status = target.status().await?;
+    let mut origins = Origins::load(args.state, &status.cluster_id)?;
+    let history = status.history_id.clone();
+    let follower = Follower::new(args, consul, target, &agent, status);
     if let Some(follower) = &follower
         && let Some(checkpoint) = follower.earlier_run()?
     {

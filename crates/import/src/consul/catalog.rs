@@ -153,7 +153,7 @@ pub(super) async fn synchronize(
     }
     let present = read::read_nodes(target, names.iter().copied()).await?;
     // After the nodes, so that what a restore has just removed does not pass for deregistered.
-    let history = target.identity().await?.history;
+    let history = target.status().await?.history_id;
     let now = SystemTime::now();
     let mut diff = Diff { takeovers, ..Diff::default() };
     names.retain(|name| {

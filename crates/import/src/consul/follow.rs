@@ -16,12 +16,13 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use remora_admin_api::AgentStatus;
 use remora_model::Health;
 use remora_text::printable;
 
 use super::client::Consul;
 use super::origins::Origins;
-use super::target::{Identity, Target};
+use super::target::Target;
 use super::{acl, catalog, keys, left_out};
 use crate::consul::Options;
 use crate::report::Report;
@@ -45,7 +46,8 @@ pub(super) struct Follower<'a> {
     path: &'a Path,
     /// Consul's `/v1/agent/self`.
     agent: &'a Value,
-    identity: Identity,
+    /// Remora's status at the start of the import.
+    status: AgentStatus,
 }
 
 impl<'a> Follower<'a> {
@@ -55,14 +57,14 @@ impl<'a> Follower<'a> {
         consul: &'a Consul,
         target: &'a Target<'a>,
         agent: &'a Value,
-        identity: Identity,
+        status: AgentStatus,
     ) -> Option<Follower<'a>> {
-        args.follow.then_some(Follower { consul, target, path: args.state, agent, identity })
+        args.follow.then_some(Follower { consul, target, path: args.state, agent, status })
     }
 
     /// Returns where an earlier run has stopped.
     pub(super) fn earlier_run(&self) -> Result<Option<Checkpoint>> {
-        let checkpoint = Checkpoint::load(self.path, &self.identity.cluster)?;
+        let checkpoint = Checkpoint::load(self.path, &self.status.cluster_id)?;
         if checkpoint.is_some() {
             let path = self.path.display();
             self.target.console.note(&format!("continuing from {path}"));
@@ -74,9 +76,10 @@ impl<'a> Follower<'a> {
     pub(super) fn record(&self, keys: &keys::Plan, plan: catalog::Plan) -> Result<Checkpoint> {
         let source = &keys.source;
         let copied = Copied { index: source.index, items: digests(&source.keys) };
-        let mut checkpoint = Checkpoint::new(self.identity.cluster.clone(), copied, plan.inventory);
+        let mut checkpoint =
+            Checkpoint::new(self.status.cluster_id.clone(), copied, plan.inventory);
         checkpoint.misses.extend(keys.left_over.iter().map(|key| (key.clone(), Miss::LeftOver)));
-        checkpoint.history.clone_from(&self.identity.history);
+        checkpoint.history.clone_from(&self.status.history_id);
         checkpoint.save(self.path)?;
         Ok(checkpoint)
     }

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde::Deserialize;
 use serde_json::Value;
 
-use remora_admin_api::Permission;
+use remora_admin_api::{AgentStatus, Permission};
 use remora_client::Client;
 use remora_model::Feature;
 use remora_text::printable;
@@ -39,17 +39,9 @@ pub struct Target<'a> {
     pub(super) node_id: Value,
 }
 
-pub(super) struct Identity {
-    pub(super) cluster: String,
-    /// Changes with a restore or a forced recovery.
-    pub(super) history: String,
-    pub(super) index: u64,
-}
-
 impl<'a> Target<'a> {
-    pub(super) async fn identity(&self) -> Result<Identity> {
-        let status = self.api.status().await?.value;
-        Ok(Identity { cluster: status.cluster_id, history: status.history_id, index: status.index })
+    pub(super) async fn status(&self) -> Result<AgentStatus> {
+        Ok(self.api.status().await?.value)
     }
 
     pub async fn connect(mut api: Client, console: &'a dyn Console) -> Result<Target<'a>> {

@@ -2,12 +2,13 @@
 
 use anyhow::Result;
 
+use remora_admin_api::AgentStatus;
 use remora_text::printable;
 
 use super::super::client::Consul;
 use super::super::items::{Action, Item, Kind, Present};
 use super::super::origins::Origins;
-use super::super::target::{Identity, Obstacles, Target};
+use super::super::target::{Obstacles, Target};
 use super::read::Side;
 use super::select::{Reason, Selection};
 use super::{
@@ -79,7 +80,7 @@ pub(in crate::consul) async fn plan(
     obstacles: &mut Obstacles,
     report: &mut Report,
 ) -> Result<Plan> {
-    let Identity { history, index, .. } = target.identity().await?;
+    let AgentStatus { history_id: history, index, .. } = target.status().await?;
     let enables_key_list_policy = scope.lacks_key_list_policy(consul, target).await?;
     let (selection, items) = read_both(consul, target, scope, origins).await?;
     origins.confirm_pending(&items);

@@ -50,7 +50,7 @@ pub(super) async fn compare_keys(
 ) -> Result<()> {
     let (source, present) =
         futures::try_join!(keys::read_source(rounds.consul), keys::read_target(rounds.target))?;
-    let history = rounds.target.identity().await?.history;
+    let history = rounds.target.status().await?.history_id;
     let in_consul = digests(&source.keys);
     let in_remora = digests(&present);
     let plan = keys::diff(&source, &present, |_| true);

@@ -66,7 +66,7 @@ pub(in crate::consul) async fn roll_back(
         }
     }
     if last.changes.is_empty() && last.locked.is_empty() {
-        let (history, servers) = (target.identity().await?.history, read_servers(consul).await?);
+        let (history, servers) = (target.status().await?.history_id, read_servers(consul).await?);
         origins.baseline = Some(Baseline { history, digests: digests(&last.source.keys), servers });
         origins.save()?;
     }
