@@ -1,4 +1,4 @@
-//! Decides changes of ACL tokens, roles and policies, with Consul's error texts.
+//! Decides changes of ACL tokens, roles and policies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,9 @@ use super::acl::{
     ANONYMOUS, Acl, AclChange, AclPolicy, AclRole, AclSwitch, AclToken, DefaultPolicy, Links,
     MANAGEMENT, READ_ONLY,
 };
+use super::acl_error::{AclError, Kind};
 use super::auth_methods::{AuthMethod, AuthMethodCommand, BindType, BindingRule};
-use super::policy::{self, RulesError};
+use super::policy;
 use super::rule::Resource;
 use super::templates::Template;
 
@@ -134,7 +135,7 @@ pub enum AclCommand {
         token: Box<AclTokenPut>,
         since: Index,
     },
-    /// Like `TokenDelete`, but no revocation: if the token exists, its import is forgotten.
+    /// Like `TokenDelete`, but no revocation: an existing token is marked as importable again.
     WithdrawToken(AclId),
 }
 
@@ -188,97 +189,6 @@ pub struct AclDecision {
     pub changes: Vec<AclChange>,
     pub secrets: Vec<(AclId, Option<EncryptedSecret>)>,
     pub row: Option<AclRow>,
-}
-
-/// Why a change of tokens, roles or policies is rejected. The texts are Consul's, where it has one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum AclError {
-    #[error("ACL support disabled")]
-    Disabled,
-    #[error("Permission denied: ACL bootstrap no longer allowed (reset index: {0})")]
-    Bootstrapped(Index),
-    #[error("Invalid {0}: no Name is set")]
-    NoName(Kind),
-    #[error("Invalid {kind}: A {kind} with Name {name:?} already exists")]
-    NameTaken { kind: Kind, name: Arc<str> },
-    #[error("Invalid {0}: invalid Name. Only alphanumeric characters, '-' and '_' are allowed")]
-    BadName(Kind),
-    #[error("{0}")]
-    Rules(String),
-    #[error("cannot find {word} {id}", word = .kind.word())]
-    NotFound { kind: Kind, id: AclId },
-    #[error("Cannot find token \"{0}\"")]
-    NoToken(AclId),
-    #[error("Delete operation not permitted on the builtin {0} policy")]
-    KeepsPolicy(Arc<str>),
-    #[error("Changing the {what} for the builtin {name} policy is not permitted")]
-    FixedPolicy { what: String, name: Arc<str> },
-    #[error("Delete operation not permitted on the anonymous token")]
-    KeepsAnonymous,
-    #[error("Invalid Token: AccessorID is already in use")]
-    AccessorTaken,
-    #[error("Invalid Token: SecretID is already in use")]
-    SecretTaken,
-    #[error("No such ACL policy with ID \"{0}\"")]
-    NoPolicy(AclId),
-    #[error("No such ACL role with ID \"{0}\"")]
-    NoRole(AclId),
-    #[error(
-        "{kind} identity {name:?} has an invalid name. Only alphanumeric characters, '-' and '_' \
-         are allowed"
-    )]
-    BadIdentity { kind: String, name: Arc<str> },
-    #[error("Changing the secret, the expiration or Local of a token is not permitted")]
-    FixedToken,
-    #[error("{what} of {len} is too long: at most {max}")]
-    TooLong { what: String, len: usize, max: usize },
-    #[error("the limit of {0} entries is reached")]
-    TooMany(usize),
-    #[error("the secret was not encrypted by a server")]
-    Unsealed,
-    #[error("cannot find auth method with name {0:?}")]
-    NoMethod(Arc<str>),
-    #[error("the AuthMethod field of an Binding Rule is immutable")]
-    FixedMethod,
-    #[error("Invalid Token: it was imported before, and has been revoked")]
-    Revoked,
-}
-
-/// The kind of an ACL object, for error texts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
-    Policy,
-    Role,
-    AuthMethod,
-    BindingRule,
-}
-
-impl Kind {
-    fn word(self) -> &'static str {
-        match self {
-            Kind::Policy => "policy",
-            Kind::Role => "role",
-            Kind::AuthMethod => "auth method",
-            Kind::BindingRule => "binding rule",
-        }
-    }
-}
-
-impl std::fmt::Display for Kind {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Kind::Policy => "Policy",
-            Kind::Role => "Role",
-            Kind::AuthMethod => "Auth Method",
-            Kind::BindingRule => "Binding Rule",
-        })
-    }
-}
-
-impl From<RulesError> for AclError {
-    fn from(error: RulesError) -> AclError {
-        AclError::Rules(error.to_string())
-    }
 }
 
 use AclError as E;
@@ -439,13 +349,12 @@ impl Acl {
         if when.level < Feature::AclTemplates.level() || !is_policy_name(&put.name) {
             check_name(Kind::Policy, &put.name, limits::ACL_POLICY_NAME, old.map(|old| &old.name))?;
         }
-        let other = self.policy_named(&put.name).filter(|known| known.id != put.id);
-        if other.is_some() {
+        if self.policy_named(&put.name).is_some_and(|known| known.id != put.id) {
             return Err(E::NameTaken { kind: Kind::Policy, name: put.name.clone() });
         }
         check_length("Rules", put.text.len(), limits::ACL_RULES)?;
         check_length("Description", put.description.len(), limits::ACL_DESCRIPTION)?;
-        policy::parse(&put.text)?;
+        policy::parse(&put.text).map_err(|error| E::Rules(error.to_string()))?;
         check_count(put.new, self.policies.len(), limits::ACL_POLICIES)?;
         let row = Arc::new(AclPolicy {
             id: put.id,
@@ -525,10 +434,7 @@ impl Acl {
             local: old.map_or(put.local, |old| old.local),
             created: old.map_or(put.created, |old| old.created),
             ttl: old.map_or(put.ttl, |old| old.ttl),
-            ends: match old {
-                Some(old) => old.ends,
-                None => put.ttl.map(|ttl| when.stamp.plus(ttl)),
-            },
+            ends: old.map_or_else(|| put.ttl.map(|ttl| when.stamp.plus(ttl)), |old| old.ends),
             create: old.map_or(when.index, |old| old.create),
             modified: when.index,
         });

@@ -11,9 +11,10 @@ use remora_model::{AclId, Index, limits};
 
 use super::acl::{Acl, AclChange};
 use super::acl_commands::{
-    AclDecision, AclError as E, AclRow, AclTokenPut, Kind, When, check_count, check_length,
-    check_name, delete_tokens, single_change,
+    AclDecision, AclRow, AclTokenPut, When, check_count, check_length, check_name, delete_tokens,
+    single_change,
 };
+use super::acl_error::{AclError as E, Kind};
 use super::footprint::Tally;
 use super::table_diff::{changes, puts};
 

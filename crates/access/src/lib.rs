@@ -6,6 +6,7 @@
 
 mod acl;
 mod acl_commands;
+mod acl_error;
 mod auth_methods;
 mod authorizer;
 mod catalog_rights;
@@ -34,9 +35,10 @@ pub use acl::{
     DefaultPolicy, Links, MANAGEMENT, NodeIdentity, READ_ONLY, ServiceIdentity, WallClock,
 };
 pub use acl_commands::{
-    AclCommand, AclDecision, AclError, AclRow, AclTokenPut, EncryptedSecret, PolicyPut, RolePut,
-    SecretId, When, is_plain as is_name, is_policy_name,
+    AclCommand, AclDecision, AclRow, AclTokenPut, EncryptedSecret, PolicyPut, RolePut, SecretId,
+    When, is_plain as is_name, is_policy_name,
 };
+pub use acl_error::AclError;
 pub use auth_methods::{
     AuthMethod, AuthMethodChange, AuthMethodCommand, AuthMethodPut, AuthMethods, BindType,
     BindingRule, BindingRulePut,
