@@ -133,10 +133,8 @@ impl Reader<'_> {
             *pause = (transfer.min(MAX_TRANSFER_PAUSE) + decoding).max(MIN_PAUSE);
             let catalog = Catalog { has_cursor: next.is_some(), ..catalog? };
             if catalog.changed.is_some() && cursor.is_none() {
-                return Err(error(
-                    Invalid,
-                    "the response has only changes, but none were requested",
-                ));
+                let text = "the response has only changes, but none were requested";
+                return Err(error(Invalid, text));
             }
             let paused = sleep(std::mem::take(pause));
             let is_complete = self.publish(catalog).await;
@@ -148,8 +146,9 @@ impl Reader<'_> {
         }
     }
 
-    /// Returns a response once it may be decoded. Whatever delays that beyond `limit` is an outage,
-    /// but the request continues, because another one would take as long.
+    /// Returns a response once it may be decoded. A delay beyond `limit` plus an allowance (twice
+    /// `last_transfer`, at most `max_stale`) is an outage, but the request continues, because another
+    /// one would take as long.
     async fn receive(
         &self,
         server: &dyn RemoteServer,
