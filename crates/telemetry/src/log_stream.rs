@@ -17,7 +17,7 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 use remora_model::limits;
 
 use super::escape::escape_line;
-use super::logging::QUIET;
+use super::logging;
 use super::output::dropped_output;
 
 /// Number of recent lines that are kept for new subscribers.
@@ -128,7 +128,7 @@ impl Shared {
 
 fn filter(verbosities: &[Level]) -> EnvFilter {
     let max = verbosities.iter().copied().fold(RECENT_VERBOSITY, Level::max);
-    EnvFilter::new(format!("{QUIET},{max}"))
+    logging::filter([max.into()])
 }
 
 /// A subscription to the log. Lines that it does not read in time are dropped, and counted.
@@ -267,7 +267,6 @@ mod tests {
         let mut debug_watch = logs.watch(Level::DEBUG).unwrap();
         let mut warn_watch = logs.watch(Level::WARN).unwrap();
         tracing::debug!(target: "remora_cluster::roster", a = 1, b = "two", "hello");
-        tracing::trace!("too much for both");
         tracing::warn!("mind this");
         let line = debug_watch.next().await.unwrap();
         let text = line.text();

@@ -8,6 +8,7 @@ use std::{fmt, thread};
 
 use tracing::{Level, Metadata};
 use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::filter::{Directive, ParseError};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
@@ -39,15 +40,26 @@ pub struct LogConfig {
 /// Filter directives that silence noisy libraries. openraft and hyper log internals at info, and
 /// openraft warns with every heartbeat while a peer is unreachable. openraft's handle also logs
 /// errors that it returns, such as "Raft has stopped" for every call that the shutdown interrupts.
-pub(super) const QUIET: &str = concat!(
+const QUIET: &str = concat!(
     "openraft=error,openraft::raft::raft_inner=off,",
     "hyper=warn,h2=warn,hickory_proto=warn"
 );
 
+/// Adds directives to [`QUIET`] one by one. Given all at once, `EnvFilter` would print a warning
+/// about the level `trace`, whose events are not compiled.
+pub(super) fn filter(directives: impl IntoIterator<Item = Directive>) -> EnvFilter {
+    directives.into_iter().fold(EnvFilter::new(QUIET), EnvFilter::add_directive)
+}
+
+fn parse_filter(text: &str) -> Result<EnvFilter, ParseError> {
+    let directives = text.split(',').filter(|directive| !directive.is_empty());
+    directives.map(str::parse).collect::<Result<Vec<_>, _>>().map(filter)
+}
+
 /// Sets up logging for the process. A second call changes nothing.
 pub fn init_logging(config: &LogConfig) -> Result<(), String> {
     let wanted = if config.filter.is_empty() { "info" } else { config.filter.as_str() };
-    let filter = EnvFilter::try_new(format!("{QUIET},{}", log_target::upgrade_filter(wanted)))
+    let filter = parse_filter(&log_target::upgrade_filter(wanted))
         .map_err(|error| format!("log filter {wanted:?}: {error}"))?;
     let stderr = start_stderr().map_err(|error| format!("cannot start logging: {error}"))?;
     let format = config.format;
