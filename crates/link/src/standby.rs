@@ -13,7 +13,7 @@ use remora_cluster::{Cluster, RaftRole};
 use remora_lifecycle::memory::budget;
 use remora_lifecycle::{Level, StatusBoard};
 use remora_model::Folded;
-use remora_state::{Freshness, State};
+use remora_state::Freshness;
 
 use crate::{Link, LinkConfig, Links, request};
 
@@ -57,28 +57,15 @@ async fn probe(link: &Link, cluster: &Cluster) -> Option<String> {
     let name = &link.config.name;
     // A response that trickles must not delay the results of the other links for long.
     let limit = INTERVAL * 2 + LAG + PAUSE_PER_NAME * name_count(cluster);
-    let stored = || cluster.snapshot().link_catalog(name);
-    let why = check_within(limit, &link.config, stored).await.err()?;
+    let checked = timeout(limit, check_rights(&link.config, cluster)).await;
+    let why = checked.unwrap_or_else(|_| Err("timed out".to_owned())).err()?;
     let is_current = cluster.snapshot().link(name)?.freshness == Freshness::Current;
     is_current.then(|| format!("this server could not take over the link to {name}: {why}"))
 }
 
-pub async fn check_within(
-    limit: Duration,
-    config: &LinkConfig,
-    stored: impl Fn() -> State,
-) -> Result<(), String> {
-    match timeout(limit, check_rights(config, stored)).await {
-        Ok(result) => result,
-        // The limit allows for the stored names, but the lists also have all that are not selected.
-        // A server that does not respond fails earlier, by the timeouts of the request.
-        Err(_) if config.services.is_some() => Ok(()),
-        Err(_) => Err("timed out".to_owned()),
-    }
-}
-
 /// A token without rights gets filtered results instead of an error.
-async fn check_rights(config: &LinkConfig, stored: impl Fn() -> State) -> Result<(), String> {
+async fn check_rights(config: &LinkConfig, cluster: &Cluster) -> Result<(), String> {
+    let stored = || cluster.snapshot().link_catalog(&config.name);
     let mut services: BTreeSet<Folded> = stored().service_names().cloned().collect();
     let mut nodes: BTreeSet<Folded> = stored().nodes().map(|(name, _)| name.clone()).collect();
     for name in read::<BTreeMap<String, IgnoredAny>>(config, "services").await?.into_keys() {

@@ -22,7 +22,6 @@ use remora_state::{
 use crate::decode::{Catalog, decode};
 use crate::diff::{Outputs, diff, diff_without_growth};
 use crate::fetch::{self, Observation};
-use crate::standby::check_within;
 use crate::{ForwardError, Forwarded, Link, LinkConfig, Links, RemoteServer, TOKEN, request};
 
 /// Held by the tests that use the memory budget, which is the process's.
@@ -257,26 +256,6 @@ fn slow_catalog() -> Result<Response<Body>, CallError> {
         tokio::time::sleep(Duration::from_secs(1)).await;
         Ok::<_, CallError>(chunk)
     })))
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_slow_probe_fails_only_if_it_stalls_or_the_size_of_the_catalog_is_known() {
-    let _budget = BUDGET.lock().await;
-    let slow = server(slow_catalog);
-    let stalled =
-        server(|| ok(Body::from_stream(futures::stream::pending::<Result<Bytes, CallError>>())));
-    for (server, is_selective, expected) in [
-        (&slow, true, None),
-        (&slow, false, Some("timed out")),
-        (&stalled, true, Some("timed out")),
-    ] {
-        let mut config = config(&[server]);
-        if is_selective {
-            config.services = Some(Arc::new([Folded::new("web")].into()));
-        }
-        let result = check_within(Duration::from_secs(35), &config, State::default).await;
-        assert_eq!(result.err().as_deref(), expected);
-    }
 }
 
 #[tokio::test(start_paused = true)]
