@@ -1,5 +1,7 @@
 //! Percent-encoding of names and keys in URLs.
 
+use remora_http::url::escape_to_ascii;
+
 /// Percent-encodes a path segment or a query value.
 pub fn escape(text: &str) -> String {
     escape_except(text, "-._~")
@@ -17,16 +19,9 @@ pub fn fits_in_url(path: &str) -> bool {
 }
 
 fn escape_except(text: &str, plain: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        let c = char::from(byte);
-        if c.is_ascii_alphanumeric() || plain.contains(c) {
-            escaped.push(c);
-        } else {
-            escaped.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    escaped
+    escape_to_ascii(text.as_bytes(), |byte| {
+        !byte.is_ascii_alphanumeric() && !plain.contains(char::from(byte))
+    })
 }
 
 #[cfg(test)]

@@ -109,9 +109,8 @@ impl Client {
     }
 
     pub async fn delete_prefix(&self, prefix: &str) -> Result<bool> {
-        self.send(Method::DELETE, &format!("{}?recurse", prefix_path(prefix)?), Vec::new())
-            .await?
-            .json()
+        let path = format!("{}?recurse", prefix_path(prefix)?);
+        self.send(Method::DELETE, &path, Vec::new()).await?.json()
     }
 }
 

@@ -24,6 +24,7 @@ mod visibility;
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, Method};
 use reqwest::redirect::{Action, Attempt, Policy};
@@ -115,15 +116,8 @@ impl Client {
         if let Some(socket) = &endpoint.socket {
             builder = builder.unix_socket(socket.clone());
         }
-        Ok(Client {
-            endpoint,
-            http: builder.build()?,
-            has_token,
-            retries: false,
-            user,
-            datacenter,
-            explain_referral,
-        })
+        let http = builder.build()?;
+        Ok(Client { endpoint, http, has_token, retries: false, user, datacenter, explain_referral })
     }
 
     pub fn datacenter(&self) -> Option<&str> {
@@ -159,38 +153,47 @@ impl Client {
     }
 
     /// Sends a GET request, and returns the response whatever its status.
-    async fn fetch(&self, path: &str) -> Result<Reply> {
+    async fn fetch(&self, path: &str) -> Result<Reply<'_>> {
         self.send(Method::GET, path, Vec::new()).await
     }
 
-    async fn send_json(&self, method: Method, path: &str, body: &impl Serialize) -> Result<Reply> {
+    async fn send_json(
+        &self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<Reply<'_>> {
         self.exchange(self.request(method, path).await?.json(body)).await
     }
 
     /// Returns the response whatever its status. `path` includes the query, and is percent-encoded.
-    async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Reply> {
+    async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Reply<'_>> {
         self.exchange(self.request(method, path).await?.body(body)).await
     }
 
-    async fn exchange(&self, request: RequestBuilder) -> Result<Reply> {
-        for delay in retry_delays().filter(|_| self.retries) {
-            let Some(attempt) = request.try_clone() else { break };
-            let reply = self.read(self.start(attempt).await?, limits::CLI_RESPONSE).await?;
-            if reply.status.is_success()
-                || !Reason::Unavailable.matches(reply.status, &String::from_utf8_lossy(&reply.body))
-            {
-                return Ok(reply);
+    /// Boxed, so that the crates that await a route do not each compile it.
+    fn exchange(&self, request: RequestBuilder) -> BoxFuture<'_, Result<Reply<'_>>> {
+        Box::pin(async move {
+            for delay in retry_delays().filter(|_| self.retries) {
+                let Some(attempt) = request.try_clone() else { break };
+                let reply = self.read(self.start(attempt).await?, limits::CLI_RESPONSE).await?;
+                if reply.status.is_success()
+                    || !Reason::Unavailable
+                        .matches(reply.status, &String::from_utf8_lossy(&reply.body))
+                {
+                    return Ok(reply);
+                }
+                tokio::time::sleep(delay).await;
             }
-            tokio::time::sleep(delay).await;
-        }
-        self.read(self.start(request).await?, limits::CLI_RESPONSE).await
+            self.read(self.start(request).await?, limits::CLI_RESPONSE).await
+        })
     }
 
     async fn start(&self, request: RequestBuilder) -> Result<Response> {
         request.send().await.map_err(|error| self.failure(&error))
     }
 
-    async fn read(&self, mut response: Response, max: usize) -> Result<Reply> {
+    async fn read(&self, mut response: Response, max: usize) -> Result<Reply<'_>> {
         let mut reply = Reply::from_head(self, &response);
         while let Some(chunk) = response.chunk().await.map_err(|error| self.failure(&error))? {
             reply.body.extend_from_slice(&chunk);

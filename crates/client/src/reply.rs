@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use remora_admin_api::Referral;
 
 use crate::rejection::{Rejection, body_message};
-use crate::{Client, Error, ExplainReferral, Result, Visibility};
+use crate::{Client, Error, Result, Visibility};
 
 /// The result of a read of Consul's API, with what its headers say.
 #[derive(Debug)]
@@ -24,29 +24,24 @@ pub struct Listing<T> {
 }
 
 /// An HTTP response whose body has been read.
-pub(crate) struct Reply {
+pub(crate) struct Reply<'a> {
+    client: &'a Client,
     pub(crate) status: StatusCode,
     pub(crate) body: Vec<u8>,
     headers: HeaderMap,
-    /// The agent's address, as error messages show it.
-    agent: String,
     /// The path of the request, without its query.
     path: String,
-    has_token: bool,
-    explain_referral: ExplainReferral,
 }
 
-impl Reply {
+impl<'a> Reply<'a> {
     /// Returns a reply with the status and headers of a response, and no body yet.
-    pub(crate) fn from_head(client: &Client, response: &reqwest::Response) -> Reply {
+    pub(crate) fn from_head(client: &'a Client, response: &reqwest::Response) -> Self {
         Reply {
+            client,
             status: response.status(),
             body: Vec::new(),
             headers: response.headers().clone(),
-            agent: client.endpoint.label.clone(),
             path: response.url().path().to_owned(),
-            has_token: client.has_credentials(),
-            explain_referral: client.explain_referral,
         }
     }
 
@@ -56,12 +51,13 @@ impl Reply {
     }
 
     pub(crate) fn error(&self) -> Error {
-        let Reply { status, agent, path, has_token, .. } = self;
+        let Reply { client, status, path, .. } = self;
+        let agent = &client.endpoint.label;
+        let has_token = client.has_credentials();
         let message = body_message(&self.body);
-        let rejection =
-            Rejection { agent, path, has_token: *has_token, status: *status, message: &message };
+        let rejection = Rejection { agent, path, has_token, status: *status, message: &message };
         let explanation = match Referral::from_headers(&self.headers) {
-            Some(server) => (self.explain_referral)(agent, &server),
+            Some(server) => (client.explain_referral)(agent, &server),
             None => rejection.explain(),
         };
         Error::Rejected { status: *status, message, explanation }
@@ -69,8 +65,7 @@ impl Reply {
 
     /// Decodes the body, whatever the status.
     pub(crate) fn decode<T: DeserializeOwned>(&self) -> Result<T> {
-        let decoded = serde_json::from_slice(&self.body);
-        decoded.map_err(|_| Error::Unexpected { agent: self.agent.clone() })
+        serde_json::from_slice(&self.body).map_err(|_| self.client.unexpected_response())
     }
 
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
@@ -97,7 +92,7 @@ impl Reply {
             items,
             index: self.number("x-consul-index"),
             omitted: self.number("x-remora-omitted").unwrap_or(0),
-            visibility: Visibility::of(&self.headers, self.has_token),
+            visibility: Visibility::of(&self.headers, self.client.has_credentials()),
             age: self.number("x-consul-lastcontact").map(Duration::from_millis).filter(|_| {
                 self.headers.get("x-consul-knownleader").is_some_and(|it| it == "false")
             }),

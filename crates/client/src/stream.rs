@@ -42,7 +42,7 @@ impl Client {
         path: &str,
         file: File,
         on_progress: impl Fn(usize) + Send + 'static,
-    ) -> Result<Reply> {
+    ) -> Result<Reply<'_>> {
         let mut offset = 0;
         let chunks = std::iter::from_fn(move || {
             let mut chunk = vec![0; CHUNK_SIZE];
