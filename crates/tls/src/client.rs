@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
@@ -25,13 +25,13 @@ pub enum Trust<'a> {
 /// one.
 pub fn client_tls(trust: Trust<'_>) -> Result<ClientConfig, rustls::Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider.clone())
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous();
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
         Trust::System => Verifier::new(Authorities::system(), Revocations::default()),
         Trust::Only(pem) => Verifier::new(Authorities::of_text(pem)?, Revocations::default()),
-        Trust::Anything => Arc::new(AcceptAnyCertificate { provider }),
+        Trust::Anything => Arc::new(AcceptAnyCertificate),
     };
     let mut config = builder.with_custom_certificate_verifier(verifier).with_no_client_auth();
     // A resumed session shows no certificate, so a check would keep passing after it has expired.
@@ -43,9 +43,7 @@ pub fn client_tls(trust: Trust<'_>) -> Result<ClientConfig, rustls::Error> {
 /// can present a certificate for their own key. This also accepts what no library parses any more,
 /// such as X.509 version 1 or a short key.
 #[derive(Debug)]
-pub(crate) struct AcceptAnyCertificate {
-    pub provider: Arc<CryptoProvider>,
-}
+pub(crate) struct AcceptAnyCertificate;
 
 impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
@@ -78,6 +76,6 @@ impl ServerCertVerifier for AcceptAnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        aws_lc_rs::default_provider().signature_verification_algorithms.supported_schemes()
     }
 }

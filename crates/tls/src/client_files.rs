@@ -58,7 +58,7 @@ impl ClientFiles {
     pub fn config(&self) -> Result<ClientConfig, PemError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let verifier: Arc<dyn ServerCertVerifier> = match &self.ca {
-            _ if self.skip_verify => Arc::new(AcceptAnyCertificate { provider: provider.clone() }),
+            _ if self.skip_verify => Arc::new(AcceptAnyCertificate),
             Some((name, file)) => {
                 Verifier::new(Pem::read(name, file)?.authorities()?, Revocations::default())
             }

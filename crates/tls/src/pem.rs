@@ -96,11 +96,8 @@ impl Pem {
         if self.owner != user || !self.is_exposed() {
             return Ok(self);
         }
-        Err(PemError::InsecurePermissions {
-            setting: self.setting,
-            file: self.file,
-            mode: self.mode,
-        })
+        let Pem { setting, file, mode, .. } = self;
+        Err(PemError::InsecurePermissions { setting, file, mode })
     }
 
     /// Returns whether other users can read the file. A group may read a file of root, which is how

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use remora_lifecycle::{Level, TaskContext};
+use remora_lifecycle::TaskContext;
 use remora_model::limits;
 use remora_telemetry::Metrics;
 
@@ -71,9 +71,8 @@ pub struct ServerTls {
 }
 
 /// The TLS configuration that was loaded from the files.
-#[derive(Clone)]
 struct LoadedConfig {
-    config: Arc<ServerConfig>,
+    config: ServerConfig,
     /// When the certificate expires.
     ends: Option<SystemTime>,
     /// Other users can read the key's file, which belongs to another user than the agent's.
@@ -157,16 +156,8 @@ impl ServerTls {
                 CertificateSource::Issuer(_) => Gauge::default(),
             },
         };
-        Ok(ServerTls {
-            files: Arc::new(files),
-            opened,
-            current: Arc::new(Mutex::new(loaded)),
-            tls_metrics,
-        })
-    }
-
-    fn current(&self) -> LoadedConfig {
-        self.current.lock().clone()
+        let current = Arc::new(Mutex::new(loaded));
+        Ok(ServerTls { files: Arc::new(files), opened, current, tls_metrics })
     }
 
     /// Performs the TLS handshake of an API listener; see [`ServerTls::accept_offering`].
@@ -191,7 +182,7 @@ impl ServerTls {
         let agreed = tokio::time::timeout(limits::TLS_HANDSHAKE, async {
             // A silent client gets no TLS state. An error recurs in the handshake.
             let _ = stream.readable().await;
-            let mut config = Arc::unwrap_or_clone(self.current().config);
+            let mut config = self.current.lock().config.clone();
             config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
             TlsAcceptor::from(Arc::new(config)).accept(stream).into_fallible().await
         });
@@ -219,24 +210,20 @@ impl ServerTls {
         while context.shutdown.or(ticks.tick()).await.is_some() {
             self.report_expiry(&context, &mut reported);
             let Some((print, made)) = self.check_files(watch.used).await else { continue };
-            match watch.check(print, made.is_ok()) {
-                FileChange::Unchanged => {}
-                FileChange::Restored => self.report(&context, None),
-                FileChange::Changed => {
-                    if let Ok(Some(loaded)) = made {
-                        loaded.warn_if_exposed(&self.files);
-                        *self.current.lock() = loaded;
-                        tracing::info!(cert = %self.files.certificate, "http.tls: changed");
-                        self.tls_metrics.reloads.get_or_create(&[("outcome", "taken")]).inc();
-                        self.report(&context, None);
-                    }
+            match (watch.check(print, made.is_ok()), made) {
+                (FileChange::Restored, _) => self.report(&context, None),
+                (FileChange::Changed, Ok(Some(loaded))) => {
+                    loaded.warn_if_exposed(&self.files);
+                    *self.current.lock() = loaded;
+                    tracing::info!(cert = %self.files.certificate, "http.tls: changed");
+                    self.tls_metrics.reloads.get_or_create(&[("outcome", "taken")]).inc();
+                    self.report(&context, None);
                 }
-                FileChange::Invalid => {
-                    if let Err(error) = made {
-                        self.tls_metrics.reloads.get_or_create(&[("outcome", "refused")]).inc();
-                        self.report(&context, Some(&error));
-                    }
+                (FileChange::Invalid, Err(error)) => {
+                    self.tls_metrics.reloads.get_or_create(&[("outcome", "refused")]).inc();
+                    self.report(&context, Some(&error));
                 }
+                _ => {}
             }
         }
     }
@@ -244,7 +231,7 @@ impl ServerTls {
     /// Warns if the certificate in use has expired or expires soon. `reported` is the last
     /// warning in the log.
     fn report_expiry(&self, context: &TaskContext, reported: &mut Option<String>) {
-        let Some(ends) = self.current().ends else { return };
+        let Some(ends) = self.current.lock().ends else { return };
         let now = SystemTime::now();
         let seconds = match ends.duration_since(now) {
             Ok(left) => i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
@@ -252,12 +239,8 @@ impl ServerTls {
         };
         self.tls_metrics.seconds.set(seconds);
         let text = expiry_warning(ends, now);
-        match &text {
-            Some(text) => {
-                context.status_board.set(END, Level::Warning, format!("http.tls.cert: {text}"))
-            }
-            None => context.status_board.clear(END),
-        }
+        let problem = text.as_ref().map(|text| format!("http.tls.cert: {text}"));
+        context.status_board.warn_or_clear(END, problem);
         if *reported != text {
             if let Some(text) = &text {
                 tracing::warn!(cert = %self.files.certificate, "http.tls.cert: {text}");
@@ -268,14 +251,11 @@ impl ServerTls {
 
     fn report(&self, context: &TaskContext, trouble: Option<&PemError>) {
         self.tls_metrics.stale.set(i64::from(trouble.is_some()));
-        match trouble {
-            Some(error) => {
-                tracing::warn!(%error, "http.tls: the last good files stay in use");
-                let text = format!("{error}; the last good files stay in use");
-                context.status_board.set("http/tls", Level::Warning, text);
-            }
-            None => context.status_board.clear("http/tls"),
+        if let Some(error) = trouble {
+            tracing::warn!(%error, "http.tls: the last good files stay in use");
         }
+        let problem = trouble.map(|error| format!("{error}; the last good files stay in use"));
+        context.status_board.warn_or_clear("http/tls", problem);
     }
 
     /// Reads the files, and loads them if they are not those in use. Returns none if the agent is
@@ -430,7 +410,7 @@ impl Contents {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
-        Ok(LoadedConfig { config: Arc::new(config), ends, exposed })
+        Ok(LoadedConfig { config, ends, exposed })
     }
 }
 

@@ -95,10 +95,7 @@ impl Verifier {
         let root = self.authorities.root_of(path.anchor()).ok_or(webpki::Error::UnknownIssuer)?;
         self.verify_root(root, others, rules.side, rules.now)?;
         let intermediates: Vec<_> = path.intermediate_certificates().map(|one| one.der()).collect();
-        let mut issuers = Vec::new();
-        for der in &intermediates {
-            issuers.push(read(der)?);
-        }
+        let mut issuers = intermediates.iter().map(read).collect::<Result<Vec<_>, _>>()?;
         issuers.push(read(root)?);
         chain::verify_issuers(&issuers)?;
         let is_constrained = issuers.iter().any(|one| !matches!(one.name_constraints(), Ok(None)));
