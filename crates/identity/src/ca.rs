@@ -264,15 +264,18 @@ fn requested_key(request: &[u8]) -> Result<rcgen::PublicKey, IdentityError> {
     if is_p256 { Ok(key) } else { Err(refused("its key is not on P-256".to_owned())) }
 }
 
+fn not_issued(why: impl std::fmt::Display) -> IdentityError {
+    IdentityError::crypto("no certificate can be issued", why)
+}
+
 pub(super) fn certify(
     params: &CertificateParams,
     key: &impl PublicKeyData,
     issuer: &CertificateParams,
     issuer_key: &Key,
 ) -> Result<Vec<u8>, IdentityError> {
-    let issued = params
-        .signed_by(key, &Issuer::from_params(issuer, issuer_key))
-        .map_err(|error| IdentityError::crypto("no certificate can be issued", error))?;
+    let issued =
+        params.signed_by(key, &Issuer::from_params(issuer, issuer_key)).map_err(not_issued)?;
     Ok(issued.der().to_vec())
 }
 
@@ -308,10 +311,7 @@ fn agent_params(
     lifetimes: &Lifetimes,
     now: SystemTime,
 ) -> Result<CertificateParams, IdentityError> {
-    let name = holder.to_string().try_into();
-    let name = name.map_err(|error: rcgen::Error| {
-        IdentityError::crypto("no certificate can be issued", error)
-    })?;
+    let name = holder.to_string().try_into().map_err(not_issued)?;
     let mut params = leaf_params(vec![SanType::URI(name)], lifetimes, now)?;
     params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
     Ok(params)
@@ -323,16 +323,13 @@ pub(super) fn leaf_params(
     lifetimes: &Lifetimes,
     now: SystemTime,
 ) -> Result<CertificateParams, IdentityError> {
-    let failed = |why: &str| IdentityError::Crypto(format!("no certificate can be issued: {why}"));
-    let begins = now.checked_sub(lifetimes.skew).ok_or_else(|| failed("the clock is at 0"))?;
+    let begins = now.checked_sub(lifetimes.skew).ok_or_else(|| not_issued("the clock is at 0"))?;
     let ends =
-        now.checked_add(lifetimes.leaf).ok_or_else(|| failed("the expiry date overflows"))?;
+        now.checked_add(lifetimes.leaf).ok_or_else(|| not_issued("the expiry date overflows"))?;
     let mut serial = [0; 16];
     random(&mut serial)?;
     // Makes the number positive, and gives it a fixed length.
-    if let Some(first) = serial.first_mut() {
-        *first = *first & 0x7f | 0x40;
-    }
+    serial[0] = serial[0] & 0x7f | 0x40;
     let mut params = CertificateParams::default();
     // Verifiers cannot parse an earlier date.
     params.not_before = begins.max(SystemTime::UNIX_EPOCH).into();

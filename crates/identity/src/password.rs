@@ -61,10 +61,8 @@ type Parsed = (Vec<u8>, Vec<u8>, (u32, u32, u32));
 fn parse(hash: &str) -> Option<Parsed> {
     let mut parts = hash.strip_prefix("$argon2id$v=19$")?.split('$');
     let (cost, salt, hash) = (parts.next()?, parts.next()?, parts.next()?);
-    let mut numbers = cost.split(',').zip(["m=", "t=", "p="]).map(|(number, name)| {
-        let number: u32 = number.strip_prefix(name)?.parse().ok()?;
-        Some(number)
-    });
+    let fields = cost.split(',').zip(["m=", "t=", "p="]);
+    let mut numbers = fields.map(|(field, name)| field.strip_prefix(name)?.parse::<u32>().ok());
     let cost = (numbers.next()??, numbers.next()??, numbers.next()??);
     let hash = B64.decode(hash).ok().filter(|hash| hash.len() == HASH)?;
     Some((B64.decode(salt).ok()?, hash, cost))

@@ -22,7 +22,7 @@ impl Sha256 {
     /// Returns the hash in its usual big-endian form.
     pub fn finish(self) -> [u8; Sha256::LEN] {
         let mut out = [0; Sha256::LEN];
-        out.iter_mut().zip(self.0.finish().as_ref()).for_each(|(to, from)| *to = *from);
+        out.copy_from_slice(self.0.finish().as_ref());
         out
     }
 }
