@@ -236,12 +236,8 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
                 starting &= status == Health::Critical;
                 failed_at = (status == Health::Critical).then_some(probed);
                 shared.status_changes.inc();
-                log_status_change(
-                    &def.id,
-                    reported.as_ref().map(|(before, _)| *before),
-                    status,
-                    &output,
-                );
+                let before = reported.as_ref().map(|(before, _)| *before);
+                log_status_change(&def.id, before, status, &output);
                 Some(status)
             }
             FlapOutcome::Confirmed => {
