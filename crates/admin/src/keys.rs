@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use remora_access::{Caller, Denied, RequiredPermission, Resource};
+use remora_access::{Authorizer, Caller, Denied, RequiredPermission, Resource};
 use remora_cluster::TooManyWaiters;
 use remora_forward::Lifetime;
 use remora_http::url;
@@ -203,7 +203,7 @@ fn read_page(
     target: &Target,
     selection: &Selection,
 ) -> Result<Page, KeysError> {
-    let authorizer = state.authorizer(caller)?;
+    let authorizer: Authorizer<'_> = state.authorizer(caller)?;
     let range = target.range();
     let access = authorizer.may(RequiredPermission::Read(&range));
     let complete = access.is_ok();

@@ -50,6 +50,16 @@ enum LeaderNeed {
     Waived,
 }
 
+/// Decides for `?startup`, which a kubelet repeats each second. `may_waive`: this is a server that
+/// has waited for the others, and no rolling update waits for it.
+fn startup_need(has_leader: bool, may_waive: bool) -> LeaderNeed {
+    match (has_leader, may_waive) {
+        (true, _) => LeaderNeed::Required,
+        (false, true) => LeaderNeed::Waived,
+        (false, false) => LeaderNeed::Missing,
+    }
+}
+
 pub async fn live(parts: AdminState, only: Option<Path<String>>, request: Request) -> Response {
     // An agent that waits for its cluster has no state to read yet, and a restart would not help.
     // etcd does not listen at all until then.
@@ -70,7 +80,6 @@ pub async fn ready(
     let status = parts.cluster.cluster_status();
     let is_server = status.raft.is_some();
     let is_startup = parameters(&request).any(|(name, _)| name == "startup");
-    // This is a server that has waited for the others, and no rolling update waits for it.
     let may_waive =
         is_server && !parts.cluster.may_be_updating() && started.elapsed() >= STARTUP_LEADER_WAIT;
     let is_replaced = problem(&parts.context, OTHER_CLUSTER).is_some();
@@ -78,9 +87,8 @@ pub async fn ready(
         LeaderNeed::Waived
     } else if is_replaced {
         LeaderNeed::Missing
-    } else if is_startup && status.leader.is_none() {
-        // A kubelet repeats this probe each second, so it does not wait.
-        if may_waive { LeaderNeed::Waived } else { LeaderNeed::Missing }
+    } else if is_startup {
+        startup_need(status.leader.is_some(), may_waive)
     } else {
         LeaderNeed::Required
     };
@@ -161,7 +169,8 @@ pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
     if unwritten.is_empty() {
         return "still in progress".to_owned();
     }
-    let listed = unwritten[..unwritten.len().min(MAX_LISTED)].join("; ");
+    let listed =
+        unwritten.iter().take(MAX_LISTED).map(String::as_str).collect::<Vec<_>>().join("; ");
     match unwritten.len().saturating_sub(MAX_LISTED) {
         0 => listed,
         more => format!("{listed} (and {more} more)"),

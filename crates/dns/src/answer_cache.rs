@@ -163,8 +163,10 @@ impl ServiceChanges {
         match state.services_changed_since(self.processed) {
             Some(services) => {
                 for service in services {
-                    let bucket = self.bucket_of(service.as_str());
-                    self.buckets[usize::from(bucket)] = index;
+                    let bucket = usize::from(self.bucket_of(service.as_str()));
+                    if let Some(changed_at) = self.buckets.get_mut(bucket) {
+                        *changed_at = index;
+                    }
                 }
             }
             None => self.all = index,

@@ -73,16 +73,19 @@ impl IncompleteAnswer {
 
     /// Returns the hosts whose addresses are missing: targets of CNAME and SRV records.
     pub fn missing(&self) -> Vec<Name> {
-        let records = self.message.answers.iter().chain(&self.message.additionals);
+        let has_record = |name: &Name| {
+            let records = self.message.answers.iter().chain(&self.message.additionals);
+            records.into_iter().any(|record| record.name == *name)
+        };
         let mut names: Vec<Name> = Vec::new();
         // The target of an SRV record may be an alias, with its CNAME among the additional records.
-        for record in records.clone() {
+        for record in self.message.answers.iter().chain(&self.message.additionals) {
             let name = match &record.data {
                 RData::CNAME(target) => &target.0,
                 RData::SRV(srv) => &srv.target,
                 _ => continue,
             };
-            if !records.clone().any(|record| record.name == *name) && !names.contains(name) {
+            if !has_record(name) && !names.contains(name) {
                 names.push(name.clone());
             }
         }

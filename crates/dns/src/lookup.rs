@@ -106,8 +106,12 @@ impl<'a> Lookup<'a> {
             return None;
         }
         let tag = before.strip_suffix('.').map(str::to_owned);
-        let name = service.to_owned();
-        Some(NameTarget::Service { name, tag, srv_only: *srv_only, port: port.clone() })
+        Some(NameTarget::Service {
+            name: service.to_owned(),
+            tag,
+            srv_only: *srv_only,
+            port: port.clone(),
+        })
     }
 
     /// Returns what the token of a prepared query may read, if the query has a token.
@@ -230,8 +234,10 @@ impl<'a> Lookup<'a> {
     fn node(&self, name: &str, qtype: u16) -> Found {
         let Some(node) = self.state.node(name) else {
             // Node names may contain dots: `b` is a parent of the node `a.b`.
-            let is_parent = self.state.is_parent_domain_of_node(name);
-            return if is_parent { Found::Empty } else { Found::Absent };
+            return match self.state.is_parent_domain_of_node(name) {
+                true => Found::Empty,
+                false => Found::Absent,
+            };
         };
         let ttl = self.zone.node_ttl;
         let mut answers = match (qtype, Host::parse(&node.def.address)) {
@@ -250,8 +256,11 @@ impl<'a> Lookup<'a> {
             }
             _ => return Found::Empty,
         };
+        if answers.is_empty() {
+            return Found::Empty;
+        }
         answers.set_extra(&texts(node, ttl));
-        Found::records(answers)
+        Found::Records(answers)
     }
 
     /// Returns `<node>.node.<dc>.<domain>`; none if that isn't a valid DNS name.

@@ -23,7 +23,7 @@ pub(super) async fn run(argv: &[String], limit: Duration, keep: usize) -> (Healt
     (health, captured(ended.said))
 }
 
-fn timed_out(limit: Duration) -> String {
+pub(super) fn timed_out(limit: Duration) -> String {
     let limit = humantime::format_duration(limit).to_string().replace(' ', "");
     format!("Timed out ({limit}) running check")
 }

@@ -15,7 +15,7 @@ const ALPN: &[&[u8]] = &[b"h2"];
 /// Most bytes of a response that are kept. One of `grpc.health.v1` has a few bytes.
 const MAX_RESPONSE: usize = 1024;
 /// The value `SERVING` of `grpc.health.v1`'s `ServingStatus`.
-const SERVING: u8 = 1;
+const SERVING: u64 = 1;
 
 pub(super) async fn ping(
     dialer: &Dialer,
@@ -57,11 +57,8 @@ pub(super) async fn grpc(
         Ok::<_, ProbeError>(message)
     };
     let message = while_driven(connection, exchange).await?;
-    // The frame's header is followed by field 1 of `HealthCheckResponse`, unless it is UNKNOWN.
-    match message.get(5..) {
-        Some([0x08, SERVING, ..]) => {
-            Ok((Health::Passing, format!("gRPC check {address}: success")))
-        }
+    match status(&message) {
+        SERVING => Ok((Health::Passing, format!("gRPC check {address}: success"))),
         _ => Ok((Health::Critical, "gRPC application didn't report service healthy".to_owned())),
     }
 }
@@ -106,7 +103,16 @@ async fn read_message(mut body: RecvStream) -> Result<(Vec<u8>, HeaderMap), h2::
         let chunk = chunk?;
         body.flow_control().release_capacity(chunk.len())?;
         let room = MAX_RESPONSE.saturating_sub(message.len());
-        message.extend(chunk.iter().take(room));
+        message.extend_from_slice(chunk.get(..room.min(chunk.len())).unwrap_or_default());
     }
     Ok((message, body.trailers().await?.unwrap_or_default()))
+}
+
+/// Returns the status in a framed `HealthCheckResponse`: field 1, a small number. Without it the
+/// status is 0, UNKNOWN.
+fn status(framed: &[u8]) -> u64 {
+    match framed.get(5..) {
+        Some([0x08, status, ..]) => u64::from(*status),
+        _ => 0,
+    }
 }

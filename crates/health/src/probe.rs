@@ -26,8 +26,12 @@ impl Probe {
     /// Returns none for a kind of check that isn't probed.
     pub(super) fn of(def: &CheckDef) -> Option<Probe> {
         let CheckKind::Probe { target, interval, timeout } = &def.kind else { return None };
-        let target = Target::clone(target);
-        Some(Probe { target, interval: *interval, timeout: *timeout, keep: def.output_max })
+        Some(Probe {
+            target: (**target).clone(),
+            interval: *interval,
+            timeout: *timeout,
+            keep: def.output_max,
+        })
     }
 
     /// Runs the probe, which ends within its timeout.

@@ -236,8 +236,12 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
                 starting &= status == Health::Critical;
                 failed_at = (status == Health::Critical).then_some(probed);
                 shared.status_changes.inc();
-                let before = reported.as_ref().map(|(before, _)| *before);
-                log_status_change(&def.id, before, status, &output);
+                log_status_change(
+                    &def.id,
+                    reported.as_ref().map(|(before, _)| *before),
+                    status,
+                    &output,
+                );
                 Some(status)
             }
             FlapOutcome::Confirmed => {

@@ -68,6 +68,10 @@ impl Key {
 /// its lifetime, depending on `jitter` in [0, 1). A certificate that is not valid yet is due as
 /// well: the clock was set back since it was issued, and no peer accepts it.
 pub fn is_due(begins: SystemTime, ends: SystemTime, now: SystemTime, jitter: f64) -> bool {
+    now < begins || now >= renew_at(begins, ends, jitter)
+}
+
+fn renew_at(begins: SystemTime, ends: SystemTime, jitter: f64) -> SystemTime {
     let lifetime = ends.duration_since(begins).unwrap_or(Duration::ZERO);
-    now < begins || now >= begins + lifetime.mul_f64(0.5 + 0.3 * jitter.clamp(0.0, 1.0))
+    begins + lifetime.mul_f64(0.5 + 0.3 * jitter.clamp(0.0, 1.0))
 }

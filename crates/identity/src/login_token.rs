@@ -49,10 +49,9 @@ impl LoginTokenKey {
     /// Returns `version, generation, end, name`, a dot, and the signature over the first half. Both
     /// halves are in base64 for URLs.
     pub fn sign(&self, token: &LoginToken) -> String {
-        let ends = token.ends.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let mut payload = vec![VERSION];
         payload.extend_from_slice(&token.generation.to_be_bytes());
-        payload.extend_from_slice(&ends.to_be_bytes());
+        payload.extend_from_slice(&seconds(token.ends).to_be_bytes());
         payload.extend_from_slice(token.user.as_bytes());
         let payload = B64.encode(payload);
         let signature = B64.encode(hmac::sign(&self.0, payload.as_bytes()));
@@ -78,4 +77,8 @@ impl LoginTokenKey {
             ends: UNIX_EPOCH.checked_add(Duration::from_secs(u64::from_be_bytes(*ends)))?,
         })
     }
+}
+
+fn seconds(at: SystemTime) -> u64 {
+    at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }

@@ -9,9 +9,9 @@ use futures::future::join_all;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use remora_cluster::{Cluster, Consistency};
+use remora_cluster::Cluster;
 use remora_model::Feature;
-use remora_state::{Freshness, LinkErrorKind, LinkRow, State, Topic};
+use remora_state::{Freshness, LinkErrorKind, LinkRow, Topic};
 
 use crate::Link;
 use crate::commit::{GRACE, Writer};
@@ -74,10 +74,18 @@ async fn lead(
     let Some(term) = term else { return pending().await };
     let writer = |name: &Arc<str>| Writer { cluster, name: name.clone(), term };
     // A new leader may not have applied the last entries of its predecessor yet.
-    while cluster.read(Consistency::Linearizable).await.is_err() {
-        sleep(RETRY_PAUSE).await;
-    }
-    let stored = stored_rows(&cluster.snapshot());
+    let stored: Vec<(Arc<str>, Arc<LinkRow>)> = loop {
+        match cluster.read(remora_cluster::Consistency::Linearizable).await {
+            Ok(state) => {
+                break state
+                    .links()
+                    .into_iter()
+                    .map(|(name, row)| (name.clone(), row.clone()))
+                    .collect();
+            }
+            Err(_) => sleep(RETRY_PAUSE).await,
+        }
+    };
     let resumed = stored
         .iter()
         .map(|(name, row)| (name.clone(), resume(observations.get(name), row, min_age)));
@@ -93,10 +101,6 @@ async fn lead(
     let retired = orphans
         .map(|(name, row)| retire(writer(name), row, known.contains(name), &observations[name]));
     tokio::join!(join_all(replicated), join_all(retired), pending::<()>());
-}
-
-fn stored_rows(state: &State) -> Vec<(Arc<str>, Arc<LinkRow>)> {
-    state.links().into_iter().map(|(name, row)| (name.clone(), row.clone())).collect()
 }
 
 /// Continues an outage, or begins one that lasts until the first contact: the cluster may have been

@@ -148,16 +148,19 @@ fn options(block: &mut Block, global: &Global) -> Map {
     };
     let check_cmd = command("check_cmd");
     let reload_cmd = command("reload_cmd");
-    let reload = reload_cmd.map(|line| Reload { argv: shell(&line), timeout: Reload::NO_TIMEOUT });
     let options = [
         ("create_dirs", Some(Yaml::flag(false))),
         ("mode", attributes::mode(block)),
         ("owner", attributes::account(block, "uid", "owner")),
         ("group", attributes::account(block, "gid", "group")),
         ("check", check_cmd.map(|line| check(block, &line))),
-        ("reload", reload.map(Yaml::Reload)),
+        ("reload", reload_cmd.map(|line| reload(&line))),
     ];
     options.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
+}
+
+fn reload(line: &str) -> Yaml {
+    Yaml::Reload(Reload { argv: shell(line), timeout: Reload::NO_TIMEOUT })
 }
 
 fn check(block: &mut Block, line: &str) -> Yaml {

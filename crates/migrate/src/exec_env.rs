@@ -40,15 +40,16 @@ impl ExecEnv {
                 _ => block.note("custom", "ignored an entry that is not NAME=value"),
             }
         }
-        for (names, patterns) in [
-            (["allowlist", "whitelist"], &mut self.allowlist),
-            (["denylist", "blacklist"], &mut self.denylist),
-        ] {
+        let mut patterns = |names: [&'static str; 2]| {
+            let mut patterns = Vec::new();
             for name in names {
                 let place = block.place_of(name);
                 patterns.extend(block.list(name).into_iter().map(|it| (it, place.clone())));
             }
-        }
+            patterns
+        };
+        self.allowlist.extend(patterns(["allowlist", "whitelist"]));
+        self.denylist.extend(patterns(["denylist", "blacklist"]));
         notes.extend(block.finish(&[]));
     }
 

@@ -128,7 +128,9 @@ fn changed_instances<'a>(before: &'a State, now: &'a State) -> BTreeMap<Folded, 
             };
             let pairs = services.entry(Folded::of(&view.instance.def.name)).or_default();
             let pair = pairs.entry((view.instance.node.as_str(), &view.instance.def.id));
-            pair.or_default()[at] = Some(view);
+            if let Some(place) = pair.or_default().get_mut(at) {
+                *place = Some(view);
+            }
         }
     }
     services

@@ -117,10 +117,12 @@ fn join(settings: &mut Settings, config: &mut Config, port: u16) {
 
 /// Returns the host of a join address, without its gossip port.
 fn join_host(address: &str) -> Option<String> {
-    match parse_ip(address).or_else(|| address.parse().ok().map(|it: SocketAddr| it.ip())) {
-        Some(IpAddr::V4(ip)) => return Some(ip.to_string()),
-        Some(IpAddr::V6(ip)) => return Some(format!("[{ip}]")),
-        None => {}
+    let ip = parse_ip(address).or_else(|| address.parse().ok().map(|it: SocketAddr| it.ip()));
+    if let Some(ip) = ip {
+        return Some(match ip {
+            IpAddr::V4(ip) => ip.to_string(),
+            IpAddr::V6(ip) => format!("[{ip}]"),
+        });
     }
     let host = match address.rsplit_once(':') {
         Some((host, port)) => port.parse::<u16>().ok().map(|_| host)?,
