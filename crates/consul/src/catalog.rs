@@ -23,7 +23,7 @@ use crate::http::error::Result;
 use crate::http::params;
 use crate::request::{ConsulRequest, HttpResult, read_body};
 use crate::row_json::{NodeJson, ServiceJson, ServiceNodeJson};
-use service_query::{ServiceSelector, matches_meta, near};
+use service_query::{ServiceSelector, matches_meta, move_to_front, near};
 
 /// Returns the own datacenter, then the linked ones.
 pub fn datacenters(call: &ConsulRequest<'_>) -> HttpResult {
@@ -78,7 +78,7 @@ impl CacheableQuery for Nodes {
             rows.filter(|(_, row)| kept(row)).collect()
         })?;
         if let Some(near) = &self.near {
-            rows.sort_by_key(|(name, _)| *name != near);
+            move_to_front(&mut rows, |(name, _)| *name == near);
         }
         let rows: Vec<NodeJson<'_>> =
             rows.into_iter().map(|(_, row)| NodeJson::new(row, datacenter)).collect();
@@ -156,12 +156,12 @@ impl CacheableQuery for Services {
     }
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
-        let mut services: BTreeMap<Arc<str>, Vec<Arc<str>>> = match self.is_unrestricted() {
-            true => acl_filter.state.services().into_iter().collect(),
+        let mut services = match self.is_unrestricted() {
+            true => acl_filter.state.services(),
             false => services_of(&self.select(acl_filter)?),
         };
-        services.retain(|name, _| acl_filter.service(name));
-        Ok(CachedBody::json(&services, self.pretty))
+        services.retain(|(name, _)| acl_filter.service(name));
+        Ok(CachedBody::json(&BTreeMap::from_iter(services), self.pretty))
     }
 
     fn signal(&self, acl_filter: &AclFilter<'_>) -> Result<u64> {
@@ -174,7 +174,7 @@ impl CacheableQuery for Services {
 }
 
 /// Returns the services of the selected instances, with the tags of only those.
-fn services_of(instances: &[&InstanceRow]) -> BTreeMap<Arc<str>, Vec<Arc<str>>> {
+fn services_of(instances: &[&InstanceRow]) -> Vec<(Arc<str>, Vec<Arc<str>>)> {
     let mut services: BTreeMap<Arc<str>, BTreeSet<Arc<str>>> = BTreeMap::new();
     for row in instances {
         let tags = services.entry(row.def.name.clone()).or_default();

@@ -19,6 +19,7 @@ use remora_state::{
 
 use crate::blocking::cached_query::{self, CacheableQuery, CachedBody};
 use crate::blocking::{self, Class, QueryIndex, View};
+use crate::catalog::service_query::move_to_front;
 use crate::http::acl_filter::AclFilter;
 use crate::http::error::{ConsulError, Result};
 use crate::http::response::{self, BodyMeta, Created};
@@ -235,7 +236,7 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
         if meshed { Vec::new() } else { visible_instances(state, target, &acl_filter) };
     instances.shuffle(&mut rand::rng());
     if let Some(near) = near(call, &target.near) {
-        instances.sort_by_key(|view| view.instance.node != near);
+        move_to_front(&mut instances, |view| view.instance.node == near);
     }
     instances.truncate(most);
     let mut view = View { state: view.state.clone(), freshness: view.freshness };

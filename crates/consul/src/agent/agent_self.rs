@@ -1,6 +1,6 @@
 //! `/v1/agent/self` and `/v1/agent/version`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use serde::Serialize;
@@ -31,7 +31,7 @@ struct AgentSelf<'a> {
     debug_config: Value,
     coord: Value,
     member: Option<MemberJson<'a>>,
-    stats: Stats,
+    stats: Value,
     meta: SortedMap<String>,
     #[serde(rename = "xDS")]
     xds: Value,
@@ -53,9 +53,6 @@ struct ConfigJson<'a> {
     #[serde(rename = "SessionTTLMin")]
     session_ttl_min: u64,
 }
-
-/// Groups of statistics, whose values are all text.
-type Stats = BTreeMap<&'static str, Value>;
 
 pub async fn itself(call: ConsulRequest<'_>) -> HttpResult {
     let cluster = &call.frontend.cluster;
@@ -139,7 +136,8 @@ fn debug_config(call: &ConsulRequest<'_>, state: &State, cluster_status: &Cluste
     })
 }
 
-fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus) -> Stats {
+/// Returns groups of statistics, whose values are all text.
+fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus) -> Value {
     let node = call.node();
     let checks: Vec<_> =
         state.checks_on_node(&node).filter(|row| is_registered(row.source)).collect();
@@ -152,28 +150,26 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
     let failed = count_failed(state);
     let critical = checks.iter().filter(|row| row.status == Health::Critical).count();
     let leader = cluster_status.leader_addr.map(|addr| addr.to_string()).unwrap_or_default();
-    let agent = json!({
-        "check_monitors": probes.count().to_string(),
-        "check_ttls": ttls.to_string(),
-        "checks": checks.len().to_string(),
-        "checks_critical": critical.to_string(),
-        "services": services.to_string(),
+    let mut stats = json!({
+        "agent": {
+            "check_monitors": probes.count().to_string(),
+            "check_ttls": ttls.to_string(),
+            "checks": checks.len().to_string(),
+            "checks_critical": critical.to_string(),
+            "services": services.to_string(),
+        },
+        "consul": {
+            "acl": if state.acl().enabled() { "enabled" } else { "disabled" },
+            "known_datacenters": (1 + state.links().len()).to_string(),
+            "known_servers": cluster_status.voters.len().to_string(),
+            "leader": leads.to_string(),
+            "leader_addr": leader,
+            "server": server.to_string(),
+        },
+        "build": { "revision": REVISION, "version": CONSUL_VERSION },
+        "runtime": { "arch": std::env::consts::ARCH, "os": std::env::consts::OS },
+        "serf_lan": { "failed": failed.to_string(), "members": members.to_string() },
     });
-    let consul = json!({
-        "acl": if state.acl().enabled() { "enabled" } else { "disabled" },
-        "known_datacenters": (1 + state.links().len()).to_string(),
-        "known_servers": cluster_status.voters.len().to_string(),
-        "leader": leads.to_string(),
-        "leader_addr": leader,
-        "server": server.to_string(),
-    });
-    let mut stats = BTreeMap::from([
-        ("agent", agent),
-        ("build", json!({ "revision": REVISION, "version": CONSUL_VERSION })),
-        ("consul", consul),
-        ("runtime", json!({ "arch": std::env::consts::ARCH, "os": std::env::consts::OS })),
-        ("serf_lan", json!({ "failed": failed.to_string(), "members": members.to_string() })),
-    ]);
     if let Some(role) = cluster_status.raft {
         let part = match role {
             RaftRole::Leader => "Leader",
@@ -181,7 +177,7 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
             RaftRole::Learner => "NonVoter",
         };
         let peers = cluster_status.voters.iter().filter(|id| **id != cluster_status.id).count();
-        let raft = json!({
+        stats["raft"] = json!({
             "applied_index": state.applied().index.to_string(),
             "commit_index": cluster_status.committed.to_string(),
             "last_contact": duration::format(cluster_status.last_contact),
@@ -189,7 +185,6 @@ fn stats(call: &ConsulRequest<'_>, state: &State, cluster_status: &ClusterStatus
             "state": part,
             "term": cluster_status.term.to_string(),
         });
-        stats.insert("raft", raft);
     }
     stats
 }

@@ -1,6 +1,5 @@
 //! `/v1/agent/host`: information about this machine.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -53,16 +52,16 @@ fn collect(proc: &Path, release: &Path, data: &Path) -> Value {
     })
 }
 
+/// Returns the value of the last line `NAME: VALUE`.
+fn find_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields = text.lines().filter_map(|line| line.split_once(':'));
+    fields.rfind(|(known, _)| known.trim() == name).map(|(_, value)| value.trim())
+}
+
 /// Returns the sizes of memory in bytes, under Consul's names.
 fn memory(meminfo: &str) -> Value {
-    let kilobytes: BTreeMap<&str, u64> = meminfo
-        .lines()
-        .filter_map(|line| {
-            let (name, rest) = line.split_once(':')?;
-            Some((name, rest.split_whitespace().next()?.parse().ok()?))
-        })
-        .collect();
-    let of = |name: &str| kilobytes.get(name).copied().unwrap_or(0).saturating_mul(1024);
+    let kilobytes = |name: &str| find_field(meminfo, name)?.split(' ').next()?.parse::<u64>().ok();
+    let of = |name: &str| kilobytes(name).unwrap_or(0).saturating_mul(1024);
     let (total, free, cached) = (of("MemTotal"), of("MemFree"), of("Cached"));
     let cached = cached.saturating_add(of("SReclaimable"));
     let used = total.saturating_sub(free).saturating_sub(of("Buffers")).saturating_sub(cached);
@@ -93,13 +92,9 @@ fn percent(part: u64, whole: u64) -> f64 {
 }
 
 fn processors(cpuinfo: &str) -> Vec<Value> {
-    let fields = |text: &str| -> BTreeMap<String, String> {
-        let pairs = text.lines().filter_map(|line| line.split_once(':'));
-        pairs.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect()
-    };
-    let all = cpuinfo.split("\n\n").map(fields).filter(|cpu| cpu.contains_key("processor"));
+    let all = cpuinfo.split("\n\n").filter(|cpu| find_field(cpu, "processor").is_some());
     all.map(|cpu| {
-        let text = |name: &str| cpu.get(name).cloned().unwrap_or_default();
+        let text = |name: &str| find_field(cpu, name).unwrap_or_default();
         let number = |name: &str| text(name).parse::<u64>().unwrap_or(0);
         let cache = text("cache size");
         json!({

@@ -1,7 +1,7 @@
 //! `/v1/agent/members`: lists the members of the cluster.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 
@@ -106,7 +106,7 @@ pub fn member<'a>(
         Role::Edge | Role::Relay => "node",
     };
     let port = member.peer_addr.port();
-    let mut tags = BTreeMap::from([
+    let mut tags = vec![
         ("acls", u8::from(state.acl().enabled()).to_string()),
         ("build", format!("{CONSUL_VERSION}:")),
         ("dc", datacenter.to_owned()),
@@ -117,9 +117,9 @@ pub fn member<'a>(
         ("vsn", "2".to_owned()),
         ("vsn_max", "3".to_owned()),
         ("vsn_min", "2".to_owned()),
-    ]);
+    ];
     if member.role == Role::Server {
-        tags.insert("port", port.to_string());
+        tags.push(("port", port.to_string()));
     }
     let tags = tags.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
     MemberJson {

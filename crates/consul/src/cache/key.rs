@@ -1,7 +1,5 @@
 //! The cache key of a query: path, parameters and caller. Pure.
 
-use std::borrow::Cow;
-
 use remora_access::Caller;
 
 use crate::http::params::Params;
@@ -32,11 +30,7 @@ impl CacheKey {
         part(&mut text, path.as_bytes());
         part(&mut text, rest);
         about.iter().for_each(|about| part(&mut text, about.as_bytes()));
-        let asked = params.iter().filter(|(name, _)| !IGNORED_PARAMS.contains(&name.as_ref()));
-        let mut asked: Vec<&(Cow<'_, str>, Cow<'_, str>)> = asked.collect();
-        // Sorted by name alone: of equal names, the first may be the one that counts.
-        asked.sort_by(|(left, _), (right, _)| left.cmp(right));
-        for (name, value) in asked {
+        for (name, value) in params.by_name(&IGNORED_PARAMS) {
             part(&mut text, name.as_bytes());
             part(&mut text, value.as_bytes());
         }

@@ -61,7 +61,7 @@ impl ServiceSelector {
         row: impl Fn(InstanceView<'a>) -> R,
     ) -> CachedBody {
         if let Some(near) = &self.near {
-            instances.sort_by_key(|view| view.instance.node != *near);
+            move_to_front(&mut instances, |view| view.instance.node == *near);
         }
         let rows: Vec<R> = instances.into_iter().map(row).collect();
         CachedBody::json(&rows, self.pretty)
@@ -71,6 +71,12 @@ impl ServiceSelector {
 /// Returns the node whose instances come first in the response.
 pub fn near(call: &ConsulRequest<'_>) -> Option<Folded> {
     remora_state::near(call.params.get("near").unwrap_or_default(), call.frontend.cluster.name())
+}
+
+/// Moves the matching rows before the others. Both groups keep their order.
+pub fn move_to_front<T>(rows: &mut Vec<T>, matches: impl Fn(&T) -> bool) {
+    let front: Vec<T> = rows.extract_if(.., |row| matches(row)).collect();
+    rows.splice(..0, front);
 }
 
 pub fn matches_meta(node: &NodeRow, meta: &[(String, String)]) -> bool {

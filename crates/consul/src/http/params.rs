@@ -46,16 +46,21 @@ impl<'a> Params<'a> {
         self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_ref())
     }
 
+    /// Returns the parameters sorted by name alone: of equal names, the first may be the one that
+    /// counts.
+    pub fn by_name(&self, except: &[&str]) -> Vec<&(Cow<'a, str>, Cow<'a, str>)> {
+        let mut pairs: Vec<_> =
+            self.iter().filter(|(name, _)| !except.contains(&&**name)).collect();
+        pairs.sort_by(|(left, _), (right, _)| left.cmp(right));
+        pairs
+    }
+
     /// Encodes the query sorted by name, as Go does.
     pub fn sorted(&self) -> String {
-        let mut pairs: Vec<_> = self.0.iter().collect();
-        pairs.sort_by(|(left, _), (right, _)| left.cmp(right));
         let encode = |text: &str| url::encode_query(text.as_bytes());
-        let pairs: Vec<String> = pairs
-            .iter()
-            .map(|(name, value)| format!("{}={}", encode(name), encode(value)))
-            .collect();
-        pairs.join("&")
+        let pairs = self.by_name(&[]);
+        let pairs = pairs.iter().map(|(name, value)| format!("{}={}", encode(name), encode(value)));
+        pairs.collect::<Vec<_>>().join("&")
     }
 
     /// Parses a number of 64 bits. The error has Go's text. Returns `None` if the parameter is

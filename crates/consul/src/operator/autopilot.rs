@@ -1,6 +1,5 @@
 //! `/v1/operator/autopilot`: health of the servers, and when they count as healthy.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -232,7 +231,7 @@ pub(super) async fn state(call: &ConsulRequest<'_>) -> HttpResult {
             node_type,
         })
     };
-    let rows: BTreeMap<&str, _> = servers.iter().map(|s| (s.id.as_str(), row(s))).collect();
+    let rows: SortedMap<_> = servers.iter().map(|s| (s.id.clone(), row(s))).collect();
     let leader = servers.iter().find(|server| server.leader).map_or("", |server| &server.id);
     let voters: Vec<&str> = servers.iter().filter(|s| s.voter).map(|s| s.id.as_str()).collect();
     let shown = json!({
