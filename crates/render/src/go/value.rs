@@ -136,6 +136,12 @@ impl Value {
         Value::Map(Rc::new(Map::new(kind, entries)))
     }
 
+    /// The last value of a key wins. Takes a `Vec`, because collecting into a `BTreeMap` compiles a
+    /// sort for each type of iterator.
+    pub(super) fn map_from(kind: Type, entries: Vec<(Key, Value)>) -> Value {
+        Value::map_of(kind, BTreeMap::from_iter(entries))
+    }
+
     /// Returns a `map[string]interface {}`.
     pub(super) fn dict(entries: BTreeMap<Key, Value>) -> Value {
         Value::map_of(DICT, entries)

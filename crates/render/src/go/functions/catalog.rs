@@ -1,6 +1,5 @@
 //! Functions that read services, their instances and nodes.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -178,6 +177,6 @@ pub(super) fn texts<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>)
 }
 
 /// Returns a map; Go's nil if it is empty, as the API then has `null`.
-pub(super) fn map_or_nil(kind: Type, entries: BTreeMap<Key, Value>) -> Value {
-    if entries.is_empty() { Value::nil_map(kind) } else { Value::map_of(kind, entries) }
+pub(super) fn map_or_nil(kind: Type, entries: Vec<(Key, Value)>) -> Value {
+    if entries.is_empty() { Value::nil_map(kind) } else { Value::map_from(kind, entries) }
 }

@@ -91,7 +91,7 @@ fn by_key(m: &mut Machine<'_>, pairs: &[Value]) -> Result<Value, Stop> {
         group.insert(Key::text(key), Value::Record(Rc::new(below)));
     }
     let groups = groups.into_iter().map(|(top, group)| (top, Value::map_of(INNER, group)));
-    Ok(Value::map_of(Type::Map(&Type::Text, &INNER), groups.collect()))
+    Ok(Value::map_from(Type::Map(&Type::Text, &INNER), groups.collect()))
 }
 
 /// Reads a field by its name.
@@ -102,7 +102,7 @@ fn field(value: &Value, name: &str) -> Value {
 
 fn grouped(kind: Type, groups: BTreeMap<Key, Vec<Value>>, list: Type) -> Value {
     let groups = groups.into_iter().map(|(key, items)| (key, Value::list_of(list, items)));
-    Value::map_of(kind, groups.collect())
+    Value::map_from(kind, groups.collect())
 }
 
 /// Returns the rows of a list whose type is one of `kinds`.

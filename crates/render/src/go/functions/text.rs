@@ -1,6 +1,6 @@
 //! Functions for text: splitting, trimming, replacing, hashes, encodings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use remora_go::base64::{CorruptInput, STANDARD, URL};
 
@@ -36,7 +36,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         let entries = parts(a.text(2).trim(), a.text(0)).into_iter();
         let entries = entries.filter_map(|entry| entry.split_once(a.text(1)));
         let entries = entries.map(|(key, value)| (Key::text(key), Value::text(value)));
-        Ok(Value::map_of(TEXT_MAP, entries.collect::<BTreeMap<Key, Value>>()))
+        Ok(Value::map_from(TEXT_MAP, entries.collect()))
     })
     .searches_for(&[0, 1]),
     function("indent", &[Type::Int, TEXT], |m, a| {

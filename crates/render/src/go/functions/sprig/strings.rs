@@ -167,7 +167,7 @@ fn indented(m: &mut Machine<'_>, a: &Arguments) -> Result<String, Stop> {
 /// Returns a map with the names `_0`, `_1` and so on.
 fn numbered(parts: Vec<&str>) -> Value {
     let entry = |(at, part): (usize, &str)| (Key::text(&format!("_{at}")), Value::text(part));
-    Value::map_of(TEXT_MAP, parts.into_iter().enumerate().map(entry).collect())
+    Value::map_from(TEXT_MAP, parts.into_iter().enumerate().map(entry).collect())
 }
 
 fn find(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
