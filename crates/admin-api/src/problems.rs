@@ -77,7 +77,7 @@ impl Report {
         let omitted = problems.len().saturating_sub(MAX_PROBLEMS);
         problems.truncate(MAX_PROBLEMS);
         for problem in &mut problems {
-            problem.effects.sort_by_key(Problem::rank);
+            Problem::sort(&mut problem.effects);
             problem.omitted = problem.effects.len().saturating_sub(MAX_EFFECTS);
             problem.effects.truncate(MAX_EFFECTS);
         }
@@ -123,9 +123,11 @@ impl Problem {
         self.level = self.effects.iter().map(|effect| effect.level).fold(self.level, Level::max);
     }
 
-    /// Returns the key for sorting. The agent's own problems often explain the others of a level.
-    pub fn rank(&self) -> impl Ord + use<> {
-        (Reverse(self.level), self.kind != Kind::Agent, self.kind, Reverse(self.effects.len()))
+    /// Sorts the worst first. The agent's own problems often explain the others of a level.
+    pub fn sort(problems: &mut [Problem]) {
+        problems.sort_by_key(|it| {
+            (Reverse(it.level), it.kind != Kind::Agent, it.kind, Reverse(it.effects.len()))
+        });
     }
 }
 

@@ -48,7 +48,7 @@ pub fn diagnose(status: &AgentStatus, catalog: &Catalog, now: SystemTime) -> Rep
     others.extend(degraded_nodes);
     for group in [&mut problems, &mut others] {
         group.iter_mut().for_each(Problem::adopt_level_of_effects);
-        group.sort_by_key(Problem::rank);
+        Problem::sort(group);
     }
     problems.extend(others);
 

@@ -25,7 +25,7 @@ pub fn find_own(mut status: AgentStatus) -> Vec<Problem> {
     let mut services = services::find(&Catalog::default(), &mut nodes);
     let mut problems = upstreams::find(&status, &mut nodes, &mut services, SystemTime::UNIX_EPOCH);
     problems.extend(agent::find(&status, None, false, SystemTime::UNIX_EPOCH));
-    problems.sort_by_key(Problem::rank);
+    Problem::sort(&mut problems);
     problems.iter().map(sanitize).collect()
 }
 

@@ -1,6 +1,6 @@
 //! Verifies a snapshot of etcd 3.4 to 3.6, and extracts the current data from its history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 
 use bytes::Bytes;
@@ -107,7 +107,7 @@ impl Snapshot {
     /// lease, so that they outlast their expiry and a compaction.
     pub(super) fn digest_at(&self, revision: i64) -> u32 {
         let changes = self.history.iter().take_while(|(at, ..)| *at <= revision);
-        let keys: BTreeMap<_, _> = changes.map(|(_, key, digest)| (key, *digest)).collect();
+        let keys: HashMap<_, _> = changes.map(|(_, key, digest)| (key, *digest)).collect();
         keys.into_values().fold(0, u32::wrapping_add)
     }
 

@@ -131,8 +131,8 @@ pub(super) fn show(common: &CommonArgs, entry: &Object) -> Result {
 /// Formats an entry with one field per line, followed by its rules.
 fn format_entry(entry: &Object) -> String {
     let fields = entry.iter().filter(|(name, _)| !HIDDEN.contains(&name.as_str()));
-    let fields: Vec<_> = fields.map(|(name, value)| (name, text(value))).collect();
-    let fields: Vec<_> = fields.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+    let fields = fields.map(|(name, value)| (name, text(value)));
+    let fields: Vec<_> = fields.filter(|(_, value)| !value.is_empty()).collect();
     let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or_default() + 1;
     let line = |(name, value): &(&String, String)| format!("{:width$} {value}", format!("{name}:"));
     let mut lines: Vec<String> = fields.iter().map(line).collect();

@@ -53,7 +53,9 @@ fn list(rows: &[&Map<String, Value>]) -> String {
             titles.push(field);
         }
     }
-    titles.sort_by_key(|title| !NAMES.contains(&title.as_str()));
+    let (names, others): (Vec<&String>, _) =
+        titles.into_iter().partition(|it| NAMES.contains(&it.as_str()));
+    let titles = [names, others].concat();
     let cells = |row: &&Map<String, Value>| -> Vec<String> {
         titles.iter().map(|title| row.get(*title).map(text).unwrap_or_default()).collect()
     };

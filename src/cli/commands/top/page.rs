@@ -38,9 +38,9 @@ impl View {
         printer: &Printer<'_>,
     ) -> View {
         sort_worst_first(&mut upstreams);
-        let mut servers: Vec<Member> =
-            poll.status.members.iter().filter(|member| member.raft.is_some()).cloned().collect();
-        servers.sort_by_key(|server| server.alive);
+        let servers = poll.status.members.iter().filter(|member| member.raft.is_some());
+        let (alive, mut servers): (Vec<Member>, _) = servers.cloned().partition(|it| it.alive);
+        servers.extend(alive);
         let headline = problems::headline(&poll.report);
         View {
             node: poll.status.node.clone(),

@@ -111,10 +111,9 @@ fn evaluate(tree: &Expression, expected: bool, absent: &str) -> Applies {
         Expression::Match(test) => test,
         Expression::Not(inner) => return evaluate(inner, !expected, absent),
         Expression::Any(parts) | Expression::All(parts) => {
-            let parts: BTreeSet<_> =
-                parts.iter().map(|it| evaluate(it, expected, absent)).collect();
+            let parts: Vec<_> = parts.iter().map(|it| evaluate(it, expected, absent)).collect();
             if matches!(tree, Expression::Any(_)) == expected {
-                return parts.last().copied().unwrap_or(Applies::Never);
+                return parts.into_iter().max().unwrap_or(Applies::Never);
             }
             let precedence = [Applies::Never, Applies::Unequally, Applies::Sometimes];
             return precedence.into_iter().find(|it| parts.contains(it)).unwrap_or(Applies::Always);
