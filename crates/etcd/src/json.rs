@@ -1,10 +1,12 @@
 //! JSON of the gateway's messages.
 
-use erased_serde::Deserializer as Erased;
+use std::any::TypeId;
+
 use prost::Message;
 use serde::de::DeserializeOwned;
 use serde_json::{Deserializer, Map, Value};
-use serde_path_to_error::Track;
+
+use remora_etcd_proto::{PutRequest, RangeRequest, TxnRequest};
 
 use super::error::{EtcdError, Result};
 
@@ -15,7 +17,7 @@ const UNKNOWN_NAMES: usize = 8;
 /// protobuf encoding.
 pub(super) fn read<M>(body: &[u8], most: usize) -> Result<M>
 where
-    M: Message + DeserializeOwned + Default,
+    M: Message + DeserializeOwned + Default + 'static,
 {
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(M::default());
@@ -59,67 +61,62 @@ impl ObjectScanner {
     }
 }
 
-/// Parses a message. JSON in etcd's own form is parsed directly. Other forms are normalized and
-/// parsed a second time, with an erased deserializer: each further type of deserializer would add a
-/// copy of the code of all messages to the binary.
-pub(super) fn first<M: DeserializeOwned + Default>(body: &[u8]) -> Result<M> {
-    let mut stream = Deserializer::from_slice(body);
-    let strict = match M::deserialize(&mut stream) {
-        Ok(message) => return Ok(message),
-        Err(error) if error.is_eof() => return Err(EtcdError::invalid("unexpected EOF")),
-        Err(error) => error,
-    };
+/// Parses a message. Each type of deserializer adds a copy of a message's code to the binary, so
+/// only frequent messages also get the faster one, which does not track the path of an error.
+pub(super) fn first<M: DeserializeOwned + Default + 'static>(body: &[u8]) -> Result<M> {
+    let is_frequent = TypeId::of::<M>() == TypeId::of::<RangeRequest>()
+        || TypeId::of::<M>() == TypeId::of::<PutRequest>()
+        || TypeId::of::<M>() == TypeId::of::<TxnRequest>();
+    if is_frequent && let Ok(message) = M::deserialize(&mut Deserializer::from_slice(body)) {
+        return Ok(message);
+    }
     let mut message = M::default();
-    parse_normalized(body, &strict, &mut |from| {
-        message = erased_serde::deserialize(from)?;
+    parse_leniently(body, &mut |text| {
+        message = serde_path_to_error::deserialize(&mut Deserializer::from_slice(text))?;
         Ok(())
     })?;
     Ok(message)
 }
 
-/// Parses a message and stores it, so that its callers are compiled once for all messages.
-type Parse<'a> = dyn FnMut(&mut dyn Erased<'_>) -> erased_serde::Result<()> + 'a;
+/// Parses a message and stores it, so that its caller is compiled once for all messages.
+type Parse<'a> = dyn FnMut(&[u8]) -> Result<(), ParseError> + 'a;
+type ParseError = serde_path_to_error::Error<serde_json::Error>;
 
-fn parse_normalized(body: &[u8], strict: &serde_json::Error, parse: &mut Parse<'_>) -> Result<()> {
+/// JSON in etcd's own form is parsed directly. Other forms are normalized and parsed again.
+fn parse_leniently(body: &[u8], parse: &mut Parse<'_>) -> Result<()> {
+    let Err(strict) = parse(body) else { return Ok(()) };
+    if strict.inner().is_eof() {
+        return Err(EtcdError::invalid("unexpected EOF"));
+    }
     remora_model::check_json_tree(body).map_err(|error| EtcdError::invalid(error.to_string()))?;
     let mut values = Deserializer::from_slice(body).into_iter::<Value>();
-    let Some(Ok(mut value)) = values.next() else { return Err(locate(body, strict, parse)) };
+    let Some(Ok(mut value)) = values.next() else { return Err(describe(&strict)) };
     // A `Value` keeps the last of two fields with the same name, which are an error in a message.
-    if strict.to_string().contains("duplicate field") {
-        return Err(locate(body, strict, parse));
+    if strict.inner().to_string().contains("duplicate field") {
+        return Err(describe(&strict));
     }
     normalize(&mut value);
     for _ in 0..=UNKNOWN_NAMES {
-        let error = match parse(&mut <dyn Erased>::erase(&value)) {
-            Ok(()) => return Ok(()),
-            Err(error) => error.to_string(),
-        };
+        let Err(error) = parse(value.to_string().as_bytes()) else { return Ok(()) };
+        let error = error.inner().to_string();
         // Unknown enum names count as unset.
         let unknown = error.strip_prefix("unknown variant `").and_then(|rest| rest.split_once('`'));
         if !unknown.is_some_and(|(name, _)| remove_value(&mut value, name)) {
             break;
         }
     }
-    Err(locate(body, strict, parse))
+    Err(describe(&strict))
 }
 
-/// Returns the error with the path of its field. Finding the path takes another parse, so only
-/// errors pay for it.
-fn locate(body: &[u8], strict: &serde_json::Error, parse: &mut Parse<'_>) -> EtcdError {
-    let mut stream = Deserializer::from_slice(body);
-    let mut track = Track::new();
-    let tracked = serde_path_to_error::Deserializer::new(&mut stream, &mut track);
-    let is_invalid = parse(&mut <dyn Erased>::erase(tracked)).is_err();
-    let why = match track.path() {
-        path if is_invalid && path.iter().next().is_some() && strict.is_data() => {
-            let (place, why) = (strict.line(), strict.to_string());
-            let at = format!(" at line {place} column {}", strict.column());
-            let why = why.strip_suffix(&at).unwrap_or(&why);
-            let column = strict.column();
-            format!("(line {place}:{column}): invalid value for field {path}: {why}")
-        }
-        _ => strict.to_string(),
-    };
+/// Returns the error in etcd's form, with the path of its field.
+fn describe(error: &ParseError) -> EtcdError {
+    let (path, error) = (error.path(), error.inner());
+    let mut why = error.to_string();
+    if path.iter().next().is_some() && error.is_data() {
+        let (line, column) = (error.line(), error.column());
+        let cause = why.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&why);
+        why = format!("(line {line}:{column}): invalid value for field {path}: {cause}");
+    }
     EtcdError::invalid(format!("proto: {why}"))
 }
 
@@ -185,11 +182,9 @@ fn whole(number: f64) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use remora_etcd_proto::{RangeRequest, TxnRequest};
-
     use super::*;
 
-    fn refused<M: Message + DeserializeOwned + Default>(body: &str) -> String {
+    fn refused<M: Message + DeserializeOwned + Default + 'static>(body: &str) -> String {
         read::<M>(body.as_bytes(), usize::MAX).err().expect(body).message
     }
 
