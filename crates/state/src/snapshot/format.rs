@@ -54,12 +54,12 @@ impl State {
         part: SnapshotScope,
         mut sink: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut head = MAGIC.to_vec();
-        head.extend_from_slice(&VERSION.to_le_bytes());
-        sink(&head)?;
-        let mut writer = SectionWriter::new(sink);
-        sections::write(self, part, &mut writer)?;
-        writer.end()
+        sink(&[MAGIC.as_slice(), &VERSION.to_le_bytes()].concat())?;
+        let mut failure = None;
+        let mut sink = |piece: &[u8]| sink(piece).map_err(|error| failure = Some(error));
+        let mut writer = SectionWriter::new(&mut sink);
+        _ = sections::write(self, part, &mut writer).and_then(|()| writer.end());
+        failure.map_or(Ok(()), Err)
     }
 
     /// Returns the snapshot in one piece, for small states.
@@ -94,21 +94,24 @@ impl State {
     }
 }
 
+/// A sink keeps its error, so that the encoders of all tables are compiled once for all sinks.
+type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), ()>;
+
 /// Collects rows into sections.
-pub struct SectionWriter<S> {
-    sink: S,
+pub(super) struct SectionWriter<'a> {
+    sink: Sink<'a>,
     kind: u8,
     /// Space for the section's head, then its rows.
     section: Vec<u8>,
     sections: u64,
 }
 
-impl<E, S: FnMut(&[u8]) -> Result<(), E>> SectionWriter<S> {
-    fn new(sink: S) -> SectionWriter<S> {
+impl<'a> SectionWriter<'a> {
+    fn new(sink: Sink<'a>) -> SectionWriter<'a> {
         SectionWriter { sink, kind: 0, section: vec![0; SECTION_HEAD], sections: 0 }
     }
 
-    pub fn row<T: Serialize>(&mut self, kind: u8, row: &T) -> Result<(), E> {
+    pub fn row<T: Serialize>(&mut self, kind: u8, row: &T) -> Result<(), ()> {
         if kind != self.kind {
             self.close()?;
             self.kind = kind;
@@ -120,7 +123,7 @@ impl<E, S: FnMut(&[u8]) -> Result<(), E>> SectionWriter<S> {
         if self.section.len() >= SECTION { self.close() } else { Ok(()) }
     }
 
-    fn close(&mut self) -> Result<(), E> {
+    fn close(&mut self) -> Result<(), ()> {
         let Some((head, rows)) = self.section.split_first_chunk_mut::<SECTION_HEAD>() else {
             return Ok(());
         };
@@ -137,7 +140,7 @@ impl<E, S: FnMut(&[u8]) -> Result<(), E>> SectionWriter<S> {
         Ok(())
     }
 
-    fn end(mut self) -> Result<(), E> {
+    fn end(mut self) -> Result<(), ()> {
         self.close()?;
         let sections = self.sections;
         self.row(END, &sections)?;

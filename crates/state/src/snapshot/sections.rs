@@ -88,11 +88,11 @@ const TOKEN_INDEXES: u8 = 143;
 const IMPORTED_TOKENS: u8 = 144;
 
 /// Writes every row of a part of the state.
-pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
+pub(super) fn write(
     state: &State,
     part: SnapshotScope,
-    out: &mut SectionWriter<S>,
-) -> Result<(), E> {
+    out: &mut SectionWriter<'_>,
+) -> Result<(), ()> {
     out.row(HEAD, &Head::of(state))?;
     state.members.iter().try_for_each(|row| out.row(MEMBERS, &row))?;
     state.lost.iter().try_for_each(|row| out.row(LOST_MEMBERS, &row))?;
@@ -157,11 +157,7 @@ pub fn write<E, S: FnMut(&[u8]) -> Result<(), E>>(
     }
 }
 
-fn write_history<E, S: FnMut(&[u8]) -> Result<(), E>>(
-    state: &State,
-    history: &History,
-    out: &mut SectionWriter<S>,
-) -> Result<(), E> {
+fn write_history(state: &State, history: &History, out: &mut SectionWriter<'_>) -> Result<(), ()> {
     out.row(HISTORY, &(history.compacted, history.compacted_before))?;
     if let Some(Staging { id, at, pieces, .. }) = &state.staging {
         for (offset, bytes) in pieces {
