@@ -134,10 +134,9 @@ pub(super) fn deletion_of(request: &DeleteRangeRequest) -> Result<DeleteRange> {
 
 /// Rejects a request that is too large for the log. `len` is its protobuf size.
 fn fits(frontend: &EtcdContext, len: usize) -> Result<()> {
+    let max = frontend.config.message_limit();
     match len {
-        len if len > frontend.config.message_limit() => {
-            Err(EtcdError::message_too_long(len as u64, frontend.config.message_limit()))
-        }
+        len if len > max => Err(EtcdError::message_too_long(len as u64, max)),
         len if len + LOG_OVERHEAD > frontend.config.request_limit => Err(EtcdError::too_large()),
         _ => Ok(()),
     }

@@ -204,9 +204,8 @@ pub(super) fn latest(request: &TxnRequest) -> Revision {
 
 pub(super) fn answered(request: &TxnRequest, done: TxnDone, header: ResponseHeader) -> TxnResponse {
     let branch = if done.succeeded { &request.success } else { &request.failure };
-    let responses = branch.iter().zip(done.answers).map(|(op, answer)| {
-        let asked = op.request.as_ref();
-        ResponseOp { response: asked.map(|asked| response(asked, answer)) }
+    let responses = branch.iter().zip(done.answers).map(|(op, answer)| ResponseOp {
+        response: op.request.as_ref().map(|request| response(request, answer)),
     });
     TxnResponse { header: Some(header), succeeded: done.succeeded, responses: responses.collect() }
 }

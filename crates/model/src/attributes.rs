@@ -5,8 +5,7 @@
 //! are stored in the metadata, under keys that Consul reserves for itself. An older agent keeps
 //! them too.
 
-use super::ServiceDef;
-use super::SortedMap;
+use super::{ServiceDef, SortedMap};
 
 const PORTS: &str = "consul-ports";
 const REGION: &str = "consul-locality-region";
@@ -70,10 +69,8 @@ impl ServiceDef {
         let lines = self.meta.get(PORTS).into_iter().flat_map(|ports| ports.lines());
         let port = |line: &str| {
             let (number, name) = line.split_once(' ')?;
-            let (number, default) = match number.strip_suffix('*') {
-                Some(number) => (number, true),
-                None => (number, false),
-            };
+            let default = number.ends_with('*');
+            let number = number.strip_suffix('*').unwrap_or(number);
             Some(NamedPort { name: name.to_owned(), port: number.parse().ok()?, default })
         };
         lines.filter_map(port).collect()

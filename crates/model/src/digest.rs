@@ -82,8 +82,7 @@ pub fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
         return None;
     }
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
-        let [high, low] = pair else { return None };
+    for (byte, [high, low]) in bytes.iter_mut().zip(text.as_chunks::<2>().0) {
         *byte = digit(*high)? << 4 | digit(*low)?;
     }
     Some(bytes)

@@ -267,10 +267,7 @@ impl State {
             held: None,
             lease_keys: OrdMap::new(),
             deletions: OrdSet::new(),
-            history: match part {
-                SnapshotScope::Server => Some(History::default()),
-                SnapshotScope::Shared => None,
-            },
+            history: (part == SnapshotScope::Server).then(History::default),
             recent: RecentRevisions::default(),
             recent_changes: RecentChanges::default(),
             tokens: OrdMap::new(),
