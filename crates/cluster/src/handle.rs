@@ -39,6 +39,7 @@ use remora_rpc::ConnectionPool;
 use remora_state::{Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
 use remora_telemetry::Metrics;
 
+use crate::backend::operations::Operations;
 use crate::backend::{BackendSlot, Phase};
 use crate::dispatch::handler::PeerService;
 use crate::edge::history;
@@ -150,7 +151,7 @@ impl Cluster {
             (Phase::Serving(backend), _) => backend,
             // The leader may have stopped waiting already, and then confirms the read.
             (Phase::WaitingForVoters(server), Consistency::Linearizable) => {
-                let state = server.read_batcher.read().await?;
+                let state = server.read().await?;
                 return if state.is_bootstrapped() { Ok(state) } else { Err(ReadError::NotSynced) };
             }
             _ => return Err(ReadError::NotSynced),

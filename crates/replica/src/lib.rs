@@ -133,7 +133,7 @@ impl Replica {
 
     /// Subscribes to changes of the topics. Subscribe first, then read: no change is missed.
     pub fn watch(&self, topics: impl IntoIterator<Item = Topic>) -> Watch {
-        self.shared.topics.watch(topics)
+        self.shared.topics.watch(topics.into_iter().collect())
     }
 
     /// Returns a channel that changes when the state after a checkpoint is available.

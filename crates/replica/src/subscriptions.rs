@@ -101,7 +101,7 @@ impl Drop for Watch {
 }
 
 impl Subscriptions {
-    pub(super) fn watch(&self, topics: impl IntoIterator<Item = Topic>) -> Watch {
+    pub(super) fn watch(&self, topics: Vec<Topic>) -> Watch {
         let topics: BTreeSet<Topic> = topics.into_iter().collect();
         let signal = Arc::new(Wakeup::new());
         let mut table = self.waiting.table.lock();
@@ -134,11 +134,11 @@ impl Subscriptions {
     pub(super) fn notify_all(&self, before: Revision) {
         let table = self.waiting.table.lock();
         // Wake in the order of the ids, not in that of a hash map.
-        let ranges = table.ranges.values();
-        let ranges = ranges.iter().map(|(id, signal)| (id, *signal));
-        let all: BTreeMap<&u64, &Arc<Wakeup>> =
-            table.waiting.values().flatten().chain(ranges).collect();
-        all.values().for_each(|signal| signal.wake(before));
+        let mut all = table.ranges.values();
+        all.extend(table.waiting.values().flatten().map(|(id, signal)| (*id, signal)));
+        all.sort_unstable_by_key(|(id, _)| *id);
+        all.dedup_by_key(|(id, _)| *id);
+        all.iter().for_each(|(_, signal)| signal.wake(before));
     }
 
     /// Returns the ranges of keys that have a subscriber, apart from those of etcd's watches.

@@ -105,7 +105,8 @@ impl Members {
     /// Returns the events since the last view. With `include_unseen`, they include silent members
     /// that this agent has never seen answer.
     fn compare(&mut self, now: BTreeMap<NodeId, LastView>, include_unseen: bool) -> Vec<Event> {
-        let mut changes: MemberChanges = self.seen.keys().map(|id| (*id, None)).collect();
+        let mut changes = MemberChanges::new();
+        changes.extend(self.seen.keys().map(|id| (*id, None)));
         changes.extend(now.into_iter().map(|(id, seen)| (id, Some(seen))));
         self.update(changes, include_unseen)
     }
@@ -267,13 +268,13 @@ fn leader(state: &State, cluster_status: &ClusterStatus) -> Option<(NodeId, Stri
 /// Returns the view of a server.
 fn server_view(server: &Server, followers_seen: &mut FollowersSeen) -> ClusterView {
     let (state, cluster_status) = (server.replica.snapshot(), server.cluster_status());
-    let servers = state.servers().map(|member| {
+    let mut servers = BTreeMap::new();
+    for member in state.servers() {
         let silent = server.contacts.silence_of(member.id).map(Silence::Because);
-        (member.id, LastView { name: member.name.to_string(), silent })
-    });
-    let servers: BTreeMap<NodeId, LastView> = servers.collect();
+        servers.insert(member.id, LastView { name: member.name.to_string(), silent });
+    }
     let followers = followers_seen.changes(server, &state, cluster_status.leader.is_none());
-    let answers = |id: &&NodeId| servers.get(id).is_some_and(|seen| seen.silent.is_none());
+    let answers = |id: &&NodeId| servers.get(*id).is_some_and(|seen| seen.silent.is_none());
     let (voters, answer) =
         (cluster_status.voters.len(), cluster_status.voters.iter().filter(answers).count());
     let outage = if answer * 2 > voters {

@@ -39,15 +39,13 @@ impl ServerStability {
     }
 
     fn note(&self, state: &State, now: SystemTime) {
-        let is_up = state.servers().map(|member| (member.id, state.is_alive(member)));
         let mut seen = self.seen.lock();
         let before = std::mem::take(&mut *seen);
-        *seen = is_up
-            .map(|(id, is_up)| match before.get(&id) {
-                Some(known) if known.is_up == is_up => (id, *known),
-                _ => (id, SeenServer { is_up, since: now }),
-            })
-            .collect();
+        for member in state.servers() {
+            let is_up = state.is_alive(member);
+            let known = before.get(&member.id).filter(|known| known.is_up == is_up);
+            seen.insert(member.id, known.copied().unwrap_or(SeenServer { is_up, since: now }));
+        }
     }
 
     pub fn since(&self, id: NodeId) -> SystemTime {

@@ -1,6 +1,5 @@
 //! Warns while this agent and a server disagree on a setting that must be equal.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -64,7 +63,7 @@ async fn compare_datacenter(cluster: &Cluster, context: &TaskContext, is_stated:
     {
         let servers = read_servers(cluster).await.unwrap_or_default();
         let mut others = status.voters.iter().filter(|id| **id != status.id);
-        let name_of = |id| servers.get(id)?.get(DATACENTER);
+        let name_of = |id: &NodeId| servers.iter().find(|(it, _)| it == id)?.1.get(DATACENTER);
         if logged.is_none()
             || is_stated && others.all(|id| name_of(id) == Some(&own.to_lowercase()))
         {
@@ -88,7 +87,7 @@ async fn compare_datacenter(cluster: &Cluster, context: &TaskContext, is_stated:
 }
 
 /// A server knows the settings of all others. An edge asks one.
-async fn read_servers(cluster: &Cluster) -> Option<BTreeMap<NodeId, SharedSettings>> {
+async fn read_servers(cluster: &Cluster) -> Option<Vec<(NodeId, SharedSettings)>> {
     if let Some(server) = cluster.backend_slot.server() {
         let others = server.peer_addresses.others(server.id()).into_iter();
         let probes = server.probes.lock();
@@ -97,5 +96,5 @@ async fn read_servers(cluster: &Cluster) -> Option<BTreeMap<NodeId, SharedSettin
     }
     let edge = cluster.backend_slot.edge()?;
     let (server, report) = edge.call(&calls::hello_as_edge(), limits::LEADER_TIMEOUT).await?;
-    Some([(server.id, report.unwrap_or_default().settings)].into())
+    Some(vec![(server.id, report.unwrap_or_default().settings)])
 }

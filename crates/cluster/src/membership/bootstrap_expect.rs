@@ -147,8 +147,8 @@ fn choose(
         }
     }
     seen.remove(&me.nonce);
-    let mut names: BTreeMap<Folded, &BootstrapCandidate> = BTreeMap::from([(me.name.folded(), me)]);
-    for other in seen.values() {
+    let mut names = BTreeMap::new();
+    for other in once(me).chain(seen.values()) {
         if names.insert(other.name.folded(), other).is_some() {
             let why = format!("two agents are called {}: give each its own `node`", other.name);
             return BootstrapDecision::Wait(why);
@@ -211,13 +211,9 @@ fn pledge_to(
         let met = met.join(", ");
         return wait(format!("met {} of {} agents: {met}", names.len(), me.expect), reasons);
     }
-    match names.values().next() {
-        Some(lowest) if lowest.nonce == me.nonce || lowest.gathers_pledges() => {
-            BootstrapDecision::Promise(me.pledged_to(lowest))
-        }
-        Some(lowest) => {
-            wait(format!("{} has not contacted the other candidates yet", lowest.name), reasons)
-        }
-        None => wait("there is no candidate".to_owned(), reasons),
+    let lowest = names.values().next().copied().unwrap_or(me);
+    if lowest.nonce == me.nonce || lowest.gathers_pledges() {
+        return BootstrapDecision::Promise(me.pledged_to(lowest));
     }
+    wait(format!("{} has not contacted the other candidates yet", lowest.name), reasons)
 }

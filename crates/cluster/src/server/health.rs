@@ -232,7 +232,8 @@ impl ServerProbes {
             self.select(|probe| probe.stays_one_way() || probe.has_answered_for(LINK_SETTLED, now));
         running.insert(me);
         let own = self.select(|probe| probe.stays_one_way() || probe.is_blocked);
-        let mut links: BTreeSet<_> = own.into_iter().map(|to| (me, to)).collect();
+        let mut links = BTreeSet::<(NodeId, NodeId)>::new();
+        links.extend(own.into_iter().map(|to| (me, to)));
         for from in &running {
             let reported = self.report(*from).into_iter().flat_map(ServerReport::cannot_connect_to);
             links.extend(reported.filter(|to| running.contains(to)).map(|to| (*from, to)));

@@ -49,10 +49,8 @@ impl PeerContacts {
     }
 
     pub fn missed(&self, id: NodeId, why: String) {
-        let mut table = self.0.lock();
-        let contact = table.entry(id);
-        contact.or_insert_with(|| Contact { last: Instant::now(), missed: None }).missed =
-            Some(why);
+        let first = Contact { last: Instant::now(), missed: None };
+        self.0.lock().entry(id).or_insert(first).missed = Some(why);
     }
 
     /// Removes the rows of agents that are no longer members.
@@ -118,8 +116,8 @@ pub fn health(server: &Server) -> ClusterHealth {
     let own = server.report();
     let probes = server.probes.lock();
     let others = voters.iter().filter_map(|id| Some((*id, probes.fault(*id, leader.is_some())?)));
-    let mut faults: BTreeMap<NodeId, ServerFault> =
-        others.chain(own.disk_fault.map(|fault| (server.id(), fault))).collect();
+    let mut faults = BTreeMap::<NodeId, ServerFault>::new();
+    faults.extend(others.chain(own.disk_fault.map(|fault| (server.id(), fault))));
     let of_leader = leader.and_then(|leader| probes.report(leader)).unwrap_or(&own);
     let broken_links = probes.broken_links(server.id(), Instant::now());
     let working = voters.iter().copied().filter(|id| !faults.contains_key(id)).collect();

@@ -1,6 +1,5 @@
 //! The background tasks of a server.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -181,22 +180,22 @@ async fn save_peers(server: Arc<Server>, identity_store: IdentityStore) {
     }
 }
 
-fn server_addresses(server: &Server) -> BTreeMap<NodeId, SocketAddr> {
+fn server_addresses(server: &Server) -> Vec<(NodeId, SocketAddr)> {
     server.replica.snapshot().servers().map(|member| (member.id, member.peer_addr)).collect()
 }
 
 /// Pauses the expiry of nodes if no server is left at the address that it had before this start.
 /// Edges then have to find the servers by their names, which caches of DNS delay.
-async fn detect_move(server: Arc<Server>, before: BTreeMap<NodeId, SocketAddr>, own: SocketAddr) {
-    if before.get(&server.id()).is_none_or(|addr| *addr == own) {
+async fn detect_move(server: Arc<Server>, before: Vec<(NodeId, SocketAddr)>, own: SocketAddr) {
+    if !before.iter().any(|(id, addr)| *id == server.id() && *addr != own) {
         return;
     }
     while server.cluster_status().leader.is_none() {
         sleep(ANNOUNCE).await;
     }
     let me = server.peer_info();
-    let calls = before.iter().map(async |(id, addr)| {
-        hello(&server.pool, *addr, &me).await.is_ok_and(|other| other.id == *id)
+    let calls = before.into_iter().map(async |(id, addr)| {
+        hello(&server.pool, addr, &me).await.is_ok_and(|other| other.id == id)
     });
     if !join_all(calls).await.contains(&true) {
         tracing::info!("all servers have moved: nodes do not expire while agents look for them");

@@ -17,21 +17,14 @@ pub fn compare_checksums(
     if !missing.is_empty() && !waited {
         return ChecksumVerdict::Pending;
     }
-    let mut groups: BTreeMap<StateChecksum, usize> = BTreeMap::new();
-    for sum in sums.values() {
-        *groups.entry(*sum).or_default() += 1;
-    }
-    let Some((most, count)) = groups.iter().max_by_key(|(_, count)| **count) else {
-        return ChecksumVerdict::Unknown(missing);
+    let others = |sum: &StateChecksum| -> Vec<NodeId> {
+        sums.iter().filter(|(_, other)| *other != sum).map(|(id, _)| *id).collect()
     };
-    let others = sums.len() - count;
-    match (others, *count) {
-        (0, _) if missing.is_empty() => ChecksumVerdict::Equal,
-        (0, _) => ChecksumVerdict::Unknown(missing),
-        (others, count) if count >= 2 && count > others => ChecksumVerdict::Diverged(
-            sums.iter().filter(|(_, sum)| *sum != most).map(|(id, _)| *id).collect(),
-        ),
-        _ => ChecksumVerdict::Split,
+    match sums.values().map(others).min_by_key(Vec::len) {
+        Some(ids) if ids.len() * 2 >= sums.len() => ChecksumVerdict::Split,
+        Some(ids) if !ids.is_empty() => ChecksumVerdict::Diverged(ids),
+        Some(_) if missing.is_empty() => ChecksumVerdict::Equal,
+        _ => ChecksumVerdict::Unknown(missing),
     }
 }
 
