@@ -222,14 +222,8 @@ fn may_ask(caller: Option<Peer>, request: &PeerRequest) -> Result<(), Forbidden>
         }
         PeerRequest::ReadIndex { heartbeats, reach } => {
             may_reach(kind, *reach)?;
-            match caller {
-                Some(peer)
-                    if heartbeats.iter().all(|heartbeat| may_send_heartbeat(peer, *heartbeat)) =>
-                {
-                    Ok(())
-                }
-                _ => Err(Forbidden::ForeignHeartbeat(kind)),
-            }
+            let may = caller.is_some() && heartbeats.iter().all(|it| may_renew(caller, *it));
+            if may { Ok(()) } else { Err(Forbidden::ForeignHeartbeat(kind)) }
         }
         _ => Ok(()),
     }
@@ -244,17 +238,22 @@ fn may_reach(kind: PeerKind, reach: Forwarding) -> Result<(), Forbidden> {
     }
 }
 
-/// Returns whether a peer may send a heartbeat. Relays forward those of the agents below them, and
-/// servers those of every agent. An edge may renew any lease or session, but no other agent's
-/// presence.
-fn may_send_heartbeat(peer: Peer, heartbeat: Heartbeat) -> bool {
-    match (PeerKind::of(Some(peer)), heartbeat) {
-        (PeerKind::Server | PeerKind::Relay, _) => true,
-        (PeerKind::Edge, Heartbeat::Lease(_) | Heartbeat::LeaseLeft(_) | Heartbeat::Session(_)) => {
-            true
+/// Returns whether a peer may send a heartbeat. Every member may renew any lease or session.
+fn may_renew(caller: Option<Peer>, heartbeat: Heartbeat) -> bool {
+    match heartbeat {
+        Heartbeat::Presence(id) => may_act_for(caller, id),
+        Heartbeat::Lease(_) | Heartbeat::LeaseLeft(_) | Heartbeat::Session(_) => {
+            PeerKind::of(caller).is_member()
         }
-        (PeerKind::Edge, Heartbeat::Presence(id)) => id == peer.id,
-        (PeerKind::Unauthenticated | PeerKind::Candidate, _) => false,
+    }
+}
+
+/// Relays forward what the agents below them report about themselves, and servers what any does.
+fn may_act_for(caller: Option<Peer>, agent: NodeId) -> bool {
+    match PeerKind::of(caller) {
+        PeerKind::Server | PeerKind::Relay => true,
+        PeerKind::Edge => caller.is_some_and(|peer| peer.id == agent),
+        PeerKind::Unauthenticated | PeerKind::Candidate => false,
     }
 }
 
@@ -346,10 +345,7 @@ fn permission_for(command: &Command) -> CommandPermission {
 
 /// Returns whether an edge or a relay may propose a command without naming a caller.
 pub fn is_own(command: &Command) -> bool {
-    match command {
-        Command::OnBehalfOf(_) => true,
-        command => permission_for(command) != CommandPermission::Clients,
-    }
+    permission_for(command) != CommandPermission::Clients
 }
 
 fn may_propose(caller: Option<Peer>, command: &Command) -> Result<(), Forbidden> {
@@ -368,12 +364,7 @@ fn may_propose(caller: Option<Peer>, command: &Command) -> Result<(), Forbidden>
         CommandPermission::Clients => {
             kind == PeerKind::Server || (kind.is_member() && client.is_some())
         }
-        // A relay forwards what the agents below it report about themselves.
-        CommandPermission::OwnMember(id) => match kind {
-            PeerKind::Server | PeerKind::Relay => true,
-            PeerKind::Edge => caller.is_some_and(|peer| peer.id == id),
-            PeerKind::Unauthenticated | PeerKind::Candidate => false,
-        },
+        CommandPermission::OwnMember(id) => may_act_for(caller, id),
         CommandPermission::Servers => kind == PeerKind::Server,
         CommandPermission::Leader => false,
     };
