@@ -264,9 +264,8 @@ impl Startup {
         identity_store: Option<IdentityStore>,
         unusable: Option<UnusableLog>,
     ) {
-        let (tasks, context, closing) =
-            (self.context.tasks.clone(), self.context.clone(), self.closing.clone());
-        tasks.spawn("cluster arrival", async move {
+        let (context, closing) = (self.context.clone(), self.closing.clone());
+        context.tasks.clone().spawn("cluster arrival", async move {
             match context.shutdown.or(self.join_cluster(identity_store, writer, unusable)).await {
                 Some(Ok(())) => {}
                 Some(Err(error)) => {
@@ -441,7 +440,7 @@ impl Startup {
     ) -> Result<Admission, ClusterError> {
         let nonce = match identity_store {
             Some(identity_store) => identity_store.follower_nonce()?,
-            None => self.agent_credentials.follower_nonce()?,
+            None => self.agent_credentials.follower_nonce(),
         };
         Ok(self.config.admission(self.config.follower_role(), nonce))
     }

@@ -305,10 +305,8 @@ impl LeaderClient for Edge {
         }
         // The certificate of an edge covers only what concerns the edge itself. A client's command
         // without a caller is therefore proposed as anonymous.
-        let command = match command.clone() {
-            command if is_own(&command) => command,
-            command => command.by(Caller::Nobody),
-        };
+        let command = command.clone();
+        let command = if is_own(&command) { command } else { command.by(Caller::Nobody) };
         let call = calls::propose(command, Forwarding::Cluster);
         let answer = self.selector.call(&self.pool, &call, PROPOSE_TIMEOUT).await;
         answer.unwrap_or_else(ProposeAttempt::from)

@@ -71,13 +71,11 @@ async fn download(mut frames: StreamReceiver) -> Result<Backup, ExportError> {
         Frame::Backup(len) => len,
         frame => return Err(unexpected(frame)),
     };
-    let pieces = stream::unfold(Some(frames), |rest| async {
-        let mut frames = rest?;
-        match next(&mut frames, limits::BACKUP_CHUNK_TIMEOUT).await {
-            Ok(Some(Frame::Piece(piece))) => Some((Ok(piece), Some(frames))),
-            Ok(Some(frame)) => Some((Err(unexpected(frame)), None)),
-            Ok(None) => None,
-            Err(error) => Some((Err(error), None)),
+    let pieces = stream::try_unfold(frames, |mut frames| async move {
+        match next(&mut frames, limits::BACKUP_CHUNK_TIMEOUT).await? {
+            Some(Frame::Piece(piece)) => Ok(Some((piece, frames))),
+            Some(frame) => Err(unexpected(frame)),
+            None => Ok(None),
         }
     });
     let read = ReadAhead::read_backup(pieces.boxed()).await?;

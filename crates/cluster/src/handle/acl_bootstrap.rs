@@ -80,13 +80,11 @@ impl AclReset {
         let file = reset.0.reset();
         let owned = std::fs::metadata(reset.0.key_path())
             .and_then(|owner| lchown(&file, Some(owner.uid()), None));
-        match owned {
-            Ok(()) => Ok(reset),
-            Err(source) => {
-                reset.remove()?;
-                Err(IdentityError::File { path: file, source }.into())
-            }
+        if let Err(source) = owned {
+            reset.remove()?;
+            return Err(IdentityError::File { path: file, source }.into());
         }
+        Ok(reset)
     }
 
     /// Deletes the reset file, so that the secret can no longer be used.

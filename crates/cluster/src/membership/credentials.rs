@@ -151,10 +151,8 @@ impl AgentCredentials {
     /// Returns true if the agent could bootstrap a cluster that other agents recognize by their
     /// join token.
     pub fn may_bootstrap(&self) -> Result<bool, IdentityError> {
-        match &self.token {
-            Some(token) => Ok(token.bootstrap_key()?.is_some()),
-            None => Ok(false),
-        }
+        let Some(token) = &self.token else { return Ok(false) };
+        Ok(token.bootstrap_key()?.is_some())
     }
 
     pub fn now(&self) -> SystemTime {
@@ -272,18 +270,15 @@ impl AgentCredentials {
 
     /// Returns the nonce for joining as an edge or relay. With a data directory, it stays the same
     /// over restarts.
-    pub fn follower_nonce(&self) -> Result<u128, IdentityError> {
-        Ok(self.follower_store.as_ref().map_or(self.random_nonce, |store| store.nonce()))
+    pub fn follower_nonce(&self) -> u128 {
+        self.follower_store.as_ref().map_or(self.random_nonce, |store| store.nonce())
     }
 
     /// Creates the authority of a new cluster and this server's certificate. The authority is
     /// durable. Returns the cluster's id.
     pub fn bootstrap(&self) -> Result<u128, ClusterError> {
         let cluster = rng::random();
-        let founding = match &self.token {
-            Some(token) => BootstrapAuthority::of(token)?,
-            None => None,
-        };
+        let founding = self.token().map_or(Ok(None), BootstrapAuthority::of)?;
         let authority = CertificateAuthority::generate(cluster, founding.as_ref())?;
         if let Some(dir) = self.dir() {
             dir.store_authority(&authority)?;
@@ -307,12 +302,9 @@ impl AgentCredentials {
 
     /// Returns the trust settings for a cluster that this agent bootstraps.
     pub fn bootstrap_trust(&self) -> Result<remora_state::Trust, IdentityError> {
-        let offline_tokens = match &self.token {
-            Some(token) => {
-                token.offline_tokens().map_err(|error| IdentityError::Crypto(error.to_string()))?
-            }
-            None => None,
-        };
+        let offline_tokens = self.token().map_or(Ok(None), JoinToken::offline_tokens);
+        let offline_tokens =
+            offline_tokens.map_err(|error| IdentityError::Crypto(error.to_string()))?;
         let mut offline = Vec::new();
         for token in offline_tokens.iter().flat_map(|tokens| tokens.all()) {
             let public = Bytes::copy_from_slice(token.key()?.public());

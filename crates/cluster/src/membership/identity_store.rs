@@ -73,8 +73,7 @@ impl IdentityStore {
     /// Returns why this agent can never bootstrap a cluster: it was a member, and its log is lost.
     pub fn loss(&self) -> Option<String> {
         let lost = self.identity.lock().as_ref()?.lost?;
-        let why = format!("the log of server {}, which this agent was, is lost", lost.node);
-        Some(why)
+        Some(format!("the log of server {}, which this agent was, is lost", lost.node))
     }
 
     /// Returns the addresses of the other servers from when this agent was a member.

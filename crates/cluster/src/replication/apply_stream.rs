@@ -220,12 +220,11 @@ impl StreamApplier {
     }
 
     fn take_chunk(&mut self, chunk: &[u8]) -> Result<(), StreamError> {
-        let Some((mut decoder, missing, view)) = self.arriving.take() else {
-            return Err(BadFrame("a chunk outside of a snapshot").into());
-        };
-        let Some(missing) = missing.checked_sub(chunk.len() as u64) else {
-            return Err(BadFrame("more snapshot than announced").into());
-        };
+        let (mut decoder, missing, view) =
+            self.arriving.take().ok_or(BadFrame("a chunk outside of a snapshot"))?;
+        let missing = missing
+            .checked_sub(chunk.len() as u64)
+            .ok_or(BadFrame("more snapshot than announced"))?;
         decoder.push(chunk)?;
         if missing > 0 {
             self.arriving = Some((decoder, missing, view));

@@ -41,10 +41,8 @@ pub fn order(mut all: Vec<SourceCandidate>, random: u64) -> Vec<SocketAddr> {
     all.sort_by_key(|candidate| (candidate.addr, candidate.rank));
     all.dedup_by_key(|candidate| candidate.addr);
     all.sort_unstable_by_key(|candidate| (candidate.failed, candidate.rank, candidate.addr));
-    let rest = all.split_first().map(|(first, _)| (first.failed, first.rank));
-    let best = all.iter().take_while(|c| Some((c.failed, c.rank)) == rest).count();
-    if let Some(equals) = all.get_mut(..best) {
-        equals.rotate_left(usize::try_from(random % best.max(1) as u64).unwrap_or(0));
+    if let Some(best) = all.chunk_by_mut(|a, b| (a.failed, a.rank) == (b.failed, b.rank)).next() {
+        best.rotate_left(usize::try_from(random % best.len() as u64).unwrap_or(0));
     }
     all.into_iter().map(|candidate| candidate.addr).collect()
 }

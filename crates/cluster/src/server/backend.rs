@@ -200,10 +200,7 @@ impl Server {
     /// Without a report from the leader, this server counts the members.
     fn wants_servers(&self) -> bool {
         let reported = *self.needs_servers.lock();
-        reported.unwrap_or_else(|| {
-            let state = self.replica.snapshot();
-            self.are_too_few(state.servers().count())
-        })
+        reported.unwrap_or_else(|| self.are_too_few(self.replica.snapshot().servers().count()))
     }
 
     fn are_too_few(&self, servers: usize) -> bool {

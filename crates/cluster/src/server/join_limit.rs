@@ -26,10 +26,9 @@ pub struct JoinRateLimiter {
 impl JoinRateLimiter {
     /// Returns true if this address may make a join request now.
     pub fn may_try(&self, from: IpAddr, now: Duration) -> bool {
-        let until = self.until.get(&from).copied().unwrap_or_default();
-        let overflows =
-            self.until.len() >= limits::REJECTED_JOINS && !self.until.contains_key(&from);
-        let until = if overflows { self.overflow_until } else { until };
+        let is_full = self.until.len() >= limits::REJECTED_JOINS;
+        let unlisted = if is_full { self.overflow_until } else { Duration::ZERO };
+        let until = self.until.get(&from).copied().unwrap_or(unlisted);
         until.saturating_sub(now) + PAUSE <= PAUSE * BURST
     }
 

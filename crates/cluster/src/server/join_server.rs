@@ -148,7 +148,7 @@ impl JoinServer {
             // It must not evict its successor while that one reboots.
             if holder.is_some_and(|it| it.nonce != nonce && Some(it.id) > join.former) {
                 let advice = "a newer server has replaced this one: stop it, or empty its data_dir";
-                return Err(JoinRefusal::Denied(Denial::other(advice)));
+                return denied(advice);
             }
         }
         let (id, cluster) = propose(server, &admission, grant, caller.peer).await?;

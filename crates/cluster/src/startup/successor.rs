@@ -39,7 +39,7 @@ pub fn wait_for_successor<'a>(
         let (network, tls) =
             (config.environment.network.clone(), PeerTls::new(credentials.clone()));
         let pool = ConnectionPool::new(&context.tasks, &context.shutdown, network, &tls);
-        let admission = config.admission(config.follower_role(), credentials.follower_nonce()?);
+        let admission = config.admission(config.follower_role(), credentials.follower_nonce());
         let me = PeerInfo::without_cluster(rng::random(), config.advertise);
         // By cluster id. All agents see a cluster at about the same time, while it may accept their
         // credentials minutes apart.

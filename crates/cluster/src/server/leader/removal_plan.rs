@@ -52,13 +52,13 @@ pub fn decide(servers: &Servers, id: NodeId) -> Result<RemovalPlan, RemovalError
     if !servers.voters.contains(&id) {
         return Ok(if known { RemovalPlan::RemoveFromRaft } else { RemovalPlan::RemoveMember });
     }
-    let left: BTreeSet<NodeId> = servers.voters.iter().copied().filter(|v| *v != id).collect();
-    if left.is_empty() {
+    let left = servers.voters.len() - 1;
+    if left == 0 {
         return Err(RemovalError::LastVoter(id));
     }
-    let answer = left.intersection(&servers.answering).count();
-    if answer * 2 <= left.len() {
-        return Err(RemovalError::NoQuorum { id, left: left.len(), answer });
+    let answer = servers.voters.intersection(&servers.answering).filter(|it| **it != id).count();
+    if answer * 2 <= left {
+        return Err(RemovalError::NoQuorum { id, left, answer });
     }
     Ok(if id == servers.leader { RemovalPlan::TransferFirst } else { RemovalPlan::RemoveFromRaft })
 }

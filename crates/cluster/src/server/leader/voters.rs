@@ -151,8 +151,7 @@ fn view(
     let lost = server.raft.lost_servers();
     let near = |id: &NodeId| is_caught_up(status, *id) && !lost.contains(id);
     let is_stable = |id: &NodeId| {
-        let answered = answered.get(id);
-        answered.is_some_and(|answered| {
+        answered.get(id).is_some_and(|answered| {
             answered.reachable && answered.since.elapsed() >= timings.stabilization_time
         })
     };
