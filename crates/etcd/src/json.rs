@@ -1,12 +1,8 @@
 //! JSON of the gateway's messages.
 
-use std::any::TypeId;
-
 use prost::Message;
 use serde::de::DeserializeOwned;
 use serde_json::{Deserializer, Map, Value};
-
-use remora_etcd_proto::{PutRequest, RangeRequest, TxnRequest};
 
 use super::error::{EtcdError, Result};
 
@@ -17,7 +13,7 @@ const UNKNOWN_NAMES: usize = 8;
 /// protobuf encoding.
 pub(super) fn read<M>(body: &[u8], most: usize) -> Result<M>
 where
-    M: Message + DeserializeOwned + Default + 'static,
+    M: Message + DeserializeOwned + Default,
 {
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(M::default());
@@ -61,15 +57,9 @@ impl ObjectScanner {
     }
 }
 
-/// Parses a message. Each type of deserializer adds a copy of a message's code to the binary, so
-/// only frequent messages also get the faster one, which does not track the path of an error.
-pub(super) fn first<M: DeserializeOwned + Default + 'static>(body: &[u8]) -> Result<M> {
-    let is_frequent = TypeId::of::<M>() == TypeId::of::<RangeRequest>()
-        || TypeId::of::<M>() == TypeId::of::<PutRequest>()
-        || TypeId::of::<M>() == TypeId::of::<TxnRequest>();
-    if is_frequent && let Ok(message) = M::deserialize(&mut Deserializer::from_slice(body)) {
-        return Ok(message);
-    }
+/// Parses a message. All attempts use one type of deserializer, because each further one would add a
+/// copy of the code of all messages to the binary.
+pub(super) fn first<M: DeserializeOwned + Default>(body: &[u8]) -> Result<M> {
     let mut message = M::default();
     parse_leniently(body, &mut |text| {
         message = serde_path_to_error::deserialize(&mut Deserializer::from_slice(text))?;
@@ -182,9 +172,11 @@ fn whole(number: f64) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
+    use remora_etcd_proto::{RangeRequest, TxnRequest};
+
     use super::*;
 
-    fn refused<M: Message + DeserializeOwned + Default + 'static>(body: &str) -> String {
+    fn refused<M: Message + DeserializeOwned + Default>(body: &str) -> String {
         read::<M>(body.as_bytes(), usize::MAX).err().expect(body).message
     }
 

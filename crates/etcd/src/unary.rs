@@ -83,7 +83,7 @@ fn handle<Q, A, F>(
     handler: impl FnOnce(CallContext, Q) -> F,
 ) -> Result<Reply>
 where
-    Q: Message + DeserializeOwned + Default + 'static,
+    Q: Message + DeserializeOwned + Default,
     A: Message + Serialize + 'static,
     F: Future<Output = Result<A>> + Send + 'static,
 {
