@@ -4,11 +4,13 @@ use std::borrow::Cow;
 use std::fs;
 use std::path::Path;
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, DeserializeSeed as _};
+use serde_path_to_error::Track;
 use serde_saphyr::Error;
 
 use remora_model::read_text;
 
+use super::erased::Seed;
 use super::error::{ConfigError, Result};
 use super::yaml_error::explain;
 
@@ -39,14 +41,17 @@ pub fn decode(file: &Path, bytes: &[u8]) -> Result<String> {
 
 /// Parses one section of a config. Errors name `file`.
 pub fn parse_as<T: DeserializeOwned>(file: &Path, text: &str) -> Result<T> {
-    let mut key = String::new();
+    let mut value = None;
+    parse(file, text, Seed(&mut |from| T::deserialize(from).map(|read| value = Some(read))))?;
+    Ok(value.unwrap_or_else(|| unreachable!("the seed has succeeded")))
+}
+
+fn parse(file: &Path, text: &str, seed: Seed<'_>) -> Result<()> {
+    let mut track = Track::new();
     let parsed = serde_saphyr::with_deserializer_from_str(text, |yaml| {
-        serde_path_to_error::deserialize(yaml).map_err(|error| {
-            key = error.path().to_string();
-            error.into_inner()
-        })
+        seed.deserialize(serde_path_to_error::Deserializer::new(yaml, &mut track))
     });
-    parsed.map_err(|error| invalid(file, text, &key, &error))
+    parsed.map_err(|error| invalid(file, text, &track.path().to_string(), &error))
 }
 
 fn invalid(file: &Path, text: &str, key: &str, error: &Error) -> ConfigError {
@@ -60,4 +65,65 @@ fn invalid(file: &Path, text: &str, key: &str, error: &Error) -> ConfigError {
     let message = explain(error.without_snippet(), text);
     let is_unknown_key = matches!(error.without_snippet(), Error::SerdeUnknownField { .. });
     ConfigError::Invalid { file: file.to_owned(), place, key, message, is_unknown_key }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde::Deserialize;
+
+    use super::*;
+    use crate::schema::{DefaultSetting, ForwardSetting, ReloadSetting};
+    use crate::value_types::{Period, given, texts};
+
+    #[derive(Debug, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    #[expect(dead_code, reason = "compared by `Debug`")]
+    struct Block {
+        port: u16,
+        #[serde(default, deserialize_with = "given")]
+        on: bool,
+        #[serde(default, deserialize_with = "texts")]
+        tags: Vec<String>,
+    }
+
+    fn parse_directly<T: DeserializeOwned>(file: &Path, text: &str) -> Result<T> {
+        let mut track = Track::new();
+        let parsed = serde_saphyr::with_deserializer_from_str(text, |yaml| {
+            T::deserialize(serde_path_to_error::Deserializer::new(yaml, &mut track))
+        });
+        parsed.map_err(|error| invalid(file, text, &track.path().to_string(), &error))
+    }
+
+    /// Compares each value at the top, in a list, behind an alias and in a merged block.
+    fn compare<T: DeserializeOwned + std::fmt::Debug>() {
+        let values = "|~|''|yes|off|0|007|-1|70000|1.50|.inf|99999999999999999999|5s|0s|deny|!deny|{deny: 1}|\
+            !!str 1|!!binary aGk=|\"a\\n\"|[]|[a, 1]|[[a]]|[a|{}|{port: 1}|{port: x}|{prot: 1}|{on: ~}|\
+            {port: 1, port: 2}|{port: 1, tags: 1}|{port: 1, on: ~, tags: a}|{[a]: 1}|*missing";
+        let file = Path::new("a.yaml");
+        for value in values.split('|') {
+            let (erased, direct) = (parse_as::<T>(file, value), parse_directly::<T>(file, value));
+            assert_eq!(format!("{erased:?}"), format!("{direct:?}"), "{value}");
+            for form in ["a:\n  - VALUE", "a: [&x VALUE, *x]", "<<: {a: [VALUE]}"] {
+                let text = form.replace("VALUE", value);
+                let erased = parse_as::<BTreeMap<String, Vec<T>>>(file, &text);
+                let direct = parse_directly::<BTreeMap<String, Vec<T>>>(file, &text);
+                assert_eq!(format!("{erased:?}"), format!("{direct:?}"), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn erasure_changes_no_value_and_no_error() {
+        compare::<Block>();
+        compare::<Option<String>>();
+        compare::<i64>();
+        compare::<f64>();
+        compare::<Period>();
+        compare::<DefaultSetting>();
+        compare::<ForwardSetting>();
+        compare::<ReloadSetting>();
+        compare::<serde_json::Value>();
+    }
 }

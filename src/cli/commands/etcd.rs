@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, bail};
 use zeroize::Zeroizing;
 
-use remora_config::{Flags, FromYaml as _, Origin, Resolved};
+use remora_config::{Flags, Origin, Resolved, parse_as};
 use remora_etcd::ETCD_VERSION;
 use remora_model::limits::PASSWORD;
 use remora_model::without_line_end;
@@ -82,7 +82,7 @@ fn load(flags: Settings) -> anyhow::Result<(Resolved, ConfigSource)> {
     let has_bitnami_config = settings.is_bitnami && Path::new(BITNAMI_CONFIG).exists();
     let path = settings.text("config-file").or(has_bitnami_config.then_some(BITNAMI_CONFIG));
     if let Some(path) = path.map(str::to_owned) {
-        let file = serde_json::Value::from_yaml(Path::new(&path), &read(&path)?)?;
+        let file: serde_json::Value = parse_as(Path::new(&path), &read(&path)?)?;
         settings = settings.replace_by_file(&file).context(path)?;
     }
     let translation = translate::translate(&settings, &ThisHost)?;

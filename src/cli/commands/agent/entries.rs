@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Result, anyhow, bail};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use remora_config::{ConfigError, FromYaml};
+use remora_config::{ConfigError, parse_as};
 
 /// Parses `web:8080` or `web:8080/healthz` into a service with a TCP or HTTP check. `source` is the
 /// flag or variable, for errors.
@@ -54,8 +55,8 @@ fn split_at_port(text: &str) -> Option<(&str, u16, &str)> {
 }
 
 /// Parses JSON as a section of the config, which fills in the defaults.
-pub fn parse_section<T: FromYaml>(source: &str, section: &Value) -> Result<T> {
-    T::from_yaml(Path::new(source), &section.to_string()).map_err(|error| match error {
+pub fn parse_section<T: DeserializeOwned>(source: &str, section: &Value) -> Result<T> {
+    parse_as(Path::new(source), &section.to_string()).map_err(|error| match error {
         // The user has not written the text that the position refers to.
         ConfigError::Invalid { key, message, .. } => anyhow!("{source}: {key}{message}"),
         error => error.into(),

@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 use std::env::{self, VarError};
 
 use anyhow::{Result, bail};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
-
-use remora_config::FromYaml;
 
 use super::entries::parse_section;
 
@@ -39,7 +38,7 @@ pub(super) struct Values {
 
 impl Values {
     /// Parses each value. `to_json` gets the source, for its errors.
-    pub(super) fn parse<T: FromYaml>(
+    pub(super) fn parse<T: DeserializeOwned>(
         &self,
         to_json: fn(&str, &str) -> Result<Value>,
     ) -> Result<Vec<T>> {

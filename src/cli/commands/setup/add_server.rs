@@ -7,7 +7,6 @@ use anyhow::{Context as _, anyhow, ensure};
 use serde_json::{Value, json};
 
 use remora_admin_api::JoinTokenRequest;
-use remora_config::FromYaml as _;
 use remora_model::Role;
 
 use super::init::{ADMIN, MANAGEMENT_TOKEN, Server};
@@ -95,7 +94,7 @@ fn read_configs(dir: &Path) -> anyhow::Result<Vec<(PathBuf, Value)>> {
         let server = entry?.path();
         let path = server.join(CONFIG);
         if path.exists() {
-            let config = Value::from_yaml(&path, &read(&path)?)?;
+            let config: Value = remora_config::parse_as(&path, &read(&path)?)?;
             ensure!(config["http"].is_object(), "{} is no config of `remora init`", path.display());
             configs.push((server, config));
         }
