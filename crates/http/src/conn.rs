@@ -1,6 +1,7 @@
 //! One HTTP connection: version, timeouts, buffers, bodies.
 
 pub mod admission;
+pub mod batch_writes;
 pub mod detect_version;
 pub mod drain_body;
 pub mod h2_authority;

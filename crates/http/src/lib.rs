@@ -30,6 +30,7 @@ mod tests;
 pub use audit_log::{AuditEntry, AuditLog};
 pub use blocking_body::written;
 pub use body::{BodyError, collect, pieces};
+pub use conn::batch_writes::batch_writes;
 pub use conn::h2_authority::is_placeholder as is_placeholder_authority;
 pub use conn::h2_path::EscapePaths;
 pub use grpc_status::{GRPC_CODES, GRPC_STATUS, grpc_status};

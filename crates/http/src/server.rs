@@ -29,6 +29,7 @@ use remora_tls::ClientName;
 use crate::audit_log::{AuditEntry, AuditLog, AuditedClient};
 use crate::body::in_progress::in_progress;
 use crate::conn::admission;
+use crate::conn::batch_writes::batch_writes;
 use crate::conn::detect_version::{DetectedVersion, detect_version};
 use crate::conn::drain_body::{drain_body, drainable, linger};
 use crate::conn::inline_executor::{InlineConnection, InlineExecutor};
@@ -46,6 +47,9 @@ use crate::tunnel::ClientId;
 const SUBJECT: &str = "http/connections";
 /// How long to wait after a failed `accept`: most likely, the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// A connection with this many requests in flight batches its writes. Even an idle client of etcd
+/// may have two: its watches and its leases.
+const BUSY: usize = 3;
 
 /// Limits and timeouts of an HTTP listener.
 #[derive(Debug, Clone)]
@@ -168,9 +172,10 @@ async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>, has_m
     // Boxed, so that its memory is freed before the connection is served.
     match server.context.shutdown.or(incoming.handshake().boxed()).await {
         Some(Ok((stream, name))) => {
+            let timer = &ConnectionTimer::new(Instant::now());
             let serving =
-                pin!(handle_connection(stream, name, is_trusted, has_memory, audit, server));
-            absorb_self_wakes(serving).await;
+                pin!(handle_connection(stream, timer, name, is_trusted, has_memory, audit, server));
+            batch_writes(pin!(absorb_self_wakes(serving)), || timer.requests() >= BUSY).await;
         }
         Some(Err(error)) => tracing::debug!(%error, "HTTP connection rejected"),
         None => {}
@@ -180,6 +185,7 @@ async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>, has_m
 /// Serves one connection to its end.
 async fn handle_connection(
     stream: Connection,
+    timer: &ConnectionTimer,
     name: Option<ClientName>,
     is_trusted: bool,
     has_memory: bool,
@@ -187,9 +193,8 @@ async fn handle_connection(
     server: Arc<ServerContext>,
 ) {
     let timeouts = if has_memory { server.timeouts() } else { admission::OVERFLOW_TIMEOUTS };
-    let timer = ConnectionTimer::new(Instant::now());
     let stream = TimedStream::new(stream, timer.clone());
-    let Some((version, stream)) = detect_in_time(stream, &timer, timeouts, &server).await else {
+    let Some((version, stream)) = detect_in_time(stream, timer, timeouts, &server).await else {
         return;
     };
     let work = Work::default();
@@ -231,7 +236,7 @@ async fn handle_connection(
             let connection =
                 pin!(server.http1.clone().keep_alive(has_memory).serve_connection(stream, answer));
             let both = InlineConnection::new(connection, None);
-            run_connection(both, &timer, timeouts, &work, &server).await
+            run_connection(both, timer, timeouts, &work, &server).await
         }
         // Boxed: it is twice as large as the one for HTTP/1.
         DetectedVersion::Http2 => {
@@ -240,7 +245,7 @@ async fn handle_connection(
             let http2 = http2(&server.limits, executor.clone());
             let mut connection = Box::pin(http2.serve_connection(stream, answer));
             let both = InlineConnection::new(connection.as_mut(), Some(executor));
-            run_connection(both, &timer, timeouts, &work, &server).await
+            run_connection(both, timer, timeouts, &work, &server).await
         }
     };
     // Clients cause resets, timeouts and invalid data, so operators need no warning.

@@ -384,3 +384,44 @@ async fn an_authority_that_only_go_accepts_is_accepted() {
     let protocol_error = 1;
     assert_eq!(ask_twice(addr, "/x").await, [protocol_error; 2]);
 }
+
+/// Only this scheduler runs a woken task next, and only this type of socket keeps writes apart.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_responses_of_a_busy_connection_share_their_writes() {
+    use std::io::Read as _;
+
+    use socket2::{Domain, SockAddr, Socket, Type};
+
+    const STREAMS: usize = 32;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("socket");
+    let address = SockAddr::unix(&path).unwrap();
+    let server = Socket::new(Domain::UNIX, Type::SEQPACKET.nonblocking(), None).unwrap();
+    server.bind(&address).unwrap();
+    server.listen(1).unwrap();
+    let mut client = Socket::new(Domain::UNIX, Type::SEQPACKET, None).unwrap();
+    client.connect(&address).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
+    client.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
+    // Empty SETTINGS, then a GET on each stream.
+    let mut frames = vec![0, 0, 0, 4, 0, 0, 0, 0, 0];
+    let fields = b"\x82\x86\x04\x05/echo\x01\x09localhost";
+    for id in (1..).step_by(2).take(STREAMS) {
+        frames.extend([0, 0, u8::try_from(fields.len()).unwrap(), 1, 5, 0, 0, 0, id]);
+        frames.extend(fields);
+    }
+    client.send(&frames).unwrap();
+
+    let listener = tokio::net::UnixListener::from_std(server.into()).unwrap();
+    let listener = HttpListener::Unix(crate::UnixSocketListener::new(listener, path));
+    let _serving = open(|_| listener, Limits::default()).await;
+    let (mut responses, mut writes, mut buffer) = (0, 0, [0; 16 * 1024]);
+    while responses < STREAMS {
+        let len = client.read(&mut buffer).unwrap();
+        assert!(len > 0, "closed after {responses} responses");
+        let bodies = buffer[..len].windows(5).filter(|it| it == b"/echo").count();
+        responses += bodies;
+        writes += usize::from(bodies > 0);
+    }
+    assert!(writes <= 4, "{writes} writes");
+}

@@ -2,6 +2,7 @@
 //! separately.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use http::request::Parts;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::io::{InspectReader, InspectWriter};
 
-use remora_http::EscapePaths;
+use remora_http::{EscapePaths, batch_writes};
 use remora_model::limits;
 use remora_net::{Connection, Rewind};
 
@@ -23,7 +24,7 @@ use crate::message::failure::Failure;
 use crate::message::head::Request;
 use crate::message::{Break, Peer as _};
 use crate::router::{Caller, End, forward, reject, traced};
-use crate::transport::http2::{CONNECTION_WINDOW, STREAM_WINDOW, batch_writes};
+use crate::transport::http2::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::transport::idle_timeout::{IdleTimeout, Timer, aged};
 use crate::transport::socket::Socket;
 use crate::transport::stream::RESET_TIMEOUT;
@@ -85,10 +86,10 @@ impl Session {
         connection: &mut server::Connection<Connection, Bytes>,
         end: impl Future,
     ) -> bool {
-        let accepting = async { while self.begin(connection.accept().await) {} };
+        let accepting = pin!(async { while self.begin(connection.accept().await) {} });
         tokio::select! {
             biased;
-            () = batch_writes(accepting) => false,
+            () = batch_writes(accepting, || true) => false,
             _ = end => true,
         }
     }

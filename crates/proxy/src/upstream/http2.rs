@@ -5,7 +5,7 @@ mod keepalive;
 mod traffic;
 
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
@@ -19,6 +19,7 @@ use tokio::sync::SetOnce;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_util::io::InspectReader;
 
+use remora_http::batch_writes;
 use remora_model::limits;
 
 use super::Upstream;
@@ -28,7 +29,7 @@ use super::versions::Versions;
 use crate::message::Break;
 use crate::policy::Outcome;
 use crate::transport::connect::{Alpn, ClientAddr, ConnectError};
-use crate::transport::http2::{CONNECTION_WINDOW, STREAM_WINDOW, batch_writes};
+use crate::transport::http2::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::transport::stream::Stream;
 use keepalive::{Action, Keepalive, TICK};
 use traffic::{FrameCounter, Traffic};
@@ -108,7 +109,7 @@ impl Http2Connection {
             let _ = shared.sender.set(sender);
             drop(shared);
             if let Some(mut driver) = driver {
-                batch_writes(poll_fn(|cx| driver.poll(cx))).await;
+                batch_writes(pin!(poll_fn(|cx| driver.poll(cx))), || true).await;
             }
         });
         connection
