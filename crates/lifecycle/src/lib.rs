@@ -2,6 +2,7 @@
 
 mod allocator;
 mod backoff;
+mod batching;
 mod blocking;
 mod context;
 mod control;
@@ -20,6 +21,7 @@ mod tasks;
 
 pub use allocator::{WipingAllocator, wipe_freed_memory};
 pub use backoff::Backoff;
+pub use batching::yield_while_growing;
 pub use blocking::{Worker, run_blocking, thread};
 pub use context::TaskContext;
 pub use control::{AgentControl, ControlRequest, PendingRequest};

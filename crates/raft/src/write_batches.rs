@@ -3,7 +3,7 @@
 //! Each round of replication costs system calls, TLS records and an fsync on every server, however
 //! few entries it carries. So proposals that arrive during a round wait for the next one.
 //!
-//! A single write waits for nothing, and no proposal waits longer than `MAX_WAIT`.
+//! A single write waits for nothing, and no proposal waits longer than twice `MAX_WAIT`.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use openraft::raft::{WriteOption, WriteResult};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use remora_lifecycle::absorb_self_wakes;
+use remora_lifecycle::{absorb_self_wakes, yield_while_growing};
 use remora_model::limits;
 
 use super::handle::Core;
@@ -82,6 +82,8 @@ async fn next_batch<P>(
     if !in_flight.is_empty() {
         let earlier = async { while in_flight.next().await.is_some() {} };
         let _ = timeout(MAX_WAIT, earlier).await;
+        // The clients that have just got their responses often write again at once.
+        let _ = timeout(MAX_WAIT, yield_while_growing(|| waiting.len())).await;
     }
     let rest = std::iter::from_fn(|| waiting.try_recv().ok());
     Some(std::iter::once(first).chain(rest).take(limits::BATCH_COMMANDS).collect())
@@ -116,6 +118,18 @@ mod tests {
         assert_eq!(first_batch(&[1], &[2, 3]).await, (vec![2], 2));
         assert_eq!(first_batch(&[4], &[1, 2, 3, 5]).await, (vec![1, 2, 3], 4));
         assert_eq!(first_batch(&[2, 300], &[1, 3, 5, 7]).await, (vec![1, 3, 5], 6));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_proposers_of_a_round_join_the_next_one() {
+        let (queue, mut waiting) = mpsc::channel(2);
+        queue.send("waiting").await.unwrap();
+        let round = async {
+            sleep(Duration::from_millis(1)).await;
+            tokio::spawn(async move { queue.send("again").await });
+        };
+        let batch = next_batch(&mut waiting, &mut FuturesUnordered::from_iter([round])).await;
+        assert_eq!(batch.unwrap(), ["waiting", "again"]);
     }
 
     #[tokio::test]

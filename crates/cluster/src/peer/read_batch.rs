@@ -4,10 +4,9 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use remora_lifecycle::TaskContext;
+use remora_lifecycle::{TaskContext, yield_while_growing};
 use remora_model::limits;
 use remora_replica::Replica;
 use remora_state::State;
@@ -15,11 +14,6 @@ use remora_telemetry::Scope;
 
 use super::error::ReadError;
 use super::retry::{self, LeaderClient};
-
-/// Maximum number of times that a batch yields to other tasks before it is sent.
-const MAX_YIELDS: u8 = 16;
-/// A batch is sent after this many yields in a row without a new read.
-const IDLE_YIELDS: u8 = 2;
 
 type Answer = Result<Arc<State>, ReadError>;
 
@@ -75,7 +69,9 @@ async fn gather(
 ) {
     let mut batch = Vec::new();
     while !batch.is_empty() || queue.recv_many(&mut batch, limits::READS).await > 0 {
-        collect(&mut queue, &mut batch).await;
+        yield_while_growing(|| queue.len()).await;
+        let room = limits::READS.saturating_sub(batch.len());
+        batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(room));
         let (Some(client), Some(first)) = (client.upgrade(), batch.first()) else { return };
         // The requests to the leader belong to the first read that is traced.
         let scope = Scope::first(batch.iter().map(|waiting| &waiting.scope));
@@ -91,25 +87,6 @@ async fn gather(
         for waiting in batch.drain(..kept) {
             // The caller may have been cancelled.
             let _ = waiting.reply.send(answer.clone());
-        }
-    }
-}
-
-/// Yields to all runnable tasks, so that callers that are about to read join the batch. This costs
-/// an idle agent nothing, and saves a busy one most of its messages.
-async fn collect(queue: &mut mpsc::Receiver<PendingRead>, batch: &mut Vec<PendingRead>) {
-    let mut quiet = 0;
-    for _ in 0..MAX_YIELDS {
-        let before = batch.len();
-        yield_now().await;
-        while batch.len() < limits::READS
-            && let Ok(waiting) = queue.try_recv()
-        {
-            batch.push(waiting);
-        }
-        quiet = if batch.len() == before { quiet + 1 } else { 0 };
-        if quiet == IDLE_YIELDS {
-            return;
         }
     }
 }
