@@ -122,8 +122,8 @@ def line_up(case: Case, peers: set[str], binaries: Mapping[str, str]) -> Lineup:
     return rounds.against_peers([peer for peer in case.workload.peers if peer in peers], binaries)
 
 
-def run_suite(lineups: Mapping[Case, Lineup], arguments: argparse.Namespace) -> str:
-    options = Options(arguments.seconds, arguments.servers, arguments.value_bytes, arguments.write_rate)
+def run_suite(lineups: Mapping[Case, Lineup], arguments: argparse.Namespace, origin: str) -> str:
+    options = Options(arguments.seconds, arguments.servers, arguments.value_bytes, arguments.write_rate, origin)
     results: dict[Case, dict[str, list[Figures]]] = {case: {} for case in lineups}
     for number, case, contender in rounds.interleave(lineups, arguments.rounds):
         print(
@@ -156,7 +156,8 @@ def main() -> None:
     if arguments.rounds < MIN_ROUNDS:
         print(f"Fewer than {MIN_ROUNDS} rounds: these figures are not for publication.\n")
     for argument, cases in selected.items():
-        report = run_suite({case: line_up(case, arguments.peers, binaries) for case in cases}, arguments)
+        lineups = {case: line_up(case, arguments.peers, binaries) for case in cases}
+        report = run_suite(lineups, arguments, origin=next(iter(binaries.values())))
         print(f"## {argument}\n\nMedian (minimum to maximum). Rounds: {arguments.rounds}.\n\n{report}\n", flush=True)
 
 

@@ -235,6 +235,7 @@ class Fleet:
         extra: str = "",
         dns: bool = False,
         launcher: Sequence[str] = (),
+        program: str | None = None,
     ) -> Server:
         """Starts an agent. `join` holds the numbers of the agents that it joins. `launcher` precedes its command."""
         ip = self.ip(number)
@@ -248,7 +249,7 @@ class Fleet:
             f'cluster: {{ bind: "{ip}:8300", join: [{seeds}] }}\n'
             f'http: {{ listen: ["{ip}:8500"] }}\ndns: {{ listen: [{dns_address}] }}\n{extra}\n',
         )
-        arguments = [*launcher, self.remora, "agent", "-c", config, "--log", "warn"]
+        arguments = [*launcher, program or self.remora, "agent", "-c", config, "--log", "warn"]
         return self.add(Server(arguments, ip, f"{self.dir}/{name}.log", self.tokens[0 if server else 1]))
 
     def cluster(self, count: int, extra: str = "", dns: bool = False) -> list[Server]:

@@ -52,7 +52,7 @@ http {{
     return processes.spawn(name, arguments, processes.ip(number))
 
 
-def start_origins(processes: Fleet, grpc: bool) -> None:
+def start_origins(processes: Fleet, grpc_program: str | None) -> None:
     ip = processes.ip(ORIGIN)
     Path(processes.dir, "large").write_bytes(bytes(LARGE_BYTES))
     body = f"""
@@ -65,8 +65,8 @@ def start_origins(processes: Fleet, grpc: bool) -> None:
     }}"""
     spawn_nginx(processes, ORIGIN, body)
     await_greeting(ip)
-    if grpc:
-        agent = processes.agent(GRPC_ORIGIN, True, launcher=pin(False))
+    if grpc_program:
+        agent = processes.agent(GRPC_ORIGIN, True, launcher=pin(False), program=grpc_program)
         fleet.await_("the origin of gRPC", lambda: fleet.ready(agent))
 
 

@@ -18,6 +18,8 @@ class Options:
     servers: int
     value_bytes: int
     write_rate: int
+    # The build that serves gRPC behind every proxy. How it batches its responses changes a proxy's cost.
+    origin: str
 
 
 @dataclass(frozen=True)

@@ -44,7 +44,7 @@ def start(run: Run, grpc: bool = False) -> Server:
     require(resource.getrlimit(resource.RLIMIT_NOFILE)[0] >= 16384, "the limit of open files is below 16,384")
     require(int(Path("/proc/sys/net/core/somaxconn").read_text()) >= BACKLOG, f"net.core.somaxconn is below {BACKLOG}")
     fleet.need("taskset", "util-linux")
-    proxies.start_origins(run.fleet, grpc)
+    proxies.start_origins(run.fleet, run.options.origin if grpc else None)
     return proxies.start_proxy(run.fleet, run.contender.program)
 
 
