@@ -2,6 +2,7 @@
 
 mod connect;
 pub mod datagram;
+mod delegate;
 pub mod dial;
 mod interfaces;
 mod listen;

@@ -74,17 +74,24 @@ impl Stream {
     }
 }
 
+/// Evaluates `$call` for the stream of whichever variant, without a trait object's indirect call.
+macro_rules! dispatch {
+    ($stream:expr, $inner:ident => $call:expr) => {
+        match $stream {
+            Stream::Tcp($inner) => $call,
+            Stream::Unix($inner) => $call,
+            Stream::Tls($inner) => $call,
+        }
+    };
+}
+
 impl AsyncRead for Stream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Tcp(stream) => Pin::new(stream).poll_read(cx, buf),
-            Stream::Unix(stream) => Pin::new(stream).poll_read(cx, buf),
-            Stream::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
-        }
+        dispatch!(self.get_mut(), inner => Pin::new(inner).poll_read(cx, buf))
     }
 }
 
@@ -94,27 +101,15 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Stream::Tcp(inner) => Pin::new(inner).poll_write(cx, buf),
-            Stream::Unix(inner) => Pin::new(inner).poll_write(cx, buf),
-            Stream::Tls(inner) => Pin::new(inner).poll_write(cx, buf),
-        }
+        dispatch!(self.get_mut(), inner => Pin::new(inner).poll_write(cx, buf))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Tcp(inner) => Pin::new(inner).poll_flush(cx),
-            Stream::Unix(inner) => Pin::new(inner).poll_flush(cx),
-            Stream::Tls(inner) => Pin::new(inner).poll_flush(cx),
-        }
+        dispatch!(self.get_mut(), inner => Pin::new(inner).poll_flush(cx))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Tcp(inner) => Pin::new(inner).poll_shutdown(cx),
-            Stream::Unix(inner) => Pin::new(inner).poll_shutdown(cx),
-            Stream::Tls(inner) => Pin::new(inner).poll_shutdown(cx),
-        }
+        dispatch!(self.get_mut(), inner => Pin::new(inner).poll_shutdown(cx))
     }
 
     fn poll_write_vectored(
@@ -122,18 +117,10 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Stream::Tcp(inner) => Pin::new(inner).poll_write_vectored(cx, bufs),
-            Stream::Unix(inner) => Pin::new(inner).poll_write_vectored(cx, bufs),
-            Stream::Tls(inner) => Pin::new(inner).poll_write_vectored(cx, bufs),
-        }
+        dispatch!(self.get_mut(), inner => Pin::new(inner).poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
-        match self {
-            Stream::Tcp(inner) => inner.is_write_vectored(),
-            Stream::Unix(inner) => inner.is_write_vectored(),
-            Stream::Tls(inner) => inner.is_write_vectored(),
-        }
+        dispatch!(self, inner => inner.is_write_vectored())
     }
 }
