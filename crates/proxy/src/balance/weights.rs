@@ -65,10 +65,7 @@ impl Weights {
         rng: &mut impl Rng,
     ) -> Option<usize> {
         for _ in 0..QUICK_DRAWS {
-            let position = match except {
-                Some(except) => self.draw_other(except, rng)?,
-                None => self.draw(rng)?,
-            };
+            let position = self.draw(except, rng)?;
             let chance = factor(position);
             if chance >= 1.0 || rng.random::<f64>() < chance {
                 return Some(position);
@@ -78,17 +75,9 @@ impl Weights {
         draw_among(others.map(|position| (position, self.share(position) * factor(position))), rng)
     }
 
-    /// Draws a position by weight; none if there are no positions.
-    fn draw(&self, rng: &mut impl Rng) -> Option<usize> {
-        if self.sums.is_empty() {
-            return None;
-        }
-        Some(self.at(rng.random_range(0..self.total())))
-    }
-
-    /// Draws a position other than `first`; none if no other has a weight.
-    fn draw_other(&self, first: usize, rng: &mut impl Rng) -> Option<usize> {
-        let (start, end) = self.range(first);
+    /// Draws a position other than `except` by weight; none if no such position has a weight.
+    fn draw(&self, except: Option<usize>, rng: &mut impl Rng) -> Option<usize> {
+        let (start, end) = except.map_or((0, 0), |except| self.range(except));
         let rest = self.total() - (end - start);
         if rest == 0 {
             return None;

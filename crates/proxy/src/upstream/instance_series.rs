@@ -79,26 +79,24 @@ pub(crate) struct SeriesHandle {
 
 impl InstanceSeries {
     pub(crate) fn new(metrics: &Metrics) -> InstanceSeries {
+        let counters = |name: &str, help: &str| metrics.register(name, help, Family::default());
         InstanceSeries {
             latency: metrics.register(
                 "proxy_response_seconds",
                 "Time until an instance begins its response, by service and instance",
                 Family::new_with_constructor(latencies as fn() -> Histogram),
             ),
-            errors: metrics.register(
+            errors: counters(
                 "proxy_instance_errors",
                 "Error responses, failed connections and timeouts, by service and instance",
-                Family::default(),
             ),
-            refusals: metrics.register(
+            refusals: counters(
                 "proxy_instance_refusals",
                 "Failed requests that cause no ejection, such as 4xx, by service and instance",
-                Family::default(),
             ),
-            ejections: metrics.register(
+            ejections: counters(
                 "proxy_ejections",
                 "Times that an instance was taken out because its requests failed",
-                Family::default(),
             ),
             aggregated: metrics.register(
                 "proxy_aggregated_instances",

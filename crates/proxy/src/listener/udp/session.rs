@@ -218,13 +218,7 @@ impl Session {
 
     /// Returns the payload if the result is a reply.
     fn record_received(&self, result: io::Result<Received>) -> Option<Vec<u8>> {
-        let received = match result {
-            Ok(received) => received,
-            Err(error) => {
-                self.record_error(&error);
-                return None;
-            }
-        };
+        let received = result.map_err(|error| self.record_error(&error)).ok()?;
         if received.overflowed > 0 {
             self.upstream.meter.dropped(DropReason::Overflow, received.overflowed);
         }
