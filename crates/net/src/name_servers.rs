@@ -206,20 +206,19 @@ impl Server {
 
     /// Sends the query over UDP, and again over TCP if the answer is truncated.
     async fn exchange(&self, query: &Message, within: Duration, tcp: bool) -> io::Result<Message> {
-        let late = |_| Err(io::ErrorKind::TimedOut.into());
         let query = Exchange::of(query)?;
         let over_tcp = async || timeout(within, query.over_tcp(self.addr)).await;
         if tcp {
-            return over_tcp().await.unwrap_or_else(late);
+            return over_tcp().await?;
         }
-        let answer = timeout(within, query.over_udp(self.addr)).await.unwrap_or_else(late)?;
+        let answer = timeout(within, query.over_udp(self.addr)).await??;
         if !answer.metadata.truncation {
             return Ok(answer);
         }
         match over_tcp().await {
             Ok(Ok(whole)) => Ok(whole),
             // It would read as a name without records.
-            failed if answer.answers.is_empty() => failed.unwrap_or_else(late),
+            failed if answer.answers.is_empty() => failed?,
             // A truncated answer is better than none.
             _ => Ok(answer),
         }

@@ -48,19 +48,12 @@ pub fn os_error_text(error: &io::Error) -> String {
 
 /// Returns the first error of type `E` among an error and its causes.
 pub fn find_cause<'e, E: Error + 'static>(error: &'e (dyn Error + 'static)) -> Option<&'e E> {
-    let mut at = Some(error);
-    while let Some(error) = at {
-        if let Some(cause) = error.downcast_ref::<E>() {
-            return Some(cause);
-        }
-        // `source` of an I/O error skips the error that it wraps.
-        let io = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        at = match io {
-            Some(wrapped) => Some(wrapped),
-            None => error.source(),
-        };
-    }
-    None
+    // `source` of an I/O error skips the error that it wraps.
+    let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+    error.downcast_ref::<E>().or_else(|| match wrapped {
+        Some(wrapped) => find_cause::<E>(wrapped),
+        None => find_cause::<E>(error.source()?),
+    })
 }
 
 #[cfg(test)]

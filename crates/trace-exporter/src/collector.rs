@@ -109,9 +109,6 @@ fn reason(error: &(dyn Error + 'static)) -> String {
     if is_not_http(error) {
         return "the response is not HTTP/1: the port may be for TLS or gRPC".to_owned();
     }
-    let mut cause = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
+    let cause = std::iter::successors(Some(error), |&cause| cause.source()).last().unwrap_or(error);
     tls_error_text(error).unwrap_or_else(|| without_errno(cause.to_string()))
 }

@@ -48,14 +48,14 @@ pub struct Spool {
 
 impl Spool {
     pub async fn create(budget: &'static DiskBudget) -> io::Result<Arc<Spool>> {
-        let file = run_blocking(|| budget.create_file()).await.map_err(io::Error::other)??;
+        let file = run_blocking(|| budget.create_file()).await??;
         Ok(Arc::new(Spool { file, len: AtomicU64::new(0), budget }))
     }
 
     /// Appends all of `chunk`, or nothing. Calls must not overlap.
     pub async fn append(self: &Arc<Self>, chunk: Bytes) -> io::Result<()> {
         let spool = self.clone();
-        run_blocking(move || spool.write(&chunk)).await.map_err(io::Error::other)?
+        run_blocking(move || spool.write(&chunk)).await?
     }
 
     fn write(&self, chunk: &[u8]) -> io::Result<()> {
@@ -77,7 +77,7 @@ impl Spool {
         let offsets = (0..self.len.load(Ordering::Relaxed)).step_by(limits::RESPONSE_SMALL);
         stream::iter(offsets).then(move |offset| {
             let spool = self.clone();
-            async move { run_blocking(move || spool.read_at(offset)).await.map_err(io::Error::other)? }
+            async move { run_blocking(move || spool.read_at(offset)).await? }
         })
     }
 
