@@ -165,7 +165,7 @@ fn a_config_file_replaces_flags_and_variables() {
     let text = "name: a\nproxy: off\ndiscovery:\nlisten-client-urls: https://0.0.0.0:1\nodd: 1\n\
                 client-transport-security: { cert-file: c, key-file: k, trusted-ca-file: ca }\n\
                 peer-transport-security: { cert-file: p, allowed-cn: [x] }\n";
-    let file = remora_config::parse_as(Path::new("etcd.yaml"), text).unwrap();
+    let file = parse_as(Path::new("etcd.yaml"), text).unwrap();
     let settings = parse("ETCD_DATA_DIR=/d --name b").unwrap().replace_by_file(&file).unwrap();
     let translation = translate::translate(&settings, &FakeHost).unwrap();
     assert_eq!(translation.data_dir, Path::new("a.etcd"));
