@@ -120,8 +120,8 @@ impl Connection<'_> {
         }
     }
 
-    /// Reads one request and answers it.
-    /// Returns how the connection continues, as an error if the request was not read or routed.
+    /// Reads one request and answers it. Returns how the connection continues, as an error if the
+    /// request was not read or routed.
     async fn serve_request(&mut self, mut upstream: Arc<Upstream>) -> Result<Next, Next> {
         if upstream.config.is_for_every_service() {
             let hop = self.caller.hop(&upstream);
