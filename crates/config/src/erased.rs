@@ -3,7 +3,8 @@
 //!
 //! erased-serde would turn the parser's errors into text, without their kind and position. Here an
 //! error of the parser stays on its side, and one of a type is raised again with the parser's
-//! constructor. Strings cannot be borrowed, and the variants of enums have no data.
+//! constructor. Strings cannot be borrowed, variants have no data, integers have at most 64 bits, and
+//! a derived newtype has to be `transparent`.
 
 use std::fmt::{self, Display};
 
