@@ -21,6 +21,7 @@ fn assert_selects(filter: &str, prefix: &str) {
         if is_logged { Ok(()) } else { Err(agent.log()) }
     });
     assert!(agent.stop().success());
+    assert!(!agent.log().contains("static max level"), "{}", agent.log());
     for target in targets(&agent).iter().filter(|target| target.starts_with("remora")) {
         assert!(target.starts_with(prefix), "{filter} selects {target}");
     }
@@ -44,6 +45,11 @@ fn a_filter_of_an_earlier_release_selects_the_crate() {
 fn a_filter_selects_the_targets_that_the_log_shows() {
     assert_selects("remora_cluster=info", "remora_cluster::");
     assert_selects("remora::agent=info", "remora::agent");
+}
+
+#[test]
+fn the_level_trace_selects_debug_lines_without_a_warning() {
+    assert_selects("remora_registration=trace", "remora_registration::");
 }
 
 #[test]
