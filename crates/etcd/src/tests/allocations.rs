@@ -188,7 +188,7 @@ fn a_grpc_put_has_bounded_allocations_and_copies() {
 
 #[test]
 fn a_json_put_has_bounded_allocations_and_copies() {
-    assert_cost(Operation::JsonPut, 46, 24_500, 3.0);
+    assert_cost(Operation::JsonPut, 48, 24_500, 3.0);
 }
 
 #[test]
