@@ -21,7 +21,7 @@ mod tasks;
 
 pub use allocator::{WipingAllocator, wipe_freed_memory};
 pub use backoff::Backoff;
-pub use batching::yield_while_growing;
+pub use batching::grow_batch;
 pub use blocking::{Worker, run_blocking, thread};
 pub use context::TaskContext;
 pub use control::{AgentControl, ControlRequest, PendingRequest};

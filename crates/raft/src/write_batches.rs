@@ -5,6 +5,7 @@
 //!
 //! A single write waits for nothing, and no proposal waits longer than twice `MAX_WAIT`.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::stream::{self, FuturesUnordered, Stream, StreamExt as _};
@@ -13,7 +14,7 @@ use openraft::raft::{WriteOption, WriteResult};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use remora_lifecycle::{absorb_self_wakes, yield_while_growing};
+use remora_lifecycle::{absorb_self_wakes, grow_batch};
 use remora_model::limits;
 
 use super::handle::Core;
@@ -72,21 +73,33 @@ async fn next_batch<P>(
     waiting: &mut mpsc::Receiver<P>,
     in_flight: &mut FuturesUnordered<impl Future<Output = ()>>,
 ) -> Option<Vec<P>> {
-    let first = loop {
-        tokio::select! {
-            biased;
-            Some(()) = in_flight.next() => {}
-            first = waiting.recv() => break first?,
-        }
-    };
+    let mut batch = Vec::new();
+    if driving(in_flight, waiting.recv_many(&mut batch, limits::BATCH_COMMANDS)).await == 0 {
+        return None;
+    }
     if !in_flight.is_empty() {
         let earlier = async { while in_flight.next().await.is_some() {} };
         let _ = timeout(MAX_WAIT, earlier).await;
         // The clients that have just got their responses often write again at once.
-        let _ = timeout(MAX_WAIT, yield_while_growing(|| waiting.len())).await;
+        let growing = grow_batch(&mut batch, waiting, limits::BATCH_COMMANDS);
+        let _ = driving(in_flight, timeout(MAX_WAIT, growing)).await;
     }
-    let rest = std::iter::from_fn(|| waiting.try_recv().ok());
-    Some(std::iter::once(first).chain(rest).take(limits::BATCH_COMMANDS).collect())
+    Some(batch)
+}
+
+/// Awaits `future` without delaying the responses of the batches in flight.
+async fn driving<T>(
+    in_flight: &mut FuturesUnordered<impl Future<Output = ()>>,
+    future: impl Future<Output = T>,
+) -> T {
+    let mut future = pin!(future);
+    loop {
+        tokio::select! {
+            biased;
+            Some(()) = in_flight.next() => {}
+            output = &mut future => return output,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -130,6 +143,18 @@ mod tests {
         };
         let batch = next_batch(&mut waiting, &mut FuturesUnordered::from_iter([round])).await;
         assert_eq!(batch.unwrap(), ["waiting", "again"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_round_ends_while_the_next_batch_grows() {
+        let (queue, mut waiting) = mpsc::channel(1);
+        queue.send(()).await.unwrap();
+        let mut in_flight = FuturesUnordered::from_iter([async {
+            sleep(MAX_WAIT).await;
+            tokio::task::yield_now().await;
+        }]);
+        next_batch(&mut waiting, &mut in_flight).await.unwrap();
+        assert!(in_flight.is_empty());
     }
 
     #[tokio::test]

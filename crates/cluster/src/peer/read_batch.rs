@@ -6,7 +6,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use remora_lifecycle::{TaskContext, yield_while_growing};
+use remora_lifecycle::{TaskContext, grow_batch};
 use remora_model::limits;
 use remora_replica::Replica;
 use remora_state::State;
@@ -69,9 +69,7 @@ async fn gather(
 ) {
     let mut batch = Vec::new();
     while !batch.is_empty() || queue.recv_many(&mut batch, limits::READS).await > 0 {
-        yield_while_growing(|| queue.len()).await;
-        let room = limits::READS.saturating_sub(batch.len());
-        batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(room));
+        grow_batch(&mut batch, &mut queue, limits::READS).await;
         let (Some(client), Some(first)) = (client.upgrade(), batch.first()) else { return };
         // The requests to the leader belong to the first read that is traced.
         let scope = Scope::first(batch.iter().map(|waiting| &waiting.scope));

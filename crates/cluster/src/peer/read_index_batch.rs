@@ -13,10 +13,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use remora_lifecycle::TaskContext;
+use remora_lifecycle::{TaskContext, grow_batch};
 use remora_model::limits;
 use remora_telemetry::Scope;
 
@@ -101,9 +100,7 @@ async fn gather(mut queue: mpsc::Receiver<PendingRequest>, route: Route) {
     while queue.recv_many(&mut batch, limits::READ_INDEX_REQUESTS).await > 0 {
         fill(&mut queue, &mut batch, next).await;
         // On a busy agent, the requests that have arrived on other connections join this round.
-        yield_now().await;
-        let room = limits::READ_INDEX_REQUESTS.saturating_sub(batch.len());
-        batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(room));
+        grow_batch(&mut batch, &mut queue, limits::READ_INDEX_REQUESTS).await;
         next = Instant::now() + MERGE_INTERVAL;
         let heartbeats: Vec<Heartbeat> =
             batch.iter().flat_map(|w| w.heartbeats.iter().copied()).collect();
