@@ -157,12 +157,12 @@ class Agent:
     def is_ready(self):
         return self.call("GET", "/readyz").status == 200
 
-    def wait_ready(self):
+    def wait_ready(self, seconds=DEADLINE):
         def probe():
             self.require_running()
             return self.must("GET", "/readyz")
 
-        wait_until(f"{self.name} is ready", probe)
+        wait_until(f"{self.name} is ready", probe, seconds)
         return self
 
     def log(self):

@@ -336,23 +336,27 @@ class Filler:
         wait_until("writes succeed", lambda: self.agent.must(*self.table.create(next(self.numbers))))
 
 
-def restart(agent):
+def restart(agent, seconds=DEADLINE):
     agent.require_running()
     agent.kill()
-    require_reads(agent.start().wait_ready())
+    require_reads(agent.start().wait_ready(seconds))
 
 
 def check_table(cluster, table):
     cluster.acl = table.acl
     server = cluster.start_server()
     filler = Filler(server, table)
+    begun = time.monotonic()
     if table.delete:
         filler.fill()
     else:
         filler.grow_unrefused(SERVER * 3 // 2)
     require_clear("the list of all rows", server.call(*table.listing))
-    # Before the restore, which would spare it the replay of the log.
-    restart(server)
+    # Before the restore, which would spare it the replay of the log. That may hold millions of
+    # rows, and take as long as writing them did.
+    filled = time.monotonic()
+    restart(server, DEADLINE + filled - begun)
+    cluster.remarks.append(f"restarted in {time.monotonic() - filled:.0f} s")
     for verb in ("save", "restore"):
         result = server.cli("snapshot", verb, str(cluster.directory / "backup"))
         require(result.returncode == 0, f"cannot {verb} a backup: {result.stderr}")
