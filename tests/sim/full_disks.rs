@@ -11,7 +11,7 @@ use remora_state::{Command, Outcome};
 use remora_testkit::history::{History, Lease};
 
 use super::api::Call;
-use super::clock::{Now, micros, now};
+use super::clock::micros;
 use super::faults::{self, Fault};
 use super::net::Block;
 use super::run::World;
@@ -21,100 +21,64 @@ const LEASE: LeaseId = LeaseId(1 << 40);
 const TTL: Duration = Duration::from_secs(2);
 /// Interval of keep-alives.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(100);
-/// Minimum and maximum time until the followers' disks have no room for more log, while the
-/// followers still answer heartbeats. The exact time depends on the traffic.
-const FILLING: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(18));
-/// Start value of the search, which is the result of an earlier one. Each attempt takes seconds.
-const FIRST_GUESS: Duration = Duration::from_millis(7150);
-/// Precision of the search for the right moment.
-const PRECISION: Duration = Duration::from_millis(50);
+/// Time in which steady writes use up the log's remaining room on a full disk.
+const FILLING: Duration = Duration::from_secs(18);
+/// Size of a value that exceeds that room at once.
+const OVERFLOW: usize = 256 * 1024;
 /// Timeout of a proposal. The entry is still committed once the disks have room.
 const PROPOSAL: Duration = Duration::from_secs(3);
 
-/// Keeps the lease alive for the time `filling`, then pauses for longer than its TTL, then
-/// continues until the lease is gone.
-async fn keep_alive(cluster: Cluster, lease: Arc<Mutex<Lease>>, filling: Duration) {
-    let mut silent = now() + filling;
-    while lease.lock().unwrap().gone.is_none() {
-        let called = micros();
-        match cluster.keep_alive(KeepAlive::Lease(LEASE)).await {
-            Ok(TtlStatus::For(_)) => lease.lock().unwrap().renewed.push(called),
-            Ok(TtlStatus::Gone) => lease.lock().unwrap().gone = Some(micros()),
-            Err(_) => {}
-        }
-        if now() >= silent {
-            sleep(TTL + KEEP_ALIVE_INTERVAL).await;
-            silent = Now::MAX;
-        }
-        sleep(KEEP_ALIVE_INTERVAL).await;
+/// Sends one keep-alive, and records its result.
+async fn keep_alive(cluster: &Cluster, lease: &Mutex<Lease>) {
+    let called = micros();
+    match cluster.keep_alive(KeepAlive::Lease(LEASE)).await {
+        Ok(TtlStatus::For(_)) => lease.lock().unwrap().renewed.push(called),
+        Ok(TtlStatus::Gone) => lease.lock().unwrap().gone = Some(micros()),
+        Err(_) => {}
     }
 }
 
-/// The outcome of an attempt for the lease that was due to expire.
-enum ExpiryOutcome {
-    /// The expiry was committed at once: the followers' disks still had room.
-    Ended,
-    /// The leader already knew that the disks were full, and didn't propose the expiry.
-    KeptAlive,
-    /// The expiry was in the log, but it was open whether it would be committed.
-    Open(Lease),
-}
-
-fn scenario(filling: Duration) -> Result<ExpiryOutcome, String> {
-    let mut world = World::begin(7);
+#[test]
+fn a_lease_is_not_renewed_while_its_expiry_may_be_in_the_log() -> Result<(), String> {
+    let mut world = World::with_servers(7, 3);
+    world.clients.open = false;
     world.bootstrap()?;
     let leader = world.leader().ok_or("there is no leader")?;
     let cluster = world.hosts[leader].cluster().cloned().ok_or("the leader does not run")?;
     let ttl = u64::try_from(TTL.as_micros()).unwrap();
-    let lease = Lease { name: "it".to_owned(), ttl, ..Lease::default() };
-    let lease = Arc::new(Mutex::new(lease));
+    let lease = Arc::new(Mutex::new(Lease { name: "it".to_owned(), ttl, ..Lease::default() }));
     let (keeper, kept) = (cluster.clone(), lease.clone());
     world.hosts[leader].spawn(async move {
         let grant = Command::LeaseGrant { id: LEASE, ttl: TTL };
         assert_eq!(keeper.propose(grant).await, Ok(Outcome::Done));
-        keep_alive(keeper, kept, filling).await;
+        keep_alive(&keeper, &kept).await;
+        sleep(TTL + KEEP_ALIVE_INTERVAL).await;
+        while kept.lock().unwrap().gone.is_none() {
+            sleep(KEEP_ALIVE_INTERVAL).await;
+            keep_alive(&keeper, &kept).await;
+        }
     });
+    world.until("it is renewed", |_| !lease.lock().unwrap().renewed.is_empty())?;
     let full = Fault::FullDisk(faults::followers(&world));
-    world.pass(KEEP_ALIVE_INTERVAL)?;
-    faults::inject(&mut world, full, filling);
-    world.pass(filling + TTL)?;
-    let renewed = lease.lock().unwrap().renewed.len();
-    world.pass(PROPOSAL)?;
+    faults::inject(&mut world, full, Duration::ZERO);
+
+    // The followers refuse this entry, so the expiry that follows it stays uncommitted.
+    world.pass(TTL / 2)?;
+    let api = world.api.clone();
+    world.tasks.spawn(async move {
+        let _ = api.send(leader, &Call::etcd_put("filler", &"x".repeat(OVERFLOW)), PROPOSAL).await;
+    });
+    world.pass(TTL + 2 * PROPOSAL)?;
     assert_eq!(world.leader(), Some(leader));
-    if lease.lock().unwrap().renewed.len() > renewed {
-        return Ok(ExpiryOutcome::KeptAlive);
-    }
-    if cluster.snapshot().lease(LEASE).is_none() {
-        return Ok(ExpiryOutcome::Ended);
-    }
+    assert!(cluster.snapshot().lease(LEASE).is_some(), "the expiry was committed");
+    assert_eq!(lease.lock().unwrap().renewed.len(), 1);
+
     faults::heal(&mut world);
     world.until("it ends", |_| lease.lock().unwrap().gone.is_some())?;
-    let lease = lease.lock().unwrap();
-    Ok(ExpiryOutcome::Open(lease.clone()))
-}
-
-/// Searches for the moment when the disks have just filled up and the leader doesn't know it yet.
-/// Returns the lease whose expiry was proposed then.
-fn find_open_expiry() -> Lease {
-    let (mut early, mut late) = FILLING;
-    let mut filling = FIRST_GUESS;
-    while late - early > PRECISION {
-        println!("the disks fill for {filling:?}");
-        let fate = std::thread::spawn(move || scenario(filling)).join().unwrap().unwrap();
-        match fate {
-            ExpiryOutcome::Ended => early = filling,
-            ExpiryOutcome::KeptAlive => late = filling,
-            ExpiryOutcome::Open(lease) => return lease,
-        }
-        filling = (early + late) / 2;
-    }
-    panic!("at {late:?} no expiry was in the log")
-}
-
-#[test]
-fn a_lease_is_not_renewed_while_its_expiry_may_be_in_the_log() {
-    let history = History { leases: vec![find_open_expiry()], ..History::default() };
+    world.until("the expiry is applied", |_| cluster.snapshot().lease(LEASE).is_none())?;
+    let history = History { leases: vec![lease.lock().unwrap().clone()], ..History::default() };
     assert_eq!(history.check(), Vec::<String>::new());
+    Ok(())
 }
 
 /// Fills the leader's disk, and gives each follower a fault. Returns which of the three leads
@@ -137,7 +101,7 @@ fn fill_leader(faults: [fn(usize) -> Option<Fault>; 2]) -> Result<(usize, u64), 
             tasks::sleep(KEEP_ALIVE_INTERVAL).await;
         }
     });
-    world.pass(FILLING.1)?;
+    world.pass(FILLING)?;
     let servers = [leader, followers[0], followers[1]];
     let place = servers.into_iter().position(|host| Some(host) == world.leader());
     Ok((place.ok_or("there is no leader")?, world.watchdog.elections - before))
