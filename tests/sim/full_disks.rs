@@ -18,6 +18,8 @@ use super::run::World;
 use super::tasks;
 
 const LEASE: LeaseId = LeaseId(1 << 40);
+/// A lease that does not expire. It shows that the leader still serves keep-alives.
+const CONTROL: LeaseId = LeaseId(1 << 41);
 const TTL: Duration = Duration::from_secs(2);
 /// Interval of keep-alives.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(100);
@@ -49,8 +51,11 @@ fn a_lease_is_not_renewed_while_its_expiry_may_be_in_the_log() -> Result<(), Str
     let lease = Arc::new(Mutex::new(Lease { name: "it".to_owned(), ttl, ..Lease::default() }));
     let (keeper, kept) = (cluster.clone(), lease.clone());
     world.hosts[leader].spawn(async move {
-        let grant = Command::LeaseGrant { id: LEASE, ttl: TTL };
-        assert_eq!(keeper.propose(grant).await, Ok(Outcome::Done));
+        for (id, ttl) in [(CONTROL, 100 * TTL), (LEASE, TTL)] {
+            assert_eq!(keeper.propose(Command::LeaseGrant { id, ttl }).await, Ok(Outcome::Done));
+        }
+        // The first keep-alive of a lease needs the log.
+        keeper.keep_alive(KeepAlive::Lease(CONTROL)).await.unwrap();
         keep_alive(&keeper, &kept).await;
         sleep(TTL + KEEP_ALIVE_INTERVAL).await;
         while kept.lock().unwrap().gone.is_none() {
@@ -72,6 +77,10 @@ fn a_lease_is_not_renewed_while_its_expiry_may_be_in_the_log() -> Result<(), Str
     assert_eq!(world.leader(), Some(leader));
     assert!(cluster.snapshot().lease(LEASE).is_some(), "the expiry was committed");
     assert_eq!(lease.lock().unwrap().renewed.len(), 1);
+    let control = world.perform_on(leader, "a keep-alive", |cluster| async move {
+        cluster.keep_alive(KeepAlive::Lease(CONTROL)).await
+    })?;
+    assert!(matches!(control, Ok(TtlStatus::For(_))), "{control:?}");
 
     faults::heal(&mut world);
     world.until("it ends", |_| lease.lock().unwrap().gone.is_some())?;
