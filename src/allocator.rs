@@ -51,7 +51,7 @@ unsafe impl GlobalAlloc for Allocator {
 
 /// Frees the calling thread's empty pages, at most once per second. mimalloc does that only after
 /// 10,000 slow allocations. Until then each size class of large blocks keeps a page of up to 4 MiB,
-/// which `scripts/soak` shows as growth.
+/// which `tests/endurance/run-soak` shows as growth.
 #[expect(unsafe_code, reason = "the crate declares this function only with a further dependency")]
 pub(crate) fn collect() {
     // SAFETY: this is the signature in mimalloc.h, and any thread may call it at any time.

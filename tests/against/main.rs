@@ -3,7 +3,7 @@
 //!
 //! `AGAINST_SEED=n` runs a single script, `AGAINST_SCRIPTS=n` this many, starting at
 //! `AGAINST_FIRST`. Each pair of servers stops after `AGAINST_MOST` differences. `AGAINST_ETCD` is
-//! the path of another etcd, which `scripts/compare-etcd` sets.
+//! the path of another etcd, which `tests/against/run` sets.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may fail")]
 
 mod ctl;

@@ -1,4 +1,4 @@
-//! Rounds of faults: a short one with every test run, long ones by `scripts/chaos`.
+//! Rounds of faults: a short one with every test run, long ones by `tests/chaos/run`.
 //!
 //! A round consists of histories. Each begins with a backup, has every kind of fault at least once,
 //! is checked, and ends with the restore of its backup.

@@ -1,1 +1,1 @@
-"""Black-box matrices of damaged files, wrong clocks and full memory. See scripts/endurance."""
+"""Black-box matrices of damaged files, wrong clocks and full memory. See tests/endurance/run."""

@@ -23,7 +23,7 @@ MATRICES = ("files", "clocks", "memory", "rights")
 
 def parse_arguments():
     parser = argparse.ArgumentParser(
-        prog="scripts/endurance",
+        prog="tests/endurance/run",
         description=f"Runs the matrices {', '.join(MATRICES)}. REMORA names the binary.",
     )
     parser.add_argument("patterns", nargs="*", help="run only these cells; * matches any text")

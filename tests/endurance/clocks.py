@@ -93,7 +93,7 @@ def start_agents(cluster):
 def install_clock(agent):
     library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
     if library is None:
-        raise RuntimeError("libfaketime is missing: scripts/install-test-tools installs it")
+        raise RuntimeError("libfaketime is missing: scripts/lib/install-system-tools installs it")
     agent.env |= {
         "LD_PRELOAD": str(library),
         "FAKETIME_TIMESTAMP_FILE": str(agent.cluster.directory / f"{agent.name}.offset"),

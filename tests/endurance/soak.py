@@ -266,7 +266,7 @@ def report(samples):
 
 def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    parser = argparse.ArgumentParser(prog="scripts/soak", description=__doc__)
+    parser = argparse.ArgumentParser(prog="tests/endurance/run-soak", description=__doc__)
     parser.add_argument("minutes", type=int, metavar="MINUTES")
     parser.add_argument("--samples", type=Path, metavar="FILE", help="write all samples as JSON")
     arguments = parser.parse_args()

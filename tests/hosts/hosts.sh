@@ -1,9 +1,9 @@
 # shellcheck shell=bash disable=SC2029,SC2087 # Commands are expanded before ssh sends them.
-# Debian 12 hosts under systemd, on a bridge. Source it in the sandbox of scripts/test-production, which
+# Debian 12 hosts under systemd, on a bridge. Source it in the sandbox of tests/hosts/run, which
 # is the administrator's machine, 10.1.0.1. The hosts get 10.1.0.2 and so on. Each has the repository,
 # read-only, at $REPO, and the Debian package in /root. All state is in files, so subshells can add hosts.
 
-: "${HOSTS_ROOT:?run this with scripts/test-production}"
+: "${HOSTS_ROOT:?run this with tests/hosts/run}"
 if [ ! -e "$WORK/cgroup" ]; then
     # Holds the hosts' disks, and hides the machine's own systemd.
     mount -t tmpfs -o mode=755 none /run
@@ -125,7 +125,7 @@ start_web() { # HOST: the app of the deployment guide, as web.service
 production_cluster() { # what docs/guides/deploy.md yields, by its own commands
     add_host {s1,s2,s3,web1}.example
     start_web web1.example
-    # shellcheck source=/dev/null # scripts/check-docs extracts it. Its line numbers are not the caller's.
+    # shellcheck source=/dev/null # tests/docs/run extracts it. Its line numbers are not the caller's.
     source "$WORK/deploy" 3>/dev/null
     await ssh web1.example curl -fs localhost:9000
     await remora status --check

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs in the sandbox for `scripts/test-production --shell`, and gets the arguments for bash.
+# Runs in the sandbox for `tests/hosts/run --shell`, and gets the arguments for bash.
 production_cluster >deploy.log
 { export -p && declare -p remora_{servers,admin,selected} && declare -f; } >"$WORK/environment"
 cat >"$WORK/enter" <<END

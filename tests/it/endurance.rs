@@ -1,11 +1,11 @@
-//! A sample of each matrix in `tests/endurance/`. `scripts/endurance` runs all cells.
+//! A sample of each matrix in `tests/endurance/`. `tests/endurance/run` runs all cells.
 
 use std::process::Command;
 
 use remora_testkit::{kill_at_exit, paths};
 
 fn run_sample(matrix: &str) {
-    let output = kill_at_exit(&mut Command::new(paths::workspace().join("scripts/endurance")))
+    let output = kill_at_exit(&mut Command::new(paths::workspace().join("tests/endurance/run")))
         .args(["--sample", "1", matrix])
         .env("REMORA", paths::program())
         .env("PATH", paths::search_path())
@@ -39,7 +39,7 @@ fn rows_are_filtered_by_their_caller() {
     run_sample("rights/rows");
 }
 
-/// The cells `expired` wait a minute for the shortest TTL, and are left to `scripts/endurance`.
+/// The cells `expired` wait a minute for the shortest TTL, and are left to `tests/endurance/run`.
 #[test]
 fn streams_end_with_their_token_or_permission() {
     run_sample("rights/streams/*/deleted");

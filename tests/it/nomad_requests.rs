@@ -1,4 +1,4 @@
-//! Requests of Nomad and Vault that other clients do not make. scripts/test-clients runs the programs.
+//! Requests of Nomad and Vault that other clients do not make. tests/clients/run runs the programs.
 
 use serde_json::json;
 

@@ -86,7 +86,7 @@ fn the_workspace_has_one_binary() {
 #[test]
 fn the_archive_has_the_program_of_the_build_script() {
     let checkout =
-        Checkout::new(&["scripts/package", "scripts/need", "packaging", "LICENSE", "NOTICE"]);
+        Checkout::new(&["scripts/package", "scripts/lib/need", "packaging", "LICENSE", "NOTICE"]);
     checkout.stub("built", STUB_PROGRAM);
     checkout.stub("scripts/build", "echo \"$PWD/built\"");
     for program in ["cargo", "rustc", "docker"] {
@@ -109,7 +109,7 @@ fn the_build_is_one_call_of_cargo_that_installs_and_runs_nothing() {
     assert_eq!(calls.lines().count(), 1);
 }
 
-/// `scripts/test-containers` runs these instructions.
+/// `tests/containers/run` runs these instructions.
 #[test]
 fn the_image_gets_its_program_from_the_build_script() {
     let dockerfile = fs::read_to_string(workspace().join("Dockerfile")).unwrap();
@@ -125,7 +125,7 @@ fn the_debian_package_is_installed_runs_and_is_purged() {
     let packages = dir.path().join("packages");
     let packages = packages.to_str().unwrap();
     let remora = format!("REMORA={}", paths::program());
-    // Compresses little, and skips the image, which `scripts/test-containers` builds.
+    // Compresses little, and skips the image, which `tests/containers/run` builds.
     let quick = ["GZIP=-1", "DPKG_DEB_COMPRESSOR_TYPE=none", "DOCKER_HOST=unix:///nowhere"];
     let release = [release.to_str().unwrap(), packages];
     run("env", &[&[&*remora], &quick[..], &release].concat()).unwrap();
@@ -146,12 +146,12 @@ fn the_debian_package_is_installed_runs_and_is_purged() {
 
 #[test]
 fn a_release_appears_only_if_its_packed_program_passes_every_check() {
-    let checks = ["scripts/check-dependencies", "scripts/cargo", "scripts/test-upgrade"];
+    let checks = ["scripts/lib/check-dependencies", "scripts/cargo", "tests/upgrade/run"];
     for failing in checks.map(Some).into_iter().chain([None]) {
-        let checkout = Checkout::new(&["scripts/release", "scripts/need"]);
-        checkout.stub("scripts/install-test-tools", "");
+        let checkout = Checkout::new(&["scripts/release", "scripts/lib/need"]);
+        checkout.stub("scripts/lib/install-system-tools", "");
         checkout.stub("bin/git", "");
-        checkout.stub("scripts/train", "echo profile-$REMORA_SYMBOLS");
+        checkout.stub("scripts/lib/train", "echo profile-$REMORA_SYMBOLS");
         checkout.stub("scripts/package", PACK_STUB);
         checkout.stub("remora-7.7.7-linux/remora", "echo remora 7.7.7");
         for check in checks {
@@ -167,7 +167,7 @@ fn a_release_appears_only_if_its_packed_program_passes_every_check() {
         assert_eq!(checkout.path("out").exists(), failing.is_none(), "{failing:?}");
         if failing.is_none() {
             let ran = fs::read_to_string(checkout.path("ran")).unwrap();
-            assert!(ran.contains("cargo remora 7.7.7\nscripts/test-upgrade remora 7.7.7"), "{ran}");
+            assert!(ran.contains("cargo remora 7.7.7\ntests/upgrade/run remora 7.7.7"), "{ran}");
         }
     }
 }

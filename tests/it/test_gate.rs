@@ -51,7 +51,7 @@ const STEPS: [&str; 13] = [
 /// its result, and how often each step ran.
 fn run_ci(failing: &str) -> (Result<String, String>, [usize; STEPS.len()]) {
     let scripts =
-        [".ci/run", "scripts/test", "scripts/test-system", "scripts/need", "scripts/phases"];
+        [".ci/run", "scripts/test", "scripts/test-system", "scripts/lib/need", "scripts/lib/phases"];
     let checkout = Checkout::new(&scripts);
     checkout.stub("bin/cargo", RECORDER);
     for step in STEPS.iter().chain(&["install-test-tools"]) {
@@ -115,15 +115,15 @@ fn a_failed_step_fails_the_test_script_without_a_second_try() {
 fn the_check_of_a_change_fails_with_any_of_its_steps_and_lists_what_it_left_out() {
     let steps = ["cargo fmt", "cargo lint", "cargo nextest", "check-docs", "sim-planted"];
     for failing in steps.into_iter().chain(["nothing"]) {
-        let checkout = Checkout::new(&["scripts/phases", ".config/check.toml"]);
+        let checkout = Checkout::new(&["scripts/lib/phases", ".config/check.toml"]);
         let sources = ["check", "change_check"].map(|name| workspace().join("scripts").join(name));
         let [script, package] = sources.each_ref().map(|path| path.to_str().unwrap());
         checkout.run(&["cp", "-r", script, package, "scripts"]).unwrap();
-        for stub in ["bin/cargo", "scripts/cargo", "scripts/install-test-tools"] {
+        for stub in ["bin/cargo", "scripts/cargo", "scripts/lib/install-system-tools"] {
             checkout.stub(stub, RECORDER);
         }
-        checkout.stub("scripts/check-docs", RECORDER);
-        checkout.stub("scripts/sim-planted", RECORDER);
+        checkout.stub("tests/docs/run", RECORDER);
+        checkout.stub("tests/sim/planted-bugs", RECORDER);
         checkout.stub("bin/git", r"[ $1 != diff ] || printf 'crates/raft/src/lib.rs\0A.md\0'");
         for file in ["crates/raft/Cargo.toml", "crates/dns/Cargo.toml", "A.md", "B.md"] {
             checkout.write(file, "");
@@ -138,8 +138,8 @@ fn the_check_of_a_change_fails_with_any_of_its_steps_and_lists_what_it_left_out(
 
 #[test]
 fn the_lint_script_rejects_findings_in_new_scripts_only() {
-    // The link to `target/lint` shares the linters that `scripts/install-test-tools` has installed.
-    let checkout = Checkout::new(&["scripts/lint", "scripts/need", "scripts/peers", "target/lint"]);
+    // The link to `target/lint` shares the linters that `scripts/lib/install-system-tools` has installed.
+    let checkout = Checkout::new(&["scripts/lint", "scripts/lib/need", "scripts/lib/peers", "target/lint"]);
     checkout.write(".config/deno.json", include_str!("../../.config/deno.json"));
     checkout.write(".config/lint-exempt", "old.sh\nold.py\n");
     checkout.write("old.sh", UNQUOTED_SHELL);

@@ -1,5 +1,5 @@
 //! A sample of the suite in `tests/transparency/`, which compares exchanges through an upstream
-//! with direct ones. `scripts/transparency` runs all of it.
+//! with direct ones. `tests/transparency/run` runs all of it.
 
 use std::process::Command;
 
@@ -10,7 +10,7 @@ use remora_testkit::{Loopback, kill_at_exit, paths};
 fn an_upstream_looks_like_a_direct_connection() {
     let h2 = workspace().join("target/python/h2");
     assert!(h2.is_dir(), "{}: scripts/test installs it", h2.display());
-    let output = kill_at_exit(&mut Command::new(workspace().join("scripts/transparency")))
+    let output = kill_at_exit(&mut Command::new(workspace().join("tests/transparency/run")))
         .args(["--sample", "1", "--ip", &Loopback::new().0.to_string()])
         .env("REMORA", paths::program())
         .output()

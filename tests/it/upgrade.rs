@@ -64,7 +64,7 @@ fn a_rolling_restart_under_load_loses_nothing() {
 }
 
 #[test]
-#[ignore = "scripts/test-upgrade runs it with each release in REMORA_BEFORE"]
+#[ignore = "tests/upgrade/run runs it with each release in REMORA_BEFORE"]
 fn an_upgrade_from_a_release_under_load_loses_nothing() {
     let before = PathBuf::from(std::env::var_os("REMORA_BEFORE").expect("REMORA_BEFORE is unset"));
     replace_agents(before);

@@ -129,7 +129,7 @@ fn await_haproxy_master(pid_file: &Path) {
     });
 }
 
-/// How long the instances flap. `scripts/flap` sets it for a long run.
+/// How long the instances flap. `tests/it/flap` sets it for a long run.
 fn flap_time() -> Duration {
     let seconds = std::env::var("REMORA_FLAP_SECONDS").ok();
     Duration::from_secs(seconds.map_or(3, |seconds| seconds.parse().expect("a number")))

@@ -1,5 +1,5 @@
 //! Simulation: a whole cluster in one thread under seeded faults, the shipped code on a simulated
-//! network, disk and clock. `scripts/sim` runs many seeds.
+//! network, disk and clock. `tests/sim/run` runs many seeds.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may fail")]
 
 mod agent;
@@ -60,7 +60,7 @@ fn print_failure(report: &Report) {
     trace[tail..].iter().for_each(|line| println!("{line}"));
     println!("--- seed {seed} is wrong:");
     violations.iter().take(12).for_each(|why| println!("  {why}"));
-    println!("--- again, with all of its trace: REMORA_SIM_TRACE=1 scripts/sim 1 {seed}");
+    println!("--- again, with all of its trace: REMORA_SIM_TRACE=1 tests/sim/run 1 {seed}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! the servers report what is broken.
 //!
 //! Each cell has a relay, and behind it an edge with policies and one without. A test run plays a
-//! seeded sample. `scripts/network-matrix` plays all cells, or those whose name contains a text.
+//! seeded sample. `tests/sim/network-matrix` plays all cells, or those whose name contains a text.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -241,7 +241,7 @@ fn assert_cells_hold(cells: &[Cell]) {
     });
     let failed = failed.into_inner().unwrap();
     println!("{} of {} cells hold", cells.len() - failed, cells.len());
-    assert_eq!(failed, 0, "`scripts/network-matrix NAME` plays one cell again");
+    assert_eq!(failed, 0, "`tests/sim/network-matrix NAME` plays one cell again");
 }
 
 #[test]

@@ -19,7 +19,7 @@ SAMPLE_SIZE = 150
 
 def parse_arguments():
     parser = argparse.ArgumentParser(
-        prog="scripts/transparency",
+        prog="tests/transparency/run",
         description="Compares exchanges through an upstream with direct ones. REMORA names the "
         "binary. A scenario is named CLIENT/INSTANCE/REQUEST/RESPONSE/SIZE/EVENT[@STAGE].",
     )
@@ -44,7 +44,7 @@ def print_failure(verdict, program):
         for side, view in outcome.list_views():
             print(f"    {side}: {view}")
     print(f"  allowed differences: {', '.join(verdict.allowed) or 'none'}")
-    command = f"REMORA={shlex.quote(program)} scripts/transparency {verdict.scenario.name}"
+    command = f"REMORA={shlex.quote(program)} tests/transparency/run {verdict.scenario.name}"
     print(f"  to run only this: {command}\n", flush=True)
 
 

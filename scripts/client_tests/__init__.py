@@ -1,1 +1,0 @@
-"""The modules of scripts/test-clients: one for each program."""

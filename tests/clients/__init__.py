@@ -1,0 +1,1 @@
+"""The modules of tests/clients/run: one for each program."""
