@@ -8,7 +8,7 @@ etcd:
   image:
     registry: registry.example
     repository: remora
-    tag: "0.3.0"
+    tag: "0.4.0"
 
   # The rest repeats APISIX's own values, which need no change.
   replicaCount: 3

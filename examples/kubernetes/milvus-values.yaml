@@ -7,7 +7,7 @@
 etcd:
   image:
     repository: registry.example/remora
-    tag: "0.3.0"
+    tag: "0.4.0"
   # The servers hold all keys in memory. The default limit of 1Gi is below Milvus's quota.
   resources:
     limits: { memory: 32Gi }

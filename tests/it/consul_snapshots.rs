@@ -41,8 +41,8 @@ fn every_way_to_restore_takes_every_form_of_a_backup() {
             assert!(run_ok(&server, &script).ends_with("blue"), "{way} {file}");
         }
     }
-    for release in ["released-1", "released-22fc51b", "released-6c4e996", "released-cb3e433"] {
-        let backup = repository_path(&format!("tests/fixtures/{release}/backup.snap"));
+    for release in ["1", "22fc51b", "6c4e996", "cb3e433", "d08585b"] {
+        let backup = repository_path(&format!("tests/fixtures/released-{release}/backup.snap"));
         let agent = Agent::start(AgentSpec::server("new"));
         assert_eq!(upload(&agent, "/v1/snapshot", &backup), (200, String::new()), "{release}");
     }

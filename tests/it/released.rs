@@ -39,6 +39,11 @@ const FOURTH: Release = Release {
     session: "67f4858b-8564-4889-8f92-7461219c3d34",
     management: Some("11111111-2222-4333-8444-555555555555"),
 };
+const FIFTH: Release = Release {
+    directory: "released-d08585b",
+    session: "77589752-4a2b-4d58-a8dd-0c624674306a",
+    management: Some("11111111-2222-4333-8444-555555555555"),
+};
 
 fn fixture(release: &Release, name: &str) -> String {
     format!("{}/fixtures/{}/{name}", env!("CARGO_MANIFEST_DIR"), release.directory)
@@ -194,6 +199,11 @@ fn a_data_directory_of_the_fourth_release_opens_whole() {
 }
 
 #[test]
+fn a_data_directory_of_the_fifth_release_opens_whole() {
+    check_data_directory(&FIFTH);
+}
+
+#[test]
 fn a_backup_of_the_first_release_is_restored_whole() {
     check_backup(&FIRST);
 }
@@ -211,6 +221,11 @@ fn a_backup_of_the_third_release_is_restored_whole() {
 #[test]
 fn a_backup_of_the_fourth_release_is_restored_whole() {
     check_backup(&FOURTH);
+}
+
+#[test]
+fn a_backup_of_the_fifth_release_is_restored_whole() {
+    check_backup(&FIFTH);
 }
 
 /// Edges return to a cluster that has their cluster's id and CA. A join token has the CA's digest.

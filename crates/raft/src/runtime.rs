@@ -98,6 +98,14 @@ impl rt::Instant for Moment {
     fn now() -> Moment {
         Moment(Instant::now())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Moment> {
+        self.0.checked_add(duration).map(Moment)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Moment> {
+        self.0.checked_sub(duration).map(Moment)
+    }
 }
 
 impl Add<Duration> for Moment {

@@ -1,5 +1,4 @@
-//! Runs openraft's storage suite on the log and the state machine, and the runtime suite of
-//! `patches/openraft-rt` on the runtime.
+//! Runs openraft's conformance suites on the log, the state machine and the runtime.
 
 use std::sync::Arc;
 
@@ -46,8 +45,7 @@ async fn the_storage_passes_openrafts_suite() {
     Suite::test_all(EmptyStoreBuilder).await.unwrap();
 }
 
-/// openraft re-exports this suite from `openraft-rt`, so it is the patch's own and not upstream's.
 #[test]
-fn the_runtime_passes_the_suite_of_our_openraft_rt_patch() {
+fn the_runtime_passes_openrafts_suite() {
     runtime::Suite::<Runtime>::test_all();
 }
