@@ -1,1 +1,1 @@
-"""The modules of scripts/bench. Other scripts that start agents use `fleet` too."""
+"""The modules of scripts/bench."""

@@ -17,9 +17,12 @@ import sys
 import textwrap
 from collections.abc import Mapping, Sequence
 
-from benchmarks import fleet, rounds, tables
+from harness.fleet import Fleet
+from harness.tools import binary, check_program
+from harness.wait import Failure, exit_on_failure
+
+from benchmarks import load, rounds, tables
 from benchmarks.figures import Figures
-from benchmarks.fleet import Failure, Fleet
 from benchmarks.rounds import Lineup
 from benchmarks.workloads import Case, Options, Run, Suite, select_cases
 
@@ -110,8 +113,8 @@ def name_binaries(arguments: Sequence[str]) -> dict[str, str]:
         name = name or ("Remora" if len(arguments) == 1 else os.path.basename(path))
         if name in binaries:
             raise Failure(f"two binaries are called {name}: specify --remora NAME=FILE")
-        binaries[name] = fleet.check_program(path)
-    return binaries or {"Remora": fleet.binary()}
+        binaries[name] = check_program(path)
+    return binaries or {"Remora": binary()}
 
 
 def line_up(case: Case, peers: set[str], binaries: Mapping[str, str]) -> Lineup:
@@ -145,7 +148,7 @@ def main() -> None:
     selected = {argument: select(argument) for argument in arguments.suites or SUITES}
     binaries = name_binaries(arguments.remora or [])
     for name in {name for cases in selected.values() for case in cases for name in case.workload.benches}:
-        fleet.bench(name)
+        load.bench(name)
     # A connection needs a file at both ends. The servers inherit the limit.
     max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
@@ -162,4 +165,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with exit_on_failure():
+        main()

@@ -4,8 +4,9 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from benchmarks.client import Client, in_parallel, require
-from benchmarks.fleet import Server
+from harness.client import Client, in_parallel
+from harness.server import Server
+from harness.wait import require
 
 # Consul accepts at most 64 operations in a transaction, and an instance with a check takes two.
 BATCH = 32

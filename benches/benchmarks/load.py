@@ -1,6 +1,8 @@
 """Runs the load generators of benches/, and background work in this process."""
 
 import contextlib
+import functools
+import json
 import os
 import subprocess
 import tempfile
@@ -9,10 +11,11 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import NamedTuple, TypeVar
 
-from benchmarks import fleet
-from benchmarks.client import require
+from harness.server import Server, total_cpu
+from harness.tools import ROOT, check_program
+from harness.wait import require
+
 from benchmarks.figures import CPU, P50, P99, RATE, Figures
-from benchmarks.fleet import Server
 
 T = TypeVar("T")
 # benches/kv_load.rs replaces this with the eight digits of a key's number.
@@ -20,6 +23,16 @@ NUMBER = "########"
 # And this with eight random bytes.
 RANDOM = "~~~~~~~~"
 WARM_UP_SECONDS = 1
+
+
+@functools.cache
+def bench(name: str) -> str:
+    """Returns the program of benches/NAME.rs: the one in $NAME, or else a new build."""
+    if program := os.environ.get(name.upper()):
+        return check_program(program)
+    build = ["cargo", "bench", "-p", "remora-benches", "--locked", "--no-run", "--message-format", "json"]
+    messages = map(json.loads, subprocess.check_output([*build, "--bench", name], cwd=ROOT).splitlines())
+    return str(next(each["executable"] for each in messages if each.get("target", {}).get("kind") == ["bench"]))
 
 
 class Generator:
@@ -47,10 +60,10 @@ class Generator:
 
 @contextlib.contextmanager
 def generator(name: str, *arguments: object, join_token: str = "") -> Iterator[Generator]:
-    command = [fleet.bench(name), *map(str, arguments)]
+    command = [bench(name), *map(str, arguments)]
     environment = {**os.environ, "REMORA_JOIN_TOKEN": join_token}
     pipe = subprocess.PIPE
-    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, cwd=fleet.ROOT, env=environment) as process:
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, cwd=ROOT, env=environment) as process:
         try:
             yield Generator(name, process)
         finally:
@@ -108,9 +121,9 @@ class Load:
 
     def measure(self, servers: Sequence[Server], seconds: int) -> Figures:
         self.run("seconds", WARM_UP_SECONDS)
-        before = fleet.cpu(servers)
+        before = total_cpu(servers)
         tally = self.run("seconds", seconds)
-        cpu = fleet.cpu(servers) - before
+        cpu = total_cpu(servers) - before
         return {
             RATE: tally.requests / tally.seconds,
             P50: tally.p50 * 1000,

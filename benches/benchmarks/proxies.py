@@ -3,8 +3,10 @@
 import os
 from pathlib import Path
 
-from benchmarks import fleet
-from benchmarks.fleet import Fleet, Server
+from harness.fleet import Fleet
+from harness.server import Server, request
+from harness.tools import need
+from harness.wait import wait_until
 
 # The same ports at the origin and at a proxy. The origin of gRPC is the health service of an agent.
 PORTS = {"http": 18080, "http2": 18081, "tcp": 18082, "grpc": 18083}
@@ -22,11 +24,11 @@ def pin(proxy: bool) -> list[str]:
 
 
 def await_greeting(ip: str) -> None:
-    fleet.await_(f"a response from {ip}", lambda: fleet.request(ip, "GET", "/", port=PORTS["http"])[0] == 200)
+    wait_until(f"a response from {ip}", lambda: request(ip, "GET", "/", port=PORTS["http"])[0] == 200)
 
 
 def spawn_nginx(processes: Fleet, number: int, body: str) -> Server:
-    fleet.need("nginx", "nginx-light")
+    need("nginx", "nginx-light")
     name = f"nginx-{number}"
     prefix = f"{processes.dir}/{name}"
     temporary = (f"{kind}_temp_path {prefix}-{kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
@@ -67,7 +69,7 @@ def start_origins(processes: Fleet, grpc_program: str | None) -> None:
     await_greeting(ip)
     if grpc_program:
         agent = processes.agent(GRPC_ORIGIN, True, launcher=pin(False), program=grpc_program)
-        fleet.await_("the origin of gRPC", lambda: fleet.ready(agent))
+        agent.wait_ready()
 
 
 def start_nginx(processes: Fleet) -> Server:
@@ -108,7 +110,7 @@ def start_nginx(processes: Fleet) -> Server:
 
 
 def start_haproxy(processes: Fleet) -> Server:
-    fleet.need("haproxy", "haproxy")
+    need("haproxy", "haproxy")
     ip = processes.ip(PROXY)
     origin = processes.ip(ORIGIN)
     defaults = f"""defaults

@@ -6,9 +6,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from benchmarks import fleet
+from harness.fleet import Fleet
+from harness.server import Server, request
+from harness.wait import Failure, wait_until
+
 from benchmarks.figures import Figures
-from benchmarks.fleet import Failure, Fleet, Server
 from benchmarks.rounds import REMORA, Contender
 
 
@@ -38,12 +40,12 @@ class Run:
         return {"etcd": self.fleet.etcd, "consul": self.fleet.consul}[self.contender.program](count)
 
     def leader(self, servers: Sequence[Server]) -> Server:
-        return fleet.await_("a leader", lambda: next(filter(self.is_leader, servers), None))
+        return wait_until("a leader", lambda: next(filter(self.is_leader, servers), None))
 
     def is_leader(self, server: Server) -> bool:
         if self.contender.program == "consul":
-            return f'"{server.ip}:'.encode() in fleet.request(server.ip, "GET", "/v1/status/leader")[1]
-        status = json.loads(fleet.request(server.ip, "POST", "/v3/maintenance/status", "{}", server.port)[1])
+            return f'"{server.ip}:'.encode() in request(server.ip, "GET", "/v1/status/leader")[1]
+        status = json.loads(request(server.ip, "POST", "/v3/maintenance/status", "{}", server.port)[1])
         return bool(status["leader"] == status["header"]["member_id"])
 
 

@@ -14,7 +14,8 @@ from functools import partial
 from http.client import HTTPException
 from typing import TypeVar
 
-from benchmarks.fleet import ROOT, Failure, check_program, need, peer
+from harness.tools import ROOT, check_program, need, peer
+from harness.wait import Failure, exit_on_failure
 
 from clients import coredns, nomad, nomad_move, patroni, terraform, traefik, vault
 from clients.cluster import Cluster
@@ -104,4 +105,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    with exit_on_failure():
+        sys.exit(main())

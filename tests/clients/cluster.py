@@ -10,8 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from benchmarks.client import Client, encode
-from benchmarks.fleet import Fleet, Server, await_, ready, request
+from harness.client import Client, encode
+from harness.fleet import Fleet
+from harness.server import Server, request
+from harness.wait import wait_until
 
 
 class Cluster(Fleet):
@@ -21,12 +23,12 @@ class Cluster(Fleet):
         self.servers = self.cluster(3)
         self.addresses = [server.address for server in self.servers]
         self.edge = self.agent(3, False, range(3))
-        await_("the edge", lambda: ready(self.edge))
+        self.edge.wait_ready()
         self.check_alive()
 
     def leader(self) -> Server:
         alive = [server for server in self.servers if not server.stopped]
-        return await_("a leader", lambda: next(filter(is_leader, alive), None))
+        return wait_until("a leader", lambda: next(filter(is_leader, alive), None))
 
     def put(self, key: str, value: str) -> None:
         with closing(Client(self.leader())) as client:
@@ -88,7 +90,7 @@ def unprivileged(*command: str) -> list[str]:
 
 
 def output(*command: str) -> str:
-    """Returns what a command prints. Its failure is an OSError, which `await_` retries."""
+    """Returns what a command prints. Its failure is an OSError, which `wait_until` retries."""
     done = subprocess.run(["timeout", "30", *command], capture_output=True, text=True, check=False)
     if done.returncode:
         raise OSError(f"{command[0]} has exited with {done.returncode}: {done.stdout}{done.stderr}".strip())

@@ -2,8 +2,8 @@
 
 import json
 
-from benchmarks.client import require
-from benchmarks.fleet import await_, peer
+from harness.tools import peer
+from harness.wait import require, wait_until
 
 from clients.cluster import Cluster, output
 
@@ -19,7 +19,7 @@ def test(cluster: Cluster) -> str:
 
     def move_to(address: str) -> None:
         cluster.put("/skydns/test/web", json.dumps({"host": address}))
-        await_(f"the answer {address}", lambda: resolve() == address)
+        wait_until(f"the answer {address}", lambda: resolve() == address)
 
     move_to("192.0.2.1")
     count = cluster.kill_leader(lambda: require((answer := resolve()) == "192.0.2.1", f"the answer is {answer!r}"), 5)

@@ -3,7 +3,8 @@
 import re
 from pathlib import Path
 
-from benchmarks.fleet import ROOT, Failure
+from harness.tools import ROOT
+from harness.wait import Failure
 
 PAGE = Path(ROOT, "docs/guides/nomad-and-vault.md")
 

@@ -8,8 +8,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from benchmarks.client import Client, require
-from benchmarks.fleet import Failure, Server, await_, ready
+from harness.client import Client
+from harness.server import Server
+from harness.wait import Failure, require, wait_until
 
 from clients import guide
 from clients.cluster import Cluster, output
@@ -19,7 +20,7 @@ MAX_HOSTS = 3
 
 
 def call(server: Server, method: str, path: str, body: object = None, token: str = "") -> Any:
-    """Returns the JSON of a response. Any status but 2xx is an OSError, which `await_` retries."""
+    """Returns the JSON of a response. Any status but 2xx is an OSError, which `wait_until` retries."""
     with closing(Client(server)) as client:
         if token:
             client.headers["Authorization"] = f"Bearer {token}"
@@ -46,7 +47,7 @@ class Hosts(Cluster):
             super().__exit__(kind, error, traceback)
         except OSError:
             # Nomad's tasks outlive their agent, and one that is starting creates files during the removal.
-            await_("the removal of the directory", self.remove_directory)
+            wait_until("the removal of the directory", self.remove_directory)
 
     def remove_directory(self) -> bool:
         shutil.rmtree(self.dir)
@@ -60,9 +61,9 @@ class Hosts(Cluster):
             token_file = self.write("management.token", self.management_token)
             acl = f"acl: {{ enabled: true, default_policy: deny, management_token_file: {token_file} }}"
         self.servers = [self.agent(0, True, extra=acl)]
-        await_("the first server", lambda: ready(self.servers[0]))
+        self.servers[0].wait_ready()
         self.servers += [self.agent(number, True, [0], acl) for number in (1, 2)]
-        await_("all servers vote", lambda: all(map(ready, self.servers)) and len(self.get("/status")["voters"]) == 3)
+        wait_until("all servers vote", lambda: all(map(Server.is_ready, self.servers)) and len(self.get("/status")["voters"]) == 3)
         self.join_token = self.create_token("Limit the edges", "edge") or self.tokens[1]
         if self.is_secure:
             names = ",".join(f"IP:{self.host_ip(number)}" for number in range(MAX_HOSTS))
@@ -92,7 +93,7 @@ class Hosts(Cluster):
         }
         command = [self.remora, "agent", "-c", self.write(f"{name}.yaml", json.dumps(config))]
         edge = self.add(Server(command, ip, f"{self.dir}/{name}.log", self.join_token))
-        await_(name, lambda: ready(edge))
+        edge.wait_ready()
         require(self.get("/status", edge)["holds_all_keys"] != self.is_secure, f"{name} replicates the wrong keys")
         return edge
 
@@ -128,4 +129,4 @@ class Hosts(Cluster):
 def restart(edge: Server) -> None:
     edge.end(signal.SIGTERM)
     edge.start()
-    await_("the restarted edge", lambda: ready(edge))
+    edge.wait_ready()

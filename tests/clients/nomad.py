@@ -6,8 +6,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from benchmarks.client import require
-from benchmarks.fleet import Server, await_, request
+from harness.server import Server, request
+from harness.wait import require, wait_until
 
 from clients import guide
 from clients.cluster import continuously, unprivileged
@@ -45,9 +45,9 @@ class Nomad:
         self.hosts = hosts
         self.agents = [self.start_agent(0, port, token)]
         self.server = self.agents[0]
-        await_("Nomad's leader", lambda: call(self.server, "GET", "/v1/status/leader"))
+        wait_until("Nomad's leader", lambda: call(self.server, "GET", "/v1/status/leader"))
         self.agents += [self.start_agent(number + 1, port, token) for number in range(CLIENTS)]
-        await_("Nomad's clients", lambda: self.statuses("/v1/nodes") == ["ready"] * CLIENTS, 120, 0.2)
+        wait_until("Nomad's clients", lambda: self.statuses("/v1/nodes") == ["ready"] * CLIENTS, 120, 0.2)
 
     def start_agent(self, number: int, port: int, token: str) -> Server:
         hosts = self.hosts
@@ -110,7 +110,7 @@ class Nomad:
 
     def pass_checks(self, name: str) -> None:
         self.hosts.write(f"{name}.healthy", "")
-        await_(f"the deployment of {name}", lambda: self.statuses(f"/v1/job/{name}/deployments") == ["successful"], 90, 0.2)
+        wait_until(f"the deployment of {name}", lambda: self.statuses(f"/v1/job/{name}/deployments") == ["successful"], 90, 0.2)
 
     def deploy(self, name: str) -> None:
         self.submit(name)
@@ -139,14 +139,14 @@ class Nomad:
     def change_key(self, put: Callable[[str, str], None]) -> None:
         value = secrets.token_hex()
         put("app/key", value)
-        await_("the templates have the new value", lambda: self.read("front", "local/key") == [value] * CLIENTS)
+        wait_until("the templates have the new value", lambda: self.read("front", "local/key") == [value] * CLIENTS)
 
     def stop_backends(self) -> None:
         """Also proves that `check_undisturbed` would have noticed their loss."""
         call(self.server, "DELETE", "/v1/job/web")
-        await_("web leaves the catalog", lambda: not self.hosts.get("/v1/catalog/service/web"))
-        await_("web leaves the templates", lambda: self.read("front", "local/backends") == [""] * CLIENTS)
-        await_("the template restarts its task", lambda: self.has_restarted("front"))
+        wait_until("web leaves the catalog", lambda: not self.hosts.get("/v1/catalog/service/web"))
+        wait_until("web leaves the templates", lambda: self.read("front", "local/backends") == [""] * CLIENTS)
+        wait_until("the template restarts its task", lambda: self.has_restarted("front"))
 
 
 def test(hosts: Hosts) -> str:
@@ -158,7 +158,7 @@ def test(hosts: Hosts) -> str:
     nomad.deploy("web")
     nomad.deploy("front")
     nomad.submit("gated")
-    await_("a failed probe", lambda: any("404" in check["Output"] for check in hosts.get("/v1/health/checks/gated")))
+    wait_until("a failed probe", lambda: any("404" in check["Output"] for check in hosts.get("/v1/health/checks/gated")))
 
     def check_gate() -> None:
         require(nomad.statuses("/v1/job/gated/deployments") == ["running"], "an unhealthy deployment has ended")
@@ -183,5 +183,5 @@ def test(hosts: Hosts) -> str:
     require(request(edge.ip, "GET", key)[0] == 200, "a task cannot read a key")
     require(request(edge.ip, "PUT", key, "")[0] == 403, "a task can write a key")
     nomad.stop_backends()
-    await_("the stopped task's token is revoked", lambda: request(edge.ip, "GET", key)[0] == 403)
+    wait_until("the stopped task's token is revoked", lambda: request(edge.ip, "GET", key)[0] == 403)
     return f"{result}; tasks logged in and out"

@@ -6,8 +6,8 @@ import signal
 import uuid
 from functools import partial
 
-from benchmarks.client import require
-from benchmarks.fleet import Server, await_
+from harness.server import Server
+from harness.wait import require, wait_until
 
 from clients import guide
 from clients.cluster import continuously
@@ -47,7 +47,7 @@ class Consul:
             config["acl"] = {"enabled": True, "default_policy": "deny", "tokens": {"master": self.token, "agent": self.token}}
         command = ["consul", "agent", "-config-file", hosts.write(f"{name}.json", json.dumps(config))]
         agent = hosts.spawn(name, command, ip, HTTP_PORT)
-        await_(name, lambda: call(agent, "GET", f"/v1/health/node/host-{number}", token=self.token), interval=0.2)
+        wait_until(name, lambda: call(agent, "GET", f"/v1/health/node/host-{number}", token=self.token), interval=0.2)
         return agent
 
     def put(self, key: str, value: str) -> None:
@@ -73,7 +73,7 @@ def switch_hosts(nomad: Nomad, consul: Consul, heading: str, agents: list[Server
                 nomad.run(line)
         # A stopping Nomad deregisters its own service, so only the new process can have registered it.
         expected = {"nomad-client", "web", "front"} if number else {"nomad"}
-        await_(f"{heading}: host-{number}", partial(has_services, agent, token, expected), 120, 0.2)
+        wait_until(f"{heading}: host-{number}", partial(has_services, agent, token, expected), 120, 0.2)
         nomad.change_key(consul.put)
 
 
@@ -94,7 +94,7 @@ def test(hosts: Hosts) -> str:
 
     with continuously(nomad.check_undisturbed):
         importer = hosts.spawn("importer", hosts.shell(f"exec {guide.block('1. Follow Consul')}", **source), consul.server.ip)
-        await_("the mirror", nomad.has_backends)
+        wait_until("the mirror", nomad.has_backends)
         with continuously(nomad.check_catalog):
             edges = [hosts.start_edge(number) for number in range(MAX_HOSTS)]
             nomad.run(guide.block("2. Pause scheduling"))
@@ -104,8 +104,8 @@ def test(hosts: Hosts) -> str:
         for number, edge in enumerate(edges):
             edge.end(signal.SIGTERM)
             shutil.rmtree(f"{hosts.dir}/edge-{number}")
-            await_("the edge's removal", partial(force_leave, hosts, f"host-{number}"), interval=0.2)
-        await_("the mirror after the rollback", nomad.has_backends)
+            wait_until("the edge's removal", partial(force_leave, hosts, f"host-{number}"), interval=0.2)
+        wait_until("the mirror after the rollback", nomad.has_backends)
         nomad.change_key(consul.put)
 
         edges = [hosts.start_edge(number) for number in range(MAX_HOSTS)]
@@ -119,7 +119,7 @@ def test(hosts: Hosts) -> str:
     nomad.stop_backends()
     for agent in consul.agents:
         call(agent, "PUT", "/v1/agent/service/register", {"Name": "marker"}, consul.token)
-    await_("the mirrored markers", lambda: len(hosts.get("/v1/catalog/service/marker")) == MAX_HOSTS)
+    wait_until("the mirrored markers", lambda: len(hosts.get("/v1/catalog/service/marker")) == MAX_HOSTS)
     importer.end(signal.SIGTERM)
     require(not hosts.get("/v1/catalog/service/web"), "the importer has revived a stopped task")
     require(importer.process.returncode == 0, f"the importer has exited with {importer.process.returncode}")
@@ -127,5 +127,5 @@ def test(hosts: Hosts) -> str:
     for agent in consul.agents:
         agent.end(signal.SIGKILL)
     nomad.change_key(hosts.put)
-    await_("the moved tasks without the mirror", lambda: len(hosts.get("/v1/health/service/front?passing")) == CLIENTS)
+    wait_until("the moved tasks without the mirror", lambda: len(hosts.get("/v1/health/service/front?passing")) == CLIENTS)
     return f"{MAX_HOSTS} hosts moved, rolled back and moved again; no template lost a backend, and no task restarted"

@@ -9,8 +9,10 @@ import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from benchmarks.client import require
-from benchmarks.fleet import ROOT, await_, peer, process_tree, request
+from harness.server import request
+from harness.tools import ROOT, peer
+from harness.usage import process_tree
+from harness.wait import require, wait_until
 
 from clients.cluster import Cluster, output, unprivileged
 
@@ -68,7 +70,7 @@ class Member:
         with suppress(FileNotFoundError, ProcessLookupError):
             if (pid := int(lock.read_text().split()[0])) > 0:  # It is negative during initdb.
                 os.kill(pid, signal.SIGQUIT)
-                await_("PostgreSQL stops", lambda: not lock.exists())
+                wait_until("PostgreSQL stops", lambda: not lock.exists())
 
 
 def install() -> None:
@@ -83,7 +85,7 @@ def test(cluster: Cluster, store: dict[str, object]) -> str:
         def start(number: int, role: str) -> Member:
             member = Member(cluster, number, store)
             cleanup.callback(member.crash)
-            await_(f"a {role}", lambda: member.has_role(role), interval=0.2)
+            wait_until(f"a {role}", lambda: member.has_role(role), interval=0.2)
             return member
 
         primary, replica = start(0, "primary"), start(1, "replica")
@@ -96,8 +98,8 @@ def test(cluster: Cluster, store: dict[str, object]) -> str:
 
         # Longer than the TTL, so the lock holds only if the new leader renews it.
         count = cluster.kill_leader(write, TTL + 5)
-        await_("the replica has every row", lambda: replica.sql("select count(*) from writes") == str(count))
+        wait_until("the replica has every row", lambda: replica.sql("select count(*) from writes") == str(count))
         primary.crash()
-        await_("the failover", lambda: replica.has_role("primary"), interval=0.2)
-        await_("a write after the failover", lambda: replica.sql("insert into writes default values"))
+        wait_until("the failover", lambda: replica.has_role("primary"), interval=0.2)
+        wait_until("a write after the failover", lambda: replica.sql("insert into writes default values"))
     return f"{count} writes to the same primary, none failed; failed over afterwards"

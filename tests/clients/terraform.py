@@ -3,8 +3,7 @@
 import secrets
 from pathlib import Path
 
-from benchmarks.client import require
-from benchmarks.fleet import await_
+from harness.wait import require, wait_until
 
 from clients.cluster import output
 from clients.hosts import PORT, Hosts, restart
@@ -51,7 +50,7 @@ def test(hosts: Hosts) -> str:
     hosts.write("blob", "small")
     output(*terraform, "init")
     holder = hosts.spawn("terraform", apply, edge.ip)
-    await_("the first run", Path(hosts.dir, "held").exists)
+    wait_until("the first run", Path(hosts.dir, "held").exists)
     lock = "/v1/kv/terraform/test/.lock"
     session = hosts.get(lock)[0]["Session"]
     # Longer than twice the session's TTL of 15 s, so the lock holds only if the new leader renews it.
@@ -59,9 +58,9 @@ def test(hosts: Hosts) -> str:
     require(is_locked(), "a second run got the lock")
     restart(edge)
     # Terraform takes a broken connection for a lost lock, and acquires it again.
-    await_("the lock after the restart", lambda: hosts.get(lock)[0].get("Session") and is_locked())
+    wait_until("the lock after the restart", lambda: hosts.get(lock)[0].get("Session") and is_locked())
     hosts.write("released", "")
-    await_("the end of the first run", lambda: holder.process.poll() is not None)
+    wait_until("the end of the first run", lambda: holder.process.poll() is not None)
     holder.stopped = True
     require(holder.process.returncode == 0 and read_blob() == "small", "the first run has not saved its state")
 

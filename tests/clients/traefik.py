@@ -3,7 +3,9 @@
 import sys
 from pathlib import Path
 
-from benchmarks.fleet import await_, peer, request
+from harness.server import request
+from harness.tools import peer
+from harness.wait import wait_until
 
 from clients.cluster import Cluster
 
@@ -49,8 +51,8 @@ def test(cluster: Cluster) -> str:
     old, new = cluster.ip(11), cluster.ip(12)
     publish(old)
     cluster.spawn("traefik", arguments, ip)
-    await_("the first backend", lambda: reaches(old))
+    wait_until("the first backend", lambda: reaches(old))
     count = cluster.kill_leader(lambda: reaches(old), 10)
     publish(new)
-    await_("the second backend", lambda: reaches(new))
+    wait_until("the second backend", lambda: reaches(new))
     return f"{count * len(ROUTES)} requests, none failed; followed a change"

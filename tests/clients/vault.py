@@ -5,8 +5,8 @@ import signal
 import time
 import uuid
 
-from benchmarks.client import require
-from benchmarks.fleet import Server, await_, request
+from harness.server import Server, request
+from harness.wait import require, wait_until
 
 from clients.hosts import PORT, Hosts, call, restart
 
@@ -28,7 +28,7 @@ def start(hosts: Hosts, edge: Server, storage: str, token: str) -> Server:
     }
     name = f"vault-{edge.ip}"
     vault = hosts.spawn(name, ["vault", "server", "-config", hosts.write(f"{name}.json", json.dumps(config))], edge.ip, 8200)
-    await_(name, lambda: call(vault, "GET", "/v1/sys/seal-status"))
+    wait_until(name, lambda: call(vault, "GET", "/v1/sys/seal-status"))
     return vault
 
 
@@ -40,7 +40,7 @@ def await_active(hosts: Hosts, vaults: list[Server]) -> Server:
         listed = [row["Service"]["Address"] for row in hosts.get("/v1/health/service/vault?passing&tag=active")]
         return active[0] if len(active) == 1 and listed == [active[0].ip] else None
 
-    return await_("one active Vault", find, 120, 0.2)
+    return wait_until("one active Vault", find, 120, 0.2)
 
 
 def test(hosts: Hosts, storage: str) -> str:
@@ -72,7 +72,7 @@ def test(hosts: Hosts, storage: str) -> str:
     require(call(active, "GET", "/v1/sys/leader")["active_time"] == active_since, "the active Vault has lost its lock")
 
     restart(edges[vaults.index(active)])
-    await_("a write after the restart", write, 120, 0.2)
+    wait_until("a write after the restart", write, 120, 0.2)
     active = await_active(hosts, vaults)
     active.end(signal.SIGKILL)
     crashed_at = time.monotonic()

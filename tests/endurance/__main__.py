@@ -15,8 +15,10 @@ import time
 import traceback
 from fnmatch import fnmatch
 
+from harness.wait import Failure
+
 from .allowed import ALLOWED
-from .cluster import Failure, die_with_parent
+from .cluster import die_with_parent
 
 MATRICES = ("files", "clocks", "memory", "rights")
 

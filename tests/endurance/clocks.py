@@ -15,7 +15,9 @@ from email.utils import parsedate_to_datetime
 from functools import partial
 from pathlib import Path
 
-from .cluster import Cluster, Refused, observe, require, wait_until
+from harness.wait import require
+
+from .cluster import Cluster, Refused, observe, wait_until
 
 SAMPLE_SIZE = 2
 JOBS = 8

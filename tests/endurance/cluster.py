@@ -13,10 +13,10 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-# Each agent has a loopback address of its own.
-HTTP_PORT = 8500
-PEER_PORT = 8300
-DNS_PORT = 8600
+from harness import wait
+from harness.server import DNS_PORT, HTTP_PORT, PEER_PORT, Server
+from harness.wait import Failure
+
 # Seconds after which a wait fails. Only a failing cell takes that long.
 DEADLINE = float(os.environ.get("ENDURANCE_DEADLINE", "90"))
 POLL_INTERVAL = 0.2
@@ -27,31 +27,13 @@ CLONE_NEWNET = 0x40000000
 PR_SET_PDEATHSIG = 1
 
 
-class Failure(Exception):
-    """The product broke a rule. Ends the cell, also from inside `wait_until`."""
-
-
 class Refused(Failure):
-    """A request that had to succeed did not. `wait_until` tries again."""
-
-
-def require(condition, complaint):
-    if not condition:
-        raise Failure(complaint)
+    """A request that had to succeed did not. `wait_until` tries again; any other `Failure` ends the cell."""
 
 
 def wait_until(what, probe, seconds=DEADLINE):
     """Returns the first true result of `probe`."""
-    deadline = time.monotonic() + seconds
-    while True:
-        detail = ""
-        try:
-            if result := probe():
-                return result
-        except Refused as error:
-            detail = f": {error}"
-        require(time.monotonic() < deadline, f"waited {seconds:.0f} s until {what}{detail}")
-        time.sleep(POLL_INTERVAL)
+    return wait.wait_until(what, probe, seconds, POLL_INTERVAL, retry_on=(Refused,))
 
 
 def observe(seconds, check):
@@ -97,16 +79,16 @@ class Response:
         return f"{self.status} {self.text.strip()[:500]}"
 
 
-class Agent:
-    """`config`, `env` and `before_exec`, which the child process calls, apply at each start."""
+class Agent(Server):
+    """`config` and `set_limits`, which the child process calls, apply at each start."""
 
     def __init__(self, cluster, name, ip, config):
+        command = [cluster.program, "agent", "-c", cluster.directory / f"{name}.json"]
+        super().__init__(command, ip, cluster.directory / f"{name}.log")
         self.cluster = cluster
-        self.name = name
-        self.ip = ip
+        self.cwd = cluster.directory
         self.peer = f"{ip}:{PEER_PORT}"
         self.data_dir = cluster.directory / name
-        self.log_file = cluster.directory / f"{name}.log"
         defaults = {
             "node": name,
             "cluster": {"advertise": ip},
@@ -116,27 +98,17 @@ class Agent:
         self.config = merge(defaults, config)
         # A backtrace would push its cause out of the report.
         self.env = {"RUST_BACKTRACE": "0"}
-        self.before_exec = None
-        self.process = None
+        self.before_exec = self.prepare_child
+        self.set_limits = None
 
     def start(self):
-        config = self.cluster.write_file(f"{self.name}.json", json.dumps(self.config))
-        with self.log_file.open("w") as log:
-            self.process = subprocess.Popen(
-                [self.cluster.program, "agent", "-c", config],
-                cwd=self.cluster.directory,
-                env=os.environ | self.env,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                preexec_fn=self.prepare_child,  # noqa: PLW1509 - it takes no lock
-            )
-        return self
+        self.cluster.write_file(f"{self.name}.json", json.dumps(self.config))
+        return super().start()
 
     def prepare_child(self):
         die_with_parent()
-        if self.before_exec:
-            self.before_exec()
+        if self.set_limits:
+            self.set_limits()
 
     def stop(self, number=signal.SIGTERM):
         if self.is_running():
@@ -144,30 +116,13 @@ class Agent:
             wait_until(f"{self.name} has stopped", lambda: not self.is_running())
 
     def kill(self):
-        if self.is_running():
-            self.process.kill()
-            self.process.wait()
-
-    def is_running(self):
-        return self.process is not None and self.process.poll() is None
-
-    def require_running(self):
-        require(self.is_running(), f"{self.name} exited with {self.process.returncode}")
+        self.end(signal.SIGKILL)
 
     def is_ready(self):
         return self.call("GET", "/readyz").status == 200
 
     def wait_ready(self, seconds=DEADLINE):
-        def probe():
-            self.require_running()
-            return self.must("GET", "/readyz")
-
-        wait_until(f"{self.name} is ready", probe, seconds)
-        return self
-
-    def log(self):
-        """Returns the output since the last start."""
-        return self.log_file.read_text(errors="replace")
+        return super().wait_ready(seconds)
 
     def connect(self, timeout=DEADLINE):
         return http.client.HTTPConnection(self.ip, HTTP_PORT, timeout=timeout)
@@ -249,7 +204,7 @@ class Cluster:
         for agent in self.agents:
             agent.kill()
         for agent in self.agents[:8]:
-            if error and agent.process:
+            if error and agent.has_started():
                 for line in agent.log().splitlines()[-6:]:
                     error.add_note(f"{agent.name}| {line[:400]}")
         self.cleanup.close()

@@ -10,8 +10,10 @@ import contextlib
 import re
 from functools import partial
 
+from harness.wait import require
+
 from . import damage
-from .cluster import Cluster, Refused, observe, require, wait_until
+from .cluster import Cluster, Refused, observe, wait_until
 from .specimen import Specimen, list_files
 
 SAMPLE_SIZE = 3

@@ -11,7 +11,9 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from .cluster import Failure, require, run, wait_until
+from harness.wait import Failure, require
+
+from .cluster import run, wait_until
 from .memory_limit import AMPLE, KIB, MIB, SERVER, LimitedCluster, read_sidecar_limit
 from .memory_load import (
     Connection,
@@ -174,7 +176,7 @@ def check_descriptors(cluster):
     """Idle clients must leave the log the descriptors for its next segments."""
     raise_descriptor_limit()
     server = cluster.add_servers(1)[0]
-    server.before_exec = partial(resource.setrlimit, resource.RLIMIT_NOFILE, (1024, 1024))
+    server.set_limits = partial(resource.setrlimit, resource.RLIMIT_NOFILE, (1024, 1024))
     cluster.start_servers()
     edge = cluster.add_edge("edge").start().wait_ready()
     with contextlib.ExitStack() as stack:

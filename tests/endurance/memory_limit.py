@@ -12,7 +12,9 @@ import resource
 import threading
 from pathlib import Path
 
-from .cluster import Cluster, Failure
+from harness.wait import Failure
+
+from .cluster import Cluster
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -85,7 +87,7 @@ class LimitedCluster(Cluster):
         deaths = [
             f"{agent.name} died with {agent.process.returncode}"
             for agent in self.agents
-            if agent.process and agent.process.poll()
+            if agent.has_started() and agent.process.poll()
         ]
         death = Failure(f"{', '.join(deaths)}\n{error or ''}") if deaths else None
         super().__exit__(kind, death or error, traceback)
@@ -109,10 +111,10 @@ class LimitedCluster(Cluster):
             group.mkdir()
             self.cleanup.callback(group.rmdir)
             self.mechanism = limit_cgroup(group, size)
-            agent.before_exec = lambda: (group / "cgroup.procs").write_text(str(os.getpid()))
+            agent.set_limits = lambda: (group / "cgroup.procs").write_text(str(os.getpid()))
         except OSError:
             self.mechanism = "RLIMIT_DATA"
-            agent.before_exec = lambda: resource.setrlimit(resource.RLIMIT_DATA, (size, size))
+            agent.set_limits = lambda: resource.setrlimit(resource.RLIMIT_DATA, (size, size))
         return agent
 
     def start_server(self, size=SERVER, config=None):

@@ -9,7 +9,10 @@ import socket
 import struct
 import threading
 
-from .cluster import DEADLINE, DNS_PORT, HTTP_PORT, Response, require, wait_until
+from harness.server import DNS_PORT, HTTP_PORT
+from harness.wait import require
+
+from .cluster import DEADLINE, Response, wait_until
 
 
 def encode(text):

@@ -6,7 +6,8 @@ import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
-from .cluster import require
+from harness.wait import require
+
 from .memory_limit import KIB, ROOT
 from .memory_load import Connection, encode, require_clear, require_reads
 

@@ -8,7 +8,9 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from .cluster import DEADLINE, require, wait_until
+from harness.wait import require
+
+from .cluster import DEADLINE, wait_until
 from .memory_limit import KIB, MIB, SERVER, read_anonymous_memory
 from .memory_load import Connection, encode, random_text, require_clear, require_reads
 

@@ -13,9 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from urllib.parse import quote
 
+from harness.wait import require
+
 from . import rights_bounds, rights_lending
 from . import rights_routes as routes
-from .cluster import DEADLINE, Cluster, Refused, require, wait_until
+from .cluster import DEADLINE, Cluster, Refused, wait_until
 from .memory_load import encode
 from .rights_routes import expand
 

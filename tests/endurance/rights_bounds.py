@@ -4,7 +4,9 @@ import json
 import uuid
 from functools import partial
 
-from .cluster import Cluster, require, wait_until
+from harness.wait import require
+
+from .cluster import Cluster, wait_until
 from .memory_load import encode
 
 # Above each bound for such callers.

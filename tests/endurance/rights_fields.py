@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from .cluster import require
+from harness.wait import require
 
 SOURCES = Path(__file__).parents[2] / "crates/consul/src"
 DECODERS = ("agent/definition.rs", "check_target.rs", "attributes.rs", "catalog/register.rs")

@@ -13,18 +13,11 @@ import uuid
 from functools import partial
 from pathlib import Path
 
+from harness.server import DNS_PORT, HTTP_PORT, PEER_PORT
+from harness.wait import require
+
 from . import rights_fields as fields
-from .cluster import (
-    DEADLINE,
-    DNS_PORT,
-    HTTP_PORT,
-    PEER_PORT,
-    Cluster,
-    Refused,
-    require,
-    run,
-    wait_until,
-)
+from .cluster import DEADLINE, Cluster, Refused, run, wait_until
 from .memory_load import Mock
 
 SECRET = "sesame"

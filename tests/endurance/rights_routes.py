@@ -4,7 +4,8 @@ A request is a path, or a tuple of method, path and body. All that callers may n
 word `covert` in it: see `rights.plant`.
 """
 
-from .cluster import require
+from harness.wait import require
+
 from .memory_load import encode
 from .memory_routes import list_routes
 

@@ -14,7 +14,9 @@ import time
 import uuid
 from pathlib import Path
 
-from .cluster import Cluster, Failure, Refused, require, wait_until
+from harness.wait import Failure, require
+
+from .cluster import Cluster, Refused, wait_until
 from .memory_limit import KIB, MIB, read_anonymous_memory
 from .memory_load import Connection, Mock, encode, resolve
 
@@ -213,7 +215,7 @@ class Churn:
                     raise Refused(f"{host} through {edge.name}: {status}")
 
     def replace_pod(self, _agent):
-        has_failed = self.pod.process and not self.pod.is_ready()
+        has_failed = self.pod.has_started() and not self.pod.is_ready()
         self.pod.stop(signal.SIGKILL if self.round % 2 else signal.SIGTERM)
         self.pod.config["node"] = format_name("pod", self.round)
         self.pod.start()

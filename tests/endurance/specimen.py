@@ -5,7 +5,9 @@ import os
 import re
 import shutil
 
-from .cluster import Refused, require, wait_until
+from harness.wait import require
+
+from .cluster import Refused, wait_until
 
 # Part of one early key, one late key and each registration, so it marks bytes that are in use.
 MARKER = "marker-of-live-data"

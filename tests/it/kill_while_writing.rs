@@ -1,4 +1,4 @@
-//! A short round of `tests/kill-while-writing/run`.
+//! A short round of `tests/kill_while_writing/run`.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use remora_testkit::{Loopback, kill_at_exit, paths};
 
 #[test]
 fn an_agent_that_is_killed_while_it_writes_recovers_its_files_and_reloads() {
-    let script = workspace().join("tests/kill-while-writing/run");
+    let script = workspace().join("tests/kill_while_writing/run");
     let output = kill_at_exit(&mut Command::new(script))
         .args(["--ip", &Loopback::new().0.to_string(), "6"])
         .env("REMORA", paths::program())

@@ -20,6 +20,7 @@ fn play(script: &str, test: &str, agents: &[&Agent]) {
         .arg(test)
         .args(agents.iter().map(|agent| agent.spec.loopback.http()))
         .env("AXE", axe)
+        .env("PYTHONPATH", paths::workspace().join("tests"))
         .env("AGENT_CONFIG", agents[0].path("remora.yaml"))
         .env("REMORA", paths::program())
         .env("PYTHONDONTWRITEBYTECODE", "1")

@@ -13,6 +13,8 @@ import time
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
+from harness.wait import Failure
+
 from k8s import (
     backups,
     injection,
@@ -30,7 +32,7 @@ from k8s import (
     teams,
 )
 from k8s.cluster import Cluster, local_cluster, other_cluster
-from k8s.commands import ROOT, Failure
+from k8s.commands import ROOT
 from k8s.runner import Scenario, run_scenarios
 
 # The longest first, so that the jobs finish at about the same time.

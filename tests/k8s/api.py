@@ -8,7 +8,9 @@ from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
 
-from k8s.commands import TIMEOUT, expect
+from harness.wait import require
+
+from k8s.commands import TIMEOUT
 from k8s.namespace import Json
 
 
@@ -32,7 +34,7 @@ class Api:
 
     def ok(self, method: str, path: str, body: Json = None) -> Json:
         status, result = self.call(method, path, body)
-        expect(status < 300, f"{method} {path}: {status} {result.get('message')}")
+        require(status < 300, f"{method} {path}: {status} {result.get('message')}")
         return result
 
     def create(self, path: str, name: str, **fields: Json) -> Json:

@@ -2,8 +2,10 @@
 
 import re
 
+from harness.wait import require
+
 from k8s.client import busybox, run_once
-from k8s.commands import expect, expect_equal
+from k8s.commands import expect_equal
 from k8s.namespace import Namespace
 from k8s.release import Release
 
@@ -18,7 +20,7 @@ def backup(namespace: Namespace) -> None:
         release.back_up(f"backup-{color}")
     files = list_backups(release)
     expect_equal(f"the number of backups in {files}", len(files), 2)
-    expect(all(re.fullmatch(r"remora-\d{8}T\d{6}Z\.snap", file) for file in files), f"undated backups: {files}")
+    require(all(re.fullmatch(r"remora-\d{8}T\d{6}Z\.snap", file) for file in files), f"undated backups: {files}")
 
     release.remora("kv", "put", "color", "not saved")
     release.uninstall()

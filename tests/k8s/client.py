@@ -5,7 +5,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from k8s.commands import TIMEOUT, expect, wait_for
+from harness.wait import require
+
+from k8s.commands import TIMEOUT, wait_for
 from k8s.namespace import Json, Namespace
 
 POD_SECURITY = {"runAsNonRoot": True, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}}
@@ -49,7 +51,7 @@ def run_once(namespace: Namespace, name: str, container: Json, volumes: Sequence
 
     wait_for(f"the end of the pod {name}", lambda: get_phase() in ("Succeeded", "Failed"), True)
     log = namespace.kubectl("logs", name)
-    expect(get_phase() == "Succeeded", f"the pod {name} failed:\n{log}")
+    require(get_phase() == "Succeeded", f"the pod {name} failed:\n{log}")
     namespace.kubectl("delete", "pod", name)
     return log
 
@@ -118,7 +120,7 @@ class Client:
         lines = self.read_log()
         failed = [line for line in lines if not line.startswith("ok ")]
         summary = f"{what}: {len(failed)} of {len(lines)} requests failed"
-        expect(not failed, "\n".join([summary, *failed[:20]]))
+        require(not failed, "\n".join([summary, *failed[:20]]))
         self.namespace.notes.append(summary)
 
     def read_log(self) -> list[str]:

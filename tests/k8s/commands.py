@@ -2,20 +2,17 @@
 
 import shlex
 import subprocess
-import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
+
+from harness.wait import Failure, require, wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 # Seconds. Far more than any step needs, so that a busy machine fails no test.
 TIMEOUT = 300
 
 T = TypeVar("T")
-
-
-class Failure(Exception):
-    """A command failed, or the cluster did not behave as expected."""
 
 
 def run(
@@ -38,13 +35,8 @@ def run(
     return result.stdout
 
 
-def expect(condition: object, message: str) -> None:
-    if not condition:
-        raise Failure(message)
-
-
 def expect_equal(what: str, actual: T, expected: T) -> None:
-    expect(actual == expected, f"{what}: expected {expected!r}, got {actual!r}")
+    require(actual == expected, f"{what}: expected {expected!r}, got {actual!r}")
 
 
 def expect_failure(what: str, action: Callable[[], object], reason: str) -> None:
@@ -54,19 +46,16 @@ def expect_failure(what: str, action: Callable[[], object], reason: str) -> None
     except Failure as error:
         # The first line is the command, which may have the same words.
         output = str(error).partition("\n")[2]
-        expect(reason in output, f"{what} failed, but not with {reason!r}: {error}")
+        require(reason in output, f"{what} failed, but not with {reason!r}: {error}")
     else:
         raise Failure(f"{what} succeeded, but should fail with {reason!r}")
 
 
 def wait_for(what: str, observe: Callable[[], T], expected: T) -> None:
     """Polls until the observed value is the expected one. A failed observation is repeated."""
-    deadline = time.monotonic() + TIMEOUT
-    while True:
-        try:
-            expect_equal(what, observe(), expected)
-            return
-        except Failure as error:
-            if time.monotonic() > deadline:
-                raise Failure(f"waited {TIMEOUT} s for {what}: {error}") from error
-        time.sleep(1)
+
+    def is_as_expected() -> bool:
+        expect_equal(what, observe(), expected)
+        return True
+
+    wait_until(what, is_as_expected, TIMEOUT, interval=1, retry_on=(Failure,))

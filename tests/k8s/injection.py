@@ -1,8 +1,10 @@
 """The scenario of sidecars that an annotation injects, and that join by service account."""
 
+from harness.wait import require
+
 from k8s import requests
 from k8s.client import POD_SECURITY, Client, busybox
-from k8s.commands import expect, expect_equal, expect_failure, wait_for
+from k8s.commands import expect_equal, expect_failure, wait_for
 from k8s.namespace import Json, Namespace
 from k8s.page import run_page
 from k8s.release import Release
@@ -47,7 +49,7 @@ def inject(namespace: Namespace) -> None:
         release.upgrade(config={"dns": {"only_passing": True}})
         apps.wait_for_rollout("deployment/api")
         wait_for("the old pods", lambda: len(old_pods & set(apps.pods("app=api"))), 0)
-    expect(old_servers.isdisjoint(release.pods().values()), "not all servers were replaced")
+    require(old_servers.isdisjoint(release.pods().values()), "not all servers were replaced")
 
     expect_refusal(apps, "services", "api:8080", f"to the service account {apps.name}/default")
     expect_refusal(apps, "config", "files: [{key: api/motd, file: /run/remora/motd}]", "api/motd")

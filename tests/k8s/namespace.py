@@ -8,8 +8,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from harness.wait import Failure
+
 from k8s.cluster import Cluster
-from k8s.commands import TIMEOUT, Failure, run
+from k8s.commands import TIMEOUT, run
 
 Json = Any
 

@@ -5,8 +5,10 @@ import runpy
 import shutil
 from collections.abc import Collection
 
+from harness.wait import Failure, require
+
 from k8s.cluster import LOCAL_IMAGE
-from k8s.commands import ROOT, Failure, expect, run
+from k8s.commands import ROOT, run
 from k8s.namespace import Namespace
 
 PAGE = ROOT / "docs/guides/kubernetes.md"
@@ -23,7 +25,7 @@ def select_sections(text: str, headings: Collection[str]) -> str:
     introduction, *sections = re.split(r"^(?=## )", text, flags=re.MULTILINE)
     titles = [section.partition("\n")[0].removeprefix("## ") for section in sections]
     missing = set(headings) - set(titles)
-    expect(not missing, f"{PAGE} has no sections {missing}")
+    require(not missing, f"{PAGE} has no sections {missing}")
     kept = [part if title in headings else "\n" * part.count("\n") for title, part in zip(titles, sections)]
     return "".join([introduction, *kept])
 

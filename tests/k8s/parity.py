@@ -10,8 +10,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from harness.wait import Failure, require
+
 from k8s.client import AGENT_PID, POD_SECURITY, Client, busybox
-from k8s.commands import Failure, expect, wait_for
+from k8s.commands import wait_for
 from k8s.injection import annotated_pod
 from k8s.namespace import Json, Namespace
 from k8s.release import Release
@@ -189,7 +191,7 @@ def compare_calls(log: Sequence[str]) -> tuple[str, list[str]]:
     calls = {line.split()[1]: line for line in log}
     through_service = [call for call in calls if call.endswith("-service")]
     delivered = {call.removesuffix("-service") for call in through_service if calls[call].startswith("ok ")}
-    expect({call.partition("-")[0] for call in delivered} == {"short", "slow", "stream"}, "the Service is broken")
+    require({call.partition("-")[0] for call in delivered} == {"short", "slow", "stream"}, "the Service is broken")
     lost = [line for call, line in calls.items() if line.startswith("failed ") and call.rpartition("-")[0] in delivered]
     return f"the Service delivered {len(delivered)} of {len(through_service)}, the upstreams lost {len(lost)}", lost
 
@@ -208,7 +210,7 @@ def run_table(namespace: Namespace, replicas: Sequence[int], disruptions: Sequen
             summary, lost = compare_calls(log)
             namespace.notes.append(f"{name}, {app.name}: {summary}")
             losses += [f"{name}, {app.name}: {line}" for line in lost[:20]]
-    expect(not losses, "\n".join(["upstreams lost calls that the Service delivered:", *losses]))
+    require(not losses, "\n".join(["upstreams lost calls that the Service delivered:", *losses]))
 
 
 def parity(namespace: Namespace) -> None:

@@ -3,8 +3,10 @@
 import json
 import os
 
+from harness.wait import require
+
 from k8s.cluster import import_image
-from k8s.commands import ROOT, expect, expect_equal, wait_for
+from k8s.commands import ROOT, expect_equal, wait_for
 from k8s.installation import extract_chart
 from k8s.namespace import Namespace
 from k8s.release import Release
@@ -16,7 +18,7 @@ BINARY = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "upgrade" / COMMI
 
 def released_sidecars(namespace: Namespace) -> None:
     """A rolling update replaces sidecars of 6c4e996 by injected ones. `tests/upgrade/run 6c4e996` builds those."""
-    expect(BINARY.is_file(), f"there is no {BINARY}: run `tests/upgrade/run {COMMIT}`")
+    require(BINARY.is_file(), f"there is no {BINARY}: run `tests/upgrade/run {COMMIT}`")
     import_image(BINARY, f"registry.example/remora:{COMMIT}")
     release = Release(namespace)
     image = {"repository": "registry.example/remora", "tag": COMMIT}

@@ -8,8 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
+from harness.wait import Failure
+
 from k8s.cluster import Cluster
-from k8s.commands import Failure
 from k8s.namespace import Namespace
 
 Scenario = Callable[[Namespace], None]

@@ -1,8 +1,10 @@
 """Scenarios in which servers are replaced, added and lost."""
 
+from harness.wait import require
+
 from k8s import requests
 from k8s.client import Client
-from k8s.commands import TIMEOUT, expect, expect_equal, expect_failure
+from k8s.commands import TIMEOUT, expect_equal, expect_failure
 from k8s.namespace import Namespace
 from k8s.release import Release
 
@@ -16,7 +18,7 @@ def rolling_servers(namespace: Namespace) -> None:
     with Client.start(namespace).count_requests("rolling the servers", requests.all_kinds(release)):
         release.upgrade(config={"dns": {"only_passing": True}})
     kept = set(before.items()) & set(release.pods().items())
-    expect(not kept, f"a changed config did not replace {kept}")
+    require(not kept, f"a changed config did not replace {kept}")
     release.wait_for_voters(3)
     release.wait_until_healthy()
 

@@ -7,11 +7,13 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from harness.wait import Failure, require
+
 from k8s import workload
 from k8s.api import Api, names, version
 from k8s.client import Client
 from k8s.cluster import KUBE
-from k8s.commands import Failure, expect, expect_equal, run, wait_for
+from k8s.commands import expect_equal, run, wait_for
 from k8s.namespace import Json, Namespace
 
 MEMBERS = (1, 2, 3)
@@ -92,7 +94,7 @@ def write_through_fault(api: Api, path: str, target: Store, signal: str) -> tupl
             run([KUBE, "signal", leader, "CONT"])
     writes = [future.result() for future in futures]
     acknowledged = set(names([result for _, _, result in writes if result]))
-    expect(acknowledged, "no write succeeded")
+    require(acknowledged, "no write succeeded")
     expect_equal("lost writes", acknowledged - set(names(api.ok("GET", path)["items"])), set())
     for event in api.watch(path, f"resourceVersion={before}"):
         acknowledged.discard(event["object"]["metadata"].get("name"))
@@ -129,7 +131,7 @@ def store(namespace: Namespace) -> None:
     for n in MEMBERS:
         run([KUBE, "signal", f"etcd-{n}", "KILL"])
     run([KUBE, "api", f"--etcd-servers={remora.endpoints()}", *workload.API_FLAGS])
-    expect(api.ok("GET", accounts)["items"] == before, "the import has changed objects")
+    require(api.ok("GET", accounts)["items"] == before, "the import has changed objects")
     pod.shell("test -e /tmp/before")
 
     workload.check_all(api, base)

@@ -3,8 +3,10 @@
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice, takewhile
 
+from harness.wait import require
+
 from k8s.api import Api, names, version
-from k8s.commands import expect, expect_equal, wait_for
+from k8s.commands import expect_equal, wait_for
 
 # ConfigMaps are read from the store, and Secrets from the API server's cache.
 API_FLAGS = ("--event-ttl=30s", "--etcd-compaction-interval=20s", "--watch-cache-sizes=configmaps#0")
@@ -20,12 +22,12 @@ def check_all(api: Api, base: str) -> None:
         check_updates(api, path)
     for n in range(20):
         written = version(api.create(uncached, f"progress-{n}"))
-        expect(version(api.ok("GET", cached)) >= written, "a consistent list from the cache is stale")
+        require(version(api.ok("GET", cached)) >= written, "a consistent list from the cache is stale")
     marks = (event for event in api.watch(cached, "allowWatchBookmarks=true") if event["type"] == "BOOKMARK")
-    expect(any(version(mark["object"]) >= written for mark in marks), "the bookmarks of an idle resource stand still")
+    require(any(version(mark["object"]) >= written for mark in marks), "the bookmarks of an idle resource stand still")
     large = {"value": "x" * 1_000_000}
     api.create(uncached, "large", data=large)
-    expect(api.ok("GET", f"{uncached}/large")["data"] == large, "a large object has changed")
+    require(api.ok("GET", f"{uncached}/large")["data"] == large, "a large object has changed")
     wait_for("the event's expiry", lambda: api.call("GET", f"{base}/events/short-lived")[0], 404)
     wait_for("compacted lists", lambda: {api.call("GET", page)[0] for page in expiring}, {410})
     expect_equal("a compacted watch", next(api.watch(uncached, f"resourceVersion={start}"))["object"].get("code"), 410)

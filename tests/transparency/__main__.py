@@ -9,7 +9,9 @@ import shlex
 import sys
 import time
 
-from .agent import AgentError, start_agent
+from harness.wait import Failure
+
+from .agent import start_agent
 from .allowed import ALLOWED
 from .scenarios import product, sample
 from .suite import Suite
@@ -85,7 +87,7 @@ def main():
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     try:
         has_passed = asyncio.run(run(scenarios, arguments, scenarios == everything))
-    except AgentError as error:
+    except Failure as error:
         sys.exit(str(error))
     sys.exit(0 if has_passed else 1)
 

@@ -4,17 +4,17 @@ import asyncio
 import contextlib
 import json
 import re
-import subprocess
+import signal
 import tempfile
 import time
 from pathlib import Path
 
+from harness.server import DNS_PORT, HTTP_PORT, PEER_PORT, Server
+from harness.wait import Failure
+
 # The `drain` of every upstream, in seconds.
 DRAIN = 1
 # Below the range from which the kernel picks the ports of instances and clients.
-HTTP_PORT = 8500
-PEER_PORT = 8300
-DNS_PORT = 8600
 WILDCARD_PORT = 9000
 FIRST_UPSTREAM_PORT = 10000
 
@@ -23,38 +23,29 @@ POLL_INTERVAL = 0.5
 SAMPLE = re.compile(r'^remora_proxy_(\w+)\{service="([^"]*)"[^}]*\} (\S+)$', re.MULTILINE)
 
 
-class AgentError(Exception):
-    pass
-
-
 @contextlib.asynccontextmanager
 async def start_agent(program, ip):
     with tempfile.TemporaryDirectory(prefix="remora-transparency-") as directory:
         agent = Agent(program, ip, Path(directory))
         try:
-            await agent.wait_until_ready()
+            agent.start().wait_ready(START_DEADLINE)
             yield agent
-        except (AgentError, OSError) as error:
-            log = agent.log.read_text(errors="replace")[-4000:]
-            raise AgentError(f"{error!r}\nThe end of the agent's log:\n{log}") from error
+        except (Failure, OSError) as error:
+            log = agent.log()[-4000:]
+            raise Failure(f"{error!r}\nThe end of the agent's log:\n{log}") from error
         finally:
-            agent.process.kill()
-            agent.process.wait()
+            agent.end(signal.SIGKILL)
 
 
-class Agent:
+class Agent(Server):
     def __init__(self, program, ip, directory):
-        self.ip = ip
         self.directory = directory
         self.config = directory / "remora.json"
-        self.log = directory / "log"
+        super().__init__([program, "agent", "-c", self.config], ip, directory / "agent.log")
         self.wildcard = (ip, WILDCARD_PORT)
         self.next_port = FIRST_UPSTREAM_PORT
         self.next_scrape = None
         self.write_config([], [])
-        with self.log.open("w") as log:
-            command = [program, "agent", "-c", self.config]
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
 
     def allocate_address(self):
         self.next_port += 1
@@ -72,16 +63,6 @@ class Agent:
             "upstreams": [{**one, "drain": f"{DRAIN}s"} for one in [wildcard, *upstreams]],
         }
         self.config.write_text(json.dumps(config))
-
-    async def wait_until_ready(self):
-        deadline = time.monotonic() + START_DEADLINE
-        while True:
-            try:
-                return await self.request("GET", "/readyz")
-            except (AgentError, OSError):
-                if self.process.poll() is not None or time.monotonic() > deadline:
-                    raise
-            await asyncio.sleep(0.1)
 
     async def serve(self, services, upstreams):
         """Replaces all services and upstreams. Returns when every instance can get traffic."""
@@ -103,7 +84,7 @@ class Agent:
             is_in_catalog = checks <= {one["CheckID"] for one in passing}
             if is_in_catalog and all(metrics.get(("endpoints", n)) == counts[n] for n in names):
                 return
-        raise AgentError("the upstreams did not get their instances")
+        raise Failure("the upstreams did not get their instances")
 
     async def fail_check(self, instance):
         await self.request("PUT", f"/v1/agent/check/fail/service:{instance.id}")
@@ -141,5 +122,5 @@ class Agent:
                 writer.write(head.encode())
                 response = (await reader.read()).decode()
         if not re.match(r"HTTP/1\.\d 200 ", response):
-            raise AgentError(f"{method} {path}: {response}")
+            raise Failure(f"{method} {path}: {response}")
         return response.partition("\r\n\r\n")[2]

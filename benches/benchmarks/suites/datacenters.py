@@ -18,11 +18,14 @@ import threading
 import time
 from collections.abc import Iterator
 
-from benchmarks import fleet, load
+from harness.client import Client
+from harness.server import Server, request
+from harness.tools import peer
+from harness.wait import require, wait_until
+
+from benchmarks import load
 from benchmarks.catalog import PORT, Catalog, service_name
-from benchmarks.client import Client, require
 from benchmarks.figures import Figures, Metric
-from benchmarks.fleet import Server
 from benchmarks.rounds import REMORA
 from benchmarks.workloads import Run, Suite, Workload
 
@@ -80,7 +83,7 @@ def linked(run: Run, extra: str = "") -> Iterator[tuple[Server, Server, Relay]]:
     with wan(run.fleet.ip(RELAY), remote.ip) as relay:
         link = f'datacenters: {{ dc2: {{ http: "http://{relay.ip}:{APP_PORT}" }} }}'
         local = run.fleet.agent(0, True, extra=f"{link}\n{extra}", dns=True)
-        fleet.await_("both servers", lambda: fleet.ready(local) and fleet.ready(remote))
+        wait_until("both servers", lambda: local.is_ready() and remote.is_ready())
         yield local, remote, relay
 
 
@@ -90,8 +93,8 @@ def federated_consuls(run: Run) -> tuple[Server, Server]:
         ip = run.fleet.ip(number)
         config = {"datacenter": name, "bind_addr": ip, "client_addr": ip, "retry_interval_wan": "1s"}
         path = run.fleet.write(f"{name}.json", json.dumps({**config, "retry_join_wan": [it.ip for it in servers]}))
-        servers.append(run.fleet.spawn(name, [fleet.peer("consul"), "agent", "-dev", "-config-file", path], ip))
-    fleet.await_("the federation", lambda: fleet.request(servers[0].ip, "GET", "/v1/catalog/nodes?dc=dc2")[0] == 200)
+        servers.append(run.fleet.spawn(name, [peer("consul"), "agent", "-dev", "-config-file", path], ip))
+    wait_until("the federation", lambda: request(servers[0].ip, "GET", "/v1/catalog/nodes?dc=dc2")[0] == 200)
     return servers[0], servers[1]
 
 
@@ -115,7 +118,7 @@ def fill(local: Server, remote: Server, services: int) -> Catalog:
     catalog = Catalog(services, 1, max(1, services // 10), detailed=True)
     catalog.register(remote)
     path = f"/v1/health/service/{service_name(services - 1)}?dc=dc2"
-    fleet.await_("the linked catalog", lambda: b"passing" in fleet.request(local.ip, "GET", path)[1])
+    wait_until("the linked catalog", lambda: b"passing" in request(local.ip, "GET", path)[1])
     return catalog
 
 
@@ -130,13 +133,13 @@ def failover(run: Run) -> Figures:
     with linked(run, f"upstreams: [{upstream}]") as (local, remote, _), wan(run.fleet.ip(FAR_RELAY), far.ip) as relay:
         register(local, near.ip)
         register(remote, relay.ip)
-        fleet.await_("the fallback", lambda: resolves(local, "web", relay.ip))
-        fleet.await_("the apps", lambda: all(fleet.request(app.ip, "HEAD", "/")[0] == 200 for app in (near, far)))
+        wait_until("the fallback", lambda: resolves(local, "web", relay.ip))
+        wait_until("the apps", lambda: all(request(app.ip, "HEAD", "/")[0] == 200 for app in (near, far)))
 
         def call(stop: threading.Event) -> list[int]:
             statuses = []
             while not stop.is_set():
-                statuses.append(fleet.request(local.ip, "HEAD", "/", port=9001)[0])
+                statuses.append(request(local.ip, "HEAD", "/", port=9001)[0])
             return statuses
 
         with contextlib.ExitStack() as stack:
@@ -173,7 +176,7 @@ def cost(run: Run) -> Figures:
         # The registrations are concurrent, so the last service need not be the last to arrive.
         path = "/v1/catalog/services?dc=dc2"
         names = set(map(service_name, range(run.size)))
-        fleet.await_("all services", lambda: names <= set(json.loads(fleet.request(local.ip, "GET", path)[1])))
+        wait_until("all services", lambda: names <= set(json.loads(request(local.ip, "GET", path)[1])))
         time.sleep(5)
         with contextlib.closing(Client(remote)) as writer, contextlib.closing(Client(local)) as reader:
             bytes_before = relay.bytes
@@ -194,7 +197,7 @@ def change_port(catalog: Catalog, instance: int, port: int, writer: Client, read
     # Frequent polling would cost more CPU time than the change.
     time.sleep(1)
     path = f"/v1/catalog/service/{catalog.service_of(instance)}?dc=dc2"
-    fleet.await_("the change", lambda: reader.call("GET", path)[0]["ServicePort"] == port, interval=1)
+    wait_until("the change", lambda: reader.call("GET", path)[0]["ServicePort"] == port, interval=1)
 
 
 def cut(run: Run) -> Figures:
@@ -202,7 +205,7 @@ def cut(run: Run) -> Figures:
         is_remora = run.contender.program == REMORA
         local, remote = stack.enter_context(linked(run))[:2] if is_remora else federated_consuls(run)
         register(remote, "192.0.2.1")
-        fleet.await_("the remote service", lambda: resolves(local, "web", "192.0.2.1"))
+        wait_until("the remote service", lambda: resolves(local, "web", "192.0.2.1"))
         remote.end(signal.SIGKILL)
         answered = 0
         for _ in range(LOOKUPS):

@@ -13,10 +13,12 @@ import subprocess
 import time
 from pathlib import Path
 
-from benchmarks import fleet, load
-from benchmarks.client import require
+from harness.server import Server
+from harness.tools import need
+from harness.wait import require, wait_until
+
+from benchmarks import load
 from benchmarks.figures import RATE, Figures, Metric
-from benchmarks.fleet import Server
 from benchmarks.suites.kv import WRITTEN_KEYS, json_put
 from benchmarks.workloads import Run, Suite, Workload
 
@@ -30,7 +32,7 @@ def await_no_writes(server: Server) -> None:
         time.sleep(1)
         return written() == before
 
-    fleet.await_("a second without writes", is_quiet)
+    wait_until("a second without writes", is_quiet)
 
 
 def read_writes(trace: str) -> list[int]:
@@ -41,7 +43,7 @@ def read_writes(trace: str) -> list[int]:
 
 
 def measure(run: Run) -> Figures:
-    fleet.need("perf", "linux-perf")
+    need("perf", "linux-perf")
     [server] = run.start(1)
     await_no_writes(server)
     trace = f"{run.fleet.dir}/perf.data"

@@ -13,11 +13,15 @@ import threading
 import time
 from functools import partial
 
-from benchmarks import fleet, load
+from harness.client import Client
+from harness.fleet import Fleet
+from harness.server import Server
+from harness.tools import need
+from harness.wait import Failure, require, wait_until
+
+from benchmarks import load
 from benchmarks.catalog import PORT, Catalog, node_address, service_name
-from benchmarks.client import Client, require
 from benchmarks.figures import Figures, Metric
-from benchmarks.fleet import Failure, Fleet, Server
 from benchmarks.workloads import Run, Suite, Workload
 
 DNS_PORT = 8600
@@ -38,7 +42,7 @@ def write_zone(processes: Fleet, catalog: Catalog) -> str:
 
 
 def start_nsd(processes: Fleet, catalog: Catalog) -> Server:
-    fleet.need("nsd", "nsd")
+    need("nsd", "nsd")
     config = f"""
 server:
   ip-address: {processes.ip(0)}@{DNS_PORT}
@@ -62,7 +66,7 @@ zone:
 
 
 def start_knot(processes: Fleet, catalog: Catalog) -> Server:
-    fleet.need("knotd", "knot")
+    need("knotd", "knot")
     config = f"""
 server:
   rundir: {processes.dir}
@@ -82,7 +86,7 @@ zone:
 
 
 def start_dnsmasq(processes: Fleet, catalog: Catalog) -> Server:
-    fleet.need("dnsmasq", "dnsmasq-base")
+    need("dnsmasq", "dnsmasq-base")
     hosts = [f"{node_address(node)} node-{node}.node.dc1.consul\n" for node in range(catalog.nodes)]
     records = []
     for instance in range(catalog.instances):
@@ -123,7 +127,7 @@ def start(run: Run, catalog: Catalog) -> Server:
         lines = subprocess.run(dig, capture_output=True, text=True, check=False).stdout.splitlines()
         return sum(line.startswith("10.") for line in lines) == catalog.per_service
 
-    fleet.await_("the last service has all its instances", has_all_instances, 300, 0.2)
+    wait_until("the last service has all its instances", has_all_instances, 300, 0.2)
     return server
 
 
@@ -171,8 +175,8 @@ def run_dnsperf(run: Run, server: Server, catalog: Catalog, record_type: str) ->
 
 
 def measure(run: Run, per_service: int, nodes: int, churn: bool = False) -> Figures:
-    fleet.need("dnsperf", "dnsperf")
-    fleet.need("dig", "bind9-dnsutils")
+    need("dnsperf", "dnsperf")
+    need("dig", "bind9-dnsutils")
     catalog = Catalog(run.size, per_service, nodes)
     server = start(run, catalog)
 

@@ -11,11 +11,14 @@ import threading
 import time
 from collections.abc import Callable
 
-from benchmarks import fleet, load
+from harness.client import Client
+from harness.server import Server
+from harness.tools import need
+from harness.wait import require, wait_until
+
+from benchmarks import load
 from benchmarks.catalog import Catalog
-from benchmarks.client import Client, require
 from benchmarks.figures import RESIDENT, Figures, Metric
-from benchmarks.fleet import Server
 from benchmarks.workloads import Run, Suite, Workload
 
 SETTLE_SECONDS = 2
@@ -35,7 +38,7 @@ def observe(server: Server, seconds: int, counter: Callable[[], int]) -> tuple[f
 def measure_replication(run: Run) -> Figures:
     [server] = run.start(1)
     edges = [run.fleet.agent(number + 1, False, [0]) for number in range(run.size)]
-    fleet.await_("the edges", lambda: all(map(fleet.ready, edges)), 120, 0.2)
+    wait_until("the edges", lambda: all(map(Server.is_ready, edges)), 120, 0.2)
     written = 0
 
     def write(stop: threading.Event) -> None:
@@ -49,18 +52,18 @@ def measure_replication(run: Run) -> Figures:
     with load.background(write):
         time.sleep(SETTLE_SECONDS)
         cpu, rate = observe(server, run.options.seconds, lambda: written)
-    revision = fleet.status(server)["revision"]
-    fleet.await_("the edges have all writes", lambda: all(fleet.status(edge)["revision"] == revision for edge in edges))
+    revision = server.status()["revision"]
+    wait_until("the edges have all writes", lambda: all(edge.status()["revision"] == revision for edge in edges))
     return {Metric("writes/s", higher_is_better=True): rate, CORE: cpu, RESIDENT: server.memory().resident}
 
 
 def measure_sync(run: Run) -> Figures:
     [server] = run.start(1)
     Catalog(services=1000, per_service=run.size, nodes=1000, tags=("v1",)).register(server)
-    applied = fleet.status(server)["applied"]
+    applied = server.status()["applied"]
     start = time.monotonic()
     edge = run.fleet.agent(1, False, [0])
-    fleet.await_("the edge has the catalog", lambda: fleet.ready(edge) and fleet.status(edge)["applied"] >= applied)
+    wait_until("the edge has the catalog", lambda: edge.is_ready() and edge.status()["applied"] >= applied)
     seconds = time.monotonic() - start
     time.sleep(SETTLE_SECONDS)
     memory = edge.memory()
@@ -79,7 +82,7 @@ def count_segments(server: Server) -> int:
 
 
 def measure_leases(run: Run) -> Figures:
-    fleet.need("ss", "iproute2")
+    need("ss", "iproute2")
     [leader] = run.start(1)
     addresses = [f"{run.fleet.ip(number)}:8300" for number in range(3)]
     with load.generator("leases", *addresses, run.size, run.options.seconds + 5, join_token=leader.token) as program:

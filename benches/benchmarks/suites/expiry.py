@@ -7,10 +7,12 @@ import threading
 import time
 from functools import partial
 
-from benchmarks import fleet, load
-from benchmarks.client import Client, encode, in_parallel, require
+from harness.client import Client, encode, in_parallel
+from harness.server import Server
+from harness.wait import require, wait_until
+
+from benchmarks import load
 from benchmarks.figures import Figures, Metric, percentile
-from benchmarks.fleet import Server
 from benchmarks.workloads import Run, Suite, Workload
 
 MIN_GRANTS_PER_SECOND = 500
@@ -43,11 +45,11 @@ def measure(run: Run) -> Figures:
 
     client = Client(server)
     require(client.count_keys("held/") == run.size, "leases have expired early")
-    fleet.await_("the first expiry", lambda: client.count_keys("held/") < run.size, interval=0.05)
+    wait_until("the first expiry", lambda: client.count_keys("held/") < run.size, interval=0.05)
     start = time.monotonic()
     before = server.cpu()
     with load.background(partial(time_puts, server)) as busy:
-        fleet.await_("the last expiry", lambda: client.count_keys("held/") == 0, 600, 0.1)
+        wait_until("the last expiry", lambda: client.count_keys("held/") == 0, 600, 0.1)
         seconds = time.monotonic() - start
     return {
         Metric("time until all are gone, s", 1): seconds,

@@ -19,10 +19,12 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import pairwise
 
-from benchmarks import fleet, load
-from benchmarks.client import encode
+from harness.client import encode
+from harness.server import Server
+from harness.wait import wait_until
+
+from benchmarks import load
 from benchmarks.figures import Figures, Metric
-from benchmarks.fleet import Server
 from benchmarks.workloads import Run, Suite, Workload
 
 PUT = json.dumps({"key": encode("bench"), "value": encode("x" * 64)}).encode()
@@ -57,7 +59,7 @@ class Writer:
 def await_writes(writers: Sequence[Writer]) -> None:
     """Waits until each writer has had 20 more acknowledgements, and then for half a second."""
     marks = {writer: len(writer.acknowledged) + 20 for writer in writers}
-    fleet.await_("every server takes writes", lambda: all(len(w.acknowledged) > mark for w, mark in marks.items()))
+    wait_until("every server takes writes", lambda: all(len(w.acknowledged) > mark for w, mark in marks.items()))
     time.sleep(0.5)
 
 

@@ -17,10 +17,11 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Self
 
-from benchmarks import fleet
-from benchmarks.client import Client, require
+from harness.client import Client
+from harness.server import Server
+from harness.wait import require, wait_until
+
 from benchmarks.figures import P50, P99, RESIDENT, Figures, Metric, percentile
-from benchmarks.fleet import Server
 from benchmarks.workloads import Run, Suite, Workload
 
 IN_MOVED_TO = 0x80
@@ -82,7 +83,7 @@ def make_directory(run: Run) -> Path:
 def start_agent(run: Run, directory: Path, templates: dict[str, str], services: Sequence[object] = ()) -> Server:
     entries = [{"destination": str(directory / name), "contents": text} for name, text in templates.items()]
     [agent] = run.fleet.cluster(1, f"services: {json.dumps(services)}\ntemplates: {json.dumps(entries)}", dns=True)
-    fleet.await_("the files", lambda: all((directory / name).exists() for name in templates))
+    wait_until("the files", lambda: all((directory / name).exists() for name in templates))
     return agent
 
 
@@ -123,7 +124,7 @@ def measure_key(run: Run) -> Figures:
         template = run.fleet.write("key.tpl", '{{ keyOrDefault "bench/key" "" }}')
         command = [CONSUL_TEMPLATE, "-consul-addr", agent.address, "-template", f"{template}:{directory}/out"]
         renderer = run.fleet.spawn("consul-template", command, agent.ip)
-        fleet.await_("the file", (directory / "out").exists)
+        wait_until("the file", (directory / "out").exists)
     else:
         agent = renderer = start_agent(run, directory, {"out": "{{ key_or('bench/key', '') }}"})
     return {**time_changes(run, agent, directory, "/v1/kv/bench/key", str), RESIDENT: renderer.memory().resident}
@@ -144,7 +145,7 @@ def measure_many(run: Run) -> Figures:
     names = [f"s{number}" for number in range(run.size)]
     templates = {name: "{{ key_or('bench/all', '') }} " + list_ports(name) for name in names}
     agent = start_agent(run, directory, templates, [{"name": name, "port": 80} for name in names])
-    fleet.await_("the files have ports", lambda: all("80" in (directory / name).read_text() for name in names))
+    wait_until("the files have ports", lambda: all("80" in (directory / name).read_text() for name in names))
     client = Client(agent)
     one = []
     everything = []

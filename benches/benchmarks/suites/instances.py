@@ -5,8 +5,9 @@ catalog   SIZE instances, 10 on each node and 100 of each service. Each has an a
 
 import time
 
+from harness.wait import require
+
 from benchmarks.catalog import Catalog
-from benchmarks.client import require
 from benchmarks.figures import ANONYMOUS, RESIDENT, Figures, Metric
 from benchmarks.workloads import Run, Suite, Workload
 

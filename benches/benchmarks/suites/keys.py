@@ -10,10 +10,12 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from benchmarks import fleet, load
-from benchmarks.client import Client, encode, require
+from harness.client import Client, encode
+from harness.server import Server, request
+from harness.wait import require, wait_until
+
+from benchmarks import load
 from benchmarks.figures import ANONYMOUS, RESIDENT, Figures, Metric
-from benchmarks.fleet import Server
 from benchmarks.suites.kv import grpc_put
 from benchmarks.workloads import Run, Suite, Workload
 
@@ -37,9 +39,9 @@ def fill_by_puts(server: Server, keys: int, value: str) -> None:
 
 def await_read(server: Server) -> None:
     def answers() -> bool:
-        return fleet.request(server.ip, "POST", "/v3/kv/range", '{"key":"YQ=="}', server.port, 20)[0] == 200
+        return request(server.ip, "POST", "/v3/kv/range", '{"key":"YQ=="}', server.port, 20)[0] == 200
 
-    fleet.await_("a linearizable read", answers, interval=0.005)
+    wait_until("a linearizable read", answers, interval=0.005)
 
 
 def measure_keys(fill: Callable[[Server, int, str], None], run: Run) -> Figures:

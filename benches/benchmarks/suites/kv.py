@@ -17,10 +17,13 @@ import subprocess
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from benchmarks import fleet, load
-from benchmarks.client import Client, encode, require
+from harness.client import Client, encode
+from harness.server import Server
+from harness.tools import need
+from harness.wait import require
+
+from benchmarks import load
 from benchmarks.figures import RATE, Figures, Metric
-from benchmarks.fleet import Server
 from benchmarks.load import NUMBER, RANDOM, Request, grpc_request, http_request
 from benchmarks.workloads import Run, Suite, Workload
 
@@ -73,7 +76,7 @@ def watch_all(server: Server, count: int) -> Iterator[None]:
     body = '{"create_request":{"key":"AA==","range_end":"AA=="}}'
     command = ["curl", "-sfN", "--noproxy", "*", f"http://{server.address}/v3/watch", "-d", body]
     if count:
-        fleet.need("curl", "curl")
+        need("curl", "curl")
     with contextlib.ExitStack() as stack:
         watchers = [stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL)) for _ in range(count)]
         for watcher in watchers:

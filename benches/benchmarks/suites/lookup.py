@@ -7,11 +7,12 @@ blocking   SIZE blocking queries: their memory, the time until they return after
 
 import time
 
+from harness.server import Server
+from harness.wait import require
+
 from benchmarks import load
 from benchmarks.catalog import PORT, Catalog
-from benchmarks.client import require
 from benchmarks.figures import RESIDENT, Figures, Metric
-from benchmarks.fleet import Server
 from benchmarks.load import NUMBER, Generator
 from benchmarks.workloads import Run, Suite, Workload
 

@@ -7,8 +7,9 @@ services   a server and an edge with SIZE services of one instance
 import os
 import time
 
-from benchmarks import fleet
-from benchmarks.client import Client
+from harness.client import Client
+from harness.wait import wait_until
+
 from benchmarks.figures import ANONYMOUS, RESIDENT, Figures, Metric
 from benchmarks.rounds import REMORA
 from benchmarks.workloads import Run, Suite, Workload
@@ -20,7 +21,7 @@ def measure_idle(run: Run) -> Figures:
     if run.contender.program == REMORA:
         # Not `start`, whose request for /status would map code that an idle server does not run.
         server = run.fleet.agent(0, True, dns=True)
-        fleet.await_("the server", lambda: fleet.ready(server))
+        server.wait_ready()
     else:
         [server] = run.start(1)
     time.sleep(SETTLE_SECONDS)
@@ -35,14 +36,14 @@ def measure_idle(run: Run) -> Figures:
 def measure_services(run: Run) -> Figures:
     [server] = run.start(1, dns=True)
     edge = run.fleet.agent(1, False, [0], dns=True)
-    fleet.await_("the edge", lambda: fleet.ready(edge))
+    edge.wait_ready()
     client = Client(server)
     for number in range(run.size):
         service = {"Service": f"service-{number}", "Port": 1000 + number % 60_000, "Tags": ["v1"]}
         body = {"Node": f"n{number % 100}", "Address": f"10.0.0.{number % 100}", "Service": service}
         client.call("PUT", "/v1/catalog/register", body)
     client = Client(edge)
-    fleet.await_(
+    wait_until(
         "the edge has all services",
         lambda: client.fetch("GET", "/v1/catalog/services?stale").count(b'"service-') == run.size,
     )

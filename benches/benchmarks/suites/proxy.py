@@ -18,10 +18,12 @@ import subprocess
 import time
 from pathlib import Path
 
-from benchmarks import fleet, proxies
-from benchmarks.client import require
+from harness.server import Server
+from harness.tools import need
+from harness.wait import require
+
+from benchmarks import proxies
 from benchmarks.figures import CPU, P99, RATE, Figures, Metric, percentile
-from benchmarks.fleet import Server
 from benchmarks.load import WARM_UP_SECONDS
 from benchmarks.proxies import BACKLOG, GREETING, LARGE_BYTES, PORTS, pin
 from benchmarks.workloads import Run, Suite, Workload
@@ -43,7 +45,7 @@ def start(run: Run, grpc: bool = False) -> Server:
     # HAProxy reserves two files for each of its 8,000 clients.
     require(resource.getrlimit(resource.RLIMIT_NOFILE)[0] >= 16384, "the limit of open files is below 16,384")
     require(int(Path("/proc/sys/net/core/somaxconn").read_text()) >= BACKLOG, f"net.core.somaxconn is below {BACKLOG}")
-    fleet.need("taskset", "util-linux")
+    need("taskset", "util-linux")
     proxies.start_origins(run.fleet, run.options.origin if grpc else None)
     return proxies.start_proxy(run.fleet, run.contender.program)
 
@@ -57,7 +59,7 @@ def run_h2load(
 ) -> Figures:
     """Takes a window out of the log of all requests, because --warm-up-time would hide errors."""
     require(connections <= MAX_CONNECTIONS, f"the proxies' limits are set for {MAX_CONNECTIONS} connections")
-    fleet.need("h2load", "nghttp2-client")
+    need("h2load", "nghttp2-client")
     proxy = start(run, listener == "grpc")
     log = Path(run.fleet.dir, "requests.tsv")
     duration = WARM_UP_SECONDS + run.options.seconds + COOL_DOWN_SECONDS
@@ -103,7 +105,7 @@ def measure_grpc(run: Run) -> Figures:
 
 def measure_connections(run: Run) -> Figures:
     """Uses wrk, because h2load would reconnect forever."""
-    fleet.need("wrk", "wrk")
+    need("wrk", "wrk")
     proxy = start(run)
     command = [*pin(False), "wrk", "-t1", "-c16", f"--timeout={TIMEOUT_SECONDS}s", "-H", "Connection: close"]
     command += ["-s", run.fleet.write("report.lua", WRK_REPORT), f"http://{proxy.ip}:{PORTS['http']}/"]

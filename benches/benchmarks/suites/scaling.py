@@ -14,10 +14,12 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
+from harness.client import Client, encode, in_parallel, prefix_range
+from harness.server import Server
+from harness.wait import require
+
 from benchmarks.catalog import Catalog, service_name
-from benchmarks.client import Client, encode, in_parallel, prefix_range, require
 from benchmarks.figures import Figures, Metric
-from benchmarks.fleet import Server
 from benchmarks.workloads import Run, Suite, Workload
 
 REPEATS = 200

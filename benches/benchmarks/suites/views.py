@@ -20,12 +20,16 @@ import statistics
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-from benchmarks import fleet, load
-from benchmarks.client import Client, batches, in_parallel, require
+from harness.client import Client, batches, in_parallel
+from harness.fleet import Fleet
+from harness.server import Server, total_cpu
+from harness.usage import process_cpu, process_memory, thread_cpu
+from harness.wait import require, wait_until
+
+from benchmarks import load
 from benchmarks.figures import (
     ANONYMOUS,
     P50,
@@ -35,7 +39,6 @@ from benchmarks.figures import (
     Metric,
     percentile,
 )
-from benchmarks.fleet import Server
 from benchmarks.workloads import Run, Suite, Workload
 
 PAGE = resource.getpagesize()
@@ -91,7 +94,7 @@ class Cluster:
         for numbers in batches(range(first, first + count), 20):
             started = [self.fleet.agent(number, False, range(first), extra) for number in numbers]
             for edge in started:
-                fleet.await_("an edge", partial(fleet.ready, edge), 120)
+                edge.wait_ready(120)
             edges += started
         return edges
 
@@ -180,10 +183,10 @@ def measure_wipe(run: Run) -> Figures:
         value = os.urandom(8).hex()
         cluster.call("PUT", "/v1/kv/app/0", value)
         cluster.set_rules(RULES)
-        fleet.await_("the edge has the value", lambda: memory_has(edge.pid, value.encode()))
+        wait_until("the edge has the value", lambda: memory_has(edge.pid, value.encode()))
         start = time.monotonic()
         cluster.set_rules("")
-        fleet.await_("the value is gone", lambda: not memory_has(edge.pid, value.encode()))
+        wait_until("the value is gone", lambda: not memory_has(edge.pid, value.encode()))
         return (time.monotonic() - start) * 1000
 
     times = [withdraw() for _ in range(run.size)]
@@ -235,7 +238,7 @@ class Edges:
         return sum(check["Node"].startswith("edge-") for check in self.cluster.call("GET", "/v1/health/state/passing"))
 
     def cpu(self) -> float:
-        return fleet.cpu(self.cluster.servers)
+        return total_cpu(self.cluster.servers)
 
 
 @contextlib.contextmanager
@@ -255,7 +258,7 @@ def measure_joins(run: Run) -> Figures:
     they need no CPU time. Otherwise their heartbeats alone would take most of two cores.
     """
     with (
-        fleet.Fleet((run.fleet.network + 1) % 256, run.fleet.remora) as other,
+        Fleet((run.fleet.network + 1) % 256, run.fleet.remora) as other,
         start_relays(dataclasses.replace(run, fleet=other)) as small,
         start_relays(run) as large,
     ):
@@ -296,15 +299,15 @@ def measure_many(run: Run) -> Figures:
         start, cpu_before = time.monotonic(), edges.cpu()
         edges.join(run.size)
         cpu_joined = edges.cpu()
-        generator_cpu = fleet.process_cpu(program.process.pid)
+        generator_cpu = process_cpu(program.process.pid)
         program.write("follow")
         program.read("current")
         joined = time.monotonic()
-        relays_before = fleet.thread_cpu(program.process.pid, "relay")
+        relays_before = thread_cpu(program.process.pid, "relay")
         time.sleep(QUIET_SECONDS)
-        relays = fleet.thread_cpu(program.process.pid, "relay")
+        relays = thread_cpu(program.process.pid, "relay")
         relays_cpu = sum(cpu - relays_before.get(thread, 0) for thread, cpu in relays.items())
-        edges_cpu = fleet.process_cpu(program.process.pid) - generator_cpu - relays_cpu
+        edges_cpu = process_cpu(program.process.pid) - generator_cpu - relays_cpu
         cpu_per_edge = (edges.cpu() - cpu_joined) / QUIET_SECONDS / run.size
         quiet = time.monotonic()
         before = {server: server.cpu() for server in cluster.servers}
@@ -318,7 +321,7 @@ def measure_many(run: Run) -> Figures:
         busiest = max(server.cpu() - cpu for server, cpu in before.items()) / (time.monotonic() - quiet)
         resident = max(server.memory().resident for server in cluster.servers)
         alive = edges.alive()
-        generator_memory = fleet.process_memory(program.process.pid).resident
+        generator_memory = process_memory(program.process.pid).resident
     return {
         Metric("time until all have joined, s"): joined - start,
         Metric("CPU time until then, servers, s", 1): cpu_joined - cpu_before,

@@ -6,9 +6,10 @@ prefix   SIZE watches of one prefix on 20 connections. The server gets --write-r
 import threading
 from functools import partial
 
+from harness.server import Server
+
 from benchmarks import load
 from benchmarks.figures import Figures, Metric
-from benchmarks.fleet import Server
 from benchmarks.workloads import Run, Suite, Workload
 
 SAMPLE_SECONDS = 0.2

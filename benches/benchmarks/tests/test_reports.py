@@ -2,8 +2,9 @@
 
 import unittest
 
+from harness.wait import Failure
+
 from benchmarks.figures import CPU, RATE, percentile, ratios, summarize
-from benchmarks.fleet import Failure
 from benchmarks.rounds import against_itself, against_peers, interleave
 from benchmarks.tables import format_tables
 from benchmarks.workloads import Workload, select_cases

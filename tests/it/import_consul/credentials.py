@@ -4,12 +4,15 @@ usage: credentials.py FREE_LOOPBACK_IP CONSUL_ADDRESS CONSUL_TOKEN
 """
 
 import re
+import signal
 import socket
 import subprocess
 import sys
 import threading
 import uuid
 from pathlib import Path
+
+from harness.server import Server
 
 ip, consul, consuls_token = sys.argv[1:]
 listener = socket.create_server((ip, 0))
@@ -125,8 +128,8 @@ config = re.sub("/(etc|run)/remora", str(directory), (directory / "remora.yaml")
 config = config.replace("/var/lib/remora", f"{directory}/data").replace("cluster:\n", f"cluster:\n  bind: {ip}:8300\n")
 (directory / "remora.yaml").write_text(re.sub(r"(127\.0\.0\.1|\*):", f"{ip}:", config))
 threading.Thread(target=record, daemon=True).start()
-with subprocess.Popen(["remora", "agent", "-c", directory / "remora.yaml"]) as server:
-    try:
-        sys.exit("\n".join(check_all()) or None)
-    finally:
-        server.kill()
+server = Server(["remora", "agent", "-c", directory / "remora.yaml"], ip, "s1.log").start()
+try:
+    sys.exit("\n".join(check_all()) or None)
+finally:
+    server.end(signal.SIGKILL)

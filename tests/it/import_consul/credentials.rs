@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use remora_testkit::{Loopback, run_ok};
+use remora_testkit::{Loopback, paths, run_ok};
 
 use crate::follow_consul::setup::{Setup, TOKEN, put};
 
@@ -14,5 +14,6 @@ fn the_cluster_of_init_imports_and_keeps_its_token() {
     let shell = &setup.server;
     let ip = Loopback::new().0;
     fs::write(shell.path("credentials.py"), include_str!("credentials.py")).unwrap();
-    run_ok(shell, &format!("python3 credentials.py {ip} {} {TOKEN}", setup.address.http()));
+    let python = format!("PYTHONPATH='{}/tests' python3 -B", paths::workspace().display());
+    run_ok(shell, &format!("{python} credentials.py {ip} {} {TOKEN}", setup.address.http()));
 }

@@ -4,7 +4,8 @@ import json
 import os
 import subprocess
 
-from harness import (
+from harness.server import Server
+from pages import (
     HOSTILE,
     accessibility_violations,
     api,
@@ -129,8 +130,8 @@ def policies(browser, address):
     token = subprocess.check_output(
         [remora, "join-token", "--policy", "app", "--http-addr", address, "--token", acls.root], text=True)
     # It ends with the test's PID namespace.
-    subprocess.Popen([remora, "agent", "--node", "edge-1", "--join", address.replace(":8500", ":8300")],
-                     env={"REMORA_JOIN_TOKEN": token}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    command = [remora, "agent", "--node", "edge-1", "--join", address.replace(":8500", ":8300")]
+    Server(command, "127.0.0.1", os.devnull, token).start()
     shows(browser, "edge-1")
     press(browser, "Delete")
     shows(browser, "0 tokens and 1 role (deployer)", "templates of edge-1", within="dialog")

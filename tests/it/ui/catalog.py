@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 
-from harness import (
+from pages import (
     HOSTILE,
     accessibility_violations,
     api,

@@ -6,7 +6,7 @@ import tempfile
 from base64 import b64decode, b64encode
 from urllib.parse import quote
 
-from harness import (
+from pages import (
     HOSTILE,
     accessibility_violations,
     api,

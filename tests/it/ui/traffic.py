@@ -5,7 +5,7 @@ import json
 import socket
 import urllib.error
 
-from harness import (
+from pages import (
     HOSTILE,
     accessibility_violations,
     api,

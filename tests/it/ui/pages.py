@@ -3,10 +3,10 @@
 import json
 import os
 import sys
-import time
 import urllib.request
 
 from browser import Browser
+from harness.wait import wait_until
 
 HOSTILE = "<img src=x onerror=document.title='broken'>"
 js = json.dumps
@@ -28,11 +28,7 @@ def get(address, path, token=None):
 
 
 def eventually(condition, seconds=60):
-    deadline = time.monotonic() + seconds
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"never true: {condition.__code__}"
-        time.sleep(0.05)
-    return result
+    return wait_until(str(condition.__code__), condition, seconds, interval=0.05, retry_on=())
 
 
 def visit(browser, address, page=""):

@@ -9,7 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 from typing import Any, TypeVar
 
-from benchmarks.fleet import Failure, Server
+from harness.server import Server
+from harness.wait import Failure
 
 T = TypeVar("T")
 
@@ -83,8 +84,3 @@ def in_parallel(server: Server, count: int, action: Callable[[Client, int], obje
 
     with ThreadPoolExecutor(connections) as pool:
         list(pool.map(run_share, range(connections)))
-
-
-def require(condition: object, problem: str) -> None:
-    if not condition:
-        raise Failure(problem)

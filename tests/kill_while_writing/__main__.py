@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Kills an agent with SIGKILL while it writes templates and a `files:` directory.
 
 Each round changes all keys in one transaction, and kills the agent at another one of the file system
@@ -25,7 +24,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from benchmarks import fleet
+from harness.server import Server, request
+from harness.tools import ROOT, binary
+from harness.wait import exit_on_failure, wait_until
 
 TIMEOUT = 60
 # Of inotify(7): IN_MODIFY, IN_ATTRIB, IN_CLOSE_WRITE, IN_MOVED_TO, IN_CREATE and IN_DELETE.
@@ -109,8 +110,8 @@ class Writer:
             config += f"  {name}: {json.dumps(reload)}\n"
         (root / "remora.yaml").write_text(config)
         (root / "source").write_text("{{ key('keys/top') }}")
-        arguments: list[str | Path] = [fleet.binary(), "agent", "-c", root / "remora.yaml", "--log", "warn"]
-        self.agent = fleet.Server(arguments, ip, root / "log")
+        arguments: list[str | Path] = [binary(), "agent", "-c", root / "remora.yaml", "--log", "warn"]
+        self.agent = Server(arguments, ip, root / "log").start()
 
     def change_keys(self) -> None:
         """Writes the next version of all keys."""
@@ -119,7 +120,7 @@ class Writer:
         operations = [{"Verb": "delete-tree", "Key": "keys/"}]
         operations += [{"Verb": "set", "Key": f"keys/{key}", "Value": value} for key in keys_of(version)]
         body = json.dumps([{"KV": operation} for operation in operations])
-        fleet.await_("the keys are written", lambda: fleet.request(self.ip, "PUT", "/v1/txn", body)[0] == 200)
+        wait_until("the keys are written", lambda: request(self.ip, "PUT", "/v1/txn", body)[0] == 200)
         self.version = version
 
     def is_port_free(self) -> bool:
@@ -198,9 +199,9 @@ def kill_at(writer: Writer, events: Events, moment: int) -> tuple[str, list[str]
     problems = writer.find_torn_files()
 
     # A child that the agent was just starting has copies of its sockets until it calls exec.
-    fleet.await_("the agent's port is free", writer.is_port_free)
+    wait_until("the agent's port is free", writer.is_port_free)
     writer.agent.start()
-    fleet.await_("the restarted agent is ready", lambda: fleet.ready(writer.agent))
+    writer.agent.wait_ready()
     problems += writer.wait_until_finished()
     for path in writer.find_staged_files():
         problems.append(f"the temporary file {path.relative_to(writer.out)} is left")
@@ -241,7 +242,7 @@ def main() -> None:
     parser.add_argument("--ip", default="127.77.9.1", help="loopback address of the agent")
     arguments = parser.parse_args()
     # On a disk, a write takes long enough to be interrupted. /tmp may be in memory.
-    target = Path(fleet.ROOT) / "target"
+    target = Path(ROOT) / "target"
     target.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="kill.", dir=target) as directory:
         writer = Writer(Path(directory), arguments.ip)
@@ -256,4 +257,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with exit_on_failure():
+        main()

@@ -1,0 +1,1 @@
+"""Kills an agent while it writes files. `run` starts it."""
