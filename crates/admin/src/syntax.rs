@@ -152,7 +152,7 @@ mod tests {
         assert!(!routes(false).has_routes());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_routes_without_a_permission_limit_their_bodies() {
         let (pages, _context) = pages_of(solo());
         for path in ["/status/syntax", "/status/caller"] {

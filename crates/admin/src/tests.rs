@@ -62,7 +62,7 @@ pub(super) async fn get(pages: &Router, path: &str) -> (u16, String, String) {
     (status, kind, String::from_utf8_lossy(&body).into_owned())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn readiness_lists_closed_gates() {
     let (pages, context) = pages();
     for gate in [Gate::Listening, Gate::Synced, Gate::Registered] {
@@ -111,14 +111,14 @@ async fn only_a_probe_that_wants_a_leader_waits_for_one() {
     assert_eq!(get(&pages, "/readyz").await.0, 503);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn livez_responds_ok() {
     let (pages, _) = pages();
     assert_eq!(get(&pages, "/livez").await.2, "ok\n");
     assert_eq!(get(&pages, "/livez?verbose").await.2, "[+]serializable_read ok\nok\n");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn status_reports_node_role_and_board() {
     let (pages, context) = pages();
     context.status_board.set("files/x", Level::Warning, "waits for key a");
@@ -160,7 +160,7 @@ async fn status_stream_sends_the_full_status_then_diffs() {
     assert_eq!(second.get("node"), None, "{second}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn locks_list_holder_and_waiters() {
     let cluster = Cluster::solo(NodeName::new("n1").expect("a node name"));
     let (pages, _context) = pages_of(cluster.clone());
@@ -190,7 +190,7 @@ async fn locks_list_holder_and_waiters() {
     assert_eq!(locks, expected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_browser_is_redirected_to_the_ui() {
     let (pages, _) = pages();
     assert_eq!(get(&pages, "/").await.0, 200);
@@ -202,7 +202,7 @@ async fn a_browser_is_redirected_to_the_ui() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metrics_are_open_metrics() {
     let (pages, _) = pages();
     get(&pages, "/status").await;

@@ -1,4 +1,4 @@
-//! Tests of whole clusters: agents over loopback in one process, in temporary directories.
+//! Tests of whole clusters: agents in one process, in temporary directories.
 
 mod admin;
 mod authenticator;

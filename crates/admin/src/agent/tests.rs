@@ -99,7 +99,7 @@ async fn post(pages: &Router, path: &str, body: Value) -> (u16, String) {
     (status, String::from_utf8_lossy(&body).into_owned())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_operator_ejects_and_readmits_an_instance() {
     let recorder = Recorder::default();
     let (pages, _context) = pages_with(solo(), recorder.clone());
@@ -126,7 +126,7 @@ async fn an_operator_ejects_and_readmits_an_instance() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_operator_triggers_a_render() {
     let (pages, _context) = pages_with(solo(), Recorder::default());
     let render =

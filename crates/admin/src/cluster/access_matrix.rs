@@ -116,7 +116,7 @@ impl Harness {
 const DENIED: &str = "Permission denied";
 const UNKNOWN: &str = "ACL not found";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_users_enabled_admin_requires_the_root_role() {
     let harness = harness();
     let (root, bob) = harness.with_users().await;
@@ -131,7 +131,7 @@ async fn with_users_enabled_admin_requires_the_root_role() {
     assert_eq!(harness.ask("GET", "/status", "").await.0, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_acls_enabled_admin_requires_a_management_token() {
     let harness = harness();
     harness.with_tokens().await;
@@ -143,7 +143,7 @@ async fn with_acls_enabled_admin_requires_a_management_token() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_both_enabled_admin_accepts_root_or_a_management_token() {
     let harness = harness();
     harness.with_tokens().await;
@@ -152,7 +152,7 @@ async fn with_both_enabled_admin_accepts_root_or_a_management_token() {
     harness.check_all_endpoints(&refused, &[&root, MANAGER]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_users_enabled_a_default_policy_of_allow_opens_no_endpoint() {
     let harness = harness();
     let enable = AclCommand::Enable { default: DefaultPolicy::Allow, created: 0 };
@@ -161,7 +161,7 @@ async fn with_users_enabled_a_default_policy_of_allow_opens_no_endpoint() {
     harness.check_all_endpoints(&[("", DENIED), ("anonymous", ""), (&bob, DENIED)], &[&root]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_acls_enabled_agent_endpoints_require_agent_permissions() {
     let harness = harness();
     harness.with_tokens().await;
@@ -185,7 +185,7 @@ async fn with_acls_enabled_agent_endpoints_require_agent_permissions() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_acls_enabled_the_status_is_filtered() {
     let harness = harness();
     let names = |page: &serde_json::Value| page["members"].as_array().unwrap().len();
@@ -204,7 +204,7 @@ async fn with_acls_enabled_the_status_is_filtered() {
     assert!(names(&page) == 1 && page["board"].is_array(), "{page}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rule_for_reading_opens_only_its_lists() {
     for (rules, expected) in [
         (r#"operator = "read""#, &["GET /admin/servers"][..]),

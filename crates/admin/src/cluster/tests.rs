@@ -83,7 +83,7 @@ impl Harness {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_join_token_is_revealed_once_and_admits_an_agent() {
     let harness = harness();
     let request = r#"{"role": "relay", "ttl": "2h", "uses": 2}"#;
@@ -111,7 +111,7 @@ async fn a_join_token_is_revealed_once_and_admits_an_agent() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ttl_and_uses_default_by_role_and_are_validated() {
     let harness = harness();
     let (_, edge) = harness.ask("POST", "/admin/join-token", "").await;
@@ -143,7 +143,7 @@ async fn ttl_and_uses_default_by_role_and_are_validated() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_token_limit_error_lists_spent_tokens() {
     let harness = harness();
     let known = harness.cluster.snapshot().tokens().count();
@@ -173,7 +173,7 @@ async fn the_token_limit_error_lists_spent_tokens() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retiring_the_bootstrap_token_revokes_all_offline_tokens() {
     let harness = harness();
     let (_, made) = harness.ask("POST", "/admin/join-token", "").await;
@@ -192,7 +192,7 @@ async fn retiring_the_bootstrap_token_revokes_all_offline_tokens() {
     assert!(matches!(harness.admit("e1", 51, &harness.offline.edge).await, Outcome::Refused(_)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn settings_are_validated_and_the_last_server_cannot_be_removed() {
     let harness = harness();
     let (status, page) = harness.ask("GET", "/admin/servers", "").await;
@@ -234,7 +234,7 @@ async fn settings_are_validated_and_the_last_server_cannot_be_removed() {
     assert_eq!(harness.ask("POST", "/admin/servers/transfer-leader", "").await.0, 409);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_is_revoked_by_name() {
     let harness = harness();
     let edge = harness.offline.edge.clone();

@@ -21,7 +21,7 @@ async fn page(pages: &Router, query: &str) -> Value {
     serde_json::from_str(&body).expect("JSON")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keys_are_grouped_searched_sorted_and_paged() {
     let cluster = solo();
     let (pages, _context) = pages_of(cluster.clone());
@@ -69,7 +69,7 @@ async fn keys_are_grouped_searched_sorted_and_paged() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_marker_changes_only_with_its_own_folder() {
     let cluster = solo();
     let (pages, _context) = pages_of(cluster.clone());

@@ -216,7 +216,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_restore_without_a_response_is_recognized_by_its_lineage() {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         let mut backup = Vec::new();

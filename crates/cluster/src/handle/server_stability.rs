@@ -81,7 +81,7 @@ mod tests {
         cluster.propose(Command::Catalog(ops)).await.expect("an outcome");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_a_change_of_status_resets_stable_since() {
         let cluster = Cluster::solo(NodeName::new("n1").expect("a name"));
         let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(server_stability.since(NodeId(9)), at(1));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_watch_task_notices_each_change() {
         let cluster = Cluster::solo(NodeName::new("n1").expect("a name"));
         let server_stability = ServerStability::new(UNIX_EPOCH);

@@ -250,7 +250,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn one_snapshot_is_enough_however_much_is_written_while_it_is_sent() {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         // More than the connection buffers before the receiver reads.
@@ -280,7 +280,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn small_entries_travel_together_and_a_large_one_alone() {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         let begin = cluster.replica.snapshot().applied();

@@ -131,7 +131,7 @@ mod tests {
         cluster.propose(Command::Kv(command)).await.unwrap();
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn concurrent_receivers_share_one_snapshot() {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         let replica: Replica = cluster.replica.clone();

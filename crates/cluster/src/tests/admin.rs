@@ -14,9 +14,9 @@ fn id(agent: &Agent) -> NodeId {
     agent.cluster.cluster_status().id
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_is_transferred_on_request() {
-    let world = World::new().with_slow_elections();
+    let world = World::new();
     let agents = world.servers(3).await;
     // Any server accepts the request: each in turn transfers the leadership to the next one.
     for at in [0, 1, 2] {
@@ -38,7 +38,7 @@ async fn leadership_is_transferred_on_request() {
     assert!(matches!(refused, AdminError::Refused(_)), "{refused:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn servers_are_removed_down_to_the_last() {
     let world = World::new();
     let mut agents = world.servers(3).await;
@@ -66,7 +66,7 @@ async fn servers_are_removed_down_to_the_last() {
 }
 
 /// Only one membership change can be in flight. The second request waits, and is not rejected.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn two_servers_can_be_removed_at_once() {
     let world = World::new();
     let mut agents = world.servers(3).await;
@@ -78,7 +78,7 @@ async fn two_servers_can_be_removed_at_once() {
     assert!(matches!(left.put("alone", "x").await, Outcome::Kv(true)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn surplus_voters_become_learners() {
     let world = World::new();
     let agents = world.servers(3).await;
@@ -104,7 +104,7 @@ async fn surplus_voters_become_learners() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_refers_operators_to_a_server_and_can_be_removed() {
     let world = World::new();
     let servers = world.servers(1).await;

@@ -62,7 +62,7 @@ async fn the_token_cache_expires_entries_and_is_bounded() {
     assert_eq!(known.collect::<Vec<_>>(), (1..=limits::LOGIN_TOKEN_CACHE).collect::<Vec<_>>());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_login_token_stays_valid_while_it_is_in_use() {
     let world = World::new();
     let (ahead, clock) = clock();
@@ -141,7 +141,7 @@ fn a_secret_is_encrypted_before_it_is_logged_and_can_be_decrypted() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn logins_beyond_the_hashing_queue_are_rejected() {
     let cluster = Cluster::solo(NodeName::new("n1").unwrap());
     with_root(&cluster).await;

@@ -40,7 +40,7 @@ async fn restore_for(
     restored.unwrap_or_else(|never| match never {})
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restore_needs_full_permissions_when_it_is_applied() {
     let cluster = Cluster::solo(NodeName::new("n1").unwrap());
     let mut bytes = Vec::new();
@@ -56,7 +56,7 @@ async fn a_restore_needs_full_permissions_when_it_is_applied() {
     restore_for(&root, &cluster, &bytes, bytes.len()).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_is_restored_over_servers_and_edges() {
     let world = World::new();
     let servers = world.servers(3).await;
@@ -98,7 +98,7 @@ async fn a_backup_is_restored_over_servers_and_edges() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_or_interrupted_restore_leaves_the_old_state() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -143,7 +143,7 @@ async fn a_damaged_or_interrupted_restore_leaves_the_old_state() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_server_that_is_left_recovers_the_cluster() {
     let world = World::new();
     let mut servers = world.servers(3).await;

@@ -87,7 +87,7 @@ fn cluster_ids(agents: &[Agent]) -> Vec<u128> {
     clusters.filter(|cluster| *cluster != 0).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn servers_with_expect_bootstrap_one_cluster_although_one_restarts() {
     let world = World::new();
     let configs = expecting(&world, 3);
@@ -123,7 +123,7 @@ async fn servers_with_expect_bootstrap_one_cluster_although_one_restarts() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_cluster_with_expect_survives_its_first_server_as_soon_as_it_serves() {
     let (world, test_network) = World::with_test_network();
     let mut agents = Vec::new();
@@ -142,7 +142,7 @@ async fn a_cluster_with_expect_survives_its_first_server_as_soon_as_it_serves() 
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_first_server_still_waits_for_the_others() {
     let world = World::new();
     let mut config = world.server("s1", &[]);
@@ -175,7 +175,7 @@ async fn a_restarted_first_server_still_waits_for_the_others() {
     assert!(!first.status_board().contains("vote"), "{}", first.status_board());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn servers_that_name_each_other_without_expect_give_advice() {
     let world = World::new();
     let mut configs = expecting(&world, 2);
@@ -201,7 +201,7 @@ async fn begin(config: crate::Config) -> Result<Cluster, ClusterError> {
     start(config, TaskContext::default(), &Metrics::default()).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lone_server_bootstraps_serves_and_restarts_with_its_data() {
     let world = World::new();
     let agent = Agent::start(world.server("s1", &[])).await;
@@ -224,7 +224,7 @@ async fn a_lone_server_bootstraps_serves_and_restarts_with_its_data() {
     agent.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_lives_while_it_is_kept_alive() {
     let world = World::new();
     let agent = Agent::start(world.server("s1", &[])).await;
@@ -239,10 +239,14 @@ async fn a_lease_lives_while_it_is_kept_alive() {
     agent.stop().await;
 }
 
+fn on_real_sockets(config: crate::Config) -> crate::Config {
+    crate::Config { environment: crate::Environment::default(), ..config }
+}
+
 #[tokio::test]
 async fn a_server_whose_join_names_only_itself_bootstraps() {
-    let world = World::new();
-    let mut config = world.server("s1", &[]);
+    let world = World::on_real_clock();
+    let mut config = on_real_sockets(world.server("s1", &[]));
     let free = remora_net::bind_tcp("test", addr(0), &[]).unwrap().local_addr().unwrap();
     (config.bind, config.advertise) = (free, free);
     config.join = vec![free.to_string(), format!("localhost:{}", free.port())];
@@ -254,7 +258,7 @@ async fn a_server_whose_join_names_only_itself_bootstraps() {
 
 #[tokio::test]
 async fn an_invalid_config_fails_the_start() {
-    let world = World::new();
+    let world = World::on_real_clock();
     let mut bare = world.server("s1", &[([127, 0, 0, 1], 1).into()]);
     bare.token = None;
     let error = begin(bare).await.err().unwrap().to_string();
@@ -271,8 +275,8 @@ async fn an_invalid_config_fails_the_start() {
     let lost = world.edge("e1", &[]);
     assert!(begin(lost).await.err().unwrap().to_string().contains("cluster.join"));
 
-    let agent = Agent::start(world.server("s1", &[])).await;
-    let mut taken = world.server("s2", &[]);
+    let agent = Agent::start(on_real_sockets(world.server("s1", &[]))).await;
+    let mut taken = on_real_sockets(world.server("s2", &[]));
     taken.bind = agent.addr();
     assert!(begin(taken).await.err().unwrap().to_string().contains("in use"));
     let config = agent.stop().await;

@@ -1,5 +1,7 @@
 //! Replicas that diverge: checksums find them, they stop, and they are rebuilt.
 
+use std::time::Duration;
+
 use remora_lifecycle::Level;
 
 use super::world::{Agent, World, until};
@@ -41,7 +43,7 @@ async fn servers(world: &World, count: usize) -> Vec<Agent> {
     agents
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_diverged_server_stops_and_rejoins_as_a_new_one() {
     let world = World::new();
     let mut agents = servers(&world, 3).await;
@@ -55,6 +57,7 @@ async fn a_diverged_server_stops_and_rejoins_as_a_new_one() {
         agents[0].put(&format!("more-{n}"), "v").await;
         n += 1;
         assert!(n < 3000, "nobody notices");
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(level(&victim), Some(Level::Failed));
     assert!(agents.iter().all(|agent| !agent.context.shutdown.has_begun()));
@@ -70,7 +73,7 @@ async fn a_diverged_server_stops_and_rejoins_as_a_new_one() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn two_servers_that_differ_report_it_and_keep_running() {
     let world = World::new();
     let agents = servers(&world, 2).await;
@@ -82,6 +85,7 @@ async fn two_servers_that_differ_report_it_and_keep_running() {
         agents[0].put(&format!("more-{n}"), "v").await;
         n += 1;
         assert!(n < 3000, "nobody notices");
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(agents.iter().all(|agent| !agent.context.shutdown.has_begun()));
     for agent in agents {
@@ -97,7 +101,7 @@ fn differed(agent: &Agent) -> u64 {
     agent.metric("cluster_edge_differed_total")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_diverged_edge_or_relay_fetches_a_new_snapshot() {
     let world = World::new();
     let server = Agent::start(frequent_checksums(world.server("s1", &[]))).await;
@@ -113,6 +117,7 @@ async fn a_diverged_edge_or_relay_fetches_a_new_snapshot() {
             server.put(&format!("more-{n}"), "v").await;
             n += 1;
             assert!(n < 3000, "nobody notices");
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
         until("what was wrong is gone", || flags(victim) == Some(0)).await;
         server.put("last", "v").await;

@@ -9,7 +9,7 @@ use remora_rpc::{PeerAuthenticator as _, RpcChannel};
 use remora_state::{Command, Outcome};
 
 use super::credentials::pool_with;
-use super::world::{Agent, World, until};
+use super::world::{Agent, World, until, wall_time};
 use crate::Config;
 use crate::membership::join_client::request_renewal;
 
@@ -29,7 +29,7 @@ impl TestClock {
     fn now(&self) -> SystemTime {
         let error = self.0.load(Ordering::Relaxed);
         let amount = Duration::from_secs(error.unsigned_abs());
-        if error < 0 { SystemTime::now() - amount } else { SystemTime::now() + amount }
+        if error < 0 { wall_time() - amount } else { wall_time() + amount }
     }
 
     async fn start(&self, mut config: Config) -> Agent {
@@ -60,13 +60,15 @@ async fn until_recovered(agent: &Agent) {
 
 /// Returns true if the server accepts a new connection with the agent's certificate.
 async fn can_connect(agent: &Agent, server: &Agent) -> bool {
-    let pool = pool_with(agent.cluster.agent_credentials.clone());
+    let pool = pool_with(agent, agent.cluster.agent_credentials.clone());
     pool.exchange(server.addr(), RpcChannel::Control).await.is_ok()
 }
 
 async fn can_renew(agent: &Agent, server: &Agent) -> bool {
     let credentials = &agent.cluster.agent_credentials;
-    request_renewal(credentials, &pool_with(credentials.clone()), server.addr()).await.is_ok()
+    request_renewal(credentials, &pool_with(agent, credentials.clone()), server.addr())
+        .await
+        .is_ok()
 }
 
 async fn stop_all(agents: impl IntoIterator<Item = Agent>) {
@@ -75,7 +77,7 @@ async fn stop_all(agents: impl IntoIterator<Item = Agent>) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_step_is_reported_at_every_server_while_connections_stay_open() {
     let world = World::new();
     let servers = world.servers(2).await;
@@ -99,7 +101,7 @@ async fn a_step_is_reported_at_every_server_while_connections_stay_open() {
     stop_all([edge, third].into_iter().chain(servers)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_is_reported_although_its_handshakes_fail() {
     let world = World::new();
     let mut servers = world.servers(3).await;
@@ -121,7 +123,7 @@ async fn a_server_is_reported_although_its_handshakes_fail() {
     stop_all(servers.into_iter().chain([third])).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_without_a_token_waits_for_its_clock() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -149,7 +151,7 @@ async fn an_edge_without_a_token_waits_for_its_clock() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn certificates_of_a_wrong_time_are_renewed_without_a_token() {
     for error in ERRORS {
         let (world, clock) = (World::new(), TestClock::default());
@@ -167,7 +169,7 @@ async fn certificates_of_a_wrong_time_are_renewed_without_a_token() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_misdated_certificate_gains_no_other_right() {
     let (world, clock) = (World::new(), TestClock::default());
     let server = clock.start(world.server("s1", &[])).await;
@@ -191,7 +193,7 @@ async fn a_misdated_certificate_gains_no_other_right() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_that_joins_again_is_not_its_own_rival() {
     let (world, clock) = (World::new(), TestClock::default());
     let mut config = world.server("s1", &[]);
@@ -211,7 +213,7 @@ async fn an_edge_that_joins_again_is_not_its_own_rival() {
     stop_all([edge, server]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_that_knows_only_a_relay_replaces_its_expired_certificate() {
     let (world, clock) = (World::new(), TestClock::default());
     let server = clock.start(world.server("s1", &[])).await;

@@ -12,7 +12,7 @@ use super::world::{Agent, World, until};
 use crate::membership::join_client::request_renewal;
 use crate::{Config, start};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_joins_renews_and_rejoins_from_memory_and_stores_its_certificate_later() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -28,7 +28,7 @@ async fn an_edge_joins_renews_and_rejoins_from_memory_and_stores_its_certificate
         until("it warns", || edge.status_board().contains("certificate from memory")).await;
 
         let credentials = edge.cluster.agent_credentials.clone();
-        let pool = pool_with(credentials.clone());
+        let pool = pool_with(&edge, credentials.clone());
         assert_eq!(request_renewal(&credentials, &pool, server.addr()).await, Ok(()), "{file}");
         let old = edge.cluster.cluster_status().id;
         server.cluster.propose(Command::RemoveMember(old)).await.unwrap();
@@ -45,7 +45,7 @@ async fn an_edge_joins_renews_and_rejoins_from_memory_and_stores_its_certificate
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_with_a_damaged_file_joins_again_or_reports_the_file() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;

@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use tokio::time::{Instant, sleep};
 
 use remora_identity::{JoinToken, Key, Lifetimes, OfflineTokens, prove};
 use remora_lifecycle::{Shutdown, TaskContext, Tasks};
 use remora_model::{NodeId, NodeName, Role};
-use remora_net::Tcp;
 use remora_rpc::{
     ConnectionPool, LocalCertificate, Peer, PeerAuthenticator, PeerRejected, PeerTls, RpcChannel,
     VerifiedPeer,
@@ -18,7 +18,7 @@ use remora_rpc::{
 use remora_state::{Admission, Command, Outcome, Settings, TokenDef, TokenPut};
 use remora_telemetry::Metrics;
 
-use super::world::{Agent, SOON, World, until};
+use super::world::{Agent, SOON, World, until, wall_time};
 use crate::membership::join_client::request_renewal;
 use crate::peer::messages::denial::Denial;
 use crate::peer::messages::join::JoinRequest;
@@ -42,7 +42,7 @@ async fn denied(agent: &Agent, why: &str) {
     assert!(!agent.cluster.cluster_status().synced);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn join_tokens_admit_only_the_agents_that_they_are_for() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -92,7 +92,7 @@ async fn join_tokens_admit_only_the_agents_that_they_are_for() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_that_may_serve_comes_back_although_its_token_is_used_up() {
     let world = World::new();
     let mut first = world.server("s1", &[]);
@@ -122,7 +122,7 @@ async fn an_edge_that_may_serve_comes_back_although_its_token_is_used_up() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_removed_agent_is_disconnected_promptly_and_needs_a_token() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -151,7 +151,7 @@ async fn a_removed_agent_is_disconnected_promptly_and_needs_a_token() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_removed_edge_rejoins_by_itself() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -170,7 +170,7 @@ async fn a_removed_edge_rejoins_by_itself() {
 }
 
 /// The edge's certificate is valid for days, while its join token is no longer valid.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_that_was_cut_off_for_long_needs_no_token_unless_it_was_revoked() {
     let (world, test_network) = World::with_test_network();
     let mut config = world.server("s1", &[]);
@@ -200,7 +200,7 @@ async fn an_edge_that_was_cut_off_for_long_needs_no_token_unless_it_was_revoked(
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_keeps_its_name_while_it_answers_and_loses_it_when_it_is_gone() {
     let world = World::new();
     let mut servers = world.servers(3).await;
@@ -228,11 +228,11 @@ pub(super) fn clock() -> (Arc<AtomicU64>, Clock) {
     let ahead = Arc::new(AtomicU64::new(0));
     let seconds = ahead.clone();
     let clock: Clock =
-        Arc::new(move || SystemTime::now() + Duration::from_secs(seconds.load(Ordering::Relaxed)));
+        Arc::new(move || wall_time() + Duration::from_secs(seconds.load(Ordering::Relaxed)));
     (ahead, clock)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_cluster_that_was_off_for_a_month_recovers() {
     let world = World::new();
     let (ahead, clock) = clock();
@@ -281,7 +281,7 @@ async fn a_cluster_that_was_off_for_a_month_recovers() {
 }
 
 /// The edge's certificate has expired, and is only good for requesting a new one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_that_was_off_for_a_weekend_needs_no_token() {
     let world = World::new();
     let (ahead, clock) = clock();
@@ -307,7 +307,7 @@ async fn an_edge_that_was_off_for_a_weekend_needs_no_token() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_came_up_with_its_clock_ahead_is_trusted_once_the_clock_is_right() {
     let seconds = Duration::from_secs;
     let world = World::new();
@@ -320,12 +320,12 @@ async fn a_server_that_came_up_with_its_clock_ahead_is_trusted_once_the_clock_is
     ahead.store(0, Ordering::Relaxed);
     let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
     edge.synced().await;
-    assert!(server.cluster.certificate_expiry().unwrap() < SystemTime::now() + seconds(101));
+    assert!(server.cluster.certificate_expiry().unwrap() < wall_time() + seconds(101));
     edge.stop().await;
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_with_a_disk_needs_no_token_after_it_has_joined() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -347,11 +347,11 @@ async fn an_edge_with_a_disk_needs_no_token_after_it_has_joined() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn certificates_renew_under_load_without_a_call_that_fails() {
     let seconds = Duration::from_secs;
     let lifetimes = Lifetimes { leaf: seconds(9), grace: seconds(9), skew: seconds(3) };
-    let world = World::new().with_slow_elections();
+    let world = World::new();
     let mut join = Vec::new();
     let mut agents = Vec::new();
     for name in ["s1", "s2", "s3"] {
@@ -375,11 +375,12 @@ async fn certificates_renew_under_load_without_a_call_that_fails() {
             assert_eq!(agent.put(&format!("k{writes}"), "v").await, Outcome::Kv(true));
             writes += 1;
         }
+        sleep(Duration::from_millis(100)).await;
     }
     for (agent, first) in agents.iter().zip(first) {
         let ends = agent.cluster.certificate_expiry().unwrap();
         assert!(ends > first + seconds(12), "renewed, and not once only: {first:?}, {ends:?}");
-        assert!(ends > SystemTime::now());
+        assert!(ends > wall_time());
     }
     // A new connection needs a valid certificate.
     let late = Agent::start({
@@ -419,17 +420,23 @@ impl PeerAuthenticator for NoCertificate {
     }
 }
 
-pub(super) fn pool_with(credentials: Arc<dyn PeerAuthenticator>) -> ConnectionPool {
-    let guard = PeerTls::new(credentials);
-    ConnectionPool::new(&Tasks::default(), &Shutdown::default(), Arc::new(Tcp), &guard)
+/// Returns a new pool in the network of `agent`.
+pub(super) fn pool_with(agent: &Agent, credentials: Arc<dyn PeerAuthenticator>) -> ConnectionPool {
+    let network = agent.config.environment.network.clone();
+    ConnectionPool::new(
+        &Tasks::default(),
+        &Shutdown::default(),
+        network,
+        &PeerTls::new(credentials),
+    )
 }
 
-fn unauthenticated_pool() -> ConnectionPool {
-    pool_with(Arc::new(NoCertificate))
+fn unauthenticated_pool(agent: &Agent) -> ConnectionPool {
+    pool_with(agent, Arc::new(NoCertificate))
 }
 
 /// One server's clock is behind, so that the certificate is not valid yet for that server.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_certificate_that_one_server_rejects_is_renewed_by_another() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -440,21 +447,18 @@ async fn a_certificate_that_one_server_rejects_is_renewed_by_another() {
     server.cluster.propose(Command::TokenRetire(founding)).await.unwrap();
     let agent_credentials = edge.cluster.agent_credentials.clone();
     agent_credentials.certificate_rejected(([127, 0, 0, 1], 1).into(), false);
-    assert_eq!(
-        request_renewal(&agent_credentials, &pool_with(agent_credentials.clone()), server.addr())
-            .await,
-        Ok(())
-    );
+    let pool = pool_with(&edge, agent_credentials.clone());
+    assert_eq!(request_renewal(&agent_credentials, &pool, server.addr()).await, Ok(()));
     assert!(agent_credentials.rejected_by().borrow().is_empty(), "the other one was wrong");
     edge.stop().await;
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_a_certificate_only_the_join_channel_is_open() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
-    let pool = unauthenticated_pool();
+    let pool = unauthenticated_pool(&server);
     for channel in
         [RpcChannel::Raft, RpcChannel::Snapshot, RpcChannel::Control, RpcChannel::Replication]
     {
@@ -492,7 +496,7 @@ fn join_request(token: &JoinToken, binding: &[u8; 32], name: &str, nonce: u128) 
     }))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_nonce_hash_of_a_member_does_not_give_its_id() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -500,7 +504,7 @@ async fn the_nonce_hash_of_a_member_does_not_give_its_id() {
     relay.synced().await;
     let members: Vec<_> = relay.cluster.snapshot().members().cloned().collect();
     assert_eq!(members.len(), 2);
-    let pool = unauthenticated_pool();
+    let pool = unauthenticated_pool(&server);
     for member in &members {
         let mut connection = pool.exchange(server.addr(), RpcChannel::Join).await.unwrap();
         let name = format!("not-{}", member.name);
@@ -517,7 +521,7 @@ async fn the_nonce_hash_of_a_member_does_not_give_its_id() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_never_takes_the_name_of_a_server_that_is_away() {
     let world = World::new();
     let mut servers = world.servers(3).await;
@@ -534,11 +538,11 @@ async fn an_edge_never_takes_the_name_of_a_server_that_is_away() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_proof_is_bound_to_its_connection_and_guessing_is_rate_limited() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
-    let pool = unauthenticated_pool();
+    let pool = unauthenticated_pool(&server);
     let mut connection = pool.exchange(server.addr(), RpcChannel::Join).await.unwrap();
     let join_request = |binding: &[u8; 32]| join_request(&world.tokens.edge, binding, "e1", 7);
     let own = connection.caller.binding;

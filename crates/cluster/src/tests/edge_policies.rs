@@ -68,7 +68,7 @@ pub(super) async fn relay_and_edge(world: &World, server: &Agent) -> (Agent, Age
     (relay, edge)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_follows_the_keys_that_it_reads_for_as_long_as_it_may() {
     let world = World::new();
     let server = Agent::start(server(&world)).await;
@@ -113,7 +113,7 @@ async fn an_edge_follows_the_keys_that_it_reads_for_as_long_as_it_may() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_follows_its_keys_after_each_recovery_of_the_same_copy() {
     let world = World::new();
     // The server keeps its port, which no other test can take at this address.
@@ -146,7 +146,7 @@ async fn an_edge_follows_its_keys_after_each_recovery_of_the_same_copy() {
     edge.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn keys_are_never_newer_than_the_view_that_authorizes_their_readers() {
     let world = World::new();
     let server = Agent::start(server(&world)).await;
@@ -166,7 +166,7 @@ async fn keys_are_never_newer_than_the_view_that_authorizes_their_readers() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_follows_keys_below_the_feature_level_of_differences() {
     let world = World::new();
     let server =
@@ -188,7 +188,7 @@ async fn an_edge_follows_keys_below_the_feature_level_of_differences() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn no_request_gets_a_key_that_the_policies_deny() {
     let world = World::new();
     let server = Agent::start(server(&world)).await;
@@ -226,7 +226,7 @@ async fn no_request_gets_a_key_that_the_policies_deny() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_relay_needs_no_keys_to_serve_edges_that_reach_the_servers_only_through_it() {
     let (world, test_network) = World::with_test_network();
     let server = Agent::start(server(&world)).await;
@@ -263,7 +263,7 @@ async fn a_relay_needs_no_keys_to_serve_edges_that_reach_the_servers_only_throug
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn relays_pass_connections_on_to_servers_and_to_no_other_agent() {
     let (world, test_network) = World::with_test_network();
     let server = Agent::start(server(&world)).await;
@@ -313,7 +313,7 @@ async fn relays_pass_connections_on_to_servers_and_to_no_other_agent() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_without_policies_is_told_to_leave_a_relay_with_policies() {
     let (world, test_network) = World::with_test_network();
     let server = Agent::start(server(&world)).await;
@@ -373,7 +373,7 @@ async fn chain_with_services(world: &World) -> [Agent; 3] {
     [edge, relay, server]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn relay_and_edge_hold_the_services_that_their_policies_allow_now() {
     let world = World::new();
     let [edge, relay, server] = chain_with_services(&world).await;
@@ -402,9 +402,10 @@ async fn relay_and_edge_hold_the_services_that_their_policies_allow_now() {
     }
 }
 
+/// Runs on the real clock. On the paused one, the edge always has the position before it would ask.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_outside_a_view_do_not_wake_its_stream_unless_the_edge_waits_for_them() {
-    let world = World::new();
+    let world = World::on_real_clock();
     let [edge, relay, server] = chain_with_services(&world).await;
     // Every view learns of the cluster's first key.
     server.put("key", "0").await;
@@ -447,7 +448,7 @@ async fn changes_outside_a_view_do_not_wake_its_stream_unless_the_edge_waits_for
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_view_is_found_by_its_checksum_and_fetched_again() {
     let world = World::new();
     let [edge, relay, server] = chain_with_services(&world).await;

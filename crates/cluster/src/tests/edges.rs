@@ -1,8 +1,9 @@
 //! Edges: they replicate, forward writes, fail over to another upstream, and are noticed when gone.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt as _;
+use tokio::time::Instant;
 
 use remora_access::Caller;
 use remora_lifecycle::Gate;
@@ -14,7 +15,7 @@ use remora_state::{
 use super::world::{Agent, World, until};
 use crate::{Cluster, ConfiguredRole, Consistency, KeepAlive, ReadError, TtlStatus};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_agent_that_is_about_to_sync_is_waited_for() {
     let world = World::new();
     let outside = Cluster::outside(NodeName::new("n1").unwrap());
@@ -28,9 +29,9 @@ async fn an_agent_that_is_about_to_sync_is_waited_for() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_replicates_forwards_writes_and_survives_its_upstream() {
-    let world = World::new().with_slow_elections();
+    let world = World::new();
     let mut servers = world.servers(3).await;
     servers[0].put("old", "v").await;
     let edge = Agent::start(world.edge("e1", &[servers[0].addr(), servers[1].addr()])).await;
@@ -64,7 +65,7 @@ async fn an_edge_replicates_forwards_writes_and_survives_its_upstream() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_ends_the_pause_of_its_own_edges_stream_only() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -83,7 +84,7 @@ async fn a_write_ends_the_pause_of_its_own_edges_stream_only() {
     server.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_silent_agent_is_marked_failed_after_its_ttl() {
     let ttl = Duration::from_secs(4);
     let world = World::new();
@@ -131,7 +132,7 @@ async fn a_silent_agent_is_marked_failed_after_its_ttl() {
     server.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_is_made_renewed_and_ended_from_an_edge() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -180,7 +181,7 @@ async fn a_session_is_made_renewed_and_ended_from_an_edge() {
     server.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn role_auto_becomes_a_server_only_if_one_is_needed() {
     let world = World::new();
     let mut first = world.server("s1", &[]);
@@ -205,7 +206,7 @@ async fn role_auto_becomes_a_server_only_if_one_is_needed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_edge_restarted_under_its_name_replaces_its_old_member() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;

@@ -74,7 +74,7 @@ async fn check(kind: &str, way_back: &str) {
     futures::future::join_all(servers.into_iter().chain([returned]).map(Agent::stop)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_removed_agent_stays_out_until_it_is_invited() {
     for kind in ["founder", "server", "auto", "edge", "edge with disk", "relay"] {
         tokio::join!(Box::pin(check(kind, "undo")), Box::pin(check(kind, "new token")));
@@ -82,7 +82,7 @@ async fn a_removed_agent_stays_out_until_it_is_invited() {
     Box::pin(check("server", "empty directory")).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_refused_removal_excludes_nobody() {
     let world = World::new();
     let cluster = &world.servers(1).await[0].cluster;
@@ -90,7 +90,7 @@ async fn a_refused_removal_excludes_nobody() {
     assert!(!cluster.snapshot().is_excluded(&Folded::new("s1")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_with_expect_and_a_later_token_joins_and_never_bootstraps() {
     let world = World::new();
     let server = &world.servers(1).await[0];
@@ -103,7 +103,7 @@ async fn a_server_with_expect_and_a_later_token_joins_and_never_bootstraps() {
     Agent::start(config).await.synced().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn below_the_feature_level_a_removal_that_would_not_last_is_refused() {
     let world = World::new();
     let first = Agent::start(Config { level: 6, ..world.server("s1", &[]) }).await;
@@ -115,7 +115,7 @@ async fn below_the_feature_level_a_removal_that_would_not_last_is_refused() {
     first.cluster.revoke("s2").await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_names_the_agents_that_it_refuses() {
     let world = World::new();
     let server = &world.servers(1).await[0];
@@ -124,7 +124,7 @@ async fn a_server_names_the_agents_that_it_refuses() {
     until("it is named", || server.status_board().contains("web1 cannot join: wrong token")).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_edge_finds_servers_that_its_config_lacks() {
     let world = World::new();
     let mut servers = world.servers(3).await;
@@ -136,7 +136,7 @@ async fn a_restarted_edge_finds_servers_that_its_config_lacks() {
     Agent::start(config).await.synced().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_replaced_server_does_not_return_when_its_successor_is_gone() {
     let world = World::new();
     let mut servers = world.servers(3).await;

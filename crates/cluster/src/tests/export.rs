@@ -40,7 +40,7 @@ async fn start_chain_with_data(world: &World) -> [Agent; 3] {
     [server, relay, edge]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_behind_a_relay_exports_a_servers_state() {
     let world = World::new();
     let [server, relay, edge] = start_chain_with_data(&world).await;
@@ -64,12 +64,13 @@ async fn an_edge_behind_a_relay_exports_a_servers_state() {
     }
 }
 
+/// Runs on the real clock, because only scans on other threads can keep the server busy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_waits_for_a_busy_server_and_for_a_slow_client() {
     // Each is longer than the timeout that other connections between agents have for it.
     const SERVER_PAUSE: Duration = Duration::from_secs(5);
     const CLIENT_PAUSE: Duration = Duration::from_secs(12);
-    let (world, _network) = World::with_test_network();
+    let world = World::on_real_clock();
     let [server, relay, edge] = start_chain_with_data(&world).await;
     let scan =
         |_| server.cluster.scan(server.cluster.snapshot(), |_| std::thread::sleep(SERVER_PAUSE));
@@ -85,7 +86,7 @@ async fn a_backup_waits_for_a_busy_server_and_for_a_slow_client() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_verifies_the_token_and_does_not_trust_the_edge() {
     let world = World::new();
     let [server, relay, edge] = start_chain_with_data(&world).await;
@@ -125,7 +126,7 @@ async fn a_server_verifies_the_token_and_does_not_trust_the_edge() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_export_waits_for_a_connection_to_the_server() {
     let (world, network) = World::with_test_network();
     let server = Agent::start(world.server("s1", &[])).await;

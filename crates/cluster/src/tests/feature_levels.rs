@@ -21,7 +21,7 @@ fn says(agent: &Agent, words: &str) -> bool {
     agent.context.status_board.entries().iter().any(|(_, entry)| entry.text.contains(words))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_last_agent_raises_the_cluster_and_older_ones_are_refused_from_then_on() {
     let world = World::new();
     let mut servers = world.servers(3).await;

@@ -1,19 +1,20 @@
 //! Ten thousand leases kept alive through edges: how many messages the leader gets, no log entries.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
+use tokio::time::Instant;
 
-use remora_model::LeaseId;
+use remora_model::{LeaseId, limits};
 use remora_state::{Command, Outcome};
 
 use super::world::{Agent, World, until};
 use crate::peer::read_index_batch::MERGE_INTERVAL;
 use crate::{KeepAlive, TtlStatus};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn ten_thousand_leases_through_two_servers_cost_few_messages_and_no_entries() {
-    let world = World::new().with_slow_elections();
+    let world = World::new();
     let servers = world.servers(3).await;
     until("a leader is known", || servers.iter().any(Agent::leads)).await;
     let (leaders, others): (Vec<&Agent>, Vec<&Agent>) =
@@ -36,9 +37,11 @@ async fn ten_thousand_leases_through_two_servers_cost_few_messages_and_no_entrie
         let alive = join_all(beats).await;
         assert!(alive.iter().all(|alive| *alive == Ok(TtlStatus::For(ttl))));
     }
-    // Each server sends at most one message per `MERGE_INTERVAL`, and one at once.
+    // Each server sends at most one message per `MERGE_INTERVAL`, and one at once. A full
+    // message does not wait.
+    let full = 2 * ids.len() / limits::READ_INDEX_REQUESTS;
     let took = begun.elapsed().as_millis();
-    let most = 2 * (took / MERGE_INTERVAL.as_millis() + 1);
+    let most = 2 * (took / MERGE_INTERVAL.as_millis() + 1) + full as u128;
     let sent = u128::from(messages() - before);
     assert!(sent <= most, "{sent} messages in {took} ms");
     assert!(sent >= 2);

@@ -7,7 +7,7 @@ use remora_state::{CommandRejected, EventsQuery, HistoryPage, HistoryQuery};
 
 use super::world::{Agent, World, until};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_behind_a_relay_reads_history_from_a_server() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -37,7 +37,7 @@ async fn an_edge_behind_a_relay_reads_history_from_a_server() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_idle_task_keeps_a_replaced_state_in_memory() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;

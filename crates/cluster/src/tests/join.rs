@@ -1,16 +1,18 @@
 //! Servers join, vote, stand by, stop and return; no acknowledged write is lost.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use remora_model::{LeaseId, NodeId};
 use remora_state::{Command, Outcome};
 
-use super::world::{Agent, SLOW_ELECTION_MIN, World, until};
+use super::world::{Agent, ELECTION_MIN, World, until};
 use crate::{Consistency, KeepAlive, RaftRole, TtlStatus};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn three_vote_a_fourth_stands_by_and_all_serve_writes() {
-    let world = World::new().with_slow_elections();
+    let world = World::new();
     let mut agents = world.servers(3).await;
     let join = [agents[1].addr()];
     agents.push(Agent::start(world.server("s4", &join)).await);
@@ -35,9 +37,9 @@ async fn three_vote_a_fourth_stands_by_and_all_serve_writes() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn another_leads_when_the_leader_stops_and_nothing_is_lost() {
-    let world = World::new().with_slow_elections();
+    let world = World::new();
     let mut agents = world.servers(3).await;
     for n in 0..20 {
         agents[n % 3].put(&format!("before/{n}"), "v").await;
@@ -51,10 +53,11 @@ async fn another_leads_when_the_leader_stops_and_nothing_is_lost() {
         agents[written % 2].put(&format!("during/{written}"), "v").await;
         slowest = slowest.max(begun.elapsed());
         written += 1;
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
     println!("{written} writes during a clean stop of the leader, the slowest in {slowest:?}");
     // Without a transfer, the followers would wait for their election timeout.
-    assert!(slowest < SLOW_ELECTION_MIN, "leadership is handed over: {slowest:?}");
+    assert!(slowest < ELECTION_MIN, "leadership is handed over: {slowest:?}");
     let config = stopping.await.unwrap();
     let state = agents[0].cluster.read(Consistency::Linearizable).await.unwrap();
     assert_eq!(state.key_count(), 20 + written);
@@ -65,7 +68,7 @@ async fn another_leads_when_the_leader_stops_and_nothing_is_lost() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn all_stop_all_start_on_other_addresses_and_find_each_other() {
     let world = World::new();
     let agents = world.servers(3).await;

@@ -31,10 +31,9 @@ async fn assert_exports_reach_another_server(edge: &Agent, first: SocketAddr) {
     assert!(matches!(backup, Some(ExportError::Refused(_))), "{backup:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_does_not_use_a_server_that_is_behind_or_unreachable() {
     let (world, network) = World::with_test_network();
-    let world = world.with_slow_elections();
     let s1 = Agent::start(server(&world)).await;
     set_rules(&s1, r#"key "web" { policy = "read" }"#).await;
     let s2 = Agent::start(world.server("s2", &[s1.addr()])).await;

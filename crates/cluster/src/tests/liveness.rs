@@ -64,7 +64,7 @@ async fn until_silent(agent: &Agent, expected: &BTreeSet<NodeId>) {
     assert!(silent.is_ok(), "{}: {:?}", agent.name(), servers().await);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_a_quorum_liveness_is_known_and_agents_count_as_cut_off() {
     let world = World::new();
     let mut agents = world.servers(3).await;

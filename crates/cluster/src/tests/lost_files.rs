@@ -83,7 +83,7 @@ async fn stopped_server(world: &World) -> Config {
     agent.stop().await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_only_server_stops_until_the_file_is_back() {
     let world = World::new();
     let config = stopped_server(&world).await;
@@ -102,7 +102,7 @@ async fn the_only_server_stops_until_the_file_is_back() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn any_trace_of_a_membership_prevents_a_bootstrap() {
     let world = World::new();
     let config = stopped_server(&world).await;
@@ -116,7 +116,7 @@ async fn any_trace_of_a_membership_prevents_a_bootstrap() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_recovery_rebuilds_the_identity_of_the_only_server() {
     for fault in FAULTS {
         let world = World::new();
@@ -127,7 +127,7 @@ async fn a_recovery_rebuilds_the_identity_of_the_only_server() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn servers_that_all_start_without_their_logs_change_nothing() {
     let world = World::new();
     let agents = world.servers(3).await;
@@ -154,7 +154,7 @@ async fn servers_that_all_start_without_their_logs_change_nothing() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_joins_again_with_its_token_and_stops_without_one() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -182,7 +182,7 @@ async fn an_edge_joins_again_with_its_token_and_stops_without_one() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_running_server_replaces_its_keys_and_reports_a_deleted_log() {
     let world = World::new();
     let agent = Agent::start(world.server("s1", &[])).await;

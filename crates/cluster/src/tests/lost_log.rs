@@ -38,7 +38,7 @@ async fn rejoins_as_new(world: &World, agents: &mut Vec<Agent>, config: crate::C
     agents.push(again);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_without_its_log_joins_again_as_a_new_one() {
     let world = World::new();
     let mut agents = world.servers(3).await;
@@ -54,7 +54,7 @@ async fn a_server_without_its_log_joins_again_as_a_new_one() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_first_server_that_lost_its_log_rejoins_and_never_bootstraps_again() {
     let world = World::new();
     let mut agents = world.servers(3).await;
@@ -79,7 +79,7 @@ async fn a_first_server_that_lost_its_log_rejoins_and_never_bootstraps_again() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_learns_of_its_lost_log_stops_and_resets_its_identity() {
     let world = World::new();
     let mut agents = world.servers(3).await;
@@ -115,7 +115,7 @@ async fn a_server_that_learns_of_its_lost_log_stops_and_resets_its_identity() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_agent_stops_if_raft_fails_and_resumes_after_a_restart() {
     let world = World::new();
     let agent = Agent::start(world.server("s1", &[])).await;
@@ -137,11 +137,13 @@ async fn an_agent_stops_if_raft_fails_and_resumes_after_a_restart() {
     again.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_was_removed_while_it_had_no_log_joins_again() {
     let world = World::new();
     let mut agents = world.servers(3).await;
     agents[0].put("kept", "v").await;
+    // It will ask both servers, and so hear from a quorum that its former member was removed.
+    until("it has saved their addresses", || identity(&world, "s3").peers.len() >= 2).await;
     let config = agents.remove(2).stop().await;
     agents[0].put("meanwhile", "v").await;
     std::fs::remove_dir_all(world.path("s3").join("wal")).unwrap();
@@ -157,6 +159,9 @@ async fn rejoins_after(world: &World, agents: &mut Vec<Agent>, config: crate::Co
     let again = Agent::start(config).await;
     until("it is admitted", || again.cluster.cluster_status().id > NodeId(3)).await;
     until("it knows everything", || again.has("kept") && again.has("meanwhile")).await;
+    let id = again.cluster.cluster_status().id;
+    until("it votes", || agents[0].cluster.cluster_status().voters.contains(&id)).await;
+    assert!(!again.context.shutdown.has_begun(), "{}", again.status_board());
     assert!(identity(world, again.config.name.as_str()).admitted.is_some());
     agents.push(again);
 }

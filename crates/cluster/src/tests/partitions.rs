@@ -1,12 +1,14 @@
 //! Cut links between servers, one by one and one way: a leader is elected and no request hangs.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use remora_model::{LeaseId, limits};
 use remora_state::{Command, KvCommand, Outcome};
 
 use super::network::TestNetwork;
-use super::world::{Agent, SLOW_ELECTION_MAX, World, until};
+use super::world::{Agent, ELECTION_MAX, World, until};
 use crate::{Consistency, KeepAlive, ProposeError, ReadError};
 
 /// Longest time that a request waits for a leader, and some more for a busy machine.
@@ -59,6 +61,7 @@ async fn writes(agent: &Agent, key: &'static str) {
             Ok(outcome) => return assert_eq!(outcome, Outcome::Kv(true)),
             Err(error) => assert!(begun.elapsed() < ELECTED, "{key}: {error}"),
         }
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
@@ -69,7 +72,7 @@ async fn stop(servers: Vec<Agent>, test_network: &TestNetwork) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_isolated_leader_reports_no_quorum_in_time_and_another_leads() {
     let (world, test_network) = World::with_test_network();
     let servers = three(&world).await;
@@ -114,7 +117,7 @@ async fn an_isolated_leader_reports_no_quorum_in_time_and_another_leads() {
     stop(servers, &test_network).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_can_only_send_does_not_stall_the_others() {
     let (world, test_network) = World::with_test_network();
     let servers = three(&world).await;
@@ -129,7 +132,7 @@ async fn a_leader_that_can_only_send_does_not_stall_the_others() {
     stop(servers, &test_network).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_can_only_receive_does_not_stall_the_others() {
     let (world, test_network) = World::with_test_network();
     let servers = three(&world).await;
@@ -140,17 +143,16 @@ async fn a_leader_that_can_only_receive_does_not_stall_the_others() {
     stop(servers, &test_network).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_lost_link_deposes_no_leader_and_a_second_moves_it() {
     let (world, test_network) = World::with_test_network();
-    let world = world.with_slow_elections();
     let servers = three(&world).await;
     let [old, second, third] = &servers[..] else { panic!("three") };
     let term = old.cluster.cluster_status().term;
     test_network.cut_both_ways(old.name(), second.name());
     // Far longer than the second server's election timeout: the third one would not vote for it.
     let cut = Instant::now();
-    while cut.elapsed() < SLOW_ELECTION_MAX * 3 {
+    while cut.elapsed() < ELECTION_MAX * 3 {
         assert_eq!(old.cluster.propose(set("on")).await, Ok(Outcome::Kv(true)));
         assert_eq!(third.cluster.propose(set("on")).await, Ok(Outcome::Kv(true)));
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -164,10 +166,9 @@ async fn one_lost_link_deposes_no_leader_and_a_second_moves_it() {
     stop(servers, &test_network).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_isolated_follower_returns_without_disturbing_the_leader() {
     let (world, test_network) = World::with_test_network();
-    let world = world.with_slow_elections();
     let servers = three(&world).await;
     let [old, second, third] = &servers[..] else { panic!("three") };
     let term = old.cluster.cluster_status().term;
@@ -175,7 +176,7 @@ async fn an_isolated_follower_returns_without_disturbing_the_leader() {
     test_network.cut_both_ways(second.name(), third.name());
     writes(old, "meanwhile").await;
     // Longer than the leader's lease and the follower's election timeout together.
-    tokio::time::sleep(SLOW_ELECTION_MAX * 3).await;
+    tokio::time::sleep(ELECTION_MAX * 3).await;
     test_network.heal();
     until("it has caught up", || second.has("meanwhile")).await;
     until("it knows the leader", || second.cluster.cluster_status().leader.is_some()).await;

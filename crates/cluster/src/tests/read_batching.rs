@@ -52,7 +52,7 @@ fn batcher() -> (Arc<GatedLeader>, ReadBatcher, Writer) {
     (client, reads, writer)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn runnable_readers_join_a_batch_before_it_is_sent() {
     let (client, reads, _writer) = batcher();
     let clients = (0..10).map(|n| {
@@ -75,7 +75,7 @@ async fn runnable_readers_join_a_batch_before_it_is_sent() {
     assert_eq!(client.asked.load(Ordering::Relaxed), 10);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_never_uses_an_earlier_read_index() {
     let (client, reads, _writer) = batcher();
     let earlier = reads.clone();

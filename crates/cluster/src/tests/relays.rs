@@ -1,6 +1,8 @@
 //! Edges that replicate from other edges: chains, and upstreams that stop answering.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use remora_model::{Applied, LeaseId, Role};
 use remora_state::{Command, Outcome};
@@ -17,7 +19,7 @@ fn block_routes(test_network: &TestNetwork, name: &str, others: &[&str]) {
 }
 
 /// Like a container with a volume that is restarted on another host.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_relay_with_a_disk_updates_its_address() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -37,7 +39,7 @@ async fn a_relay_with_a_disk_updates_its_address() {
     server.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_change_is_known_to_have_reached_all_agents() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -52,7 +54,7 @@ async fn a_change_is_known_to_have_reached_all_agents() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_chain_of_relays_carries_changes_down_and_everything_else_up() {
     let (world, test_network) = World::with_test_network();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -120,7 +122,7 @@ async fn a_chain_of_relays_carries_changes_down_and_everything_else_up() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn edges_prefer_relays_and_do_without_them_when_they_are_gone() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
@@ -142,10 +144,9 @@ async fn edges_prefer_relays_and_do_without_them_when_they_are_gone() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_edge_leaves_an_upstream_that_goes_silent_and_never_goes_back() {
     let (world, test_network) = World::with_test_network();
-    let world = world.with_slow_elections();
     let servers = world.servers(3).await;
     let join: Vec<_> = servers.iter().map(Agent::addr).collect();
     let edge = Agent::start(world.edge("e1", &join)).await;

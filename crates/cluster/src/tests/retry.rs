@@ -251,7 +251,7 @@ fn gated_batcher(gate: &Arc<Notify>) -> (ReadIndexBatcher, Sent) {
     (ReadIndexBatcher::start(&TaskContext::default(), Arc::new(route)), sent)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_during_a_message_in_flight_share_the_next_one() {
     let gate = Arc::new(Notify::new());
     let (read_index_batcher, sent) = gated_batcher(&gate);

@@ -41,7 +41,7 @@ async fn revoke(cluster: &Cluster, client: i64) -> Vec<(Bytes, Revision)> {
     reported
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_command_comes_with_its_own_revision_through_every_agent() {
     let world = World::new();
     let servers = world.servers(3).await;

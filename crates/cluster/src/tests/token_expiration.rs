@@ -1,4 +1,6 @@
 //! ACL tokens expire by the wall clock, also where the cluster's clock has not reached their end.
+//!
+//! A replica reads the machine's time of day, so these tests run on the real clock.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -34,7 +36,7 @@ async fn create_token(server: &Agent, id: AclId, left: Duration) -> Caller {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_rejects_writes_of_an_expired_token_and_deletes_it() {
-    let world = World::new();
+    let world = World::on_real_clock();
     let server = Agent::start(world.server("s1", &[])).await;
     let write = |caller| server.cluster.propose(Command::Checkpoint.by(caller));
     let valid = create_token(&server, AclId(10), HOUR).await;
@@ -51,7 +53,7 @@ async fn the_leader_rejects_writes_of_an_expired_token_and_deletes_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_expires_on_an_edge_without_servers() {
-    let world = World::new();
+    let world = World::on_real_clock();
     let server = Agent::start(world.server("s1", &[])).await;
     let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
     edge.synced().await;

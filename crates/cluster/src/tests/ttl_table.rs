@@ -66,7 +66,7 @@ fn run(deadlines: &mut TtlTable, now: &mut Moment, to: Moment) -> Due {
     Due::default()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_subject_expires_after_its_ttl_and_not_before() {
     let cluster = world().await;
     let mut now = secs(100);
@@ -77,7 +77,7 @@ async fn a_subject_expires_after_its_ttl_and_not_before() {
     assert_eq!(run(&mut deadlines, &mut now, secs(120)), Due::default(), "it expires only once");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_repeated_expiry_spares_the_next_lease_with_the_same_id() {
     let cluster = world().await;
     let due = Due { expired: vec![LEASE], ..Due::default() };
@@ -88,7 +88,7 @@ async fn a_repeated_expiry_spares_the_next_lease_with_the_same_id() {
     assert!(cluster.snapshot().lease(LEASE).is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_first_heartbeat_is_logged_unless_every_server_dates_its_subject_to_this_term() {
     let empty = Cluster::solo(NodeName::new("n1").unwrap()).snapshot();
     let state = world().await.snapshot();
@@ -108,7 +108,7 @@ async fn a_first_heartbeat_is_logged_unless_every_server_dates_its_subject_to_th
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_heartbeat_moves_only_its_own_deadline() {
     let cluster = world().await;
     let mut now = secs(0);
@@ -121,7 +121,7 @@ async fn a_heartbeat_moves_only_its_own_deadline() {
     assert_eq!(run(&mut deadlines, &mut now, secs(10)).expired, [LEASE]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_heartbeat_during_a_proposed_expiry_waits_for_its_outcome() {
     let cluster = world().await;
     let mut now = secs(0);
@@ -135,7 +135,7 @@ async fn a_heartbeat_during_a_proposed_expiry_waits_for_its_outcome() {
     assert_eq!(deadlines.renew(TtlOwner::Presence(AGENT), now), TtlVerdict::Gone);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pause_of_the_leader_moves_everything_by_the_gap() {
     let cluster = world().await;
     let mut now = secs(0);
@@ -147,7 +147,7 @@ async fn a_pause_of_the_leader_moves_everything_by_the_gap() {
     assert_eq!(run(&mut deadlines, &mut now, secs(66)).expired, [LEASE]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_that_was_granted_during_a_pause_gets_no_more_than_its_ttl() {
     let cluster = world().await;
     let mut deadlines = TtlTable::begin(&cluster.snapshot(), secs(0));
@@ -158,7 +158,7 @@ async fn a_lease_that_was_granted_during_a_pause_gets_no_more_than_its_ttl() {
     assert_eq!(deadlines.answer(Heartbeat::LeaseLeft(later), secs(3601)), TtlVerdict::For(TTL));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_log_moves_no_deadline_but_a_pause_meanwhile_does() {
     let cluster = world().await;
     let mut now = secs(0);
@@ -180,7 +180,7 @@ async fn a_slow_log_moves_no_deadline_but_a_pause_meanwhile_does() {
     assert_eq!(run(&mut deadlines, &mut now, secs(64)), Due::default());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_granted_again_under_its_id_gets_a_new_deadline() {
     let cluster = world().await;
     let mut now = secs(0);
@@ -193,7 +193,7 @@ async fn a_lease_granted_again_under_its_id_gets_a_new_deadline() {
     assert_eq!(run(&mut deadlines, &mut now, secs(9) - TICK), Due::default());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_is_revoked_and_granted_between_two_ticks() {
     let cluster = world().await;
     let (now, heartbeat) = (secs(1), Heartbeat::Lease(LEASE));
@@ -212,7 +212,7 @@ async fn a_lease_is_revoked_and_granted_between_two_ticks() {
     assert_eq!(left, TtlVerdict::For(TTL * 2 - secs(2)), "a query does not renew the lease");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_node_is_removed_after_its_grace_unless_heartbeats_resume() {
     let cluster = world().await;
     done(&cluster, Command::MarkAgentFailed { nodes: vec![AGENT], term: 1 }).await;
@@ -229,7 +229,7 @@ async fn a_failed_node_is_removed_after_its_grace_unless_heartbeats_resume() {
     assert_eq!(run(&mut deadlines, &mut now, grace * 3).lost, [AGENT]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn old_history_is_pruned_even_without_writes() {
     let cluster = Cluster::solo(NodeName::new("n1").unwrap());
     let key = bytes::Bytes::from_static(b"k");
@@ -274,7 +274,7 @@ fn run_session(deadlines: &mut TtlTable, now: &mut Moment, to: Moment) -> Due {
     Due::default()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_lives_for_twice_its_ttl_and_one_without_a_ttl_for_good() {
     let cluster = world().await;
     done(&cluster, session(SESSION, Some(TTL))).await;
@@ -292,7 +292,7 @@ async fn a_session_lives_for_twice_its_ttl_and_one_without_a_ttl_for_good() {
     assert_eq!(run_session(&mut deadlines, &mut now, secs(60)), Due::default());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_that_was_destroyed_is_not_renewed_though_no_tick_has_seen_it() {
     let cluster = world().await;
     done(&cluster, session(SESSION, Some(TTL))).await;
@@ -303,7 +303,7 @@ async fn a_session_that_was_destroyed_is_not_renewed_though_no_tick_has_seen_it(
     assert_eq!(deadlines.answer(heartbeat, now), TtlVerdict::Gone);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_delay_ends_by_itself_and_only_its_own() {
     let cluster = world().await;
     let acquire = |session| {
@@ -331,7 +331,7 @@ async fn a_lock_delay_ends_by_itself_and_only_its_own() {
     assert_eq!(run_session(&mut deadlines, &mut now, secs(60)), Due::default());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leases_that_expire_together_get_a_revision_each() {
     let cluster = world().await;
     let other = LeaseId(8);
@@ -364,7 +364,7 @@ fn join(nth: u64) -> Command {
     })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_work_of_a_tick_follows_the_changes_not_the_table() {
     let cluster = world().await;
     let mut deadlines = TtlTable::begin(&cluster.snapshot(), secs(0));
@@ -393,7 +393,7 @@ async fn the_work_of_a_tick_follows_the_changes_not_the_table() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_agent_does_not_wait_behind_many_leases() {
     let cluster = world().await;
     for id in 100..2200 {
@@ -405,7 +405,7 @@ async fn a_failed_agent_does_not_wait_behind_many_leases() {
     assert_eq!(run(&mut deadlines, &mut now, secs(6)).silent, [AGENT]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn changed_settings_change_the_ttls_that_depend_on_them() {
     let cluster = world().await;
     done(&cluster, session(SESSION, Some(TTL))).await;

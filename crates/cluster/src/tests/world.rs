@@ -1,15 +1,20 @@
 //! Test agents that can be started, stopped and restarted.
+//!
+//! A test runs with `start_paused`, and its agents share its thread and a network in memory. Time then
+//! advances only when every task waits, so a busy machine cannot cause an election or a timeout. A loop
+//! that never sleeps stops the clock.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use remora_identity::OfflineTokens;
-use remora_lifecycle::TaskContext;
+use remora_lifecycle::{TaskContext, rng};
 use remora_model::NodeName;
 use remora_state::{Command, KvCommand, Outcome, Settings};
 use remora_telemetry::Metrics;
@@ -20,17 +25,14 @@ use crate::{Cluster, Config, ConfiguredRole, Environment, RaftTimings, start};
 /// Timeout, far longer than anything should take.
 pub(super) const SOON: Duration = Duration::from_secs(30);
 
-/// Election timeouts of [`World::with_slow_elections`], longer than a busy machine stalls a thread.
-pub(super) const SLOW_ELECTION_MIN: Duration = Duration::from_secs(3);
-pub(super) const SLOW_ELECTION_MAX: Duration = Duration::from_secs(4);
+pub(super) const ELECTION_MIN: Duration = Duration::from_millis(500);
+pub(super) const ELECTION_MAX: Duration = Duration::from_millis(900);
 
-/// Data directories of the agents of one cluster, their join tokens and, on request, a simulated
-/// network.
+/// Data directories of the agents of one cluster, their join tokens and their network.
 pub(super) struct World {
     dir: TempDir,
     pub tokens: OfflineTokens,
-    test_network: Option<TestNetwork>,
-    slow_elections: bool,
+    test_network: TestNetwork,
 }
 
 pub(super) struct Agent {
@@ -49,27 +51,38 @@ pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
+/// Returns the time of day as the agents see it. It advances with the paused clock.
+pub(super) fn wall_time() -> SystemTime {
+    thread_local! {
+        static START: (SystemTime, Instant) = (SystemTime::now(), Instant::now());
+    }
+    START.with(|(wall_time, instant)| *wall_time + instant.elapsed())
+}
+
 impl World {
     pub fn new() -> World {
+        // With a seed, the work of other threads runs on this one. The paused clock would not wait
+        // for those threads.
+        rng::seed(1);
+        World::on_real_clock()
+    }
+
+    /// Creates a world for a test without `start_paused`, which needs other threads or the machine's
+    /// time of day.
+    pub fn on_real_clock() -> World {
         let (dir, tokens) = (TempDir::new().unwrap(), OfflineTokens::generate().unwrap());
-        World { dir, tokens, test_network: None, slow_elections: false }
+        World { dir, tokens, test_network: TestNetwork::new() }
     }
 
-    /// Keeps a stalled thread from causing an election, for tests that expect none.
-    pub fn with_slow_elections(self) -> World {
-        World { slow_elections: true, ..self }
-    }
-
-    /// Creates a world whose agents use a simulated network with links that can be cut.
+    /// Creates a world, and returns its network too, whose links can be cut.
     pub fn with_test_network() -> (World, TestNetwork) {
-        let test_network = TestNetwork::new();
-        (World { test_network: Some(test_network.clone()), ..World::new() }, test_network)
+        let world = World::new();
+        let test_network = world.test_network.clone();
+        (world, test_network)
     }
 
     fn environment(&self, name: &str) -> Environment {
-        self.test_network
-            .as_ref()
-            .map_or_else(Environment::default, |test_network| test_network.environment(name))
+        Environment { clock: Arc::new(wall_time), ..self.test_network.environment(name) }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -85,16 +98,12 @@ impl World {
         config.settings = Settings { voters: 3, standbys: 1, ..Settings::default() };
         config.timings = RaftTimings {
             heartbeat: Duration::from_millis(100),
-            election_min: Duration::from_millis(500),
-            election_max: Duration::from_millis(900),
+            election_min: ELECTION_MIN,
+            election_max: ELECTION_MAX,
             stabilization_time: Duration::from_millis(300),
             replace_after: Duration::from_secs(60),
             ..RaftTimings::default()
         };
-        if self.slow_elections {
-            config.timings.election_min = SLOW_ELECTION_MIN;
-            config.timings.election_max = SLOW_ELECTION_MAX;
-        }
         config
     }
 

@@ -112,7 +112,7 @@ mod tests {
         assert!(!is_accepted(&HeaderMap::new()));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn long_bodies_are_compressed_and_short_ones_left() {
         for len in [0, limits::GZIP_MIN - 1, limits::GZIP_MIN, 10 * limits::GZIP_BLOCKING] {
             let body: Vec<u8> = (0..len).map(|n| (n % 251) as u8).collect();
@@ -129,7 +129,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn responses_are_plain_while_unsent_ones_hold_the_memory() {
         let one = Pool::fixed(ENCODER_BYTES + limits::GZIP_MIN);
         let respond =
@@ -141,7 +141,7 @@ mod tests {
         assert!(respond().await.headers().contains_key(CONTENT_ENCODING));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn compressed_and_streamed_bodies_are_left_unchanged() {
         let mut done = Response::new(Body::from(vec![b'x'; 2 * limits::GZIP_MIN]));
         done.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("br"));

@@ -46,7 +46,7 @@ async fn closed() -> (Api, String, String) {
 
 const DENIED: (u16, &str) = (403, "Permission denied");
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_are_rejected_before_the_first_sync() {
     let api = Api::over(Cluster::outside(NodeName::new("n1").unwrap()), TaskContext::default());
     // With this, a permitted stream ends immediately.
@@ -68,7 +68,7 @@ async fn requests_are_rejected_before_the_first_sync() {
     assert_eq!(api.get("/v1/status/leader").await.status, 200, "that is for everybody");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_login_token_is_accepted_in_every_location() {
     let (api, _, bob) = closed().await;
     let bearer = format!("Bearer {bob}");

@@ -9,7 +9,7 @@ use super::{Api, check};
 
 const REGISTER: &str = "/v1/agent/service/register";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_is_registered_shown_replaced_and_deregistered() {
     let api = Api::with_presence().await;
     let body = r#"{"ID":"web1","Name":"web","Tags":["v1"],"Address":"10.1.2.3","Port":8080,
@@ -48,7 +48,7 @@ async fn a_service_is_registered_shown_replaced_and_deregistered() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_ttl_check_has_the_reported_status() {
     let api = Api::with_presence().await;
     let body = r#"{"Name":"w","Check":{"TTL":"30s","Notes":"n"}}"#;
@@ -80,7 +80,7 @@ async fn a_ttl_check_has_the_reported_status() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_instance_of_another_node_is_deregistered_from_here() {
     let api = Api::with_presence().await;
     for node in ["b", "c"] {
@@ -96,7 +96,7 @@ async fn an_instance_of_another_node_is_deregistered_from_here() {
     assert_eq!(api.get("/v1/catalog/service/web").await.body, "[]");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_repeated_deregistration_does_not_affect_another_node() {
     let api = Api::with_presence().await;
     let other = r#"{"Node":"b","Address":"1.2.3.4","Service":{"Service":"web"}}"#;
@@ -107,7 +107,7 @@ async fn a_repeated_deregistration_does_not_affect_another_node() {
     assert_eq!(api.get("/v1/catalog/service/web").await.json()[0]["Node"], "b");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bad_definitions_are_refused_in_consuls_words() {
     let api = Api::with_presence().await;
     let decode = |text: &str| format!("Request decode failed: {text}");
@@ -210,7 +210,7 @@ async fn bad_definitions_are_refused_in_consuls_words() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_is_waited_for_by_its_hash() {
     let api = Api::with_presence().await;
     api.put(REGISTER, r#"{"Name":"h","Port":1}"#).await;
@@ -225,7 +225,7 @@ async fn a_service_is_waited_for_by_its_hash() {
     assert_eq!(answered.json()["Port"], 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_reports_its_identity() {
     let api = Api::with_presence().await;
     let own = api.get("/v1/agent/self").await.json();
@@ -240,7 +240,7 @@ async fn an_agent_reports_its_identity() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn maintenance_takes_an_instance_or_the_node_out_and_keeps_the_first_reason() {
     const MODE: &str = "/v1/agent/service/maintenance/w";
     let api = Api::with_presence().await;

@@ -18,7 +18,7 @@ const EVERYTHING: &str = r#"{"ID":"adf4238a-882b-9ddc-4a9d-5b6758e4159e","Node":
     "Definition":{"TCP":"x:1","Interval":"5s","Timeout":"1s",
     "DeregisterCriticalServiceAfter":"30s"}}]}"#;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_registration_is_shown_in_every_shape() {
     let api = Api::new();
     assert_eq!(api.put("/v1/catalog/register", EVERYTHING).await.body, "true");
@@ -46,7 +46,7 @@ async fn a_registration_is_shown_in_every_shape() {
 }
 
 /// Programs that run external checks read the definitions from the catalog.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_definition_is_shown_as_it_was_given() {
     let api = Api::new();
     let definitions = [
@@ -71,7 +71,7 @@ async fn a_definition_is_shown_as_it_was_given() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unset_fields_are_null_but_lists_never_are() {
     let api = Api::new();
     api.put("/v1/catalog/register", r#"{"Node":"a","Address":"10.0.0.1"}"#).await;
@@ -108,7 +108,7 @@ async fn unset_fields_are_null_but_lists_never_are() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bad_registrations_are_refused_in_consuls_words() {
     let api = Api::new();
     let path = "/v1/catalog/register";
@@ -191,7 +191,7 @@ async fn bad_registrations_are_refused_in_consuls_words() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn names_of_fields_have_any_case_and_nothing_is_forgotten() {
     let api = Api::new();
     let lower = r#"{"node":"lower","address":"1.2.3.5","service":{"service":"low","port":9}}"#;
@@ -227,7 +227,7 @@ async fn register_six_nodes(api: &Api) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn instances_are_narrowed_by_health_tag_and_node() {
     let api = Api::new();
     register_six_nodes(&api).await;
@@ -263,7 +263,7 @@ async fn instances_are_narrowed_by_health_tag_and_node() {
     assert_eq!((bad.status, bad.body.as_str()), (400, "Invalid value for ?passing"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn checks_are_listed_by_service_and_by_state() {
     let api = Api::new();
     register_six_nodes(&api).await;
@@ -285,7 +285,7 @@ async fn checks_are_listed_by_service_and_by_state() {
     assert_eq!(services, r#"{"hs":["T0","T2","T4","t"]}"#);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_keeps_its_name_while_it_lives_and_its_id_when_it_moves() {
     let api = Api::with_presence().await;
     let id = "adf4238a-882b-9ddc-4a9d-5b6758e4159e";
@@ -299,7 +299,7 @@ async fn a_node_keeps_its_name_while_it_lives_and_its_id_when_it_moves() {
     assert_eq!(api.get("/v1/catalog/node/new").await.json()["Node"]["ID"], id);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_registration_keeps_the_agent_of_a_node_without_naming_it() {
     let api = Api::with_presence().await;
     let agent = || api.cluster.snapshot().node("n1").unwrap().def.agent;
@@ -317,7 +317,7 @@ async fn a_registration_keeps_the_agent_of_a_node_without_naming_it() {
     assert!(matches!(&ops[..], [CatalogOp::PutNode(def)] if def.agent == before), "{ops:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_client_takes_the_id_or_the_name_of_a_live_agent() {
     let api = Api::with_presence().await;
     let own = api.get("/v1/catalog/node/n1").await.json()["Node"]["ID"].clone();
@@ -335,7 +335,7 @@ async fn no_client_takes_the_id_or_the_name_of_a_live_agent() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_registration_has_a_bounded_number_of_checks() {
     let api = Api::new();
     let register = async |count: usize| {

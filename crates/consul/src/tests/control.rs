@@ -8,7 +8,7 @@ use remora_state::{CatalogOp, Command};
 
 use super::{Api, check};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn instance_health_includes_the_checks_of_the_node() {
     let api = Api::with_presence().await;
     let web = r#"{"ID":"w1","Name":"web","Check":{"CheckID":"c","TTL":"60s","Status":"passing"}}"#;
@@ -43,7 +43,7 @@ async fn instance_health_includes_the_checks_of_the_node() {
     assert_eq!(of("name/nope", &[]).await, (404, "ServiceName nope Not Found".into(), "[]".into()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_agents_own_list_has_the_newest_output() {
     let api = Api::with_presence().await;
     let made = r#"{"ID":"c","Name":"c","TTL":"60s","Status":"passing"}"#;
@@ -59,7 +59,7 @@ async fn the_agents_own_list_has_the_newest_output() {
     assert_eq!(output().await, "four");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn agent_self_reports_config_and_stats() {
     let api = Api::with_presence().await;
     let reported = api.get("/v1/agent/self").await.json();
@@ -78,7 +78,7 @@ async fn agent_self_reports_config_and_stats() {
     assert!(host["CollectionTime"].as_u64() > Some(0) && host["Errors"].is_null(), "{host}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metrics_come_as_json_and_in_prometheus_format() {
     let api = Api::new();
     api.get("/v1/status/leader").await;
@@ -95,7 +95,7 @@ async fn metrics_come_as_json_and_in_prometheus_format() {
     assert!(text.body.contains("# TYPE remora_http_requests_total counter\n"), "{}", text.body);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn impossible_control_requests_are_rejected() {
     let api = Api::with_presence().await;
     let stops = "this agent is stopping";
@@ -123,7 +123,7 @@ async fn impossible_control_requests_are_rejected() {
     assert_eq!(api.get("/v1/agent/members").await.json()[0]["Status"], 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_that_is_gone_leaves_the_catalog_and_is_still_known() {
     let api = Api::with_presence().await;
     let node = remora_model::Folded::new("n1");
@@ -143,7 +143,7 @@ async fn a_member_that_is_gone_leaves_the_catalog_and_is_still_known() {
     assert!(answered.body.contains("the only one that votes"), "{answered:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn long_responses_are_compressed_if_the_client_accepts_gzip() {
     let api = Api::new();
     api.put("/v1/kv/long", "x".repeat(2 * limits::GZIP_MIN)).await;
@@ -159,7 +159,7 @@ async fn long_responses_are_compressed_if_the_client_accepts_gzip() {
     assert!(coding == "gzip" && len < 200, "{coding} {len}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn blocked_endpoints_are_rejected() {
     let mut api = Api::new();
     api.block(&["/v1/event", "/v1/agent/host", "/v1/kv/b"]);
@@ -196,7 +196,7 @@ async fn metrics_are_streamed_until_the_agent_stops() {
     assert!(body.frame().await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_of_the_log_ends_with_the_agent() {
     let api = Api::new();
     api.shutdown.begin();

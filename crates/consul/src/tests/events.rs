@@ -43,7 +43,7 @@ async fn an_event_is_fired_listed_and_waited_for() {
     assert_eq!(woken.json().as_array().map(Vec::len), Some(2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_event_reaches_the_agents_that_match_its_filters() {
     let api = Api::with_presence().await;
     let service = r#"{"ID":"w","Name":"web","Tags":["red"]}"#;
@@ -104,7 +104,7 @@ async fn an_event_is_matched_once_when_it_arrives() {
     assert_eq!(listed(&api).await, [r#""right""#, r#""all""#]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_event_may_come_by_post() {
     let api = Api::new();
     let fired = api.send("POST", "/v1/event/fire/deploy", "x").await;
@@ -113,7 +113,7 @@ async fn an_event_may_come_by_post() {
     assert_eq!(listed[0]["ID"], fired.json()["ID"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_events_are_rejected() {
     let tag = "Cannot provide tag filter without service filter";
     check(
@@ -127,7 +127,7 @@ async fn invalid_events_are_rejected() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_node_filter_matches_the_name_as_written() {
     let cluster = Cluster::solo(NodeName::new("DB-01").expect("a name"));
     let api = Api::over(cluster, TaskContext::default());

@@ -2,7 +2,7 @@
 
 use super::{Api, check};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_key_is_written_read_and_deleted() {
     let api = Api::new();
     check(
@@ -34,7 +34,7 @@ async fn a_key_is_written_read_and_deleted() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_identical_write_changes_nothing() {
     let api = Api::new();
     api.put("/v1/kv/a", "one").await;
@@ -43,7 +43,7 @@ async fn an_identical_write_changes_nothing() {
     assert_eq!(api.get("/v1/kv/a").await.body, before);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn check_and_set_holds_only_at_its_index() {
     let api = Api::new();
     check(
@@ -64,7 +64,7 @@ async fn check_and_set_holds_only_at_its_index() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn prefixes_are_listed_whole_or_cut_at_a_separator() {
     let api = Api::new();
     for key in ["app/a", "app/b/c", "app/b/d", "app/e/", "app/e/f", "app2", "app"] {
@@ -101,7 +101,7 @@ async fn prefixes_are_listed_whole_or_cut_at_a_separator() {
     assert_eq!(rows[0]["Key"], "x");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn errors_have_consuls_texts() {
     let api = Api::new();
     let range = r#"strconv.ParseUint: parsing "18446744073709551616": value out of range"#;
@@ -136,7 +136,7 @@ async fn errors_have_consuls_texts() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn values_have_a_limit_that_is_exact() {
     let api = Api::new();
     let most = 512 * 1024;
@@ -149,7 +149,7 @@ async fn values_have_a_limit_that_is_exact() {
     assert_eq!(over.body, text);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keys_are_bytes() {
     let api = Api::new();
     let paths = ["/v1/kv//lead", "/v1/kv/a%2F%2Fb", "/v1/kv/a/../b", "/v1/kv/%00%0A", "/v1/kv/."];
@@ -163,7 +163,7 @@ async fn keys_are_bytes() {
     assert_eq!(names.body, r#"["\u0000\n",".","/lead","a/../b","a//b"]"#);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_key_that_is_no_text_is_left_out_of_json_and_counted() {
     let api = Api::new();
     api.put("/v1/kv/k%FF", "v").await;

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{Api, check};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn operators_see_servers_and_settings() {
     let api = Api::with_presence().await;
     let raft = api.get("/v1/operator/raft/configuration").await.json();
@@ -25,7 +25,7 @@ async fn operators_see_servers_and_settings() {
     assert_eq!(api.put(&format!("{path}?cas=1"), body).await.body, "false");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn there_are_no_coordinates_and_no_mesh() {
     let disabled = "Connect must be enabled in order to use this endpoint";
     let bad = |why: &str| format!("Bad request: {why}");

@@ -2,7 +2,7 @@
 
 use super::{Api, check};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unclean_paths_are_redirected() {
     let api = Api::new();
     let cases = [
@@ -21,7 +21,7 @@ async fn unclean_paths_are_redirected() {
     assert_eq!(page, "<a href=\"/v1/kv/a/b\">Moved Permanently</a>.\n\n");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_paths_and_methods_are_rejected() {
     let api = Api::new();
     let unknown = "Invalid URL path: not a recognized HTTP API endpoint\n";
@@ -47,7 +47,7 @@ async fn unknown_paths_and_methods_are_rejected() {
     assert_eq!(api.send("OPTIONS", "/v1/kv/a", "").await.header("allow"), "OPTIONS,GET,PUT,DELETE");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_endpoints_that_consul_caches_have_cache_headers() {
     let api = Api::new();
     for (path, kept) in [
@@ -69,7 +69,7 @@ async fn only_endpoints_that_consul_caches_have_cache_headers() {
     assert_eq!((again.header("x-cache"), again.header("age")), ("HIT", "0"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shared_parameters_are_checked() {
     let api = Api::new();
     let stale = "Cannot specify ?stale with ?consistent, conflicting semantics.";
@@ -114,7 +114,7 @@ async fn shared_parameters_are_checked() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reads_say_how_fresh_they_are() {
     let api = Api::new();
     let answered = api.get("/v1/health/service/nope?consistent").await;
@@ -128,7 +128,7 @@ async fn reads_say_how_fresh_they_are() {
     assert!(missing.index() >= 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pretty_ignores_its_value() {
     let api = Api::new();
     assert_eq!(api.get("/v1/catalog/datacenters").await.body, "[\"dc1\"]");

@@ -10,7 +10,7 @@ async fn create(api: &Api, body: serde_json::Value) -> String {
     answered.json()["ID"].as_str().expect("an id").to_owned()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_query_is_made_shown_executed_and_deleted() {
     let api = Api::with_presence().await;
     for (id, tags) in [("a", r#"["x"]"#), ("b", "[]")] {
@@ -31,7 +31,7 @@ async fn a_query_is_made_shown_executed_and_deleted() {
     assert_eq!((gone.status, gone.body.as_str()), (404, "Query not found"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn near_and_limit_order_and_cut_the_result() {
     let api = Api::new();
     for node in ["a", "b", "c", "d"] {
@@ -59,7 +59,7 @@ async fn near_and_limit_order_and_cut_the_result() {
     assert_eq!((refused.status, refused.body.as_str()), (500, why));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn there_is_nowhere_to_fail_over_to() {
     let api = Api::new();
     let failover = json!({"Datacenters": ["dc8"], "NearestN": 2});
@@ -72,7 +72,7 @@ async fn there_is_nowhere_to_fail_over_to() {
     assert_eq!(fields, [json!([]), json!("dc1"), json!(0)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_template_answers_names_that_begin_as_its_own() {
     let api = Api::new();
     let template = json!({"Type": "name_prefix_match"});
@@ -87,7 +87,7 @@ async fn a_template_answers_names_that_begin_as_its_own() {
     assert_eq!((posted.status, posted.header("allow")), (405, "GET"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn decoding_errors_come_before_validation_errors() {
     let api = Api::new();
     let uuid = "11111111-2222-3333-4444-555555555555";
@@ -120,7 +120,7 @@ async fn decoding_errors_come_before_validation_errors() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_query_is_deleted_with_its_session() {
     let api = Api::with_presence().await;
     let session = api.put("/v1/session/create", "{}").await.json()["ID"].clone();

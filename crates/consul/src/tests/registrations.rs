@@ -11,7 +11,7 @@ const REGISTER: &str = "/v1/agent/service/register";
 const PORTS: &str =
     r#"[{"Name":"http","Port":8080,"Default":true},{"Name":"metrics","Port":9090}]"#;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ports_locality_and_socket_are_kept_and_shown_in_every_shape() {
     let api = Api::with_presence().await;
     let more = r#""Locality":{"Region":"eu-1","Zone":"a"},"SocketPath":"/run/o.sock""#;
@@ -40,7 +40,7 @@ async fn ports_locality_and_socket_are_kept_and_shown_in_every_shape() {
     assert_eq!((&left["Ports"], left.get("Locality")), (&ports, None), "left out: reset");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_has_a_locality_of_its_own() {
     let api = Api::new();
     let body = r#"{"Node":"b","Address":"10.0.0.2","Locality":{"Region":"eu-1"},
@@ -52,7 +52,7 @@ async fn a_node_has_a_locality_of_its_own() {
     assert_eq!(row["Service"]["Port"], 5432, "a lone port is the default one");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_ports_have_consuls_error_texts() {
     let api = Api::new();
     let with = |ports: &str| format!(r#"{{"Name":"x","Port":1,"Ports":[{ports}]}}"#);
@@ -71,7 +71,7 @@ async fn invalid_ports_have_consuls_error_texts() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn snake_case_names_and_bare_seconds_are_accepted() {
     let api = Api::with_presence().await;
     let body = r#"{"id":"w","name":"web","tagged_addresses":{"wan":{"address":"198.51.100.1"}},
@@ -88,7 +88,7 @@ async fn snake_case_names_and_bare_seconds_are_accepted() {
     check(&api, &[("PUT", REGISTER, body, 400, unit)]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bodies_are_read_as_windows_saves_them() {
     let api = Api::with_presence().await;
     let body = "\u{feff}{\"Name\":\"web\"}\r\n";
@@ -99,7 +99,7 @@ async fn bodies_are_read_as_windows_saves_them() {
 }
 
 /// Go's client cannot omit the weights: it sends zeros.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_default_weight_is_one_in_every_api() {
     let api = Api::new();
     let service = r#"{"Service":"db","Weights":{"Passing":0,"Warning":0}}"#;
@@ -110,7 +110,7 @@ async fn the_default_weight_is_one_in_every_api() {
     assert_eq!(row["ServiceWeights"], json!({"Passing": 1, "Warning": 1}));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rows_above_the_limits_that_are_stored_can_be_read_and_deleted() {
     let api = Api::new();
     let name = "n".repeat(2000);
@@ -140,7 +140,7 @@ async fn rows_above_the_limits_that_are_stored_can_be_read_and_deleted() {
     assert_eq!(api.get(&path).await.json(), json!([]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn blank_fields_count_as_missing() {
     let api = Api::with_presence().await;
     for check in [
@@ -163,7 +163,7 @@ async fn blank_fields_count_as_missing() {
     assert_eq!(api.put("/v1/catalog/deregister", r#"{"Node":"x","Token":null}"#).await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_instance_may_have_a_long_tag_for_each_of_its_endpoints() {
     let api = Api::with_presence().await;
     let tags: Vec<String> = (0..500).map(|number| format!("e-{number:0400}")).collect();

@@ -45,7 +45,7 @@ async fn assert_denied(api: &Api, path: &str, body: &str) {
     assert!(status != 200 && text.contains("Permission denied"), "{path} {body}: {status} {text}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_token_writes_no_check_with_an_id_reserved_for_others() {
     let api = harness().await;
     for id in ["_service_maintenance:db", "_service_maintenance:later", "_node_maintenance"] {
@@ -74,7 +74,7 @@ async fn a_service_token_writes_no_check_with_an_id_reserved_for_others() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn maintenance_mode_replaces_another_check_with_its_id() {
     let api = harness().await;
     for (id, path, service) in [

@@ -33,7 +33,7 @@ fn said(answered: &TestResponse) -> (u16, &str) {
     (answered.status, answered.body.as_str())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_has_the_given_fields_and_consuls_defaults() {
     let api = Api::with_presence().await;
     let usual = json!({"Name": "", "Node": "n1", "LockDelay": 15_000_000_000_i64,
@@ -74,7 +74,7 @@ async fn a_session_has_the_given_fields_and_consuls_defaults() {
     assert_eq!(api.get("/v1/session/node/nope").await.body, "[]");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn errors_have_consuls_texts() {
     let api = Api::with_presence().await;
     let create = |body: &'static str, status: u16, text: &'static str| {
@@ -183,7 +183,7 @@ async fn a_late_release_ends_only_the_acquisition_that_it_was_sent_for() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_has_one_holder_and_only_the_holder_releases_it() {
     let api = Api::with_presence().await;
     let one = create(&api, r#"{"LockDelay":0}"#).await;
@@ -216,7 +216,7 @@ async fn a_lock_has_one_holder_and_only_the_holder_releases_it() {
     assert_eq!(put(&format!("acquire={one}"), "e").await, "true");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_key_that_was_lost_is_not_taken_before_the_lock_delay_is_over() {
     let api = Api::with_presence().await;
     let (lost, next) = (create(&api, "{}").await, create(&api, "{}").await);
@@ -226,7 +226,7 @@ async fn a_key_that_was_lost_is_not_taken_before_the_lock_delay_is_over() {
     assert_eq!(api.put("/v1/kv/ld", "plain").await.body, "true");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_renewed_session_is_shown() {
     let api = Api::with_presence().await;
     for body in ["{}", r#"{"TTL":"10s"}"#] {

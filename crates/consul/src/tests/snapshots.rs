@@ -23,7 +23,7 @@ pub(super) async fn save(api: &Api, path: &str) -> Bytes {
     bytes
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restore_replaces_everything_or_nothing() {
     let api = Api::new();
     api.put("/v1/kv/before", "x").await;
@@ -57,7 +57,7 @@ async fn a_restore_replaces_everything_or_nothing() {
     assert_eq!(api.get("/v1/kv/after").await.status, 404);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_restores_are_limited() {
     let api = Api::new();
     let stalled = || Body::from_stream(futures::stream::pending::<Result<Bytes, String>>());

@@ -219,7 +219,7 @@ async fn an_index_of_the_catalog_will_do_for_services() {
     assert_eq!(status(&stream.expect().await), "warning");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restore_is_sent_and_invalidates_earlier_event_ids() {
     let soon = Duration::from_secs(10);
     let api = Api::new();

@@ -41,7 +41,7 @@ async fn fails(api: &Api, ops: &str, read_only: bool, errors: &[(usize, &str)]) 
     ask(api, ops, 409, "null", &format!("[{}]", errors.join(",")), read_only).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keys_are_written_and_read_in_order() {
     let api = Api::new();
     let set = r#"[{"KV":{"Verb":"set","Key":"a","Value":"MQ=="}}]"#;
@@ -75,7 +75,7 @@ async fn keys_are_written_and_read_in_order() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn all_failures_are_reported_and_nothing_is_applied() {
     let api = Api::new();
     api.put("/v1/kv/b", "x").await;
@@ -137,7 +137,7 @@ async fn all_failures_are_reported_and_nothing_is_applied() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bodies_that_cannot_be_read_are_refused_in_gos_words() {
     let api = Api::new();
     let put = |body, status, text| ("PUT", "/v1/txn", body, status, text);
@@ -212,7 +212,7 @@ async fn bodies_that_cannot_be_read_are_refused_in_gos_words() {
     assert!(over.body.starts_with(&text), "{}", over.body);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_services_and_checks_change_with_the_keys() {
     let api = Api::new();
     let ops = r#"[{"Node":{"Verb":"set","Node":{"Node":"tn","Address":"10.0.0.1","Meta":{"a":"b"}}}},
