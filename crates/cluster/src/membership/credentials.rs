@@ -298,6 +298,8 @@ impl AgentCredentials {
         let mut held = self.held.lock();
         let trust = held.trust;
         *held = CurrentCredentials { trust, ..CurrentCredentials::default() };
+        // These reports concern the former member. They would make the next one stop as removed.
+        self.reported_removed_by.send_replace(BTreeSet::new());
     }
 
     /// Returns the trust settings for a cluster that this agent bootstraps.
