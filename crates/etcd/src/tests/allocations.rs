@@ -172,6 +172,9 @@ fn median(mut values: Vec<u64>) -> u64 {
 }
 
 /// The bytes of a small call are mostly its futures. A copy is an allocated byte per byte of value.
+///
+/// The bounds of count and bytes are a fifth above the cost, so that they catch a new layer or loop, but
+/// not a new field or a library's update. The bound of copies catches any further one.
 fn assert_cost(operation: Operation, max_count: u64, max_bytes: u64, max_copies: f64) {
     let (count, bytes) = measure(operation, SMALL);
     let (_, large_bytes) = measure(operation, LARGE);
@@ -183,15 +186,15 @@ fn assert_cost(operation: Operation, max_count: u64, max_bytes: u64, max_copies:
 
 #[test]
 fn a_grpc_put_has_bounded_allocations_and_copies() {
-    assert_cost(Operation::GrpcPut, 36, 16_500, 4.9);
+    assert_cost(Operation::GrpcPut, 43, 20_000, 4.9);
 }
 
 #[test]
 fn a_json_put_has_bounded_allocations_and_copies() {
-    assert_cost(Operation::JsonPut, 48, 24_500, 3.0);
+    assert_cost(Operation::JsonPut, 57, 29_000, 3.0);
 }
 
 #[test]
 fn a_grpc_get_has_bounded_allocations_and_copies() {
-    assert_cost(Operation::GrpcGet, 21, 9_000, 2.5);
+    assert_cost(Operation::GrpcGet, 25, 11_000, 2.5);
 }

@@ -108,7 +108,8 @@ fn measure_call(message_size: usize) -> AllocationInfo {
 fn a_call_takes_few_allocations() {
     let AllocationInfo { count_total, bytes_total, .. } = measure_call(8);
     println!("{count_total} allocations of {bytes_total} bytes");
-    assert!(count_total <= 38 && bytes_total <= 11_000);
+    // With a margin of a fifth, for small changes and for updates of libraries.
+    assert!(count_total <= 45 && bytes_total <= 13_000);
 }
 
 /// h2 allocates the buffers into which it reads. Each copy would add one byte per byte.

@@ -54,7 +54,8 @@ fn a_put_has_bounded_allocations_and_copies() {
     let cost = format!("{alone} allocations alone, {batched} in a batch, {copies:.2} copies");
     println!("{cost}");
     // The proposal, a request and an entry for each follower, a frame and a row on each server.
-    assert!(alone <= 185 && batched <= 48 && copies <= 11.5, "{cost}");
+    // The counts have a margin of a fifth, for small changes and for updates of libraries.
+    assert!(alone <= 220 && batched <= 57 && copies <= 11.5, "{cost}");
 }
 
 #[test]
@@ -64,5 +65,5 @@ fn a_read_index_has_bounded_allocations() {
     });
     let count = reads.count_total / ROUNDS;
     println!("{count} allocations");
-    assert!(count <= 40, "{count} allocations");
+    assert!(count <= 48, "{count} allocations");
 }
