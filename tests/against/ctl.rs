@@ -363,6 +363,7 @@ fn compare(table: &str) {
 macro_rules! tables {
     ($($name:ident)*) => {$(
         #[test]
+        #[ignore = "needs etcd and etcdctl"]
         fn $name() {
             compare(include_str!(concat!("ctl/", stringify!($name), ".txt")));
         }

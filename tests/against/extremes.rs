@@ -165,6 +165,7 @@ async fn all(server: &Server) -> Vec<Value> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn etcd_and_remora_answer_extreme_requests_alike() {
     let etcd = Etcd::start();
     let agent = Agent::start(AgentSpec::server("server"));

@@ -142,6 +142,7 @@ async fn work(next: &AtomicU64, end: u64, most: usize) -> (Vec<String>, Rules) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_and_remora_answer_random_scripts_alike() {
     let begun = Instant::now();
     let alone = setting("AGAINST_SEED");

@@ -48,11 +48,13 @@ fn faults(workload: Workload, long: bool) -> Vec<Fault> {
 }
 
 #[test]
+#[ignore = "needs namespaces, nft and strace"]
 fn faults_lose_no_acknowledged_write() {
     run(Workload::Unary);
 }
 
 #[test]
+#[ignore = "needs namespaces, nft and strace"]
 fn watches_leases_and_locks_keep_their_guarantees_under_faults() {
     run(Workload::Streams);
 }

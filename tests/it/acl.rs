@@ -99,6 +99,7 @@ fn wait_for_token(agent: &Agent, token: &str) {
 }
 
 #[test]
+#[ignore = "needs curl, dig and etcdctl"]
 fn the_example_enables_acls_on_every_agent() {
     let agents = server_and_edge();
     request_ok(&agents[0], "", "PUT", "/v1/kv/secret", "s");
@@ -182,6 +183,7 @@ fn the_example_enables_acls_on_every_agent() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_server_authorizes_writes_through_an_edge() {
     let [server, edge] = server_and_edge();
     let Tokens { management, shop, .. } = enable_acl(&server);
@@ -210,6 +212,7 @@ fn a_server_authorizes_writes_through_an_edge() {
 }
 
 #[test]
+#[ignore = "needs curl and dig"]
 fn dns_answers_with_the_permissions_of_its_own_token() {
     let on = "acl: { enabled: true }";
     let server = Agent::start(AgentSpec::server("server").with(on));
@@ -257,6 +260,7 @@ fn dns_answers_with_the_permissions_of_its_own_token() {
 }
 
 #[test]
+#[ignore = "needs curl and etcdctl"]
 fn acls_and_etcd_auth_do_not_bypass_each_other() {
     let [server, edge] = server_and_edge();
     for args in [
@@ -327,6 +331,7 @@ fn acls_and_etcd_auth_do_not_bypass_each_other() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn acl_bootstrap_is_reset_with_access_to_a_servers_data_dir() {
     let [server, edge] = server_and_edge();
     let Tokens { management, web, .. } = enable_acl(&server);

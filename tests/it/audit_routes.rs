@@ -204,6 +204,7 @@ fn every_request_about_keys_names_them() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn each_watch_of_a_stream_has_a_line() {
     let fixture = Fixture::start();
     for agent in fixture.both() {

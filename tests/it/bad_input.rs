@@ -44,6 +44,7 @@ fn check_config_refuses_what_the_agent_would_refuse() {
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn check_config_needs_no_default_route() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let config = dir.path().join("remora.yaml");
@@ -269,6 +270,7 @@ fn noise(seed: u64, len: usize) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn garbage_on_every_port_crashes_nothing() {
     let server = Agent::start(AgentSpec::server("sturdy"));
     let loopback = server.spec.loopback;

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use remora_testkit::{
-    Agent, AgentSpec, App, Calls, Client, Nginx, Process, eventually, paths, run,
+    Agent, AgentSpec, App, Calls, Client, Nginx, Process, eventually, paths, run, send_signal,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -123,7 +123,7 @@ fn no_call_is_lost_while_instances_and_the_agent_are_replaced() {
     for _ in 0..2 {
         let (running, answered) = (pid(), calls.answered());
         happened("the agent is told to stop");
-        run("kill", &[&running]).unwrap();
+        send_signal("-TERM", &running).unwrap();
         eventually("another process runs", TIMEOUT, || {
             if pid() == running { Err("the old one runs".to_owned()) } else { Ok(()) }
         });
@@ -174,6 +174,7 @@ fn start_etcd(dir: &std::path::Path, address: &str, peer: &str) -> Process {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn grpc_is_balanced_per_call() {
     let agent = AgentSpec::server("one");
     let ip = agent.loopback.0;
@@ -221,6 +222,7 @@ fn grpc_is_balanced_per_call() {
 }
 
 #[test]
+#[ignore = "needs curl and nginx"]
 fn clients_of_http2_and_websockets_are_served_by_common_servers() {
     let agent = AgentSpec::server("one");
     let ip = agent.loopback.0;
@@ -271,6 +273,7 @@ fn clients_of_http2_and_websockets_are_served_by_common_servers() {
 }
 
 #[test]
+#[ignore = "needs curl and nginx"]
 fn tls_on_both_sides_brings_large_bodies_to_slow_clients() {
     let mut spec = AgentSpec::server("one");
     let ip = spec.loopback.0;
@@ -321,6 +324,7 @@ fn start_server(program: &str, args: &[&str]) -> Process {
 }
 
 #[test]
+#[ignore = "needs curl and Node.js"]
 fn clients_reach_a_node_server_as_if_they_called_it_directly() {
     let spec = AgentSpec::server("one");
     let ip = spec.loopback.0;

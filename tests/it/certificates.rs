@@ -47,6 +47,7 @@ impl TlsFixture {
 }
 
 #[test]
+#[ignore = "needs curl and OpenSSL"]
 fn one_self_signed_certificate_works_for_server_client_and_ca() {
     let request = "openssl req -newkey rsa:2048 -nodes -keyout all.key -subj /CN=$ip";
     let itself = format!("{request} -x509 -out all.crt -addext subjectAltName=IP:$ip");
@@ -76,6 +77,7 @@ fn one_self_signed_certificate_works_for_server_client_and_ca() {
 /// A check without verification accepts even a certificate that webpki can't parse: one of X.509
 /// version 1.
 #[test]
+#[ignore = "needs OpenSSL"]
 fn a_check_without_verification_takes_any_certificate() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let agent = Agent::start(AgentSpec::server("unverified"));
@@ -101,6 +103,7 @@ fn a_check_without_verification_takes_any_certificate() {
 }
 
 #[test]
+#[ignore = "needs curl and OpenSSL"]
 fn a_client_is_rejected_once_its_certificate_is_revoked() {
     // An authority as in openssl's manual. `openssl ca` records the issued certificates in `index`.
     let make = "openssl req -x509 -newkey rsa:2048 -nodes -keyout all.key -subj /CN=$ip \

@@ -17,7 +17,10 @@ impl Checkout {
         let checkout = Checkout(tempfile::tempdir().unwrap());
         for name in linked {
             let original = workspace().join(name);
-            assert!(original.exists(), "{name} is missing; has scripts/lib/install-system-tools run?");
+            assert!(
+                original.exists(),
+                "{name} is missing; has scripts/lib/install-system-tools run?"
+            );
             let link = checkout.path(name);
             fs::create_dir_all(link.parent().unwrap()).unwrap();
             symlink(original, link).unwrap();

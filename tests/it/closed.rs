@@ -52,6 +52,7 @@ fn assert_closed(agent: &Agent) {
 }
 
 #[test]
+#[ignore = "needs dig and etcdctl"]
 fn a_new_cluster_allows_only_lookups_without_credentials() {
     let secrets = Secrets::mount();
     let spec = server().with(&secrets.acl()).with(&secrets.etcd());

@@ -5,9 +5,12 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Loopback, Process, eventually, fails, paths, run, run_ok};
+use remora_testkit::{
+    Agent, AgentSpec, Loopback, Process, eventually, fails, paths, run, run_ok, send_signal,
+};
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_leading_slash_resolves_to_an_existing_key_but_not_to_another_prefix() {
     let server = Agent::start(AgentSpec::server("slashes"));
     run_ok(&server, "remora kv put shop/color blue");
@@ -201,7 +204,7 @@ fn dev_listens_on_the_given_addresses_and_prints_them_in_its_tour() {
     assert_eq!(last.trim(), format!("remora status --http-addr {http}"));
     let output = run(paths::program(), &["status", "--http-addr", &http]).unwrap();
     assert!(output.contains("leader"), "{output}");
-    run("kill", &[&dev.id().to_string()]).unwrap();
+    send_signal("-TERM", dev.id()).unwrap();
     let status = eventually("dev stops", Duration::from_secs(60), || {
         dev.try_wait().unwrap().ok_or_else(|| "it still runs".to_owned())
     });

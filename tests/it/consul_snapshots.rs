@@ -21,6 +21,7 @@ fn upload(agent: &Agent, route: &str, file: &Path) -> (u16, String) {
 }
 
 #[test]
+#[ignore = "needs Consul and curl"]
 fn every_way_to_restore_takes_every_form_of_a_backup() {
     let server = Agent::start(AgentSpec::server("forms"));
     run_ok(&server, "head -c 300000 /dev/urandom | base64 | remora kv put large -");
@@ -49,6 +50,7 @@ fn every_way_to_restore_takes_every_form_of_a_backup() {
 }
 
 #[test]
+#[ignore = "needs Consul and curl"]
 fn foreign_files_are_named_by_every_way_to_restore() {
     let server = Agent::start(AgentSpec::server("foreign"));
     run_ok(&server, "remora kv put color blue; remora kv export > keys");
@@ -74,6 +76,7 @@ fn foreign_files_are_named_by_every_way_to_restore() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn an_edge_passes_a_restore_on_only_with_a_management_token() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));

@@ -57,6 +57,7 @@ fn names_and_templates_of_tokens_reach_edges_and_outlast_restarts_and_restores()
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn the_key_list_policy_covers_every_listing_and_outlasts_a_restore() {
     let (server, admin) = with_acls(AgentSpec::server("server"));
     put(&admin, "/v1/kv/invites/7f3a", "alice");
@@ -95,6 +96,7 @@ fn the_key_list_policy_covers_every_listing_and_outlasts_a_restore() {
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn dns_and_filters_know_named_ports_and_both_address_families() {
     let agent = Agent::start(AgentSpec::server("server"));
     let ports =

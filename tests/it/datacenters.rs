@@ -68,6 +68,7 @@ fn await_file(agent: &Agent, name: &str, expected: &str) {
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn an_edge_answers_from_memory_through_an_outage_until_max_stale() {
     let mut remote = remote_server();
     register(&remote.client(), "vm", "10.0.0.2", "web", "passing");
@@ -210,6 +211,7 @@ fn an_upstream_fails_over_to_another_datacenter_and_returns() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn the_remote_policy_and_the_local_ones_limit_what_is_shared() {
     let consul = Setup::new();
     let _process = consul.start_consul();
@@ -285,6 +287,7 @@ fn a_local_token_crosses_a_link_only_if_it_is_declared_as_shared() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_link_to_the_wrong_datacenter_or_with_an_unknown_certificate_replicates_nothing() {
     let consul = Setup::new();
     let _process = consul.start_consul();

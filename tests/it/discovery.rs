@@ -140,6 +140,7 @@ fn set_color(client: &Client, color: &str) {
 }
 
 #[test]
+#[ignore = "needs dig and nginx"]
 fn an_app_is_found_balanced_and_written_to_a_file_through_a_leaders_crash_and_a_restore() {
     let mut cluster = Cluster::of(3);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

@@ -6,13 +6,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Process, eventually, paths, run, sandbox};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, paths, run, sandbox, send_signal};
 
 fn readme() -> String {
     fs::read_to_string(paths::workspace().join("README.md")).unwrap()
 }
 
 #[test]
+#[ignore = "needs namespaces, curl and dig"]
 fn the_tour_that_dev_prints_works_when_pasted() {
     // The tour uses the default ports.
     if !sandbox::enter() {
@@ -44,7 +45,7 @@ fn the_tour_that_dev_prints_works_when_pasted() {
     assert_eq!(outputs[3], "blue", "the key is read back: {outputs:?}");
     assert!(outputs[4].contains("leader"), "status says who leads: {outputs:?}");
 
-    run("kill", &[&dev.id().to_string()]).unwrap();
+    send_signal("-TERM", dev.id()).unwrap();
     let status = eventually("dev stops", Duration::from_secs(60), || {
         dev.try_wait().unwrap().ok_or_else(|| "it still runs".to_owned())
     });

@@ -28,6 +28,7 @@ fn expect_all(found: &[u64], acknowledged: impl IntoIterator<Item = u64>) -> Res
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn a_killed_leader_loses_nothing_and_the_edge_answers_throughout() {
     let mut cluster = Cluster::of(3);
     let first = cluster.servers[0].client();
@@ -178,6 +179,7 @@ impl Drop for FailingSyncs {
 }
 
 #[test]
+#[ignore = "needs namespaces and strace"]
 fn a_failed_sync_stops_the_agent_without_acknowledging_writes_in_flight() {
     if !sandbox::enter() {
         return;

@@ -160,6 +160,7 @@ fn an_edge_answers_like_a_server_and_has_no_value_that_it_may_not_read() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn blocking_queries_and_watches_go_through_the_edge() {
     let agents = RestrictedCluster::start();
     let RestrictedCluster { edge, app, .. } = &agents;
@@ -216,6 +217,7 @@ impl Etcdctl {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_forwarded_watch_that_requires_a_leader_ends_when_the_edge_has_none() {
     let agents = RestrictedCluster::start();
     let mut watch = Etcdctl::watch(&agents.edge, &agents.app, "web/color");
@@ -350,6 +352,7 @@ fn an_edge_holds_the_services_of_its_policies_and_a_server_answers_for_the_other
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn dns_upstreams_and_templates_do_not_take_a_denied_service_for_a_missing_one() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("out");

@@ -19,39 +19,46 @@ fn run_sample(matrix: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn damaged_files_lose_no_data() {
     run_sample("files");
 }
 
 /// Needs a dynamically linked program, so `scripts/release` selects this test by name.
 #[test]
+#[ignore = "needs root and libfaketime"]
 fn wrong_clocks_are_reported_and_survived() {
     run_sample("clocks");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn legal_requests_do_not_exhaust_memory() {
     run_sample("memory");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rows_are_filtered_by_their_caller() {
     run_sample("rights/rows");
 }
 
 /// The cells `expired` wait a minute for the shortest TTL, and are left to `tests/endurance/run`.
 #[test]
+#[ignore = "needs root"]
 fn streams_end_with_their_token_or_permission() {
     run_sample("rights/streams/*/deleted");
     run_sample("rights/streams/*/policy-narrowed");
 }
 
 #[test]
+#[ignore = "needs root and nft"]
 fn no_field_of_a_registration_gets_the_agents_rights() {
     run_sample("rights/fields");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn callers_without_rights_use_up_nothing() {
     run_sample("rights/bounds");
 }

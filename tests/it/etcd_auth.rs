@@ -45,6 +45,7 @@ fn refused(result: Result<String, String>, why: &str) {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_enables_and_disables_auth_on_every_agent() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
@@ -113,6 +114,7 @@ fn etcdctl_passwd(agent: &Agent, name: &str, password: &str) {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn users_survive_a_restart_and_are_restored_from_a_backup() {
     let mut server = Agent::start(AgentSpec::server("server"));
     enable_auth(&server);

@@ -60,6 +60,7 @@ fn refusal(command: &mut Command) -> String {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn members_form_a_cluster_and_are_added_promoted_and_moved() {
     let members = ["a", "b", "c"].map(Member::new);
     let initial = members.each_ref().map(|member| format!("{}={}", member.name, member.peer_url()));
@@ -96,6 +97,7 @@ fn members_form_a_cluster_and_are_added_promoted_and_moved() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_root_password_protects_everything_that_is_served() {
     let member = Member::new("a");
     let version = member.command().arg("--version").output().unwrap();
@@ -113,6 +115,7 @@ fn a_root_password_protects_everything_that_is_served() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_certificate_is_a_login_only_with_client_cert_auth() {
     let member = Member::new("a");
     let key = rcgen::KeyPair::generate().unwrap();

@@ -42,6 +42,7 @@ fn gateway(agent: &Agent, call: &str, body: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_single_server_reports_its_status_and_hashes() {
     let server = Agent::start(AgentSpec::server("server"));
     let empty = status(&server);
@@ -68,6 +69,7 @@ fn a_single_server_reports_its_status_and_hashes() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn alarms_are_listed_and_disarmed() {
     let server = Agent::start(AgentSpec::server("server"));
     assert_eq!(etcdctl_ok(&server, &["alarm", "list"]), "");
@@ -88,6 +90,7 @@ fn alarms_are_listed_and_disarmed() {
 /// History is compacted before any write is rejected. The alarm that the quota raises clears
 /// itself.
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_quota_that_is_reached_says_so_and_recovers() {
     let spec = AgentSpec::server("server").with("limits: { quota: 1MiB }\n");
     let server = Agent::start(spec);
@@ -132,6 +135,7 @@ fn deleted(count: usize) -> usize {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn remora_restores_a_snapshot_saved_by_etcdctl() {
     let server = Agent::start(AgentSpec::server("server"));
     for n in 0..300 {
@@ -167,6 +171,7 @@ fn remora_restores_a_snapshot_saved_by_etcdctl() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn three_servers_agree_and_members_change() {
     let cluster = Cluster::of(3);
     cluster.wait_voters(3);
@@ -228,6 +233,7 @@ fn three_servers_agree_and_members_change() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn an_edge_reports_its_own_status_and_forwards_other_calls() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
@@ -273,6 +279,7 @@ fn an_edge_reports_its_own_status_and_forwards_other_calls() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn metrics_for_alerts_have_etcds_names() {
     let server = Agent::start(AgentSpec::server("server"));
     let number = |name: &str| -> f64 {
@@ -311,6 +318,7 @@ fn metrics_for_alerts_have_etcds_names() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn grpc_health_is_served_and_unknown_methods_are_named() {
     let server = Agent::start(AgentSpec::server("server"));
     let empty = server.path("empty");

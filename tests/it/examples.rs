@@ -81,6 +81,7 @@ fn a_worker_acts_once_for_each_change() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_scheduler_learns_that_its_change_was_superseded() {
     let agent = Agent::start(AgentSpec::server("server"));
     let url = format!("http://{}/v1/kv/schedule/jobs/greet?raw", agent.spec.loopback.http());

@@ -20,6 +20,7 @@ const READ_CATALOG: &str =
     r#"node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }"#;
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_host_moves_while_its_clients_keep_running() {
     let setup = Setup::new();
     let Setup { consul, remora, server, .. } = &setup;
@@ -96,6 +97,7 @@ fn a_host_moves_while_its_clients_keep_running() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_host_keeps_its_maintenance_mode_and_can_be_backed_out() {
     let setup = Setup::new();
     let Setup { consul, remora, server, .. } = &setup;
@@ -148,6 +150,7 @@ fn a_host_keeps_its_maintenance_mode_and_can_be_backed_out() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn the_mirror_outlasts_restarts_lost_rights_and_a_lost_consul() {
     const SECRET: &str = "22222222-2222-3333-4444-555555555555";
     let setup = Setup::new();
@@ -254,6 +257,7 @@ fn the_mirror_outlasts_restarts_lost_rights_and_a_lost_consul() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_key_deleted_before_the_first_checkpoint_is_a_difference() {
     let setup = Setup::new();
     let _consul = setup.start_consul();

@@ -6,6 +6,7 @@ use remora_testkit::generated::assert_current;
 use remora_testkit::paths;
 
 #[test]
+#[ignore = "needs protoc"]
 fn the_generated_etcd_code_matches_the_proto_files() {
     let package = paths::workspace().join("crates/etcd-proto");
     let proto = package.join("proto");

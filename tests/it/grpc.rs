@@ -45,6 +45,7 @@ impl WatchProcess {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_puts_gets_and_deletes_through_any_agent() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
@@ -64,6 +65,7 @@ fn etcdctl_puts_gets_and_deletes_through_any_agent() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_grants_leases_that_end_when_nobody_renews_them() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
@@ -94,6 +96,7 @@ fn txn(agent: &Agent, script: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_compares_and_swaps_and_compacts() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
@@ -113,6 +116,7 @@ fn etcdctl_compares_and_swaps_and_compacts() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_watches_past_and_future_events() {
     let server = Agent::start(AgentSpec::server("server"));
     etcdctl(&server, &["put", "app/a", "old"]).unwrap();
@@ -126,6 +130,7 @@ fn etcdctl_watches_past_and_future_events() {
 
 /// An edge keeps only the newest revisions. It forwards reads of older ones to a server.
 #[test]
+#[ignore = "needs etcdctl"]
 fn an_edge_serves_old_revisions() {
     let server = Agent::start(AgentSpec::server("server"));
     for n in 2..=5 {
@@ -175,6 +180,7 @@ fn an_edge_serves_old_revisions() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_locks_elects_and_lists_the_members() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
@@ -194,6 +200,7 @@ fn etcdctl_locks_elects_and_lists_the_members() {
 
 /// Debian's etcdctl sends the whole URL as the `:authority` of these requests.
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_asks_one_endpoint_by_its_url() {
     let server = Agent::start(AgentSpec::server("server"));
     let url = format!("http://{}", server.spec.loopback.http());
@@ -206,6 +213,7 @@ fn etcdctl_asks_one_endpoint_by_its_url() {
 }
 
 #[test]
+#[ignore = "needs curl and etcdctl"]
 fn curl_watches_line_by_line() {
     let server = Agent::start(AgentSpec::server("server"));
     etcdctl(&server, &["put", "a", "1"]).unwrap();
@@ -223,6 +231,7 @@ fn curl_watches_line_by_line() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn errors_have_etcds_code_and_text() {
     let server = Agent::start(AgentSpec::server("server"));
     let past = etcdctl(&server, &["get", "a", "--rev=99"]).unwrap_err();
@@ -233,6 +242,7 @@ fn errors_have_etcds_code_and_text() {
 
 /// etcd's Go client does this too. It gives up a lease if a keep-alive response is late.
 #[test]
+#[ignore = "needs curl"]
 fn hundreds_of_leases_are_kept_alive_on_one_stream() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));

@@ -31,6 +31,7 @@ fn wait_for_status(agent: &Agent, id: &str, status: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn every_kind_of_check_reports_the_apps_health() {
     let fixture = TlsFixture::new("probed", false);
     let agent = &fixture.agent;
@@ -74,6 +75,7 @@ fn every_kind_of_check_reports_the_apps_health() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn exec_checks_run_only_if_the_config_allows_them() {
     let spec = AgentSpec::server("closed");
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -94,6 +96,7 @@ fn exec_checks_run_only_if_the_config_allows_them() {
 }
 
 #[test]
+#[ignore = "needs curl, Node.js and OpenSSL"]
 fn checks_present_their_own_current_certificate_to_an_app_with_only_http2() {
     let agent = Agent::start(AgentSpec::server("one"));
     let ip = agent.spec.loopback.0;

@@ -92,6 +92,7 @@ fn a_paused_agent_leaves_and_returns() {
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn an_edge_moves_when_its_upstream_dies_and_its_services_stay() {
     let mut cluster = Cluster::of(3);
     let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()).with(SERVICE));
@@ -137,6 +138,7 @@ fn a_dead_leaders_instances_leave_lookups() {
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn an_edge_answers_and_balances_without_a_cluster_and_says_how_stale_it_is() {
     let mut cluster = Cluster::of(1);
     let spec = AgentSpec::edge("edge", cluster.peers());

@@ -47,6 +47,7 @@ fn lock(client: &Client, key: &str, behavior: &str) {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn keys_are_copied_and_nothing_is_overwritten_without_force() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -124,6 +125,7 @@ fn rights(client: &Client, secret: &str) -> Vec<bool> {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn tokens_keep_their_secrets_and_expiry_and_gain_no_right() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -235,6 +237,7 @@ fn tokens_keep_their_secrets_and_expiry_and_gain_no_right() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn what_consul_has_changed_and_remora_lacks_is_a_difference() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -275,6 +278,7 @@ fn what_consul_has_changed_and_remora_lacks_is_a_difference() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn neither_a_reused_name_nor_pruning_lifts_a_denial() {
     let setup = Setup::new();
     let _consul = setup.start_consul();

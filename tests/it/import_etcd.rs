@@ -93,6 +93,7 @@ fn start_filled_etcd(agent: &Agent) -> (Process, String, String) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_import_keeps_keys_and_overwrites_only_with_force() {
     let agent = Agent::start(AgentSpec::server("one"));
     let ip = agent.spec.loopback.0;
@@ -124,6 +125,7 @@ fn an_import_keeps_keys_and_overwrites_only_with_force() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_member_that_cannot_confirm_that_it_is_current_is_refused() {
     let agent = Agent::start(AgentSpec::server("one"));
     let ip = agent.spec.loopback.0;
@@ -135,6 +137,7 @@ fn a_member_that_cannot_confirm_that_it_is_current_is_refused() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn snapshot_files_of_etcd_are_restored_unless_damaged() {
     let agent = Agent::start(AgentSpec::server("one"));
     let (_etcd, old, new) = start_filled_etcd(&agent);
@@ -187,6 +190,7 @@ fn snapshot_files_of_etcd_are_restored_unless_damaged() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn authentication_closes_the_catalog_or_the_verdict_says_that_it_is_open() {
     let agent = Agent::start(AgentSpec::server("one"));
     let (_etcd, old, _) = start_filled_etcd(&agent);
@@ -215,6 +219,7 @@ fn authentication_closes_the_catalog_or_the_verdict_says_that_it_is_open() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_rollback_changes_nothing_in_another_etcd_or_one_that_refuses_a_value() {
     let agent = Agent::start(AgentSpec::server("one"));
     let url = format!("http://{}:2379", agent.spec.loopback.0);
@@ -262,6 +267,7 @@ fn a_rollback_changes_nothing_in_another_etcd_or_one_that_refuses_a_value() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_dry_run_raises_no_alarm_in_a_nearly_full_etcd() {
     let agent = Agent::start(AgentSpec::server("one"));
     let url = format!("http://{}:2379", agent.spec.loopback.0);
@@ -274,6 +280,7 @@ fn a_dry_run_raises_no_alarm_in_a_nearly_full_etcd() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_rollback_carries_deletions_leases_and_the_order_of_a_lock() {
     let agent = Agent::start(AgentSpec::server("one"));
     let (_etcd, old, new) = start_filled_etcd(&agent);

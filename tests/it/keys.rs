@@ -39,6 +39,7 @@ fn kv_fails(agent: &Agent, args: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "needs curl and etcdctl"]
 fn export_and_import_preserve_every_byte() {
     let (from, to) =
         (Agent::start(AgentSpec::server("from")), Agent::start(AgentSpec::server("to")));
@@ -87,6 +88,7 @@ fn export_and_import_preserve_every_byte() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_watch_prints_events_and_resumes_after_a_restart() {
     let mut agent = Agent::start(AgentSpec::server("server"));
     kv_ok(&agent, &["put", "app/a", "one"]);
@@ -190,6 +192,7 @@ fn a_value_is_imported_that_is_too_long_for_consuls_api() {
 
 /// An edge keeps no full history, so it has to find out where the server's history begins.
 #[test]
+#[ignore = "needs etcdctl"]
 fn history_is_compacted_repeatedly_through_an_edge() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));

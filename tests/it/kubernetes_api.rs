@@ -310,6 +310,7 @@ fn the_pods_token_needs_the_servers_consent_and_follows_no_redirect() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_metrics_listener_serves_probes_and_nothing_else() {
     let mut spec = AgentSpec::server("one");
     let ip = spec.loopback.0;

@@ -65,6 +65,7 @@ fn compare(scenarios: &[(&str, Scenario)]) {
 }
 
 #[test]
+#[ignore = "needs tini"]
 fn exit_codes_are_those_of_tini() {
     compare(&[
         ("success", same("./init true", "exit 0")),
@@ -84,6 +85,7 @@ fn exit_codes_are_those_of_tini() {
 }
 
 #[test]
+#[ignore = "needs tini"]
 fn signals_arrive_as_under_tini() {
     compare(&[
         (
@@ -119,6 +121,7 @@ fn signals_arrive_as_under_tini() {
 }
 
 #[test]
+#[ignore = "needs tini"]
 fn an_app_starts_as_under_tini() {
     compare(&[
         (
@@ -158,6 +161,7 @@ fn an_app_starts_as_under_tini() {
 }
 
 #[test]
+#[ignore = "needs tini"]
 fn a_terminal_works_as_under_tini() {
     compare(&[
         ("read", same(r#"terminal ready 'a\n' 'read a' '' -- ./init sh -c "$reader""#, "exit 5")),

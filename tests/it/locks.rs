@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use remora_testkit::{Agent, AgentSpec, Process, eventually, paths, run};
+use remora_testkit::{Agent, AgentSpec, Process, eventually, paths, run, send_signal};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough that a busy machine renews in time. A holder checks its key every third of it.
@@ -69,6 +69,7 @@ fn wait_for_output(mut child: Process) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_lock_has_one_holder_at_a_time_and_rising_fencing_tokens() {
     let fixture = Fixture::new();
     let edge = Agent::start(AgentSpec::edge("edge", vec![fixture.server.spec.loopback.peer()]));
@@ -93,6 +94,7 @@ fn a_lock_has_one_holder_at_a_time_and_rising_fencing_tokens() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_semaphore_admits_no_more_holders_than_its_limit() {
     let fixture = Fixture::new();
     let until_released = "touch in.$REMORA_FENCE; while [ ! -e go ]; do sleep 0.05; done";
@@ -133,6 +135,7 @@ fn a_release_that_fails_is_repeated() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_lost_lease_stops_the_command_and_a_commands_own_exit_is_reported() {
     let fixture = Fixture::new();
     let failing = fixture.start(&fixture.server, &["lock", "job"], "exit 7");
@@ -151,6 +154,7 @@ fn a_lost_lease_stops_the_command_and_a_commands_own_exit_is_reported() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_dead_holders_lock_is_released_when_its_lease_expires() {
     let fixture = Fixture::new();
     let mut holder = fixture.start_for(
@@ -195,6 +199,7 @@ fn no_process_of_a_command_outlives_the_lock_holder() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn no_process_of_a_command_outlives_its_lease() {
     let fixture = Fixture::new();
     let holder = fixture.start(&fixture.server, &["lock", "job", "--grace", "1s"], IGNORES_SIGTERM);
@@ -206,6 +211,7 @@ fn no_process_of_a_command_outlives_its_lease() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn the_next_holder_waits_for_all_processes_of_a_terminated_command() {
     let fixture = Fixture::new();
     let slow = "(trap 'sleep 1; echo out >> log; exit' TERM; touch begun; \
@@ -214,13 +220,14 @@ fn the_next_holder_waits_for_all_processes_of_a_terminated_command() {
     wait_for_file(&fixture.file("begun"));
     let next = fixture.start(&fixture.server, &["lock", "job"], "echo in >> log");
     fixture.wait_for_queue("job", 2);
-    run("kill", &["-TERM", &holder.id().to_string()]).unwrap();
+    send_signal("-TERM", holder.id()).unwrap();
     assert_eq!(wait_for_output(next).0, Some(0));
     assert_eq!(fs::read_to_string(fixture.file("log")).unwrap(), "out\nin\n");
     assert_eq!(wait_for_output(holder).0, Some(128 + 15));
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_daemon_left_by_a_finished_command_does_not_keep_the_lock() {
     let fixture = Fixture::new();
     let daemon = "sleep 60 > /dev/null 2>&1 & echo $! > pid";
@@ -231,10 +238,11 @@ fn a_daemon_left_by_a_finished_command_does_not_keep_the_lock() {
     fixture.wait_for_queue("job", 0);
     // `kill` succeeds only if the process is still alive.
     let pid = fs::read_to_string(fixture.file("pid")).unwrap();
-    run("kill", &["-KILL", pid.trim()]).unwrap();
+    send_signal("-KILL", pid.trim()).unwrap();
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn an_interrupted_waiter_leaves_the_queue() {
     let fixture = Fixture::new();
     let holder =
@@ -249,7 +257,7 @@ fn an_interrupted_waiter_leaves_the_queue() {
         let own = format!(", process {} has it\n", holder.id());
         assert!(waiting.starts_with("remora: waiting for the lock \"job\": "), "{waiting}");
         assert!(waiting.ends_with(&own), "{waiting}");
-        run("kill", &[signal, &waits.id().to_string()]).unwrap();
+        send_signal(signal, waits.id()).unwrap();
         let mut end = String::new();
         stderr.read_to_string(&mut end).unwrap();
         assert_eq!(end, "remora: interrupted while waiting for the lock \"job\"\n");
@@ -262,6 +270,7 @@ fn an_interrupted_waiter_leaves_the_queue() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_waiter_keeps_its_place_while_its_agent_restarts() {
     let fixture = Fixture::new();
     let mut edge = Agent::start(AgentSpec::edge("edge", vec![fixture.server.spec.loopback.peer()]));
@@ -304,6 +313,7 @@ fn a_command_reads_from_the_terminal() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn ctrl_c_reaches_a_command_once_and_the_next_holder_waits_for_its_exit() {
     let fixture = Fixture::new();
     let slow = "sh -c \"trap 'echo told >> log; sleep 1; echo out >> log; exit' INT; \
@@ -331,6 +341,7 @@ fn a_name_with_dot_segments_is_rejected_at_once() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn try_and_timeout_give_up_with_the_conflict_exit_code() {
     let fixture = Fixture::new();
     let until_released = "touch begun; while [ ! -e go ]; do sleep 0.05; done";
@@ -363,6 +374,7 @@ fn try_and_timeout_give_up_with_the_conflict_exit_code() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn unrelated_keys_below_a_locks_name_do_not_block_it() {
     let fixture = Fixture::new();
     fixture.etcdctl(&["put", "shop/color", "blue"]);
@@ -372,7 +384,7 @@ fn unrelated_keys_below_a_locks_name_do_not_block_it() {
         let taken = fixture.start(&fixture.server, &[verb, "shop", "--try"], "exit 3");
         assert_eq!(wait_for_output(taken).0, Some(3), "{verb}");
     }
-    run("kill", &["-TERM", &other.id().to_string()]).unwrap();
+    send_signal("-TERM", other.id()).unwrap();
     assert_eq!(wait_for_output(other).0, Some(128 + 15));
 }
 
@@ -394,6 +406,7 @@ fn assert_exclusive(fixture: &Fixture, agent: &Agent, fault: impl FnOnce(u32)) {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_command_whose_agent_is_paused_ends_before_the_next_begins() {
     let fixture = Fixture::new();
     let edge = Agent::start(AgentSpec::edge("edge", vec![fixture.server.spec.loopback.peer()]));
@@ -402,6 +415,7 @@ fn a_command_whose_agent_is_paused_ends_before_the_next_begins() {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_command_whose_key_was_deleted_is_over_before_the_next_begins() {
     let fixture = Fixture::new();
     assert_exclusive(&fixture, &fixture.server, |_| {
@@ -411,6 +425,7 @@ fn a_command_whose_key_was_deleted_is_over_before_the_next_begins() {
 
 /// The holder is stopped by SIGSTOP, so it can't end its command itself.
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_command_whose_holder_is_paused_is_killed_before_the_next_begins() {
     let fixture = Fixture::new();
     let work = "touch begun; while :; do date +%s%N > last; sleep 0.01; done";
@@ -420,11 +435,11 @@ fn a_command_whose_holder_is_paused_is_killed_before_the_next_begins() {
     let next =
         fixture.start(&fixture.server, &["lock", "job"], "cp last then; sleep 0.2; cp last now");
     fixture.wait_for_queue("job", 2);
-    run("kill", &["-STOP", &holder.id().to_string()]).unwrap();
+    send_signal("-STOP", holder.id()).unwrap();
     assert_eq!(wait_for_output(next).0, Some(0));
     let read = |name: &str| fs::read_to_string(fixture.file(name)).unwrap();
     assert_eq!(read("then"), read("now"), "it still works");
-    run("kill", &["-CONT", &holder.id().to_string()]).unwrap();
+    send_signal("-CONT", holder.id()).unwrap();
     let (code, stderr) = wait_for_output(holder);
     assert_eq!(code, Some(1));
     assert!(stderr.contains("the lease was lost"), "{stderr}");
@@ -432,27 +447,29 @@ fn a_command_whose_holder_is_paused_is_killed_before_the_next_begins() {
 
 /// All holders of a lock use one id for their guard lease.
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_holder_that_resumes_too_late_leaves_the_next_holders_leases_alone() {
     let fixture = Fixture::new();
     let verb = ["lock", "job", "--grace", "0s"];
     let late = fixture.start_for(SHORT_TTL, &fixture.server, &verb, "touch begun; exec sleep 600");
     wait_for_file(&fixture.file("begun"));
-    run("kill", &["-STOP", &late.id().to_string()]).unwrap();
+    send_signal("-STOP", late.id()).unwrap();
     let work = "touch next; while [ ! -e go ]; do sleep 0.05; done";
     let next = fixture.start_for("120s", &fixture.server, &["lock", "job"], work);
     wait_for_file(&fixture.file("next"));
     // Stopped, the next holder cannot hide a revocation by granting its guard again.
-    run("kill", &["-STOP", &next.id().to_string()]).unwrap();
-    run("kill", &["-CONT", &late.id().to_string()]).unwrap();
+    send_signal("-STOP", next.id()).unwrap();
+    send_signal("-CONT", late.id()).unwrap();
     assert_eq!(wait_for_output(late).0, Some(1));
     let leases = fixture.etcdctl(&["lease", "list"]);
-    run("kill", &["-CONT", &next.id().to_string()]).unwrap();
+    send_signal("-CONT", next.id()).unwrap();
     assert!(leases.starts_with("found 2 leases"), "{leases}");
     fs::write(fixture.file("go"), "").unwrap();
     assert_eq!(wait_for_output(next).0, Some(0));
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn a_lock_outlives_a_backup_that_is_restored() {
     let fixture = Fixture::new();
     let (address, file) = (fixture.server.spec.loopback.http(), fixture.file("backup"));

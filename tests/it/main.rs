@@ -53,6 +53,7 @@ mod limits;
 mod locks;
 mod logging;
 mod logins;
+mod main_job;
 mod membership;
 mod names;
 mod nomad_requests;

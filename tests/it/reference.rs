@@ -301,6 +301,7 @@ fn metrics(text: &str) -> Result<Vec<[String; 4]>, String> {
 }
 
 #[test]
+#[ignore = "needs curl and dig"]
 fn the_documented_metrics_match_an_agent() {
     let agents = start_full_cluster();
     let server = &agents[0];
@@ -468,6 +469,7 @@ fn possible_paths() -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_documented_paths_match_an_agent() {
     let agent = Agent::start(AgentSpec::server("served"));
     let mut documented = BTreeSet::new();
@@ -498,6 +500,7 @@ fn the_documented_paths_match_an_agent() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_documented_permissions_match_an_agent() {
     let agent = Agent::start(AgentSpec::server("closed").with("acl: { enabled: true }"));
     let lacks = Regex::new("lacks permission '([a-z]+:[a-z]+)'").unwrap();

@@ -8,8 +8,6 @@ use serde_json::Value;
 use remora_testkit::paths::workspace;
 use remora_testkit::{paths, run};
 
-use crate::checkout::Checkout;
-
 /// Runs a script in an overlay over this machine's root directory. Changes are kept in memory.
 const IN_OVERLAY: &str = r#"
 mount -t tmpfs tmpfs /mnt
@@ -52,20 +50,6 @@ dpkg --purge --no-triggers remora
 [ ! -e /var/lib/remora ]
 "#;
 
-/// As much of `remora` as `scripts/package` calls.
-const STUB_PROGRAM: &str = r#"
-case $1 in
-    --version) echo remora 7.7.7 ;;
-    man) mkdir "$2" && touch "$2/remora.1" ;;
-esac
-"#;
-
-const PACK_STUB: &str = r#"
-[ -z "$REMORA" ] && [ "$REMORA_CROSS" = no ] && [ "$REMORA_RUSTFLAGS" = profile-yes ] || exit 1
-mkdir -p "$1"
-tar -czf "$1/remora-7.7.7-linux.tar.gz" remora-7.7.7-linux
-"#;
-
 /// `cargo install --git URL` asks for a package name if several packages have binaries, and installs
 /// every binary of the package.
 #[test]
@@ -84,41 +68,7 @@ fn the_workspace_has_one_binary() {
 }
 
 #[test]
-fn the_archive_has_the_program_of_the_build_script() {
-    let checkout =
-        Checkout::new(&["scripts/package", "scripts/lib/need", "packaging", "LICENSE", "NOTICE"]);
-    checkout.stub("built", STUB_PROGRAM);
-    checkout.stub("scripts/build", "echo \"$PWD/built\"");
-    for program in ["cargo", "rustc", "docker"] {
-        checkout.stub(&format!("bin/{program}"), "exit 1");
-    }
-    checkout.stub("bin/objcopy", "cp \"$3\" \"$4\"");
-    checkout.run(&["REMORA=", "SOURCE_DATE_EPOCH=1", "scripts/package", "out"]).unwrap();
-    let compare = "tar -xOf out/remora-7.7.7-*.tar.gz --wildcards '*/remora' | cmp - built";
-    checkout.run(&["sh", "-c", compare]).unwrap();
-}
-
-#[test]
-fn the_build_is_one_call_of_cargo_that_installs_and_runs_nothing() {
-    let checkout = Checkout::new(&["scripts/build"]);
-    checkout.stub("bin/cargo", "echo \"$* [${CFLAGS:-}] $RUSTFLAGS\" >> calls");
-    checkout.run(&["CFLAGS=", "REMORA_RUSTFLAGS=-Cmore", "scripts/build", "any"]).unwrap();
-    let calls = fs::read_to_string(checkout.path("calls")).unwrap();
-    let expected = "build --locked --profile dist --target any --bin remora [] ";
-    assert!(calls.starts_with(expected) && calls.ends_with(" -Cmore\n"), "{calls}");
-    assert_eq!(calls.lines().count(), 1);
-}
-
-/// `tests/containers/run` runs these instructions.
-#[test]
-fn the_image_gets_its_program_from_the_build_script() {
-    let dockerfile = fs::read_to_string(workspace().join("Dockerfile")).unwrap();
-    let code: Vec<&str> = dockerfile.lines().filter(|line| !line.starts_with('#')).collect();
-    assert!(code.iter().any(|line| line.contains("$(scripts/build)")), "{dockerfile}");
-    assert!(!code.iter().any(|line| line.contains("cargo ")), "{dockerfile}");
-}
-
-#[test]
+#[ignore = "needs root and dpkg"]
 fn the_debian_package_is_installed_runs_and_is_purged() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let release = workspace().join("scripts/package");
@@ -142,34 +92,6 @@ fn the_debian_package_is_installed_runs_and_is_purged() {
     let package = format!("{packages}/remora_{version}_{}.deb", architecture.trim());
     let own = ["--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-eu", "-c"];
     run("unshare", &[&own[..], &[IN_OVERLAY, "sh", INSTALL_RUN_PURGE, &package]].concat()).unwrap();
-}
-
-#[test]
-fn a_release_appears_only_if_its_packed_program_passes_every_check() {
-    let checks = ["scripts/lib/check-dependencies", "scripts/cargo", "tests/upgrade/run"];
-    for failing in checks.map(Some).into_iter().chain([None]) {
-        let checkout = Checkout::new(&["scripts/release", "scripts/lib/need"]);
-        checkout.stub("scripts/lib/install-system-tools", "");
-        checkout.stub("bin/git", "");
-        checkout.stub("scripts/lib/train", "echo profile-$REMORA_SYMBOLS");
-        checkout.stub("scripts/package", PACK_STUB);
-        checkout.stub("remora-7.7.7-linux/remora", "echo remora 7.7.7");
-        for check in checks {
-            let record = "echo \"$0 $(${REMORA_TESTED:-true})\" >> ran";
-            checkout.stub(check, if failing == Some(check) { "exit 1" } else { record });
-        }
-        let release = |tag: &str| {
-            checkout.run(&["REMORA=other", "REMORA_TESTED=", tag, "scripts/release", "out"])
-        };
-        assert!(release("REMORA_TAG=v7.7.6").is_err());
-        _ = fs::remove_file(checkout.path("ran"));
-        assert_eq!(release("REMORA_TAG=v7.7.7").is_ok(), failing.is_none(), "{failing:?}");
-        assert_eq!(checkout.path("out").exists(), failing.is_none(), "{failing:?}");
-        if failing.is_none() {
-            let ran = fs::read_to_string(checkout.path("ran")).unwrap();
-            assert!(ran.contains("cargo remora 7.7.7\ntests/upgrade/run remora 7.7.7"), "{ran}");
-        }
-    }
 }
 
 #[test]

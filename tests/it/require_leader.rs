@@ -47,6 +47,7 @@ impl Stream {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn streams_of_the_gateway_end_without_a_leader_only_on_request() {
     let cluster = Cluster::of(3);
     let edge = Agent::start(AgentSpec::edge("edge", cluster.peers()));

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use remora_testkit::{
-    Agent, AgentSpec, App, Calls, Client, Loopback, eventually, paths, run, sandbox,
+    Agent, AgentSpec, App, Calls, Client, Loopback, eventually, paths, run, sandbox, send_signal,
 };
 
 use crate::run_process::{RunDir, RunProcess, TIMEOUT};
@@ -39,6 +39,7 @@ fn a_job_gets_its_files_and_variables_and_its_exit_code_is_returned() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn an_app_is_withdrawn_first_and_keeps_its_upstreams_until_it_exits() {
     let server = Agent::start(AgentSpec::server("server"));
     let ip = server.spec.loopback.0;
@@ -167,6 +168,7 @@ fn an_app_that_is_stopped_under_load_gets_no_more_requests() {
 }
 
 #[test]
+#[ignore = "needs namespaces and pgrep"]
 fn as_pid_1_the_agent_reaps_orphans_and_forwards_signals_and_exit_codes() {
     if !sandbox::enter() {
         return;
@@ -184,13 +186,14 @@ fn as_pid_1_the_agent_reaps_orphans_and_forwards_signals_and_exit_codes() {
     // No zombie is left.
     app.wait_for_output("\n0\n");
     let first = run("pgrep", &["-P", &app.child.id().to_string()]).unwrap();
-    run("kill", &["-USR1", first.trim()]).unwrap();
+    send_signal("-USR1", first.trim()).unwrap();
     app.wait_for_output("usr1\n");
-    run("kill", &["-TERM", first.trim()]).unwrap();
+    send_signal("-TERM", first.trim()).unwrap();
     assert_eq!(app.code(), Some(9), "{}", app.read("log"));
 }
 
 #[test]
+#[ignore = "needs namespaces and pgrep"]
 fn a_sidecar_that_is_stopped_with_its_app_serves_until_that_has_ended() {
     if !sandbox::enter() {
         return;
@@ -222,7 +225,7 @@ fn a_sidecar_that_is_stopped_with_its_app_serves_until_that_has_ended() {
         if instances.contains("18473") { Ok(()) } else { Err(instances) }
     });
     let first = run("pgrep", &["-P", &agent.child.id().to_string()]).unwrap();
-    run("kill", &["-TERM", first.trim()]).unwrap();
+    send_signal("-TERM", first.trim()).unwrap();
     // Longer than a stopping agent keeps running if its upstreams are idle.
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(call().as_deref(), Ok("back"), "{}", agent.read("log"));

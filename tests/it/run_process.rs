@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use remora_testkit::{Agent, Loopback, Process, eventually, paths, run, tokens};
+use remora_testkit::{Agent, Loopback, Process, eventually, paths, run, send_signal, tokens};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -123,7 +123,7 @@ impl RunProcess {
 
     /// Sends a signal, in the notation of `kill`: `-HUP`.
     pub(crate) fn signal(&self, signal: &str) {
-        run("kill", &[signal, &self.child.id().to_string()]).unwrap();
+        send_signal(signal, self.child.id()).unwrap();
     }
 
     /// Waits until the process has ended. Returns `None` if a signal has ended it.

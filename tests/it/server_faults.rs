@@ -118,6 +118,7 @@ fn hang_disk(server: &Agent) -> Process {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn a_server_with_a_hung_disk_is_reported_and_does_not_lead() {
     let cluster = Cluster::with(3, |_, spec| spec.with(SERVICE));
     let leader = cluster.leader();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use remora_testkit::{
     Agent, AgentSpec, Client, Cluster, Loopback, Process, dig, eventually, fails, paths, run,
-    sandbox, tokens,
+    sandbox, send_signal, tokens,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,6 +22,7 @@ fn wait_for_probe(client: &Client, path: &str) {
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn a_server_fails_its_readiness_probe_and_serves_on_during_its_shutdown_delay() {
     let mut server = Agent::start(AgentSpec::server("delayed").with("shutdown_delay: 1h"));
     let beside_an_app =
@@ -62,6 +63,7 @@ fn a_server_without_a_quorum_is_ready_for_lookups_at_a_new_address() {
 }
 
 #[test]
+#[ignore = "needs namespaces and dig"]
 fn agents_find_each_other_with_ipv6_only() {
     if !sandbox::enter() {
         return;
@@ -104,6 +106,7 @@ fn remora_as(user: u32, arguments: &str, volume: &Path) -> Command {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_volume_of_root_needs_a_group_and_is_recovered_by_root_or_by_the_agents_user() {
     assert!(rustix::process::geteuid().is_root(), "this test changes its user, which needs root");
     let volume = tempfile::tempdir().unwrap();
@@ -127,7 +130,7 @@ fn a_volume_of_root_needs_a_group_and_is_recovered_by_root_or_by_the_agents_user
     let run_agent = || {
         let mut agent = Process::spawn(&mut remora_as(USER, &agent, volume));
         wait_for_probe(&Client::new(&loopback.http()), "/readyz");
-        run("kill", &[&agent.id().to_string()]).unwrap();
+        send_signal("-TERM", agent.id()).unwrap();
         assert!(agent.wait().unwrap().success());
     };
     run_agent();

@@ -44,6 +44,7 @@ fn init_keeps_its_secrets_and_never_overwrites() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL"]
 fn every_server_renews_its_certificate_under_one_authority() {
     let with_tls = |spec: AgentSpec| {
         let (plain, secure) = (spec.loopback.http(), format!("https://{}:8501", spec.loopback.0));
@@ -72,6 +73,7 @@ fn every_server_renews_its_certificate_under_one_authority() {
 }
 
 #[test]
+#[ignore = "needs curl and etcdctl"]
 fn each_preset_allows_its_job_and_nothing_else() {
     let server = secured(AgentSpec::server("server").with("services: [{ name: web, port: 80 }]"));
     run_ok(&server, &as_admin("remora kv put a b; remora snapshot save saved"));
@@ -124,6 +126,7 @@ fn each_preset_allows_its_job_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn the_host_of_an_app_has_its_current_rights_and_no_more() {
     let server = secured(AgentSpec::server("server").with("services: [{ name: db, port: 1 }]"));
     run_ok(

@@ -30,6 +30,7 @@ fn wait_for_healthy(client: &Client, service: &str, count: usize) {
 }
 
 #[test]
+#[ignore = "needs curl and dig"]
 fn variables_configure_an_agent_and_its_app_does_not_inherit_its_identity() {
     let server = Agent::start(AgentSpec::server("server"));
     let spec = edge_of(&server, "unused");
@@ -77,6 +78,7 @@ fn variables_configure_an_agent_and_its_app_does_not_inherit_its_identity() {
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn an_upstream_of_a_flag_reaches_its_service() {
     if !sandbox::enter() {
         return;
@@ -103,6 +105,7 @@ fn a_sidecar_that_cannot_join_is_not_ready_and_says_why() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn with_acls_a_sidecar_drains_without_a_token_and_leaves_nothing_behind() {
     let cluster = RestrictedCluster::start_with(|spec| spec);
     let manager = cluster.manager();
@@ -175,6 +178,7 @@ fn with_etcd_users_only_root_and_the_pod_of_a_sidecar_drain() {
 }
 
 #[test]
+#[ignore = "needs namespaces and curl"]
 fn a_sidecar_trusts_no_client_beyond_loopback() {
     if !sandbox::enter() {
         return;
@@ -198,6 +202,7 @@ fn a_sidecar_trusts_no_client_beyond_loopback() {
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn a_sidecar_reloads_a_changed_config() {
     let server = Agent::start(AgentSpec::server("server"));
     let pod = Agent::start(edge_of(&server, "pod").with_args(&["--sidecar"]));

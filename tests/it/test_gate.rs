@@ -7,15 +7,33 @@ use regex::Regex;
 use toml::{Table, Value};
 
 use remora_testkit::paths::workspace;
+use remora_testkit::run;
 
 use crate::checkout::Checkout;
 
-/// Records its call, and fails if the call begins with `$FAILING`.
+/// Records its call, and fails if the call contains `$FAILING`.
 const RECORDER: &str = r#"
-call="${0##*/} $*"
-echo "$call" >>calls
-case $call in "$FAILING"*) exit 1 ;; esac
+echo "$0 $*" >>calls
+case "$0 $*" in *"$FAILING"*) exit 1 ;; esac
 "#;
+
+/// The programs that `.ci/run` calls, through its two scripts.
+const STEPS: [&str; 14] = [
+    "bin/cargo",
+    "scripts/cargo",
+    "scripts/lib/install-system-tools",
+    "scripts/lib/peers",
+    "scripts/lib/test-python",
+    "scripts/lint",
+    "target/peers/actionlint",
+    "tests/chart/run",
+    "tests/containers/run",
+    "tests/docs/run",
+    "tests/hosts/run",
+    "tests/k8s/run",
+    "tests/release/run",
+    "tests/sim/planted-bugs",
+];
 
 const UNQUOTED_SHELL: &str = "#!/bin/sh\necho $1\n";
 const UNTYPED_PYTHON: &str = "def double(n):\n    return 2 * n\n";
@@ -30,38 +48,20 @@ fn overrides(profile: &Value) -> impl Iterator<Item = &Value> {
     profile.get("overrides").and_then(Value::as_array).into_iter().flatten()
 }
 
-/// The steps of `.ci/run`, as `RECORDER` sees them.
-const STEPS: [&str; 13] = [
-    "cargo fmt",
-    "lint",
-    "test-python",
-    "sim-planted --check",
-    "cargo lint",
-    "check-docs",
-    "cargo nextest run --profile quick\n",
-    "slowest-tests",
-    "cargo build",
-    "test-containers",
-    "test-production",
-    "cargo nextest run --profile quick --ignore-default-filter --filterset not default()",
-    "test-kubernetes --quick",
-];
-
-/// Runs `.ci/run` and both of its scripts, with a stub for every program that those call. Returns
-/// its result, and how often each step ran.
-fn run_ci(failing: &str) -> (Result<String, String>, [usize; STEPS.len()]) {
-    let scripts =
-        [".ci/run", "scripts/test", "scripts/test-system", "scripts/lib/need", "scripts/lib/phases"];
-    let checkout = Checkout::new(&scripts);
-    checkout.stub("bin/cargo", RECORDER);
-    for step in STEPS.iter().chain(&["install-test-tools"]) {
-        checkout.stub(&format!("scripts/{}", step.split(' ').next().unwrap()), RECORDER);
+/// Returns a checkout with the real `.ci/run` and its two scripts, in which every step is a stub.
+fn gate() -> Checkout {
+    let checkout = Checkout::new(&[
+        ".ci/run",
+        "scripts/lib/need",
+        "scripts/lib/phases",
+        "scripts/test",
+        "scripts/test-system",
+    ]);
+    checkout.stub("bin/git", "echo some-commit");
+    for step in STEPS {
+        checkout.stub(step, RECORDER);
     }
-    let result = checkout.run(&[&format!("FAILING={}", failing.trim()), ".ci/run"]);
-    let calls = fs::read_to_string(checkout.path("calls")).unwrap();
-    assert!(!calls.contains("--retries"), "{calls}");
-    let count = |step| calls.split_inclusive('\n').filter(|call| call.starts_with(step)).count();
-    (result, STEPS.map(count))
+    checkout
 }
 
 #[test]
@@ -91,55 +91,43 @@ fn every_test_has_a_time_limit_that_fails_it() {
 }
 
 #[test]
-fn the_test_script_passes_if_every_step_does() {
-    let (result, counts) = run_ci("nothing");
-    let output = result.unwrap();
-    assert_eq!(counts, [1; STEPS.len()], "{STEPS:?}");
-    for phase in ["format", "build and Clippy", "tests", "documentation", "kubernetes", "in all"] {
-        let time = Regex::new(&format!(r"(?m)^ *\d+ s  {phase}$")).unwrap();
-        assert!(time.is_match(&output), "{phase} has no time:\n{output}");
-    }
-}
-
-#[test]
-fn a_failed_step_fails_the_test_script_without_a_second_try() {
-    for (position, step) in STEPS.into_iter().enumerate() {
-        let (result, counts) = run_ci(step);
-        let output = result.expect_err(step);
+fn a_failed_phase_fails_the_run() {
+    let gate = gate();
+    gate.run(&["FAILING=nothing", ".ci/run"]).unwrap();
+    for step in STEPS.into_iter().chain(["nextest", "--run-ignored"]) {
+        let output = gate.run(&[&format!("FAILING={step}"), ".ci/run"]).expect_err(step);
         assert!(output.lines().last().unwrap().starts_with("FAILED: "), "{step}:\n{output}");
-        assert_eq!(counts[position], 1, "{step}");
     }
 }
 
 #[test]
-fn the_check_of_a_change_fails_with_any_of_its_steps_and_lists_what_it_left_out() {
-    let steps = ["cargo fmt", "cargo lint", "cargo nextest", "check-docs", "sim-planted"];
-    for failing in steps.into_iter().chain(["nothing"]) {
-        let checkout = Checkout::new(&["scripts/lib/phases", ".config/check.toml"]);
-        let sources = ["check", "change_check"].map(|name| workspace().join("scripts").join(name));
-        let [script, package] = sources.each_ref().map(|path| path.to_str().unwrap());
-        checkout.run(&["cp", "-r", script, package, "scripts"]).unwrap();
-        for stub in ["bin/cargo", "scripts/cargo", "scripts/lib/install-system-tools"] {
-            checkout.stub(stub, RECORDER);
-        }
-        checkout.stub("tests/docs/run", RECORDER);
-        checkout.stub("tests/sim/planted-bugs", RECORDER);
-        checkout.stub("bin/git", r"[ $1 != diff ] || printf 'crates/raft/src/lib.rs\0A.md\0'");
-        for file in ["crates/raft/Cargo.toml", "crates/dns/Cargo.toml", "A.md", "B.md"] {
-            checkout.write(file, "");
-        }
-        let result = checkout.run(&[&format!("FAILING={failing}"), "scripts/check", "base"]);
-        assert_eq!(result.is_ok(), failing == "nothing", "{failing}: {result:?}");
-        let (Ok(output) | Err(output)) = result;
-        assert!(output.contains("unit tests: remora remora-dns remora-fuzz\n"), "{output}");
-        assert!(output.contains("pages: B.md\n"), "{output}");
-    }
+fn a_resumed_system_test_runs_only_the_phases_that_have_not_passed() {
+    let gate = gate();
+    let suites_run_by = |command: &[&str]| {
+        gate.write("calls", "");
+        gate.run(&[&["FAILING=nothing"], command].concat()).unwrap();
+        let calls = fs::read_to_string(gate.path("calls")).unwrap();
+        calls.lines().filter_map(|call| call.strip_prefix("tests/")).collect::<String>()
+    };
+    gate.run(&["FAILING=tests/hosts/run", "scripts/test-system"]).unwrap_err();
+
+    assert_eq!(suites_run_by(&["scripts/test-system", "--resume"]), "hosts/run ");
+    assert!(suites_run_by(&["scripts/test-system"]).contains("k8s/run"));
 }
 
 #[test]
+fn scripts_has_only_the_commands_that_a_contributor_types() {
+    let entries = fs::read_dir(workspace().join("scripts")).unwrap().count();
+    assert!(entries <= 12, "a suite belongs beside its tests, and a library in scripts/lib");
+}
+
+#[test]
+#[ignore = "needs the linters"]
 fn the_lint_script_rejects_findings_in_new_scripts_only() {
-    // The link to `target/lint` shares the linters that `scripts/lib/install-system-tools` has installed.
-    let checkout = Checkout::new(&["scripts/lint", "scripts/lib/need", "scripts/lib/peers", "target/lint"]);
+    // The link to `target/lint` shares the linters that `scripts/lint` installs.
+    run(workspace().join("scripts/lint").to_str().unwrap(), &[]).unwrap();
+    let checkout =
+        Checkout::new(&["scripts/lint", "scripts/lib/need", "scripts/lib/peers", "target/lint"]);
     checkout.write(".config/deno.json", include_str!("../../.config/deno.json"));
     checkout.write(".config/lint-exempt", "old.sh\nold.py\n");
     checkout.write("old.sh", UNQUOTED_SHELL);

@@ -131,6 +131,7 @@ fn config(dir: &Path, ip: &str, client_ca: bool) -> String {
 }
 
 #[test]
+#[ignore = "needs curl and OpenSSL"]
 fn curl_and_openssl_are_served_over_both_protocols_if_they_show_a_certificate() {
     let fixture = TlsFixture::new("secure", true);
     let (cert, key) = (fixture.file("ann.crt"), fixture.file("ann.key"));
@@ -168,6 +169,7 @@ fn curl_and_openssl_are_served_over_both_protocols_if_they_show_a_certificate() 
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_client_without_a_valid_certificate_is_rejected() {
     let fixture = TlsFixture::new("strict", true);
     let stranger = Authority::new("another");
@@ -196,6 +198,7 @@ fn a_client_without_a_valid_certificate_is_rejected() {
 
 /// etcd's client speaks only gRPC, so the listener must negotiate HTTP/2 within TLS.
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_is_served_over_tls_if_it_shows_a_certificate() {
     let fixture = TlsFixture::new("asked-by-etcdctl", true);
     let etcdctl = |more: &[&str], args: &[&str]| {
@@ -230,6 +233,7 @@ fn etcdctl_is_served_over_tls_if_it_shows_a_certificate() {
 /// Without a token, the common name of the client's certificate is the user. This holds for gRPC,
 /// but not for the JSON gateway.
 #[test]
+#[ignore = "needs curl and etcdctl"]
 fn a_client_certificate_authenticates_its_common_name() {
     let fixture = TlsFixture::new("asked-by-name", true);
     write_pair(fixture.dir.path(), "bob", &fixture.authority.client("bob", 2090));
@@ -315,6 +319,7 @@ fn the_commands_speak_tls_and_unix_sockets_and_say_what_is_missing() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_unix_socket_is_served_and_one_left_behind_is_replaced() {
     let mut spec = AgentSpec::server("local");
     let dir = tempfile::tempdir().unwrap();
@@ -390,6 +395,7 @@ fn publish(dir: &Path, version: &str, pair: &(String, String)) {
 }
 
 #[test]
+#[ignore = "needs OpenSSL"]
 fn certificates_change_under_load_without_a_dropped_connection() {
     let mut spec = AgentSpec::server("changing");
     let ip = spec.loopback.0.to_string();

@@ -160,6 +160,7 @@ fn call(flags: &str, args: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_request_has_a_span_in_the_trace_of_its_client() {
     let collector = Recorder::start("127.0.0.1:0");
     let agent = Agent::start(collector.traces(AgentSpec::server("one")));
@@ -186,6 +187,7 @@ fn a_request_has_a_span_in_the_trace_of_its_client() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_call_to_etcds_api_has_the_name_of_its_method() {
     let collector = Recorder::start("127.0.0.1:0");
     let agent = Agent::start(collector.traces(AgentSpec::server("one")));
@@ -214,6 +216,7 @@ fn a_call_to_etcds_api_has_the_name_of_its_method() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn one_trace_leads_from_the_clients_agent_to_the_leader() {
     let collector = Recorder::start("127.0.0.1:0");
     let server = Agent::start(collector.traces(AgentSpec::server("server")));
@@ -239,6 +242,7 @@ fn one_trace_leads_from_the_clients_agent_to_the_leader() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_request_that_an_edge_passes_on_stays_in_its_trace() {
     let collector = Recorder::start("127.0.0.1:0");
     let agents = RestrictedCluster::start_with(|spec| collector.traces(spec));
@@ -266,6 +270,7 @@ fn balancer(name: &str, traced: impl FnOnce(AgentSpec) -> AgentSpec) -> (Agent, 
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn an_instance_continues_the_trace_of_a_balanced_call() {
     let collector = Recorder::start("127.0.0.1:0");
     let (agent, instance) = balancer("one", |spec| collector.traces(spec));

@@ -14,7 +14,7 @@ fn play(script: &str, test: &str, agents: &[&Agent]) {
     // Chromium aborts its requests whenever a network interface changes, as at a container's start.
     assert!(sandbox::is_inside(), "a browser needs its own network namespace");
     let axe = paths::workspace().join("target/python/axe_playwright_python/axe.min.js");
-    assert!(axe.is_file(), "{}: scripts/test installs it", axe.display());
+    assert!(axe.is_file(), "{}: scripts/test-system installs it", axe.display());
     let output = kill_at_exit(&mut Command::new("python3"))
         .arg(paths::workspace().join(format!("tests/it/ui/{script}.py")))
         .arg(test)
@@ -56,6 +56,7 @@ fn server_with_sample_data(name: &str) -> Agent {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn every_page_is_accessible_in_both_themes_and_on_a_phone() {
     if !sandbox::enter() {
         return;
@@ -64,6 +65,7 @@ fn every_page_is_accessible_in_both_themes_and_on_a_phone() {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn files_and_log_show_this_agent_and_control_it() {
     if !sandbox::enter() {
         return;
@@ -72,6 +74,7 @@ fn files_and_log_show_this_agent_and_control_it() {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn tables_keep_their_state_in_the_url_and_commands_are_quoted() {
     if !sandbox::enter() {
         return;
@@ -80,6 +83,7 @@ fn tables_keep_their_state_in_the_url_and_commands_are_quoted() {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn not_permitted_never_looks_empty_and_tokens_are_managed() {
     if !sandbox::enter() {
         return;
@@ -88,6 +92,7 @@ fn not_permitted_never_looks_empty_and_tokens_are_managed() {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn a_sidecar_without_its_cluster_says_how_old_its_view_is() {
     if !sandbox::enter() {
         return;
@@ -100,6 +105,7 @@ fn a_sidecar_without_its_cluster_says_how_old_its_view_is() {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn the_page_has_a_strict_policy_and_can_be_switched_off() {
     let mut spec = AgentSpec::server("off");
     let open = Agent::start(AgentSpec::server("on"));

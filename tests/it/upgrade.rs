@@ -59,6 +59,7 @@ fn lock(client: &Client) -> String {
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn a_rolling_restart_under_load_loses_nothing() {
     replace_agents(paths::program().into());
 }

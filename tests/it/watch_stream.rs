@@ -108,6 +108,7 @@ fn has_value(event: &Event, value: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn a_stream_reports_changes_and_failures_and_resumes_after_disconnects() {
     let cluster = Cluster::of(1);
     let server = &cluster.servers[0];
@@ -156,6 +157,7 @@ fn masked(text: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn the_documented_example_prints_the_documented_output() {
     let path = paths::workspace().join("docs/reference/http.md");
     let text = fs::read_to_string(path).unwrap();

@@ -76,6 +76,7 @@ fn reload_under_load(agent: &Agent, authority: &str, await_master: impl Fn()) {
 }
 
 #[test]
+#[ignore = "needs nginx"]
 fn nginx_reloads_under_load_without_a_failed_request() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().display();
@@ -94,6 +95,7 @@ fn nginx_reloads_under_load_without_a_failed_request() {
 }
 
 #[test]
+#[ignore = "needs HAProxy"]
 fn haproxy_reloads_under_load_without_a_failed_request() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().display();
@@ -174,6 +176,7 @@ fn instances_that_flap_cause_one_reload_per_interval() {
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn a_full_disk_keeps_the_old_file_and_says_so() {
     if !sandbox::enter() {
         return;

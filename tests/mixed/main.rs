@@ -47,6 +47,7 @@ fn start(seed: u64) -> JoinHandle<Result<(), String>> {
 }
 
 #[test]
+#[ignore = "computes for a minute"]
 fn both_apis_match_the_model_after_every_step() {
     let seeds: Vec<u64> = match setting("MIXED_SEED") {
         Some(seed) => vec![seed],

@@ -245,6 +245,7 @@ fn assert_cells_hold(cells: &[Cell]) {
 }
 
 #[test]
+#[ignore = "computes for up to a minute"]
 fn three_servers_keep_a_leader_in_every_network_with_a_quorum() {
     let cells = between_three_servers();
     // Of the 64 patterns, 27 leave no two servers connected.
@@ -253,17 +254,20 @@ fn three_servers_keep_a_leader_in_every_network_with_a_quorum() {
 }
 
 #[test]
+#[ignore = "computes for up to a minute"]
 fn five_servers_keep_a_leader_in_random_networks_with_a_quorum() {
     assert_all_hold(between_five_servers());
 }
 
 #[test]
+#[ignore = "computes for up to a minute"]
 fn an_edge_works_in_every_network_in_which_it_has_a_path() {
     assert_all_hold(from_edges_and_the_relay());
 }
 
 /// A sample could miss these, which are what one wrong rule of a firewall causes.
 #[test]
+#[ignore = "computes for up to a minute"]
 fn one_agent_without_egress_or_ingress_harms_no_other() {
     let cell =
         |blocked: &[Link], block| Cell { servers: 3, leader: 0, blocked: blocked.into(), block };
@@ -283,6 +287,7 @@ fn one_agent_without_egress_or_ingress_harms_no_other() {
 /// Behind a stateful firewall, a restart ends connections that cannot be opened again. The leader
 /// must then give way, so that the server with the fault suffers, and not the one that restarted.
 #[test]
+#[ignore = "computes for up to a minute"]
 fn a_follower_can_restart_while_the_leader_has_only_old_connections() {
     let (egress, ingress) = ([(0, 1), (0, 2)], [(1, 0), (2, 0)]);
     for blocked in [egress.to_vec(), ingress.to_vec(), [egress, ingress].concat()] {
@@ -310,6 +315,7 @@ fn play_with_restart(world: &mut World, cell: &Cell) -> Result<(), String> {
 
 /// A new leader must not make a server without egress look healthy to the edges.
 #[test]
+#[ignore = "computes for up to a minute"]
 fn a_server_without_egress_reports_no_leader_after_an_election() {
     let cell = Cell { servers: 3, leader: 0, blocked: vec![(1, 0), (1, 2)], block: Block::Drop };
     assert_eq!(judge(&cell, play_with_transfer), Ok(()));

@@ -11,7 +11,7 @@ use super::client::Client;
 use super::join_token::{JoinToken, tokens};
 use super::loopback::Loopback;
 use super::paths;
-use super::process::Process;
+use super::process::{Process, send_signal};
 use super::wait::eventually;
 
 /// The startup timeout, for a loaded machine.
@@ -236,8 +236,7 @@ impl Agent {
 
     /// Sends a signal, in the notation of `kill`: `-HUP`.
     pub fn signal(&self, signal: &str) {
-        let sent = Command::new("kill").args([signal, &self.pid().to_string()]).status().unwrap();
-        assert!(sent.success(), "kill {signal} {}", self.pid());
+        send_signal(signal, self.pid()).unwrap();
     }
 
     pub fn pause(&self) {

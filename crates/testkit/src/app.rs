@@ -9,7 +9,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use super::client::Client;
-use super::process::Process;
+use super::process::{Process, send_signal};
 use super::wait::eventually;
 
 /// Runs Python's `http.server` with a longer queue. Its own holds five connections, and on a busy
@@ -47,8 +47,7 @@ impl App {
 
     /// Stops the process as a debugger does: the kernel still accepts connections for it.
     pub fn pause(&self) {
-        let sent = Command::new("kill").args(["-STOP", &self.child.id().to_string()]).status();
-        assert!(sent.unwrap().success());
+        send_signal("-STOP", self.child.id()).unwrap();
     }
 
     /// Kills the app with SIGKILL.
@@ -117,6 +116,6 @@ impl Drop for Nginx {
 
 /// Ends a master process with SIGTERM, on which it also ends its workers.
 fn terminate(child: &mut Child) {
-    let _ = Command::new("kill").arg(child.id().to_string()).status();
+    let _ = send_signal("-TERM", child.id());
     let _ = child.wait();
 }

@@ -4,10 +4,13 @@
 //! children also join the process group of a reaper: a shell that reads a pipe from the test
 //! process, and kills its whole group when the pipe closes.
 
+use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
+
+use super::client::run;
 
 /// If the group has a paused member when the test ends, the kernel sends SIGHUP to all members.
 const REAP: &str = "trap '' HUP; read -r _; kill -KILL 0";
@@ -23,6 +26,12 @@ static REAPER: LazyLock<Child> = LazyLock::new(|| {
 /// descendants, unless they create process groups of their own.
 pub fn kill_at_exit(command: &mut Command) -> &mut Command {
     command.process_group(i32::try_from(REAPER.id()).unwrap())
+}
+
+/// Sends a signal, in the notation of `kill`: `-HUP`. It uses the shell's builtin, because a minimal
+/// Debian has no program of that name.
+pub fn send_signal(signal: &str, pid: impl Display) -> Result<(), String> {
+    run("sh", &["-c", &format!("kill {signal} {pid}")]).map(drop)
 }
 
 /// A child process that is killed when this is dropped. See also [`kill_at_exit`].

@@ -41,7 +41,7 @@ pub fn rerun_test() {
         unshare()
             .args(["sh", "-c", "ip link set lo up && exec \"$@\"", "sandbox"])
             .arg(env::current_exe().unwrap())
-            .args(["--exact", &test, "--nocapture", "--test-threads=1"])
+            .args(["--exact", &test, "--include-ignored", "--nocapture", "--test-threads=1"])
             .env(INSIDE, "1")
             .env("PATH", paths::search_path())
             .stdin(Stdio::null())
@@ -80,6 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs namespaces"]
     fn a_sandboxed_test_is_the_first_process_and_may_bind_a_privileged_port() {
         if !enter() {
             return;
@@ -89,6 +90,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs namespaces"]
     #[should_panic(expected = "failed in its sandbox")]
     fn a_failure_inside_fails_the_test() {
         if enter() {

@@ -18,23 +18,25 @@ from change_check.plan import EVERYTHING, Plan, Repository, left_out, select
 SAMPLE_SIZES = {"REMORA_SIM_SEEDS": "1", "MIXED_SCRIPTS": "2"}
 
 
-def phases(plan: Plan) -> Iterator[list[str]]:
+def phases(plan: Plan, with_system: bool) -> Iterator[list[str]]:
     """Yields the calls of scripts/lib/phases that run a plan."""
     packages = [f"--package={package}" for package in plan.packages()]
-    yield ["start_phase", "format", "cargo", "fmt", "--all", "--check"]
-    yield ["start_phase", "tools", "scripts/lib/install-system-tools"]
+    yield ["phase", "format", "cargo", "fmt", "--all", "--check"]
+    if with_system:
+        yield ["phase", "tools", "scripts/lib/install-system-tools"]
+        yield ["phase", "program", "scripts/cargo", "build", "--quiet"]
     if packages:
         yield ["phase", "build and Clippy", "scripts/cargo", "lint", *packages]
-    if plan.pages() or plan.scripts():
-        yield ["phase", "program", "scripts/cargo", "build", "--quiet"]
     yield ["stop_on_failure"]
     for script in plan.scripts():
-        yield ["start_phase", script, *script.split()]
-    if plan.pages():
-        yield ["start_phase", "documentation", "tests/docs/run", *plan.pages()]
+        yield ["phase", script, *script.split()]
     if packages:
         options = ["--status-level=slow", f"--filterset={plan.filterset()}"]
+        # All tests of a selected module may be ignored ones.
+        options.append("--run-ignored=all" if with_system else "--no-tests=warn")
         yield ["phase", "tests", "scripts/cargo", "nextest", "run", *packages, *options]
+    if plan.pages():
+        yield ["phase", "documentation", "tests/docs/run", *plan.pages()]
     yield ["finish"]
 
 
@@ -43,21 +45,28 @@ def print_list(title: str, names: list[str]) -> None:
     print(textwrap.fill(text, 120, initial_indent="  ", subsequent_indent="      ", break_on_hyphens=False))
 
 
-def print_left_out(repository: Repository, plan: Plan) -> None:
+def print_left_out(repository: Repository, plan: Plan, with_system: bool) -> None:
     print("== left out, for scripts/test and scripts/test-system")
     for kind, names in left_out(repository, plan).items():
         print_list(kind, names)
+    if not with_system:
+        print("  the ignored tests, which --system adds")
     print("  most seeds of sim and mixed; doc tests; the build of the benchmarks; containers; Kubernetes")
 
 
-def command(plan: Plan) -> list[str]:
-    calls = "\n".join(shlex.join(call) for call in phases(plan))
+def command(plan: Plan, with_system: bool) -> list[str]:
+    calls = "\n".join(shlex.join(call) for call in phases(plan, with_system))
     return ["bash", "-euo", "pipefail", "-c", f". scripts/lib/phases\n{calls}", "scripts/check"]
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/check", description=__doc__)
     parser.add_argument("--dry-run", action="store_true", help="only print what would run")
+    parser.add_argument(
+        "--system",
+        action="store_true",
+        help="also run the ignored tests, pages and system suites that the change selects; needs root",
+    )
     parser.add_argument(
         "base",
         nargs="?",
@@ -82,9 +91,11 @@ def main() -> int:
         print("== left out: scripts/test-system")
         program, environment = ["scripts/test"], dict(os.environ)
     else:
+        if not arguments.system:
+            plan = plan.without_system()
         print_list("selected", sorted(plan.checks))
-        print_left_out(repository, plan)
-        program, environment = command(plan), SAMPLE_SIZES | os.environ
+        print_left_out(repository, plan, arguments.system)
+        program, environment = command(plan, arguments.system), SAMPLE_SIZES | os.environ
     if arguments.dry_run:
         return 0
     sys.stdout.flush()

@@ -9,12 +9,13 @@ from fnmatch import fnmatchcase
 from pathlib import PurePosixPath
 
 EVERYTHING = "everything"
-SCRIPTS = {
-    "tests/chart/run",
-    "scripts/lint",
-    "tests/sim/planted-bugs --check",
-    "tests/hosts/run",
+# These need root or other tools, as the commands of a page do.
+SYSTEM_SCRIPTS = {"tests/chart/run", "tests/hosts/run", "tests/release/run"}
+SCRIPTS = SYSTEM_SCRIPTS | {
     "scripts/lib/test-python",
+    "scripts/lint",
+    "tests/docs/run --links",
+    "tests/sim/planted-bugs --check",
 }
 # The package of each test binary.
 SUITES = {
@@ -56,7 +57,11 @@ class Plan:
         return sorted(check for check in self.checks if check.endswith(".md"))
 
     def scripts(self) -> list[str]:
-        return sorted(check for check in self.checks if check.startswith("scripts/"))
+        return sorted(check for check in self.checks if check.startswith(("scripts/", "tests/")))
+
+    def without_system(self) -> "Plan":
+        """Returns the part of the plan that scripts/test has too."""
+        return Plan(self.checks - SYSTEM_SCRIPTS - set(self.pages()))
 
     def packages(self) -> list[str]:
         suites = {SUITES[test.partition("::")[0]] for test in self.tests()}
@@ -91,9 +96,6 @@ def checks_for(repository: Repository, path: str) -> set[str]:
             checks.add(package)
     if path in repository.pages:
         checks.add(path)
-    elif path.endswith(".md"):
-        # A page may be gone. The check of any page covers the links of all.
-        checks.add("docs/README.md")
     match PurePosixPath(path).parts:
         case ("tests", "it", name, *_):
             affected = with_importers(repository, name.removesuffix(".rs"))

@@ -99,7 +99,7 @@ fn read(path: &Path) -> String {
 
 fn promtool(args: &[&str]) -> Result<String, String> {
     let dir = paths::workspace().join("target/peers/root/usr/bin/promtool");
-    assert!(dir.exists(), "{}: scripts/test fetches it", dir.display());
+    assert!(dir.exists(), "{}: scripts/test-system fetches it", dir.display());
     run(dir.to_str().unwrap(), args)
 }
 
@@ -154,6 +154,7 @@ fn alerts_and_dashboard_name_documented_metrics_and_pages() {
 }
 
 #[test]
+#[ignore = "needs Prometheus"]
 fn every_alert_fires_over_its_condition_and_no_other() {
     let rules = example("alerts.yaml");
     promtool(&["check", "rules", rules.to_str().unwrap()]).unwrap();
@@ -213,6 +214,7 @@ fn servers() -> [Agent; 2] {
 }
 
 #[test]
+#[ignore = "needs Prometheus"]
 fn a_running_prometheus_evaluates_the_rules_and_fills_the_dashboard() {
     if !sandbox::enter() {
         return;

@@ -13,10 +13,10 @@ use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, eventually, pa
 /// Both kinds of discovery refresh every second, but the machine may be loaded.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the path to which `scripts/test` installs Prometheus.
+/// Returns the path to which `scripts/test-system` installs Prometheus.
 fn program() -> PathBuf {
     let program = paths::workspace().join("target/peers/prometheus");
-    assert!(program.exists(), "{}: scripts/test fetches it", program.display());
+    assert!(program.exists(), "{}: scripts/test-system fetches it", program.display());
     program
 }
 
@@ -113,6 +113,7 @@ fn register(client: &Client, id: &str, port: u16, tag: &str) {
 }
 
 #[test]
+#[ignore = "needs Prometheus"]
 fn prometheus_finds_its_targets_and_follows_them() {
     if !sandbox::enter() {
         return;

@@ -5,15 +5,20 @@ use std::process::Command;
 
 use remora_testkit::{Agent, AgentSpec, paths};
 
-/// Returns the directory to which `scripts/test` installs python-consul.
+/// Returns the directory to which `scripts/test-system` installs python-consul.
 fn packages() -> PathBuf {
     paths::workspace().join("target/python")
 }
 
 #[test]
+#[ignore = "needs python-consul"]
 fn python_consul_works_as_with_consul() {
     let packages = packages();
-    assert!(packages.join("consul").is_dir(), "{}: scripts/test installs it", packages.display());
+    assert!(
+        packages.join("consul").is_dir(),
+        "{}: scripts/test-system installs it",
+        packages.display()
+    );
     let agent = Agent::start(AgentSpec::server("n1"));
     let script = paths::workspace().join("tests/it/clients/python_consul.py");
     let output = Command::new("python3")

@@ -96,6 +96,7 @@ fn observe(dc1: Loopback, dc2: Loopback) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn linked_datacenters_answer_like_federated_consuls() {
     let (dir, dc1, dc2) = (tempfile::tempdir().unwrap(), Loopback::new(), Loopback::new());
     let _consuls =

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "needs dig"]
 fn an_edge_inherits_its_datacenter_wherever_a_service_is_named() {
     let dc1 = Agent::start(AgentSpec::server("other"));
     let link = link_to(dc1.spec.loopback, "").replace("dc2", "dc1");
@@ -87,6 +88,7 @@ fn a_forwarded_request_gets_neither_the_token_nor_the_node_of_the_other_server()
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn wan_addresses_of_both_families_replace_those_of_the_lan() {
     let spec = AgentSpec::server("remote").with_cluster("advertise_wan: 198.51.100.1");
     let remote = Agent::start(spec.with("datacenter: dc2"));
@@ -104,6 +106,7 @@ fn wan_addresses_of_both_families_replace_those_of_the_lan() {
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn the_status_shows_a_followers_broken_link_and_its_dead_resolver() {
     let (remote, nobody) = (remote_server(), Loopback::new());
     let leader = Agent::start(AgentSpec::server("s1").with(&link_to(remote.spec.loopback, "")));

@@ -79,6 +79,7 @@ fn query(server: &str, question: &str, transport: &str) -> (Vec<String>, u32) {
 }
 
 #[test]
+#[ignore = "needs namespaces, BIND, dig and musl-gcc"]
 fn forwarded_answers_equal_binds_and_resolve_with_musl_and_glibc() {
     if !sandbox::enter() {
         return;

@@ -44,6 +44,7 @@ fn answering(client: &Client) -> Result<BTreeSet<String>, String> {
 }
 
 #[test]
+#[ignore = "needs HAProxy"]
 fn its_servers_follow_the_catalog() {
     let spec = AgentSpec::server("n1").with_dns("weight_scale: 256");
     let agent = Agent::start(spec);

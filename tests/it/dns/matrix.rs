@@ -147,6 +147,7 @@ fn expected(name: &str, kind: &str) -> Response {
 }
 
 #[test]
+#[ignore = "needs dig and kdig"]
 fn dig_and_kdig_get_the_expected_answers_with_every_option() {
     let agent = Agent::start(AgentSpec::server("n1"));
     let rows: serde_json::Value = serde_json::from_str(NODES).unwrap();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use remora_testkit::{Agent, AgentSpec, eventually, paths, run, sandbox};
 
 #[test]
+#[ignore = "needs namespaces"]
 fn the_bind_error_names_the_missing_capability() {
     if !sandbox::enter() {
         return;
@@ -27,6 +28,7 @@ fn the_bind_error_names_the_missing_capability() {
 }
 
 #[test]
+#[ignore = "needs namespaces"]
 fn the_c_library_resolves_services_and_forwarded_names() {
     if !sandbox::enter() {
         return;

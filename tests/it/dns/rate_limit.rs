@@ -24,11 +24,13 @@ print(whole, cut)
 "#;
 
 #[test]
+#[ignore = "needs namespaces, curl and dig"]
 fn a_client_over_the_rate_limit_is_sent_to_tcp() {
     is_sent_to_tcp("\"10.77.0.1:8600\", \"127.0.0.1:8600\"");
 }
 
 #[test]
+#[ignore = "needs namespaces, curl and dig"]
 fn an_ipv4_client_is_rate_limited_on_a_dual_stack_socket() {
     is_sent_to_tcp("\"[::]:8600\"");
 }

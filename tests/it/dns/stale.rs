@@ -46,6 +46,7 @@ fn wait_for_staleness(agent: &Agent, level: &str, seconds: Range<f64>) {
 }
 
 #[test]
+#[ignore = "needs dig"]
 fn stale_answers_are_marked_and_fail_after_max_stale() {
     let mut cluster = Cluster::of(1);
     let patient = Agent::start(AgentSpec::edge("patient", cluster.peers()));

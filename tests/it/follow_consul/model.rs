@@ -176,16 +176,19 @@ fn run(consul_has_acls: bool) {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_busy_consul_with_acls_is_followed() {
     run(true);
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_busy_consul_without_acls_is_followed() {
     run(false);
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_logout_outlasts_a_restore_and_a_forced_import() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -202,6 +205,7 @@ fn a_logout_outlasts_a_restore_and_a_forced_import() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_token_that_is_revoked_after_an_interrupted_import_does_not_return() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -232,6 +236,7 @@ fn a_token_that_is_revoked_after_an_interrupted_import_does_not_return() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_crash_of_remora_and_the_importer_loses_no_token_in_flight() {
     let mut setup = Setup::new();
     let _consul = setup.start_consul();
@@ -252,6 +257,7 @@ fn a_crash_of_remora_and_the_importer_loses_no_token_in_flight() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_stopped_task_stays_out_while_its_host_has_no_agent() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -274,6 +280,7 @@ fn a_stopped_task_stays_out_while_its_host_has_no_agent() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_rehearsed_import_can_be_repeated_after_a_restore() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -292,6 +299,7 @@ fn a_rehearsed_import_can_be_repeated_after_a_restore() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_token_that_is_changed_after_an_interrupted_round_stays_changed() {
     let setup = Setup::new();
     let _consul = setup.start_consul();

@@ -68,7 +68,11 @@ fn consul_program() -> PathBuf {
 impl Setup {
     /// Starts Remora.
     pub fn new() -> Setup {
-        assert!(consul_program().exists(), "{:?}: scripts/test installs it", consul_program());
+        assert!(
+            consul_program().exists(),
+            "{:?}: scripts/test-system installs it",
+            consul_program()
+        );
         let dir = tempfile::tempdir().unwrap();
         let address = Loopback::new();
         let ip = format!("-additional-ipaddress={}", address.0);

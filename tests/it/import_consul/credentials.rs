@@ -7,6 +7,7 @@ use remora_testkit::{Loopback, paths, run_ok};
 use crate::follow_consul::setup::{Setup, TOKEN, put};
 
 #[test]
+#[ignore = "needs Consul"]
 fn the_cluster_of_init_imports_and_keeps_its_token() {
     let setup = Setup::new();
     let _consul = setup.start_consul();

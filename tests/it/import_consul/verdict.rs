@@ -23,6 +23,7 @@ fn path_of(token: &Value) -> String {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_token_that_would_gain_is_in_the_verdict_of_every_run() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -66,6 +67,7 @@ fn a_token_that_would_gain_is_in_the_verdict_of_every_run() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn an_auth_method_exists_only_while_its_logins_gain_nothing() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -104,6 +106,7 @@ fn an_auth_method_exists_only_while_its_logins_gain_nothing() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_token_that_loses_a_right_is_copied_and_reported() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -118,6 +121,7 @@ fn a_token_that_loses_a_right_is_copied_and_reported() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_follower_copies_revocations_and_undoes_none() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -141,6 +145,7 @@ fn a_follower_copies_revocations_and_undoes_none() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn neither_a_refused_change_nor_a_restore_stops_a_narrowing() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -177,6 +182,7 @@ fn neither_a_refused_change_nor_a_restore_stops_a_narrowing() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_follower_keeps_the_key_list_policy_enabled() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -190,6 +196,7 @@ fn a_follower_keeps_the_key_list_policy_enabled() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn force_loosens_no_policy_of_a_token_that_must_not_gain() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -216,6 +223,7 @@ fn force_loosens_no_policy_of_a_token_that_must_not_gain() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_rollback_makes_consuls_keys_equal_and_names_the_rest() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -242,6 +250,7 @@ fn a_rollback_makes_consuls_keys_equal_and_names_the_rest() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_rollback_changes_nothing_in_another_consul() {
     let setup = Setup::new();
     let consul = setup.start_consul();
@@ -255,6 +264,7 @@ fn a_rollback_changes_nothing_in_another_consul() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_rollback_needs_every_right_and_a_follower_that_has_ended() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -277,6 +287,7 @@ fn a_rollback_needs_every_right_and_a_follower_that_has_ended() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn an_import_outlasts_a_429_or_a_500_on_each_route() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
@@ -307,6 +318,7 @@ fn an_import_outlasts_a_429_or_a_500_on_each_route() {
 }
 
 #[test]
+#[ignore = "needs Consul"]
 fn a_gain_on_a_name_that_only_remora_has_is_found() {
     let setup = Setup::new();
     let _consul = setup.start_consul();

@@ -19,6 +19,7 @@ done
 touch stopped"#;
 
 #[test]
+#[ignore = "needs etcd"]
 fn writers_watchers_and_lock_holders_continue_across_the_switch() {
     let mut agent = Agent::start(AgentSpec::server("one"));
     let ip = agent.spec.loopback.0;

@@ -12,6 +12,7 @@ fn server_and_edge() -> (Agent, Agent) {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn large_catalogs_are_searched_sorted_and_paged_by_the_agent() {
     if !sandbox::enter() {
         return;
@@ -20,6 +21,7 @@ fn large_catalogs_are_searched_sorted_and_paged_by_the_agent() {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn dialogs_of_instances_state_what_then_happens() {
     if !sandbox::enter() {
         return;
@@ -31,6 +33,7 @@ fn dialogs_of_instances_state_what_then_happens() {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn the_page_of_a_node_controls_it_as_far_as_agent_and_token_can() {
     if !sandbox::enter() {
         return;
@@ -43,6 +46,7 @@ fn the_page_of_a_node_controls_it_as_far_as_agent_and_token_can() {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn six_services_fit_on_a_phone() {
     if !sandbox::enter() {
         return;

@@ -5,6 +5,7 @@ use remora_testkit::{Agent, AgentSpec, Cluster, sandbox};
 use super::play;
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn an_outage_shows_its_requests_and_errors_whatever_the_protocol() {
     if !sandbox::enter() {
         return;
@@ -25,6 +26,7 @@ fn an_outage_shows_its_requests_and_errors_whatever_the_protocol() {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn problems_stand_under_their_cause_and_instances_are_ejected_and_readmitted() {
     if !sandbox::enter() {
         return;
@@ -40,6 +42,7 @@ fn problems_stand_under_their_cause_and_instances_are_ejected_and_readmitted() {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn a_dead_server_comes_first_with_the_services_that_it_took_down() {
     if !sandbox::enter() {
         return;
@@ -52,6 +55,7 @@ fn a_dead_server_comes_first_with_the_services_that_it_took_down() {
 }
 
 #[test]
+#[ignore = "needs namespaces and Chromium"]
 fn all_counts_of_problems_agree() {
     if !sandbox::enter() {
         return;

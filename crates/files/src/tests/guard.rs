@@ -90,6 +90,7 @@ async fn a_text_that_stays_small_is_written() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn owner_and_group_are_set_or_named_in_the_error() {
     let world = World::new();
     world.put("k", "1").await;

@@ -54,7 +54,11 @@ fn write_all(directory: &Path) {
 fn trace(directory: &Path, options: &[&str]) -> ExitStatus {
     let mut command = Command::new("strace");
     command.args(["-f", "-qq"]).args(options);
-    command.arg(std::env::current_exe().expect("a program")).args(["--exact", NAME]);
+    command.arg(std::env::current_exe().expect("a program")).args([
+        "--exact",
+        NAME,
+        "--include-ignored",
+    ]);
     command.env(DIRECTORY, directory).stdout(Stdio::null()).stderr(Stdio::null());
     command.status().expect("strace")
 }
@@ -104,6 +108,7 @@ fn kill_at(name: &str, number: usize) {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn a_writer_that_is_killed_leaves_a_whole_file() {
     if let Some(directory) = std::env::var_os(DIRECTORY) {
         return write_all(Path::new(&directory));

@@ -142,6 +142,7 @@ fn in_a_directory_of_others_a_file_is_written_in_place_with_its_mode() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_mode_that_cannot_be_set_keeps_the_old_text() {
     require_root();
     let dir = tempfile::tempdir().expect("a directory");
@@ -299,6 +300,7 @@ fn write_unprivileged(file: &Path) -> Result<(WriteMethod, (u32, u32, u32)), Str
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_owner_that_cannot_be_set_is_an_error() {
     let (dir, _file) = in_unprivileged_directory(NOBODY, NOBODY, 0o644);
     let required = RequiredAttributes { owner: Owner { user: Some(5003), group: None }, ..KEPT };
@@ -311,12 +313,14 @@ fn an_owner_that_cannot_be_set_is_an_error() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_group_keeps_its_file() {
     let (_dir, file) = in_unprivileged_directory(0, SHARED, 0o640);
     assert_eq!(write_unprivileged(&file), Ok((WriteMethod::Renamed, (NOBODY, SHARED, 0o640))));
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_foreign_owner_keeps_a_file_that_can_be_written_in_place() {
     let (_dir, file) = in_unprivileged_directory(5003, SHARED, 0o660);
     let in_place = WriteMethod::InPlace(InPlaceReason::Attributes);
@@ -324,6 +328,7 @@ fn a_foreign_owner_keeps_a_file_that_can_be_written_in_place() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_user_loses_read_access() {
     let (_dir, file) = in_unprivileged_directory(5003, 5003, 0o640);
     let said = write_unprivileged(&file).expect_err("its owner could not read it any more");

@@ -60,6 +60,7 @@ fn openssl_accepts(dir: &Path, side: &str, has_lists: bool) -> bool {
 }
 
 #[test]
+#[ignore = "needs OpenSSL"]
 fn chains_are_judged_as_by_openssl_but_for_the_listed_differences() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();

@@ -74,7 +74,7 @@ class Selection(unittest.TestCase):
             ("crates/etcd-proto/src/lib.rs", ["it::generated"], ["it::etcd_auth"]),
             ("src/cli/commands/kv/watch.rs", ["remora", "it::keys"], ["it::locks"]),
             ("docs/guides/dns.md", ["docs/guides/dns.md"], ["README.md", "remora-dns"]),
-            ("docs/guides/deleted.md", ["docs/README.md"], ["docs/guides/deleted.md"]),
+            ("docs/guides/deleted.md", ["tests/docs/run --links"], ["docs/guides/deleted.md"]),
             ("tests/it/dns/stale.rs", ["it::dns"], ["it::acl"]),
             ("tests/it/run_process.rs", ["it::restarts"], ["it::run_process"]),
             ("tests/it/audit.rs", ["it::audit", "it::audit_routes"], ["it::acl"]),
@@ -97,6 +97,11 @@ class Selection(unittest.TestCase):
             plan.filterset(),
             "package(=remora-dns) | (binary_id(=remora-tests::it) & test(/^dns::/)) | binary_id(=remora-sim::sim)",
         )
+
+    def test_pages_and_system_suites_can_be_left_out(self):
+        plan = select(REPOSITORY, ["README.md", "charts/remora/values.yaml"])
+        self.assertEqual(plan.checks - plan.without_system().checks, {"README.md", "tests/chart/run"})
+        self.assertIn("tests/docs/run --links", plan.without_system().scripts())
 
     def test_what_is_not_selected_is_reported(self):
         omitted = left_out(REPOSITORY, Plan(frozenset(["remora-dns", "it::dns", "sim", "README.md"])))
