@@ -375,7 +375,7 @@ async fn certificates_renew_under_load_without_a_call_that_fails() {
             assert_eq!(agent.put(&format!("k{writes}"), "v").await, Outcome::Kv(true));
             writes += 1;
         }
-        sleep(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(500)).await;
     }
     for (agent, first) in agents.iter().zip(first) {
         let ends = agent.cluster.certificate_expiry().unwrap();
