@@ -11,7 +11,7 @@ use super::network::TestNetwork;
 use super::world::{Agent, ELECTION_MAX, World, until};
 use crate::{Consistency, KeepAlive, ProposeError, ReadError};
 
-/// Longest time that a request waits for a leader, and some more for a busy machine.
+/// Longest time that a request waits for a leader, with a margin.
 const BOUND: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(3));
 /// Time within which another server leads, whatever was cut: the old leader's lease, the election
 /// timeout and an election.

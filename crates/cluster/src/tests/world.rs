@@ -1,8 +1,8 @@
 //! Test agents that can be started, stopped and restarted.
 //!
-//! A test runs with `start_paused`, and its agents share its thread and a network in memory. Time then
-//! advances only when every task waits, so a busy machine cannot cause an election or a timeout. A loop
-//! that never sleeps stops the clock.
+//! A test runs with `start_paused`, and its agents share its thread and a network in memory.
+//! Time then advances only when every task waits, so a busy machine cannot cause an election or a
+//! timeout. A loop that never sleeps stops the clock.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
