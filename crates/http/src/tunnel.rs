@@ -96,8 +96,7 @@ impl TunnelSender {
     /// Returns the sending side of a tunnel, and the future that drives it. That ends when the
     /// connection breaks, or when no sender and no request is left. Dropping it aborts them.
     ///
-    /// Both futures are boxed, so that this and the client of `outgoing` share one
-    /// instantiation of h2.
+    /// Both futures are boxed, so that the client of h2 is compiled here, and not by each caller.
     pub fn open(stream: Connection) -> BoxFuture<'static, hyper::Result<Opened>> {
         let (executor, tasks) = mpsc::unbounded();
         let mut http2 = client::conn::http2::Builder::new(DriverExecutor(executor));
