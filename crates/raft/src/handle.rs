@@ -275,8 +275,28 @@ impl RaftHandle {
 
     /// Makes these servers the voters. They must be members already. Former voters become learners.
     pub async fn change_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), MembershipError> {
-        let voters = voters.into_iter().map(|id| id.0).collect();
-        self.change(ChangeMembers::ReplaceAllVoters(voters), true).await
+        self.change(replace_voters(voters), true).await
+    }
+
+    /// Like [`Self::change_voters`], but does nothing unless the voters are still `expected`. A plan that
+    /// was made for other voters would undo the change that has come between.
+    pub async fn change_voters_from(
+        &self,
+        expected: &BTreeSet<NodeId>,
+        voters: BTreeSet<NodeId>,
+    ) -> Result<(), MembershipError> {
+        let changed = async {
+            // openraft's metrics may not show the last change yet.
+            let current = self.inner.core.with_raft_state(|state| {
+                let members = state.membership_state.effective().membership();
+                members.voter_ids().map(NodeId).collect::<BTreeSet<_>>()
+            });
+            if current.await.map_err(stopped)? != *expected {
+                return Ok(());
+            }
+            self.change_locked(replace_voters(voters), true).await
+        };
+        self.with_membership_lock(changed).await
     }
 
     /// Removes a voter or a learner from the members.
@@ -335,9 +355,16 @@ impl RaftHandle {
         change: ChangeMembers<u64, EmptyNode>,
         retain: bool,
     ) -> Result<(), MembershipError> {
+        self.with_membership_lock(self.change_locked(change, retain)).await
+    }
+
+    async fn with_membership_lock(
+        &self,
+        change: impl Future<Output = Result<(), MembershipError>>,
+    ) -> Result<(), MembershipError> {
         let changed = async {
             let _turn = self.inner.membership_lock.lock().await;
-            self.change_locked(change, retain).await
+            change.await
         };
         timeout(self.membership_timeout(), changed).await.unwrap_or_else(|_| {
             Err(MembershipError::Unknown("no quorum committed it in time".to_owned()))
@@ -533,4 +560,8 @@ fn settings(config: &Config) -> Result<openraft::Config, OpenError> {
 
 fn stopped(fatal: Fatal<Types>) -> MembershipError {
     MembershipError::Stopped(fatal.to_string())
+}
+
+fn replace_voters(voters: BTreeSet<NodeId>) -> ChangeMembers<u64, EmptyNode> {
+    ChangeMembers::ReplaceAllVoters(voters.into_iter().map(|id| id.0).collect())
 }

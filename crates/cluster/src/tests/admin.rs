@@ -1,5 +1,9 @@
 //! Operators' requests to a running cluster.
 
+use std::time::Duration;
+
+use tokio::time::sleep;
+
 use remora_model::NodeId;
 use remora_state::{Command, Outcome, Settings};
 
@@ -102,6 +106,26 @@ async fn surplus_voters_become_learners() {
     wanted(3).await;
     until("all vote again", || agents.iter().all(|a| a.cluster.cluster_status().voters.len() == 3))
         .await;
+}
+
+/// A promotion raises the number of voters, which makes the leader choose a learner too.
+#[tokio::test(start_paused = true)]
+async fn the_requested_learner_is_promoted_and_no_other() {
+    for position in [0, 1] {
+        let world = World::new();
+        let mut learners = world.servers(3).await;
+        let leader = learners.remove(leader(&learners));
+        let settings = leader.cluster.snapshot().identity().settings.clone();
+        leader.cluster.decide(Command::Settings(Settings { voters: 1, ..settings })).await.unwrap();
+        until("one votes", || leader.cluster.cluster_status().voters.len() == 1).await;
+        // Both learners are stable after this.
+        sleep(Duration::from_secs(5)).await;
+
+        let requested = id(&learners[position]);
+        leader.cluster.admin_request(AdminRequest::Promote(requested)).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(leader.cluster.cluster_status().voters, [id(&leader), requested]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -73,7 +73,7 @@ pub async fn run(
             continue;
         }
         tracing::info!(%step, "changing the Raft membership");
-        if let Err(error) = apply_change(&server, step).await {
+        if let Err(error) = apply_change(&server, &view, step).await {
             tracing::warn!(%error, "cannot change the Raft membership");
         }
     }
@@ -88,11 +88,18 @@ enum ChangeError {
     Propose(#[from] remora_raft::ProposeError),
 }
 
-async fn apply_change(server: &Server, step: VoterChange) -> Result<(), ChangeError> {
+async fn apply_change(
+    server: &Server,
+    view: &ServerView,
+    step: VoterChange,
+) -> Result<(), ChangeError> {
     match step {
         VoterChange::Finish => server.raft.finish_change().await?,
         VoterChange::AddLearner(id) => server.raft.add_learner(id).await?,
-        VoterChange::SetVoters(voters) => server.raft.change_voters(voters).await?,
+        // An operator may have promoted or removed a server since the view was taken.
+        VoterChange::SetVoters(voters) => {
+            server.raft.change_voters_from(&view.voters, voters).await?
+        }
         VoterChange::RemoveFromRaft(id) => server.raft.remove(id).await?,
         VoterChange::RemoveMember(id) => {
             server.raft.propose(Command::RemoveMember(id)).await?;
