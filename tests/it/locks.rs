@@ -11,6 +11,8 @@ use tempfile::TempDir;
 
 use remora_testkit::{Agent, AgentSpec, Process, eventually, paths, run, send_signal};
 
+use crate::follow_consul::setup::wait_until;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough that a busy machine renews in time. A holder checks its key every third of it.
 const TTL: &str = "12s";
@@ -61,6 +63,10 @@ impl Fixture {
 
 fn wait_for_file(file: &Path) {
     eventually("the file is there", TIMEOUT, || fs::metadata(file).map_err(|e| e.to_string()));
+}
+
+fn read_pid(file: &Path) -> u32 {
+    fs::read_to_string(file).unwrap().trim().parse().unwrap()
 }
 
 fn wait_for_output(mut child: Process) -> (Option<i32>, String) {
@@ -155,10 +161,9 @@ fn a_lost_lease_stops_the_command_and_a_commands_own_exit_is_reported() {
 
 #[test]
 #[ignore = "needs etcdctl"]
-fn a_dead_holders_lock_is_released_when_its_lease_expires() {
+fn a_dead_holders_lock_is_released() {
     let fixture = Fixture::new();
-    let mut holder = fixture.start_for(
-        SHORT_TTL,
+    let mut holder = fixture.start(
         &fixture.server,
         &["elect", "boss", "--value", "one", "--grace", "1s"],
         "touch one; exec sleep 600",
@@ -329,6 +334,29 @@ fn ctrl_c_reaches_a_command_once_and_the_next_holder_waits_for_its_exit() {
     holder.wait().unwrap();
 }
 
+/// A signal to a process group reaches the holder and its command together. Here the holder is paused,
+/// so that it learns of the signal and of the command's exit at once.
+#[test]
+fn a_signal_that_comes_with_the_commands_exit_still_ends_its_children() {
+    let fixture = Fixture::new();
+    let script = "trap 'exit 0' TERM; sleep 600 2>&- & echo $! > child; echo $$ > shell.new; \
+                  mv shell.new shell; wait";
+    let proc_dir = |name| format!("/proc/{}", read_pid(&fixture.file(name)));
+    // The order in which the holder notices two events is random, unless it enforces one.
+    for _ in 0..8 {
+        let holder = fixture.start_for("10m", &fixture.server, &["lock", "job"], script);
+        wait_for_file(&fixture.file("shell"));
+        send_signal("-STOP", holder.id()).unwrap();
+        send_signal("-TERM", holder.id()).unwrap();
+        send_signal("-TERM", read_pid(&fixture.file("shell"))).unwrap();
+        wait_until("the shell has exited", || !Path::new(&proc_dir("shell")).exists());
+        send_signal("-CONT", holder.id()).unwrap();
+        assert_eq!(wait_for_output(holder).0, Some(0));
+        assert!(!Path::new(&proc_dir("child")).exists(), "the child outlives the lock");
+        fs::remove_file(fixture.file("shell")).unwrap();
+    }
+}
+
 #[test]
 fn a_name_with_dot_segments_is_rejected_at_once() {
     for verb in ["lock", "elect"] {
@@ -394,8 +422,8 @@ const SLOW: &str = "trap 'sleep 1; echo out >> log; exit' TERM; echo in >> log; 
 
 /// Checks that the first holder's command ends before the second's begins, even though `fault`
 /// disturbs the first.
-fn assert_exclusive(fixture: &Fixture, agent: &Agent, fault: impl FnOnce(u32)) {
-    let holder = fixture.start_for(SHORT_TTL, agent, &["lock", "job", "--grace", "8s"], SLOW);
+fn assert_exclusive(fixture: &Fixture, ttl: &str, agent: &Agent, fault: impl FnOnce(u32)) {
+    let holder = fixture.start_for(ttl, agent, &["lock", "job", "--grace", "8s"], SLOW);
     wait_for_file(&fixture.file("begun"));
     let next = fixture.start(&fixture.server, &["lock", "job"], "echo next >> log");
     fixture.wait_for_queue("job", 2);
@@ -410,7 +438,7 @@ fn assert_exclusive(fixture: &Fixture, agent: &Agent, fault: impl FnOnce(u32)) {
 fn a_command_whose_agent_is_paused_ends_before_the_next_begins() {
     let fixture = Fixture::new();
     let edge = Agent::start(AgentSpec::edge("edge", vec![fixture.server.spec.loopback.peer()]));
-    assert_exclusive(&fixture, &edge, |_| edge.pause());
+    assert_exclusive(&fixture, SHORT_TTL, &edge, |_| edge.pause());
     edge.resume();
 }
 
@@ -418,7 +446,7 @@ fn a_command_whose_agent_is_paused_ends_before_the_next_begins() {
 #[ignore = "needs etcdctl"]
 fn a_command_whose_key_was_deleted_is_over_before_the_next_begins() {
     let fixture = Fixture::new();
-    assert_exclusive(&fixture, &fixture.server, |_| {
+    assert_exclusive(&fixture, TTL, &fixture.server, |_| {
         fixture.etcdctl(&["del", "--prefix", "job/"]);
     });
 }

@@ -8,6 +8,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
+use futures::FutureExt as _;
 use rustix::process::getpgrp;
 use rustix::termios::tcgetpgrp;
 
@@ -149,15 +150,16 @@ async fn run_command(lock: &HeldLock<'_>, args: &HoldArgs, mut signals: Signals)
     let lost = lock.renew_until_lost(|| watchdog.update(lock));
     tokio::pin!(lost);
     let mut signalled = false;
+    let mut forward = |signal, tree: &Tree| {
+        signalled = true;
+        if !is_from_terminal(signal, terminal.as_ref()) {
+            tree.send_signal(signal, Scope::Tree);
+        }
+    };
     let status = loop {
         tokio::select! {
             status = tree.exited() => break status,
-            signal = signals.next() => {
-                signalled = true;
-                if !is_from_terminal(signal, terminal.as_ref()) {
-                    tree.send_signal(signal, Scope::Tree);
-                }
-            }
+            signal = signals.next() => forward(signal, &tree),
             lost = &mut lost => {
                 tree.kill_after(lock.deadline().left());
                 tree.stop().await;
@@ -165,6 +167,12 @@ async fn run_command(lock: &HeldLock<'_>, args: &HoldArgs, mut signals: Signals)
             }
         }
     };
+    // A signal to the process group, such as Ctrl-C, reaches this process before the command can exit.
+    // But the runtime may report the exit first, and the signal only after its next poll for events.
+    tokio::task::yield_now().await;
+    if let Some(signal) = signals.next().now_or_never() {
+        forward(signal, &tree);
+    }
     if was_killed_late(status, lock) {
         return Err(anyhow!("the lease was lost meanwhile, so the command was killed").into());
     }
