@@ -140,7 +140,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_watch_notices_a_disconnect_after_an_invalid_request() {
         for text in ["x{}", "{]}{}", "{\"lease\":[]}"] {
             let mut requests = open(Call::Watch, text, 3, true).await;

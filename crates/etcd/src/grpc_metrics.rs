@@ -128,7 +128,7 @@ mod tests {
         handled.ended.get_or_create(&labels(call, code)).get()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn calls_are_counted_by_code_and_streams_when_they_end() {
         let handled = GrpcMetrics::default();
         for code in [None, None, Some(Code::Unavailable)] {

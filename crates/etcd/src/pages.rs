@@ -151,7 +151,7 @@ mod tests {
         revision
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_fetched_range_equals_a_local_one_and_keeps_no_unwanted_values() {
         let ctx = ctx();
         let revision = fill(&ctx).await;
@@ -176,7 +176,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_fetched_transaction_is_authorized_after_it_has_arrived() {
         let ctx = ctx();
         let range = kv::query(&RangeRequest { revision: fill(&ctx).await, ..all() }).unwrap();
@@ -187,7 +187,7 @@ mod tests {
         assert!(kv::read_on_server(&ctx, &txn).await.is_err());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn fetched_pieces_have_each_key_once_and_end_with_the_header() {
         let ctx = ctx();
         let revision = fill(&ctx).await;
@@ -204,7 +204,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_pieces_add_up_to_the_range_response() {
         let ctx = ctx();
         for n in 0..60 {
@@ -229,7 +229,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn sorted_or_filtered_ranges_are_unimplemented() {
         let sorted = RangeRequest { sort_order: 2, ..all() };
         let filtered = RangeRequest { min_mod_revision: 2, ..all() };

@@ -58,7 +58,7 @@ async fn call(api: &GrpcRouter, name: &str, body: &str) -> (u16, Value) {
     (status, answer)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_key_is_put_read_and_deleted() {
     let api = api();
     let first = json!({"key": "a3YvYQ==", "create_revision": "2", "mod_revision": "2",
@@ -101,7 +101,7 @@ async fn a_key_is_put_read_and_deleted() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_takes_one_branch_and_answers_for_each_of_its_operations() {
     let api = api();
     let create = r#"{"compare":[{"key":"YQ==","target":"CREATE","create_revision":"0"}],
@@ -139,7 +139,7 @@ async fn a_transaction_takes_one_branch_and_answers_for_each_of_its_operations()
     assert_eq!(call(&api, "txn", delete).await, (200, gone));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_invalid_transaction_changes_nothing() {
     let api = api();
     let put = |key: &str| format!(r#"{{"request_put":{{"key":"{key}"}}}}"#);
@@ -195,7 +195,7 @@ async fn an_invalid_transaction_changes_nothing() {
     assert_eq!(call(&api, "range", r#"{"key":"YQ=="}"#).await.1["revision"], "2");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_is_granted_queried_and_revoked_with_its_keys() {
     let api = api();
     let lease = async |name: &str, body: &str| {
@@ -237,7 +237,7 @@ async fn a_lease_is_granted_queried_and_revoked_with_its_keys() {
     assert_eq!(lease("lease/revoke", r#"{"ID":"7"}"#).await.0, 404);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn history_is_read_until_it_is_compacted() {
     let api = api();
     for _ in 0..3 {
@@ -257,7 +257,7 @@ async fn history_is_read_until_it_is_compacted() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn mistakes_have_etcds_texts_and_statuses() {
     let api = api();
     call(&api, "put", r#"{"key":"a2V5","value":"MQ=="}"#).await;
@@ -304,7 +304,7 @@ async fn mistakes_have_etcds_texts_and_statuses() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn malformed_bodies_are_refused_and_odd_ones_understood() {
     let api = api();
     call(&api, "put", r#"{"key":"ZS9h"}"#).await;
@@ -346,7 +346,7 @@ async fn malformed_bodies_are_refused_and_odd_ones_understood() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_have_etcds_limits() {
     use base64::Engine as _;
     let api = api();
@@ -364,7 +364,7 @@ async fn requests_have_etcds_limits() {
     assert_eq!(put(4_000_000).await.0, 429);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn methods_paths_and_side_endpoints() {
     let api = api();
     let table = [

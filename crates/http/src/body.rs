@@ -139,7 +139,7 @@ mod tests {
         StreamBody::new(stream::iter(parts))
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn bodies_are_collected_up_to_their_limit() {
         let whole = collect(chunks(&["ab", "", "c", "de"]), 5, LONG).await;
         assert_eq!(whole.ok(), Some(Bytes::from_static(b"abcde")));

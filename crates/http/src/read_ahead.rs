@@ -119,7 +119,7 @@ mod tests {
 
     const CHUNK: usize = limits::RESPONSE_SMALL;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_transfer_is_buffered_in_memory_and_then_on_disk() {
         for (directories, chunks, is_complete) in [
             (&[][..], 3, true),

@@ -52,7 +52,7 @@ mod tests {
         (batch, queue.len())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_batch_grows_until_it_is_idle_full_or_old() {
         assert_eq!(grown(&[0, 2, 4, 7], 10).await, (vec![0, 2, 4], 0));
         assert_eq!(grown(&[0, 1, 1, 1], 2).await, (vec![0, 1], 2));

@@ -53,7 +53,7 @@ impl AgentControl {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_control_request_gets_the_receivers_result() {
         let (agent_control, mut requests) = AgentControl::new();
         let agent = async {
@@ -72,7 +72,7 @@ mod tests {
         tokio::join!(agent, operator);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_request_fails_once_the_receiver_is_dropped() {
         let (agent_control, requests) = AgentControl::new();
         drop(requests);

@@ -226,7 +226,7 @@ fn nodes_that_are_not_selected_take_no_memory() {
     assert!(error.to_string().contains("exceeds"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_responses_of_all_links_share_one_budget() {
     let _budget = BUDGET.lock().await;
     let (large, small) = (server(|| ok(vec![b' '; 1 << 20])), server(|| ok("[]")));
@@ -401,7 +401,7 @@ fn forwarded<'a>(method: &'a Method, headers: &'a HeaderMap) -> Forwarded<'a> {
     Forwarded { method, uri, headers, body, wait: None, has_addresses: true, is_anonymous: false }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn forwarded_lookups_are_translated_like_replicated_ones() {
     let rows: Script = || {
         let (node, service) =
@@ -425,7 +425,7 @@ async fn forwarded_lookups_are_translated_like_replicated_ones() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_response_to_a_write_arrives_whole_beyond_the_buffer() {
     let large: Script = || {
         let chunks = [1, 2, 3].map(|byte| Ok::<_, CallError>(vec![byte; limits::LINK_BUFFERED]));
@@ -438,7 +438,7 @@ async fn the_response_to_a_write_arrives_whole_beyond_the_buffer() {
     assert!(body.len() == 3 * limits::LINK_BUFFERED && body.is_sorted());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn anonymous_requests_leave_permits_for_others() {
     let (links, headers, method) = (Links::default(), HeaderMap::new(), Method::GET);
     links.configure(vec![config(&[&server(|| Ok(Response::new(Body::from("[]"))))])]);
@@ -453,7 +453,7 @@ async fn anonymous_requests_leave_permits_for_others() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
     let refuses: Script = || Err(CallError::NotSent("refused".into()));
     let drops: Script = || Err(CallError::Lost("closed".into()));

@@ -157,7 +157,7 @@ mod tests {
         assert!(in_flight.is_empty());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn every_proposer_is_released_when_the_results_end_early() {
         let (replies, proposers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
         let results = stream::unfold(Some(7), async |left| Some((left?, None)));

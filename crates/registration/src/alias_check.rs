@@ -137,7 +137,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn below_the_rights_level_only_a_local_alias_may_precede_its_target() {
         let mut state = State::clone(&Cluster::solo(NodeName::new("own").unwrap()).snapshot());
         let command = Command::Acl(AclCommand::Enable { default: DefaultPolicy::Deny, created: 0 });

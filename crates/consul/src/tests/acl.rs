@@ -76,7 +76,7 @@ async fn ask(api: &Api, method: &str, path: &str, token: &str, body: &str) -> (u
     (answered.status, answered.body)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_the_import_of_a_token_reads_since() {
     let api = harness().await;
     let body = format!(r#"{{"SecretID":"{}"}}"#, SECRETS.weak);
@@ -87,7 +87,7 @@ async fn only_the_import_of_a_token_reads_since() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_token_registers_its_service_and_no_other() {
     let api = harness().await;
     token(&api, SECRETS.weak, "service \"web\" { policy = \"write\" }").await;
@@ -153,7 +153,7 @@ async fn a_service_token_registers_its_service_and_no_other() {
     assert_eq!(unknown.0, 500, "{unknown:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hidden_rows_are_omitted_and_flagged_for_callers_with_a_token() {
     let api = harness().await;
     let rules = "service \"web\" { policy = \"read\" } node \"n1\" { policy = \"read\" } \
@@ -203,7 +203,7 @@ async fn hidden_rows_are_omitted_and_flagged_for_callers_with_a_token() {
     assert_eq!((status, body.as_str()), (200, "null"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acl_write_manages_the_cluster_and_operator_write_does_not() {
     let api = harness().await;
     let query = r#"{"Name":"q","Service":{"Service":"web"}}"#;
@@ -223,7 +223,7 @@ async fn acl_write_manages_the_cluster_and_operator_write_does_not() {
     assert_eq!(by(operator, "/v1/query").await.1, "[]");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_query_finds_what_its_token_may_see_and_keeps_no_secret() {
     let api = harness().await;
     let rules = "service \"api\" { policy = \"read\" } node \"x\" { policy = \"read\" }";
@@ -261,7 +261,7 @@ fn id_of(made: &str) -> String {
     made.split('"').nth(3).expect("an id").to_owned()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_former_session_owner_learns_that_it_has_ended() {
     let api = harness().await;
     token(&api, SECRETS.weak, "session \"n1\" { policy = \"write\" }").await;
@@ -277,7 +277,7 @@ async fn a_former_session_owner_learns_that_it_has_ended() {
     assert_eq!(gone, (404, format!("Session id '{session}' not found")));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unnamed_query_needs_no_query_permission() {
     let api = harness().await;
     token(&api, SECRETS.weak, "session \"n1\" { policy = \"write\" }").await;
@@ -297,7 +297,7 @@ async fn an_unnamed_query_needs_no_query_permission() {
     assert!(status == 500 && why.starts_with("Cannot modify non-existent"), "{status} {why}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_token_is_accepted_in_every_location_and_the_first_counts() {
     let api = harness().await;
     token(&api, SECRETS.weak, "key_prefix \"a\" { policy = \"read\" }").await;
@@ -329,7 +329,7 @@ async fn a_token_is_accepted_in_every_location_and_the_first_counts() {
     assert_eq!((answered.status, answered.body.as_str()), (403, "ACL not found"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_reports_missing_permissions_and_filters_results() {
     let api = harness().await;
     token(&api, SECRETS.weak, "key_prefix \"a\" { policy = \"read\" }").await;
@@ -359,7 +359,7 @@ async fn a_transaction_reports_missing_permissions_and_filters_results() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn list_permission_implies_read_and_listings_are_filtered() {
     let api = harness().await;
     let lists = "00000003-2222-3333-4444-555555555555";
@@ -379,7 +379,7 @@ async fn list_permission_implies_read_and_listings_are_filtered() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_folder_is_listed_only_if_it_has_a_visible_key() {
     let api = harness().await;
     let writer = "00000003-2222-3333-4444-555555555555";
@@ -446,7 +446,7 @@ async fn a_token_change_does_not_wake_queries_for_policies_or_roles() {
     assert!(status == 200 && body.contains(r#""Name":"new""#), "{status} {body}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_token_update_accepts_its_own_json_and_keeps_immutable_fields() {
     let api = harness().await;
     let send = async |path: &str, body: String| {
@@ -482,7 +482,7 @@ async fn a_token_update_accepts_its_own_json_and_keeps_immutable_fields() {
     assert_eq!(send(anonymous, shown).await.0, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_policy_for_several_datacenters_counts_here_if_this_one_is_among_them() {
     let api = harness().await;
     for (datacenters, status) in [(r#"["dc1","dc2"]"#, 200), (r#"["dc2"]"#, 500)] {
@@ -493,7 +493,7 @@ async fn a_policy_for_several_datacenters_counts_here_if_this_one_is_among_them(
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn token_secrets_are_listed_only_with_acl_write() {
     let api = harness().await;
     let policy = r#"{"Name":"reads","Rules":"acl = \"read\""}"#;
@@ -517,7 +517,7 @@ async fn token_secrets_are_listed_only_with_acl_write() {
     assert!(status == 500 && why.starts_with("can only filter by one of"), "{status} {why}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rule_about_a_misspelt_resource_is_refused() {
     let api = harness().await;
     let rules = r#"{"Name":"closed","Rules":"keyprefix \"secret/\" { policy = \"deny\" }"}"#;
@@ -526,7 +526,7 @@ async fn a_rule_about_a_misspelt_resource_is_refused() {
     assert_eq!((status, why.as_str()), (500, expected));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_token_has_another_error_before_the_acl_bootstrap() {
     let api = Api::new();
     apply_acl(&api, C::Enable { default: DefaultPolicy::Deny, created: 0 }).await;

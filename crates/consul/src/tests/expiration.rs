@@ -26,7 +26,7 @@ fn expiration(token: &Value) -> SystemTime {
     humantime::parse_rfc3339(token["ExpirationTime"].as_str().unwrap()).unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_token_and_its_clone_expire_at_the_requested_time_in_any_zone() {
     let api = start().await;
     let hours = |hours: u64| Duration::from_secs(hours * 3600);
@@ -40,14 +40,14 @@ async fn a_token_and_its_clone_expire_at_the_requested_time_in_any_zone() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_zero_time_of_go_means_no_expiration() {
     let body = json!({ "ExpirationTime": "0001-01-01T00:00:00Z" });
     let token = put(&start().await, "/v1/acl/token", &body).await.json();
     assert!(token["AccessorID"].is_string() && token["ExpirationTime"].is_null(), "{token}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_expired_token_that_is_not_deleted_yet_does_not_exist() {
     let api = start().await;
     let id = AclId(77);
@@ -74,7 +74,7 @@ async fn an_expired_token_that_is_not_deleted_yet_does_not_exist() {
     assert_eq!(put(&api, &format!("{own}/clone"), &json!({})).await.status, 500);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn settings_of_auth_methods_and_rules_work_or_are_refused() {
     let api = start().await;
     let method = json!({ "Name": "jobs", "Type": "jwt", "Config": { "jwksurl": "http://a.test" } });

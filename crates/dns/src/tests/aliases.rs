@@ -14,7 +14,7 @@ async fn at(fixture: &Fixture, name: &str, address: &str) {
     fixture.instance("foo", def).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn names_of_ours_are_followed_three_times() {
     let mut fixture = Fixture::new(&Config::default()).await;
     at(&fixture, "s0", "10.5.5.5").await;
@@ -29,7 +29,7 @@ async fn names_of_ours_are_followed_three_times() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_name_of_ours_may_lead_elsewhere() {
     let mut fixture = Fixture::new(&Config::default()).await;
     at(&fixture, "s0", "www.example.com").await;
@@ -54,7 +54,7 @@ async fn a_name_of_ours_may_lead_elsewhere() {
     assert_eq!(fixture.ask("s1.service.consul.", AAAA).answers().len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_of_many_aliases_is_given_and_a_bounded_number_followed() {
     let mut fixture = Fixture::new(&Config::default()).await;
     for nth in 0..40 {

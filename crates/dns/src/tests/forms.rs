@@ -172,7 +172,7 @@ fn format_response(kind: ResponseKind, out: &[u8], serial: u64) -> String {
     text
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_is_answered_as_written_down() {
     let mut fixture = fixture().await;
     let serial = fixture.cluster.snapshot().index();

@@ -27,7 +27,7 @@ async fn large_weighted_service(
     fixture
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_fits_what_the_client_takes() {
     let mut fixture = large_service(&Config::default(), 100).await;
     for (edns, most, answers) in [
@@ -51,7 +51,7 @@ async fn an_answer_fits_what_the_client_takes() {
     assert!(!reply.message.metadata.truncation);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_edns_size_is_respected_and_filled() {
     let mut fixture = large_service(&Config::default(), 100).await;
     let mut packet = query("web.service.consul.", A, Some(512));
@@ -65,7 +65,7 @@ async fn every_edns_size_is_respected_and_filled() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn additional_records_go_first_and_without_truncation() {
     let mut fixture = large_service(&Config::default(), 9).await;
     let reply = fixture.ask_by(&query("web.service.consul.", SRV, None), UDP);
@@ -76,7 +76,7 @@ async fn additional_records_go_first_and_without_truncation() {
     assert_eq!(whole.message.additionals.len(), 9);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_huge_service_is_cut_fairly() {
     let mut fixture = large_service(&Config::default(), 3000).await;
     let reply = fixture.ask_by(&query("web.service.consul.", SRV, None), Channel::Tcp);
@@ -109,7 +109,7 @@ fn shown(fixture: &mut Fixture, times: usize) -> (Vec<usize>, Vec<usize>) {
     (first, at_all)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn equal_weights_are_answered_equally_often() {
     let mut fixture = large_service(&Config::default(), 100).await;
     let (first, at_all) = shown(&mut fixture, 5000);
@@ -118,7 +118,7 @@ async fn equal_weights_are_answered_equally_often() {
     assert!(at_all.iter().all(|times| (1290..1610).contains(times)), "{at_all:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn heavier_instances_are_cut_less_often() {
     let weights = |nth| if nth < 10 { weighing(10, 1) } else { weighing(1, 1) };
     let mut fixture = large_weighted_service(&Config::default(), 100, weights).await;
@@ -130,7 +130,7 @@ async fn heavier_instances_are_cut_less_often() {
     assert!(at_all[10..].iter().all(|times| (330..600).contains(times)), "{at_all:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cname_answer_sets_tc_when_its_addresses_are_cut() {
     let mut fixture = large_service(&Config::default(), 100).await;
     let def = ServiceDef { address: "web.service.consul".into(), ..service("far", "far", 80) };
@@ -172,7 +172,7 @@ fn a_rate_limited_answer_is_no_larger_than_the_query() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn configured_limits_give_a_subset_without_truncation() {
     let config = Config { a_record_limit: Some(5), udp_answer_limit: Some(3), ..Config::default() };
     let mut fixture = large_service(&config, 100).await;
@@ -201,7 +201,7 @@ async fn configured_limits_give_a_subset_without_truncation() {
     assert_eq!(fixture.ask_by(&texts, UDP).message.answers.len(), 5);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_target_beyond_pointer_range_is_not_compressed() {
     // Beyond 16 KiB there are no compression pointers.
     let mut fixture = large_service(&Config::default(), 600).await;

@@ -30,7 +30,7 @@ fn rcode(kind: ResponseKind) -> Option<Rcode> {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn malformed_queries_get_the_right_rcode() {
     let mut fixture = Fixture::new(&Config::default()).await;
     let long_label = format!("40{}0000010001", "61".repeat(64));
@@ -100,7 +100,7 @@ async fn malformed_queries_get_the_right_rcode() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_answer_to_an_opt_has_one() {
     let mut fixture = Fixture::new(&Config::default()).await;
     for name in ["web.service.consul.", "nope.consul.", "example.com."] {
@@ -127,7 +127,7 @@ async fn every_answer_to_an_opt_has_one() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_malformed_subnet_is_not_repeated() {
     let mut fixture = Fixture::new(&Config::default()).await;
     for (subnet, is_valid) in [

@@ -14,7 +14,7 @@ async fn fixture() -> Fixture {
     Fixture::new(&Config::default()).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_has_the_addresses_of_its_nodes() {
     let mut fixture = fixture().await;
     for name in ["web.service.consul.", "web.service.dc1.consul.", "web.service.dc1.dc.consul."] {
@@ -36,7 +36,7 @@ async fn a_service_has_the_addresses_of_its_nodes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_srv_answer_brings_its_targets_addresses() {
     let mut fixture = fixture().await;
     for name in ["web.service.remora.", "_web._tcp.service.remora.", "_web._tcp.remora."] {
@@ -63,7 +63,7 @@ async fn an_srv_answer_brings_its_targets_addresses() {
     fixture.ask("_nope._tcp.consul.", SRV).assert_absent();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tags_select_and_may_have_dots() {
     let mut fixture = fixture().await;
     let reply = fixture.ask("v1.2.web.service.consul.", A);
@@ -74,7 +74,7 @@ async fn tags_select_and_may_have_dots() {
     fixture.ask("2.web.service.consul.", A).assert_no_data();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_name_may_have_dots() {
     let mut fixture = fixture().await;
     fixture.ask("go.micro.web.service.consul.", SRV).assert_absent();
@@ -96,7 +96,7 @@ async fn a_service_name_may_have_dots() {
     fixture.ask("v3.go.micro.web.service.consul.", SRV).assert_absent();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn names_keep_the_case_they_were_asked_in() {
     let mut fixture = fixture().await;
     let reply = fixture.ask("wEb.SERVICE.Consul.", SRV);
@@ -107,7 +107,7 @@ async fn names_keep_the_case_they_were_asked_in() {
     fixture.ask("nope.SERVICE.Consul.", A).assert_absent();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_names_are_nxdomain_and_empty_non_terminals_are_not() {
     let mut fixture = fixture().await;
     fixture.node("a.b.c", "10.0.0.3").await;
@@ -151,7 +151,7 @@ async fn unknown_names_are_nxdomain_and_empty_non_terminals_are_not() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_may_be_named_like_a_kind_label() {
     let mut fixture = fixture().await;
     for name in ["query", "node", "service"] {
@@ -160,7 +160,7 @@ async fn a_service_may_be_named_like_a_kind_label() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_query_gives_what_is_near_first() {
     let mut fixture = fixture().await;
     fixture.node(agent().as_str(), "10.0.0.9").await;
@@ -202,7 +202,7 @@ async fn a_query_gives_what_is_near_first() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_are_answered_whatever_their_health() {
     let mut fixture = fixture().await;
     let mut def = node("six", "fd00::6");
@@ -224,7 +224,7 @@ async fn nodes_are_answered_whatever_their_health() {
     assert!(texts.contains(&"six.node.consul. 0 IN TXT v=spf1 x".to_owned()), "{texts:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_address_is_its_own_name() {
     let mut fixture = fixture().await;
     let reply = fixture.ask("0A000001.addr.dc1.consul.", A);
@@ -234,7 +234,7 @@ async fn an_address_is_its_own_name() {
     assert_eq!(fixture.ask(six, AAAA).answers(), [format!("{six} 0 IN AAAA fd00::99")]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_instance_with_its_own_address_is_named_by_it() {
     let mut fixture = fixture().await;
     let mut def = service("db", "db", 90);
@@ -245,7 +245,7 @@ async fn an_instance_with_its_own_address_is_named_by_it() {
     assert_eq!(reply.additionals(), ["0a090807.addr.dc1.consul. 0 IN A 10.9.8.7"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn host_names_are_aliases_only_where_nothing_has_an_address() {
     let mut fixture = fixture().await;
     for (id, address) in [("a", "www.example.com"), ("b", "foo.node.consul")] {
@@ -277,7 +277,7 @@ async fn host_names_are_aliases_only_where_nothing_has_an_address() {
     assert_eq!(alias.answers(), ["alias-b.service.consul. 0 IN CNAME foo.node.consul."]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_that_names_itself_falls_back_to_its_node() {
     let mut fixture = fixture().await;
     let mut def = service("me", "me", 80);
@@ -291,7 +291,7 @@ async fn a_service_that_names_itself_falls_back_to_its_node() {
     assert_eq!(srv.answers(), ["me.service.consul. 0 IN SRV 1 1 80 foo.node.dc1.consul."]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cname_loops_end() {
     let mut fixture = fixture().await;
     for (name, address) in [("x", "y.service.consul"), ("y", "x.service.consul")] {
@@ -303,7 +303,7 @@ async fn cname_loops_end() {
     assert_eq!(reply.answers(), ["x.service.consul. 0 IN CNAME y.service.consul."]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_name_that_dns_cannot_carry_becomes_an_address() {
     let mut fixture = fixture().await;
     let long = "n".repeat(64);
@@ -313,7 +313,7 @@ async fn a_node_name_that_dns_cannot_carry_becomes_an_address() {
     assert_eq!(reply.answers(), ["long.service.consul. 0 IN SRV 1 1 80 0a000009.addr.dc1.consul."]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_the_healthy_are_answered() {
     let mut fixture = fixture().await;
     fixture.health("foo", "web", Health::Warning).await;
@@ -335,7 +335,7 @@ async fn only_the_healthy_are_answered() {
     assert_eq!(fixture.ask("web.service.consul.", A).answers().len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cached_answers_follow_every_change() {
     let mut fixture = fixture().await;
     let srv = |fixture: &mut Fixture| fixture.ask("web.service.consul.", SRV).answers().concat();
@@ -356,7 +356,7 @@ async fn cached_answers_follow_every_change() {
     assert_eq!(fixture.ask("web.service.consul.", SRV).answers().len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cached_answers_of_a_prepared_query_follow_its_changes() {
     let mut fixture = fixture().await;
     let def = |seconds| QueryDef {
@@ -378,7 +378,7 @@ async fn cached_answers_of_a_prepared_query_follow_its_changes() {
     fixture.ask("q.query.consul.", A).assert_absent();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_apex_has_soa_and_ns_and_nothing_else_has() {
     let mut fixture = fixture().await;
     fixture.node("n1", "10.0.0.8").await;
@@ -397,7 +397,7 @@ async fn the_apex_has_soa_and_ns_and_nothing_else_has() {
     fixture.ask("ns.consul.", TXT).assert_no_data();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reverse_lookups_return_ptr_records() {
     let mut fixture = fixture().await;
     let reply = fixture.ask("1.0.0.10.in-addr.arpa.", PTR);
@@ -416,7 +416,7 @@ async fn reverse_lookups_return_ptr_records() {
     assert_eq!(fixture.ask("nonsense.in-addr.arpa.", PTR).rcode(), "Refused");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_ptr_record_has_the_ttl_of_its_node_or_service() {
     let ttl = Duration::from_secs;
     let service_ttl = vec![("db".to_owned(), ttl(7))];
@@ -432,7 +432,7 @@ async fn a_ptr_record_has_the_ttl_of_its_node_or_service() {
 }
 
 /// BIND refuses an SOA from above the part of the zone that it forwards.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodata_for_a_resolver_has_an_soa_of_the_queried_name() {
     let mut fixture = fixture().await;
     for (name, kind) in [("web.service.consul.", AAAA), ("1.0.0.10.in-addr.arpa.", A)] {
@@ -444,7 +444,7 @@ async fn nodata_for_a_resolver_has_an_soa_of_the_queried_name() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn times_to_live_follow_the_most_exact_pattern() {
     let ttl = |pattern: &str, seconds| (pattern.to_owned(), Duration::from_secs(seconds));
     let config = Config {
@@ -462,7 +462,7 @@ async fn times_to_live_follow_the_most_exact_pattern() {
     assert_eq!(fixture.ask("foo.node.consul.", A).message.answers[0].ttl, 9);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_order_is_random_and_follows_the_weights() {
     let mut fixture = fixture().await;
     let mut firsts = BTreeSet::new();
@@ -488,7 +488,7 @@ async fn the_order_is_random_and_follows_the_weights() {
     assert!(srv.contains("SRV 1 1 80 foo"), "{srv}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn instances_at_one_address_weigh_together() {
     let mut fixture = fixture().await;
     for id in ["web-2", "web-3"] {
@@ -502,7 +502,7 @@ async fn instances_at_one_address_weigh_together() {
     assert!((690..810).contains(&first), "{first} of 1000, 750 expected");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_target_has_its_address_whoever_else_is_on_its_node() {
     let mut fixture = fixture().await;
     let mut def = node("foo", "10.0.0.1");
@@ -519,7 +519,7 @@ async fn a_target_has_its_address_whoever_else_is_on_its_node() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn equal_records_are_given_once() {
     let mut fixture = fixture().await;
     fixture.instance("foo", service("web-2", "web", 8080)).await;
@@ -530,7 +530,7 @@ async fn equal_records_are_given_once() {
     assert_eq!(reply.additionals().len(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_without_a_state_never_answers_nxdomain() {
     let mut fixture = fixture().await;
     let state = fixture.cluster.snapshot();
@@ -561,7 +561,7 @@ async fn an_agent_without_a_state_never_answers_nxdomain() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn foreign_names_are_refused_or_forwarded() {
     let mut fixture = fixture().await;
     assert_eq!(fixture.ask("example.com.", A).rcode(), "Refused");

@@ -147,7 +147,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn messages_are_read_however_they_are_framed() {
         let sent: &[u8] = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x02de\0\0\0\0\x09cut";
         for size in 1..=sent.len() {
@@ -160,7 +160,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_call_needs_a_whole_uncompressed_message_within_the_limit() {
         let table: [(&[u8], Code, &str); 5] = [
             (b"", Code::Internal, "Missing request"),

@@ -161,7 +161,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn small_messages_share_a_frame_and_an_error_ends_the_stream() {
         let message = |len| Ok(Bytes::from(vec![0; len]));
         let error = Err(EtcdError::unavailable("gone"));

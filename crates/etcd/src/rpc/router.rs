@@ -363,7 +363,7 @@ mod tests {
         assert_eq!(calls.len(), Call::ALL.len());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn other_requests_go_to_the_rest() {
         for (path, version, status) in [
             ("/b/c", Version::HTTP_11, 200),

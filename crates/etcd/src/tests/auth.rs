@@ -195,7 +195,7 @@ pub(super) fn refusal(answer: &Value) -> Option<&'static str> {
     [NOBODY, INVALID_TOKEN, DENIED].into_iter().find(|words| text.contains(words))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_call_is_authorized_for_every_kind_of_caller() {
     let (api, root, bob) = harness().await;
     // The call that disables authentication comes last.
@@ -239,7 +239,7 @@ async fn every_call_is_authorized_for_every_kind_of_caller() {
     assert_eq!(off.1["message"], "etcdserver: authentication is not enabled");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn credentials_are_ignored_while_auth_is_disabled() {
     let (api, root, _) = harness().await;
     done(&api, &root, "auth/disable", json!({})).await;
@@ -259,7 +259,7 @@ async fn credentials_are_ignored_while_auth_is_disabled() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refusals_have_etcds_words_and_codes() {
     let (api, root, bob) = harness().await;
     let name = |name: &str| json!({"name": name});
@@ -343,7 +343,7 @@ async fn refusals_have_etcds_words_and_codes() {
     assert_eq!((status, response_line), (400, json!({"error": error})));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_password_change_ends_tokens_and_a_role_change_does_not() {
     let (api, root, bob) = harness().await;
     let read = async |token: &str| first(&api, token, "kv/range", &key("app/1")).await.0;
@@ -369,7 +369,7 @@ async fn a_password_change_ends_tokens_and_a_role_change_does_not() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn streams_send_nothing_after_a_revocation() {
     let (api, root, bob) = harness().await;
     let create = json!({"create_request": key("app/1")});
@@ -447,7 +447,7 @@ pub(super) async fn code(api: &GrpcRouter, call: Call, token: &str, name: Option
     code.map_or("0".to_owned(), |code| code.to_str().unwrap().to_owned())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn grpc_calls_require_the_same_permissions() {
     let (api, root, bob) = harness().await;
     done(&api, &root, "auth/user/add", json!({"name": "ann", "options": {"no_password": true}}))

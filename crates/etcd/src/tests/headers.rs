@@ -60,7 +60,7 @@ fn writes() -> Vec<(&'static str, Value, bool)> {
     ]
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_write_is_answered_with_its_own_revision() {
     let cluster = Cluster::solo(NodeName::new("n1").expect("a node name"));
     let api = api_of(cluster.clone());

@@ -32,7 +32,7 @@ async fn large_cluster() -> Cluster {
 }
 
 /// Otherwise the keys would be deleted, and the client would get an unknown outcome.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deletion_with_an_oversized_response_deletes_nothing() {
     let cluster = large_cluster().await;
     let (api, before) = (api_of(cluster.clone()), cluster.snapshot().revision());
@@ -51,7 +51,7 @@ async fn a_deletion_with_an_oversized_response_deletes_nothing() {
     assert_eq!(call(&api, "deleterange", &rest).await.1["deleted"], json!("32"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_revision_larger_than_a_frame_is_reassembled() {
     let cluster = large_cluster().await;
     let range = KeyRange::prefix(&"app/".into());
@@ -66,7 +66,7 @@ async fn a_revision_larger_than_a_frame_is_reassembled() {
     assert_eq!(whole, HistoryPage::Events(state.events(&query).unwrap()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn much_history_is_compacted_in_steps() {
     let cluster = solo();
     for _ in 0..9 {

@@ -60,7 +60,7 @@ async fn until(api: &GrpcRouter, key: &str, there: bool) {
     timeout(TIMEOUT, met).await.expect("the key comes or goes");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_has_one_holder_and_passes_on_in_order() {
     let api = api();
     for lease in 1..4 {
@@ -84,7 +84,7 @@ async fn a_lock_has_one_holder_and_passes_on_in_order() {
     assert_eq!(nobody.0, 200, "one that nobody holds");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_holder_keeps_the_lock_when_it_locks_again() {
     let context = TaskContext::default();
     let api = api_with_context(Cluster::solo(NodeName::new("n1").unwrap()), context.clone());
@@ -99,7 +99,7 @@ async fn a_holder_keeps_the_lock_when_it_locks_again() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_waiter_leaves_the_queue_and_a_lost_lease_is_an_error() {
     let api = api();
     for lease in 1..4 {
@@ -336,7 +336,7 @@ async fn a_late_unlock_spares_the_next_entry_of_its_lease() {
     assert_eq!(contest.entries().await, [1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_without_a_lease_is_given_one_and_mistakes_have_etcds_texts() {
     let api = api();
     let (status, held) = ask(&api, "lock/lock", json!({"name": b64("job")})).await;
@@ -364,7 +364,7 @@ async fn a_lock_without_a_lease_is_given_one_and_mistakes_have_etcds_texts() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_proclaims_is_observed_and_resigns() {
     let api = api();
     grant(&api, 1).await;
@@ -408,7 +408,7 @@ async fn a_leader_proclaims_is_observed_and_resigns() {
 }
 
 /// Such keys are configuration below the name, instances with hexadecimal ids, and other locks.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unrelated_keys_under_the_prefix_do_not_block_the_lock() {
     let api = api();
     for lease in 1..4 {
@@ -429,7 +429,7 @@ async fn unrelated_keys_under_the_prefix_do_not_block_the_lock() {
 }
 
 /// An agent that lags behind would name a former leader.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn observe_starts_with_all_acknowledged_writes() {
     let cluster = Cluster::solo(NodeName::new("n1").expect("a node name"));
     let api = api_of(cluster.clone());
@@ -454,7 +454,7 @@ async fn observe_starts_with_all_acknowledged_writes() {
     assert_eq!(line["result"]["kv"]["value"], b64("b"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_waiting_observer_keeps_no_replaced_state_in_memory() {
     let cluster = Cluster::solo(NodeName::new("n1").expect("a node name"));
     let api = api_of(cluster.clone());
@@ -471,7 +471,7 @@ async fn a_waiting_observer_keeps_no_replaced_state_in_memory() {
     assert_eq!(state.strong_count(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn members_are_the_servers() {
     let api = api();
     let (status, list) = ask(&api, "cluster/member/list", json!({"linearizable": true})).await;

@@ -37,7 +37,7 @@ fn same(answer: &(u16, u64, String), expected: (u16, u64, &str)) -> bool {
     (answer.0, answer.1, answer.2.as_str()) == expected
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_alarm_is_raised_listed_obeyed_and_ended() {
     let api = api();
     assert_eq!(put(&api, "m/0").await, 200);
@@ -84,7 +84,7 @@ async fn an_alarm_is_raised_listed_obeyed_and_ended() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_corrupt_alarm_allows_only_reads() {
     let api = api();
     let on = r#"{"action":"ACTIVATE","alarm":"CORRUPT","memberID":"1"}"#;
@@ -105,7 +105,7 @@ async fn the_corrupt_alarm_allows_only_reads() {
     assert_eq!(ask(&api, "kv/range", r#"{"key":"bS94"}"#).await.0, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn health_reports_alarms_unless_they_are_excluded() {
     let api = api();
     let good = (200, r#"{"health":"true","reason":""}"#.to_owned());
@@ -123,7 +123,7 @@ async fn health_reports_alarms_unless_they_are_excluded() {
     assert_eq!(health("?serializable=true").await, bad("NOSPACE"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn status_reports_the_actual_values() {
     let api = api();
     let (_, before) = ask(&api, "maintenance/status", "{}").await;
@@ -145,7 +145,7 @@ async fn status_reports_the_actual_values() {
     assert_eq!(after.get("isLearner"), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hashes_follow_what_is_written() {
     let api = api();
     let hash = async |revision: i64| {
@@ -174,7 +174,7 @@ async fn hashes_follow_what_is_written() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn impossible_requests_have_etcds_errors() {
     let api = api();
     let format = "etcdserver: wrong downgrade target version format";
@@ -227,7 +227,7 @@ async fn impossible_requests_have_etcds_errors() {
     assert_eq!(ask(&api, "maintenance/transfer-leadership", oneself).await, (200, json!({})));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_is_a_backup_in_chunks_with_its_sum() {
     let api = api();
     let mut seed = 1u32;

@@ -117,7 +117,7 @@ fn calls() -> impl Iterator<Item = Call> {
     calls.into_iter().chain(last).filter(others)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_tokens_every_call_requires_its_permission() {
     let api = harness().await;
     let callers = Callers { nobody: DENIED, users: Vec::new(), masters: vec![MANAGER] };
@@ -129,7 +129,7 @@ async fn with_tokens_every_call_requires_its_permission() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn with_tokens_and_users_every_call_requires_its_permission() {
     let api = harness().await;
     done(&api, MANAGER, "auth/enable", json!({})).await;

@@ -131,7 +131,7 @@ fn of(key: &str, revision: i64, value: &str) -> (String, i64, Option<String>) {
     (key.to_owned(), revision, Some(value.to_owned()))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_servers_page_yields_no_event_beyond_the_state_that_authorizes_it() {
     let client = Client::connect();
     client.put("a", "old").await;
@@ -148,7 +148,7 @@ async fn a_servers_page_yields_no_event_beyond_the_state_that_authorizes_it() {
     assert_eq!(watcher.next(&server), Next::Events(new, server.revision()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn events_are_sent_once_in_order_and_complete() {
     let mut client = Client::connect();
     client.create("a", WatchCreateRequest { range_end: "b".into(), ..from(0) });
@@ -172,7 +172,7 @@ async fn events_are_sent_once_in_order_and_complete() {
 
 /// Otherwise the watch would begin before the cluster's state arrives. That state has another
 /// lineage, so the watch would be cancelled as compacted.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_watch_begins_before_the_agent_has_joined() {
     let mut client = Client::of(Cluster::outside(NodeName::new("n1").unwrap()));
     client.create("a", from(7));
@@ -183,7 +183,7 @@ async fn no_watch_begins_before_the_agent_has_joined() {
     assert!(client.answers.next().await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn past_events_come_in_one_response_before_new_ones() {
     let mut client = Client::connect();
     client.put("a", "1").await;
@@ -205,7 +205,7 @@ async fn past_events_come_in_one_response_before_new_ones() {
 }
 
 /// The store may advance between the creation of a watch and its first read of the history.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_names_no_revision_that_it_has_not_reached() {
     let client = Client::connect();
     client.put("a", "1").await;
@@ -224,7 +224,7 @@ async fn an_answer_names_no_revision_that_it_has_not_reached() {
     assert_eq!((next(), next(), next()), (Some((vec![2], 3)), Some((vec![4], 4)), None));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_future_revision_is_waited_for() {
     let mut client = Client::connect();
     client.create("a", from(4));
@@ -235,7 +235,7 @@ async fn a_future_revision_is_waited_for() {
     assert_eq!(delivered(&client.next().await), [of("a", 4, "3")]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn filtered_events_and_empty_responses_are_not_sent() {
     let mut client = Client::connect();
     client.create("a", WatchCreateRequest { filters: vec![0], ..from(0) });
@@ -251,7 +251,7 @@ async fn filtered_events_and_empty_responses_are_not_sent() {
     client.quiet();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn watch_ids_are_assigned_unique_and_reusable() {
     let mut client = Client::connect();
     let with_id = |watch_id| WatchCreateRequest { watch_id, ..from(0) };
@@ -277,7 +277,7 @@ async fn watch_ids_are_assigned_unique_and_reusable() {
     client.quiet();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_invalid_watch_is_canceled_at_creation() {
     let mut client = Client::connect();
     client.create("b", WatchCreateRequest { range_end: "a".into(), ..from(0) });
@@ -290,7 +290,7 @@ async fn an_invalid_watch_is_canceled_at_creation() {
     assert_eq!((&*negative.cancel_reason, negative.compact_revision), (reason, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_compaction_past_its_revision_ends_a_watch() {
     let mut client = Client::connect();
     for value in ["1", "2", "3"] {
@@ -311,7 +311,7 @@ async fn only_a_compaction_past_its_revision_ends_a_watch() {
     client.quiet();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_quiet_watch_loses_nothing_to_a_compaction() {
     let mut client = Client::connect();
     client.create("a", from(0));
@@ -335,7 +335,7 @@ async fn a_quiet_watch_loses_nothing_to_a_compaction() {
 }
 
 /// The watch is still before a change that was compacted before the client read the responses.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_behind_a_compaction_is_canceled_as_compacted() {
     let mut client = Client::connect();
     client.create("a", from(0));
@@ -348,7 +348,7 @@ async fn a_watch_behind_a_compaction_is_canceled_as_compacted() {
     assert_eq!((ended.canceled, ended.compact_revision), (true, 11));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn progress_is_sent_after_all_earlier_events() {
     let mut client = Client::connect();
     client.ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
@@ -370,7 +370,7 @@ async fn progress_is_sent_after_all_earlier_events() {
 
 /// A client that comes from another agent may know more than this one, which lags or was
 /// partitioned.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_progress_is_sent_below_the_start_revision() {
     let mut client = Client::connect();
     client.create("a", from(0));
@@ -402,7 +402,7 @@ async fn no_periodic_progress_is_sent_below_the_start_revision() {
 }
 
 /// The client doesn't read its responses for a while, so that there are more events by then.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn progress_is_never_behind_the_sent_events() {
     let mut client = Client::connect();
     for id in 0..10 {
@@ -427,7 +427,7 @@ async fn progress_is_never_behind_the_sent_events() {
 
 /// The progress response waits for a watch with a pending request to a server, but not for a
 /// cancelled one.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_that_is_cancelled_holds_no_progress_up() {
     let Client { cluster, .. } = Client::connect();
     let (out, mut answers) = mpsc::channel(8);
@@ -462,7 +462,7 @@ async fn an_idle_watch_with_progress_notify_gets_the_revision() {
     assert_eq!(quiet.header.unwrap().revision, 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_half_closed_stream_gets_events_until_the_agent_stops() {
     let mut client = Client::connect();
     client.create("a", from(0));
@@ -476,7 +476,7 @@ async fn a_half_closed_stream_gets_events_until_the_agent_stops() {
     assert!(client.answers.next().await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_client_blocks_nothing_and_misses_nothing() {
     let mut client = Client::connect();
     client.create("a", from(0));
@@ -511,7 +511,7 @@ fn a_long_answer_is_cut_between_events() {
 
 /// For a client that doesn't read, only each watch's revision in the history is kept. What was
 /// written meanwhile arrives in few responses, once, in order and complete.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn many_watches_that_were_not_read_catch_up_in_few_answers() {
     const WATCHES: i64 = 1000;
     const WRITES: i64 = 300;
@@ -540,7 +540,7 @@ async fn many_watches_that_were_not_read_catch_up_in_few_answers() {
 }
 
 /// The metrics count streams, watches, and watches whose client doesn't read its responses.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn watches_are_counted_while_there_are_any() {
     let mut client = Client::connect();
     let counts = client.counts.clone();

@@ -78,7 +78,7 @@ mod tests {
         tokio::join!(sends, reads).1
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_first_bytes_decide_the_version_and_are_read_again() {
         let long = [b"GET / HTTP/1.1\r\n".as_slice(), &[b'x'; 3 * PIECE]].concat();
         let two = [PREFACE, b"frames"].concat();
@@ -97,7 +97,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_rest_of_a_head_is_read_with_its_beginning() {
         let (mut client, server) = duplex(8 * PIECE);
         let head = vec![b'x'; 2 * PIECE];
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(stream.read(&mut room).await.unwrap(), head.len());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_reader_with_a_small_buffer_gets_everything() {
         let (mut client, server) = duplex(4096);
         client.write_all(b"0123456789").await.unwrap();

@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(body.collect().await.unwrap().to_bytes().len(), 30);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_read_or_empty_body_is_not_returned() {
         let (body, rest) = drainable(counted(3, 10, true).0);
         body.collect().await.unwrap();

@@ -100,7 +100,7 @@ mod tests {
         })
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn one_request_runs_inline_and_others_on_their_own_tasks() {
         let executor = InlineExecutor::default();
         let (held, release) = oneshot::channel::<()>();
@@ -125,7 +125,7 @@ mod tests {
         assert!(!executor.0.lock().occupied, "which ran here at once");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_request_is_dropped_with_its_connection() {
         let executor = InlineExecutor::default();
         let slot = Arc::downgrade(&executor.0);

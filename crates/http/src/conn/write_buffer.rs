@@ -88,7 +88,7 @@ mod tests {
         poll_fn(|cx| buffer.poll_write(stream, cx, piece)).await.unwrap()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn small_writes_are_coalesced_in_order() {
         let mut buffer = WriteBuffer::default();
         let mut stream = ShortWriter { most: usize::MAX, calls: Vec::new() };
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(stream.calls, [vec![b'a'], small, large]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn short_writes_are_continued() {
         let mut buffer = WriteBuffer::default();
         let mut stream = ShortWriter { most: 3, calls: Vec::new() };

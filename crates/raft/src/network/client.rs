@@ -348,7 +348,7 @@ type AppendResults<'s> = BoxStream<'s, Result<AppendResult<Types>, RPCError<Type
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn replication_is_retried_with_each_heartbeat_however_long_a_server_is_away() {
         let transport = Arc::new(crate::tests::world::NoTransport);
         let mut network = Network::new(transport, Arc::default(), 1, &Metrics::default());

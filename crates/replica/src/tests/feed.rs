@@ -85,7 +85,7 @@ fn the_ring_is_bounded_in_bytes() {
     assert_eq!(tail(replica.feed().after(at(end.index - 1), 1)), [end.index]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_backlog_keeps_evicted_entries_up_to_its_limit() {
     let (mut writer, replica) = bootstrapped();
     let large = "x".repeat(limits::KV_VALUE);

@@ -21,7 +21,7 @@ fn decode(broadcast: Broadcast) -> Vec<WatchResponse> {
     std::iter::from_fn(next).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn equal_watches_get_one_broadcast_also_if_they_began_at_other_revisions() {
     let client = Client::connect();
     client.put("a", "1").await;
@@ -65,7 +65,7 @@ fn broadcasts_are_bounded_and_keep_the_fragments_of_a_watch_together() {
 }
 
 /// Watches of few kinds are created and cancelled between writes, and the client reads now and then.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_watch_gets_its_events_however_groups_form() {
     for seed in 0..20 {
         let (mut client, mut rng) = (Client::connect(), StdRng::seed_from_u64(seed));

@@ -216,7 +216,7 @@ proptest! {
 }
 
 /// Requests of hyper's own client pass unchanged, with a Huffman-coded or an indexed authority.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_with_good_authorities_is_not_touched() {
     const END: &[u8] = b"that was all";
     let (client, mut server) = tokio::io::duplex(1024 * 1024);
