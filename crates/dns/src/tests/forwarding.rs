@@ -293,10 +293,13 @@ async fn unresolved_hosts_cause_servfail_or_a_prompt_partial_answer() {
     let upstream = Upstream::start().await;
     let (handle, context, _) = started(&fixture, forwarding(vec![upstream.addr])).await;
     let to = handle.addrs[0];
-    let begun = std::time::Instant::now();
-    let message = over_udp(to, &query("drop.service.consul.", SRV, None)).await;
+    // The partial answer overtakes an earlier query that waits for the forwarding timeout.
+    let mut stream = TcpStream::connect(to).await.unwrap();
+    let queries = [query("drop.example.test.", A, None), query("drop.service.consul.", SRV, None)];
+    stream.write_all(&queries.map(|query| framed(&query)).concat()).await.unwrap();
+    let message = read(&mut stream).await;
+    assert_eq!(message.queries[0].query_type(), SRV);
     assert_eq!((message.answers.len(), message.additionals.len()), (1, 0));
-    assert!(begun.elapsed() < limits::DNS_FORWARD_TIMEOUT);
     let message = over_udp(to, &query("fail.service.consul.", A, None)).await;
     assert_eq!(message.metadata.response_code, ResponseCode::ServFail);
     // A client retries over TCP for an answer that doesn't fit.

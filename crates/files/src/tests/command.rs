@@ -1,7 +1,7 @@
 //! Commands: timeouts, kills, and captured output.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use remora_model::limits;
 
@@ -57,23 +57,16 @@ async fn a_command_and_its_children_die_at_the_limit() {
 }
 
 #[tokio::test]
-async fn a_background_child_may_keep_writing_output() {
+async fn a_background_child_does_not_block_the_command_and_may_keep_writing_output() {
     let dir = tempfile::tempdir().expect("a directory");
     let (go, alive) = (dir.path().join("go"), dir.path().join("alive"));
     let script = format!(
-        "mkfifo {go}; {{ read line < {go}; echo a line && echo yes > {alive}; }} & exit 0",
+        "mkfifo {go}; {{ read line < {go}; echo a line && echo yes > {alive}; }} & echo done",
         go = go.display(),
         alive = alive.display()
     );
-    run(&shell(&script), None, LONG).await.expect("it runs");
+    // The child holds the output open until the test releases it.
+    assert_eq!(run(&shell(&script), None, LONG).await.expect("it runs"), "done");
     std::fs::write(&go, "now\n").expect("the child reads");
     super::until("its line did not end it", || alive.exists()).await;
-}
-
-#[tokio::test]
-async fn a_child_that_holds_the_output_open_does_not_block_the_command() {
-    let started = Instant::now();
-    let said = run(&shell("sleep 15 & echo done"), None, LONG).await.expect("it runs");
-    assert_eq!(said, "done");
-    assert!(started.elapsed() < Duration::from_secs(14));
 }
