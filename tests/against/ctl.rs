@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use remora_testkit::{Agent, kill_at_exit};
+use remora_testkit::{Agent, kill_at_exit, send_signal};
 
 use crate::etcd::Etcd;
 use crate::in_memory;
@@ -134,8 +134,7 @@ impl Side {
         let (mut child, output) = self.background.remove(0);
         let lines: Vec<String> =
             (0..count).map_while(|_| output.recv_timeout(DEADLINE).ok()).collect();
-        let killed = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
-        assert!(killed.unwrap().success());
+        send_signal("-TERM", child.id()).unwrap();
         child.wait().unwrap();
         let json = lines.first().is_some_and(|line| line.starts_with('{'));
         let output = self.mask_own_values(&lines.join("\n"));

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use remora_testkit::{eventually, paths};
+use remora_testkit::{eventually, paths, send_signal};
 
 use super::network::Host;
 use super::sandbox::run;
@@ -132,11 +132,11 @@ impl Node {
     }
 
     pub fn pause(&self) {
-        run("kill", &["-STOP", &self.pid()]);
+        send_signal("-STOP", self.pid()).unwrap();
     }
 
     pub fn resume(&self) {
-        run("kill", &["-CONT", &self.pid()]);
+        send_signal("-CONT", self.pid()).unwrap();
     }
 
     /// Kills the process with SIGKILL, without a shutdown.
@@ -150,7 +150,7 @@ impl Node {
 
     /// Requests a graceful shutdown.
     pub fn request_shutdown(&self) {
-        run("kill", &["-TERM", &self.pid()]);
+        send_signal("-TERM", self.pid()).unwrap();
     }
 
     /// Waits for the requested shutdown.
@@ -184,7 +184,7 @@ impl Node {
     pub fn untrace(&mut self) {
         if let Some(mut tracer) = self.tracer.take() {
             // strace has already ended if the agent has.
-            let _ = Command::new("kill").arg(tracer.id().to_string()).output();
+            let _ = send_signal("-TERM", tracer.id());
             tracer.wait().unwrap();
         }
     }

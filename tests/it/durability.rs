@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Client, Cluster, Load, dig, eventually, sandbox};
+use remora_testkit::{
+    Agent, AgentSpec, Client, Cluster, Load, dig, eventually, sandbox, send_signal,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -173,7 +175,7 @@ impl FailingSyncs {
 impl Drop for FailingSyncs {
     fn drop(&mut self) {
         // strace has already ended if its agent has.
-        let _ = Command::new("kill").arg(self.0.id().to_string()).output();
+        let _ = send_signal("-TERM", self.0.id());
         let _ = self.0.wait();
     }
 }
