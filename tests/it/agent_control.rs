@@ -181,7 +181,7 @@ fn a_sighup_during_startup_reloads_the_config_afterwards() {
     let (mut pipe, key) = restart_blocked(&mut agent);
     let file = agent.path("remora.yaml");
     let text = fs::read_to_string(&file).unwrap();
-    fs::write(&file, text.replace("old", "new")).unwrap();
+    fs::write(&file, text.replace("name: old", "name: new")).unwrap();
     agent.signal("-HUP");
     pipe.write_all(&key).unwrap();
     drop(pipe);

@@ -18,9 +18,20 @@ pub fn lines(log: &Path) -> Vec<Value> {
     complete.map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
+/// Waits for `count` lines about a path, and returns the last one. The response to a read does not
+/// wait for a stalled log.
+fn wait_for_lines(log: &Path, path: &str, count: usize) -> Value {
+    eventually(path, Duration::from_secs(60), || {
+        let mut found = lines(log);
+        found.retain(|line| line["path"] == path);
+        let len = found.len();
+        found.pop().filter(|_| len >= count).ok_or_else(|| format!("{len} lines"))
+    })
+}
+
 /// Returns the last line about a path, without what differs from run to run.
 fn last(log: &Path, path: &str) -> Value {
-    let mut line = lines(log).into_iter().rfind(|line| line["path"] == path).unwrap();
+    let mut line = wait_for_lines(log, path, 1);
     let line = line.as_object_mut().unwrap();
     assert!(line.remove("time").unwrap().as_str().unwrap().ends_with('Z'));
     assert!(line.remove("from").unwrap().as_str().unwrap().contains(':'));
@@ -50,6 +61,7 @@ fn each_request_is_logged_without_secrets() {
     assert_eq!(server.client().with_token(secret).get("/v1/kv/app/db").unwrap().status, 403);
     let denied = json!({"token": token["AccessorID"], "method": "GET", "path": "/v1/kv/app/db",
         "keys": ["app/db"], "status": 403, "allowed": false});
+    wait_for_lines(&log, "/v1/kv/app/db", 2);
     assert_eq!(last(&log, "/v1/kv/app/db"), denied);
 
     // etcd's status for a call without credentials says that the request is wrong.
@@ -144,7 +156,7 @@ fn a_server_logs_the_requests_that_an_edge_passes_on() {
     });
     let client = agents.edge.client().with_token(&agents.app);
     client.post("/v3/kv/range", json!({"key": "YXBwLw=="}).to_string()).unwrap();
-    let line = lines(&log).pop().unwrap();
+    let line = wait_for_lines(&log, "/v3/kv/range", 1);
     assert_eq!((&line["keys"], &line["allowed"]), (&json!(["app/"]), &json!(false)));
     assert!(line["from"].as_str().unwrap().starts_with("agent 2 at 127."), "{line}");
     assert!(line["token"].is_string(), "{line}");

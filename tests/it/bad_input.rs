@@ -135,8 +135,12 @@ fn a_missing_or_wrong_kind_of_join_token_is_a_config_error() {
     fs::write(&token, tokens().edge.as_str()).unwrap();
     let data = dir.path().join("data");
     let config = |token: &str| {
-        let join = format!("join: [\"{}:8301\"]", Loopback::new().0);
-        format!("role: server\ndata_dir: {}\ncluster: {{ {join}{token} }}\n", data.display())
+        let ip = Loopback::new().0;
+        format!(
+            "role: server\ndata_dir: {}\nhttp: {{ listen: [\"{ip}:8500\"] }}\n\
+             cluster: {{ join: [\"{ip}:8301\"]{token} }}\n",
+            data.display()
+        )
     };
     for yaml in [config(""), config(&format!(", token_file: {}", token.display()))] {
         let (code, stderr) = run_agent(&yaml);

@@ -31,6 +31,7 @@ fn names_and_templates_of_tokens_reach_edges_and_outlast_restarts_and_restores()
         put(&admin, "/v1/acl/token", json!({ "Name": "shop", "TemplatedPolicies": [link] }));
     assert_eq!((&token["Name"], &token["ServiceIdentities"]), (&json!("shop"), &Value::Null));
     let app = edge.client().with_token(token["SecretID"].as_str().unwrap());
+    wait_until("the edge knows the token", || app.get("/v1/acl/token/self").unwrap().status == 200);
     assert_eq!(app.get("/v1/acl/token/self").unwrap().json(), token);
     for (name, status) in [("web", 200), ("db", 403)] {
         let body = json!({ "Name": name }).to_string();

@@ -315,6 +315,8 @@ fn an_edge_holds_the_services_of_its_policies_and_a_server_answers_for_the_other
     agents.set_rules(r#"service "api" { policy = "read" }"#);
     agents.register("api", "shown-41d0");
     agents.register("billing", "hidden-93fe");
+    // A consistent read returns once the edge has every change up to here.
+    assert_eq!(here.get("/v1/query?consistent").unwrap().status, 200);
     let first = here.get("/v1/health/service/api").unwrap();
     assert!(memory_has(edge, "shown-41d0"));
     assert!(!memory_has(edge, "hidden-93fe") && !memory_has(edge, "host-billing"));

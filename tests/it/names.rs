@@ -90,11 +90,12 @@ fn a_second_agent_of_any_kind_is_refused_and_disturbs_nothing() {
         let session = create_session(&first);
         let before = passing(&server, "a");
         let mut others = Vec::new();
-        for (kind, name) in [(Kind::Edge, "VM"), (Kind::Relay, "vm"), (Kind::Server, "vm")] {
-            others.push(Agent::launch(spec(kind, name, peers(&server), "b")));
-        }
+        // The copy comes first: it pauses the holder, whose name a rival could take meanwhile.
         if first.spec.server {
             others.push(launch_copy(&first, spec(kind, "vm", peers(&server), "b")));
+        }
+        for (kind, name) in [(Kind::Edge, "VM"), (Kind::Relay, "vm"), (Kind::Server, "vm")] {
+            others.push(Agent::launch(spec(kind, name, peers(&server), "b")));
         }
         for second in &mut others {
             wait_refused(second, &server);

@@ -53,11 +53,11 @@ fn a_wrong_join_token_is_rejected_and_no_token_is_revealed() {
     spec.token = OfflineTokens::generate().edge;
     let intruder = Agent::launch(spec);
     let client = intruder.client();
-    let waits = eventually("it says why it waits", TIMEOUT, || {
+    eventually("it says why it waits", TIMEOUT, || {
         let status = client.get("/status")?.text();
-        if status.contains("waiting to join") { Ok(status) } else { Err(status) }
+        let parts = ["waiting to join", "do not chain to the trusted CA"];
+        if parts.iter().all(|part| status.contains(part)) { Ok(()) } else { Err(status) }
     });
-    assert!(waits.contains("do not chain to the trusted CA"), "{waits}");
     let accepted = Agent::start(AgentSpec::edge("welcome", vec![server.spec.loopback.peer()]));
     for agent in [&server, &intruder, &accepted] {
         let printed = [

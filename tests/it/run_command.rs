@@ -104,9 +104,9 @@ class H(h.BaseHTTPRequestHandler):
         self.send_header('Content-Length', '2')
         self.end_headers()
         self.wfile.write(b'ok')
-server = h.ThreadingHTTPServer((sys.argv[1], 8080), H)
 # Python runs a handler in the main thread, but does not wake it if another thread gets the signal.
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+server = h.ThreadingHTTPServer((sys.argv[1], 8080), H)
 threading.Thread(target=server.serve_forever, daemon=True).start()
 print('serves', flush=True)
 signal.sigwait([signal.SIGTERM])
@@ -221,7 +221,8 @@ fn a_sidecar_that_is_stopped_with_its_app_serves_until_that_has_ended() {
         other => Err(other.to_owned()),
     });
     eventually("the app is registered", TIMEOUT, || {
-        let instances = server.client().get("/v1/catalog/service/web")?.text();
+        // A stopping agent takes the app's ports from its own replica.
+        let instances = Client::new(&agent.http()).get("/v1/catalog/service/web?stale")?.text();
         if instances.contains("18473") { Ok(()) } else { Err(instances) }
     });
     let first = run("pgrep", &["-P", &agent.child.id().to_string()]).unwrap();

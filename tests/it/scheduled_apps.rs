@@ -238,7 +238,7 @@ fn an_agent_with_a_long_ttl_holds_up_neither_its_successor_nor_the_expiry_pause(
     first.kill();
     second.wait_ready();
     let others = ["a", "b"].map(|name| Agent::start(edge(name)));
-    others.iter().for_each(Agent::pause);
+    Agent::pause_all(&others);
     wait_until(&server, "/status", |status| status.contains(r#""paused_expiries":2"#));
 }
 

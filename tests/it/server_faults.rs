@@ -46,7 +46,7 @@ fn agents_that_fall_silent_together_keep_their_instances() {
     let cluster = Cluster::of(2);
     let follower = &cluster.servers[1 - cluster.leader()];
     let mut edges = ["a", "b", "c"].map(|name| start_app(name, cluster.peers()));
-    edges.iter().for_each(Agent::pause);
+    Agent::pause_all(&edges);
     wait_for_paused_expiries(follower, 3);
     wait_for_instances(follower, 3);
     let (code, report) = fails(follower, "remora status --check >&2");

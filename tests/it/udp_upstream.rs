@@ -1,6 +1,7 @@
 //! A UDP upstream in an agent that has few file descriptors.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
@@ -47,9 +48,19 @@ fn new_clients_are_served_when_descriptors_run_out() {
     let open = open_descriptors(&agent);
     assert!(open < DESCRIPTORS - 16, "the sessions leave the agent too few: {open} are open");
 
-    let connect = |_| TcpStream::connect(agent.spec.loopback.http()).unwrap();
-    let connections: Vec<TcpStream> = (0..DESCRIPTORS - open + 4).map(connect).collect();
+    let connect = || {
+        let connection = TcpStream::connect(agent.spec.loopback.http()).unwrap();
+        connection.set_nonblocking(true).unwrap();
+        connection
+    };
+    let mut connections: Vec<TcpStream> = (0..DESCRIPTORS - open + 4).map(|_| connect()).collect();
     eventually("no descriptor is left", TIMEOUT, || {
+        // The agent soon closes silent connections beyond its limit.
+        for connection in &mut connections {
+            if !connection.peek(&mut [0]).is_err_and(|it| it.kind() == ErrorKind::WouldBlock) {
+                *connection = connect();
+            }
+        }
         let open = open_descriptors(&agent);
         if open == DESCRIPTORS { Ok(()) } else { Err(open.to_string()) }
     });

@@ -243,6 +243,12 @@ impl Agent {
         self.signal("-STOP");
     }
 
+    /// Pauses agents with one command, so that they fall silent together.
+    pub fn pause_all(agents: &[Agent]) {
+        let pids: Vec<String> = agents.iter().map(|agent| agent.pid().to_string()).collect();
+        send_signal("-STOP", pids.join(" ")).unwrap();
+    }
+
     pub fn resume(&self) {
         self.signal("-CONT");
     }

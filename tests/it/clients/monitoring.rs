@@ -263,7 +263,7 @@ fn a_running_prometheus_evaluates_the_rules_and_fills_the_dashboard() {
             return Err(format!("{evaluated} rules evaluated, {firing:?} fire"));
         }
         let mut empty = Vec::new();
-        for (title, query) in std::mem::take(&mut open) {
+        for (title, query) in open.clone() {
             let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
             let found = prometheus.get(&format!("/api/v1/query?query={encoded}"))?;
             if found["result"].as_array().is_none_or(Vec::is_empty) {

@@ -166,6 +166,10 @@ fn a_request_that_a_current_datacenter_has_received_is_not_retried_in_a_stale_on
     let is_served_by = |name: &str| caller.get("/who").is_ok_and(|it| it.text() == name);
     wait_until("the first target", || is_served_by("far"));
     remote.kill();
+    // An answer does not show this, because a retry reaches the fallback in any case.
+    wait_until("the stale datacenter ranks last", || {
+        server.client().get("/status").unwrap().text().contains("traffic goes to")
+    });
     wait_until("the current target", || is_served_by("near"));
     near_app.pause();
     assert_eq!(caller.get("/who").unwrap().status, 504);

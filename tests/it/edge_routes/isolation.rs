@@ -84,11 +84,11 @@ fn clients_that_hang_up_do_not_close_the_connection_to_the_server() {
 #[ignore = "needs dig"]
 fn a_stalled_follower_or_edge_delays_no_other_agent() {
     let mut cluster = Cluster::of(3);
-    let leader = cluster.leader();
     let edge = |name| Agent::start(AgentSpec::edge(name, cluster.peers()));
     let mut live = edge("live");
     let stalled = edge("stalled");
     stalled.pause();
+    let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     cluster.servers[follower].pause();
     write_large_values(&cluster.servers[leader].client());

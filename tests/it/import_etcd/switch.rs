@@ -28,7 +28,7 @@ fn writers_watchers_and_lock_holders_continue_across_the_switch() {
     let private = format!("https://{ip}:12379");
     let etcd = start_etcd(&agent, &public, ETCD_TLS);
     // The common name of the certificate is the user.
-    let app = format!("etcdctl --endpoints {public} {CLIENT_TLS}");
+    let app = format!("etcdctl --endpoints {public} {CLIENT_TLS} --dial-timeout 60s");
     let setup = format!(
         "set -e; {app} user add root:rpw; {app} user grant-role root root
          {app} user add app --no-password; {app} role add app; {app} user grant-role app app
@@ -91,7 +91,7 @@ fn writers_watchers_and_lock_holders_continue_across_the_switch() {
     }
     assert_fails(&agent, &format!("{app} get secret"), "permission denied");
     assert_fails(&agent, &format!("{app} --user app:any get app/w/1"), "password");
-    let anonymous = format!("etcdctl --endpoints {ip}:8500");
+    let anonymous = format!("etcdctl --endpoints {ip}:8500 --dial-timeout 60s");
     assert_fails(&agent, &format!("{anonymous} get secret"), "user name is empty");
     assert!(read_keys(&agent, &format!("{anonymous} --user root:rpw")).is_array());
 

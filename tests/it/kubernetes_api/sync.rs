@@ -97,7 +97,10 @@ fn the_catalog_follows_the_slices_and_keeps_them_without_a_complete_list() {
     mock.objects.lock().slices.list = vec![a, Value::Null];
     edge.start_again();
     edge.wait_for_log("may be stale");
-    assert!(edge.client().get("/status").unwrap().text().contains("may be stale"));
+    eventually("the status says so", Duration::from_secs(60), || {
+        let status = edge.client().get("/status")?.text();
+        if status.contains("may be stale") { Ok(()) } else { Err(status) }
+    });
     assert_eq!(endpoints(&server), all);
     mock.objects.lock().slices.list = vec![slice("a", &[(2, true)])];
     wait_for(&server, &[(2, true)]);
