@@ -72,7 +72,6 @@ fn the_same_seed_gives_the_same_trace() {
     }
     assert_eq!(one.trace.len(), other.trace.len());
     assert!(one.trace.len() > 200, "a trace of {} lines shows nothing", one.trace.len());
-    assert_ne!(one.trace, on_new_thread(2).trace);
 }
 
 #[test]
@@ -107,6 +106,10 @@ fn nothing_is_lost_whatever_happens() {
     reports.iter().filter(|report| !report.violations.is_empty()).for_each(print_failure);
     print_summary(&reports, began.elapsed());
     assert_eq!(failed, Vec::<u64>::new(), "seeds that went wrong");
+    assert!(
+        reports.windows(2).all(|pair| pair[0].trace != pair[1].trace),
+        "the seed has no effect"
+    );
 }
 
 fn print_summary(reports: &[Report], took: Duration) {
