@@ -26,4 +26,4 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: scripts/test
       # The other phases need micromamba or a Docker engine, which this container lacks.
-      - run: scripts/test-system rustdoc processes docs production
+      - run: scripts/test-system rustdoc subjects processes docs production

@@ -52,6 +52,7 @@ fn overrides(profile: &Value) -> impl Iterator<Item = &Value> {
 fn gate() -> Checkout {
     let checkout = Checkout::new(&[
         ".ci/run",
+        "scripts/lib/filtersets",
         "scripts/lib/need",
         "scripts/lib/phases",
         "scripts/test",
