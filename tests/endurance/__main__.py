@@ -20,7 +20,7 @@ from harness.wait import Failure
 from .allowed import ALLOWED
 from .cluster import die_with_parent
 
-MATRICES = ("files", "clocks", "memory", "rights")
+MATRICES = ("files", "clocks", "memory", "rights", "apps")
 
 
 def parse_arguments():

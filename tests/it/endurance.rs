@@ -62,3 +62,9 @@ fn no_field_of_a_registration_gets_the_agents_rights() {
 fn callers_without_rights_use_up_nothing() {
     run_sample("rights/bounds");
 }
+
+#[test]
+#[ignore = "needs root and nft"]
+fn apps_keep_working_whatever_happens_to_the_cluster() {
+    run_sample("apps");
+}

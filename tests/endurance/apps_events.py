@@ -1,0 +1,212 @@
+"""The events of the matrix of apps. Each takes a `Trial`, and undoes its fault unless that is permanent."""
+
+import contextlib
+import signal
+import socket
+import time
+
+from harness.client import Client
+from harness.wait import Failure, require
+
+from .apps_site import RESOLVER_PORT, start_all
+from .cluster import DEADLINE, Refused, wait_until
+from .memory_limit import KIB, MIB
+from .memory_load import random_text
+
+ROUND_TRIP = 0.6
+LOSS_PERCENT = 10
+BREAK_DURATION = 3
+# Seconds after which an edge that has no stored catalog at all is restarted without one.
+FIRST_STORE_DEADLINE = 15
+# An edge needs about 15 MiB beside the two states that it holds while a snapshot arrives.
+EDGE_MEMORY = 80 * MIB
+# Ten times the share of its memory that an edge's state may take.
+BALLAST = 10 * EDGE_MEMORY * 3 // 8
+ROW_SIZE = 128 * KIB
+BALLAST_ROWS = range(BALLAST // ROW_SIZE)
+# The limit of docs/reference/limits.md.
+MAX_NOTES = 16 * KIB
+
+
+def do_nothing(trial):
+    trial.hold(trial.require_passing)
+
+
+def kill_leader(trial):
+    leader = trial.cluster.leader()
+    leader.kill()
+    trial.wait_reported(leader.name, without=leader)
+    trial.hold()
+    leader.start().wait_ready()
+
+
+def freeze_leader(trial):
+    leader = trial.cluster.leader()
+    leader.process.send_signal(signal.SIGSTOP)
+    trial.wait_reported(leader.name, without=leader)
+    trial.hold()
+    leader.process.send_signal(signal.SIGCONT)
+
+
+def restart_each_server(trial):
+    for server in trial.site.servers:
+        server.stop()
+        trial.wait_reported(server.name, without=server)
+        server.start().wait_ready()
+        server.wait_passing()
+
+
+@contextlib.contextmanager
+def all_servers_down(site):
+    for server in site.servers:
+        server.kill()
+    yield
+    start_all(site.servers)
+
+
+def kill_all_servers(trial):
+    with all_servers_down(trial.site):
+        trial.hold()
+
+
+def wait_for_stored_catalog(trial):
+    """The caller's edge knows all instances by now, so the next file that it writes has them."""
+    site = trial.site
+    file = site.caller.data_dir / "catalog"
+
+    def read_version():
+        return file.exists() and file.stat().st_mtime_ns
+
+    old = read_version()
+    site.callees[0].must("PUT", "/v1/agent/service/register", {"Name": "last-change"})
+    with contextlib.suppress(Failure):
+        wait_until("there is a stored catalog", file.exists, FIRST_STORE_DEADLINE)
+    if file.exists():
+        wait_until("the stored catalog is current", lambda: read_version() != old)
+
+
+def restart_edge_without_servers(trial):
+    site = trial.site
+
+    def is_listening():
+        site.caller.require_running()
+        try:
+            for port in [RESOLVER_PORT, *(app.upstream_port for app in site.apps)]:
+                socket.create_connection((site.caller.ip, port), DEADLINE).close()
+        except OSError as error:
+            raise Refused(f"port {port}: {error}") from error
+        return True
+
+    with all_servers_down(site):
+        # No agent can serve while it is dead.
+        trial.caller.stop()
+        site.caller.kill()
+        site.caller.start()
+        wait_until("the caller's edge listens again", is_listening)
+        trial.caller.start()
+        trial.hold()
+
+
+def restart_source(trial, agent):
+    source = trial.site.find_source(agent)
+    # A new leader renews the TTL of every node, which would hide a slow reconnection.
+    if source is trial.cluster.leader():
+        successor = next(server for server in trial.site.servers if server is not source)
+        result = source.cli("servers", "transfer-leader", successor.name)
+        require(result.returncode == 0, f"{source.name} stays the leader: {result.stderr}")
+    source.stop()
+    source.start().wait_ready()
+
+
+def restart_source_of_callee(trial):
+    restart_source(trial, trial.site.callees[0])
+    trial.hold()
+
+
+def start_other_relays(site, count):
+    relays = [site.add_relay(f"other{number}") for number in range(count)]
+    start_all(relays)
+    names = {relay.name for relay in relays}
+
+    def knows_relays(edge):
+        return names <= {member["name"] for member in edge.status()["members"]}
+
+    wait_until("the edges know all relays", lambda: all(map(knows_relays, site.edges)))
+    return relays
+
+
+def remove_six_relays(trial):
+    site = trial.site
+    remaining = list(site.cluster.agents)
+    relays = start_other_relays(site, 6)
+    for relay in relays:
+        relay.stop()
+    site.cluster.cleanup.enter_context(site.network.drop(relays, remaining))
+
+
+def hide_three_relays(trial):
+    site = trial.site
+    relays = start_other_relays(site, 3)
+    site.cluster.cleanup.enter_context(site.network.drop(relays, site.edges))
+
+
+def delay_packets(trial):
+    site = trial.site
+    newcomer = site.add_edge("newcomer")
+    distant = [site.relay] if site.relay else [*site.edges, newcomer]
+    with site.network.delay(distant, site.servers, ROUND_TRIP):
+        restart_source(trial, distant[0])
+        newcomer.start()
+        trial.hold()
+        newcomer.wait_ready()
+
+
+def lose_packets(trial):
+    site = trial.site
+    with site.network.lose([site.relay] if site.relay else site.edges, site.servers, LOSS_PERCENT):
+        trial.hold()
+
+
+def cut_off_callee(trial):
+    site = trial.site
+    victim = site.callees[0]
+    trial.caller.excused.add(victim.ip)
+    with site.network.drop([victim], [agent for agent in site.cluster.agents if agent is not victim]):
+        time.sleep(BREAK_DURATION)
+
+
+def send_to_server(site, requests):
+    with contextlib.closing(Client(site.servers[0], site.cluster.token)) as client:
+        for request in requests:
+            client.fetch(*request)
+
+
+def add_keys(trial):
+    """The keys stay: the edges must work with them."""
+    value = random_text(ROW_SIZE)
+    send_to_server(trial.site, (("PUT", f"/v1/kv/ballast/{row}", value) for row in BALLAST_ROWS))
+    trial.hold()
+    for edge in trial.site.edges:
+        wait_for_value(edge, f"ballast/{BALLAST_ROWS[-1]}", value)
+
+
+def wait_for_value(edge, key, value):
+    wait_until(f"{edge.name} reads {key}", lambda: edge.must("GET", f"/v1/kv/{key}?raw").text == value)
+
+
+def add_instances(trial):
+    def register(row):
+        # Notes, because `remora status` would download tags, which takes a debug build too long.
+        checks = [
+            {"CheckID": f"c{n}", "ServiceID": "ballast", "Status": "passing", "Notes": random_text(MAX_NOTES)}
+            for n in range(ROW_SIZE // MAX_NOTES)
+        ]
+        node = {"Node": f"n{row}", "Address": "::1", "Service": {"Service": "ballast"}, "Checks": checks}
+        return "PUT", "/v1/catalog/register", node
+
+    send_to_server(trial.site, map(register, BALLAST_ROWS))
+    trial.hold()
+    trial.wait_reported("memory")
+    trial.confirm_checks_are_current()
+    removals = (("PUT", "/v1/catalog/deregister", {"Node": f"n{row}"}) for row in BALLAST_ROWS)
+    send_to_server(trial.site, removals)
