@@ -340,7 +340,10 @@ fn http2(limits: &Limits, executor: InlineExecutor) -> http2::Builder<InlineExec
         // Otherwise each stream of a client with large windows takes 400 KB into the backlog.
         .max_send_buf_size(limits::RESPONSE_CHUNK)
         // No pings: a client that is suspended for a while is not gone, and TCP detects dead hosts.
-        .max_concurrent_streams(limits::HTTP2_STREAMS);
+        .max_concurrent_streams(limits::HTTP2_STREAMS)
+        // After a pause of this agent, all calls of a client may have been cancelled before they are
+        // read. By default, 21 of them close the connection, and its watches with it.
+        .max_pending_accept_reset_streams(limits::HTTP2_STREAMS as usize);
     builder
 }
 

@@ -1,12 +1,14 @@
 //! Raw requests over HTTP/2, and gRPC messages that no client library would send.
 
+use std::io::{Read as _, Write as _};
+
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::{HeaderMap, Request};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
-use remora_testkit::Agent;
+use remora_testkit::{Agent, AgentSpec};
 
 use super::Outcome;
 
@@ -81,4 +83,39 @@ pub fn field(number: u8, content: &[u8]) -> Vec<u8> {
     prost::encode_length_delimiter(content.len(), &mut encoded).unwrap();
     encoded.extend_from_slice(content);
     encoded
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let len = u32::try_from(payload.len()).unwrap().to_be_bytes();
+    [&len[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+/// A client library sends these frames when its calls reach their deadline while the agent is paused.
+#[test]
+fn calls_that_were_cancelled_before_they_were_read_leave_the_connection_open() {
+    const HEADERS: u8 = 1;
+    const RESET: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const GO_AWAY: u8 = 7;
+    const LAST_STREAM: u32 = 201;
+    // `GET /` with the authority `a`, from HPACK's static table. The flags end the headers and the stream.
+    let request = |stream| frame(HEADERS, 5, stream, b"\x82\x86\x84\x01\x01a");
+    let mut bytes = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(SETTINGS, 0, 0, &[])[..]].concat();
+    for stream in (1..LAST_STREAM).step_by(2) {
+        bytes.extend([request(stream), frame(RESET, 0, stream, &8_u32.to_be_bytes())].concat());
+    }
+    bytes.extend(request(LAST_STREAM));
+    let agent = Agent::start(AgentSpec::server("server"));
+    let mut connection = std::net::TcpStream::connect(agent.spec.loopback.http()).unwrap();
+    connection.write_all(&bytes).unwrap();
+    loop {
+        let mut head = [0; 9];
+        connection.read_exact(&mut head).unwrap();
+        let [a, b, c, kind, _, stream @ ..] = head;
+        assert_ne!(kind, GO_AWAY);
+        if (kind, u32::from_be_bytes(stream)) == (HEADERS, LAST_STREAM) {
+            break;
+        }
+        connection.read_exact(&mut vec![0; u32::from_be_bytes([0, a, b, c]) as usize]).unwrap();
+    }
 }
