@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use http::header::{
     ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, CONTENT_TYPE,
     TRANSFER_ENCODING, VARY, X_CONTENT_TYPE_OPTIONS,
@@ -14,13 +15,19 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use serde::de::IgnoredAny;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::sleep;
 
 use remora_model::{CallError, limits};
 
-use crate::{Links, RemoteServer, TOKEN, VIA_LINK, translate};
+use crate::{Link, Links, RemoteServer, TOKEN, VIA_LINK, translate};
 
 /// Longer than an agent waits for its leader.
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a read waits for one server before the next is asked too. Far more than a read takes,
+/// because the race adds to the load of a datacenter that is slow as a whole.
+const HEAD_START: Duration = Duration::from_secs(2);
+/// The error text of Consul and Remora.
+const NO_LEADER: &[u8] = b"No cluster leader";
 
 /// A client's request.
 pub struct Forwarded<'a> {
@@ -60,7 +67,7 @@ fn consequence(error: &CallError) -> &'static str {
 }
 
 impl Links {
-    /// Tries the datacenter's servers in turn. A write goes to another one only if it was not sent.
+    /// Sends a request to the datacenter. A write goes to a second server only if it was not sent.
     pub async fn forward(
         &self,
         datacenter: &str,
@@ -79,46 +86,98 @@ impl Links {
             return Err(ForwardError::Busy(max / 2));
         }
         let permit = permits.clone().try_acquire_owned().map_err(|_| ForwardError::Busy(max))?;
-        // Servers add up to a sixteenth to a wait.
-        let timeout = TIMEOUT + request.wait.map_or(Duration::ZERO, |wait| wait + wait / 16);
         let translates = request.has_addresses && link.config.translates_wan;
-        let mut failure = String::new();
-        for (position, server) in link.servers() {
-            let error = match request.send(&**server, translates, timeout).await {
-                Ok(response) if translates && response.status().is_success() => {
-                    let response = translate::response(sanitize(response, permit)).await;
-                    return response.map_err(ForwardError::Untranslatable);
-                }
-                Ok(response) => return Ok(sanitize(response, permit)),
-                Err(error) => error,
+        let response = link.race(request, translates).await.map_err(ForwardError::Call)?;
+        let response = sanitize(response, permit);
+        if translates && response.status().is_success() {
+            return translate::response(response).await.map_err(ForwardError::Untranslatable);
+        }
+        Ok(response)
+    }
+}
+
+/// A response, and whether its server has a leader.
+struct Reply {
+    response: Response<Body>,
+    has_leader: bool,
+}
+
+impl Link {
+    /// Asks the servers in turn, beginning with the one that has worked last. A read that does not
+    /// block races them. Later requests avoid a server that has failed, lost or had no leader.
+    async fn race(
+        &self,
+        request: &Forwarded<'_>,
+        translates: bool,
+    ) -> Result<Response<Body>, CallError> {
+        let is_read = request.method == Method::GET;
+        let is_raced = is_read && request.wait.is_none();
+        let mut servers = Vec::from_iter(self.servers()).into_iter();
+        let mut attempts = FuturesUnordered::new();
+        let (mut leaderless, mut failure) = (None, String::new());
+        loop {
+            if let Some((position, server)) = servers.next() {
+                let attempt = async move { (position, request.send(&**server, translates).await) };
+                attempts.push(attempt.boxed());
+            }
+            let (position, result) = tokio::select! {
+                biased;
+                attempt = attempts.next() => match attempt {
+                    Some(attempt) => attempt,
+                    // A read has changed nothing, even if it has arrived.
+                    None => return leaderless.ok_or(CallError::NotSent(failure)),
+                },
+                () = sleep(HEAD_START), if is_raced && servers.len() > 0 => continue,
             };
-            link.prefer_successor_of(position);
-            // The caller is not authenticated here, so it does not learn the address.
-            failure = error.to_string();
-            if matches!(error, CallError::Lost(_)) && request.method != Method::GET {
-                return Err(ForwardError::Call(error));
+            match result {
+                Ok(Reply { response, has_leader: true }) => {
+                    if !attempts.is_empty() {
+                        self.prefer(position);
+                    }
+                    return Ok(response);
+                }
+                Ok(Reply { response, has_leader: false }) => {
+                    self.prefer_successor_of(position);
+                    // A stale read has what it has asked for.
+                    if !is_read || response.status() != StatusCode::INTERNAL_SERVER_ERROR {
+                        return Ok(response);
+                    }
+                    leaderless = Some(response);
+                }
+                Err(error) => {
+                    self.prefer_successor_of(position);
+                    if matches!(error, CallError::Lost(_)) && !is_read {
+                        return Err(error);
+                    }
+                    // The caller is not authenticated here, so it does not learn the address.
+                    failure = error.to_string();
+                }
             }
         }
-        // A read has changed nothing, even if it has arrived.
-        Err(ForwardError::Call(CallError::NotSent(failure)))
     }
 }
 
 impl Forwarded<'_> {
     /// Returns a response only if it tells the outcome of the request.
-    async fn send(
-        &self,
-        server: &dyn RemoteServer,
-        translates: bool,
-        timeout: Duration,
-    ) -> Result<Response<Body>, CallError> {
+    async fn send(&self, server: &dyn RemoteServer, translates: bool) -> Result<Reply, CallError> {
+        // Servers add up to a sixteenth to a wait.
+        let timeout = TIMEOUT + self.wait.map_or(Duration::ZERO, |wait| wait + wait / 16);
         let (parts, body) = server.send(self.build(translates), timeout).await?.into_parts();
         // These statuses come from a proxy, which may have passed the request on.
         if parts.status >= StatusCode::BAD_GATEWAY {
             return Err(CallError::Lost(format!("its address answers with {}", parts.status)));
         }
-        let body = if self.method == Method::GET { body } else { read_ahead(&parts, body).await? };
-        Ok(Response::from_parts(parts, body))
+        let has_failed = parts.status == StatusCode::INTERNAL_SERVER_ERROR;
+        let is_streamed = self.method == Method::GET && !has_failed;
+        let (start, body) =
+            if is_streamed { (Bytes::new(), body) } else { read_ahead(&parts, body).await? };
+        let has_leader = if has_failed {
+            // A Consul client puts its own words before those of its server.
+            !start.starts_with(NO_LEADER) && !start.ends_with(NO_LEADER)
+        } else {
+            parts.headers.get("x-consul-knownleader").is_none_or(|known| known != "false")
+        };
+        Ok(Reply { response: Response::from_parts(parts, body), has_leader })
     }
 
     fn build(&self, translates: bool) -> Request<Bytes> {
@@ -141,17 +200,24 @@ impl Forwarded<'_> {
 }
 
 /// Buffers the response to a write, because its body has the result, such as `false` for a failed
-/// comparison. Only a transaction that reads many keys exceeds the buffer.
-async fn read_ahead(parts: &Parts, body: Body) -> Result<Body, CallError> {
+/// comparison. Only a transaction that reads many keys exceeds the buffer. Returns the buffer, and
+/// the whole body.
+async fn read_ahead(parts: &Parts, body: Body) -> Result<(Bytes, Body), CallError> {
     let cut = || CallError::Lost("the response was cut off".to_owned());
     let (mut rest, mut buffer) = (body.into_data_stream(), Vec::new());
     while buffer.len() <= limits::LINK_BUFFERED {
         let Some(chunk) = rest.try_next().await.map_err(|_| cut())? else {
-            return if is_whole(parts, &buffer) { Ok(buffer.into()) } else { Err(cut()) };
+            let whole = Bytes::from(buffer);
+            return if is_whole(parts, &whole) {
+                Ok((whole.clone(), whole.into()))
+            } else {
+                Err(cut())
+            };
         };
         buffer.extend_from_slice(&chunk);
     }
-    Ok(Body::from_stream(stream::iter([Ok(Bytes::from(buffer))]).chain(rest)))
+    let start = Bytes::from(buffer);
+    Ok((start.clone(), Body::from_stream(stream::iter([Ok(start)]).chain(rest))))
 }
 
 /// A body that ends with its connection shows only by its JSON that nothing is missing.

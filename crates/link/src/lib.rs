@@ -128,7 +128,11 @@ impl Link {
         all.skip(self.preferred.load(Ordering::Relaxed)).take(self.config.servers.len())
     }
 
+    fn prefer(&self, position: usize) {
+        self.preferred.store(position, Ordering::Relaxed);
+    }
+
     fn prefer_successor_of(&self, failed: usize) {
-        self.preferred.store((failed + 1) % self.config.servers.len(), Ordering::Relaxed);
+        self.prefer((failed + 1) % self.config.servers.len());
     }
 }

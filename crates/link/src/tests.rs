@@ -494,3 +494,49 @@ async fn a_write_is_sent_at_most_once_and_never_with_the_links_token() {
         assert!(requests.iter().all(|request| request.headers()[TOKEN] == "anonymous"));
     }
 }
+
+/// A server without a leader, which waits for one before it says so.
+#[derive(Debug)]
+struct Leaderless(Duration);
+
+impl RemoteServer for Leaderless {
+    fn address(&self) -> &str {
+        "leaderless"
+    }
+
+    fn send(
+        &self,
+        _: Request<Bytes>,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<Response<Body>, CallError>> {
+        let response = Response::builder().status(500).body(Body::from("No cluster leader"));
+        tokio::time::sleep(self.0).map(|()| Ok(response.unwrap())).boxed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_leave_a_server_without_a_leader_and_only_reads_are_repeated() {
+    let blocking = Some(Duration::from_secs(60));
+    for (method, wait, delay, expected) in [
+        (Method::GET, None, 0, (200, 0)),
+        (Method::GET, None, 7, (200, 2)),
+        (Method::GET, blocking, 7, (200, 7)),
+        (Method::PUT, None, 7, (500, 7)),
+    ] {
+        let working = server(|| Ok(Response::new(Body::from("true"))));
+        let mut config = config(&[&working]);
+        config.servers.insert(0, Arc::new(Leaderless(Duration::from_secs(delay))));
+        let (links, headers) = (Links::default(), HeaderMap::new());
+        links.configure(vec![config]);
+        let request = Forwarded { wait, has_addresses: false, ..forwarded(&method, &headers) };
+        for expected in [expected, (200, 0)] {
+            let start = tokio::time::Instant::now();
+            let status = links.forward("dc2", &request).await.unwrap().status().as_u16();
+            assert_eq!(
+                (status, start.elapsed().as_secs()),
+                expected,
+                "{method}, {wait:?}, {delay}"
+            );
+        }
+    }
+}
