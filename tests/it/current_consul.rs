@@ -5,9 +5,9 @@ use std::net::TcpListener;
 
 use serde_json::{Value, json};
 
-use remora_testkit::{Agent, AgentSpec, Client, dig, fails, run_ok};
+use remora_testkit::{Agent, AgentSpec, Client, dig, fails, run_ok, wait_until};
 
-use crate::follow_consul::setup::{TOKEN, passing, put, wait_until};
+use crate::follow_consul::setup::{TOKEN, passing, put};
 
 fn with_acls(spec: AgentSpec) -> (Agent, Client) {
     let agent = Agent::start(spec.with("acl: { enabled: true }"));

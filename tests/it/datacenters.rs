@@ -10,11 +10,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use remora_testkit::{
-    Agent, AgentSpec, App, Client, Loopback, dig, eventually, fails, run, run_ok,
+    Agent, AgentSpec, App, Client, Loopback, dig, eventually, fails, run, run_ok, wait_until,
 };
 
 use crate::edge_policies::RestrictedCluster;
-use crate::follow_consul::setup::{Setup, TOKEN, put, value, wait_until};
+use crate::follow_consul::setup::{Setup, TOKEN, put, value};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -11,10 +11,10 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use remora_testkit::{Agent, AgentSpec, Client, Loopback, dig};
+use remora_testkit::{Agent, AgentSpec, Client, Loopback, dig, wait_until};
 
 use clients::{Clients, acquire};
-use setup::{Setup, TOKEN, passing, put, value, wait_until};
+use setup::{Setup, TOKEN, passing, put, value};
 
 const READ_CATALOG: &str =
     r#"node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }"#;

@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use remora_testkit::{Agent, AgentSpec, Process, eventually, paths, run, send_signal};
-
-use crate::follow_consul::setup::wait_until;
+use remora_testkit::{Agent, AgentSpec, Process, eventually, paths, run, send_signal, wait_until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough that a busy machine renews in time. A holder checks its key every third of it.

@@ -34,4 +34,4 @@ pub use load::{Load, Tally};
 pub use loopback::Loopback;
 pub use process::{Process, kill_at_exit, send_signal};
 pub use shell::{fails, run_ok};
-pub use wait::eventually;
+pub use wait::{eventually, wait_until};

@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 const STEP: Duration = Duration::from_millis(20);
+/// Far longer than anything takes, also on a busy machine.
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Retries `check` until it returns a value. Panics with its last error after `deadline`.
 pub fn eventually<T>(
@@ -20,4 +22,9 @@ pub fn eventually<T>(
             Err(_) => std::thread::sleep(STEP),
         }
     }
+}
+
+/// Waits until a condition holds. Panics after a minute.
+pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    eventually(what, DEADLINE, || if holds() { Ok(()) } else { Err(String::new()) });
 }

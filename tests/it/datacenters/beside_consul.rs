@@ -6,10 +6,10 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, dig, paths, run};
+use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, dig, paths, run, wait_until};
 
 use super::{await_addresses, link_to, register, remote_server};
-use crate::follow_consul::setup::{put, value, wait_until};
+use crate::follow_consul::setup::{put, value};
 
 fn start_consul(dir: &Path, datacenter: &str, at: Loopback, join_wan: &[Loopback]) -> Process {
     let join_wan: Vec<_> = join_wan.iter().map(|other| other.0).collect();

@@ -8,9 +8,9 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use serde_json::json;
 
-use remora_testkit::{Client, dig};
+use remora_testkit::{Client, dig, wait_until};
 
-use super::setup::{put, value, wait_until};
+use super::setup::{put, value};
 
 /// The pause between two requests of a client.
 const PACE: Duration = Duration::from_millis(10);

@@ -6,9 +6,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
-use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, eventually};
+use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, eventually, wait_until};
 
-use super::setup::{Setup, TIMEOUT, TOKEN, add_auth_method, passing, put, value, wait_until};
+use super::setup::{Setup, TIMEOUT, TOKEN, add_auth_method, passing, put, value};
 
 struct Host {
     name: &'static str,

@@ -9,7 +9,9 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use remora_testkit::{Agent, AgentSpec, Client, Loopback, Process, eventually, paths, run};
+use remora_testkit::{
+    Agent, AgentSpec, Client, Loopback, Process, eventually, paths, run, wait_until,
+};
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The management token of Consul, and of Remora once it is imported.
@@ -40,10 +42,6 @@ pub fn value(client: &Client, key: &str) -> Option<String> {
 pub fn passing(client: &Client, service: &str) -> usize {
     let instances = client.get(&format!("/v1/health/service/{service}?passing")).unwrap().json();
     instances.as_array().unwrap().len()
-}
-
-pub fn wait_until(what: &str, holds: impl Fn() -> bool) {
-    eventually(what, TIMEOUT, || if holds() { Ok(()) } else { Err(String::new()) });
 }
 
 /// Creates an auth method with one binding rule, and returns the body of a valid login.

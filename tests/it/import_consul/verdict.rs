@@ -5,10 +5,10 @@ use std::net::TcpListener;
 
 use serde_json::{Value, json};
 
-use remora_testkit::{Client, run_ok};
+use remora_testkit::{Client, run_ok, wait_until};
 
 use super::{assert_has, create_token, import, keys, lock};
-use crate::follow_consul::setup::{Setup, TOKEN, put, wait_until};
+use crate::follow_consul::setup::{Setup, TOKEN, put};
 
 fn may_read(client: &Client, secret: &str, key: &str) -> bool {
     client.with_token(secret).get(&format!("/v1/kv/{key}")).unwrap().status != 403
