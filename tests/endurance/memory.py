@@ -44,6 +44,8 @@ TABLES = list_tables()
 # The limits of docs/reference/limits.md.
 CONNECTIONS = 32_768
 LINK_RESPONSE = 64 * MIB
+# A source considers once a minute whether an edge can hold more.
+REGROWTH_TIMEOUT = 150
 
 
 def raise_descriptor_limit():
@@ -301,12 +303,16 @@ def check_lowered_limit(cluster, table):
     filler.shrink(0.8)
 
 
-def check_small_edge(cluster, table, moment):
+def check_small_edge(cluster, name, moment):
     server = cluster.start_server(AMPLE)
     edge = cluster.start_sidecar().wait_ready() if moment == "growth" else None
-    filler = Filler(server, table)
+    filler = Filler(server, TABLES[f"{name}/large"])
     filler.grow_unrefused(read_sidecar_limit() * 9 // 8)
     edge = edge or cluster.start_sidecar()
+
+    def holds_all_keys():
+        edge.require_running()
+        return edge.must("GET", "/status").json()["holds_all_keys"]
 
     def reports_memory():
         edge.require_running()
@@ -316,10 +322,15 @@ def check_small_edge(cluster, table, moment):
         edge.require_running()
         return edge.must("GET", "/v1/kv/marker?stale")
 
-    wait_until("the edge reports its lack of memory", reports_memory)
-    wait_until("the server reports it", lambda: "memory that node edge" in server.diagnose())
+    if name == "keys":
+        edge.wait_ready()
+        wait_until("the edge holds only the keys in use", lambda: not holds_all_keys())
+    else:
+        wait_until("the edge reports its lack of memory", reports_memory)
+        wait_until("the server reports it", lambda: "does not fit" in server.diagnose())
     filler.shrink(0.95)
     server.must("PUT", "/v1/kv/marker")
+    wait_until("the edge holds all keys again", holds_all_keys, REGROWTH_TIMEOUT)
     wait_until("the edge has caught up", has_caught_up)
     wait_until("the edge reports no lack of memory", lambda: not reports_memory())
     require_reads(edge.wait_ready())
@@ -395,7 +406,7 @@ def cells():
         rows[f"small-follower/{name}"] = (check_small_follower, table)
         rows[f"lowered-limit/{name}"] = (check_lowered_limit, table)
         for moment in ("start", "growth"):
-            rows[f"small-edge/{name}/{moment}"] = (check_small_edge, table, moment)
+            rows[f"small-edge/{name}/{moment}"] = (check_small_edge, name, moment)
     rows |= {f"old-states/{it}": (check_old_states, it) for it in ("backups", "watches", "edges")}
     rows |= {
         "old-states/restore": (check_restore_beside_backup,),

@@ -181,24 +181,28 @@ fn blocking_queries_and_watches_go_through_the_edge() {
 }
 
 /// A running `etcdctl watch`, with its output in a file.
-struct Etcdctl {
+pub struct Etcdctl {
     child: Process,
     output: tempfile::NamedTempFile,
 }
 
 impl Etcdctl {
-    fn watch(agent: &Agent, token: &str, key: &str) -> Etcdctl {
+    /// `token` is empty in a cluster without ACLs.
+    pub fn watch(agent: &Agent, token: &str, key: &str) -> Etcdctl {
         let output = tempfile::NamedTempFile::new().unwrap();
         let endpoint = format!("--endpoints=http://{}", agent.spec.loopback.http());
-        let user = format!("--user=token:{token}");
+        let user = (!token.is_empty()).then(|| format!("--user=token:{token}"));
         let mut command = Command::new("etcdctl");
-        command.args([&endpoint, &user, "--dial-timeout=60s", "watch", key]).stdin(Stdio::null());
+        command
+            .args(user)
+            .args([&endpoint, "--dial-timeout=60s", "watch", key])
+            .stdin(Stdio::null());
         let child = Process::spawn(command.stdout(output.reopen().unwrap()));
         Etcdctl { child, output }
     }
 
     /// Writes the key until the watch reports it.
-    fn wait_until_open(&mut self, manager: &Client) {
+    pub fn wait_until_open(&mut self, manager: &Client) {
         let mut number = 0;
         eventually("the watch is open", TIMEOUT, || {
             number += 1;
@@ -208,7 +212,7 @@ impl Etcdctl {
         });
     }
 
-    fn wait_for(&self, text: &str) {
+    pub fn wait_for(&self, text: &str) {
         eventually(text, TIMEOUT, || match fs::read_to_string(self.output.path()).unwrap() {
             output if output.contains(text) => Ok(()),
             output => Err(output),

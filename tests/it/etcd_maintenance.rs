@@ -226,8 +226,9 @@ fn three_servers_agree_and_members_change() {
     let twice = refused(&agents[first], &["member", "promote", &hex(ids[second])]);
     assert!(twice.contains("can only promote a learner member"), "{twice}");
 
-    let output = etcdctl_ok(&agents[first], &["member", "remove", &hex(ids[leader])]);
-    assert!(output.contains("removed from cluster"), "{output}");
+    let remaining = json(&agents[first], &["member", "remove", &hex(ids[leader])]);
+    let remaining = remaining["members"].as_array().unwrap();
+    assert!(remaining.iter().all(|member| member["ID"] != ids[leader]), "{remaining:?}");
     let gone = refused(&agents[first], &["member", "remove", &hex(ids[leader])]);
     assert!(gone.contains("member not found"), "{gone}");
 }

@@ -63,14 +63,6 @@ impl Cell {
         subsets(&servers).any(|group| group.len() > self.servers / 2 && is_connected(&group))
     }
 
-    /// The exception to the rule that no node with a path fails. An agent tries one source after
-    /// the other, and a dropped connection or a source without a leader costs it up to a second. If
-    /// it must also wait for its relay, or has five servers to try, its TTL can pass once.
-    fn may_outlast_a_ttl(&self) -> bool {
-        let blocks = |host| self.blocked.iter().any(|(from, _)| *from == host);
-        self.servers > 3 || blocks(RELAY) && blocks(EDGES[0])
-    }
-
     /// Returns whether a relay or an edge reaches a server, directly or through the relay.
     fn has_path(&self, host: usize) -> bool {
         let relay = self.servers;
@@ -157,9 +149,7 @@ fn play(world: &mut World, cell: &Cell) -> Result<(), String> {
     let servers = faults::servers(world);
     let mut sidecars: Vec<usize> = (cell.servers..world.hosts.len()).collect();
     sidecars.retain(|host| cell.has_path(*host));
-    if !cell.may_outlast_a_ttl() {
-        world.watchdog.protect_nodes(&world.hosts, &sidecars, "it has a path to the servers");
-    }
+    world.watchdog.protect_nodes(&world.hosts, &sidecars, "it has a path to the servers");
     let before = world.watchdog.elections;
     faults::inject(world, Fault::Blocked(cell.blocked.clone(), cell.block), Duration::ZERO);
     world.pass(ADAPTATION)?;

@@ -143,8 +143,8 @@ groups:
         annotations:
           summary: "The data takes {{ $value | humanizePercentage }} of what {{ $labels.instance }} can hold"
           description: >-
-            It stops replicating at 100 %. Give it more memory, or limit what it replicates by a join token
-            with policies.
+            At 100 % it holds only the keys in use. If the catalog alone is that large, its lookups go stale.
+            Give it more memory, or limit what it replicates by a join token with policies.
           runbook: docs/reference/capacity.md#edges-and-relays
       - alert: RemoraLinkDown
         expr: max without (instance, pod) (remora_link_up) == 0

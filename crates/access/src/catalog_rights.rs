@@ -49,6 +49,18 @@ fn allows_every(rules: &[Arc<Rules>], resource: Resource, otherwise: bool) -> bo
 }
 
 impl CatalogRights {
+    /// Returns the permissions that allow every service and node.
+    pub fn all() -> CatalogRights {
+        let anonymous = EffectiveRules { default_allow: true, ..EffectiveRules::default() };
+        CatalogRights { alternatives: Vec::new(), anonymous, is_unlimited: true }
+    }
+
+    /// Returns the permissions that allow no service and no node.
+    pub fn none() -> CatalogRights {
+        let anonymous = EffectiveRules::default();
+        CatalogRights { alternatives: Vec::new(), anonymous, is_unlimited: false }
+    }
+
     /// Returns whether every service and every node is allowed.
     pub fn is_unlimited(&self) -> bool {
         self.is_unlimited

@@ -53,7 +53,7 @@ pub(super) fn readings(cluster: &Cluster) -> Vec<Reading> {
         ("remora_storage_disk_max_bytes", "That size plus the free space", max(disk)),
         ("remora_storage_disk_low", "1 while other files almost fill the volume", is_disk_low),
         ("remora_storage_replica_bytes", "Memory of an edge's or relay's data", used(replica)),
-        ("remora_storage_replica_max_bytes", "Size above which replication stops", max(replica)),
+        ("remora_storage_replica_max_bytes", "Size above which it replicates less", max(replica)),
         ("remora_memory_limit_bytes", "Memory that this agent may use", Some(memory)),
         ("remora_memory_traffic_bytes", "Memory held for clients", Some(traffic)),
     ];

@@ -34,6 +34,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use remora_model::{LeaseId, NodeId, NodeName, Revision, SessionId, limits};
+use remora_net::PeerNetwork;
 use remora_replica::{Replica, Watch};
 use remora_rpc::ConnectionPool;
 use remora_state::{Command, HistoryPage, HistoryQuery, Outcome, State, Topic};
@@ -50,7 +51,7 @@ use crate::peer::config::Config;
 use crate::peer::error::{ProposeError, ReadError};
 use crate::peer::messages::Heartbeat;
 use crate::peer::own_tokens::OwnTokens;
-use crate::peer::status::{ClusterStatus, HeaderInfo, TtlStatus};
+use crate::peer::status::{CatalogAge, ClusterStatus, HeaderInfo, TtlStatus};
 use proposal_metrics::ProposalMetrics;
 use server_stability::ServerStability;
 
@@ -124,6 +125,10 @@ impl Cluster {
         }
     }
 
+    pub(crate) fn network(&self) -> Option<&Arc<dyn PeerNetwork>> {
+        self.pool.as_ref().map(ConnectionPool::network)
+    }
+
     /// Returns the name of this agent's node.
     pub fn name(&self) -> &NodeName {
         &self.name
@@ -131,7 +136,7 @@ impl Cluster {
 
     /// Returns the name of this agent's datacenter. Before the first sync, it may be only the default.
     pub fn datacenter(&self) -> &str {
-        self.datacenter.known().unwrap_or_else(|| self.datacenter.get(&self.snapshot()))
+        self.datacenter.known().unwrap_or_else(|| self.datacenter.get(&self.lookup_snapshot()))
     }
 
     /// Returns the state that this agent has right now, however stale. Never waits.
@@ -139,9 +144,34 @@ impl Cluster {
         self.replica.snapshot()
     }
 
-    /// Returns the state for DNS, upstreams and files. It lags shortly after a recovery.
+    /// Returns the state for templates. It lags shortly after a recovery.
+    pub fn template_snapshot(&self) -> Arc<State> {
+        self.replica.template_snapshot()
+    }
+
+    /// Returns the state for DNS and upstreams: that of templates, or else the last catalog that
+    /// this agent had. It has a catalog once [`Cluster::catalog_age`] says so.
     pub fn lookup_snapshot(&self) -> Arc<State> {
         self.replica.lookup_snapshot()
+    }
+
+    /// Returns how fresh the catalog of DNS and upstreams is, or `None` if they have none.
+    pub fn catalog_age(&self) -> Option<CatalogAge> {
+        if let Some(age) = self.replica.last_catalog_age() {
+            return Some(CatalogAge::Last(age));
+        }
+        let status = self.cluster_status();
+        // A server's state may be older than what it has served before, until it has synced.
+        let is_usable = status.synced || status.role.follows();
+        (is_usable && self.template_snapshot().has_catalog())
+            .then_some(CatalogAge::Replicated(status.last_contact))
+    }
+
+    /// Like [`Cluster::read`], for a request about keys, leases or sessions that was not forwarded.
+    /// Fails if this agent has dropped those since, so that they do not seem to be deleted.
+    pub async fn read_keys(&self, consistency: Consistency) -> Result<Arc<State>, ReadError> {
+        let state = self.read(consistency).await?;
+        if state.holds_all_keys() { Ok(state) } else { Err(ReadError::NotSynced) }
     }
 
     /// Returns the state at the requested consistency. Waits up to `limits::LEADER_TIMEOUT` for a

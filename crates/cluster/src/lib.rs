@@ -39,6 +39,7 @@ pub use handle::probe::ProbeResult;
 pub use handle::restore::{RestoreError, RestoreOptions, Restored};
 pub use handle::unprivileged::TooManyWaiters;
 pub use handle::{Cluster, Consistency, KeepAlive};
+pub use membership::join_command::JOIN_COMMAND_PREFIX;
 pub use membership::login::{AuthenticatedCaller, Credential};
 pub use peer::config::{Clock, Config, ConfiguredRole, Environment, JoinLogin, RaftTimings};
 pub use peer::configured_access::ConfiguredAccess;
@@ -51,7 +52,7 @@ pub use peer::messages::if_sent;
 pub use peer::own_tokens::{OwnToken, OwnTokens};
 pub use peer::settings_drift::ConfiguredSettings;
 pub use peer::status::{
-    ClusterStatus, HeaderInfo, OTHER_CLUSTER, OUT_OF_MEMORY, RaftRole, TtlStatus,
+    CatalogAge, ClusterStatus, HeaderInfo, OTHER_CLUSTER, OUT_OF_MEMORY, RaftRole, TtlStatus,
 };
 pub use server::edge_reports::{MAX_REPORT, REPORT_TTL};
 pub use server::force_recovery::ForceRecovery;

@@ -9,6 +9,7 @@ pub mod discovery;
 pub mod foreign_token;
 pub mod identity_store;
 pub mod join_client;
+pub mod join_command;
 pub mod join_log;
 pub mod login;
 pub mod lost_files;

@@ -3,6 +3,7 @@
 pub mod apply_stream;
 pub mod checksum;
 pub mod downstream;
+mod extent;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod heartbeat_interval;

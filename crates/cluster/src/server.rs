@@ -2,6 +2,7 @@
 
 pub mod authenticator;
 pub mod backend;
+mod call_delays;
 mod capacity;
 pub mod closing;
 pub mod connection_check;

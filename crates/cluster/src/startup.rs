@@ -34,6 +34,7 @@ use crate::membership::damaged_log::wait_for_quorum;
 use crate::membership::discovery::discover;
 use crate::membership::identity_store::IdentityStore;
 use crate::membership::join_client::{JoinRejection, join_any};
+use crate::membership::join_command::with_join_commands;
 use crate::membership::join_log::{JoinFailures, resumed};
 use crate::membership::server_copy::CopyCheck;
 use crate::peer::config::{Config, ConfiguredRole};
@@ -56,6 +57,8 @@ pub fn start(
 ) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
     Box::pin(async move {
         config.check()?;
+        let network = config.environment.network.clone();
+        config.environment.network = with_join_commands(network, &config.join, &context);
         let identity_store = IdentityStore::load(&config, &context.status_board)?;
         let (writer, replica) = remora_replica::new(SnapshotScope::Server);
         let agent_credentials =

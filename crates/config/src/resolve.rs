@@ -8,7 +8,7 @@ use remora_cluster::ConfiguredRole;
 use remora_identity::Lifetimes;
 use remora_model::{NodeName, SortedMap, limits};
 use remora_raft::LogSizes;
-use remora_state::{DEFAULT_DATACENTER, LEVEL, OwnDatacenter, Settings};
+use remora_state::{DEFAULT_DATACENTER, Extent, LEVEL, OwnDatacenter, Settings};
 use remora_telemetry::Tracer;
 
 use super::acl;
@@ -22,7 +22,9 @@ use super::ports::check_conflicts;
 use super::previous_run::PreviousRun;
 use super::resolved::Resolved;
 use super::run::RunSection;
-use super::schema::{ClusterSection, File, HttpSection, LimitsSection, TemplateSection};
+use super::schema::{
+    ClusterSection, File, HttpSection, KeysSetting, LimitsSection, TemplateSection,
+};
 use super::service::Service;
 use super::token;
 use super::upstream::{UpstreamSection, upstreams};
@@ -213,10 +215,17 @@ fn settings(file: &File) -> Result<Settings> {
 
 fn join_names(join: &[String]) -> Result<()> {
     for (i, target) in join.iter().enumerate() {
+        let key = format!("cluster.join[{i}]");
+        if let Some(command) = target.strip_prefix(remora_cluster::JOIN_COMMAND_PREFIX) {
+            if command.trim().is_empty() {
+                return Err(ConfigError::setting(key, "exec= needs a command"));
+            }
+            continue;
+        }
         let (host, port) = target.rsplit_once(':').unwrap_or_default();
         if host.is_empty() || port.parse::<u16>().is_err() {
-            let key = format!("cluster.join[{i}]");
-            return Err(ConfigError::setting(key, format!("{target:?} is not host:port")));
+            let message = format!("{target:?} is not host:port or exec=COMMAND");
+            return Err(ConfigError::setting(key, message));
         }
     }
     Ok(())
@@ -365,6 +374,7 @@ fn members(
         bind,
         advertise,
         join: join.clone(),
+        max_extent: max_extent(file),
         expect,
         token,
         login,
@@ -392,6 +402,16 @@ fn members(
     Ok((cluster, registration))
 }
 
+fn max_extent(file: &File) -> Extent {
+    // A sync reads no key, and must not run out of memory because of them.
+    let default =
+        if file.kubernetes_sync.is_some() { KeysSetting::InUse } else { KeysSetting::All };
+    match file.cluster.keys.unwrap_or(default) {
+        KeysSetting::All => Extent::All,
+        KeysSetting::InUse => Extent::Catalog,
+    }
+}
+
 fn expect(section: &ClusterSection, join: &[String]) -> Result<u32> {
     let expect = section.expect.unwrap_or(1);
     check_count("cluster.expect", expect as usize, limits::SERVERS, " servers")?;
@@ -417,8 +437,7 @@ fn timings(section: &ClusterSection) -> Result<remora_cluster::RaftTimings> {
         );
         return Err(ConfigError::setting("cluster.retire_after", message));
     }
-    let max_expiry_pause =
-        section.max_expiry_pause.map_or(default.max_expiry_pause, |period| period.0);
+    let max_expiry_pause = section.max_expiry_pause.map_or(default.max_expiry_pause, |span| span.0);
     Ok(remora_cluster::RaftTimings { replace_after, retire_after, max_expiry_pause, ..default })
 }
 

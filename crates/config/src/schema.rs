@@ -159,13 +159,23 @@ pub struct ClusterSection {
     pub expect: Option<u32>,
     pub replace_after: Option<Period>,
     pub retire_after: Option<Period>,
-    pub max_expiry_pause: Option<Period>,
+    pub max_expiry_pause: Option<Span>,
     pub token_file: Option<PathBuf>,
     pub login: Option<LoginSection>,
     pub voters: Option<u32>,
     pub standbys: Option<u32>,
     pub presence_ttl: Option<Period>,
     pub certificate_ttl: Option<Period>,
+    pub keys: Option<KeysSetting>,
+}
+
+/// The value of `cluster.keys`: which keys an edge or a relay holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeysSetting {
+    /// All of them, as long as they fit into its memory.
+    All,
+    InUse,
 }
 
 /// The `limits` section.

@@ -57,7 +57,7 @@ const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash")
 
 pub async fn services(call: ConsulRequest<'_>) -> HttpResult {
     let filter = Filter::of(&call.params, schema::SERVICE)?;
-    let state = call.frontend.cluster.read(Consistency::Local).await?;
+    let state = read_latest(&call).await?;
     let node = call.frontend.cluster.name().folded();
     let datacenter = call.frontend.cluster.datacenter();
     let acl_filter = call.acl_filter(&state)?;
@@ -99,15 +99,16 @@ pub async fn service(call: ConsulRequest<'_>) -> HttpResult {
     let id = call.name().into_owned();
     let node = call.frontend.cluster.name().folded();
     let datacenter = call.frontend.cluster.datacenter().to_owned();
-    let mut state = call.frontend.cluster.read(Consistency::Local).await?;
+    call.frontend.cluster.read(Consistency::Local).await?;
     if let Some(asked) = call.params.non_empty("hash") {
-        let changed = |state: &State| {
-            let row = own(state, &node, &id);
-            row.is_none_or(|row| content_hash(row, &datacenter) != asked)
+        let changed = |_: &State| {
+            let state = call.own_state();
+            own(&state, &node, &id).is_none_or(|row| content_hash(row, &datacenter) != asked)
         };
         let topics = vec![Topic::NodeCatalog(node.clone())];
-        state = blocking::until(&call, &options, topics, changed).await?;
+        blocking::until(&call, &options, topics, changed).await?;
     }
+    let state = call.own_state();
     let Some(row) = own(&state, &node, &id) else {
         let text = format!("unknown service ID: {id}");
         return Err(ConsulError::new(StatusCode::NOT_FOUND, text));
@@ -151,7 +152,7 @@ pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 fn restrict_to_caller(call: &ConsulRequest<'_>, check: &mut CheckDef) -> Result<(), Denied> {
-    restrict_alias(check, &call.requester.caller, &call.node(), &call.frontend.cluster.snapshot())
+    restrict_alias(check, &call.requester.caller, &call.node(), &call.own_state())
 }
 
 /// Deregisters an instance. This works from any agent: if the id is not on this agent, and never

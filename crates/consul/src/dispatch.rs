@@ -226,23 +226,29 @@ async fn serve_host(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     }
 }
 
-/// Serves a request on an edge that may have policies: locally, or by a server.
+/// Serves a request on an edge: locally, or by a server.
 async fn serve_on_edge(call: ConsulRequest<'_>, body: Body) -> HttpResult {
-    let is_needed = match placement(&call) {
+    let subject = match placement(&call) {
         Placement::Local => return serve_locally(call, body).await,
-        Placement::LocalFirst => false,
-        Placement::Holder(subject) => {
-            let is_needed = call.frontend.forwarder.is_needed(&subject).await;
-            is_needed.map_err(|error| call.failed_read(error.into()))?
-        }
+        Placement::LocalFirst => None,
+        Placement::Holder(subject) => Some(subject),
     };
+    let is_needed = match &subject {
+        Some(subject) => call.frontend.forwarder.is_needed(subject).await,
+        None => Ok(false),
+    };
+    let is_needed = is_needed.map_err(|error| call.failed_read(error.into()))?;
     let mut request = ForwardedRequest::new(&call);
     if !is_needed {
-        return match serve_locally(call.clone(), body).await {
-            // The policies may change while a query waits. Requests that fail so have no body.
-            Err(failure) if failure.not_held => forward(call, &request, Body::empty()).await,
-            result => result,
-        };
+        let result = serve_locally(call.clone(), body).await;
+        // While a query waits, the policies may change, or the data may outgrow the memory.
+        let is_dropped = call.method == Method::GET
+            && subject.is_some_and(|subject| !subject.is_held(&call.frontend.cluster.snapshot()));
+        // Requests that fail for that reason have no body.
+        if is_dropped || result.as_ref().is_err_and(|failure| failure.not_held) {
+            return forward(call, &request, Body::empty()).await;
+        }
+        return result;
     }
     if call.route.endpoint == Endpoint::Kv && kv::is_release(&call) {
         // A disconnect goes unnoticed while the body is unread.

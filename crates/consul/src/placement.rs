@@ -22,7 +22,7 @@ pub enum Location<'a> {
     Local,
     /// To its handler, for a client of the control socket, which has no token to forward.
     Host,
-    /// To its handler or to a server, as its [`Placement`] and the edge's policies require.
+    /// To its handler or to a server, as its [`Placement`] and the edge's view require.
     Edge,
     /// To this other datacenter.
     Remote(&'a str),
@@ -37,7 +37,7 @@ pub fn locate(destination: &Destination, is_host: bool, may_forward: bool) -> Lo
     }
 }
 
-/// Where an edge with policies serves a request.
+/// Where an edge serves a request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Placement {
     /// By the agent that receives it. It concerns that agent, or data that every agent holds.

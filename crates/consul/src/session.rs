@@ -64,7 +64,7 @@ pub async fn destroy(call: ConsulRequest<'_>) -> HttpResult {
 pub async fn renew(call: ConsulRequest<'_>) -> HttpResult {
     call.check_scope()?;
     let (id, cluster) = (named(&call)?, &call.frontend.cluster);
-    let state = cluster.read(Consistency::Linearizable).await?;
+    let state = cluster.read_keys(Consistency::Linearizable).await?;
     state.permits_session(&call.authorizer(&state)?, id)?;
     let gone = || {
         let text = format!("Session id '{}' not found", call.name());

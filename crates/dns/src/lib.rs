@@ -109,7 +109,9 @@ struct DnsContext {
 impl DnsContext {
     /// Returns the state together with its freshness.
     fn state_age<'s>(&self, state: &'s State) -> StateAge<'s> {
-        match self.staleness.now(|| self.cluster.cluster_status().synced) {
+        match self.staleness.now(|| self.cluster.catalog_age()) {
+            // The first catalog may have arrived since the caller has taken its state.
+            _ if !state.has_catalog() => StateAge::Nothing,
             Freshness::Nothing => StateAge::Nothing,
             Freshness::Current => StateAge::Current(state),
             Freshness::Stale => StateAge::Stale(state),

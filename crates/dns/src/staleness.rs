@@ -1,11 +1,12 @@
 //! How stale this agent's state is.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use remora_cluster::CatalogAge;
 use remora_lifecycle::{Level, StatusBoard, subject};
-use remora_model::{limits, nanos};
+use remora_model::limits;
 
 use super::DnsContext;
 
@@ -15,22 +16,22 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The age class of this agent's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
-    /// The state was never received.
+    /// This agent has no catalog.
     Nothing,
     Current,
-    /// Out of contact for so long that answers say so.
+    /// Out of contact for so long that answers say so, or the catalog is no longer replicated.
     Stale,
     /// Out of contact for longer than `dns.max_stale`.
     Expired,
 }
 
 impl Freshness {
-    /// Classifies a state that has been received.
-    fn of(last_contact: Duration, max_stale: Option<Duration>) -> Freshness {
-        match max_stale {
-            Some(max) if last_contact > max => Freshness::Expired,
-            _ if last_contact > limits::DNS_STALE => Freshness::Stale,
-            _ => Freshness::Current,
+    fn of(age: Option<CatalogAge>, max_stale: Option<Duration>) -> Freshness {
+        match age {
+            None => Freshness::Nothing,
+            Some(age) if max_stale.is_some_and(|max| age.duration() > max) => Freshness::Expired,
+            Some(CatalogAge::Replicated(age)) if age <= limits::DNS_STALE => Freshness::Current,
+            Some(_) => Freshness::Stale,
         }
     }
 }
@@ -39,32 +40,25 @@ impl Freshness {
 #[derive(Clone)]
 pub struct Staleness {
     max_stale: Option<Duration>,
-    /// Set once the agent has received the state, which it then keeps.
-    synced: Arc<AtomicBool>,
-    /// The time without contact at the last check, in nanoseconds.
-    last_contact: Arc<AtomicU64>,
+    /// The catalog was current at the last check.
+    is_current: Arc<AtomicBool>,
 }
 
 impl Staleness {
     pub fn new(max_stale: Option<Duration>) -> Staleness {
-        Staleness { max_stale, synced: Arc::default(), last_contact: Arc::default() }
+        Staleness { max_stale, is_current: Arc::default() }
     }
 
-    /// Returns the result of the last check. Calls `is_synced` until it has returned true once.
-    pub fn now(&self, is_synced: impl FnOnce() -> bool) -> Freshness {
-        if !self.synced.load(Ordering::Relaxed) {
-            if !is_synced() {
-                return Freshness::Nothing;
-            }
-            self.synced.store(true, Ordering::Relaxed);
-        }
-        let last_contact = Duration::from_nanos(self.last_contact.load(Ordering::Relaxed));
-        Freshness::of(last_contact, self.max_stale)
+    /// Returns the freshness. A current catalog counts as that until the next check, so only
+    /// queries in an outage pay for `age`, and its end shows at once.
+    pub fn now(&self, age: impl FnOnce() -> Option<CatalogAge>) -> Freshness {
+        if self.is_current.load(Ordering::Relaxed) { Freshness::Current } else { self.check(age()) }
     }
 
-    fn find(&self, last_contact: Duration) -> Freshness {
-        self.last_contact.store(nanos(last_contact), Ordering::Relaxed);
-        Freshness::of(last_contact, self.max_stale)
+    fn check(&self, age: Option<CatalogAge>) -> Freshness {
+        let freshness = Freshness::of(age, self.max_stale);
+        self.is_current.store(freshness == Freshness::Current, Ordering::Relaxed);
+        freshness
     }
 }
 
@@ -74,9 +68,11 @@ pub(super) async fn watch(front: DnsContext, status_board: StatusBoard) {
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     loop {
         ticks.tick().await;
-        let cluster_status = cluster.cluster_status();
-        counts.staleness.set(cluster_status.last_contact.as_secs_f64());
-        match staleness.find(cluster_status.last_contact) {
+        let (age, last_contact) = (cluster.catalog_age(), cluster.cluster_status().last_contact);
+        staleness.check(age);
+        counts.staleness.set(age.map_or(last_contact, CatalogAge::duration).as_secs_f64());
+        // Every restart uses the last catalog for a moment, which is no problem.
+        match Freshness::of(Some(CatalogAge::Replicated(last_contact)), staleness.max_stale) {
             Freshness::Expired => {
                 let max = staleness.max_stale.unwrap_or_default();
                 let text = format!(
@@ -100,23 +96,27 @@ mod tests {
 
     #[test]
     fn the_state_becomes_stale_and_then_expires() {
+        use CatalogAge::{Last, Replicated};
         let second = Duration::from_secs(1);
         let bounded = Staleness::new(Some(30 * second));
-        assert_eq!(bounded.now(|| false), Freshness::Nothing);
-        assert_eq!(bounded.now(|| true), Freshness::Current);
-        for (contact, want) in [
-            (limits::DNS_STALE, Freshness::Current),
-            (limits::DNS_STALE + second, Freshness::Stale),
-            (30 * second, Freshness::Stale),
-            (31 * second, Freshness::Expired),
-            (Duration::ZERO, Freshness::Current),
+        for (age, expected) in [
+            (None, Freshness::Nothing),
+            (Some(Last(second)), Freshness::Stale),
+            (Some(Last(31 * second)), Freshness::Expired),
+            (Some(Replicated(limits::DNS_STALE)), Freshness::Current),
+            (Some(Replicated(limits::DNS_STALE + second)), Freshness::Stale),
+            (Some(Replicated(30 * second)), Freshness::Stale),
+            (Some(Replicated(31 * second)), Freshness::Expired),
         ] {
-            bounded.find(contact);
-            assert_eq!(bounded.now(|| unreachable!()), want, "{contact:?}");
+            bounded.check(age);
+            assert_eq!(bounded.now(|| age), expected, "{age:?}");
         }
-        assert_eq!(Staleness::new(None).find(1000 * limits::DNS_STALE), Freshness::Stale);
+        assert_eq!(bounded.now(|| Some(Replicated(second))), Freshness::Current, "without a check");
+        assert_eq!(bounded.now(|| unreachable!()), Freshness::Current);
+        let unbounded = Staleness::new(None);
+        assert_eq!(unbounded.check(Some(Replicated(1000 * limits::DNS_STALE))), Freshness::Stale);
         // A limit below that applies, too.
         let strict = Staleness::new(Some(second));
-        assert_eq!(strict.find(2 * second), Freshness::Expired);
+        assert_eq!(strict.check(Some(Replicated(2 * second))), Freshness::Expired);
     }
 }

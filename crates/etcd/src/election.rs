@@ -14,7 +14,7 @@ use remora_etcd_proto::{
 
 use super::auth_interceptor::CallContext;
 use super::error::{Code, EtcdError, Result};
-use super::kv::{header, header_at, key_value, range_of, unexpected, write};
+use super::kv::{header, header_at, key_value, range_of, require_all_keys, unexpected, write};
 use super::lock_queue::{
     self, created_at, grant_lease, leave, queue, queue_holder, queue_prefix, without_code,
 };
@@ -58,7 +58,7 @@ pub(super) async fn proclaim(
 }
 
 pub(super) async fn leader(ctx: CallContext, request: LeaderRequest) -> Result<LeaderResponse> {
-    let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
+    let state = ctx.frontend.cluster.read_keys(Consistency::Linearizable).await?;
     let prefix = queue_prefix(&request.name);
     ctx.may(&state, RequiredPermission::Read(&KeyRange::prefix(&prefix))).map_err(without_code)?;
     let Some((key, row)) = queue_holder(&state, &prefix) else {
@@ -95,12 +95,15 @@ pub(super) fn observe(
     let leaders = stream::unfold(begin, |rest| async move {
         let (ctx, prefix, mut watch, last_sent) = rest?;
         if last_sent.is_none()
-            && let Err(error) = ctx.frontend.cluster.read(Consistency::Linearizable).await
+            && let Err(error) = ctx.frontend.cluster.read_keys(Consistency::Linearizable).await
         {
             return Some((Err(error.into()), None));
         }
         loop {
             let state = ctx.frontend.cluster.snapshot();
+            if let Err(error) = require_all_keys(&state) {
+                return Some((Err(error), None));
+            }
             // Permissions may be revoked while the stream is open.
             if let Err(denied) =
                 ctx.may(&state, RequiredPermission::Read(&KeyRange::prefix(&prefix)))

@@ -156,6 +156,12 @@ async fn read(ctx: &CallContext, serializable: bool, latest: Revision) -> Result
     Ok(cluster.read(Consistency::Linearizable).await?)
 }
 
+/// Fails a call that was not forwarded, if this agent has dropped its keys since. They must not seem
+/// to be deleted. Clients retry after this error, and the next call goes to a server.
+pub(super) fn require_all_keys(state: &State) -> Result<()> {
+    if state.holds_all_keys() { Ok(()) } else { Err(remora_cluster::ReadError::NotSynced.into()) }
+}
+
 pub(super) async fn range(ctx: CallContext, request: RangeRequest) -> Result<RangeResponse> {
     let (found, header) = find_range(&ctx, &request).await?;
     page(&request, &found.read(&ctx, &request).await?, header)
@@ -251,7 +257,7 @@ pub(super) async fn find_range(
     Ok((found, header(&ctx.frontend, &state)))
 }
 
-/// Reads a range on an agent whose policies restrict its keys. The agent answers itself only while
+/// Reads a range on an agent that holds only some keys. The agent answers itself only while
 /// no server is reachable, and only from the keys that it holds.
 fn held_range(state: &State, serializable: bool, query: &RangeQuery) -> Result<RangeResult> {
     if !serializable || query.revision > 0 {
@@ -342,6 +348,7 @@ pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResp
     let (done, header) = if asked.is_read_only() {
         let (serializable, latest) = (txn::is_serializable(&request), txn::latest(&request));
         let state = read(&ctx, serializable, latest).await?;
+        require_all_keys(&state)?;
         state.permits_reading(&ctx.requester.caller, &asked)?;
         let done = match state.read_txn(&asked) {
             Err(CommandRejected::NoHistory) => read_on_server(&ctx, &asked).await?,
@@ -379,7 +386,7 @@ pub(super) async fn compact(
     let (cluster, wanted) = (&ctx.frontend.cluster, request.revision);
     // The state must be current to tell whether the revision is in the future. Then nothing is
     // compacted.
-    let mut state = cluster.read(Consistency::Linearizable).await?;
+    let mut state = cluster.read_keys(Consistency::Linearizable).await?;
     let mut gone = 0;
     loop {
         let step = state.compaction_step(gone, wanted);

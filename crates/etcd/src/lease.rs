@@ -84,7 +84,7 @@ async fn keep_alive(
     ctx.audit(|entry| entry.add_lease(id));
     // Permissions may be revoked while the stream is open. Renewing a lease also keeps its keys, so
     // the caller must be allowed to write them.
-    let state = ctx.frontend.cluster.read(Consistency::Local).await?;
+    let state = ctx.frontend.cluster.read_keys(Consistency::Local).await?;
     let rights = ctx.authorizer(&state)?;
     rights.may(RequiredPermission::User)?;
     state.permits_lease(&rights, id, KeyRight::Write)?;
@@ -144,7 +144,7 @@ pub(super) async fn time_to_live(
     ctx.may(&frontend.cluster.snapshot(), RequiredPermission::User)?;
     let left = frontend.cluster.lease_left(id).await?;
     // The leader may know a lease that this agent hasn't received yet.
-    let state = frontend.cluster.read(Consistency::Linearizable).await?;
+    let state = frontend.cluster.read_keys(Consistency::Linearizable).await?;
     let rights = ctx.authorizer(&state)?;
     if request.keys {
         state.permits_lease(&rights, id, KeyRight::Read)?;
@@ -161,7 +161,7 @@ pub(super) async fn time_to_live(
 /// Lists the leases in this agent's state, even without a leader. The call is denied if the caller
 /// may not read a key of one of them.
 pub(super) async fn leases(ctx: CallContext, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {
-    let state = ctx.frontend.cluster.read(Consistency::Local).await?;
+    let state = ctx.frontend.cluster.read_keys(Consistency::Local).await?;
     let rights = ctx.authorizer(&state)?;
     rights.may(RequiredPermission::User)?;
     for lease in state.leases() {

@@ -21,7 +21,7 @@ pub(super) async fn lock(ctx: CallContext, request: LockRequest) -> Result<LockR
 /// request stays: see [`remora_forward::SentAt`].
 pub(super) async fn unlock(ctx: CallContext, request: UnlockRequest) -> Result<UnlockResponse> {
     let range = range_of(&request.key, &Default::default()).map_err(without_code)?;
-    let state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
+    let state = ctx.frontend.cluster.read_keys(Consistency::Linearizable).await?;
     let entry = state.key(&request.key).map(|row| row.create);
     let created = entry.filter(|created| ctx.sent_at.is_none_or(|sent_at| *created <= sent_at.0));
     let delete = match state.authorize(&ctx.requester.caller, RequiredPermission::Read(&range)) {

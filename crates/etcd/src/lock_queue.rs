@@ -166,7 +166,7 @@ pub(super) async fn queue(
         lease => (LeaseId(lease), false),
     };
     let key = Key::from(lock_key(name, lease));
-    let mut state = ctx.frontend.cluster.read(Consistency::Linearizable).await?;
+    let mut state = ctx.frontend.cluster.read_keys(Consistency::Linearizable).await?;
     let (own, queue) = (KeyRange::one(key.clone()), KeyRange::prefix(&prefix));
     let may_queue = move |rights: &Authorizer<'_>| {
         rights.may(RequiredPermission::Write(&own))?;
@@ -255,7 +255,7 @@ async fn wait_for_turn(
         let Some(before) = before else {
             // This agent's state may be stale: the lease may have ended during the wait, or a
             // restore may have brought older entries back.
-            let now = frontend.cluster.read(Consistency::Linearizable).await?;
+            let now = frontend.cluster.read_keys(Consistency::Linearizable).await?;
             ctx.may(&now, RequiredPermission::Read(&KeyRange::prefix(prefix)))?;
             if predecessor(&now, prefix, turn)?.is_none() {
                 return Ok(());
@@ -282,6 +282,7 @@ async fn wait_for_turn(
 
 /// Returns the key right before this one in the queue.
 fn predecessor(state: &State, prefix: &Key, turn: &QueueEntry) -> Result<Option<Key>> {
+    kv::require_all_keys(state)?;
     if state.key(&turn.key).is_none_or(|row| row.create != turn.created) {
         return Err(expired());
     }

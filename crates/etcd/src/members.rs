@@ -167,7 +167,9 @@ pub(super) async fn remove(
     let text = "etcdserver: re-configuration failed due to not enough started members";
     let refusal = EtcdError::new(Code::Unknown, text);
     admin_request(frontend, AdminRequest::RemoveServer(id), refusal).await?;
-    let (header, members) = member_list(frontend, &frontend.cluster.snapshot());
+    let (header, mut members) = member_list(frontend, &frontend.cluster.snapshot());
+    // A server that has removed itself does not get the entry that says so.
+    members.retain(|member| member.id != request.id);
     Ok(MemberRemoveResponse { header, members })
 }
 

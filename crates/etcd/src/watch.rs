@@ -41,7 +41,7 @@ use super::auth_interceptor::CallContext;
 use super::error::{EtcdError, Result};
 use super::event::memory_of;
 use super::history::{self, StreamShare};
-use super::kv::{header, header_at, header_now};
+use super::kv::{header, header_at, header_now, require_all_keys};
 use super::metrics::GaugeGuard;
 use broadcast::Broadcast;
 use groups::{Group, GroupId, Groups};
@@ -270,6 +270,7 @@ impl WatchStream {
         // just started will have the state soon.
         let state = self.ctx.frontend.cluster.synced().await;
         let state = state.map_err(|error| End::Failed(error.into()))?;
+        require_all_keys(&state).map_err(End::Failed)?;
         let range = range_of(request);
         let allowed = state.authorize(&self.ctx.requester.caller, RequiredPermission::Read(&range));
         self.ctx.audit(|entry| audit_watch(entry, &range, allowed.is_ok()));
@@ -329,6 +330,7 @@ impl WatchStream {
             }
             watcher.skip(watch.untouched());
             let state = self.ctx.frontend.cluster.snapshot();
+            require_all_keys(&state).map_err(End::Failed)?;
             match watcher.next(&state) {
                 Next::Nothing => return Ok(()),
                 Next::NeedsServer => {

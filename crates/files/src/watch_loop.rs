@@ -175,7 +175,7 @@ impl Runner {
                 topics.clone_from(&report.topics);
                 watch = self.cluster.watch(topics.iter().cloned());
                 // A change before the new watch began did not wake it.
-                if !Arc::ptr_eq(&state, &self.cluster.lookup_snapshot()) {
+                if !Arc::ptr_eq(&state, &self.cluster.template_snapshot()) {
                     continue;
                 }
             }
@@ -228,7 +228,7 @@ impl Runner {
     async fn state(&self, topics: &BTreeSet<Topic>) -> Arc<State> {
         let gates = &self.readiness_gates;
         loop {
-            let state = self.cluster.lookup_snapshot();
+            let state = self.cluster.template_snapshot();
             let gate = if gates.is_open(Gate::Withdrawing) {
                 Gate::Withdrawing
             } else if gates.is_open(Gate::Restarting) && self.reads_own_service(topics, &state) {

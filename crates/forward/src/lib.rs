@@ -1,4 +1,5 @@
-//! Forwards requests to a server if this agent has policies, and does not hold the requested data.
+//! Forwards requests to a server if this agent does not hold the requested data, because of its
+//! policies or its memory.
 //!
 //! This crate parses no request. A frontend parses it, states its [`Subject`], and renders the
 //! errors. The server responds as it does to its own clients, with the permissions of the request's
@@ -35,7 +36,8 @@ pub use server::{FromEdge, NOT_FORWARDED, serve_edges};
 pub use subject::Subject;
 
 /// The error for a request at the control socket that only a server could answer.
-pub const NEEDS_TOKEN: &str = "this agent has policies, and needs a token to ask a server";
+pub const NEEDS_TOKEN: &str =
+    "this agent does not hold that data, and needs a token to ask a server";
 
 /// Maximum attempts of a read. A server that stops or fails aborts its requests.
 const READ_ATTEMPTS: usize = 3;
@@ -91,7 +93,7 @@ impl Forwarder {
     }
 
     /// Returns whether only a server can answer a request about `subject`. An edge that has just
-    /// started waits for its state, which tells whether it has policies.
+    /// started waits for its state, which tells what it holds.
     pub async fn is_needed(&self, subject: &Subject) -> Result<bool, ReadError> {
         Ok(self.cluster.may_forward() && !subject.is_held(&*self.cluster.synced().await?))
     }

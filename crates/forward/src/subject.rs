@@ -2,7 +2,7 @@
 
 use remora_state::State;
 
-/// Data that an agent with policies may lack.
+/// Data that an agent with a view may lack.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
     /// Keys, and what depends on them: leases, sessions, locks and watches.

@@ -31,6 +31,8 @@ const ADDED_REGISTRATIONS: &str = "registrations.added";
 const RESTART_MARK: &str = "restarting";
 /// The newest history that an edge or relay has followed.
 const HISTORY: &str = "history";
+/// The last catalog of an edge or relay.
+const CATALOG: &str = "catalog";
 
 const IDENTITY_VERSION: u32 = 1;
 const CHAIN_VERSION: u8 = 1;
@@ -355,6 +357,23 @@ impl DataDir {
 
     pub fn store_history(&self, bytes: &[u8]) -> Result<(), IdentityError> {
         self.write(HISTORY, bytes)
+    }
+
+    pub fn catalog_path(&self) -> PathBuf {
+        self.dir.join(CATALOG)
+    }
+
+    /// Loads what `store_catalog` has stored, if anything. A file above `max` bytes is not read.
+    pub fn load_catalog(&self, max: u64) -> Result<Option<Zeroizing<Vec<u8>>>, IdentityError> {
+        let path = self.catalog_path();
+        if self.disk.len(&path).is_ok_and(|len| len > max) {
+            return Err(content(&path, "it is too large for this agent's memory"));
+        }
+        Ok(self.read(CATALOG)?.map(|(_, bytes)| bytes))
+    }
+
+    pub fn store_catalog(&self, bytes: &[u8]) -> Result<(), IdentityError> {
+        self.write(CATALOG, bytes)
     }
 
     pub fn has_restart_mark(&self) -> bool {

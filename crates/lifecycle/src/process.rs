@@ -27,7 +27,7 @@ use nix::sys::signal::SigSet;
 use super::Signal;
 
 pub use activation::NamedSocket;
-pub use captured::{Ended, Leftovers, output, run};
+pub use captured::{Ended, Leftovers, output, output_and_errors, run};
 pub use command::{
     Command, SECRETS, file_limit, raise_file_limit, save_inherited, withhold_variables,
 };

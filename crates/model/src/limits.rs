@@ -253,8 +253,14 @@ pub const PEER_UNAUTHENTICATED_FRAME: usize = 64 * 1024;
 /// Maximum lifetime of a connection from a peer without a certificate. A joining agent times out
 /// earlier.
 pub const PEER_UNAUTHENTICATED_TIMEOUT: Duration = JOIN_TIMEOUT.saturating_add(PEER_HELLO);
-/// Timeout for connecting to a peer.
+/// Timeout for the TCP connection to a peer. A new attempt is quicker than the kernel's retries.
 pub const PEER_CONNECT: Duration = Duration::from_secs(1);
+/// Timeout for the two round trips that follow it: those of TLS and of the hello.
+pub const PEER_WELCOME: Duration = Duration::from_secs(3);
+/// Timeout of a command in `cluster.join`. The tools of clouds take seconds to start.
+pub const JOIN_COMMAND: Duration = Duration::from_secs(30);
+/// Maximum size of the addresses that such a command prints.
+pub const JOIN_COMMAND_OUTPUT: usize = 64 * 1024;
 /// Timeout for a connecting peer to send its hello message.
 pub const PEER_HELLO: Duration = Duration::from_secs(5);
 /// Grace period for peers to receive pending responses when the agent shuts down.
@@ -382,6 +388,9 @@ pub const REGISTRATION_QUEUE: usize = 1024;
 pub const REGISTRATION_COMMAND: usize = 512 * 1024;
 /// Maximum checks that one agent runs.
 pub const CHECKS_PER_AGENT: usize = 8192;
+/// Maximum instances and checks whose changes an agent keeps while the cluster is unavailable: all
+/// that it may have, and the removal of as many.
+pub const PENDING_REGISTRATIONS: usize = 2 * (INSTANCES_PER_AGENT + CHECKS_PER_AGENT);
 /// Maximum size of a DNS query. It fits a name, and options far longer than any in use.
 pub const DNS_QUERY: usize = 4096;
 /// Maximum open TCP connections of the DNS listener.

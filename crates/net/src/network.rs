@@ -37,6 +37,10 @@ pub trait PeerListener: Send + 'static {
 /// Connects agents to each other.
 pub trait PeerNetwork: Send + Sync + 'static {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Connection>>;
+    /// Returns how long a caller should wait for `connect`.
+    fn connect_timeout(&self, _to: SocketAddr) -> Duration {
+        limits::PEER_CONNECT
+    }
     /// Listens at `at`. `setting` is the key of the config that named the address.
     fn listen(&self, setting: &str, at: SocketAddr) -> Result<Box<dyn PeerListener>, BindError>;
     /// Resolves `host:port` to all its addresses, anew at every call.

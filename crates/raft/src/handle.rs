@@ -274,12 +274,9 @@ impl RaftHandle {
     }
 
     /// Makes these servers the voters. They must be members already. Former voters become learners.
-    pub async fn change_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), MembershipError> {
-        self.change(replace_voters(voters), true).await
-    }
-
-    /// Like [`Self::change_voters`], but does nothing unless the voters are still `expected`. A plan that
-    /// was made for other voters would undo the change that has come between.
+    ///
+    /// Does nothing unless the voters are still `expected`. A plan that was made for other voters
+    /// would undo the change that has come between.
     pub async fn change_voters_from(
         &self,
         expected: &BTreeSet<NodeId>,

@@ -20,6 +20,21 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    /// Returns whether the agent may keep the request and answer it before the catalog has it. The
+    /// callers of the others rely on the catalog. And an instance that was critical for too long may
+    /// recover before the cluster does.
+    pub(super) fn may_be_kept(&self) -> bool {
+        let is_registration = matches!(
+            self.request,
+            LocalRequest::Register { .. }
+                | LocalRequest::Deregister(_)
+                | LocalRequest::RegisterCheck(_)
+                | LocalRequest::DeregisterCheck(_)
+                | LocalRequest::Configure(..)
+        );
+        is_registration && self.answer.is_some()
+    }
+
     pub(super) fn answer(self, result: Result<(), RegistrationError>) {
         if let Some(answer) = self.answer {
             // The client may have disconnected, but its request was processed.
@@ -45,6 +60,10 @@ pub(super) struct CatalogUpdate {
     /// Some of those rows were registered by API.
     pub(super) restores_api_rows: bool,
     pub(super) withdraws: bool,
+    /// The command has pending rows, and nothing else.
+    pub(super) has_pending_rows: bool,
+    /// The state may lack the agent's last write, and so does not tell whether an edit changes a row.
+    pub(super) is_blind: bool,
     touched: RowIds,
 }
 
@@ -81,6 +100,11 @@ impl CatalogUpdate {
     ) {
         while self.requests.len() < most && !self.is_full() && !self.withdraws {
             let Some(pending) = queue.pop_front() else { return };
+            // The requests of a command are kept all together, or not at all.
+            if self.requests.first().is_some_and(|it| it.may_be_kept() != pending.may_be_kept()) {
+                queue.push_front(pending);
+                return;
+            }
             let edits = match plan(local, state, &pending.request) {
                 Ok(edits) => edits,
                 // It may be possible once the command is applied.
@@ -129,7 +153,7 @@ impl CatalogUpdate {
     fn push_edits(&mut self, edits: Vec<Edit>, local: &LocalState, state: &State) {
         for edit in edits {
             let op = edit.op(local);
-            if changes(&op, state) {
+            if self.is_blind || changes(&op, state) {
                 self.push(op);
             }
             self.edits.push(edit);

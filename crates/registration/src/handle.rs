@@ -33,8 +33,11 @@ pub(super) enum Request {
 }
 
 /// A handle to this agent's registrations. Each call returns once the catalog contains its effect,
-/// at least on this agent. After an error nothing was kept, here or in the catalog. The exception
-/// is `ProposeError::Unknown`: if the change reaches the catalog after all, the agent adopts it.
+/// at least on this agent. While the cluster is unavailable, the agent keeps registrations, their
+/// removals and reports, and sends them later: those calls then succeed too.
+///
+/// After an error nothing was kept, here or in the catalog. The exception is
+/// `ProposeError::Unknown` of a drain or a stop, which may reach the catalog after all.
 #[derive(Debug, Clone)]
 pub struct Registration {
     pub(super) requests: mpsc::Sender<Request>,
@@ -63,12 +66,15 @@ impl Registration {
         self.latest.overlay(&self.node, state)
     }
 
+    /// Returns the state with the registrations that this agent has accepted, even if the catalog
+    /// lacks them. Whatever authorizes a change of them must read this.
+    pub fn with_pending(&self, state: Arc<State>) -> Arc<State> {
+        self.latest.overlay_rows(state)
+    }
+
     /// Registers an instance on this node. It replaces the whole definition: fields that are left
     /// out are reset. Checks that exist keep their status. Checks that are not listed stay, unless
     /// `replace_checks`. Checks with an empty id or name get Consul's default.
-    ///
-    /// Without a leader this fails and keeps nothing, so that an app never assumes that clients can
-    /// find it when they cannot.
     pub async fn register(
         &self,
         def: ServiceDef,
@@ -104,8 +110,7 @@ impl Registration {
 
     /// Reports the status of a TTL check. A changed status is acknowledged once it is in the
     /// catalog. A repeated one is acknowledged at once, because nothing is written to the log. The
-    /// TTL restarts in any case, even if this returns an error because the catalog cannot be
-    /// updated.
+    /// TTL restarts in any case, even if this returns an error.
     pub async fn report(
         &self,
         check: &str,

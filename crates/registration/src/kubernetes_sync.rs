@@ -69,10 +69,11 @@ impl KubernetesSync {
         self.context.readiness_gates.wait(Gate::Registered).await;
         let node = self.cluster.name().folded();
         loop {
-            let (updates, cut) = plan(&self.cluster.snapshot(), &node, &wanted.borrow_and_update());
+            let state = self.registration.with_pending(self.cluster.snapshot());
+            let (updates, cut) = plan(&state, &node, &wanted.borrow_and_update());
             let count = || self.cluster.snapshot().instances_on_node(&node).count();
             let before = count();
-            self.report(SUBJECT, cut.or(self.apply(&updates).await.err()));
+            self.report(SUBJECT, cut.or(self.apply(&updates, state).await.err()));
             // Removals may have made room for refused instances.
             if count() >= before {
                 let _ = timeout(RESYNC, wanted.changed()).await;
@@ -81,12 +82,14 @@ impl KubernetesSync {
     }
 
     /// Returns the first failure. A refused instance does not hold up the others.
-    async fn apply(&self, updates: &[Update]) -> Result<(), String> {
+    async fn apply(&self, updates: &[Update], state: Arc<State>) -> Result<(), String> {
         let mut outcome = Ok(());
         let phases = updates.chunk_by(|a, b| discriminant(a) == discriminant(b));
         for batch in phases.flat_map(|phase| phase.chunks(BATCH)) {
             let mut is_outage = false;
-            for (id, result) in join_all(batch.iter().map(|update| self.apply_one(update))).await {
+            for (id, result) in
+                join_all(batch.iter().map(|update| self.apply_one(update, &state))).await
+            {
                 is_outage |= matches!(result, Err(RegistrationError::Cluster(_)));
                 outcome = outcome.and(result.map_err(|error| format!("cannot sync {id}: {error}")));
             }
@@ -97,18 +100,23 @@ impl KubernetesSync {
         outcome
     }
 
-    async fn apply_one<'a>(&self, update: &'a Update) -> (&'a str, Result<(), RegistrationError>) {
+    async fn apply_one<'a>(
+        &self,
+        update: &'a Update,
+        state: &State,
+    ) -> (&'a str, Result<(), RegistrationError>) {
         match update {
             Update::Remove(id) => (id, self.registration.deregister(id).await),
-            Update::Put(instance) => (&instance.def.id, self.put(instance).await),
+            Update::Put(instance) => (&instance.def.id, self.put(instance, state).await),
         }
     }
 
-    async fn put(&self, instance: &Instance) -> Result<(), RegistrationError> {
+    async fn put(&self, instance: &Instance, state: &State) -> Result<(), RegistrationError> {
         let Instance { def, is_ready, .. } = instance;
-        let (state, node) = (self.cluster.snapshot(), self.cluster.name().folded());
+        let node = self.cluster.name().folded();
         // If the new name is refused, the instance must not stay under the old one.
-        if state.instance(&node, &def.id).is_some_and(|row| row.def.name != def.name) {
+        let is_renamed = state.instance(&node, &def.id).is_some_and(|row| row.def.name != def.name);
+        if is_renamed {
             self.registration.deregister(&def.id).await?;
         }
         if def.name.eq_ignore_ascii_case(SERVERS) {
@@ -119,7 +127,7 @@ impl KubernetesSync {
         self.registration
             .register(def.clone(), Vec::from_iter((!is_ready).then(|| check.clone())), false)
             .await?;
-        if *is_ready && self.cluster.snapshot().check(&node, &check.id).is_some() {
+        if *is_ready && !is_renamed && state.check(&node, &check.id).is_some() {
             self.registration.deregister_check(&check.id).await?;
         }
         Ok(())

@@ -1,4 +1,6 @@
-//! The latest result of each check. The catalog gets an output late, and nothing without a leader.
+//! What this agent knows better than its copy of the catalog: the latest result of each check, and
+//! the registrations that are on their way. The catalog gets an output late, and nothing without a
+//! leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,30 +8,46 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use remora_model::{Folded, Health};
-use remora_state::State;
+use remora_state::{CatalogOp, State};
 
 type Results = BTreeMap<Arc<str>, (Health, String)>;
 
-/// Holds at most one result per check, with the usual limit of its output.
 #[derive(Debug, Clone, Default)]
-pub(super) struct LatestResults(Arc<Mutex<Results>>);
+pub(super) struct LatestResults {
+    /// At most one result per check, with the usual limit of its output.
+    results: Arc<Mutex<Results>>,
+    unseen_rows: Arc<Mutex<Arc<[CatalogOp]>>>,
+}
 
 impl LatestResults {
     pub(super) fn put(&self, check: &Arc<str>, status: Health, output: &str) {
-        self.0.lock().insert(check.clone(), (status, output.to_owned()));
+        self.results.lock().insert(check.clone(), (status, output.to_owned()));
     }
 
     pub(super) fn remove(&self, check: &str) {
-        self.0.lock().remove(check);
+        self.results.lock().remove(check);
     }
 
     pub(super) fn output(&self, check: &str) -> Option<String> {
-        self.0.lock().get(check).map(|(_, output)| output.clone())
+        self.results.lock().get(check).map(|(_, output)| output.clone())
     }
 
-    /// Returns the state with these results in the checks of `node`.
-    pub(super) fn overlay(&self, node: &Folded, mut state: Arc<State>) -> Arc<State> {
-        for (check, (status, output)) in &*self.0.lock() {
+    /// Replaces the changes of rows that this agent's copy of the catalog does not show yet.
+    pub(super) fn set_unseen_rows(&self, ops: Arc<[CatalogOp]>) {
+        *self.unseen_rows.lock() = ops;
+    }
+
+    /// Returns the state with those changes.
+    pub(super) fn overlay_rows(&self, mut state: Arc<State>) -> Arc<State> {
+        let ops = self.unseen_rows.lock().clone();
+        ops.iter().for_each(|op| State::override_row(&mut state, op));
+        state
+    }
+
+    /// Returns the state with those changes, and with the results in the checks of `node`.
+    pub(super) fn overlay(&self, node: &Folded, state: Arc<State>) -> Arc<State> {
+        let mut state = self.overlay_rows(state);
+        for (check, (status, output)) in &*self.results.lock() {
             State::override_result(&mut state, node, check, *status, output);
         }
         state

@@ -13,6 +13,7 @@ use remora_state::{CatalogOp, HistoryMark, NodeDef, State};
 use super::alias_check;
 use super::approved_checks::ApprovedChecks;
 use super::former_instances::FormerInstances;
+use super::pending_rows::PendingRows;
 use super::published_checks::publish;
 use super::scope::RowIds;
 
@@ -71,6 +72,7 @@ pub(super) struct LocalState {
     pub(super) former_instances: FormerInstances,
     /// The rows that may have changed since the last comparison with the catalog.
     pub(super) changed: RowIds,
+    pub(super) pending: PendingRows,
     services: BTreeMap<Arc<str>, Service>,
     checks: BTreeMap<Arc<str>, Check>,
     /// The encoded size of their definitions.
@@ -107,6 +109,7 @@ impl LocalState {
             node_create: None,
             history: None,
             changed: RowIds::default(),
+            pending: PendingRows::default(),
             services: BTreeMap::new(),
             checks: BTreeMap::new(),
             size: 0,

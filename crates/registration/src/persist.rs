@@ -1,12 +1,14 @@
 //! Persists services that were registered by API.
 //!
 //! While the catalog has the node, it is the authority for what is registered. The file then only
-//! tells which of the checks there this agent was asked to run (`approved_checks`).
+//! tells which of the checks there this agent was asked to run (`approved_checks`), and which rows
+//! are still pending.
 //!
 //! A new probe must be on disk before it is in the catalog. A busy agent does not rewrite the whole
 //! file for that: it writes what was registered since to a second one, which the next regular write
 //! removes. That one starts with the digest of the first.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +25,7 @@ use remora_state::{HistoryMark, State};
 
 use super::approved_checks::ApprovedChecks;
 use super::local_state::{Check, Edit, LocalState, Service, UnsentResult};
+use super::pending_rows::Row;
 use super::plan::runs_program;
 use super::scope::{RowIds, Scope};
 use super::sync::adopted_check;
@@ -52,6 +55,9 @@ pub(super) struct PersistedServices {
     pub(super) history: Option<HistoryMark>,
     #[serde(deserialize_with = "remora_cluster::if_sent")]
     results: Vec<UnsentResult>,
+    /// Those that are not among the services and checks were removed.
+    #[serde(deserialize_with = "remora_cluster::if_sent")]
+    pub(super) pending: BTreeSet<Row>,
 }
 
 /// Schedules the writes of the registrations file, and holds its content from the previous run.
@@ -111,6 +117,17 @@ impl PersistedState {
             kept.node_create != node_create
                 || kept.history.is_some_and(|it| state.is_recovered_since(it))
         })
+    }
+
+    /// Returns the rows that were pending when the previous run ended.
+    pub(super) fn previous_pending(&self) -> PersistedServices {
+        let Some(kept) = self.previous.as_ref().filter(|kept| !kept.pending.is_empty()) else {
+            return PersistedServices::default();
+        };
+        let mut kept = kept.clone();
+        kept.services.retain(|def| kept.pending.contains(&Row::Service(def.id.clone())));
+        kept.checks.retain(|def| kept.pending.contains(&Row::of_check(def)));
+        kept
     }
 
     pub(super) fn previous_results(&self) -> Vec<UnsentResult> {
@@ -210,7 +227,20 @@ impl PersistedState {
         } else if self.ahead {
             self.put_all(local, edits);
         }
-        let disk = self.disk.as_ref().filter(|_| self.ahead);
+        self.until_written(self.ahead)
+    }
+
+    /// Writes the current local state now. Returns once it is on disk.
+    pub(super) fn save_now(
+        &mut self,
+        local: &LocalState,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        self.put_all(local, &[]);
+        self.until_written(true)
+    }
+
+    fn until_written(&self, is_needed: bool) -> impl Future<Output = ()> + Send + use<> {
+        let disk = self.disk.as_ref().filter(|_| is_needed);
         let written = disk.map(|disk| (disk.newest.borrow().number, disk.tried.clone()));
         async move {
             if let Some((number, mut tried)) = written {
@@ -243,6 +273,7 @@ impl PersistedServices {
             node_create: local.node_create,
             history: local.history,
             results: local.unsent_results.clone(),
+            pending: local.pending.rows().clone(),
             services: services.map(|service| service.def.clone()).collect(),
             checks: checks.map(|check| check.def.clone()).collect(),
         }

@@ -2,8 +2,8 @@
 //!
 //! The catalog is the authority for instances that were registered by API: one that was removed
 //! there stays removed. Rows of the config file and of the agent itself are restored. Other rows on
-//! this node are never changed. Only a recovered catalog, which may be as old as a backup, gives way
-//! to the local state.
+//! this node are never changed. The catalog gives way to the local state only for pending rows, and
+//! after a recovery, when it may be as old as a backup.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,6 +61,7 @@ pub(super) fn adopt_catalog(local: &LocalState, state: &State, scope: &Scope) ->
         }
     }
     adopt(local, state, scope, &mut edits);
+    edits.retain(|edit| !local.pending.has_edit(edit, local));
     edits
 }
 

@@ -10,6 +10,7 @@ use remora_lifecycle::{Backoff, Repeats};
 use remora_state::CommandRejected;
 
 use super::handle::Answer;
+use super::pending_rows::Row;
 use super::scope::LastComparison;
 
 /// Updates that the catalog may not have yet.
@@ -41,6 +42,14 @@ pub(super) struct SyncState {
     pub(super) denials: Repeats,
     /// Why the rows of the last comparison did not fit into the catalog.
     pub(super) no_space: Option<CommandRejected>,
+    /// Since when the worker has waited for the cluster, without an outcome.
+    pub(super) stalled_since: Option<Instant>,
+    /// The earliest time at which a pending row that was refused is sent again.
+    pub(super) resend_after: Instant,
+    /// Why the last such row was refused.
+    pub(super) refusal: Option<CommandRejected>,
+    /// Rows that the catalog has, but this agent's copy of it may not.
+    pub(super) unseen: BTreeSet<Row>,
 }
 
 impl SyncState {
@@ -56,6 +65,10 @@ impl SyncState {
             backoff: Backoff::new(Duration::from_millis(50), Duration::from_secs(2)),
             denials: Repeats::default(),
             no_space: None,
+            stalled_since: None,
+            resend_after: now,
+            refusal: None,
+            unseen: BTreeSet::new(),
         }
     }
 }

@@ -6,6 +6,7 @@ mod config_reload;
 mod full_catalog;
 mod harness;
 mod in_flight;
+mod outages;
 mod persistence;
 mod registering;
 pub mod scale;

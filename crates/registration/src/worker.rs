@@ -3,13 +3,15 @@
 mod adoption;
 mod no_space;
 mod node_key;
+mod outcome;
+mod pending;
 
 use std::cell::LazyCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, OptionFuture};
+use futures::future::{BoxFuture, FutureExt as _, OptionFuture};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, mpsc};
@@ -37,6 +39,8 @@ const APP_RESTARTED: &str = "Not checked yet since the app was restarted";
 /// A comparison with the catalog may have to look at every row. The next one waits this long per
 /// row. Otherwise a burst of changes on a node with thousands of rows could take quadratic time.
 const PAUSE_PER_ROW: Duration = Duration::from_micros(20);
+/// How often the worker looks whether its copy of the catalog has caught up with its writes.
+const CATCH_UP_POLL: Duration = Duration::from_secs(1);
 /// The maximum number of requests that are received before the next command, so that a burst shares
 /// one.
 const MAX_BATCH: usize = 512;
@@ -132,6 +136,9 @@ impl Worker {
             if in_flight.is_none() {
                 in_flight = self.next_update();
             }
+            if in_flight.is_some() {
+                self.sync.stalled_since.get_or_insert_with(Instant::now);
+            }
             if self.withdrawn {
                 return;
             }
@@ -148,6 +155,7 @@ impl Worker {
                 self.update_aliases();
             }
             let next_timer = self.next_timer(in_flight.is_some());
+            let keep_deadline = self.keep_deadline(in_flight.as_ref().map(|it| &it.0));
             tokio::select! {
                 () = shutdown.begun() => return,
                 Some(result) = OptionFuture::from(in_flight.as_mut().map(|it| &mut it.1)) => {
@@ -176,6 +184,9 @@ impl Worker {
                     self.sync.forced = true;
                 }
                 Some(()) = OptionFuture::from(self.key_fetch.as_mut()) => self.handle_key(),
+                Some(()) = OptionFuture::from(keep_deadline.map(sleep_until)) => {
+                    self.keep_requests(in_flight.as_mut().map(|it| &mut it.0));
+                }
                 Some(()) = OptionFuture::from(next_timer.map(sleep_until)) => self.tick(Instant::now()),
             }
         }
@@ -264,7 +275,8 @@ impl Worker {
         let changed = self.timers.take(check, status, output, now);
         let state = self.cluster.snapshot();
         let shown = state.check(&self.local.folded, id).map(|row| row.status);
-        if changed || shown != Some(status) {
+        // A state that lacks this agent's last write may show any status.
+        if changed || shown != Some(status) && self.cluster.has_own_writes(&state) {
             self.unsent.checks.insert(id.clone());
             self.unsent.reports.push(answer);
         } else {
@@ -291,7 +303,8 @@ impl Worker {
             (sync.is_dirty && !is_in_flight).then(|| sync.compare_after.max(sync.retry_after));
         let next_report =
             (!self.unsent.checks.is_empty() && !is_in_flight).then_some(sync.retry_after);
-        [self.timers.next(), next_comparison, next_report, self.persisted.due()]
+        let next_rows = self.pending_due_at().filter(|_| !is_in_flight);
+        [self.timers.next(), next_comparison, next_report, next_rows, self.persisted.due()]
             .into_iter()
             .flatten()
             .min()
@@ -332,7 +345,8 @@ impl Worker {
         let has_requests = !self.queue.is_empty() || !self.unsent.reports.is_empty();
         let own =
             now >= self.sync.retry_after && (self.sync.is_dirty || !self.unsent.checks.is_empty());
-        if !has_requests && !own {
+        let has_due_rows = self.pending_due_at().is_some_and(|due| due <= now);
+        if !has_requests && !own && !has_due_rows {
             return None;
         }
         let cluster_status = self.cluster.cluster_status();
@@ -355,18 +369,12 @@ impl Worker {
             return Some((CatalogUpdate::default(), fetch));
         }
         self.local.identify(state.identity().cluster, cluster_status.id, cluster_status.role);
-        let mut catalog_update = CatalogUpdate::default();
-        let unknown = state.node(self.local.folded.as_str()).is_none();
-        if self.sync.is_dirty && (now >= self.sync.compare_after || (has_requests && unknown)) {
-            self.compare(&mut catalog_update, &state, now);
-        }
-        self.add_statuses(&mut catalog_update, &state);
-        self.drop_recovered();
-        let most = if self.one_by_one > 0 { 1 } else { usize::MAX };
-        catalog_update.take_requests(&mut self.queue, most, &self.local, &state);
-        catalog_update.reports = std::mem::take(&mut self.unsent.reports);
+        let catalog_update = self.build_update(&state, has_requests, now);
         if catalog_update.ops.is_empty() {
-            if !catalog_update.is_empty() {
+            self.sync.stalled_since = None;
+            if catalog_update.has_pending_rows {
+                self.handle_pending_outcome(Ok(Outcome::Done));
+            } else if !catalog_update.is_empty() {
                 self.done(catalog_update);
             }
             return None;
@@ -376,12 +384,54 @@ impl Worker {
         self.sync.is_dirty = true;
         let ops = catalog_update.ops.clone();
         let releases = catalog_update.withdraws;
-        let written = self.persisted.persist_first(&self.local, &catalog_update.edits);
+        let written = if catalog_update.has_pending_rows {
+            self.persisted.save_now(&self.local).boxed()
+        } else {
+            self.persisted.persist_first(&self.local, &catalog_update.edits).boxed()
+        };
         let proposal = async move {
             written.await;
             cluster.update_node(ops, releases).await
         };
         Some((catalog_update, Box::pin(proposal)))
+    }
+
+    /// Collects what the next command has: repairs first, then pending rows, then all else.
+    fn build_update(&mut self, state: &State, has_requests: bool, now: Instant) -> CatalogUpdate {
+        let mut update = CatalogUpdate::default();
+        update.is_blind = !self.cluster.has_own_writes(state);
+        let unknown = state.node(self.local.folded.as_str()).is_none();
+        if update.is_blind {
+            // A comparison would undo the writes that the state lacks.
+            self.sync.compare_after = now + CATCH_UP_POLL;
+            if self.sync.forced {
+                update.repairs = true;
+                self.revival().for_each(|op| update.push(op));
+            }
+        } else if self.sync.is_dirty && (now >= self.sync.compare_after || has_requests && unknown)
+        {
+            self.compare(&mut update, state, now);
+        }
+        // A request may need a pending row, such as the instance of its check.
+        if self.local.pending.has_due() || self.pending_due_at().is_some_and(|due| due <= now) {
+            if update.ops.is_empty() {
+                self.add_pending_rows(&mut update);
+            }
+            return update;
+        }
+        self.add_statuses(&mut update, state);
+        self.drop_recovered();
+        let most = if self.one_by_one > 0 { 1 } else { usize::MAX };
+        update.take_requests(&mut self.queue, most, &self.local, state);
+        update.reports = std::mem::take(&mut self.unsent.reports);
+        update
+    }
+
+    /// Returns the operations for a node that the leader considers dead.
+    fn revival(&self) -> impl Iterator<Item = CatalogOp> {
+        let alive = self.local.checks().filter(|check| check.source == Source::System);
+        let node = CatalogOp::PutNode(self.local.node.clone());
+        [node].into_iter().chain(alive.map(|check| check.put(&self.local)))
     }
 
     /// Drops pending requests to deregister an instance whose check has recovered.
@@ -406,6 +456,7 @@ impl Worker {
         }
         let mut ops = diff(&self.local, state, &scope);
         self.sync.last = LastComparison::new(state, &self.local.folded, &ops);
+        ops.retain(|op| !self.local.pending.has_op(op, &self.local));
         let denied = drop_denied(&mut ops, &self.local, state);
         let has_same_rows = ops.iter().all(|op| matches!(op, CatalogOp::Report { .. }));
         let history = state.identity().history_mark();
@@ -421,9 +472,7 @@ impl Worker {
             return self.report_synced(denied);
         }
         if self.sync.forced {
-            ops.insert(0, CatalogOp::PutNode(self.local.node.clone()));
-            let alive = self.local.checks().filter(|check| check.source == Source::System);
-            ops.extend(alive.map(|check| check.put(&self.local)));
+            ops.splice(..0, self.revival());
         }
         catalog_update.repairs = true;
         catalog_update.restores_api_rows = ops.iter().any(no_space::puts_api_row);
@@ -453,111 +502,17 @@ impl Worker {
         while !catalog_update.is_full() {
             let Some(id) = self.unsent.checks.pop_first() else { return };
             let Some(check) = self.local.check(&id) else { continue };
-            // A missing row is restored by the comparison, not by a report.
-            if state.check(&self.local.folded, &id).is_some()
-                && let Some(op) = check_op(&self.local, check, state)
-            {
+            let is_pending = self.local.pending.has_check(&id, check.def.service_id.as_ref());
+            let op = if catalog_update.is_blind || is_pending {
+                Some(check.report(&self.local.folded))
+            } else {
+                // A missing row is restored by the comparison, not by a report.
+                state.check(&self.local.folded, &id).and(check_op(&self.local, check, state))
+            };
+            if let Some(op) = op {
                 catalog_update.push(op);
                 catalog_update.reported.insert(id);
             }
-        }
-    }
-
-    fn handle_outcome(
-        &mut self,
-        mut catalog_update: CatalogUpdate,
-        result: Result<Outcome, ProposeError>,
-    ) {
-        let now = Instant::now();
-        let has_waited_for_name = catalog_update.ops.is_empty();
-        self.persisted.command_done();
-        let error = match result {
-            Ok(Outcome::Refused(refusal)) => self.refused(&mut catalog_update, refusal),
-            Ok(_) => {
-                self.sync.retry_after = now;
-                self.sync.backoff.reset();
-                self.done(catalog_update);
-                return;
-            }
-            Err(error) => RegistrationError::Cluster(error),
-        };
-        let is_unknown = matches!(error, RegistrationError::Cluster(ProposeError::Unknown(_)));
-        if is_unknown {
-            self.local.note(&catalog_update.edits);
-        } else {
-            // Schedules a write, so that the disk does not keep what was rejected.
-            self.persisted.touch();
-        }
-        self.unsent.checks.append(&mut catalog_update.reported);
-        // After an unknown outcome the change may still reach the catalog. After a known failure it
-        // has to be retried.
-        self.sync.is_dirty = true;
-        self.context.status_board.set(subject::REGISTRATION, Level::Warning, error.to_string());
-        self.failures.inc();
-        self.back_off(now);
-        for report in catalog_update.reports {
-            let _ = report.send(Err(error.clone()));
-        }
-        self.one_by_one = self.one_by_one.saturating_sub(catalog_update.requests.len());
-        for pending in catalog_update.requests {
-            self.fail(pending, &error);
-        }
-        // After an unknown outcome, the queue waits until that write has been cancelled.
-        if !self.cluster.holds_name() && (has_waited_for_name || !is_unknown) {
-            self.reject_all(&error);
-        }
-    }
-
-    /// Handles a rejected command. If it had several requests, one of them may be the cause, so
-    /// they are retried one by one.
-    fn refused(
-        &mut self,
-        catalog_update: &mut CatalogUpdate,
-        refusal: CommandRejected,
-    ) -> RegistrationError {
-        if matches!(refusal, CommandRejected::OverCapacity { .. }) {
-            self.retry_smaller(catalog_update, &refusal);
-        }
-        if catalog_update.requests.len() > 1 {
-            self.one_by_one += catalog_update.requests.len();
-            for pending in catalog_update.requests.drain(..).rev() {
-                self.queue.push_front(pending);
-            }
-        }
-        RegistrationError::Refused(refusal)
-    }
-
-    /// Finishes a command whose changes are in the catalog.
-    fn done(&mut self, catalog_update: CatalogUpdate) {
-        self.one_by_one = self.one_by_one.saturating_sub(catalog_update.requests.len());
-        if catalog_update.leaves() {
-            // Nothing of the removed node may return at the next start.
-            self.set_node_create(None);
-        }
-        for edit in catalog_update.edits {
-            self.edit(self.local.updated(edit));
-        }
-        self.update_aliases();
-        if catalog_update.repairs {
-            self.sync.forced = false;
-            self.sync.is_dirty = true;
-        }
-        // A reload may have removed a denied service, which changes no row.
-        self.sync.is_dirty |= !self.context.readiness_gates.is_open(Gate::Registered);
-        catalog_update.requests.into_iter().for_each(|pending| pending.answer(Ok(())));
-        for report in catalog_update.reports {
-            let _ = report.send(Ok(()));
-        }
-        self.withdrawn = catalog_update.withdraws;
-    }
-
-    /// Answers a request that has failed. One of the agent itself is retried.
-    fn fail(&mut self, pending: Pending, error: &RegistrationError) {
-        let (LocalRequest::Deregister(service), None) = (&pending.request, &pending.answer) else {
-            return pending.answer(Err(error.clone()));
-        };
-        for check in self.local.checks_of(service).filter_map(|id| self.local.check(id)) {
-            self.timers.retry_deregistration(check, self.sync.retry_after);
         }
     }
 
@@ -593,24 +548,5 @@ impl Worker {
                 self.unsent.checks.remove(id);
             }
         }
-    }
-
-    fn reject_all(&mut self, error: &RegistrationError) {
-        for pending in std::mem::take(&mut self.queue) {
-            // An agent that is refused its name has nothing in the catalog to withdraw.
-            if pending.request.is_last() && matches!(error, RegistrationError::Refused(_)) {
-                self.withdrawn = true;
-                pending.answer(Ok(()));
-            } else {
-                self.fail(pending, error);
-            }
-        }
-        for report in self.unsent.reports.drain(..) {
-            let _ = report.send(Err(error.clone()));
-        }
-    }
-
-    fn back_off(&mut self, now: Instant) {
-        self.sync.retry_after = now + self.sync.backoff.next_delay();
     }
 }

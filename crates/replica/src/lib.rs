@@ -7,6 +7,7 @@
 mod backlog;
 mod feed;
 mod interval_tree;
+mod last_catalog;
 mod subscriptions;
 mod view_subscriptions;
 
@@ -27,6 +28,7 @@ use remora_lifecycle::memory;
 use remora_model::{Applied, KeyRange, Revision, unix_nanos};
 use remora_state::{Changes, KeyDiff, Outcome, Proposal, SnapshotScope, State, Topic, ViewChanges};
 
+use last_catalog::LastCatalog;
 use subscriptions::Subscriptions;
 
 pub use backlog::Backlog;
@@ -51,6 +53,7 @@ pub struct Checksum {
 struct Shared {
     root: ArcSwap<State>,
     frozen: ArcSwapOption<State>,
+    last_catalog: ArcSwapOption<LastCatalog>,
     applied: watch::Sender<Applied>,
     topics: Subscriptions,
     feed: Feed,
@@ -99,14 +102,14 @@ impl Replica {
         self.shared.root.load_full()
     }
 
-    /// Returns the state that DNS, upstreams and files follow: the current one, unless it is frozen.
-    pub fn lookup_snapshot(&self) -> Arc<State> {
+    /// Returns the state that templates follow: the current one, unless it is frozen.
+    pub fn template_snapshot(&self) -> Arc<State> {
         self.shared.frozen.load_full().unwrap_or_else(|| self.snapshot())
     }
 
-    /// Keeps [`Replica::lookup_snapshot`] as it is now.
+    /// Keeps templates, DNS and upstreams on the state that they have now.
     pub fn freeze_lookups(&self) {
-        self.shared.frozen.store(Some(self.lookup_snapshot()));
+        self.shared.frozen.store(Some(self.template_snapshot()));
     }
 
     /// If lookups are frozen, lets them follow the state again after `delay`.
@@ -316,6 +319,9 @@ impl Writer {
         self.state = state.with_wall_clock(WallClock(None));
         let state = self.copy_for_readers();
         let before = self.shared.root.swap(state.clone()).revision();
+        if state.has_catalog() {
+            self.shared.last_catalog.store(None);
+        }
         self.shared.views.replace(&state);
         self.shared.feed.reset(self.state.applied());
         self.shared.applied.send_replace(self.state.applied());

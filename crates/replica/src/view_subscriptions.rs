@@ -1,7 +1,6 @@
-//! Subscriptions to the views of agents with policies. A change wakes only the affected
-//! subscribers.
+//! Subscriptions to the views of agents. A change wakes only the affected subscribers.
 //!
-//! Agents with equal policies form a group. A catalog change costs one permission check for each
+//! Edges with equal policies and extents form a group. A catalog change costs one permission check for each
 //! group, however many agents the group has. A change of a key or a lease costs no check.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,11 +11,18 @@ use tokio::sync::Notify;
 
 use remora_access::CatalogRights;
 use remora_model::{AclId, NodeId, Role};
-use remora_state::{State, StateDiff, View};
+use remora_state::{Extent, State, StateDiff, View};
 
 /// An agent's id and a sequence number. The agent's old stream may still be open when it
 /// reconnects.
 type SubscriberId = (NodeId, u64);
+
+/// What the edges of a group have in common.
+type GroupKey = (Option<Arc<[AclId]>>, Extent);
+
+fn group_of(view: &View) -> GroupKey {
+    (view.policies.clone(), view.extent)
+}
 
 /// The change of a view since its subscriber's last `take`. Nothing is queued, so a slow subscriber
 /// only keeps one old state in memory.
@@ -30,7 +36,7 @@ pub enum ViewUpdate {
     Replaced,
 }
 
-/// The subscriptions of all agents with policies that replicate from this one.
+/// The subscriptions of all agents with views that replicate from this one.
 #[derive(Default, Clone)]
 pub struct ViewSubscriptions(Arc<Mutex<Table>>);
 
@@ -40,7 +46,7 @@ struct Table {
     state: Arc<State>,
     next: u64,
     subscribers: BTreeMap<SubscriberId, Subscriber>,
-    edges: BTreeMap<Arc<[AclId]>, Group>,
+    edges: BTreeMap<GroupKey, Group>,
     /// Relays are woken by every entry, because the edges behind them may wait for any position.
     relays: BTreeSet<SubscriberId>,
 }
@@ -68,10 +74,10 @@ pub struct ViewWatch {
 
 impl ViewSubscriptions {
     /// Subscribes to an agent's view, and returns the state from which on changes are reported.
-    /// Returns `None` if the agent has no policies.
-    pub fn watch(&self, agent: NodeId) -> Option<(ViewWatch, Arc<State>)> {
+    /// Returns `None` if the agent has no view.
+    pub fn watch(&self, agent: NodeId, extent: Extent) -> Option<(ViewWatch, Arc<State>)> {
         let mut table = self.0.lock();
-        let view = table.state.view_of(agent)?;
+        let view = table.state.view_of(agent, extent)?;
         let id = (agent, table.next);
         table.next += 1;
         let notify = table.subscribers.entry(id).or_default().notify.clone();
@@ -79,7 +85,7 @@ impl ViewSubscriptions {
             table.relays.insert(id);
         } else {
             let new = || Group { rights: view.rights.clone(), members: BTreeSet::new() };
-            table.edges.entry(view.policies.clone()).or_insert_with(new).members.insert(id);
+            table.edges.entry(group_of(&view)).or_insert_with(new).members.insert(id);
         }
         Some((ViewWatch { view, id, notify, subscriptions: self.clone() }, table.state.clone()))
     }
@@ -141,8 +147,8 @@ fn of_agent(
 
 impl Table {
     fn update_rights(&mut self) {
-        for (policies, group) in &mut self.edges {
-            group.rights = self.state.acl().catalog_rights(policies, Role::Edge);
+        for ((policies, extent), group) in &mut self.edges {
+            group.rights = self.state.rights_of_view(policies.as_deref(), Role::Edge, *extent);
         }
     }
 }
@@ -192,10 +198,11 @@ impl Drop for ViewWatch {
         let mut table = self.subscriptions.0.lock();
         table.subscribers.remove(&self.id);
         table.relays.remove(&self.id);
-        let Some(group) = table.edges.get_mut(&self.view.policies) else { return };
+        let key = group_of(&self.view);
+        let Some(group) = table.edges.get_mut(&key) else { return };
         group.members.remove(&self.id);
         if group.members.is_empty() {
-            table.edges.remove(&self.view.policies);
+            table.edges.remove(&key);
         }
     }
 }

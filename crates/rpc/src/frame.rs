@@ -238,8 +238,9 @@ pub(crate) async fn connect(
     addr: SocketAddr,
     channel: RpcChannel,
 ) -> io::Result<OpenConnection> {
+    let connected = timeout(network.connect_timeout(addr), network.connect(addr)).await?;
     let open = async {
-        let secured = peer_tls.call(network.connect(addr).await?, addr, channel).await?;
+        let secured = peer_tls.call(connected?, addr, channel).await?;
         let caller = PeerCaller { peer: secured.peer, addr, binding: secured.binding };
         let (mut reader, mut writer) = halves(secured.stream, limits::PEER_FRAME);
         // The join channel lets both agents learn whose clock is wrong, and starts no service.
@@ -272,7 +273,7 @@ pub(crate) async fn connect(
             None => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     };
-    let open = timeout(limits::PEER_CONNECT, open).await?;
+    let open = timeout(limits::PEER_WELCOME, open).await?;
     open.inspect_err(|error| peer_tls.failed(addr, error))
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::PeerCaller;
 use crate::auth::connections::ConnectionGuard;
 use crate::frame::{Frame, Kind, OpenConnection, Reader, Writer};
 
@@ -56,6 +57,8 @@ impl StreamSender {
 
 /// The receiving side of a stream.
 pub struct StreamReceiver {
+    /// The agent at the other end.
+    pub caller: PeerCaller,
     reader: Reader,
     guard: ConnectionGuard,
     /// Kept, because dropping it would tell the sender that the receiver is gone.
@@ -68,9 +71,9 @@ impl StreamReceiver {
         open: OpenConnection,
         request: Bytes,
     ) -> io::Result<StreamReceiver> {
-        let OpenConnection { guard, reader, mut writer, .. } = open;
+        let OpenConnection { caller, guard, reader, mut writer, .. } = open;
         writer.send(&Frame::new(Kind::Request, 0, request)).await?;
-        Ok(StreamReceiver { reader, guard, _writer: writer })
+        Ok(StreamReceiver { caller, reader, guard, _writer: writer })
     }
 
     /// Returns the next frame; none once the sender has closed the stream. Fails once nothing at all

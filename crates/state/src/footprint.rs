@@ -66,9 +66,14 @@ impl Usage {
         self.versions + self.tombstones
     }
 
-    /// Returns what an edge without policies holds.
+    /// Returns what an edge without a view holds.
     pub fn shared(self) -> u64 {
         self.live() + self.tombstones
+    }
+
+    /// Returns the most that a view has. The keys that its agent uses have a limit of their own.
+    pub fn without_keys(self) -> u64 {
+        self.catalog + self.access
     }
 
     pub fn total(self) -> u64 {

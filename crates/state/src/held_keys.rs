@@ -1,4 +1,4 @@
-//! The keys that an edge with policies holds: those that it has asked for and may read.
+//! The keys that an edge with a view holds: those that it has asked for and may read.
 //!
 //! Servers decide what is sent. An edge asks for whole ranges, and gets all keys of a range or
 //! none, so it can always tell a key that does not exist from one that it does not hold.
@@ -36,9 +36,11 @@ pub enum NotHeld {
         "this agent's policies do not let it read {0} (see its join token, or the chart's sidecar.keys)"
     )]
     Denied(String),
-    #[error("{0} does not fit: an agent with policies holds at most {max} bytes of keys",
+    #[error("{0} does not fit: this agent holds at most {max} bytes of keys",
         max = limits::HELD_KEYS)]
     TooLarge(String),
+    #[error("this agent has too little memory for the catalog, and does not hold {0}")]
+    NoMemory(String),
     #[error("the service {0:?} is not in the `services` of the link to its datacenter")]
     NotLinked(String),
 }
@@ -106,7 +108,7 @@ impl State {
     ) -> Grants {
         let policies = self.policies_of(edge).map_or(&[][..], |policies| policies);
         let decide = |range: &KeyRange| {
-            let may_read = self.acl.policies_read(policies, range);
+            let may_read = self.may_hold_all(edge) || self.acl.policies_read(policies, range);
             (range.clone(), if may_read { KeyGrant::Held } else { KeyGrant::Denied })
         };
         asked.into_iter().take(limits::HELD_RANGES).map(decide).collect()
@@ -157,7 +159,7 @@ impl State {
         State { held: Some(held), ..self }
     }
 
-    /// Returns true unless this agent has policies that restrict its keys.
+    /// Returns true unless this agent holds only the keys that it uses.
     pub fn holds_all_keys(&self) -> bool {
         self.held.is_none()
     }

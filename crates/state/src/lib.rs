@@ -15,8 +15,8 @@
 //! | `datacenter`, `history_query`, `key_diff`, `mirror`, `size_limits` | further queries |
 //! | `authorize`, `authorize_catalog`, `unprivileged` | what a caller may do |
 //! | `snapshot` | snapshots and backups |
-//! | `view` | what an agent with policies replicates |
-//! | `apply_changes`, `invariants` | applies changes to the tables |
+//! | `view` | what an agent replicates if it does not hold everything |
+//! | `apply_changes`, `invariants`, `unsent_rows` | applies changes to the tables |
 //! | `replacement` | the rules for replacing the whole state |
 //! | `import` | plans an import of etcd's data |
 //! | `commands` | evaluates a command, and returns its changes |
@@ -61,6 +61,7 @@ mod tree;
 mod txn_consul;
 mod txn_etcd;
 mod unprivileged;
+mod unsent_rows;
 mod view;
 
 #[cfg(test)]
@@ -132,7 +133,7 @@ pub use rows::{
     LeaseRow, Lock, LockDelay, NodeDef, NodeRow, Piece, ServiceCheck, SessionDef, SessionRow,
     Settings, Staging, TokenDef, TokenRow, Tombstone,
 };
-pub use scope::{SnapshotScope, View};
+pub use scope::{Extent, SnapshotScope, View};
 pub use size_limits::SizeLimits;
 pub use snapshot::backup::{BackupError, BackupHead, BackupReader, backup_end};
 pub use snapshot::format::{Decoder, SnapshotError};
@@ -192,9 +193,9 @@ pub struct State {
     /// The policies that restrict each edge's view. An edge without any replicates everything.
     member_policies: OrdMap<NodeId, Arc<[AclId]>>,
     names: Names,
-    /// On an edge with policies: the part of the state that it replicates.
+    /// On an edge with a view: the part of the state that it replicates.
     view: Option<Arc<View>>,
-    /// On an edge with policies: the ranges of keys that it has asked for.
+    /// On an edge with a view: the ranges of keys that it has asked for.
     held: Option<HeldRanges>,
     /// Derived: the keys attached to each lease.
     lease_keys: OrdMap<LeaseId, OrdSet<Key>>,

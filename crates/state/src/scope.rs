@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use remora_access::CatalogRights;
 use remora_model::{AclId, NodeId, Role};
 
@@ -14,11 +16,25 @@ pub enum SnapshotScope {
     Server,
 }
 
-/// Decides which rows an agent with policies holds.
+/// How much of the shared state an edge or a relay replicates, as far as its policies allow. Each
+/// extent includes the ones before it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Extent {
+    /// Only what the agent needs to keep its own node current.
+    OwnNode,
+    /// The catalog too. The agent fetches the keys that it uses.
+    Catalog,
+    #[default]
+    All,
+}
+
+/// Decides which rows an agent holds that has policies, or does not replicate everything.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
     pub agent: NodeId,
     pub role: Role,
-    pub policies: Arc<[AclId]>,
+    pub policies: Option<Arc<[AclId]>>,
+    /// Never `Extent::All`: a view has no keys.
+    pub extent: Extent,
     pub rights: CatalogRights,
 }

@@ -1,4 +1,5 @@
-//! The part of the state that an edge or a relay with policies replicates: its view.
+//! The part of the state that an edge or a relay replicates if it has policies, or does not hold
+//! all keys: its view.
 //!
 //! A view has the services that the agent's rights allow, each with all its instances, their nodes
 //! and checks. It has everything on the agent's own node, the servers and relays, and the tables by
@@ -10,6 +11,7 @@ mod diff;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use remora_access::CatalogRights;
 use remora_model::{AclId, Folded, Member, NodeId, Role, Source, fold};
 
 use super::State;
@@ -17,7 +19,7 @@ use super::catalog::{Catalog, InstanceEntry};
 use super::held_keys::{HeldRanges, NotHeld};
 use super::links::Link;
 use super::rows::{CheckRow, InstanceRow};
-use super::scope::View;
+use super::scope::{Extent, View};
 use super::snapshot::head::Head;
 use super::topic::Touch;
 
@@ -37,10 +39,18 @@ enum NodePart {
 }
 
 impl View {
-    /// Returns whether this view includes that of an agent with these policies.
-    fn includes(&self, policies: &[AclId]) -> bool {
-        let has_them = || policies.iter().all(|policy| self.policies.contains(policy));
-        self.role == Role::Relay && (self.rights.is_unlimited() || has_them())
+    /// Returns whether this view includes that of an agent with these policies, or without any.
+    fn includes(&self, policies: Option<&Arc<[AclId]>>) -> bool {
+        if self.role != Role::Relay || self.extent == Extent::OwnNode {
+            return false;
+        }
+        match (&self.policies, policies) {
+            (None, _) => true,
+            (Some(_), None) => false,
+            (Some(own), Some(others)) => {
+                self.rights.is_unlimited() || others.iter().all(|policy| own.contains(policy))
+            }
+        }
     }
 
     /// Returns whether the view contains the member. Relays have all members, because they check
@@ -54,7 +64,7 @@ impl View {
 
     fn part_of(&self, state: &State, node: &Folded) -> NodePart {
         let agent = state.agent_named(node);
-        let is_served = |id| state.policies_of(id).is_some_and(|policies| self.includes(policies));
+        let is_served = |id| self.includes(state.policies_of(id));
         if agent.is_some_and(|agent| agent.id == self.agent || is_served(agent.id)) {
             return NodePart::Own;
         }
@@ -189,21 +199,67 @@ impl View {
 }
 
 impl State {
-    /// Returns the view of an agent, if it is known and has policies.
-    pub fn view_of(&self, agent: NodeId) -> Option<View> {
-        let (role, policies) = (self.agent(agent)?.role, self.policies_of(agent)?.clone());
-        Some(View { agent, role, rights: self.acl.catalog_rights(&policies, role), policies })
+    /// Returns the view of an agent that replicates at most `extent`. Returns `None` if the agent
+    /// is unknown, or holds everything.
+    pub fn view_of(&self, agent: NodeId, extent: Extent) -> Option<View> {
+        let role = self.agent(agent)?.role;
+        let policies = self.policies_of(agent).cloned();
+        if policies.is_none() && extent == Extent::All {
+            return None;
+        }
+        let rights = self.rights_of_view(policies.as_deref(), role, extent);
+        Some(View { agent, role, policies, extent: extent.min(Extent::Catalog), rights })
     }
 
-    /// Returns this agent's own view, if it has policies.
+    /// Returns the services and nodes in a view, apart from those of the agent's own node.
+    pub fn rights_of_view(
+        &self,
+        policies: Option<&[AclId]>,
+        role: Role,
+        extent: Extent,
+    ) -> CatalogRights {
+        match (extent, policies) {
+            (Extent::OwnNode, _) => CatalogRights::none(),
+            (_, None) => CatalogRights::all(),
+            (_, Some(policies)) => self.acl.catalog_rights(policies, role),
+        }
+    }
+
+    /// Returns this agent's own view, unless it holds everything.
     pub fn view(&self) -> Option<&View> {
         self.view.as_deref()
     }
 
-    /// Marks a state that was read from the snapshot of an agent's view. Returns `None` if the
-    /// snapshot has no policies of that agent.
-    pub fn into_view(mut self, agent: NodeId) -> Option<State> {
-        self.view = Some(Arc::new(self.view_of(agent)?));
+    pub fn extent(&self) -> Extent {
+        self.view().map_or(Extent::All, |view| view.extent)
+    }
+
+    /// Returns whether lookups can use this state: it was replicated, and not only the own node.
+    pub fn has_catalog(&self) -> bool {
+        self.is_bootstrapped() && self.extent() != Extent::OwnNode
+    }
+
+    /// Returns the tables that DNS and upstreams read. They have no key, lease, session or event.
+    pub fn lookup_tables(&self) -> State {
+        let mut tables = State {
+            members: self.members.clone(),
+            member_policies: self.member_policies.clone(),
+            catalog: self.catalog.clone(),
+            links: self.links.clone(),
+            datacenter: self.datacenter.clone(),
+            queries: self.queries.clone(),
+            acl: self.acl.clone(),
+            view: self.view.clone(),
+            ..State::default()
+        };
+        Head::of(self).apply_to(&mut tables);
+        tables
+    }
+
+    /// Marks a state that was read from the snapshot of an agent's view. Returns `None` if that
+    /// agent has no such view in the snapshot.
+    pub fn into_view(mut self, agent: NodeId, extent: Extent) -> Option<State> {
+        self.view = Some(Arc::new(self.view_of(agent, extent)?));
         self.held = Some(HeldRanges::default());
         if !self.holds_catalog() {
             // The snapshot has no node indexes, so caches must treat every node as changed.
@@ -219,11 +275,10 @@ impl State {
         self.agent(agent).is_some() && self.policies_of(agent).is_none()
     }
 
-    /// Returns whether an upstream has every row that an agent may hold. An upstream without a view
+    /// Returns whether an upstream has every row of an agent's view. An upstream without a view
     /// always has.
     pub fn can_serve(&self, upstream: Option<&View>, agent: NodeId) -> bool {
-        let policies = self.policies_of(agent);
-        upstream.is_none_or(|view| policies.is_some_and(|policies| view.includes(policies)))
+        upstream.is_none_or(|view| view.includes(self.policies_of(agent)))
     }
 
     /// Returns whether this agent holds all services, nodes and members.
@@ -252,7 +307,7 @@ impl State {
 
     /// Like `holds_catalog`, with an error for users.
     pub fn require_catalog(&self) -> Result<(), NotHeld> {
-        let denied = || NotHeld::Denied("every service and node".to_owned());
+        let denied = || self.not_held("every service and node".to_owned());
         self.holds_catalog().then_some(()).ok_or_else(denied)
     }
 
@@ -261,13 +316,20 @@ impl State {
         if !self.is_linked(name) {
             return Err(NotHeld::NotLinked(name.to_owned()));
         }
-        let denied = || NotHeld::Denied(format!("the service {name:?}"));
+        let denied = || self.not_held(format!("the service {name:?}"));
         self.holds_service(name).then_some(()).ok_or_else(denied)
     }
 
     /// Like `holds_node`, with an error for users.
     pub fn require_node(&self, name: &str) -> Result<(), NotHeld> {
-        let denied = || NotHeld::Denied(format!("the node {name:?}"));
+        let denied = || self.not_held(format!("the node {name:?}"));
         self.holds_node(name).then_some(()).ok_or_else(denied)
+    }
+
+    fn not_held(&self, what: String) -> NotHeld {
+        match self.extent() {
+            Extent::OwnNode => NotHeld::NoMemory(what),
+            Extent::Catalog | Extent::All => NotHeld::Denied(what),
+        }
     }
 }

@@ -90,13 +90,14 @@ impl Foreground {
             };
             tokio::select! {
                 biased;
-                status = exited => return Err(Termination::Exited(process::exit_code(status))),
+                // First, because a signal to the whole process group also ends the command.
                 signal = self.signals.next() => {
                     if signal == self.stop.signal {
                         return Err(Termination::StopRequested);
                     }
                     self.send_signal(signal);
                 }
+                status = exited => return Err(Termination::Exited(process::exit_code(status))),
                 result = &mut work => return Ok(result),
             }
         }

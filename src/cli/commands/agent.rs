@@ -36,7 +36,7 @@ pub(in crate::cli) struct Args {
     /// Directory of the Raft log and snapshots; without one the agent is an edge and stores nothing
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Server to join through; may be repeated [env: REMORA_JOIN]
+    /// Server to join through, or exec=COMMAND; may be repeated [env: REMORA_JOIN]
     #[arg(long, value_name = "HOST:PORT")]
     join: Vec<String>,
     /// File with the join token, `-` for standard input [env: REMORA_JOIN_TOKEN, the token itself]

@@ -43,6 +43,7 @@ pub fn documented() -> Vec<Limit> {
         KUBERNETES_RESPONSE "Page or event of synced EndpointSlices"
         INSTANCES_PER_AGENT "Instances per agent"
         CHECKS_PER_AGENT "Checks per agent"
+        PENDING_REGISTRATIONS "Pending instances and checks per agent"
         CATALOG_CHECKS "Checks per registration"
         CHECK_NAME "Check name or ID"
         CHECK_NOTES "Check notes"
@@ -182,6 +183,8 @@ pub fn documented() -> Vec<Limit> {
         JWT "JWT"
         SERVERS "Voters and standbys"
         RELAY_DEPTH "Relays between a server and an edge"
+        JOIN_COMMAND "Run time of a command in `cluster.join`"
+        JOIN_COMMAND_OUTPUT "Output of a command in `cluster.join`"
         PEER_CONNECTIONS "Connections from other agents, per server or relay"
         PEER_UNAUTHENTICATED_PER_SOURCE "Agents joining concurrently from one address"
         RELAYED_CONNECTIONS "Connections to servers through one relay"
@@ -236,7 +239,7 @@ pub const INTERNAL: &str = "\
     TLS_SHUTDOWN MONITOR_TEXT CONTROL_REQUESTS GZIP_MIN GZIP_BLOCKING GZIP_MEMORY \
     STREAM_HEARTBEAT RESPONSE_CACHE RESPONSE_CACHE_SHARDS PEER_FRAME PEER_IN_FLIGHT RESOLVE \
     PEER_HANDSHAKES REJECTED_JOINS NAME_RIVALS PEER_UNAUTHENTICATED_FRAME \
-    PEER_UNAUTHENTICATED_TIMEOUT PEER_CONNECT PEER_HELLO PEER_SHUTDOWN ACCEPT_PAUSE \
+    PEER_UNAUTHENTICATED_TIMEOUT PEER_CONNECT PEER_WELCOME PEER_HELLO PEER_SHUTDOWN ACCEPT_PAUSE \
     RELAYED_CONNECTIONS_PER_EDGE KEEP_ALIVES READS READ_INDEX_REQUESTS JOIN_TIMEOUT \
     PROPOSALS_IN_FLIGHT STATUS_SIGNALS BATCH_COMMANDS LOG_COMMAND SNAPSHOT_SECTION RESTORE_CHUNK \
     SNAPSHOT_CHUNK RING_ENTRIES RING_BYTES TOMBSTONES TOMBSTONE_AGE EVENT_CACHE RECENT_REVISIONS \

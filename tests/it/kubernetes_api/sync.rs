@@ -84,6 +84,7 @@ fn the_catalog_follows_the_slices_and_keeps_them_without_a_complete_list() {
     let (server, mut edge) = start(&mock, vec![a.clone(), b.clone()]);
     let all = [(1, true), (2, false), (3, true)];
     wait_for(&server, &all);
+    assert!(!crate::edge_keys::holds_all_keys(&edge));
     send(&mock, "MODIFIED", &slice("a", &[(2, true)]));
     wait_for(&server, &[(1, false), (2, true), (3, true)]);
     send(&mock, "DELETED", &b);

@@ -35,7 +35,8 @@ const WITHOUT_CASE: [(&str, &str); 9] = [
     (
         "limits what many requests have stored",
         "QUOTA ALARMS INSTANCES_PER_AGENT CHECKS_PER_AGENT QUERIES USERS ROLES ROLES_PER_USER \
-         PERMISSIONS ACL_TOKENS ACL_POLICIES ACL_ROLES ACL_AUTH_METHODS ACL_BINDING_RULES",
+         PERMISSIONS ACL_TOKENS ACL_POLICIES ACL_ROLES ACL_AUTH_METHODS ACL_BINDING_RULES \
+         PENDING_REGISTRATIONS",
     ),
     (
         "limits how many requests or connections are open",

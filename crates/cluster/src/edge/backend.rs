@@ -19,6 +19,7 @@ use remora_rpc::ConnectionPool;
 use remora_state::{Command, Outcome, State, Topic};
 
 use super::local_node::LocalNode;
+use super::own_writes::OwnWrites;
 use super::rejoin::Rejoin;
 use super::selector::Selector;
 use crate::membership::join_client::request_join;
@@ -35,8 +36,8 @@ use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency, route_through};
 use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, LEADERLESS, SUBJECT};
-use crate::replication::downstream::{SERVERS_REPLACED, SOURCE_LOST, SourceState};
-use crate::replication::messages::SourceStatus;
+use crate::replication::downstream::SourceState;
+use crate::replication::messages::{SERVERS_REPLACED, SOURCE_LOST, SourceStatus};
 
 /// Timeout of a proposal: the upstream waits for a leader, and then for the log.
 const PROPOSE_TIMEOUT: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(6));
@@ -62,6 +63,7 @@ pub struct Edge {
     pub released: Shutdown,
     /// True if a write of this agent's node has failed, but may still be applied.
     pub has_unsettled_write: AtomicBool,
+    pub(super) own_writes: OwnWrites,
     pub replica: Replica,
     pub pool: ConnectionPool,
     pub selector: Arc<Selector>,
@@ -91,6 +93,7 @@ impl Edge {
             rejoining_as: watch::Sender::default(),
             released: context.shutdown.child(),
             has_unsettled_write: AtomicBool::new(false),
+            own_writes: OwnWrites::default(),
             replica,
             pool,
             selector,
@@ -127,8 +130,12 @@ impl Edge {
         self: Arc<Self>,
         heartbeats: Vec<Heartbeat>,
     ) -> Result<ReadIndex, ReadIndexUnavailable> {
+        let (started, has_heartbeats) = (Instant::now(), !heartbeats.is_empty());
         let call = calls::read_index(heartbeats, Forwarding::Cluster);
         let confirmed = self.call(&call, READ_INDEX_TIMEOUT).await;
+        if has_heartbeats {
+            self.selector.record_heartbeat(started);
+        }
         confirmed.unwrap_or(Err(ReadIndexUnavailable::NotYet))
     }
 
@@ -165,10 +172,12 @@ impl Edge {
         self.call(&call, PROPAGATION_TIMEOUT).await.unwrap_or(false)
     }
 
-    /// Returns whether this agent has been without an upstream for `CUT_OFF`.
+    /// Returns whether this agent has had no agent to send its heartbeats to for `CUT_OFF`.
     pub fn is_cut_off(&self) -> bool {
+        if self.selector.choose(Recipient::Contact).is_some() {
+            return false;
+        }
         let silence = match &*self.selector.upstream.borrow() {
-            Some(upstream) if !upstream.lost => return false,
             Some(upstream) => upstream.heard.elapsed(),
             None => self.since.elapsed(),
         };
@@ -185,14 +194,16 @@ impl Edge {
         };
         let cluster_status = self.cluster_status();
         let path = last.path.iter().copied().chain([self.id()]).collect();
+        let state = self.replica.snapshot();
         let status = SourceStatus {
             id: self.id(),
             leader: cluster_status.leader,
             term: last.term,
             voters: last.voters,
             last_contact: cluster_status.last_contact,
-            applied: self.replica.snapshot().applied(),
+            applied: state.applied(),
             path,
+            lacks_keys: !state.holds_all_keys(),
         };
         Some(SourceState { status, closed })
     }

@@ -1,4 +1,4 @@
-//! Replicates keys on demand to an edge with policies: only the ranges that are read on the edge.
+//! Replicates keys on demand to an edge with a view: only the ranges that are read on the edge.
 //!
 //! The edge sends the ranges and the position of the keys that it holds. This is a long poll: a
 //! server answers with the difference once a key, the policies or the ranges have changed.
@@ -32,7 +32,7 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Keys that have arrived, and the channel that reports that readers see them.
 pub(super) type KeyUpdate = (KeyDiff, oneshot::Sender<()>);
 
-/// Asks for keys for as long as this agent's policies restrict them.
+/// Asks for keys for as long as this agent has a view.
 pub async fn run(edge: &Edge, arrived: mpsc::Sender<KeyUpdate>) {
     let mut members = edge.replica.watch([Topic::Members]);
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));

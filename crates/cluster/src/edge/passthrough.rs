@@ -20,6 +20,8 @@ use super::relay::Relay;
 /// How long a direct connection is tried before the relay is asked as well. It is short, because
 /// the relays of a chain wait one after the other.
 const HEAD_START: Duration = Duration::from_millis(100);
+/// Timeout of a connection through relays. Each of them takes a handshake of its own.
+const RELAYED_CONNECT: Duration = Duration::from_secs(8);
 /// Sent by the relay once it has connected to the server.
 const CONNECTED: u8 = 1;
 
@@ -41,12 +43,17 @@ impl RelayedNetwork {
         let network = RelayedNetwork { direct: direct.clone(), relay: Box::new(relay) };
         direct.with_network(Arc::new(network))
     }
+
+    fn relay_to(&self, to: SocketAddr) -> Option<SocketAddr> {
+        (self.relay)().filter(|relay| *relay != to)
+    }
 }
 
 impl PeerNetwork for RelayedNetwork {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Connection>> {
-        let mut direct = self.direct.network().connect(to);
-        let Some(relay) = (self.relay)().filter(|relay| *relay != to) else { return direct };
+        let direct = self.direct.network().connect(to);
+        let Some(relay) = self.relay_to(to) else { return direct };
+        let mut direct = async { timeout(limits::PEER_CONNECT, direct).await? }.boxed();
         let relayed = connect_through(self.direct.clone(), relay, to).boxed();
         let connected = async move {
             match timeout(HEAD_START, &mut direct).await {
@@ -56,6 +63,10 @@ impl PeerNetwork for RelayedNetwork {
             }
         };
         connected.boxed()
+    }
+
+    fn connect_timeout(&self, to: SocketAddr) -> Duration {
+        if self.relay_to(to).is_some() { RELAYED_CONNECT } else { limits::PEER_CONNECT }
     }
 
     fn listen(&self, setting: &str, at: SocketAddr) -> Result<Box<dyn PeerListener>, BindError> {
@@ -120,8 +131,8 @@ impl Relay {
         if !state.servers().any(|server| server.peer_addr == target) {
             return Err(refused("the address is not that of a server"));
         }
-        let connecting = self.edge.pool.network().connect(target);
-        let server = timeout(limits::PEER_CONNECT, connecting).await??;
+        let network = self.edge.pool.network();
+        let server = timeout(network.connect_timeout(target), network.connect(target)).await??;
         stream.write_u8(CONNECTED).await?;
         stream.flush().await?;
         let (mut from_agent, mut to_agent) = split(stream);

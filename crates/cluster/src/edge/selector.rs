@@ -1,12 +1,13 @@
-//! Chooses the relays and servers of an agent without a log: for its stream, calls, logins and
-//! exports. Only this module records that one of them has failed.
+//! Chooses the relays and servers of an agent without a log: the candidates for its stream, and the
+//! recipients of its calls, logins and exports. It alone remembers how they have behaved.
 //!
-//! Requests go to the source, whose heartbeats show its health. An agent with policies sends keys
+//! Requests go to the source, whose heartbeats show its health. An agent with a view sends keys
 //! and secrets past a relay, to a server that it chooses itself and leaves after any failure.
 
-mod failures;
+mod experience;
 mod health;
 mod requests;
+mod slowness;
 #[cfg(test)]
 mod tests;
 
@@ -21,30 +22,34 @@ use tokio::time::Instant;
 use remora_lifecycle::rng;
 use remora_model::{CallError, Member, Role, limits};
 use remora_replica::Replica;
-use remora_rpc::ConnectionPool;
+use remora_state::Extent;
 
 use super::local_node::LocalNode;
 use super::receiver::CurrentSource;
 use crate::peer::calls::RequestError;
 use crate::peer::delivery::Recipient;
 use crate::replication::source_selection::{Rank, SourceCandidate, order, rank};
-use failures::Failures;
+use experience::Experience;
+use slowness::Slowness;
+
+pub use experience::Contact;
 
 pub struct Selector {
     me: Arc<LocalNode>,
     replica: Replica,
     /// The source, or the last one if it was lost. `None` until there was one.
     pub upstream: watch::Receiver<Option<CurrentSource>>,
-    failures: Mutex<Failures>,
+    experience: Mutex<Experience>,
+    slowness: Mutex<Slowness>,
     suspicion: watch::Sender<Option<Suspicion>>,
     server_offset: usize,
 }
 
-/// A doubt that the source takes new connections, although its stream works.
+/// A doubt that the source takes new connections in time, although its stream works.
 #[derive(Debug, Clone, Copy)]
 struct Suspicion {
     source: SocketAddr,
-    /// The start of the first request that could not be sent.
+    /// The start of the first request that could not be sent, or was slow.
     since: Instant,
     /// A probe has failed too. A request alone may have been refused, or too large.
     is_confirmed: bool,
@@ -60,19 +65,20 @@ impl Selector {
             me,
             replica,
             upstream,
-            failures: Mutex::default(),
+            experience: Mutex::default(),
+            slowness: Mutex::default(),
             suspicion: watch::Sender::new(None),
             server_offset: rng::random_range(0..limits::SERVERS),
         }
     }
 
-    /// Returns whether this agent has policies, or does not know yet whether it has.
-    pub fn has_policies(&self) -> bool {
+    /// Returns whether this agent has a view, or does not know yet whether it will.
+    fn has_view(&self) -> bool {
         let state = self.replica.snapshot();
-        !state.is_bootstrapped() || !state.holds_all_keys()
+        !state.is_bootstrapped() || state.view().is_some()
     }
 
-    /// Returns the agent that gets a request now. `None` while there is no source.
+    /// Returns the agent that gets a request now. `None` while there is none.
     pub fn choose(&self, recipient: Recipient) -> Option<SocketAddr> {
         self.choose_behind(self.upstream.borrow().as_ref(), recipient)
     }
@@ -82,24 +88,32 @@ impl Selector {
         source: Option<&CurrentSource>,
         recipient: Recipient,
     ) -> Option<SocketAddr> {
-        let source = source.filter(|source| !source.lost)?;
-        let passes_relay = source.is_relay()
+        let next_hop = match (source.filter(|source| !source.lost), recipient) {
+            (Some(source), _) => Contact { addr: source.addr, is_relay: source.is_relay() },
+            (None, Recipient::Contact | Recipient::ServerOrContact) => {
+                self.experience.lock().contact()?
+            }
+            (None, _) => return None,
+        };
+        let passes_relay = next_hop.is_relay
             && match recipient {
-                Recipient::Source => false,
-                Recipient::Trusted => self.has_policies(),
-                Recipient::Server => true,
+                Recipient::Source | Recipient::Contact => false,
+                Recipient::Trusted => self.has_view(),
+                Recipient::Server | Recipient::ServerOrContact => true,
             };
         if !passes_relay {
-            return Some(source.addr);
+            return Some(next_hop.addr);
         }
         let servers = self.servers();
-        self.failures.lock().best_server(&servers, self.server_offset)
+        self.experience.lock().best_server(&servers, self.server_offset)
     }
 
-    /// Returns the address of the source if it is a relay.
+    /// Returns the address of the source, or else of the contact, if that is a relay.
     pub fn relay(&self) -> Option<SocketAddr> {
-        let upstream = self.upstream.borrow();
-        upstream.as_ref().filter(|now| !now.lost && now.is_relay()).map(|now| now.addr)
+        match self.upstream.borrow().as_ref().filter(|source| !source.lost) {
+            Some(source) => source.is_relay().then_some(source.addr),
+            None => self.experience.lock().contact().filter(|it| it.is_relay).map(|it| it.addr),
+        }
     }
 
     /// Waits until the choice for a recipient meets a condition, or replication has ended. Each
@@ -119,64 +133,82 @@ impl Selector {
         self.replica.snapshot().servers().map(|member| member.peer_addr).collect()
     }
 
-    /// Returns the members that this agent may replicate from.
-    pub fn member_sources(&self) -> Vec<SourceCandidate> {
-        let (me, state) = (self.me.id(), self.replica.snapshot());
+    /// Returns the members that this agent may replicate from, and the `configured` addresses, in
+    /// the order in which to try them.
+    pub fn candidates(&self, configured: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+        let (me, state, now) = (self.me.id(), self.replica.snapshot(), Instant::now());
         let leader = self.upstream.borrow().as_ref().and_then(|upstream| upstream.status.leader);
         let feeds = |member: &Member| match member.role {
             Role::Server => true,
-            Role::Relay => state.can_serve(state.view_of(member.id).as_ref(), me),
+            Role::Relay => state.can_serve(state.view_of(member.id, Extent::All).as_ref(), me),
             Role::Edge => false,
         };
+        let experience = self.experience.lock();
         let mut candidates = Vec::new();
         for member in state.servers_and_relays().filter(|member| feeds(member) && member.id != me) {
-            let rank = rank(self.me.role, member.role, leader == Some(member.id));
-            candidates.push(self.candidate(member.peer_addr, rank));
+            let has_departed = state.has_left(member) || !state.is_alive(member);
+            candidates.push(SourceCandidate {
+                addr: member.peer_addr,
+                standing: experience.standing(member.peer_addr, has_departed, now),
+                rank: rank(self.me.role, member.role, leader == Some(member.id)),
+            });
         }
-        candidates
-    }
-
-    /// Returns the agents at the addresses in `cluster.join`.
-    pub async fn join_sources(
-        &self,
-        pool: &ConnectionPool,
-        join: &[String],
-    ) -> Vec<SourceCandidate> {
-        let mut candidates = Vec::new();
-        for name in join {
-            let addrs = pool.resolve(name).await.unwrap_or_default();
-            candidates.extend(addrs.into_iter().map(|addr| self.candidate(addr, Rank::Second)));
+        for addr in configured {
+            let standing = experience.standing(addr, false, now);
+            candidates.push(SourceCandidate { addr, standing, rank: Rank::Third });
         }
-        candidates
+        order(candidates, rng::random())
     }
 
-    fn candidate(&self, addr: SocketAddr, rank: Rank) -> SourceCandidate {
-        SourceCandidate { addr, rank, failed: self.failures.lock().has_failed_as_source(addr) }
+    /// Returns how long to wait before the next attempt to replicate from an agent.
+    pub fn delay(&self, addr: SocketAddr) -> Duration {
+        self.experience.lock().delay(addr, Instant::now())
     }
 
-    /// Returns the agent from which to replicate next: a member, or else one of `cluster.join`.
-    pub async fn choose_source(
-        &self,
-        pool: &ConnectionPool,
-        join: &[String],
-    ) -> Option<SocketAddr> {
-        let mut candidates = self.member_sources();
-        if candidates.iter().all(|candidate| candidate.failed) {
-            candidates.extend(self.join_sources(pool, join).await);
-        }
-        order(candidates, rng::random()).into_iter().next()
+    /// Records that the source has brought this agent up to date.
+    pub fn record_synced(&self, addr: SocketAddr) {
+        self.experience.lock().record_success(addr);
     }
 
-    /// Records that the source has a leader, and that its stream has caught up.
-    pub fn record_healthy_source(&self) {
-        self.failures.lock().end_round();
-    }
-
-    /// Records the end of a stream. Returns false if all candidates have failed by now.
-    pub fn record_stream_end(&self, addr: SocketAddr) -> bool {
+    /// Records that the stream of the source has ended, for whatever reason.
+    pub fn record_stream_end(&self, addr: SocketAddr) {
         self.clear_suspicion();
+        *self.slowness.lock() = Slowness::default();
         self.record_failure(addr);
-        self.failures.lock().record_source(addr)
+    }
+
+    /// Records that an agent was unreachable, slow or unfit as a source.
+    pub fn record_failed_source(&self, addr: SocketAddr) {
+        self.experience.lock().record_failure(addr, Instant::now());
+    }
+
+    /// Records that an agent has responded, but has not brought this agent up to date.
+    pub fn record_useless_stream(&self, addr: SocketAddr) {
+        self.experience.lock().record_useless_stream(addr, Instant::now());
+    }
+
+    /// Records an agent that takes requests, although it does not feed this one.
+    pub fn record_contact(&self, contact: Contact) {
+        // Two relays without a source would pass each request back and forth.
+        if !contact.is_relay || self.me.role == Role::Edge {
+            self.experience.lock().add_contact(contact);
+        }
+    }
+
+    /// Records how long a heartbeat that began at `started` has taken.
+    pub fn record_heartbeat(&self, started: Instant) {
+        if let Some(source) = self.choose(Recipient::Source)
+            && self.slowness.lock().record(started.elapsed())
+        {
+            self.suspect(source, started);
+        }
+    }
+
+    /// Returns once there is a doubt that the source at `addr` takes new connections in time.
+    pub async fn until_suspected(&self, addr: SocketAddr) {
+        let mut suspicion = self.suspicion.subscribe();
+        // The sender lives as long as `self`.
+        let _ = suspicion.wait_for(|now| now.is_some_and(|now| now.source == addr)).await;
     }
 
     /// Records the result of a request that began at `started`.
@@ -206,13 +238,13 @@ impl Selector {
         });
     }
 
-    fn confirm_suspicion(&self) {
+    pub fn confirm_suspicion(&self) {
         self.suspicion.send_modify(|suspicion| {
             suspicion.iter_mut().for_each(|known| known.is_confirmed = true);
         });
     }
 
-    fn clear_suspicion(&self) {
+    pub fn clear_suspicion(&self) {
         // Every request passes here, and most need no write lock.
         if self.suspicion.borrow().is_some() {
             self.suspicion.send_replace(None);
@@ -221,7 +253,7 @@ impl Selector {
 
     fn record_failure(&self, addr: SocketAddr) {
         let servers = self.servers();
-        self.failures.lock().record_server(addr, &servers);
+        self.experience.lock().demote(addr, &servers);
     }
 
     /// Returns how long the source at `addr` is known to have taken neither a request nor a new

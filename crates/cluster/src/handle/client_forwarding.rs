@@ -1,4 +1,4 @@
-//! Connections on which an edge with policies passes its clients' requests on to a server.
+//! Connections on which an edge with a view passes its clients' requests on to a server.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,13 +28,10 @@ pub struct ServerConnection {
 }
 
 impl Cluster {
-    /// Returns whether some requests may have to go to a server: this agent has policies, or does
-    /// not know yet whether it has.
+    /// Returns whether some requests may have to go to a server. That holds for every agent but a
+    /// server: one that holds everything now may lack the memory for it at any time.
     pub fn may_forward(&self) -> bool {
-        match self.backend_slot.backend() {
-            Some(backend) => backend.edge().is_some_and(|edge| edge.selector.has_policies()),
-            None => true,
-        }
+        self.backend_slot.with_backend(|backend| backend.edge().is_some()).unwrap_or(true)
     }
 
     /// Makes one attempt to connect to a server.

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use remora_model::{Feature, limits};
 use remora_state::names::NameCommand;
-use remora_state::{CatalogOp, Command, Outcome};
+use remora_state::{CatalogOp, Command, Outcome, State};
 
 use super::Cluster;
 use crate::edge::Edge;
@@ -24,6 +24,12 @@ impl Cluster {
         self.backend_slot
             .edge()
             .is_none_or(|edge| edge.holds_name(&state) && is_member(&edge) && is_settled(&edge))
+    }
+
+    /// Returns whether a state shows all that this agent has written to its node. If not, the state
+    /// is no evidence of what the catalog has there.
+    pub fn has_own_writes(&self, state: &State) -> bool {
+        self.backend_slot.edge().is_none_or(|edge| edge.has_own_writes(state))
     }
 
     /// Returns true if another process runs with this agent's member id. Heartbeats of this one
@@ -73,13 +79,13 @@ impl Cluster {
     }
 
     /// A write whose outcome is unknown may wait at a former source, and undo later ones when it
-    /// arrives. A new claim cancels it, and the local state then shows whether it was applied.
+    /// arrives. A new claim cancels it.
     async fn cancel_unsettled_write(&self) -> Result<(), ProposeError> {
         let Some(edge) = self.backend_slot.edge() else { return Ok(()) };
         let (id, run) = (edge.id(), edge.run);
         let addr = self.snapshot().agent(id).map(|agent| agent.peer_addr.ip());
         if let Some(addr) = addr.filter(|_| edge.has_unsettled_write.load(Ordering::Relaxed)) {
-            self.propose(Command::Name(NameCommand::Claim { id, run, addr })).await?;
+            self.write_own(&edge, NameCommand::Claim { id, run, addr }).await?;
         }
         edge.has_unsettled_write.store(false, Ordering::Relaxed);
         Ok(())
@@ -92,16 +98,17 @@ impl Cluster {
         releases: bool,
     ) -> Result<Outcome, ProposeError> {
         let (id, run) = (edge.id(), edge.run);
-        if !self.snapshot().supports(Feature::FencedWrite) {
-            return self
-                .propose(Command::Name(NameCommand::Write { id, run, ops, releases }))
-                .await;
+        // Only the replica tells the index of a claim. Without it, a write that arrives late stands
+        // until the replica has returned and shows the difference.
+        if !self.snapshot().supports(Feature::FencedWrite) || !edge.has_own_claim(&self.snapshot())
+        {
+            return self.write_own(edge, NameCommand::Write { id, run, ops, releases }).await;
         }
         let claim_index = || self.snapshot().claim(id).map_or(0, |claim| claim.index);
         loop {
             let claimed = claim_index();
             let write = NameCommand::FencedWrite { id, run, claimed, ops: ops.clone(), releases };
-            let result = self.propose(Command::Name(write)).await;
+            let result = self.write_own(edge, write).await;
             // The answer to a rival's challenge is a new claim too.
             if matches!(result, Ok(Outcome::Refused(_))) && claim_index() != claimed {
                 continue;
@@ -110,5 +117,12 @@ impl Cluster {
             edge.has_unsettled_write.store(is_unknown, Ordering::Relaxed);
             return result;
         }
+    }
+
+    async fn write_own(&self, edge: &Edge, command: NameCommand) -> Result<Outcome, ProposeError> {
+        let proposing = self.proposal_metrics.begin();
+        let result = edge.write_own(command).await;
+        proposing.ended(result.is_ok());
+        result
     }
 }

@@ -250,6 +250,14 @@ impl AgentCredentials {
         self.held.lock().me
     }
 
+    /// Returns the id of the cluster that has admitted this agent.
+    pub fn cluster(&self) -> Option<u128> {
+        match self.held.lock().trust? {
+            Trust::Root { cluster, .. } => Some(cluster),
+            Trust::Token(_) => None,
+        }
+    }
+
     /// Returns true if the join token, or the authority on disk, allows the agent to become a
     /// server.
     pub fn allows_server_role(&self) -> bool {

@@ -14,7 +14,7 @@ use remora_lifecycle::disk::{Disk, RealDisk};
 use remora_model::{Digest, NodeName, Role, limits};
 use remora_net::{PeerNetwork, Tcp};
 use remora_raft::LogSizes;
-use remora_state::{Admission, LEVEL, Settings};
+use remora_state::{Admission, Extent, LEVEL, Settings};
 use remora_telemetry::Tracer;
 
 use super::configured_access::ConfiguredAccess;
@@ -49,9 +49,12 @@ pub struct Config {
     pub bind: SocketAddr,
     /// Address at which other agents reach this one. Port 0: the port that was bound.
     pub advertise: SocketAddr,
-    /// `host:port` of agents to join through, resolved again at every attempt. Entries that turn
-    /// out to be this agent are ignored. If there are no others, it bootstraps a cluster.
+    /// `host:port` of agents to join through, or `exec=` and a command that prints addresses. Both
+    /// are resolved again at every attempt. Entries that turn out to be this agent are ignored. If
+    /// there are no others, it bootstraps a cluster.
     pub join: Vec<String>,
+    /// The most that an edge or a relay replicates. It holds less if its memory is too small.
+    pub max_extent: Extent,
     /// Number of servers, this one included, that are needed to bootstrap a cluster. Any of them
     /// may do it. 1: this server bootstraps a cluster alone if `join` names no other agent.
     pub expect: u32,
@@ -181,6 +184,7 @@ impl Config {
             bind: loopback,
             advertise: loopback,
             join: Vec::new(),
+            max_extent: Extent::All,
             expect: 1,
             token: None,
             login: None,

@@ -15,6 +15,11 @@ pub enum Recipient {
     /// relay can read it. Others send it to their source.
     Trusted,
     Server,
+    /// The source. While there is none, any agent that is reachable but does not feed this one:
+    /// heartbeats and the writes of the own node need no replica.
+    Contact,
+    /// A server, also while there is only such a contact.
+    ServerOrContact,
 }
 
 /// What a failure means for a request.
@@ -40,12 +45,18 @@ impl Delivery {
         match request {
             PeerRequest::Propose { command: Command::OnBehalfOf(_), .. }
             | PeerRequest::JwtLogin(_) => Delivery(Recipient::Trusted, Repetition::Unsafe),
+            PeerRequest::Propose { command: Command::Name(_), .. } => {
+                Delivery(Recipient::Contact, Repetition::Unsafe)
+            }
+            PeerRequest::ReadIndex { .. } => Delivery(Recipient::Contact, Repetition::Safe),
+            PeerRequest::ReportProblems { .. } => {
+                Delivery(Recipient::ServerOrContact, Repetition::Safe)
+            }
             PeerRequest::Propose { .. } => Delivery(Recipient::Source, Repetition::Unsafe),
             PeerRequest::ResolveToken(_)
             | PeerRequest::Login { .. }
             | PeerRequest::ReadTokenSecret { .. } => Delivery(Recipient::Trusted, Repetition::Safe),
-            PeerRequest::ReadIndex { .. }
-            | PeerRequest::ReadHistory { .. }
+            PeerRequest::ReadHistory { .. }
             | PeerRequest::ListUnreachable
             | PeerRequest::WaitReplicated { .. }
             | PeerRequest::AdvanceView(_) => Delivery(Recipient::Source, Repetition::Safe),
@@ -53,7 +64,6 @@ impl Delivery {
             | PeerRequest::FollowKeys { .. }
             | PeerRequest::FollowKeyDiff { .. }
             | PeerRequest::ReadNodeSecret
-            | PeerRequest::ReportProblems { .. }
             | PeerRequest::CompareToken(_) => Delivery::FROM_SERVER,
             // Only servers send these, or agents that are not members yet.
             PeerRequest::Admin(_)

@@ -13,6 +13,8 @@ pub const SUBJECT: &str = remora_lifecycle::subject::CLUSTER;
 pub const OTHER_CLUSTER: &str = "cluster/replaced";
 /// Entry of an agent that cannot hold the state.
 pub const OUT_OF_MEMORY: &str = "cluster/memory";
+/// Entry of an agent whose memory is too small for the catalog, or soon will be.
+pub const CATALOG_MEMORY: &str = "cluster/catalog";
 
 /// A leader that has been silent for this long may have been deposed.
 pub const LEADERLESS: Duration = Duration::from_secs(2);
@@ -66,4 +68,20 @@ pub enum TtlStatus {
     For(Duration),
     /// Has expired, or never existed.
     Gone,
+}
+
+/// How fresh the catalog of DNS and upstreams is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CatalogAge {
+    /// It follows the cluster, with which this agent had contact that long ago.
+    Replicated(Duration),
+    /// It is the last one that this agent had, that long ago, and no longer changes.
+    Last(Duration),
+}
+
+impl CatalogAge {
+    pub fn duration(self) -> Duration {
+        let (CatalogAge::Replicated(age) | CatalogAge::Last(age)) = self;
+        age
+    }
 }

@@ -5,17 +5,18 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use remora_lifecycle::{memory, wipe_freed_memory};
-use remora_model::{Applied, NodeId, limits};
+use remora_model::{Applied, limits};
 use remora_replica::{Replica, Writer};
 use remora_state::{
-    Change, Changes, CommandRejected, Decoder, KeyDiff, SnapshotError, SnapshotScope, State,
-    ViewChanges,
+    Change, Changes, CommandRejected, Decoder, Extent, KeyDiff, SnapshotError, SnapshotScope,
+    State, ViewChanges,
 };
 
 use super::checksum::ChecksumComparison;
 use super::heartbeat_interval;
 use super::messages::{
-    BadFrame, FollowedHistory, ReplicationFrame, ReplicationRequest, STATE_TOO_LARGE, SourceStatus,
+    BadFrame, Extents, FollowedHistory, ReplicationFrame, ReplicationRequest, STATE_TOO_LARGE,
+    SourceStatus, ViewStart,
 };
 
 /// Why a replication stream cannot continue.
@@ -27,6 +28,9 @@ pub enum StreamError {
     Snapshot(SnapshotError),
     #[error("{STATE_TOO_LARGE}")]
     TooLarge,
+    /// The changes were applied. The next stream may have a smaller extent.
+    #[error("the data has outgrown this agent's memory")]
+    Outgrown,
     #[error("the source jumped from entry {from} to {to}")]
     Gap { from: u64, to: u64 },
     #[error("the source is at entry {0}, behind this agent")]
@@ -53,46 +57,84 @@ impl From<SnapshotError> for StreamError {
     }
 }
 
+impl StreamError {
+    fn of_decline(why: String) -> StreamError {
+        if why == STATE_TOO_LARGE { StreamError::TooLarge } else { StreamError::Declined(why) }
+    }
+}
+
+/// Decodes the first frame of a stream, with which its source accepts or rejects the receiver.
+pub fn decode_first_frame(frame: Bytes) -> Result<SourceStatus, StreamError> {
+    match ReplicationFrame::decode(frame)? {
+        ReplicationFrame::Heartbeat(status) => Ok(status),
+        ReplicationFrame::Declined(why) => Err(StreamError::of_decline(why)),
+        ReplicationFrame::Behind(applied) => Err(StreamError::Behind(applied.index)),
+        _ => Err(BadFrame("a stream that does not begin with a heartbeat").into()),
+    }
+}
+
+/// What the request for a stream states apart from the receiver's position.
+#[derive(Debug, Clone, Copy)]
+pub struct RequestOptions {
+    /// The history that this agent followed before its start. It counts until there is a state.
+    pub earlier_history: Option<FollowedHistory>,
+    /// True if this agent is a relay, which forwards the changes to other agents.
+    pub relay: bool,
+    pub max_extent: Extent,
+    /// The memory that the state may take.
+    pub max_state: u64,
+    /// The last stream did not fit this agent's state: the next one must begin with a snapshot.
+    anew: bool,
+}
+
+impl RequestOptions {
+    pub fn new(earlier_history: Option<FollowedHistory>, relay: bool, max_extent: Extent) -> Self {
+        let max_state = memory::budget().edge_state();
+        RequestOptions { earlier_history, relay, max_extent, max_state, anew: false }
+    }
+
+    /// Returns the request for what follows a state.
+    pub fn request_after(&self, state: &State) -> ReplicationRequest {
+        let history = self.history(state);
+        ReplicationRequest {
+            cluster: history.map_or(0, |history| history.cluster),
+            lineage: state.identity().lineage,
+            applied: state.applied(),
+            anew: self.anew || state.view().is_some(),
+            relay: self.relay,
+            history: history.map_or(state.identity().history_mark(), |history| history.mark),
+            max_state: Some(self.max_state),
+            extents: Some(Extents { max: self.max_extent, held: state.extent() }),
+        }
+    }
+
+    fn history(&self, state: &State) -> Option<FollowedHistory> {
+        FollowedHistory::of(state).or(self.earlier_history)
+    }
+}
+
 /// Applies the frames of replication streams to this agent's state.
 pub struct StreamApplier {
     writer: Writer,
-    /// The history that this agent followed before its start. It counts until there is a state.
-    earlier_history: Option<FollowedHistory>,
+    pub options: RequestOptions,
     /// A partly received snapshot, the number of missing bytes, and whose view it is.
-    arriving: Option<(Decoder, u64, Option<NodeId>)>,
-    /// The last stream did not fit this agent's state: the next one must begin with a snapshot.
-    anew: bool,
-    /// True if this agent is a relay, which forwards the changes to other agents.
-    relay: bool,
+    arriving: Option<(Decoder, u64, Option<ViewStart>)>,
     /// Highest feature level that this agent supports.
     level: u32,
     comparison: ChecksumComparison,
     /// How long the upstream of this stream may send nothing.
     silence: Duration,
-    /// The memory that the state may take.
-    pub max_state: u64,
 }
 
 impl StreamApplier {
     pub fn new(
         writer: Writer,
-        earlier_history: Option<FollowedHistory>,
-        relay: bool,
+        options: RequestOptions,
         level: u32,
         comparison: ChecksumComparison,
     ) -> StreamApplier {
         let silence = heartbeat_interval::silence(heartbeat_interval::SHORTEST);
-        StreamApplier {
-            writer,
-            earlier_history,
-            arriving: None,
-            anew: false,
-            relay,
-            level,
-            comparison,
-            silence,
-            max_state: memory::budget().edge_state(),
-        }
+        StreamApplier { writer, options, arriving: None, level, comparison, silence }
     }
 
     pub fn silence(&self) -> Duration {
@@ -117,7 +159,7 @@ impl StreamApplier {
         self.writer.state()
     }
 
-    /// Updates the keys that this agent holds, if its policies restrict them.
+    /// Updates the keys that this agent holds, unless it holds all of them.
     pub fn hold_keys(&mut self, diff: &KeyDiff) {
         // The answer may be older than a snapshot of another kind.
         if !self.writer.state().holds_all_keys() {
@@ -125,24 +167,20 @@ impl StreamApplier {
         }
     }
 
-    /// Returns the request for a new stream.
-    pub fn position(&self) -> ReplicationRequest {
-        let mut request = ReplicationRequest::after(self.writer.state(), self.relay);
-        request.anew |= self.anew;
-        request.max_state = Some(self.max_state);
-        if let Some(history) = self.history() {
-            (request.cluster, request.history) = (history.cluster, history.mark);
-        }
-        request
+    /// Returns whether the state is of no use until a snapshot replaces it.
+    pub fn awaits_snapshot(&self) -> bool {
+        self.options.anew
     }
 
-    fn history(&self) -> Option<FollowedHistory> {
-        FollowedHistory::of(self.state()).or(self.earlier_history)
+    /// Returns the memory of what the stream has replicated.
+    fn size(&self) -> u64 {
+        let usage = self.state().usage();
+        if self.state().view().is_some() { usage.without_keys() } else { usage.shared() }
     }
 
     /// Returns whether this agent has no state yet, and accepts none from before a certain restore.
     pub fn awaits_earlier_history(&self) -> bool {
-        self.earlier_history.is_some() && !self.state().is_bootstrapped()
+        self.options.earlier_history.is_some() && !self.state().is_bootstrapped()
     }
 
     /// Begins a new stream. A partial snapshot of the last one is discarded.
@@ -157,12 +195,13 @@ impl StreamApplier {
         if taken.is_ok() && self.comparison.differs() {
             taken = Err(StreamError::Differs);
         }
-        self.anew |= matches!(
+        self.options.anew |= matches!(
             taken,
             Err(StreamError::Gap { .. }
                 | StreamError::Garbled(_)
                 | StreamError::Differs
-                | StreamError::TooLarge)
+                | StreamError::TooLarge
+                | StreamError::Outgrown)
         );
         taken
     }
@@ -173,10 +212,7 @@ impl StreamApplier {
             ReplicationFrame::HeartbeatInterval(interval) => {
                 self.silence = heartbeat_interval::silence(interval);
             }
-            ReplicationFrame::Declined(why) if why == STATE_TOO_LARGE => {
-                return Err(StreamError::TooLarge);
-            }
-            ReplicationFrame::Declined(why) => return Err(StreamError::Declined(why)),
+            ReplicationFrame::Declined(why) => return Err(StreamError::of_decline(why)),
             ReplicationFrame::Agreed(checksum) => {
                 self.comparison.set_expected(checksum);
                 if self.writer.state().view().is_some() {
@@ -187,7 +223,7 @@ impl StreamApplier {
             }
             ReplicationFrame::Behind(applied) => return Err(StreamError::Behind(applied.index)),
             ReplicationFrame::Snapshot(length) => self.expect_snapshot(length, None)?,
-            ReplicationFrame::View(length, agent) => self.expect_snapshot(length, Some(agent))?,
+            ReplicationFrame::View(view) => self.expect_snapshot(view.length, Some(view))?,
             ReplicationFrame::ViewChanges(changes) => self.take_view_changes(*changes)?,
             ReplicationFrame::Chunk(chunk) => self.take_chunk(&chunk)?,
             ReplicationFrame::Changes(all) => {
@@ -201,20 +237,17 @@ impl StreamApplier {
         Ok(None)
     }
 
-    /// The state stays as it is, and is served as stale.
     fn check_size(&self) -> Result<(), StreamError> {
-        if self.state().usage().shared() > self.max_state {
-            Err(StreamError::TooLarge)
-        } else {
-            Ok(())
-        }
+        if self.size() > self.options.max_state { Err(StreamError::Outgrown) } else { Ok(()) }
     }
 
-    fn expect_snapshot(&mut self, length: u64, view: Option<NodeId>) -> Result<(), StreamError> {
+    fn expect_snapshot(&mut self, length: u64, view: Option<ViewStart>) -> Result<(), StreamError> {
         if length > limits::SNAPSHOT as u64 {
             return Err(BadFrame("a snapshot that is too large").into());
         }
-        let decoder = Decoder::new(SnapshotScope::Shared).within(self.max_state);
+        // The decoder also counts the sessions in a view, which belong to its room for keys.
+        let max = self.options.max_state + view.map_or(0, |_| limits::HELD_KEYS);
+        let decoder = Decoder::new(SnapshotScope::Shared).within(max);
         self.arriving = Some((decoder, length, view));
         Ok(())
     }
@@ -231,8 +264,14 @@ impl StreamApplier {
             return Ok(());
         }
         let state = decoder.finish()?;
-        let Some(agent) = view else { return self.install(state) };
-        let state = state.into_view(agent).ok_or(BadFrame("a view without policies"))?;
+        let Some(ViewStart { agent, extent, .. }) = view else { return self.install(state) };
+        let state = state.into_view(agent, extent).ok_or(BadFrame("a view without its agent"))?;
+        if state.usage().without_keys() > self.options.max_state {
+            return Err(StreamError::TooLarge);
+        }
+        if state.policies_of(agent).is_none() {
+            return self.install(state);
+        }
         wipe_freed_memory();
         let has_changed = self.state().is_bootstrapped() && self.state().view() != state.view();
         self.install(state)?;
@@ -246,7 +285,8 @@ impl StreamApplier {
         let (old, new) = (self.writer.state(), &state);
         let same = (old.identity().cluster, old.identity().lineage)
             == (new.identity().cluster, new.identity().lineage);
-        let is_superseded = self.history().is_some_and(|history| history.supersedes(new));
+        let is_superseded =
+            self.options.history(old).is_some_and(|history| history.supersedes(new));
         // A source of an older release does not check that itself.
         if is_superseded || same && new.applied() < old.applied() {
             return Err(StreamError::Behind(new.applied().index));
@@ -256,12 +296,14 @@ impl StreamApplier {
         if let Some(held) = held {
             state.hold_keys(&held);
         }
-        if state.is_recovery_of(old) && old.usage().shared() <= memory::budget().edge_state() / 2 {
+        if old.has_catalog() && !state.has_catalog() {
+            self.writer.replica().keep_last_catalog(old.lookup_tables(), Duration::ZERO);
+        } else if state.is_recovery_of(old) && old.usage().shared() <= self.options.max_state / 2 {
             self.writer.replica().freeze_lookups();
         }
         self.writer.install(state);
         self.comparison.begin();
-        self.anew = false;
+        self.options.anew = false;
         Ok(())
     }
 
@@ -290,7 +332,7 @@ impl StreamApplier {
                 self.check_level(identity.level)?;
             }
         }
-        if self.relay {
+        if self.options.relay {
             self.writer.apply_encoded(changes, &encoded);
         } else {
             self.writer.apply_changes(changes);

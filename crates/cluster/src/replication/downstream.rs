@@ -13,25 +13,27 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 use remora_model::{Applied, NodeId};
 use remora_replica::Replica;
 use remora_rpc::{PeerCaller, StreamSender, Streamer};
+use remora_state::State;
 
-use super::heartbeat_interval;
 use super::messages::{
-    FollowedHistory, ReplicationFrame, ReplicationRequest, STATE_TOO_LARGE, SourceStatus,
+    FollowedHistory, NOT_JOINED, ReplicationFrame, ReplicationRequest, SERVERS_REPLACED,
+    STATE_TOO_LARGE, SourceStatus,
 };
 use super::receiver_memory::ReceiverMemory;
 use super::sender::ReplicationSender;
 use super::snapshot_cache::SnapshotCache;
 use super::source_selection::too_deep;
 use super::view_sender::{ViewLimiter, ViewSender};
+use super::{extent, heartbeat_interval};
 use crate::peer::status::LEADERLESS;
 
 /// How long a receiver waits for this agent to learn of its admission. Then it asks another one.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub const SOURCE_LOST: &str = "this relay has lost its own source";
-/// Receivers compare this text.
-pub const SERVERS_REPLACED: &str = "this relay's servers were replaced by a different cluster";
+const LACKS_POLICIES: &str =
+    "it is a relay with policies, and these do not include all of this agent's";
+const LACKS_DATA: &str = "it is a relay that holds less data than this agent needs";
 
 /// Current status of this agent, as reported to its receivers.
 pub struct SourceState {
@@ -126,14 +128,18 @@ impl<'a> Downstream<'a> {
         if let Some(why) = self.rejection(receiver, &request) {
             return self.send(ReplicationFrame::Declined(why)).await;
         }
-        self.send_heartbeat().await?;
         let replica = &self.source.replica;
         // Without a leader, this agent learns of nothing.
         let has_leader =
             (self.source.source_state)().is_some_and(|it| it.status.last_contact <= LEADERLESS);
-        let wait = if has_leader { ADMISSION_TIMEOUT } else { Duration::ZERO };
-        let admitted = timeout(wait, admission_of(replica, receiver));
-        let is_admitted = self.wait_for(admitted).await?.is_ok();
+        let is_admitted = match admission_of(replica, receiver).now_or_never() {
+            Some(()) => true,
+            None if has_leader => {
+                let admitted = timeout(ADMISSION_TIMEOUT, admission_of(replica, receiver));
+                self.wait_for(admitted).await?.is_ok()
+            }
+            None => false,
+        };
         let state = replica.snapshot();
         if !state.is_bootstrapped() {
             return Ok(());
@@ -145,15 +151,16 @@ impl<'a> Downstream<'a> {
         if !is_admitted || followed.supersedes(&state) || applied > state.applied() {
             return self.send(ReplicationFrame::Behind(state.applied())).await;
         }
-        if receiver.is_some_and(|receiver| !state.can_serve(state.view(), receiver)) {
-            let why = "it is a relay with policies, and these do not include all of this agent's";
+        if let Some(why) = receiver.and_then(|receiver| lack(&state, receiver, &request)) {
             return self.send(ReplicationFrame::Declined(why.to_owned())).await;
         }
-        let with_view = receiver.filter(|receiver| !state.may_hold_all(*receiver));
+        let with_view = receiver.filter(|receiver| !extent::gets_all(&state, *receiver, &request));
         // The stream lasts long, and must not keep this state in memory.
         drop(state);
+        // Only now, because a first heartbeat makes the receiver drop its other candidates.
+        self.send_heartbeat().await?;
         match with_view {
-            Some(receiver) => ViewSender::new(self, receiver).run().await,
+            Some(receiver) => ViewSender::new(self, receiver, request).run().await,
             None => ReplicationSender::new(self, receiver, lineage).run(applied, request).await,
         }
     }
@@ -165,7 +172,7 @@ impl<'a> Downstream<'a> {
             return Some(STATE_TOO_LARGE.to_owned());
         }
         match (self.source.source_state)() {
-            None => Some("this agent has not joined a cluster".to_owned()),
+            None => Some(NOT_JOINED.to_owned()),
             Some(SourceState { closed: Some(why), .. }) => Some(why.to_owned()),
             Some(SourceState { status, .. }) => too_deep(request.relay, &status.path),
         }
@@ -181,6 +188,10 @@ impl<'a> Downstream<'a> {
 
     pub fn heartbeat(&self) -> io::Result<ReplicationFrame> {
         let source_state = (self.source.source_state)().ok_or(io::ErrorKind::NotConnected)?;
+        if source_state.closed == Some(SERVERS_REPLACED) {
+            // The receiver learns the reason when it connects again.
+            return Err(io::ErrorKind::NotConnected.into());
+        }
         Ok(ReplicationFrame::Heartbeat(source_state.status))
     }
 
@@ -199,6 +210,17 @@ impl<'a> Downstream<'a> {
             }
         }
     }
+}
+
+/// Returns why a relay with this state cannot serve a receiver, or `None` if it can.
+fn lack(state: &State, receiver: NodeId, request: &ReplicationRequest) -> Option<&'static str> {
+    let view = state.view()?;
+    // Receivers of older releases take a view only if they have policies.
+    let takes_view = request.extents.is_some() || !state.may_hold_all(receiver);
+    if takes_view && state.can_serve(Some(view), receiver) {
+        return None;
+    }
+    Some(if view.policies.is_some() && state.has_catalog() { LACKS_POLICIES } else { LACKS_DATA })
 }
 
 /// A receiver that does not read would keep snapshots, changes and old states in memory.

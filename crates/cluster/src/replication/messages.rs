@@ -10,12 +10,19 @@ use serde::{Deserialize, Serialize};
 
 use remora_model::{Applied, NodeId};
 use remora_replica::Checksum;
-use remora_state::{HistoryMark, State, ViewChanges};
+use remora_state::{Extent, HistoryMark, State, ViewChanges};
 
 use crate::peer::messages::{encode, if_sent};
 
 /// Why a source declines a receiver whose `max_state` is too small. Receivers compare this text.
 pub const STATE_TOO_LARGE: &str = "the cluster's data does not fit into this agent's memory";
+
+/// Receivers compare this text.
+pub const SOURCE_LOST: &str = "this relay has lost its own source";
+/// Receivers compare this text.
+pub const SERVERS_REPLACED: &str = "this relay's servers were replaced by a different cluster";
+/// Receivers compare this text.
+pub const NOT_JOINED: &str = "this agent has not joined a cluster";
 
 /// Position of the receiver. `cluster` is 0 if the receiver knows no history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,29 +35,27 @@ pub struct ReplicationRequest {
     pub anew: bool,
     /// The receiver is a relay.
     pub relay: bool,
-    /// Older releases know neither this nor the next field.
+    /// Older releases know neither this nor the next fields.
     #[serde(deserialize_with = "if_sent")]
     pub history: HistoryMark,
     /// The memory that the receiver has for a state.
     #[serde(deserialize_with = "if_sent")]
     pub max_state: Option<u64>,
+    /// `None` from a receiver that needs all that its policies allow.
+    #[serde(deserialize_with = "if_sent")]
+    pub extents: Option<Extents>,
+}
+
+/// What a source needs to know to choose the extent of a receiver.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extents {
+    /// The most that the receiver wants.
+    pub max: Extent,
+    /// What it holds now.
+    pub held: Extent,
 }
 
 impl ReplicationRequest {
-    /// Returns the request for what follows a state.
-    pub fn after(state: &State, relay: bool) -> ReplicationRequest {
-        let identity = state.identity();
-        ReplicationRequest {
-            cluster: identity.cluster,
-            lineage: identity.lineage,
-            applied: state.applied(),
-            anew: state.view().is_some(),
-            relay,
-            history: identity.history_mark(),
-            max_state: None,
-        }
-    }
-
     pub fn encode(&self) -> Bytes {
         encode(self)
     }
@@ -95,16 +100,19 @@ pub struct SourceStatus {
     pub applied: Applied,
     /// Relays that the changes have passed, the upstream included. Empty if it is a server.
     pub path: Vec<NodeId>,
+    /// The upstream is a relay that does not hold all keys. Older releases do not send it.
+    #[serde(deserialize_with = "if_sent")]
+    pub lacks_keys: bool,
 }
 
-impl SourceStatus {
-    /// Returns the status in a frame, if it is a heartbeat.
-    pub fn of_heartbeat(frame: Bytes) -> Option<SourceStatus> {
-        match ReplicationFrame::decode(frame) {
-            Ok(ReplicationFrame::Heartbeat(status)) => Some(status),
-            _ => None,
-        }
-    }
+/// The start of the snapshot of a view.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ViewStart {
+    pub length: u64,
+    pub agent: NodeId,
+    /// Older releases do not send it: their views have all that the policies allow.
+    #[serde(deserialize_with = "if_sent")]
+    pub extent: Extent,
 }
 
 /// A message from an upstream to its receiver.
@@ -112,9 +120,8 @@ impl SourceStatus {
 pub(super) enum ReplicationFrame {
     /// Start of a snapshot of this many bytes, which follows in chunks.
     Snapshot(u64),
-    /// Start of a snapshot of the receiver's view, for a receiver with policies. Sent again when
-    /// the receiver's permissions change.
-    View(u64, NodeId),
+    /// Sent again when the receiver's permissions change.
+    View(ViewStart),
     Chunk(Bytes),
     /// Encoded changes, oldest first.
     Changes(Vec<Bytes>),
@@ -127,7 +134,7 @@ pub(super) enum ReplicationFrame {
     /// with policies: that of its view, as it was last sent.
     Agreed(Checksum),
     ViewChanges(Box<ViewChanges>),
-    /// The time between heartbeats from now on. Only edges with policies get it.
+    /// The time between heartbeats from now on. Only edges with views get it.
     HeartbeatInterval(Duration),
 }
 
@@ -166,7 +173,7 @@ impl ReplicationFrame {
                 out.put_u8(SNAPSHOT);
                 out.put_u64_le(*length);
             }
-            ReplicationFrame::View(length, agent) => put_tagged(&mut out, VIEW, &(length, agent)),
+            ReplicationFrame::View(start) => put_tagged(&mut out, VIEW, start),
             ReplicationFrame::Chunk(bytes) => {
                 out.put_u8(CHUNK_OF);
                 out.put_slice(bytes);
@@ -200,7 +207,7 @@ impl ReplicationFrame {
                 let length = bytes.try_get_u64_le().map_err(|_| BadFrame("no length"))?;
                 Ok(ReplicationFrame::Snapshot(length))
             }
-            VIEW => read(&bytes).map(|(length, agent)| ReplicationFrame::View(length, agent)),
+            VIEW => read(&bytes).map(ReplicationFrame::View),
             CHUNK_OF => Ok(ReplicationFrame::Chunk(bytes)),
             CHANGES => {
                 let mut all = Vec::new();

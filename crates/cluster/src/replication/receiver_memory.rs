@@ -1,5 +1,5 @@
-//! Reports edges and relays whose memory is too small for the state. Once they stop replicating,
-//! they would only seem unreachable.
+//! Reports edges and relays of older releases whose memory is too small for the state. They cannot
+//! hold less, and once they stop replicating, they would only seem unreachable.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 pub struct ReceiverMemory(watch::Sender<Option<(NodeName, u64)>>);
 
 impl ReceiverMemory {
-    /// Returns false if the receiver cannot hold the state. The size of a view is not known here.
+    /// Returns false if the receiver cannot hold the least that it could get. The size of a view is
+    /// not known here.
     pub(super) fn check(
         &self,
         state: &State,
@@ -31,6 +32,9 @@ impl ReceiverMemory {
         request: &ReplicationRequest,
     ) -> bool {
         let Some(max) = request.max_state else { return true };
+        if request.extents.is_some() {
+            return state.usage().access <= max;
+        }
         let size = state.usage().shared();
         let percent = size * 100 / max.max(1);
         if percent < WARNING_PERCENT || receiver.is_some_and(|id| !state.may_hold_all(id)) {

@@ -1,4 +1,4 @@
-//! Replicates the shared state to an agent without policies: a snapshot where needed, then each
+//! Replicates the shared state to an agent without a view: a snapshot where needed, then each
 //! change.
 
 use std::io;

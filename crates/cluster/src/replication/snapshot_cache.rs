@@ -13,9 +13,9 @@ use remora_lifecycle::memory::{self, CopyPermit};
 use remora_lifecycle::run_blocking;
 use remora_model::Applied;
 use remora_replica::{Backlog, Replica};
-use remora_state::{SnapshotScope, State};
+use remora_state::{SnapshotScope, State, View};
 
-use super::messages::{CHUNK, ReplicationFrame};
+use super::messages::{CHUNK, ReplicationFrame, ViewStart};
 
 /// How long a snapshot is kept for other receivers after it was sent: many agents start together.
 const KEEP: Duration = Duration::from_secs(5);
@@ -90,7 +90,10 @@ pub(super) fn snapshot_frames(state: &State) -> Vec<Bytes> {
     frames.push(ReplicationFrame::Chunk(chunk.freeze()).encode());
     if let Some(first) = frames.first_mut() {
         *first = match state.view() {
-            Some(view) => ReplicationFrame::View(length, view.agent).encode(),
+            Some(View { agent, extent, .. }) => {
+                ReplicationFrame::View(ViewStart { length, agent: *agent, extent: *extent })
+                    .encode()
+            }
             None => ReplicationFrame::Snapshot(length).encode(),
         };
     }

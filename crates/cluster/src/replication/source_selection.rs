@@ -1,8 +1,16 @@
-//! Selects the upstream that an edge or a relay replicates from. Pure; randomness is an argument.
+//! Orders and judges the agents that an edge or a relay may replicate from. Pure; randomness is an
+//! argument.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use remora_model::{NodeId, Role, limits};
+
+use super::messages::SourceStatus;
+use crate::peer::status::LEADERLESS;
+
+/// The time for which a candidate is tried alone, before the next one starts.
+pub const HEAD_START: Duration = Duration::from_millis(200);
 
 /// Preference among upstreams. The least busy ones come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,25 +34,66 @@ pub fn rank(mine: Role, theirs: Role, leads: bool) -> Rank {
     }
 }
 
+/// What is known about whether a candidate works. The likeliest come first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Standing {
+    /// It was the source until it closed the stream, as it does for a restart. Behind a firewall,
+    /// it may be the only one that can be reached.
+    LastSource,
+    Unremarkable,
+    /// It has recently been unreachable or slow, or its stream has failed.
+    Failed,
+    /// The member table says that it has left or has failed.
+    Departed,
+}
+
 /// An agent that may become the upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SourceCandidate {
     pub addr: SocketAddr,
+    pub standing: Standing,
     pub rank: Rank,
-    /// True if the last attempt to connect failed, or the last stream broke.
-    pub failed: bool,
 }
 
-/// Sorts the candidates. Those that failed come last. `random` selects among equals, so that the
-/// receivers of a failed upstream spread over the others.
+/// Sorts the candidates. Of those with one address, the first counts. `random` selects among
+/// equals, so that the receivers of a failed upstream spread over the others.
 pub fn order(mut all: Vec<SourceCandidate>, random: u64) -> Vec<SocketAddr> {
-    all.sort_by_key(|candidate| (candidate.addr, candidate.rank));
+    all.sort_by_key(|candidate| candidate.addr);
     all.dedup_by_key(|candidate| candidate.addr);
-    all.sort_unstable_by_key(|candidate| (candidate.failed, candidate.rank, candidate.addr));
-    if let Some(best) = all.chunk_by_mut(|a, b| (a.failed, a.rank) == (b.failed, b.rank)).next() {
-        best.rotate_left(usize::try_from(random % best.len() as u64).unwrap_or(0));
+    all.sort_by_key(|candidate| (candidate.standing, candidate.rank));
+    for equals in all.chunk_by_mut(|a, b| (a.standing, a.rank) == (b.standing, b.rank)) {
+        equals.rotate_left(usize::try_from(random % equals.len() as u64).unwrap_or(0));
     }
     all.into_iter().map(|candidate| candidate.addr).collect()
+}
+
+/// How well an agent serves as a source, by its own status. The worst comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fitness {
+    Leaderless,
+    /// It is a relay that cannot send the keys which the receiver wants.
+    LacksKeys,
+    /// It works, but is the busiest server.
+    Leader,
+    Good,
+}
+
+pub fn fitness(status: &SourceStatus, wants_keys: bool) -> Fitness {
+    if status.last_contact > LEADERLESS {
+        Fitness::Leaderless
+    } else if status.lacks_keys && wants_keys {
+        Fitness::LacksKeys
+    } else if status.leader == Some(status.id) {
+        Fitness::Leader
+    } else {
+        Fitness::Good
+    }
+}
+
+/// Returns the time to connect beyond which an agent is much slower than one that took `other`.
+/// The margin keeps jitter from moving a receiver between equal sources.
+pub fn much_slower_than(other: Duration) -> Duration {
+    2 * other + HEAD_START
 }
 
 /// Returns why an agent must not replicate from an upstream with this `path`, or `None` if it may.

@@ -13,15 +13,19 @@ use remora_model::{AclId, Applied, ClusterTime, Member, NodeId, NodeName, Role};
 use remora_replica::{Checksum, Writer};
 use remora_rpc::{Peer, PeerCaller, StreamSender};
 use remora_state::{
-    Admission, Change, Changes, ClusterBootstrap, Command, Identity, KvCommand, LEVEL, Outcome,
-    Proposal, Settings, SnapshotScope,
+    Admission, CatalogOp, Change, Changes, ClusterBootstrap, Command, Extent, Identity, KvCommand,
+    LEVEL, Outcome, Proposal, Settings, SnapshotScope,
 };
 
-use super::apply_stream::{StreamApplier, StreamError};
+use super::apply_stream::{RequestOptions, StreamApplier, StreamError};
 use super::checksum::ChecksumComparison;
 use super::downstream::{SourceState, replication_service};
-use super::messages::{FollowedHistory, ReplicationFrame, ReplicationRequest, SourceStatus};
-use super::source_selection::{Rank, SourceCandidate, order, rank, unsuitable};
+use super::extent;
+use super::messages::{
+    Extents, FollowedHistory, ReplicationFrame, ReplicationRequest, SourceStatus,
+};
+use super::source_selection::{Rank, SourceCandidate, Standing, order, rank, unsuitable};
+use crate::tests::extents::external_node;
 
 #[test]
 fn frames_round_trip_and_garbage_is_an_error() {
@@ -55,22 +59,24 @@ fn frames_round_trip_and_garbage_is_an_error() {
 }
 
 #[test]
-fn receivers_spread_over_the_best_upstreams_and_failed_ones_come_last() {
+fn receivers_spread_over_the_best_upstreams_and_failed_and_departed_ones_come_last() {
     let addr = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    let candidate = |port, rank, failed| SourceCandidate { addr: addr(port), rank, failed };
+    let candidate = |port, rank, standing| SourceCandidate { addr: addr(port), rank, standing };
     let all = vec![
-        candidate(1, Rank::Third, false),
-        candidate(2, Rank::First, false),
-        candidate(3, Rank::First, true),
-        candidate(4, Rank::First, false),
-        candidate(4, Rank::Second, false),
-        candidate(5, Rank::Second, false),
+        candidate(1, Rank::Third, Standing::Unremarkable),
+        candidate(2, Rank::First, Standing::Unremarkable),
+        candidate(3, Rank::First, Standing::Failed),
+        candidate(4, Rank::First, Standing::Unremarkable),
+        candidate(4, Rank::Third, Standing::Unremarkable),
+        candidate(5, Rank::Second, Standing::Unremarkable),
+        candidate(6, Rank::First, Standing::Departed),
+        candidate(7, Rank::Third, Standing::LastSource),
     ];
     let mut firsts = std::collections::BTreeSet::new();
     for random in 0..20 {
         let ports: Vec<u16> = order(all.clone(), random).iter().map(SocketAddr::port).collect();
-        assert_eq!(ports[2..], [5, 1, 3]);
-        firsts.insert(ports[0]);
+        assert_eq!((ports[0], &ports[3..]), (7, &[5, 1, 3, 6][..]));
+        firsts.insert(ports[1]);
     }
     assert_eq!(firsts, [2, 4].into(), "followers spread");
     assert_eq!(order(vec![], 7), vec![]);
@@ -130,16 +136,45 @@ fn a_state_that_outgrows_the_memory_ends_the_stream_and_the_old_one_stays() {
     let take_all = |edge: &mut StreamApplier, frames: [Bytes; 3]| {
         frames.into_iter().try_for_each(|frame| edge.take(frame).map(drop))
     };
-    edge.max_state = 500;
+    edge.options.max_state = 500;
     take_all(&mut edge, source.snapshot()).unwrap();
     assert_eq!(edge.take(tail(&[source.put("a")])), Ok(None));
-    assert_eq!(edge.take(tail(&[source.put("b")])), Err(StreamError::TooLarge));
-    assert!(edge.position().anew, "the same changes would overflow it again");
+    assert_eq!(edge.take(tail(&[source.put("b")])), Err(StreamError::Outgrown));
+    assert!(position(&edge).anew, "the same changes would overflow it again");
     source.put("c");
     assert_eq!(take_all(&mut edge, source.snapshot()), Err(StreamError::TooLarge));
     assert_eq!(edge.state().key_count(), 2);
-    edge.max_state = 5000;
+    edge.options.max_state = 5000;
     assert_eq!(take_all(&mut edge, source.snapshot()), Ok(()));
+}
+
+#[test]
+fn a_receiver_gets_the_most_that_fits_and_grows_only_with_a_margin() {
+    use Extent::{All, Catalog, OwnNode};
+    let mut source = Source::new(9, 1);
+    source.apply(Command::Catalog(vec![CatalogOp::PutNode(external_node("n1"))]));
+    let (key, value) = (Bytes::from_static(b"large"), vec![0; 100_000].into());
+    source.apply(Command::Kv(KvCommand::Set { key, value, flags: 0, cas: None }));
+    let state = source.writer.state();
+    let (all, catalog) = (state.usage().shared(), state.usage().without_keys());
+    for (max, held, memory, expected) in [
+        (All, All, all, All),
+        (All, All, all - 1, Catalog),
+        (All, All, catalog - 1, OwnNode),
+        (All, Catalog, all, Catalog),
+        (All, Catalog, 2 * all, All),
+        (All, Catalog, catalog, Catalog),
+        (All, OwnNode, catalog, OwnNode),
+        (All, OwnNode, 2 * catalog, Catalog),
+        (Catalog, Catalog, 2 * all, Catalog),
+    ] {
+        let (max_state, extents) = (Some(memory), Some(Extents { max, held }));
+        let request = ReplicationRequest { max_state, extents, ..ReplicationRequest::default() };
+        assert_eq!(extent::choose(state, NodeId(1), &request), expected, "{request:?}");
+    }
+    // An older release cannot work with less.
+    let request = ReplicationRequest { max_state: Some(1), ..ReplicationRequest::default() };
+    assert_eq!(extent::choose(state, NodeId(1), &request), All);
 }
 
 #[test]
@@ -167,18 +202,18 @@ fn a_snapshot_of_a_superseded_history_is_rejected() {
         }
         // After a restart, only the history is known, and not the position in it.
         let restarted = restarted_edge(FollowedHistory::of(edge.state()));
-        assert_eq!(restarted.position().history, edge.position().history);
+        assert_eq!(position(&restarted).history, position(&edge).history);
         for (mut edge, is_accepted) in
             [(edge, is_accepted), (restarted, is_accepted || case == "the same, earlier")]
         {
-            let before = edge.position();
+            let before = position(&edge);
             let taken = offered.iter().try_for_each(|frame| edge.take(frame.clone()).map(drop));
             assert_eq!(
                 !matches!(taken, Err(StreamError::Behind(_))),
                 is_accepted,
                 "{case}: {taken:?}"
             );
-            assert_eq!(edge.position() != before, is_accepted, "{case}");
+            assert_eq!(position(&edge) != before, is_accepted, "{case}");
         }
     }
 }
@@ -248,8 +283,19 @@ impl Source {
 }
 
 fn follow(cluster: u128, lineage: u64, applied: Applied) -> ReplicationRequest {
-    let max_state = Some(edge().max_state);
-    ReplicationRequest { cluster, lineage, applied, max_state, ..ReplicationRequest::default() }
+    let (max_state, extents) = (Some(edge().options.max_state), Some(Extents::default()));
+    ReplicationRequest {
+        cluster,
+        lineage,
+        applied,
+        max_state,
+        extents,
+        ..ReplicationRequest::default()
+    }
+}
+
+fn position(edge: &StreamApplier) -> ReplicationRequest {
+    edge.options.request_after(edge.state())
 }
 
 fn edge() -> StreamApplier {
@@ -259,7 +305,7 @@ fn edge() -> StreamApplier {
 fn restarted_edge(history: Option<FollowedHistory>) -> StreamApplier {
     let comparison = ChecksumComparison::new(Counter::default());
     let writer = remora_replica::new(SnapshotScope::Shared).0;
-    StreamApplier::new(writer, history, false, LEVEL, comparison)
+    StreamApplier::new(writer, RequestOptions::new(history, false, Extent::All), LEVEL, comparison)
 }
 
 fn tail(changes: &[Bytes]) -> Bytes {
@@ -269,7 +315,7 @@ fn tail(changes: &[Bytes]) -> Bytes {
 #[test]
 fn a_snapshot_and_the_tail_behind_it_give_the_servers_state() {
     let (mut source, mut edge) = (Source::new(9, 1), edge());
-    assert_eq!(edge.position(), follow(0, 0, Applied::default()));
+    assert_eq!(position(&edge), follow(0, 0, Applied::default()));
     let early = source.put("early");
     for frame in source.snapshot() {
         edge.take(frame).unwrap();
@@ -284,7 +330,7 @@ fn a_snapshot_and_the_tail_behind_it_give_the_servers_state() {
     );
     let (applied, history) =
         (source.writer.state().applied(), source.writer.state().identity().history_mark());
-    assert_eq!(edge.position(), ReplicationRequest { history, ..follow(9, 1, applied) });
+    assert_eq!(position(&edge), ReplicationRequest { history, ..follow(9, 1, applied) });
 }
 
 #[test]
@@ -301,7 +347,7 @@ fn a_partial_snapshot_is_discarded_and_a_gap_is_an_error() {
     let _lost = source.put("lost");
     let next = source.put("next");
     assert_eq!(edge.take(tail(&[next])), Err(StreamError::Gap { from: 1, to: 3 }));
-    assert!(edge.position().anew, "a snapshot is asked for");
+    assert!(position(&edge).anew, "a snapshot is asked for");
     for frame in source.snapshot() {
         edge.take(frame).unwrap();
     }
@@ -309,7 +355,7 @@ fn a_partial_snapshot_is_discarded_and_a_gap_is_an_error() {
         edge.state().checksum(SnapshotScope::Shared),
         source.writer.state().checksum(SnapshotScope::Shared)
     );
-    assert_eq!(edge.position().applied, source.writer.state().applied());
+    assert_eq!(position(&edge).applied, source.writer.state().applied());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Replicates a view to an agent with policies: a snapshot, then the rows of it that change.
+//! Replicates a view to an agent: a snapshot, then the rows of it that change.
 //!
 //! The sender sleeps through entries outside the view. The receiver learns their position with the
 //! next heartbeat, or at once if it asks.
@@ -18,10 +18,11 @@ use tokio::time::{Instant, sleep_until, timeout};
 use remora_lifecycle::{memory, run_blocking};
 use remora_model::{Applied, NodeId, Role, limits};
 use remora_replica::{Checksum, Replica, ViewUpdate, ViewWatch};
-use remora_state::{SnapshotScope, State, StateDiff, View, ViewChanges};
+use remora_state::{Extent, SnapshotScope, State, StateDiff, View, ViewChanges};
 
 use super::downstream::{Downstream, Source, policies_changed};
-use super::messages::ReplicationFrame;
+use super::extent;
+use super::messages::{ReplicationFrame, ReplicationRequest};
 use super::snapshot_cache::snapshot_frames;
 
 /// Snapshots of views that an agent encodes at the same time.
@@ -55,17 +56,22 @@ pub async fn advance_view(replica: Replica, edge: NodeId, index: u64) -> bool {
     is_reached
 }
 
-/// The sending side of the stream to one agent with policies.
+/// The sending side of the stream to one agent with a view.
 pub(super) struct ViewSender<'a> {
     downstream: Downstream<'a>,
     receiver: NodeId,
+    request: ReplicationRequest,
     /// The position that the receiver was last sent.
     position: Applied,
 }
 
 impl<'a> ViewSender<'a> {
-    pub fn new(downstream: Downstream<'a>, receiver: NodeId) -> ViewSender<'a> {
-        ViewSender { downstream, receiver, position: Applied::default() }
+    pub fn new(
+        downstream: Downstream<'a>,
+        receiver: NodeId,
+        request: ReplicationRequest,
+    ) -> ViewSender<'a> {
+        ViewSender { downstream, receiver, request, position: Applied::default() }
     }
 
     pub async fn run(mut self) -> io::Result<()> {
@@ -79,13 +85,21 @@ impl<'a> ViewSender<'a> {
     async fn send_snapshot(&mut self) -> io::Result<ViewWatch> {
         let Source { replica, view_limiter, .. } = self.downstream.source;
         let turn = self.downstream.wait_for(view_limiter.encodings.acquire()).await?;
-        let usage = replica.snapshot().usage();
-        let memory = memory::budget().view_snapshots.acquire(usage.catalog + usage.access);
+        let extent = self.choose_extent().await?;
+        if extent == Extent::All {
+            // That needs a stream of another kind.
+            return Err(policies_changed());
+        }
+        let size = replica.snapshot().usage().without_keys();
+        let memory = memory::budget().view_snapshots.acquire(size);
         let mut memory = self.downstream.wait_for(memory).await?;
-        let watched = replica.views().watch(self.receiver);
+        let watched = replica.views().watch(self.receiver, extent);
         let watched = watched.filter(|(_, state)| state.can_serve(state.view(), self.receiver));
         let (watch, state) = watched.ok_or_else(policies_changed)?;
         self.position = state.applied();
+        if let Some(extents) = &mut self.request.extents {
+            extents.held = extent;
+        }
         let view = watch.view.clone();
         let encoding = run_blocking(move || snapshot_frames(&view.select(&state)));
         let frames = self.downstream.wait_for(encoding).await??;
@@ -97,6 +111,13 @@ impl<'a> ViewSender<'a> {
         }
         self.downstream.send_heartbeat().await?;
         Ok(watch)
+    }
+
+    async fn choose_extent(&mut self) -> io::Result<Extent> {
+        let state = self.downstream.source.replica.snapshot();
+        let (receiver, request) = (self.receiver, self.request);
+        let choice = run_blocking(move || extent::choose(&state, receiver, &request));
+        self.downstream.wait_for(choice).await?
     }
 
     /// Sends changes, heartbeats and checksums. Returns once the receiver needs a snapshot.
@@ -126,7 +147,13 @@ impl<'a> ViewSender<'a> {
             self.downstream.send_all(frames).await?;
             watch.mark_sent();
             if let Some((turn, state)) = checksum {
-                self.send_checksum(watch.view.clone(), state, turn).await?;
+                // Data may have been deleted. The turn also limits the cost of finding that out.
+                let view = &watch.view;
+                let may_grow = view.extent == Extent::OwnNode || view.policies.is_none();
+                if may_grow && self.choose_extent().await? > view.extent {
+                    return Ok(());
+                }
+                self.send_checksum(view.clone(), state, turn).await?;
                 next_turn.set(checksum_permit(self.downstream.source));
             }
         }
@@ -137,7 +164,9 @@ impl<'a> ViewSender<'a> {
         let changes = match update {
             ViewUpdate::Unchanged if self.position == state.applied() => return Some(Vec::new()),
             ViewUpdate::Unchanged => ViewChanges::position(state),
-            ViewUpdate::ChangedSince(old) if state.view_of(view.agent).as_ref() == Some(view) => {
+            ViewUpdate::ChangedSince(old)
+                if state.view_of(view.agent, view.extent).as_ref() == Some(view) =>
+            {
                 view.changes(StateDiff::between(&old, state))
             }
             ViewUpdate::ChangedSince(_) | ViewUpdate::Replaced => return None,

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use remora_model::{NodeId, ServerFault};
 use remora_raft::CommitLag;
 
+use super::call_delays::CallDelays;
 use crate::peer::messages::health::ServerReport;
 use crate::peer::status::LEADERLESS;
 
@@ -25,6 +26,8 @@ const REPORT_SETTLED: Duration = Duration::from_secs(3);
 const LINK_SETTLED: Duration = Duration::from_secs(5);
 /// A server that has not called for this long cannot. One round of its calls takes up to 2.25 s.
 const CALLER_SILENCE: Duration = Duration::from_secs(4);
+/// Longer than a lossy link keeps a server from answering.
+const DELAYS_EXPIRY: Duration = Duration::from_secs(20);
 
 /// This server's view of the log when it called another one.
 #[derive(Debug, Clone, Copy)]
@@ -54,6 +57,7 @@ struct Probe {
     one_way_calls: u32,
     /// It answers on the open connection, but a new one cannot be opened.
     is_blocked: bool,
+    delays: CallDelays,
 }
 
 impl Probe {
@@ -95,6 +99,7 @@ impl ServerProbes {
             last_request: None,
             one_way_calls: 0,
             is_blocked: false,
+            delays: CallDelays::default(),
         });
         let leads = call.leader == Some(id);
         probe.leads_since = leads.then(|| probe.leads_since.unwrap_or(call.at));
@@ -126,6 +131,7 @@ impl ServerProbes {
         probe.answers_since.get_or_insert(now);
         probe.last_answer = now;
         probe.one_way_calls = 0;
+        probe.delays.record(now.saturating_duration_since(call.at), now);
         let next = report.as_ref().map_or(u64::MAX, |report| report.durable.saturating_add(1));
         probe.lag.record(call.committed, next, call.at);
         probe.report = report;
@@ -201,6 +207,12 @@ impl ServerProbes {
     /// Returns the servers that answer, but take no new connection from this one.
     pub fn blocked(&self) -> BTreeSet<NodeId> {
         self.select(|probe| probe.is_blocked)
+    }
+
+    /// Returns the servers whose answers are often late.
+    pub fn delayed(&self, now: Instant) -> BTreeSet<NodeId> {
+        // The last verdict on a server that has stopped answering would stay for ever.
+        self.select(|probe| probe.delays.is_frequent() && now < probe.last_answer + DELAYS_EXPIRY)
     }
 
     /// Returns the servers that have not called this one for some time.

@@ -33,6 +33,7 @@ use crate::peer::status::SUBJECT;
 
 const DISK: &str = "cluster/disk";
 const FULL: &str = "the disk has no room for more log: writes are refused until it has";
+const NETWORK: &str = "cluster/network";
 /// Interval at which a server without a leader announces its address.
 const ANNOUNCE: Duration = Duration::from_millis(500);
 
@@ -203,13 +204,14 @@ async fn detect_move(server: Arc<Server>, before: Vec<(NodeId, SocketAddr)>, own
     }
 }
 
-/// Shows refused agents and a full disk on the status board, and logs when the disk becomes full or
-/// has room again.
+/// Shows refused agents, lossy links and a full disk on the status board, and logs when the disk
+/// becomes full or has room again.
 async fn show_conditions(server: Arc<Server>, status_board: StatusBoard) {
     let mut was_full = false;
     loop {
         let refused = server.refused_joins.lock().describe(&server.replica.snapshot());
         status_board.warn_or_clear(refused_joins::SUBJECT, refused);
+        status_board.warn_or_clear(NETWORK, describe_delays(&server));
         let full = server.raft.is_full();
         match (std::mem::replace(&mut was_full, full), full) {
             (false, true) => {
@@ -224,6 +226,19 @@ async fn show_conditions(server: Arc<Server>, status_board: StatusBoard) {
         }
         sleep(ANNOUNCE).await;
     }
+}
+
+fn describe_delays(server: &Server) -> Option<String> {
+    let delayed = server.probes.lock().delayed(tokio::time::Instant::now());
+    let state = server.replica.snapshot();
+    let servers = delayed.into_iter().filter_map(|id| state.member(id));
+    let names: Vec<&str> = servers.map(|member| member.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "calls to {} are often delayed: packets are lost, or a server is overloaded",
+            names.join(" and ")
+        )
+    })
 }
 
 /// Keeps this server's row in the member table up to date. Without a leader, tells the other

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tokio::sync::watch;
+
 use remora_identity::JoinToken;
 use remora_lifecycle::Shutdown;
 use remora_model::{NodeId, Role};
@@ -11,6 +13,7 @@ use remora_state::{Admission, SnapshotScope, State, Topic};
 use super::Startup;
 use crate::backend::{Backend, Phase};
 use crate::edge::Edge;
+use crate::edge::catalog_file::{CatalogFile, Owner};
 use crate::edge::changed_token;
 use crate::edge::deleted_policies;
 use crate::edge::history_file;
@@ -19,9 +22,13 @@ use crate::edge::receiver::ReplicationReceiver;
 use crate::edge::recovery_grace;
 use crate::edge::rejoin::Rejoin;
 use crate::edge::relay::Relay;
+use crate::edge::selector::Selector;
+use crate::edge::source_search::Sources;
 use crate::membership::identity_store::IdentityStore;
 use crate::membership::lost_files;
 use crate::peer::status::SUBJECT;
+use crate::replication::apply_stream::{RequestOptions, StreamApplier};
+use crate::replication::checksum::ChecksumComparison;
 use crate::replication::messages::FollowedHistory;
 
 impl Startup {
@@ -36,22 +43,13 @@ impl Startup {
             writer.disable_feed();
             self.listening.begin();
         }
-        let context = self.context.clone();
-        // No passthrough: a stream that a relay only passes on would not relieve the server.
-        let pool = self.pool.with_network(self.config.environment.network.clone());
-        let differed = self.metrics.counter(
-            "cluster_edge_differed",
-            "Times this agent's state differed from the servers' and was fetched again",
-        );
-        let join = self.config.join.clone();
         let history = self.keep_history();
-        let receiver =
-            ReplicationReceiver::new(context, join, me.clone(), pool, writer, history, differed);
+        let (receiver, selector) = self.build_receiver(me.clone(), writer, history);
         let edge = Edge::start(
             me,
             self.replica.clone(),
             self.pool.clone(),
-            receiver.selector.clone(),
+            selector,
             self.cluster.token_cache.clone(),
             &self.context,
         );
@@ -67,11 +65,48 @@ impl Startup {
         self.context.tasks.spawn("follower", receiver.run(edge.clone()));
         self.context
             .spawn_until_shutdown("recovery grace", recovery_grace::run(self.replica.clone()));
+        self.keep_catalog(edge.clone(), history);
         if let Some(store) = self.agent_credentials.identity_store.clone() {
             let task = save_servers(edge.clone(), store, self.context.shutdown.clone());
             self.context.tasks.spawn("peers noted", task);
         }
         self.keep_membership(edge, admission);
+    }
+
+    fn build_receiver(
+        &self,
+        me: Arc<LocalNode>,
+        writer: Writer,
+        history: Option<FollowedHistory>,
+    ) -> (ReplicationReceiver, Arc<Selector>) {
+        let differed = self.metrics.counter(
+            "cluster_edge_differed",
+            "Times this agent's state differed from the servers' and was fetched again",
+        );
+        let options = RequestOptions::new(history, me.role == Role::Relay, self.config.max_extent);
+        let applier =
+            StreamApplier::new(writer, options, me.level, ChecksumComparison::new(differed));
+        let (upstream, watched) = watch::channel(None);
+        let selector = Arc::new(Selector::new(me.clone(), self.replica.clone(), watched));
+        let sources = Sources {
+            me,
+            replica: self.replica.clone(),
+            selector: selector.clone(),
+            streams: self.pool.with_network(self.config.environment.network.clone()),
+            requests: self.pool.clone(),
+            join: self.config.join.clone(),
+        };
+        (ReplicationReceiver::new(self.context.clone(), sources, applier, upstream), selector)
+    }
+
+    /// Serves the stored catalog until the first sync, and stores the next ones.
+    fn keep_catalog(&self, edge: Arc<Edge>, history: Option<FollowedHistory>) {
+        let credentials = &self.agent_credentials;
+        let Some((dir, cluster)) = credentials.dir().zip(credentials.cluster()) else { return };
+        let owner = Owner { cluster, agent: edge.id(), history };
+        let clock = self.config.environment.clock.clone();
+        let file = CatalogFile { dir: dir.clone(), clock, context: self.context.clone() };
+        self.context.tasks.spawn("catalog file", async move { file.run(&edge, owner).await });
     }
 
     /// Returns the history that the agent followed before its start, and stores the next ones.

@@ -36,8 +36,9 @@ pub fn wait_for_successor<'a>(
         // The agent's own credentials trust only the cluster that it has joined.
         let (_writer, empty) = remora_replica::new(SnapshotScope::Shared);
         let credentials = AgentCredentials::load(config, None, empty.clone())?;
-        let (network, tls) =
-            (config.environment.network.clone(), PeerTls::new(credentials.clone()));
+        // This network also resolves the commands in `cluster.join`.
+        let network = cluster.network().unwrap_or(&config.environment.network).clone();
+        let tls = PeerTls::new(credentials.clone());
         let pool = ConnectionPool::new(&context.tasks, &context.shutdown, network, &tls);
         let admission = config.admission(config.follower_role(), credentials.follower_nonce());
         let me = PeerInfo::without_cluster(rng::random(), config.advertise);

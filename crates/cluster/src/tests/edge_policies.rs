@@ -11,9 +11,10 @@ use remora_identity::JoinToken;
 use remora_model::{AclId, Feature, Folded, KeyRange, Role, ServiceDef, Source};
 use remora_replica::ViewUpdate;
 use remora_state::{
-    CatalogOp, Command, HistoryQuery, NodeDef, NotHeld, Outcome, TokenDef, TokenPut, Topic,
+    CatalogOp, Command, Extent, HistoryQuery, NotHeld, Outcome, TokenDef, TokenPut, Topic,
 };
 
+use super::extents::external_node;
 use super::world::{Agent, SOON, World, until};
 use crate::peer::calls;
 use crate::server::followed_keys::changed_keys;
@@ -348,15 +349,7 @@ async fn an_edge_without_policies_is_told_to_leave_a_relay_with_policies() {
 
 /// Registers an instance on a node that has the name of its service.
 async fn register(server: &Agent, service: &str, id: &str) {
-    let node = NodeDef {
-        name: service.into(),
-        agent: None,
-        uuid: String::new(),
-        address: "127.0.0.9".into(),
-        tagged_addresses: Default::default(),
-        meta: Default::default(),
-        presence_ttl: SOON,
-    };
+    let node = external_node(service);
     let def = ServiceDef::new(id, service);
     let put = CatalogOp::PutInstance { node: Folded::new(service), def, source: Source::Catalog };
     let command = Command::Catalog(vec![CatalogOp::PutNode(node), put]);
@@ -416,7 +409,7 @@ async fn changes_outside_a_view_do_not_wake_its_stream_unless_the_edge_waits_for
     })
     .await;
     let views = relay.cluster.replica.views();
-    let (watch, _) = views.watch(edge.cluster.cluster_status().id).unwrap();
+    let (watch, _) = views.watch(edge.cluster.cluster_status().id, Extent::Catalog).unwrap();
     let index = || server.cluster.snapshot().applied().index;
     server.put("key", "1").await;
     register(&server, "db", "second").await;

@@ -16,7 +16,7 @@ use crate::request::{ConsulRequest, HttpResult};
 pub async fn of_service(call: ConsulRequest<'_>) -> HttpResult {
     let enable = enable(&call)?;
     let id = call.required("Missing service ID")?;
-    if own(&call.frontend.cluster.snapshot(), &call.node(), &id).is_none() {
+    if own(&call.own_state(), &call.node(), &id).is_none() {
         return done(Err(RegistrationError::UnknownService(id.to_string())));
     }
     let mut def = check(&format!("{}{id}", CheckDef::SERVICE_MAINTENANCE), "Service", &call);
@@ -56,7 +56,7 @@ fn check(id: &str, subject: &str, call: &ConsulRequest<'_>) -> CheckDef {
 async fn set(call: &ConsulRequest<'_>, enable: bool, def: CheckDef) -> HttpResult {
     call.may_check(&def)?;
     let registration = &call.frontend.registration;
-    let known = call.frontend.cluster.snapshot().check(&call.node(), &def.id).cloned();
+    let known = call.own_state().check(&call.node(), &def.id).cloned();
     if let Some(known) = known {
         if enable && is_in_effect(&known, &def) {
             return Ok(response::empty(StatusCode::OK));

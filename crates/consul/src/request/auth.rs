@@ -154,7 +154,7 @@ impl ConsulRequest<'_> {
     /// Checks that the caller may have this agent make these changes to its part of the catalog.
     pub fn may_change(&self, ops: &[CatalogOp]) -> Result<(), ConsulError> {
         AuditEntry::record(|entry| entry.add_catalog_ops(ops));
-        let state = self.frontend.cluster.snapshot();
+        let state = self.own_state();
         Ok(state.permits_at_agent(&self.authorizer(&state)?, ops)?)
     }
 
@@ -179,9 +179,9 @@ impl ConsulRequest<'_> {
     }
 
     /// Checks that the caller may report the status of a check of this agent. A check that the
-    /// catalog does not have is unknown, except to callers that may do everything.
+    /// agent does not have is unknown, except to callers that may do everything.
     pub fn may_report(&self, id: &str) -> Result<(), ConsulError> {
-        let state = self.frontend.cluster.snapshot();
+        let state = self.own_state();
         let authorizer = self.authorizer(&state)?;
         let key = CheckKey::new(&self.node(), id);
         match state.check(&key.node, id) {
@@ -195,10 +195,15 @@ impl ConsulRequest<'_> {
     /// permission is required.
     pub fn may_remove(&self, id: &str) -> Result<(), ConsulError> {
         let node = self.node();
-        match self.frontend.cluster.snapshot().instance(&node, id) {
+        match self.own_state().instance(&node, id) {
             None => Ok(()),
             Some(_) => self.may_change(&[CatalogOp::RemoveInstance { node, id: id.into() }]),
         }
+    }
+
+    /// Returns the state with all that is registered at this agent, even if the catalog lacks it.
+    pub fn own_state(&self) -> Arc<State> {
+        self.frontend.registration.with_pending(self.frontend.cluster.snapshot())
     }
 
     pub fn node(&self) -> Folded {

@@ -62,6 +62,31 @@ pub async fn output(argv: &[String], limit: Duration, keep: usize) -> io::Result
     capture(argv, streams, reader, limit, Tail::new(keep), Leftovers::Stop).await
 }
 
+/// Runs `argv` as `output` does, and also returns the end of its standard error.
+pub async fn output_and_errors(
+    argv: &[String],
+    limit: Duration,
+    keep: usize,
+) -> io::Result<(Ended, Tail)> {
+    let ((reader, writer), (error_reader, error_writer)) = (io::pipe()?, io::pipe()?);
+    let mut error_reader = pipe::Receiver::from_owned_fd(error_reader.into())?;
+    let mut errors = Tail::new(limits::COMMAND_OUTPUT);
+    let streams = [null()?, writer.into(), error_writer.into()];
+    let ended = {
+        let mut running =
+            pin!(capture(argv, streams, reader, limit, Tail::new(keep), Leftovers::Stop));
+        let mut reading = pin!(read_output(&mut error_reader, &mut errors));
+        tokio::select! {
+            () = &mut reading => running.await?,
+            ended = &mut running => {
+                let _ = timeout(OUTPUT_GRACE, reading).await;
+                ended?
+            }
+        }
+    };
+    Ok((ended, errors))
+}
+
 fn null() -> io::Result<OwnedFd> {
     Ok(File::options().read(true).write(true).open("/dev/null")?.into())
 }

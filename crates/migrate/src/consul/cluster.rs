@@ -96,7 +96,8 @@ fn join(settings: &mut Settings, config: &mut Config, port: u16) {
         // The value is not shown: that of a cloud auto-join may contain credentials.
         let Some(host) = join_host(&value) else {
             let reason = "cloud auto-join (`provider=`) and templates are not supported: list the \
-                          servers, or a DNS name for them, in `cluster.join`";
+                          servers, a DNS name for them, or `exec=` and a command that prints \
+                          them in `cluster.join`";
             settings.note(&place, reason);
             continue;
         };

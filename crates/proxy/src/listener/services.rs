@@ -97,7 +97,7 @@ impl ServiceUpstreams {
             known.used = Instant::now();
             return Ok(known.upstream.clone());
         }
-        if !self.starter.cluster.cluster_status().synced {
+        if self.starter.cluster.catalog_age().is_none() {
             return Err(Failure::NotSynced);
         }
         let state = self.starter.cluster.lookup_snapshot();

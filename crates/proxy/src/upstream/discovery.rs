@@ -70,7 +70,8 @@ impl EndpointWatch {
         prune.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut pace = RebuildPace { next: Instant::now() };
         loop {
-            let synced = self.refresh();
+            let synced = self.starter.cluster.cluster_status().synced;
+            self.refresh();
             tokio::select! {
                 () = self.starter.context.shutdown.begun() => return,
                 () = self.watch.changed() => pace.wait(self.upstream.len()).await,
@@ -87,13 +88,13 @@ impl EndpointWatch {
         }
     }
 
-    /// Updates the endpoint set from the state. Returns false while the agent has not synced.
-    fn refresh(&mut self) -> bool {
-        let synced = self.starter.cluster.cluster_status().synced;
+    /// Updates the endpoint set from the state. The last set stays while there is no catalog.
+    fn refresh(&mut self) {
+        let has_catalog = self.starter.cluster.catalog_age().is_some();
         let state = self.starter.cluster.lookup_snapshot();
         let node = self.starter.cluster.name().folded();
         let config = &self.upstream.config.in_datacenter(self.starter.cluster.datacenter());
-        let mut current = healthy_instances(synced, &state, config, &node);
+        let mut current = healthy_instances(has_catalog, &state, config, &node);
         if let Some(instances) = &mut current
             && self.starter.leaving.has_begun()
         {
@@ -108,11 +109,10 @@ impl EndpointWatch {
             }
             self.last = Some(instances);
         }
-        if synced {
+        if has_catalog {
             self.upstream
                 .review_departures(|gone, before| standing(&state, &node, config, gone, before));
         }
-        synced
     }
 
     /// Keeps the instances of this agent's own node, if there are no others. A stopping agent
@@ -130,15 +130,15 @@ impl EndpointWatch {
     }
 }
 
-/// Returns the instances to balance over. Returns none if the agent has not synced; the last set
+/// Returns the instances to balance over. Returns none if the agent has no catalog; the last set
 /// then stays, so that losing the cluster never empties a set.
 pub(crate) fn healthy_instances(
-    synced: bool,
+    has_catalog: bool,
     state: &State,
     upstream: &config::UpstreamConfig,
     own_node: &Folded,
 ) -> Option<Instances> {
-    if !synced {
+    if !has_catalog {
         return None;
     }
     let own = state.node(own_node.as_str()).and_then(|node| Locality::of(&node.def.meta));

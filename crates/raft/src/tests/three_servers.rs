@@ -136,7 +136,9 @@ fn members_come_and_go() {
         [1, 2, 3].into_iter().filter(|id| *id != gone).map(NodeId).collect();
     let raft = cluster.raft(leader);
     let first = raft.membership();
-    cluster.block_on(raft.change_voters(stay.clone())).unwrap();
+    cluster
+        .block_on(raft.change_voters_from(&(1..=3).map(NodeId).collect(), stay.clone()))
+        .unwrap();
     cluster.wait("it is a learner", || cluster.status(leader).learners == [NodeId(gone)]);
     cluster.block_on(raft.remove(NodeId(gone))).unwrap();
     cluster.wait("it is out", || {

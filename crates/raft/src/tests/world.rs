@@ -190,7 +190,10 @@ async fn form_cluster(first: &RaftHandle, servers: u64) {
     for id in 2..=servers {
         first.add_learner(NodeId(id)).await.unwrap();
     }
-    first.change_voters((1..=servers).map(NodeId).collect()).await.unwrap();
+    first
+        .change_voters_from(&[NodeId(1)].into(), (1..=servers).map(NodeId).collect())
+        .await
+        .unwrap();
 }
 
 struct Server {

@@ -71,8 +71,7 @@ async fn an_instance_that_recovers_before_its_deregistration_is_sent_stays() {
     let other = while_in_flight(&harness, other, async || {
         sleep(Duration::from_secs(16)).await;
         let reported = harness.registration.report("service:w1", Health::Passing, String::new());
-        let late = tokio::time::timeout(Duration::from_secs(1), reported).await;
-        assert!(late.is_err());
+        assert_eq!(reported.await, Ok(()));
     });
     assert_eq!(other.await, Ok(()));
     sleep(Duration::from_secs(1)).await;

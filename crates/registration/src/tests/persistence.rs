@@ -16,7 +16,7 @@ use crate::sync::NOT_APPROVED;
 /// The file in the data directory with what apps registered.
 const FILE: &str = "registrations";
 
-async fn start_with_disk(dir: &Path, cluster: Cluster) -> Harness {
+pub(super) async fn start_with_disk(dir: &Path, cluster: Cluster) -> Harness {
     let data_dir = Some(dir.to_owned());
     Harness::begin(Config { data_dir, ..config(vec![]) }, cluster).await
 }

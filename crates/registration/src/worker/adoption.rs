@@ -32,6 +32,11 @@ impl Worker {
         let node_create = state.node(self.local.folded.as_str()).map(|row| row.create);
         self.find_credentials(state);
         let results = self.persisted.previous_results();
+        let previous = self.persisted.previous_pending();
+        previous.pending.iter().for_each(|row| self.local.pending.insert(row.clone()));
+        for edit in previous.edits(&self.local, state) {
+            self.edit(edit);
+        }
         if let Some(kept) = self.persisted.take_previous(node_create, state) {
             self.local.history = kept.history;
             self.local.node_create = kept.node_create;
@@ -53,6 +58,8 @@ impl Worker {
         if !std::mem::replace(&mut self.sync.compared, true) {
             self.resume_results(state, &results);
         }
+        self.sync.unseen.clear();
+        self.publish_pending();
         self.update_aliases();
         (scope, node_create)
     }

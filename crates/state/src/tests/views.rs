@@ -18,7 +18,8 @@ use super::commands::{NODES, SERVICES, catalog_op, command};
 use super::links::{link_row, update_link};
 use super::replication::dump;
 use crate::{
-    CatalogOp, Change, Changes, Command, LinkRow, SnapshotScope, State, StateDiff, ViewChanges,
+    CatalogOp, Change, Changes, Command, Extent, LinkRow, SnapshotScope, State, StateDiff,
+    ViewChanges,
 };
 
 const EDGE: NodeId = NodeId(70);
@@ -61,8 +62,9 @@ pub fn agent(id: NodeId, name: &str, role: Role, policies: &[AclId]) -> [Change;
 
 /// Returns the state of an agent that has received the snapshot of its view.
 pub fn first_state(upstream: &State, id: NodeId) -> State {
-    let bytes = upstream.view_of(id).unwrap().select(upstream).encode(SnapshotScope::Shared);
-    State::decode(&bytes, SnapshotScope::Shared).unwrap().into_view(id).unwrap()
+    let bytes =
+        upstream.view_of(id, Extent::All).unwrap().select(upstream).encode(SnapshotScope::Shared);
+    State::decode(&bytes, SnapshotScope::Shared).unwrap().into_view(id, Extent::All).unwrap()
 }
 
 /// Applies the view changes that an upstream would send: rows only if the diff concerns the agent.
@@ -225,7 +227,7 @@ fn a_relay_serves_the_edges_whose_policies_it_has() {
     let mut state = cluster(DefaultPolicy::Deny, "edge", ["", ""]).state;
     let other = NodeId(72);
     apply(&mut state, agent(other, "other", Role::Edge, &[POLICIES[0], AclId(10)]).to_vec());
-    let relay = state.view_of(RELAY);
+    let relay = state.view_of(RELAY, Extent::All);
     let served = [EDGE, other, NodeId(1)].map(|id| state.can_serve(relay.as_ref(), id));
     assert_eq!(served, [true, false, false]);
     assert!(first_state(&state, EDGE).member(other).is_none());

@@ -23,6 +23,8 @@ use crate::server::liveness::answering_voters;
 /// Timeout of a request at the leader. A change of voters takes two log entries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a server waits to see the change that it has requested.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reason why an operator's request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -79,7 +81,10 @@ pub async fn send_to_leader(server: &Server, operation: AdminRequest) -> Result<
             None => AdminResponse::Elsewhere,
         };
         match operated {
-            AdminResponse::Done => return Ok(()),
+            AdminResponse::Done => {
+                await_change(server, operation).await;
+                return Ok(());
+            }
             AdminResponse::Refused(why) => return Err(AdminError::Refused(why)),
             AdminResponse::Failed(why) => return Err(AdminError::Failed(why)),
             AdminResponse::Elsewhere if Instant::now() >= deadline => {
@@ -90,6 +95,23 @@ pub async fn send_to_leader(server: &Server, operation: AdminRequest) -> Result<
             }
             AdminResponse::Elsewhere | AdminResponse::NotYet(_) => sleep(RETRY_INTERVAL).await,
         }
+    }
+}
+
+/// Waits until this server shows what the leader has done, so that its response can. The change is
+/// made in any case, so a timeout is no error.
+async fn await_change(server: &Server, operation: AdminRequest) {
+    let is_shown = || match operation {
+        // A removed server gets no further entries.
+        AdminRequest::RemoveServer(id) => {
+            id == server.id() || server.replica.snapshot().member(id).is_none()
+        }
+        AdminRequest::Promote(id) => server.raft.status().voters.contains(&id),
+        AdminRequest::TransferLeader(to) => to.is_none() || server.raft.status().leader == to,
+    };
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    while !is_shown() && Instant::now() < deadline {
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -135,9 +157,12 @@ impl Server {
                 return AdminResponse::Failed(error.to_string());
             }
         }
-        let voters = servers.voters.into_iter().chain([id]).collect();
-        match self.raft.change_voters(voters).await {
-            Ok(()) => AdminResponse::Done,
+        let voters = servers.voters.iter().copied().chain([id]).collect();
+        // A dead voter may have been replaced since the list was taken. The retry sees whether the
+        // change was made.
+        match self.raft.change_voters_from(&servers.voters, voters).await {
+            Ok(()) if self.raft.status().voters.contains(&id) => AdminResponse::Done,
+            Ok(()) => AdminResponse::NotYet("the voters are being changed".to_owned()),
             Err(error) => failed(&error),
         }
     }

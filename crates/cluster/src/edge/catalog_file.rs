@@ -1,0 +1,244 @@
+//! Stores the catalog of an edge or a relay, so that DNS and upstreams work after a restart while no
+//! server is reachable.
+//!
+//! The file is a cache. Nothing waits for it, replication never continues from it, and no client is
+//! authorized by it. It is a version, a [`Header`], a snapshot without keys, and a checksum.
+
+use std::convert::Infallible;
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use remora_identity::{DataDir, IdentityError};
+use remora_lifecycle::{Level, Repeats, TaskContext, memory, run_blocking};
+use remora_model::NodeId;
+use remora_replica::Watch;
+use remora_state::{Decoder, Extent, SnapshotError, SnapshotScope, State, Topic};
+
+use super::Edge;
+use crate::peer::config::Clock;
+use crate::peer::messages::encode;
+use crate::replication::messages::FollowedHistory;
+
+const SUBJECT: &str = "data_dir/catalog";
+const VERSION: u8 = 1;
+/// An older catalog is ignored: by then, its addresses may belong to other services.
+const MAX_AGE: Duration = Duration::from_hours(72);
+/// The pause after a write. It doubles while changes follow each other.
+const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// How often a catalog without changes is written, so that it does not seem old after a crash.
+const REFRESH_INTERVAL: Duration = Duration::from_mins(10);
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct Header {
+    agent: NodeId,
+    /// When the catalog was last known to be current, in seconds since 1970.
+    current_at: u64,
+}
+
+/// The agent that a file must have been written by.
+#[derive(Debug, Clone, Copy)]
+pub struct Owner {
+    pub cluster: u128,
+    pub agent: NodeId,
+    /// The newest history that it has followed.
+    pub history: Option<FollowedHistory>,
+}
+
+/// Why a file is ignored.
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    #[error(transparent)]
+    Read(#[from] IdentityError),
+    #[error("it is damaged, or of a newer release")]
+    Format,
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    #[error("it belongs to another agent or cluster, or is from before a restore")]
+    Foreign,
+    #[error("it is older than {} hours", MAX_AGE.as_secs() / 3600)]
+    Expired,
+}
+
+/// The task that reads the file once, and then keeps it current.
+pub struct CatalogFile {
+    pub dir: DataDir,
+    pub clock: Clock,
+    pub context: TaskContext,
+}
+
+impl CatalogFile {
+    pub async fn run(self, edge: &Edge, owner: Owner) {
+        let mut repeats = Repeats::default();
+        let keep_current = async {
+            self.load(edge, owner).await;
+            self.keep_current(edge, &mut repeats).await;
+        };
+        self.context.shutdown.or(keep_current).await;
+        self.store(edge, &mut repeats).await;
+    }
+
+    async fn load(&self, edge: &Edge, owner: Owner) {
+        let (dir, now) = (self.dir.clone(), (self.clock)());
+        let read = move || match dir.load_catalog(memory::budget().edge_state())? {
+            Some(bytes) => decode(&bytes, owner, now).map(Some),
+            None => Ok(None),
+        };
+        match run_blocking(read).await {
+            Ok(Ok(Some((state, age)))) if !edge.replica.lookup_snapshot().has_catalog() => {
+                tracing::debug!(?age, "serving the stored catalog until this agent has synced");
+                edge.replica.keep_last_catalog(state, age);
+            }
+            Ok(Err(error)) => {
+                let file = self.dir.catalog_path();
+                tracing::warn!(file = %file.display(), "ignoring the stored catalog: {error}");
+            }
+            Ok(Ok(_)) | Err(_) => {}
+        }
+    }
+
+    async fn keep_current(&self, edge: &Edge, repeats: &mut Repeats) {
+        let mut pause = PAUSE.0;
+        loop {
+            let mut changes = watch_catalog(edge);
+            let is_stored = self.store(edge, repeats).await;
+            sleep(pause).await;
+            let idle_since = Instant::now();
+            if is_stored {
+                let _ = timeout(REFRESH_INTERVAL, changes.changed()).await;
+            }
+            pause = if idle_since.elapsed() < pause { (2 * pause).min(PAUSE.1) } else { PAUSE.0 };
+        }
+    }
+
+    /// Writes the catalog, if this agent has one. Returns false if that has failed.
+    async fn store(&self, edge: &Edge, repeats: &mut Repeats) -> bool {
+        if !edge.replica.snapshot().has_catalog() {
+            return true;
+        }
+        let state = edge.replica.snapshot().lookup_tables();
+        let age = edge.cluster_status().last_contact;
+        let current_at = unix_seconds((self.clock)()).saturating_sub(age.as_secs());
+        let (dir, header) = (self.dir.clone(), Header { agent: edge.id(), current_at });
+        let stored = run_blocking(move || dir.store_catalog(&encode_file(header, &state))).await;
+        let Ok(Err(error)) = stored else {
+            self.context.status_board.clear(SUBJECT);
+            return true;
+        };
+        if repeats.is_new(&error.to_string()) {
+            tracing::warn!(%error, "cannot store the catalog");
+        }
+        let text = format!("cannot write {error}; continuing from memory, and retrying");
+        self.context.status_board.set(SUBJECT, Level::Warning, text);
+        false
+    }
+}
+
+/// Subscribes to all that a lookup depends on, in this datacenter and in the linked ones.
+fn watch_catalog(edge: &Edge) -> Watch {
+    let rows = [Topic::Instances, Topic::Nodes, Topic::Checks];
+    let mut topics = vec![Topic::Queries, Topic::Acl, Topic::Links];
+    for (name, _) in edge.replica.snapshot().links() {
+        topics.extend(rows.iter().flat_map(|topic| topic.clone().in_datacenter(Some(name))));
+    }
+    edge.replica.watch(topics.into_iter().chain(rows))
+}
+
+fn unix_seconds(time: SystemTime) -> u64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+fn encode_file(header: Header, state: &State) -> Vec<u8> {
+    let mut bytes = Vec::from(encode(&(VERSION, header)));
+    let Ok(()) = state.encode_to(SnapshotScope::Shared, |piece| {
+        bytes.extend_from_slice(piece);
+        Ok::<(), Infallible>(())
+    });
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    bytes
+}
+
+/// Returns the catalog in a file, and its age.
+fn decode(bytes: &[u8], owner: Owner, now: SystemTime) -> Result<(State, Duration), LoadError> {
+    let (content, checksum) = bytes.split_last_chunk().ok_or(LoadError::Format)?;
+    let is_intact = crc32fast::hash(content).to_le_bytes() == *checksum;
+    let content = content.strip_prefix(&[VERSION]).filter(|_| is_intact);
+    let parts = content.and_then(|content| postcard::take_from_bytes::<Header>(content).ok());
+    let (header, snapshot) = parts.ok_or(LoadError::Format)?;
+    // A clock that is behind makes the file seem new, which is better than no catalog.
+    let age = Duration::from_secs(unix_seconds(now).saturating_sub(header.current_at));
+    if age > MAX_AGE {
+        return Err(LoadError::Expired);
+    }
+    let mut decoder = Decoder::new(SnapshotScope::Shared).within(memory::budget().edge_state());
+    decoder.push(snapshot)?;
+    let state = decoder.finish()?;
+    let is_own = (state.identity().cluster, header.agent) == (owner.cluster, owner.agent);
+    if !is_own || owner.history.is_some_and(|history| history.supersedes(&state)) {
+        return Err(LoadError::Foreign);
+    }
+    if state.policies_of(owner.agent).is_none() {
+        return Ok((state, age));
+    }
+    // Services outside of the view must not seem to have no instances.
+    let view = state.into_view(owner.agent, Extent::Catalog).ok_or(LoadError::Format)?;
+    Ok((view, age))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use remora_model::NodeName;
+    use remora_state::{Command, HistoryMark, KvCommand};
+
+    use super::*;
+    use crate::Cluster;
+
+    const WRITTEN: u64 = 1_000_000;
+    const OWNER: Owner = Owner { cluster: 1, agent: NodeId(1), history: None };
+
+    fn file() -> Vec<u8> {
+        let cluster = Cluster::solo(NodeName::new("n1").unwrap());
+        let (key, value) = (Bytes::from_static(b"key"), Bytes::from_static(b"s3cret"));
+        cluster.overtake(Command::Kv(KvCommand::Set { key, value, flags: 0, cas: None }));
+        let header = Header { agent: OWNER.agent, current_at: WRITTEN };
+        encode_file(header, &cluster.snapshot().lookup_tables())
+    }
+
+    fn age_of(bytes: &[u8], owner: Owner, now: u64) -> Result<u64, LoadError> {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(now);
+        decode(bytes, owner, now).map(|(_, age)| age.as_secs())
+    }
+
+    #[tokio::test]
+    async fn the_file_has_no_value_and_every_damage_is_detected() {
+        let bytes = file();
+        assert!(!bytes.windows(6).any(|window| window == b"s3cret"));
+        for bit in 0..8 * bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            for damaged in [&flipped, &bytes[..bit / 8]] {
+                assert!(matches!(age_of(damaged, OWNER, WRITTEN), Err(LoadError::Format)), "{bit}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_recent_file_of_this_agent_and_history_counts() {
+        let bytes = file();
+        let mark = HistoryMark { restored: 500, next_node: 9 };
+        let restored = Some(FollowedHistory { cluster: 1, mark });
+        for (case, owner, now, expected) in [
+            ("recent", OWNER, WRITTEN + 7, Some(7)),
+            ("the clock is behind", OWNER, 5, Some(0)),
+            ("too old", OWNER, WRITTEN + MAX_AGE.as_secs() + 1, None),
+            ("another cluster", Owner { cluster: 2, ..OWNER }, WRITTEN, None),
+            ("another agent", Owner { agent: NodeId(2), ..OWNER }, WRITTEN, None),
+            ("before a restore", Owner { history: restored, ..OWNER }, WRITTEN, None),
+        ] {
+            assert_eq!(age_of(&bytes, owner, now).ok(), expected, "{case}");
+        }
+    }
+}

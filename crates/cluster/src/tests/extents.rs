@@ -1,0 +1,106 @@
+//! Edges and relays that hold less than the whole state, in a cluster without ACLs.
+
+use bytes::Bytes;
+
+use remora_model::{Folded, NodeId, ServiceDef, Source};
+use remora_state::{CatalogOp, Command, Extent, NodeDef, Outcome, Topic};
+
+use super::world::{Agent, SOON, World, until};
+use crate::{Config, KeepAlive, TtlStatus};
+
+/// Returns a node that no agent runs on.
+pub(crate) fn external_node(name: &str) -> NodeDef {
+    NodeDef {
+        name: name.into(),
+        agent: None,
+        uuid: String::new(),
+        address: "127.0.0.9".into(),
+        tagged_addresses: Default::default(),
+        meta: Default::default(),
+        presence_ttl: SOON,
+    }
+}
+
+/// Returns the operations that register a node with an instance of `service`.
+fn node_with(service: &str, name: &str, agent: Option<NodeId>) -> Vec<CatalogOp> {
+    let (node, def) = (Folded::new(name), ServiceDef::new(service, service));
+    let source = if agent.is_some() { Source::Api } else { Source::Catalog };
+    let put_node = CatalogOp::PutNode(NodeDef { agent, ..external_node(name) });
+    vec![put_node, CatalogOp::PutInstance { node, def, source }]
+}
+
+/// Registers an instance on an external node with the name of its service.
+pub(super) async fn register(server: &Agent, service: &str) {
+    let command = Command::Catalog(node_with(service, service, None));
+    assert_eq!(server.cluster.propose(command).await, Ok(Outcome::Done));
+}
+
+/// Registers an instance on the agent's own node.
+async fn register_own(agent: &Agent, service: &str) {
+    let ops = node_with(service, agent.name(), Some(agent.cluster.cluster_status().id));
+    assert_eq!(agent.cluster.wait_for_name().await, Ok(Outcome::Done));
+    assert_eq!(agent.cluster.update_node(ops, false).await, Ok(Outcome::Done));
+}
+
+async fn start(config: Config, max_extent: Extent) -> Agent {
+    let agent = Agent::start(Config { max_extent, ..config }).await;
+    agent.synced().await;
+    agent
+}
+
+fn lists(agent: &Agent, service: &str) -> bool {
+    agent.cluster.snapshot().healthy(service, None).count() == 1
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edge_holds_the_keys_in_use_whatever_its_relay_holds() {
+    for relay_extent in [None, Some(Extent::All), Some(Extent::Catalog)] {
+        let world = World::new();
+        let server = world.servers(1).await.remove(0);
+        server.put("used/a", "1").await;
+        server.put("unused/a", "2").await;
+        let mut relays = Vec::new();
+        if let Some(extent) = relay_extent {
+            relays.push(start(world.relay("r1", &[server.addr()]), extent).await);
+        }
+        let join = [relays.first().unwrap_or(&server).addr()];
+        let edge = start(world.edge("e1", &join), Extent::Catalog).await;
+        let key_count = || edge.cluster.snapshot().key_count();
+        assert_eq!(key_count(), 0, "{relay_extent:?}");
+
+        let watch = edge.cluster.watch([Topic::Prefix(Bytes::from_static(b"used/"))]);
+        until("the keys in use arrive", || edge.has("used/a")).await;
+        server.put("used/b", "3").await;
+        register(&server, "db").await;
+        until("changes arrive", || edge.has("used/b") && lists(&edge, "db")).await;
+        assert_eq!(key_count(), 2, "{relay_extent:?}");
+        drop(watch);
+        until("unused keys are dropped", || key_count() == 0).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edge_that_wants_all_keys_passes_over_a_relay_that_lacks_them() {
+    let world = World::new();
+    let server = world.servers(1).await.remove(0);
+    server.put("a", "1").await;
+    let relay = start(world.relay("r1", &[server.addr()]), Extent::Catalog).await;
+    let edge = start(world.edge("e1", &[relay.addr()]), Extent::All).await;
+    until("it holds all keys", || edge.cluster.snapshot().holds_all_keys()).await;
+    assert!(edge.has("a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edge_without_the_catalog_keeps_its_own_node_current() {
+    let world = World::new();
+    let server = world.servers(1).await.remove(0);
+    register(&server, "db").await;
+    let edge = start(world.edge("e1", &[server.addr()]), Extent::OwnNode).await;
+    register_own(&edge, "web").await;
+    assert!(lists(&server, "web"));
+    assert!(edge.cluster.snapshot().instance(&Folded::new("e1"), "web").is_some());
+    assert!(matches!(edge.cluster.keep_alive(KeepAlive::Presence).await, Ok(TtlStatus::For(_))));
+    // An empty catalog must not pass for the cluster's.
+    assert_eq!(edge.cluster.catalog_age(), None);
+    assert!(edge.status_board().contains("the catalog does not fit"), "{}", edge.status_board());
+}

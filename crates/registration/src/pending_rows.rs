@@ -1,0 +1,162 @@
+//! The registrations that this agent has accepted while the catalog could not take them. Pure.
+//!
+//! For these rows the local state is the truth, whatever the catalog has. They are sent as they are
+//! then, without a comparison, so that an earlier write with an unknown outcome does not matter.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use remora_model::CheckDef;
+use remora_state::CatalogOp;
+
+use super::local_state::{Edit, LocalState};
+
+/// A row that was put or removed.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Row {
+    /// An instance with all its checks. Without them, it would count as healthy.
+    Service(Arc<str>),
+    /// A check of the node, or any check that was removed.
+    Check(Arc<str>),
+}
+
+impl Row {
+    /// Returns the rows that an edit is about to change.
+    pub(super) fn of(edit: &Edit, local: &LocalState) -> Vec<Row> {
+        match edit {
+            Edit::PutService(service) => vec![Row::Service(service.def.id.clone())],
+            // The checks stay removed even if the instance is registered again.
+            Edit::RemoveService(id) => {
+                let checks = local.checks_of(id).cloned().map(Row::Check);
+                checks.chain([Row::Service(id.clone())]).collect()
+            }
+            Edit::PutCheck(check) => vec![Row::of_check(&check.def)],
+            Edit::RemoveCheck(id) => vec![Row::Check(id.clone())],
+        }
+    }
+
+    /// Returns the row with which a check is sent.
+    pub(super) fn of_check(def: &CheckDef) -> Row {
+        def.service_id.clone().map_or_else(|| Row::Check(def.id.clone()), Row::Service)
+    }
+
+    pub(super) fn id(&self) -> &str {
+        let (Row::Service(id) | Row::Check(id)) = self;
+        id
+    }
+
+    /// Returns the operations that give the catalog this row as the local state has it.
+    pub(super) fn ops(&self, local: &LocalState) -> Vec<CatalogOp> {
+        match self {
+            Row::Service(id) => {
+                let Some(service) = local.service(id) else {
+                    return vec![Edit::RemoveService(id.clone()).op(local)];
+                };
+                let checks = local.checks_of(id).filter_map(|id| local.check(id));
+                let instance = Edit::PutService(service.clone()).op(local);
+                [instance].into_iter().chain(checks.map(|check| check.put(local))).collect()
+            }
+            Row::Check(id) => match local.check(id) {
+                None => vec![Edit::RemoveCheck(id.clone()).op(local)],
+                // It was registered again since, and is sent with its instance.
+                Some(check) if check.def.service_id.is_some() => Vec::new(),
+                Some(check) => vec![check.put(local)],
+            },
+        }
+    }
+}
+
+/// What has become of the rows in a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sent {
+    Applied,
+    /// The cluster was unavailable.
+    Failed,
+    Refused,
+}
+
+/// Has at most `limits::PENDING_REGISTRATIONS` rows, and those of one more request.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PendingRows {
+    all: BTreeSet<Row>,
+    /// Those that are sent with the next command.
+    due: BTreeSet<Row>,
+    /// Those of a refused command. They take turns alone, so that one cannot hold up the others.
+    refused: VecDeque<Row>,
+    /// Those in the command in flight.
+    sending: Vec<Row>,
+}
+
+impl PendingRows {
+    pub(super) fn insert(&mut self, row: Row) {
+        if !self.all.insert(row.clone()) {
+            self.refused.retain(|refused| *refused != row);
+        }
+        self.due.insert(row);
+    }
+
+    pub(super) fn rows(&self) -> &BTreeSet<Row> {
+        &self.all
+    }
+
+    /// Returns whether the check, or the instance that it belongs to, is pending.
+    pub(super) fn has_check(&self, id: &Arc<str>, service: Option<&Arc<str>>) -> bool {
+        self.all.contains(&Row::Check(id.clone())) || service.is_some_and(|id| self.has_service(id))
+    }
+
+    fn has_service(&self, id: &Arc<str>) -> bool {
+        self.all.contains(&Row::Service(id.clone()))
+    }
+
+    /// Returns whether an edit that follows from the catalog would undo a pending change.
+    pub(super) fn has_edit(&self, edit: &Edit, local: &LocalState) -> bool {
+        !self.all.is_empty() && self.has_op(&edit.op(local), local)
+    }
+
+    pub(super) fn has_op(&self, op: &CatalogOp, local: &LocalState) -> bool {
+        match op {
+            CatalogOp::PutInstance { def, .. } => self.has_service(&def.id),
+            CatalogOp::RemoveInstance { id, .. } => self.has_service(id),
+            CatalogOp::PutCheck { def, .. } => self.has_check(&def.id, def.service_id.as_ref()),
+            CatalogOp::RemoveCheck { id, .. } | CatalogOp::Report { check: id, .. } => {
+                self.has_check(id, local.check(id).and_then(|check| check.def.service_id.as_ref()))
+            }
+            CatalogOp::PutNode(_) | CatalogOp::RemoveNode(_) => false,
+        }
+    }
+
+    pub(super) fn has_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    pub(super) fn has_refused(&self) -> bool {
+        !self.refused.is_empty()
+    }
+
+    /// Moves the next due row into the command.
+    pub(super) fn take_due(&mut self) -> Option<Row> {
+        self.due.pop_first().inspect(|row| self.sending.push(row.clone()))
+    }
+
+    /// Moves the row that was refused longest ago into the command.
+    pub(super) fn take_refused(&mut self) -> Option<Row> {
+        self.refused.pop_front().inspect(|row| self.sending.push(row.clone()))
+    }
+
+    /// Records the outcome of the command, and returns its rows. One that has changed again since
+    /// stays due.
+    pub(super) fn finish(&mut self, sent: Sent) -> Vec<Row> {
+        let rows = std::mem::take(&mut self.sending);
+        for row in &rows {
+            match sent {
+                _ if self.due.contains(row) => {}
+                Sent::Applied => _ = self.all.remove(row),
+                Sent::Failed => _ = self.due.insert(row.clone()),
+                Sent::Refused => self.refused.push_back(row.clone()),
+            }
+        }
+        rows
+    }
+}

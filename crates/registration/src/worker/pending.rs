@@ -1,0 +1,185 @@
+//! Keeps registrations while the cluster is unavailable, and sends them when it is back.
+//!
+//! An app registers once, so an error would keep it out of discovery for good. As long as the cluster
+//! responds, a request waits for it all the same: the app then finds itself in the catalog at once,
+//! and learns of a refusal.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use remora_cluster::ProposeError;
+use remora_lifecycle::Level;
+use remora_model::limits;
+use remora_state::{Outcome, State};
+
+use super::Worker;
+use crate::RegistrationError;
+use crate::catalog_update::{CatalogUpdate, Pending};
+use crate::local_state::Edit;
+use crate::pending_rows::{Row, Sent};
+use crate::plan::plan;
+
+const SUBJECT: &str = "presence/pending";
+/// How long requests wait for a cluster that does not respond. It covers an election, and is less
+/// than the timeouts of usual clients.
+const MAX_STALL: Duration = Duration::from_secs(3);
+/// The pause after a row was refused by itself.
+const RESEND_PAUSE: Duration = Duration::from_secs(1);
+/// The number of ids in the status.
+const MAX_LISTED: usize = 8;
+
+/// Returns whether an error says nothing about the request, only about the cluster.
+pub(super) fn is_outage(error: &RegistrationError) -> bool {
+    use ProposeError::{NoLeader, NoQuorum, Unknown};
+    matches!(error, RegistrationError::Cluster(NoLeader | NoQuorum | Unknown(_)))
+}
+
+impl Worker {
+    /// Returns when the clients that wait must be answered without the cluster, if any wait.
+    pub(super) fn keep_deadline(&self, in_flight: Option<&CatalogUpdate>) -> Option<Instant> {
+        // Before the first comparison, the local state lacks the rows of the last run.
+        let since = self.sync.stalled_since.filter(|_| self.sync.compared)?;
+        let is_awaited = |update: &CatalogUpdate| {
+            !update.reports.is_empty() || update.requests.iter().any(Pending::may_be_kept)
+        };
+        let has_clients = in_flight.is_some_and(is_awaited)
+            || !self.unsent.reports.is_empty()
+            || self.queue.iter().any(Pending::may_be_kept);
+        has_clients.then_some(since + MAX_STALL)
+    }
+
+    /// Applies the waiting registrations to the local state, and answers them and all reports. The
+    /// command in flight no longer speaks for its requests, whatever becomes of it.
+    pub(super) fn keep_requests(&mut self, in_flight: Option<&mut CatalogUpdate>) {
+        let mut answers = std::mem::take(&mut self.unsent.reports);
+        if let Some(update) = in_flight {
+            answers.append(&mut update.reports);
+            if update.requests.iter().any(Pending::may_be_kept) {
+                update.edits.clear();
+                update.requests.drain(..).rev().for_each(|pending| self.queue.push_front(pending));
+                self.persisted.command_done();
+            }
+        }
+        self.one_by_one = 0;
+        let state = self.timers.latest.overlay_rows(self.cluster.snapshot());
+        let mut has_changed = false;
+        for pending in std::mem::take(&mut self.queue) {
+            if !pending.may_be_kept() {
+                self.queue.push_back(pending);
+            } else if let Err(error) = self.keep(&pending, &state) {
+                pending.answer(Err(error));
+            } else {
+                has_changed = true;
+                answers.extend(pending.answer);
+            }
+        }
+        let written = has_changed.then(|| {
+            self.publish_pending();
+            self.update_aliases();
+            self.persisted.save_now(&self.local)
+        });
+        self.context.tasks.spawn("registration answers", async move {
+            // The agent may crash right after its answer.
+            if let Some(written) = written {
+                written.await;
+            }
+            // A client may have disconnected, but its request was processed.
+            answers.into_iter().for_each(|answer| drop(answer.send(Ok(()))));
+        });
+    }
+
+    fn keep(&mut self, pending: &Pending, state: &State) -> Result<(), RegistrationError> {
+        let edits = plan(&self.local, state, &pending.request)?;
+        for edit in &edits {
+            // The servers would refuse it for ever.
+            if let Edit::PutService(service) = edit {
+                let allowed = state.check_service_on(&self.local.folded, &service.def.name);
+                allowed.map_err(RegistrationError::Refused)?;
+            }
+        }
+        let max = limits::PENDING_REGISTRATIONS;
+        if self.local.pending.rows().len() >= max {
+            return Err(RegistrationError::Limit { what: "pending registrations", max });
+        }
+        for edit in edits {
+            Row::of(&edit, &self.local).into_iter().for_each(|row| self.local.pending.insert(row));
+            self.edit(self.local.updated(edit));
+        }
+        Ok(())
+    }
+
+    /// Returns when pending rows are sent next, if there are any.
+    pub(super) fn pending_due_at(&self) -> Option<Instant> {
+        if self.local.pending.has_due() {
+            return Some(self.sync.retry_after);
+        }
+        self.local.pending.has_refused().then(|| self.sync.retry_after.max(self.sync.resend_after))
+    }
+
+    /// Fills an empty command with pending rows.
+    pub(super) fn add_pending_rows(&mut self, update: &mut CatalogUpdate) {
+        update.has_pending_rows = true;
+        if !self.local.pending.has_due() {
+            let row = self.local.pending.take_refused();
+            return row.iter().flat_map(|row| row.ops(&self.local)).for_each(|op| update.push(op));
+        }
+        while !update.is_full()
+            && let Some(row) = self.local.pending.take_due()
+        {
+            row.ops(&self.local).into_iter().for_each(|op| update.push(op));
+        }
+    }
+
+    pub(super) fn handle_pending_outcome(&mut self, result: Result<Outcome, ProposeError>) {
+        match result {
+            Ok(Outcome::Refused(refusal)) => {
+                if self.local.pending.finish(Sent::Refused).len() == 1 {
+                    self.sync.resend_after = Instant::now() + RESEND_PAUSE;
+                }
+                self.failures.inc();
+                self.sync.refusal = Some(refusal);
+            }
+            Ok(_) => {
+                self.sync.backoff.reset();
+                self.sync.unseen.extend(self.local.pending.finish(Sent::Applied));
+                // After a crash, a removal that still seems pending would undo a later registration.
+                self.persisted.save(&self.local);
+            }
+            Err(error) => {
+                self.local.pending.finish(Sent::Failed);
+                self.failures.inc();
+                self.back_off(Instant::now());
+                let error = RegistrationError::Cluster(error);
+                if is_outage(&error) {
+                    self.keep_requests(None);
+                }
+                // Pending rows go first, so the others would wait for as long as the outage lasts.
+                self.reject_all(&error);
+            }
+        }
+        self.publish_pending();
+    }
+
+    /// Shows the pending rows to readers of this agent's API, and in the status.
+    pub(super) fn publish_pending(&mut self) {
+        let pending = self.local.pending.rows();
+        let ops = pending.union(&self.sync.unseen).flat_map(|row| row.ops(&self.local));
+        self.timers.latest.set_unseen_rows(ops.collect());
+        if !self.local.pending.has_refused() {
+            self.sync.refusal = None;
+        }
+        if pending.is_empty() {
+            return self.context.status_board.clear(SUBJECT);
+        }
+        let ids: Vec<&str> = pending.iter().take(MAX_LISTED).map(Row::id).collect();
+        let mut text = format!("pending changes, which the catalog lacks: {}", ids.join(", "));
+        if pending.len() > ids.len() {
+            text += &format!(" and {} more", pending.len() - ids.len());
+        }
+        if let Some(refusal) = &self.sync.refusal {
+            text += &format!(". The catalog has rejected them: {refusal}");
+        }
+        self.context.status_board.set(SUBJECT, Level::Warning, text);
+    }
+}

@@ -1,0 +1,52 @@
+//! The catalog for DNS and upstreams while the state has none: until the first sync after a
+//! restart, or while the catalog does not fit into memory.
+//!
+//! Templates never use it. Their files may be newer, and stay as they are.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use remora_access::WallClock;
+use remora_model::Revision;
+use remora_state::State;
+
+use super::{Replica, wall_time};
+
+pub(super) struct LastCatalog {
+    state: Arc<State>,
+    kept_at: Instant,
+    /// How old it was then.
+    age: Duration,
+}
+
+impl Replica {
+    /// Returns the state that DNS and upstreams follow.
+    pub fn lookup_snapshot(&self) -> Arc<State> {
+        let state = self.template_snapshot();
+        if state.has_catalog() {
+            return state;
+        }
+        match &*self.shared.last_catalog.load() {
+            Some(last) => last.state.clone(),
+            // A state with a catalog may just have replaced both.
+            None => self.template_snapshot(),
+        }
+    }
+
+    /// Gives DNS and upstreams a catalog of that age, until a state with a catalog is installed.
+    pub fn keep_last_catalog(&self, state: State, age: Duration) {
+        let state = Arc::new(state.with_wall_clock(WallClock(Some(wall_time))));
+        let last = LastCatalog { state, kept_at: Instant::now(), age };
+        self.shared.last_catalog.store(Some(Arc::new(last)));
+        self.shared.topics.notify_all(Revision::MAX);
+    }
+
+    /// Returns the age of the last catalog, if DNS and upstreams are using it.
+    pub fn last_catalog_age(&self) -> Option<Duration> {
+        let last = self.shared.last_catalog.load_full()?;
+        let is_used = !self.template_snapshot().has_catalog();
+        is_used.then(|| last.age.saturating_add(last.kept_at.elapsed()))
+    }
+}
