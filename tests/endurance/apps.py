@@ -78,7 +78,7 @@ def start_site(cluster, row, event, place):
     site = Site(cluster, place)
     # The leader pauses expiries while most agents are unreachable, as they are when servers fail. In
     # the other rows, that would hide what happens to a few edges of a large cluster.
-    config = {} if row == "servers" else {"cluster": {"max_expiry_pause": "1ms"}}
+    config = {} if row == "servers" else {"cluster": {"max_expiry_pause": "0s"}}
     site.start_servers(1 if row == "data" else 3, config)
     if place == "relay" or event.has_relay:
         site.relay = site.add_relay("relay").start().wait_ready()

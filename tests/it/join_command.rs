@@ -29,3 +29,12 @@ fn a_command_that_hangs_does_not_delay_other_entries_or_the_stop() {
     assert!(!edge.log().contains("in cluster.join"), "it was ready before the timeout");
     assert!(edge.stop().success());
 }
+
+#[test]
+fn a_server_joins_by_a_command_and_does_not_publish_its_arguments() {
+    let first = Agent::start(AgentSpec::server("first"));
+    let join = vec![format!("exec=env KEY=s3cret echo {}", first.spec.loopback.peer())];
+    let second = Agent::start(AgentSpec::server("second").joining(join));
+    let servers = second.client().get("/admin/servers").unwrap().text();
+    assert!(servers.contains("first") && !servers.contains("s3cret"), "{servers}");
+}

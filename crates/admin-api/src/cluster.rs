@@ -7,7 +7,7 @@ pub struct ServerList {
     #[serde(flatten)]
     pub settings: ClusterSettings,
     pub servers: Vec<Server>,
-    /// The `cluster.join` of the server that responds.
+    /// The `cluster.join` of the server that responds, without commands.
     #[serde(default)]
     pub join: Vec<String>,
 }

@@ -45,6 +45,7 @@ use crate::backend::{BackendSlot, Phase};
 use crate::dispatch::handler::PeerService;
 use crate::edge::history;
 use crate::membership::credentials::AgentCredentials;
+use crate::membership::join_command::JOIN_COMMAND_PREFIX;
 use crate::membership::password_hasher::PasswordHasher;
 use crate::membership::token_cache::TokenCache;
 use crate::peer::config::Config;
@@ -80,7 +81,8 @@ pub enum KeepAlive {
 pub struct Cluster {
     name: NodeName,
     datacenter: remora_state::OwnDatacenter,
-    /// The names and addresses in `cluster.join`.
+    /// The names and addresses in `cluster.join`. Its commands are left out: they may not exist on
+    /// another host, and their arguments may have credentials.
     pub join: Arc<[String]>,
     pub(crate) replica: Replica,
     pub(crate) backend_slot: Arc<BackendSlot>,
@@ -110,7 +112,12 @@ impl Cluster {
         Cluster {
             name: config.name.clone(),
             datacenter: config.datacenter.clone(),
-            join: config.join.clone().into(),
+            join: config
+                .join
+                .iter()
+                .filter(|it| !it.starts_with(JOIN_COMMAND_PREFIX))
+                .cloned()
+                .collect(),
             replica,
             backend_slot: peer_service.backend_slot.clone(),
             peer_service,

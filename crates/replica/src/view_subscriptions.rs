@@ -1,7 +1,7 @@
 //! Subscriptions to the views of agents. A change wakes only the affected subscribers.
 //!
-//! Edges with equal policies and extents form a group. A catalog change costs one permission check for each
-//! group, however many agents the group has. A change of a key or a lease costs no check.
+//! Edges with equal policies and extents form a group. A catalog change costs one permission check
+//! for each group, however many agents the group has. A change of a key or a lease costs no check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

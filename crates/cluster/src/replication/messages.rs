@@ -17,11 +17,10 @@ use crate::peer::messages::{encode, if_sent};
 /// Why a source declines a receiver whose `max_state` is too small. Receivers compare this text.
 pub const STATE_TOO_LARGE: &str = "the cluster's data does not fit into this agent's memory";
 
-/// Receivers compare this text.
+// Why a source declines a receiver if it cannot serve requests either. Receivers compare these
+// texts, so they must not change.
 pub const SOURCE_LOST: &str = "this relay has lost its own source";
-/// Receivers compare this text.
 pub const SERVERS_REPLACED: &str = "this relay's servers were replaced by a different cluster";
-/// Receivers compare this text.
 pub const NOT_JOINED: &str = "this agent has not joined a cluster";
 
 /// Position of the receiver. `cluster` is 0 if the receiver knows no history.

@@ -12,7 +12,6 @@ use anyhow::{Context as _, anyhow, ensure};
 
 use remora_admin_api::JoinTokenRequest;
 use remora_client::{Client, ObjectKind};
-use remora_cluster::JOIN_COMMAND_PREFIX;
 use remora_identity::{JoinToken, digest_of};
 use remora_model::{Role, host_of};
 
@@ -66,9 +65,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         let list = api.servers().await?.value;
         join.extend(list.servers.into_iter().map(|server| server.address));
         // Host names also lead to servers that were recovered at new addresses.
-        // A server's commands may not exist on the app's host.
-        let names = list.join.into_iter().filter(|it| !it.starts_with(JOIN_COMMAND_PREFIX));
-        join.extend(names.filter(|it| host_of(it).parse::<IpAddr>().is_err()));
+        join.extend(list.join.into_iter().filter(|it| host_of(it).parse::<IpAddr>().is_err()));
     }
     let config = plan.config(&api.status().await?.datacenter, &join)?;
     plan.check(&config).map_err(CliError::usage)?;
