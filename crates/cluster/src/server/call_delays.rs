@@ -66,12 +66,9 @@ mod tests {
 
     #[test]
     fn only_lasting_loss_warns_and_the_warning_is_steady() {
-        assert_eq!(changes(|_| 600), [], "far away");
-        assert_eq!(
-            changes(|second| if (50..54).contains(&second) { 900 } else { 1 }),
-            [],
-            "a pause"
-        );
+        assert!(changes(|_| 600).is_empty(), "far away");
+        let pause = |second| if (50..54).contains(&second) { 900 } else { 1 };
+        assert!(changes(pause).is_empty(), "a pause");
         assert_eq!(changes(|second| if second % 3 == 2 { 210 } else { 1 }), [17], "loss");
         let less_and_then_none = |second| match second {
             0..60 if second % 3 == 2 => 210,
