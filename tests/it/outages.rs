@@ -18,7 +18,8 @@ fn create_token(manager: &Client, service: &str) -> String {
 fn a_pending_registration_is_shown_and_protected_and_reaches_the_catalog() {
     let mut server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
     let bootstrap = server.client().put("/v1/acl/bootstrap", "").unwrap().json();
-    let manager = server.client().with_token(bootstrap["SecretID"].as_str().unwrap());
+    let secret = bootstrap["SecretID"].as_str().unwrap();
+    let manager = server.client().with_token(secret);
     let tokens = ["web", "db"].map(|service| create_token(&manager, service));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
     let [web, db] = tokens.map(|token| edge.client().with_token(&token));
@@ -26,7 +27,7 @@ fn a_pending_registration_is_shown_and_protected_and_reaches_the_catalog() {
 
     assert_eq!(register(&web, "app", "web"), 200);
     assert_eq!(web.get("/v1/agent/service/app").unwrap().json()["Service"], "web");
-    let status = || edge.client().get("/status").unwrap().text();
+    let status = || edge.client().with_token(secret).get("/status").unwrap().text();
     assert!(status().contains("which the catalog lacks: app"), "{}", status());
     assert_eq!(register(&web, "other", "db"), 403);
     assert_eq!(register(&db, "app", "db"), 403);
@@ -36,7 +37,7 @@ fn a_pending_registration_is_shown_and_protected_and_reaches_the_catalog() {
     wait_until("the catalog has it", || {
         manager.get("/v1/health/service/web?passing").unwrap().text().contains(r#""app""#)
     });
-    wait_until("nothing is pending", || !status().contains("pending"));
+    wait_until("nothing is pending", || !status().contains("pending changes"));
 }
 
 #[test]

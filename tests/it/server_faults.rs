@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use remora_testkit::{
     Agent, AgentSpec, Cluster, Load, Loopback, OfflineTokens, Process, eventually, fails, tokens,
+    wait_until,
 };
 
 use crate::edge_policies::RestrictedCluster;
@@ -163,9 +164,12 @@ fn a_deregistration_that_arrives_late_does_not_undo_the_next_registration() {
     let applied = || status(&cluster.servers[0]).unwrap()["applied"].clone();
     register().unwrap();
     relay.pause();
-    let failed = edge.client().put("/v1/agent/service/deregister/web", "").unwrap();
-    assert_eq!(failed.status, 500, "{}", failed.text());
-    eventually("registered again", TIMEOUT, register);
+    let kept = edge.client().put("/v1/agent/service/deregister/web", "").unwrap();
+    assert_eq!(kept.status, 200, "{}", kept.text());
+    register().unwrap();
+    wait_until("nothing is pending", || {
+        !status(&edge).unwrap().to_string().contains("pending changes")
+    });
     let before = applied();
     relay.resume();
     eventually("the relay passes the deregistration on", TIMEOUT, || {

@@ -33,6 +33,7 @@ fn play(scenario: fn(&mut World, &Cast) -> Result<(), String>) {
         let edge = add_edge_with_policies(&mut world)?;
         let leader = settle(&mut world)?;
         let [follower, stale] = faults::followers(&world)[..] else { panic!("two followers") };
+        switch_source(&mut world, edge, relay, [leader, follower, stale])?;
         scenario(&mut world, &Cast { leader, follower, stale, relay, edge })
     };
     std::thread::spawn(run).join().unwrap().unwrap();
@@ -40,6 +41,23 @@ fn play(scenario: fn(&mut World, &Cast) -> Result<(), String>) {
 
 fn block(world: &mut World, links: &[Link], block: Block) {
     faults::inject(world, Fault::Blocked(links.into(), block), Duration::ZERO);
+}
+
+/// Makes an edge replicate from `source`, and not from one of the `others`.
+fn switch_source(
+    world: &mut World,
+    edge: usize,
+    source: usize,
+    others: [usize; 3],
+) -> Result<(), String> {
+    let links = others.map(|other| (edge, other));
+    block(world, &links, Block::Refuse);
+    let source = Some(world.net.address(source));
+    world.until("the edge has that source", |world| {
+        world.hosts[edge].cluster_status().is_some_and(|status| status.upstream == source)
+    })?;
+    faults::heal(world);
+    Ok(())
 }
 
 fn cut_off_stale_server(world: &mut World, cast: &Cast, how: Block) {
@@ -150,12 +168,7 @@ fn an_edge_that_lacks_a_restore_keeps_to_its_own_keys_and_takes_writes() {
 fn a_watch_that_requires_a_leader_survives_the_isolation_of_its_server() {
     play(|world, cast| {
         let Cast { leader, follower, stale, relay, edge } = *cast;
-        block(world, &[(edge, relay), (edge, leader), (edge, follower)], Block::Refuse);
-        let source = Some(world.net.address(stale));
-        world.until("the edge has that source", |world| {
-            world.hosts[edge].cluster_status().is_some_and(|status| status.upstream == source)
-        })?;
-        faults::heal(world);
+        switch_source(world, edge, stale, [relay, leader, follower])?;
         let mut watch = Call::etcd("watch", &json!({ "create_request": { "key": encode("key") } }));
         // The first is the gateway's, and the second that of gRPC, which the edge speaks to its server.
         watch.headers = vec![("grpc-metadata-hasleader", "true"), ("hasleader", "true")];

@@ -218,7 +218,8 @@ async fn a_check_runs_again_after_a_crash_at_any_point() {
     // A change of the check is in flight, and may or may not reach the catalog.
     let in_flight = harness.cluster.hold().await;
     let changed = harness.registration.register_check(tcp("a", 2));
-    assert!(tokio::time::timeout(Duration::from_secs(5), changed).await.is_err());
+    // After a longer wait, the agent would keep the change as pending.
+    assert!(tokio::time::timeout(Duration::from_secs(2), changed).await.is_err());
     let cluster = harness.end().await;
     drop(in_flight);
     for port in [1, 2] {

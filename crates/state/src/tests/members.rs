@@ -157,5 +157,5 @@ pub fn member(id: NodeId, admission: &Admission) -> Member {
 #[test]
 fn the_reference_states_the_current_feature_level() {
     let page = include_str!("../../../../docs/reference/cluster.md");
-    assert!(page.contains(&format!("The current level is {};", crate::LEVEL)));
+    assert!(page.contains(&format!("The current level is {}.", crate::LEVEL)));
 }
