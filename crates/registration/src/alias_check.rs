@@ -5,7 +5,7 @@
 
 use remora_access::{Caller, Denied, RequiredPermission, Resource};
 use remora_model::{CheckDef, CheckKind, Feature, Folded, Health};
-use remora_state::State;
+use remora_state::{NotHeld, State};
 
 use super::local_state::Check;
 
@@ -81,7 +81,10 @@ pub(super) fn evaluate(check: &Check, own: &Folded, state: &State) -> (Health, S
     };
     let sees_node = rights.sees(Resource::Node, node.as_str());
     if sees_node && let Err(why) = state.require_node(node.as_str()) {
-        return (Health::Critical, why.to_string());
+        // This agent's lack of memory says nothing about the other node, so the last result holds.
+        let status =
+            if matches!(why, NotHeld::NoMemory(_)) { check.status } else { Health::Critical };
+        return (status, why.to_string());
     }
     // As in `/v1/agent`, the right to a service is enough for its instances on this node.
     let is_local_instance = node == *own && service.is_some();

@@ -36,7 +36,9 @@ fn fits(request: &ReplicationRequest, extent: Extent, size: u64) -> bool {
     let (Some(extents), Some(max_state)) = (request.extents, request.max_state) else {
         return true;
     };
-    // Without a margin, data near the bound would change the extent with every stream.
-    let room = if extent > extents.held { max_state / 100 * WARNING_PERCENT } else { max_state };
+    // Without a margin, keys near the bound would be dropped and fetched again and again. The
+    // catalog has none: lookups depend on it, so it returns as soon as it fits.
+    let regains_keys = extent == Extent::All && extents.held < Extent::All;
+    let room = if regains_keys { max_state / 100 * WARNING_PERCENT } else { max_state };
     extent <= extents.max && size <= room
 }

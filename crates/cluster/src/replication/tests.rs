@@ -149,7 +149,7 @@ fn a_state_that_outgrows_the_memory_ends_the_stream_and_the_old_one_stays() {
 }
 
 #[test]
-fn a_receiver_gets_the_most_that_fits_and_grows_only_with_a_margin() {
+fn a_receiver_gets_the_most_that_fits_and_all_keys_again_only_with_a_margin() {
     use Extent::{All, Catalog, OwnNode};
     let mut source = Source::new(9, 1);
     source.apply(Command::Catalog(vec![CatalogOp::PutNode(external_node("n1"))]));
@@ -164,8 +164,8 @@ fn a_receiver_gets_the_most_that_fits_and_grows_only_with_a_margin() {
         (All, Catalog, all, Catalog),
         (All, Catalog, 2 * all, All),
         (All, Catalog, catalog, Catalog),
-        (All, OwnNode, catalog, OwnNode),
-        (All, OwnNode, 2 * catalog, Catalog),
+        (All, OwnNode, catalog - 1, OwnNode),
+        (All, OwnNode, catalog, Catalog),
         (Catalog, Catalog, 2 * all, Catalog),
     ] {
         let (max_state, extents) = (Some(memory), Some(Extents { max, held }));
