@@ -1,5 +1,8 @@
 //! What an edge does for its apps while all servers are down.
 
+use std::path::Path;
+use std::thread;
+
 use serde_json::json;
 
 use remora_testkit::{Agent, AgentSpec, Client, run, wait_until};
@@ -28,7 +31,7 @@ fn a_pending_registration_is_shown_and_protected_and_reaches_the_catalog() {
     assert_eq!(register(&web, "app", "web"), 200);
     assert_eq!(web.get("/v1/agent/service/app").unwrap().json()["Service"], "web");
     let status = || edge.client().with_token(secret).get("/status").unwrap().text();
-    assert!(status().contains("which the catalog lacks: app"), "{}", status());
+    assert!(status().contains("which the catalog lacks: instance app"), "{}", status());
     assert_eq!(register(&web, "other", "db"), 403);
     assert_eq!(register(&db, "app", "db"), 403);
     assert_eq!(db.put("/v1/agent/service/deregister/app", "").unwrap().status, 403);
@@ -40,6 +43,74 @@ fn a_pending_registration_is_shown_and_protected_and_reaches_the_catalog() {
     wait_until("nothing is pending", || !status().contains("pending changes"));
 }
 
+/// Starts an edge with a data directory, and waits until it has stored its catalog.
+fn start_edge_with_disk(server: &Agent, dir: &Path) -> Agent {
+    let spec = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
+    let config = format!("role: edge\ndata_dir: {}", dir.join("data").display());
+    let edge = Agent::start(spec.with(&config));
+    wait_until("the catalog is stored", || dir.join("data/catalog").exists());
+    edge
+}
+
+fn restart_during_the_outage(edge: &mut Agent) {
+    edge.launch_again();
+    wait_until("it listens", || edge.client().get("/v1/status/leader").is_ok());
+}
+
+#[test]
+fn an_edge_that_restarts_during_an_outage_keeps_registrations_and_results() {
+    let mut server = Agent::start(AgentSpec::server("server"));
+    let dir = tempfile::tempdir().unwrap();
+    let mut edge = start_edge_with_disk(&server, dir.path());
+    let put = |edge: &Agent, path: &str, body: &str| {
+        let response = edge.client().put(&format!("/v1/agent/{path}"), body).unwrap();
+        assert_eq!(response.status, 200, "{path}: {}", response.text());
+    };
+    let register = |edge: &Agent, id: &str| {
+        let body = json!({ "ID": id, "Name": "web", "Check": { "TTL": "10m" } });
+        put(edge, "service/register", &body.to_string());
+        put(edge, &format!("check/pass/service:{id}"), "");
+    };
+    for id in ["untouched", "removed", "failed"] {
+        register(&edge, id);
+    }
+    assert!(edge.stop().success());
+    server.kill();
+
+    restart_during_the_outage(&mut edge);
+    register(&edge, "new");
+    put(&edge, "service/deregister/removed", "");
+    put(&edge, "check/fail/service:failed", "");
+    edge.kill();
+    restart_during_the_outage(&mut edge);
+    register(&edge, "newer");
+
+    server.start_again();
+    let ids = |query: &str| {
+        let rows = server.client().get(&format!("/v1/health/service/web{query}")).unwrap().json();
+        let ids = rows.as_array().unwrap().iter().map(|row| row["Service"]["ID"].as_str().unwrap());
+        Vec::from_iter(ids).join(" ")
+    };
+    wait_until("the healthy ones are listed", || ids("?passing") == "new newer untouched");
+    assert_eq!(ids(""), "failed new newer untouched");
+}
+
+#[test]
+fn an_edge_that_restarts_during_an_outage_trusts_no_caller_if_acls_were_enabled() {
+    let mut server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
+    let bootstrap = server.client().put("/v1/acl/bootstrap", "").unwrap().json();
+    let dir = tempfile::tempdir().unwrap();
+    let mut edge = start_edge_with_disk(&server, dir.path());
+    server.kill();
+    edge.kill();
+    restart_during_the_outage(&mut edge);
+    let manager = edge.client().with_token(bootstrap["SecretID"].as_str().unwrap());
+    thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(register(&manager, "app", "web"), 500));
+        assert_eq!(register(&edge.client(), "app", "web"), 500);
+    });
+}
+
 #[test]
 #[ignore = "needs dig"]
 fn dns_answers_from_the_stored_catalog_and_marks_it_stale() {
@@ -47,10 +118,7 @@ fn dns_answers_from_the_stored_catalog_and_marks_it_stale() {
     let node = json!({ "Node": "a", "Address": "10.0.0.1", "Service": { "Service": "db" } });
     assert_eq!(server.client().put("/v1/catalog/register", node.to_string()).unwrap().status, 200);
     let dir = tempfile::tempdir().unwrap();
-    let spec = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
-    let config = format!("role: edge\ndata_dir: {}", dir.path().join("data").display());
-    let mut edge = Agent::start(spec.with(&config));
-    wait_until("the catalog is stored", || dir.path().join("data/catalog").exists());
+    let mut edge = start_edge_with_disk(&server, dir.path());
     server.kill();
     edge.kill();
     edge.launch_again();

@@ -114,6 +114,11 @@ async fn enter(
     let destination = destination.map_err(|failure| failed_read(route, method, failure))?;
     let permission = match destination {
         Destination::Remote(_) => RoutePermission::Open,
+        _ if route.endpoint.is_registration()
+            && frontend.cluster.wait_until_registers_offline().await =>
+        {
+            RoutePermission::Open
+        }
         Destination::Local | Destination::Replica(_) => route.permission(method),
     };
     let (requester, secret) = auth::authenticate(frontend, permission, &params, parts)
@@ -282,8 +287,11 @@ async fn forward(call: ConsulRequest<'_>, request: &ForwardedRequest, body: Body
 /// Authorizes a request and calls its handler. Each future has its own box, so that a waiting
 /// request does not take the memory that another endpoint's future would need.
 async fn serve_locally(call: ConsulRequest<'_>, body: Body) -> HttpResult {
+    // The handler still checks the caller against the state, in case that arrives meanwhile.
+    let is_offline =
+        call.route.endpoint.is_registration() && call.frontend.cluster.registers_offline();
     // This endpoint returns the caller's own token, or says that it is invalid.
-    if call.route.endpoint != Endpoint::Acl(AclPath::TokenSelf) {
+    if !is_offline && call.route.endpoint != Endpoint::Acl(AclPath::TokenSelf) {
         let admitted = call.admit(call.route.permission(call.method)).await;
         admitted.map_err(|failure| call.failed_read(failure))?;
     }

@@ -80,6 +80,21 @@ pub enum Endpoint {
     AgentCheckUpdate,
 }
 
+impl Endpoint {
+    /// Returns whether it changes what is registered at this agent, and needs no catalog for that.
+    pub fn is_registration(self) -> bool {
+        matches!(
+            self,
+            Endpoint::AgentRegister
+                | Endpoint::AgentDeregister
+                | Endpoint::AgentCheckRegister
+                | Endpoint::AgentCheckDeregister
+                | Endpoint::AgentCheckReport(_)
+                | Endpoint::AgentCheckUpdate
+        )
+    }
+}
+
 /// The HTTP methods that a route allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Methods(&'static str);

@@ -4,6 +4,7 @@
 //! then, without a comparison, so that an earlier write with an unknown outcome does not matter.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -13,13 +14,15 @@ use remora_state::CatalogOp;
 
 use super::local_state::{Edit, LocalState};
 
-/// A row that was put or removed.
+/// A row that was put or removed. The order of the variants is that in which they are sent.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Row {
     /// An instance with all its checks. Without them, it would count as healthy.
     Service(Arc<str>),
     /// A check of the node, or any check that was removed.
     Check(Arc<str>),
+    /// The result that an app has reported for a TTL check.
+    Result(Arc<str>),
 }
 
 impl Row {
@@ -42,11 +45,6 @@ impl Row {
         def.service_id.clone().map_or_else(|| Row::Check(def.id.clone()), Row::Service)
     }
 
-    pub(super) fn id(&self) -> &str {
-        let (Row::Service(id) | Row::Check(id)) = self;
-        id
-    }
-
     /// Returns the operations that give the catalog this row as the local state has it.
     pub(super) fn ops(&self, local: &LocalState) -> Vec<CatalogOp> {
         match self {
@@ -64,6 +62,17 @@ impl Row {
                 Some(check) if check.def.service_id.is_some() => Vec::new(),
                 Some(check) => vec![check.put(local)],
             },
+            Row::Result(id) => Vec::from_iter(local.check(id).map(|it| it.report(&local.folded))),
+        }
+    }
+}
+
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Row::Service(id) => write!(f, "instance {id}"),
+            Row::Check(id) => write!(f, "check {id}"),
+            Row::Result(id) => write!(f, "result of {id}"),
         }
     }
 }
@@ -77,7 +86,8 @@ pub(super) enum Sent {
     Refused,
 }
 
-/// Has at most `limits::PENDING_REGISTRATIONS` rows, and those of one more request.
+/// Has at most `limits::PENDING_REGISTRATIONS` rows, those of one more request, and a result for
+/// each check.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PendingRows {
     all: BTreeSet<Row>,
@@ -106,6 +116,10 @@ impl PendingRows {
         self.all.contains(&Row::Check(id.clone())) || service.is_some_and(|id| self.has_service(id))
     }
 
+    pub(super) fn has_result(&self, check: &Arc<str>) -> bool {
+        self.all.contains(&Row::Result(check.clone()))
+    }
+
     fn has_service(&self, id: &Arc<str>) -> bool {
         self.all.contains(&Row::Service(id.clone()))
     }
@@ -125,6 +139,12 @@ impl PendingRows {
             }
             CatalogOp::PutNode(_) | CatalogOp::RemoveNode(_) => false,
         }
+    }
+
+    /// Returns whether a row of an edit in the command in flight has changed since. No row is due
+    /// when such a command is built.
+    pub(super) fn supersedes(&self, edit: &Edit, local: &LocalState) -> bool {
+        self.has_due() && Row::of(edit, local).iter().any(|row| self.due.contains(row))
     }
 
     pub(super) fn has_due(&self) -> bool {

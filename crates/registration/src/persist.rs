@@ -142,6 +142,10 @@ impl PersistedState {
             .map_or_else(ApprovedChecks::default, |kept| ApprovedChecks::restore(&kept.checks))
     }
 
+    pub(super) fn has_previous(&self) -> bool {
+        self.previous.is_some()
+    }
+
     pub(super) fn has_disk(&self) -> bool {
         self.disk.is_some()
     }
@@ -172,8 +176,8 @@ impl PersistedState {
         }
     }
 
-    /// Returns the writer. There is none before the first comparison with the catalog, because the
-    /// local state is incomplete until then.
+    /// Returns the writer. There is none before the previous run's rows are taken, because the local
+    /// state is incomplete until then.
     fn writer(&self) -> Option<&Writer> {
         self.disk.as_ref().filter(|_| self.previous.is_none())
     }
@@ -269,10 +273,21 @@ impl PersistedServices {
         let services =
             scope.services(local).into_iter().filter(|service| service.source == Source::Api);
         let checks = scope.checks(local).into_iter().filter(|check| check.source == Source::Api);
+        let pending_results = local.pending.rows().iter().filter_map(|row| {
+            let Row::Result(id) = row else { return None };
+            let Check { status, output, .. } = local.check(id)?;
+            // It holds whatever the catalog has, so it needs no index.
+            Some(UnsentResult {
+                check: id.clone(),
+                status: *status,
+                output: output.clone(),
+                after: 0,
+            })
+        });
         PersistedServices {
             node_create: local.node_create,
             history: local.history,
-            results: local.unsent_results.clone(),
+            results: local.unsent_results.iter().cloned().chain(pending_results).collect(),
             pending: local.pending.rows().clone(),
             services: services.map(|service| service.def.clone()).collect(),
             checks: checks.map(|check| check.def.clone()).collect(),

@@ -65,19 +65,24 @@ pub(super) fn adopt_catalog(local: &LocalState, state: &State, scope: &Scope) ->
     edits
 }
 
-/// Returns edits that restore the last status of checks of the config file that have no result yet,
-/// if it still holds or if they replace checks that were mirrored from Consul.
+/// Returns edits that restore the last status of checks that have no result yet, if it still holds
+/// or if they replace checks that were mirrored from Consul.
 pub(super) fn restore_statuses(local: &LocalState, state: &State) -> Vec<Edit> {
     let node = &local.folded;
     let fresh =
         local.checks().filter(|check| check.status == check.def.initial && check.output.is_empty());
-    let resumed = fresh.filter_map(|check| {
-        if let Some(status) = check.mirrored_status(node, state) {
-            return Some(Check { status, ..check.clone() });
-        }
-        let row = state.check(node, &check.def.id).filter(|row| still_holds(local, row, state))?;
-        Some(check.clone().with_result(row.status, &row.output))
-    });
+    let resumed =
+        fresh.filter(|check| !local.pending.has_result(&check.def.id)).filter_map(|check| {
+            if let Some(status) = check.mirrored_status(node, state) {
+                return Some(Check { status, ..check.clone() });
+            }
+            let row = state.check(node, &check.def.id)?;
+            if (check.source, row.source) == (Source::Api, Source::Api) {
+                return Some(adopted_check(local, check.def.clone(), row, state));
+            }
+            still_holds(local, row, state)
+                .then(|| check.clone().with_result(row.status, &row.output))
+        });
     resumed.map(Edit::PutCheck).collect()
 }
 

@@ -107,13 +107,14 @@ impl Worker {
         let checks: Vec<Arc<str>> =
             worker.local.checks().map(|check| check.def.id.clone()).collect();
         checks.iter().for_each(|id| worker.update_check(id));
+        worker.show_pending(&worker.persisted.previous_pending().pending);
         worker
     }
 
     /// Runs until the shutdown, or until a withdrawal is in the catalog.
     pub(super) async fn run(mut self, inputs: Inputs) {
         self.serve(inputs).await;
-        if !self.withdrawn {
+        if !self.withdrawn && self.sync.compared {
             self.local.record_unsent_results(&self.cluster.snapshot());
         }
         self.persisted.save(&self.local);
@@ -225,6 +226,9 @@ impl Worker {
     }
 
     fn handle_request(&mut self, request: Request) {
+        if self.cluster.registers_offline() {
+            self.resume_offline();
+        }
         match request {
             Request::Local(request, answer) => {
                 self.has_credentials |= node_key::has_credentials(&request);
@@ -255,7 +259,7 @@ impl Worker {
     fn report(&mut self, id: &Arc<str>, status: Health, output: String, answer: Answer) {
         let now = Instant::now();
         let Some(check) = self.local.check_mut(id) else {
-            let error = match self.sync.compared {
+            let error = match self.sync.compared || self.cluster.registers_offline() {
                 true => RegistrationError::UnknownCheck(id.to_string()),
                 // An app that gets "unknown check" registers again, and loses the status of its
                 // checks.
@@ -276,9 +280,11 @@ impl Worker {
         let state = self.cluster.snapshot();
         let shown = state.check(&self.local.folded, id).map(|row| row.status);
         // A state that lacks this agent's last write may show any status.
-        if changed || shown != Some(status) && self.cluster.has_own_writes(&state) {
+        let is_missing = shown != Some(status) && self.cluster.has_own_writes(&state);
+        self.local.unsent_results.retain(|earlier| earlier.check != *id);
+        if changed || is_missing && !self.local.pending.has_result(id) {
             self.unsent.checks.insert(id.clone());
-            self.unsent.reports.push(answer);
+            self.unsent.reports.push((id.clone(), answer));
         } else {
             let _ = answer.send(Ok(()));
         }
@@ -352,6 +358,10 @@ impl Worker {
         let cluster_status = self.cluster.cluster_status();
         if !cluster_status.synced || cluster_status.id == NodeId::default() {
             self.back_off(now);
+            if has_requests && self.cluster.registers_offline() {
+                self.resume_offline();
+                self.keep_requests(None);
+            }
             self.reject_all(&ProposeError::NotSynced.into());
             return None;
         }

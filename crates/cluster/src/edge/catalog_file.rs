@@ -1,10 +1,11 @@
 //! Stores the catalog of an edge or a relay, so that DNS and upstreams work after a restart while no
 //! server is reachable.
 //!
-//! The file is a cache. Nothing waits for it, replication never continues from it, and no client is
-//! authorized by it. It is a version, a [`Header`], a snapshot without keys, and a checksum.
+//! The file is a cache. Nothing waits for it, replication never continues from it, and no token is
+//! accepted by it. It is a version, a [`Header`], a snapshot without keys, and a checksum.
 
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,7 @@ const SUBJECT: &str = "data_dir/catalog";
 const VERSION: u8 = 1;
 /// An older catalog is ignored: by then, its addresses may belong to other services.
 const MAX_AGE: Duration = Duration::from_hours(72);
-/// The pause after a write. It doubles while changes follow each other.
+/// The pause after a write. It doubles until the catalog has not changed for the longest one.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// How often a catalog without changes is written, so that it does not seem old after a crash.
 const REFRESH_INTERVAL: Duration = Duration::from_mins(10);
@@ -35,6 +36,15 @@ struct Header {
     agent: NodeId,
     /// When the catalog was last known to be current, in seconds since 1970.
     current_at: u64,
+    /// No caller had to authenticate then. The snapshot does not tell, because it has no users.
+    was_open: bool,
+}
+
+/// The content of a file.
+struct Stored {
+    state: State,
+    age: Duration,
+    was_open: bool,
 }
 
 /// The agent that a file must have been written by.
@@ -86,9 +96,12 @@ impl CatalogFile {
             None => Ok(None),
         };
         match run_blocking(read).await {
-            Ok(Ok(Some((state, age)))) if !edge.replica.lookup_snapshot().has_catalog() => {
+            Ok(Ok(Some(Stored { state, age, was_open })))
+                if !edge.replica.lookup_snapshot().has_catalog() =>
+            {
                 tracing::debug!(?age, "serving the stored catalog until this agent has synced");
                 edge.replica.keep_last_catalog(state, age);
+                edge.was_open.store(was_open, Ordering::Relaxed);
             }
             Ok(Err(error)) => {
                 let file = self.dir.catalog_path();
@@ -108,7 +121,8 @@ impl CatalogFile {
             if is_stored {
                 let _ = timeout(REFRESH_INTERVAL, changes.changed()).await;
             }
-            pause = if idle_since.elapsed() < pause { (2 * pause).min(PAUSE.1) } else { PAUSE.0 };
+            let is_busy = idle_since.elapsed() < PAUSE.1;
+            pause = if is_busy { (2 * pause).min(PAUSE.1) } else { PAUSE.0 };
         }
     }
 
@@ -120,7 +134,8 @@ impl CatalogFile {
         let state = edge.replica.snapshot().lookup_tables();
         let age = edge.cluster_status().last_contact;
         let current_at = unix_seconds((self.clock)()).saturating_sub(age.as_secs());
-        let (dir, header) = (self.dir.clone(), Header { agent: edge.id(), current_at });
+        let was_open = !edge.replica.snapshot().requires_authentication();
+        let (dir, header) = (self.dir.clone(), Header { agent: edge.id(), current_at, was_open });
         let stored = run_blocking(move || dir.store_catalog(&encode_file(header, &state))).await;
         let Ok(Err(error)) = stored else {
             self.context.status_board.clear(SUBJECT);
@@ -159,8 +174,7 @@ fn encode_file(header: Header, state: &State) -> Vec<u8> {
     bytes
 }
 
-/// Returns the catalog in a file, and its age.
-fn decode(bytes: &[u8], owner: Owner, now: SystemTime) -> Result<(State, Duration), LoadError> {
+fn decode(bytes: &[u8], owner: Owner, now: SystemTime) -> Result<Stored, LoadError> {
     let (content, checksum) = bytes.split_last_chunk().ok_or(LoadError::Format)?;
     let is_intact = crc32fast::hash(content).to_le_bytes() == *checksum;
     let content = content.strip_prefix(&[VERSION]).filter(|_| is_intact);
@@ -178,12 +192,12 @@ fn decode(bytes: &[u8], owner: Owner, now: SystemTime) -> Result<(State, Duratio
     if !is_own || owner.history.is_some_and(|history| history.supersedes(&state)) {
         return Err(LoadError::Foreign);
     }
-    if state.policies_of(owner.agent).is_none() {
-        return Ok((state, age));
-    }
-    // Services outside of the view must not seem to have no instances.
-    let view = state.into_view(owner.agent, Extent::Catalog).ok_or(LoadError::Format)?;
-    Ok((view, age))
+    // Services outside of a view must not seem to have no instances.
+    let state = match state.policies_of(owner.agent) {
+        Some(_) => state.into_view(owner.agent, Extent::Catalog).ok_or(LoadError::Format)?,
+        None => state,
+    };
+    Ok(Stored { state, age, was_open: header.was_open })
 }
 
 #[cfg(test)]
@@ -203,13 +217,13 @@ mod tests {
         let cluster = Cluster::solo(NodeName::new("n1").unwrap());
         let (key, value) = (Bytes::from_static(b"key"), Bytes::from_static(b"s3cret"));
         cluster.overtake(Command::Kv(KvCommand::Set { key, value, flags: 0, cas: None }));
-        let header = Header { agent: OWNER.agent, current_at: WRITTEN };
+        let header = Header { agent: OWNER.agent, current_at: WRITTEN, was_open: true };
         encode_file(header, &cluster.snapshot().lookup_tables())
     }
 
     fn age_of(bytes: &[u8], owner: Owner, now: u64) -> Result<u64, LoadError> {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(now);
-        decode(bytes, owner, now).map(|(_, age)| age.as_secs())
+        decode(bytes, owner, now).map(|stored| stored.age.as_secs())
     }
 
     #[tokio::test]

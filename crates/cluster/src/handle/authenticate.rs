@@ -39,6 +39,21 @@ impl Cluster {
         Ok(requester)
     }
 
+    /// Returns whether this agent takes registrations although it has not synced. It does if it has
+    /// restarted during an outage, and no caller had to authenticate before. Tokens are not judged
+    /// without the cluster, because they may have been revoked meanwhile.
+    pub fn registers_offline(&self) -> bool {
+        self.backend_slot.edge().is_some_and(|edge| edge.is_open_offline())
+    }
+
+    /// Like [`Cluster::registers_offline`], but waits briefly at an agent that has just started.
+    pub async fn wait_until_registers_offline(&self) -> bool {
+        match self.backend_slot.edge().filter(|edge| !edge.is_synced()) {
+            Some(edge) => edge.wait_until_open_offline().boxed().await,
+            None => false,
+        }
+    }
+
     fn is_unknown_token(&self, caller: &Caller) -> bool {
         let Caller::TokenHash(digest) = caller else { return false };
         let state = self.snapshot();

@@ -9,7 +9,7 @@ use remora_model::{CheckDef, CheckKind, Folded, Health, NodeId, NodeName};
 use remora_state::{Capacity, Command};
 
 use super::harness::{Harness, NODE, service, ttl};
-use super::persistence::start_with_disk;
+use super::persistence::{crash_copy, start_with_disk};
 
 fn pending(harness: &Harness) -> Option<String> {
     let mut entries = harness.context.status_board.entries().into_iter();
@@ -68,7 +68,10 @@ async fn an_invalid_request_is_rejected_during_an_outage_too() {
     let mut orphan = CheckDef::new("c", "c", CheckKind::Ttl { ttl: Duration::from_secs(9) });
     orphan.service_id = Some("unknown".into());
     assert!(harness.registration.register_check(orphan).await.is_err());
-    assert_eq!(pending(&harness).unwrap(), "pending changes, which the catalog lacks: new");
+    assert_eq!(
+        pending(&harness).unwrap(),
+        "pending changes, which the catalog lacks: instance new"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -104,4 +107,51 @@ async fn a_change_that_the_catalog_rejects_stays_pending_and_holds_up_no_other()
     set_memory(1 << 20);
     until_sent(&harness).await;
     assert!(harness.has("new"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pending_results_survive_a_crash() {
+    let dir = tempfile::tempdir().unwrap();
+    let harness = start_with_disk(dir.path(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    let registration = &harness.registration;
+    let report = async |id: &str, status| {
+        registration.report(&format!("service:{id}"), status, String::new()).await.unwrap();
+    };
+    for id in ["fails", "recovers"] {
+        registration.register(service(id), vec![ttl(600)], false).await.unwrap();
+    }
+    report("fails", Health::Passing).await;
+    let outage = harness.cluster.hold().await;
+    registration.register(service("new"), vec![ttl(600)], false).await.unwrap();
+    let results =
+        [("fails", Health::Critical), ("recovers", Health::Passing), ("new", Health::Passing)];
+    for (id, status) in results {
+        report(id, status).await;
+    }
+    assert!(pending(&harness).unwrap().contains("result of service:fails"));
+    let crashed = crash_copy(dir.path());
+    let cluster = harness.end().await;
+    drop(outage);
+
+    let harness = start_with_disk(crashed.path(), cluster).await;
+    harness.until("the instance is sent", |harness| harness.has("new")).await;
+    until_sent(&harness).await;
+    for (id, status) in results {
+        assert_eq!(harness.status(&format!("service:{id}")), Some(status), "{id}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_automatic_deregistration_in_flight_does_not_undo_a_later_registration() {
+    let harness = Harness::open(vec![]).await;
+    let mut check = ttl(600);
+    check.deregister_after = Some(Duration::from_secs(5));
+    harness.registration.register(service("web"), vec![check.clone()], false).await.unwrap();
+    let outage = harness.cluster.hold().await;
+    sleep(Duration::from_secs(10)).await;
+    harness.registration.register(service("web"), vec![check], false).await.unwrap();
+    harness.registration.report("service:web", Health::Passing, String::new()).await.unwrap();
+    drop(outage);
+    until_sent(&harness).await;
+    assert_eq!(harness.healthy(), 1);
 }

@@ -157,7 +157,7 @@ async fn unapproved_checks_in_the_catalog_are_not_run() {
 }
 
 /// Copies the file in its current state, as after a crash.
-fn crash_copy(dir: &Path) -> TempDir {
+pub(super) fn crash_copy(dir: &Path) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     std::fs::copy(dir.join(FILE), copy.path().join(FILE)).unwrap();
     copy

@@ -30,20 +30,7 @@ impl Worker {
     /// Updates the local state from the catalog. Returns what was compared, and the node's create index.
     pub(super) fn adopt(&mut self, state: &State) -> (Scope, Option<Index>) {
         let node_create = state.node(self.local.folded.as_str()).map(|row| row.create);
-        self.find_credentials(state);
-        let results = self.persisted.previous_results();
-        let previous = self.persisted.previous_pending();
-        previous.pending.iter().for_each(|row| self.local.pending.insert(row.clone()));
-        for edit in previous.edits(&self.local, state) {
-            self.edit(edit);
-        }
-        if let Some(kept) = self.persisted.take_previous(node_create, state) {
-            self.local.history = kept.history;
-            self.local.node_create = kept.node_create;
-            for edit in kept.edits(&self.local, state) {
-                self.edit(edit);
-            }
-        }
+        self.restore_previous_run(node_create, state);
         if !self.sync.compared {
             for edit in restore_statuses(&self.local, state) {
                 self.edit(edit);
@@ -56,12 +43,53 @@ impl Worker {
             self.edit(edit);
         }
         if !std::mem::replace(&mut self.sync.compared, true) {
+            self.resume_pending_results();
+            let results = std::mem::take(&mut self.local.unsent_results);
             self.resume_results(state, &results);
         }
         self.sync.unseen.clear();
         self.publish_pending();
         self.update_aliases();
         (scope, node_create)
+    }
+
+    /// Takes the rows of the previous run from the disk alone, because an app needs them before the
+    /// first sync. The first comparison then goes as after any outage.
+    pub(super) fn resume_offline(&mut self) {
+        if self.persisted.has_previous() {
+            self.restore_previous_run(None, &self.cluster.snapshot());
+            self.resume_pending_results();
+        }
+    }
+
+    /// Restores the pending rows of the previous run, and all its others unless the catalog still has
+    /// the node. Does nothing the second time.
+    fn restore_previous_run(&mut self, node_create: Option<Index>, state: &State) {
+        self.find_credentials(state);
+        self.local.unsent_results.extend(self.persisted.previous_results());
+        let previous = self.persisted.previous_pending();
+        previous.pending.iter().for_each(|row| self.local.pending.insert(row.clone()));
+        for edit in previous.edits(&self.local, state) {
+            self.edit(edit);
+        }
+        if let Some(kept) = self.persisted.take_previous(node_create, state) {
+            self.local.history = kept.history;
+            self.local.node_create = kept.node_create;
+            for edit in kept.edits(&self.local, state) {
+                self.edit(edit);
+            }
+        }
+    }
+
+    /// Continues with the results that were pending, unless their app has ended with the agent.
+    fn resume_pending_results(&mut self) {
+        for result in std::mem::take(&mut self.local.unsent_results) {
+            if !self.local.pending.has_result(&result.check) {
+                self.local.unsent_results.push(result);
+            } else if !self.local.supervises_app && !self.unsent.checks.contains(&result.check) {
+                self.record_result(result.check, result.status, result.output, Instant::now());
+            }
+        }
     }
 
     /// Continues with the results that the catalog lacks, and with the thresholds of probes, which

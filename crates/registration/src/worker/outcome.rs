@@ -55,7 +55,7 @@ impl Worker {
         self.context.status_board.set(subject::REGISTRATION, Level::Warning, error.to_string());
         self.failures.inc();
         self.back_off(now);
-        for report in catalog_update.reports {
+        for (_, report) in catalog_update.reports {
             let _ = report.send(Err(error.clone()));
         }
         self.one_by_one = self.one_by_one.saturating_sub(catalog_update.requests.len());
@@ -99,6 +99,9 @@ impl Worker {
         }
         let is_unseen = !self.cluster.has_own_writes(&self.cluster.snapshot());
         for edit in catalog_update.edits {
+            if self.local.pending.supersedes(&edit, &self.local) {
+                continue;
+            }
             if is_unseen {
                 self.sync.unseen.extend(Row::of(&edit, &self.local));
             }
@@ -113,7 +116,7 @@ impl Worker {
         // A reload may have removed a denied service, which changes no row.
         self.sync.is_dirty |= !self.context.readiness_gates.is_open(Gate::Registered);
         catalog_update.requests.into_iter().for_each(|pending| pending.answer(Ok(())));
-        for report in catalog_update.reports {
+        for (_, report) in catalog_update.reports {
             let _ = report.send(Ok(()));
         }
         self.withdrawn = catalog_update.withdraws;
@@ -139,7 +142,7 @@ impl Worker {
                 self.fail(pending, error);
             }
         }
-        for report in self.unsent.reports.drain(..) {
+        for (_, report) in self.unsent.reports.drain(..) {
             let _ = report.send(Err(error.clone()));
         }
     }

@@ -4,6 +4,7 @@
 //! responds, a request waits for it all the same: the app then finds itself in the catalog at once,
 //! and learns of a refusal.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -52,9 +53,9 @@ impl Worker {
     /// Applies the waiting registrations to the local state, and answers them and all reports. The
     /// command in flight no longer speaks for its requests, whatever becomes of it.
     pub(super) fn keep_requests(&mut self, in_flight: Option<&mut CatalogUpdate>) {
-        let mut answers = std::mem::take(&mut self.unsent.reports);
+        let mut reports = std::mem::take(&mut self.unsent.reports);
         if let Some(update) = in_flight {
-            answers.append(&mut update.reports);
+            reports.append(&mut update.reports);
             if update.requests.iter().any(Pending::may_be_kept) {
                 update.edits.clear();
                 update.requests.drain(..).rev().for_each(|pending| self.queue.push_front(pending));
@@ -63,7 +64,12 @@ impl Worker {
         }
         self.one_by_one = 0;
         let state = self.timers.latest.overlay_rows(self.cluster.snapshot());
-        let mut has_changed = false;
+        let mut has_changed = !reports.is_empty();
+        let mut answers = Vec::new();
+        for (check, answer) in reports {
+            self.local.pending.insert(Row::Result(check));
+            answers.push(answer);
+        }
         for pending in std::mem::take(&mut self.queue) {
             if !pending.may_be_kept() {
                 self.queue.push_back(pending);
@@ -169,10 +175,14 @@ impl Worker {
         if !self.local.pending.has_refused() {
             self.sync.refusal = None;
         }
+        self.show_pending(pending);
+    }
+
+    pub(super) fn show_pending(&self, pending: &BTreeSet<Row>) {
         if pending.is_empty() {
             return self.context.status_board.clear(SUBJECT);
         }
-        let ids: Vec<&str> = pending.iter().take(MAX_LISTED).map(Row::id).collect();
+        let ids: Vec<String> = pending.iter().take(MAX_LISTED).map(Row::to_string).collect();
         let mut text = format!("pending changes, which the catalog lacks: {}", ids.join(", "));
         if pending.len() > ids.len() {
             text += &format!(" and {} more", pending.len() - ids.len());
