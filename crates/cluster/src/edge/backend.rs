@@ -4,12 +4,12 @@
 use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use remora_access::Caller;
 use remora_lifecycle::{Backoff, Repeats, Shutdown, TaskContext, rng};
@@ -39,6 +39,8 @@ use crate::peer::status::{ClusterStatus, LEADERLESS, SUBJECT};
 use crate::replication::downstream::SourceState;
 use crate::replication::messages::{SERVERS_REPLACED, SOURCE_LOST, SourceStatus};
 
+/// How long after its start an agent that has not synced assumes an outage.
+const FIRST_SYNC_WAIT: Duration = Duration::from_secs(3);
 /// Timeout of a proposal: the upstream waits for a leader, and then for the log.
 const PROPOSE_TIMEOUT: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(6));
 /// Timeout of one read-index request, which is retried.
@@ -64,6 +66,8 @@ pub struct Edge {
     /// True if a write of this agent's node has failed, but may still be applied.
     pub has_unsettled_write: AtomicBool,
     pub(super) own_writes: OwnWrites,
+    /// True if no caller had to authenticate when the last run stored its catalog.
+    pub(super) was_open: AtomicBool,
     pub replica: Replica,
     pub pool: ConnectionPool,
     pub selector: Arc<Selector>,
@@ -94,6 +98,7 @@ impl Edge {
             released: context.shutdown.child(),
             has_unsettled_write: AtomicBool::new(false),
             own_writes: OwnWrites::default(),
+            was_open: AtomicBool::new(false),
             replica,
             pool,
             selector,
@@ -194,21 +199,32 @@ impl Edge {
         };
         let cluster_status = self.cluster_status();
         let path = last.path.iter().copied().chain([self.id()]).collect();
-        let state = self.replica.snapshot();
         let status = SourceStatus {
             id: self.id(),
             leader: cluster_status.leader,
             term: last.term,
             voters: last.voters,
             last_contact: cluster_status.last_contact,
-            applied: state.applied(),
+            applied: self.replica.snapshot().applied(),
             path,
-            lacks_keys: !state.holds_all_keys(),
         };
         Some(SourceState { status, closed })
     }
 
     /// Returns once this agent has received a state.
+    /// Returns whether this agent has restarted during an outage of a cluster that was open to all.
+    pub fn is_open_offline(&self) -> bool {
+        self.was_open.load(Ordering::Relaxed)
+            && self.since.elapsed() >= FIRST_SYNC_WAIT
+            && !self.replica.snapshot().is_bootstrapped()
+    }
+
+    /// Like [`Edge::is_open_offline`], but first gives the agent the time for a usual start.
+    pub async fn wait_until_open_offline(&self) -> bool {
+        let _ = timeout_at(self.since + FIRST_SYNC_WAIT, self.until_synced()).await;
+        self.is_open_offline()
+    }
+
     pub async fn until_synced(&self) {
         let mut applied = self.replica.applied();
         while !self.replica.snapshot().is_bootstrapped() && applied.changed().await.is_ok() {}

@@ -25,12 +25,12 @@ const RELAYED_CONNECT: Duration = Duration::from_secs(8);
 /// Sent by the relay once it has connected to the server.
 const CONNECTED: u8 = 1;
 
-/// The network of an agent. Where a server cannot be reached directly, the relay from which this
-/// agent replicates passes the connection on.
+/// The network of an agent. Where a server cannot be reached directly, a relay passes the connection
+/// on.
 pub struct RelayedNetwork {
     /// Connects directly, also to the relay.
     direct: ConnectionPool,
-    /// Returns the address of the relay from which this agent replicates, if there is one.
+    /// Returns the address of that relay, if there is one.
     relay: Box<dyn Fn() -> Option<SocketAddr> + Send + Sync>,
 }
 

@@ -184,7 +184,7 @@ impl ReplicationReceiver {
                 self.upstream.send_modify(|last| last.iter_mut().for_each(|it| it.losses += 1));
             }
             Reason::Unfit(Fitness::Leader) => self.has_left_leader = true,
-            Reason::Unfit(Fitness::LacksKeys | Fitness::Good) => {}
+            Reason::Unfit(Fitness::Good) => {}
             Reason::Unresponsive => tracing::warn!(
                 %source,
                 %successor,

@@ -32,7 +32,7 @@ use crate::replication::source_selection::{Rank, SourceCandidate, order, rank};
 use experience::Experience;
 use slowness::Slowness;
 
-pub use experience::Contact;
+pub use experience::{Contact, Gateway};
 
 pub struct Selector {
     me: Arc<LocalNode>,
@@ -90,6 +90,10 @@ impl Selector {
     ) -> Option<SocketAddr> {
         let next_hop = match (source.filter(|source| !source.lost), recipient) {
             (Some(source), _) => Contact { addr: source.addr, is_relay: source.is_relay() },
+            // Before its first sync, an agent reports no checks, so no heartbeat may vouch for them.
+            (None, Recipient::Contact) if !self.replica.snapshot().is_bootstrapped() => {
+                return None;
+            }
             (None, Recipient::Contact | Recipient::ServerOrContact) => {
                 self.experience.lock().contact()?
             }
@@ -108,12 +112,20 @@ impl Selector {
         self.experience.lock().best_server(&servers, self.server_offset)
     }
 
-    /// Returns the address of the source, or else of the contact, if that is a relay.
+    /// Returns the relay that passes on the connections for requests: the source, or the gateway.
     pub fn relay(&self) -> Option<SocketAddr> {
-        match self.upstream.borrow().as_ref().filter(|source| !source.lost) {
-            Some(source) => source.is_relay().then_some(source.addr),
-            None => self.experience.lock().contact().filter(|it| it.is_relay).map(|it| it.addr),
-        }
+        let is_usable = |source: &&CurrentSource| !source.lost && source.is_relay();
+        let source = self.upstream.borrow().as_ref().filter(is_usable).map(|source| source.addr);
+        source.or_else(|| self.gateway())
+    }
+
+    /// Returns the relay that passes on streams, because it cannot feed this agent itself.
+    pub fn gateway(&self) -> Option<SocketAddr> {
+        self.experience.lock().gateway.as_ref().map(|gateway| gateway.addr)
+    }
+
+    pub fn record_gateway(&self, gateway: Gateway) {
+        self.experience.lock().gateway = Some(gateway);
     }
 
     /// Waits until the choice for a recipient meets a condition, or replication has ended. Each
@@ -153,7 +165,8 @@ impl Selector {
                 rank: rank(self.me.role, member.role, leader == Some(member.id)),
             });
         }
-        for addr in configured {
+        let behind_gateway = experience.gateway.iter().flat_map(|gateway| gateway.servers.clone());
+        for addr in configured.chain(behind_gateway) {
             let standing = experience.standing(addr, false, now);
             candidates.push(SourceCandidate { addr, standing, rank: Rank::Third });
         }

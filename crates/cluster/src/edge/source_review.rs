@@ -9,12 +9,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use remora_lifecycle::Backoff;
 use remora_rpc::RpcChannel;
-use remora_state::Extent;
 
 use super::receiver::CurrentSource;
 use super::source_search::{Offer, Sources};
 use crate::replication::apply_stream::RequestOptions;
-use crate::replication::messages::SourceStatus;
 use crate::replication::source_selection::{Fitness, HEAD_START, fitness, much_slower_than};
 
 /// Backoff between the probes of a suspected source.
@@ -51,21 +49,18 @@ impl SourceReview<'_> {
         }
     }
 
-    fn fitness_of(&self, status: &SourceStatus) -> Fitness {
-        let may_hold_all = self.sources.replica.snapshot().may_hold_all(self.sources.me.id());
-        fitness(status, may_hold_all && self.options.max_extent == Extent::All)
-    }
-
     /// Waits until the fitness of the source meets a condition, and returns it.
     async fn until_fitness(&self, condition: impl Fn(Fitness) -> bool) -> Fitness {
         let mut upstream = self.sources.selector.upstream.clone();
         loop {
             let is_current = |now: &&CurrentSource| now.addr == self.addr && !now.lost;
-            let fitness = (upstream.borrow_and_update().as_ref())
+            let current = upstream
+                .borrow_and_update()
+                .as_ref()
                 .filter(is_current)
-                .map(|now| self.fitness_of(&now.status));
-            if let Some(fitness) = fitness.filter(|fitness| condition(*fitness)) {
-                return fitness;
+                .map(|now| fitness(&now.status));
+            if let Some(current) = current.filter(|current| condition(*current)) {
+                return current;
             }
             if upstream.changed().await.is_err() {
                 return pending().await;
@@ -78,7 +73,7 @@ impl SourceReview<'_> {
         let mut may_leave_leader = self.may_leave_leader;
         loop {
             let is_unfit = |fitness| match fitness {
-                Fitness::Leaderless | Fitness::LacksKeys => true,
+                Fitness::Leaderless => true,
                 Fitness::Leader => may_leave_leader && self.has_other_members(),
                 Fitness::Good => false,
             };
@@ -86,7 +81,7 @@ impl SourceReview<'_> {
             let is_leader = current == Fitness::Leader;
             let is_better = |offer: &Offer| {
                 let is_slow = offer.connect_time > much_slower_than(self.connect_time);
-                self.fitness_of(&offer.status) > current && !(is_leader && is_slow)
+                fitness(&offer.status) > current && !(is_leader && is_slow)
             };
             let search = self.sources.search(self.options, Some(self.addr));
             tokio::select! {
@@ -133,15 +128,8 @@ impl SourceReview<'_> {
     async fn challenge(&self) -> Offer {
         let started = Instant::now();
         sleep(HEAD_START).await;
-        let current = self.until_fitness(|_| true).await;
-        let is_acceptable = |offer: &Offer| {
-            // The review of a less fit source would lead back to this one, if that still connects.
-            let is_unreachable = !self.sources.selector.unreachable_for(self.addr).is_zero();
-            let min =
-                if is_unreachable { Fitness::LacksKeys } else { current.min(Fitness::Leader) };
-            self.fitness_of(&offer.status) >= min.max(Fitness::LacksKeys)
-        };
-        let offer = self.sources.search(self.options, Some(self.addr)).find(is_acceptable).await;
+        let has_leader = |offer: &Offer| fitness(&offer.status) > Fitness::Leaderless;
+        let offer = self.sources.search(self.options, Some(self.addr)).find(has_leader).await;
         sleep_until(started + much_slower_than(offer.connect_time)).await;
         offer
     }

@@ -20,7 +20,7 @@ use remora_rpc::{ConnectionPool, PeerRejected, RpcChannel, StreamReceiver};
 
 use super::local_node::LocalNode;
 use super::race::Race;
-use super::selector::{Contact, Selector};
+use super::selector::{Contact, Gateway, Selector};
 use crate::peer::calls;
 use crate::replication::apply_stream::{RequestOptions, StreamError, decode_first_frame};
 use crate::replication::messages::{NOT_JOINED, SERVERS_REPLACED, SOURCE_LOST, SourceStatus};
@@ -108,7 +108,8 @@ pub struct Sources {
     pub me: Arc<LocalNode>,
     pub replica: Replica,
     pub selector: Arc<Selector>,
-    /// Has no passthrough: a stream that a relay only passes on would not relieve the server.
+    /// Leads through no relay but the gateway: a stream that a relay only passes on does not relieve
+    /// the server.
     pub streams: ConnectionPool,
     /// The pool of this agent's other calls.
     pub requests: ConnectionPool,
@@ -194,11 +195,26 @@ impl Sources {
                 if error.concerns_only_replication() {
                     self.selector.record_useless_stream(addr);
                     self.selector.record_contact(source);
+                    self.adopt_as_gateway(source).await;
                 } else {
                     self.selector.record_failed_source(addr);
                 }
                 Err(error)
             }
+        }
+    }
+
+    /// Uses a relay that has declined this edge to reach the servers, which may be behind a firewall.
+    /// Before its first sync, the edge knows their addresses only from that relay.
+    async fn adopt_as_gateway(&self, Contact { addr, is_relay }: Contact) {
+        // Two relays would pass each connection back and forth.
+        if !is_relay || self.me.role != Role::Edge {
+            return;
+        }
+        let hello = calls::hello_as_edge().send(&self.requests, addr, limits::PEER_WELCOME);
+        if let Ok((relay, _)) = hello.await {
+            let servers = relay.others.into_iter().map(|(_, server)| server).collect();
+            self.selector.record_gateway(Gateway { addr, servers });
         }
     }
 
@@ -241,6 +257,9 @@ impl Search<'_> {
                 (addr, result) = self.race.next() => {
                     return result.map_err(|error| {
                         self.failed.insert(addr, error.is_other_cluster());
+                        if self.sources.selector.gateway() == Some(addr) {
+                            self.update_entrants();
+                        }
                         Setback::Candidate(addr, error)
                     });
                 }

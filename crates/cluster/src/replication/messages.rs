@@ -99,9 +99,6 @@ pub struct SourceStatus {
     pub applied: Applied,
     /// Relays that the changes have passed, the upstream included. Empty if it is a server.
     pub path: Vec<NodeId>,
-    /// The upstream is a relay that does not hold all keys. Older releases do not send it.
-    #[serde(deserialize_with = "if_sent")]
-    pub lacks_keys: bool,
 }
 
 /// The start of the snapshot of a view.

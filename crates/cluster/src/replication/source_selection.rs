@@ -71,18 +71,14 @@ pub fn order(mut all: Vec<SourceCandidate>, random: u64) -> Vec<SocketAddr> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fitness {
     Leaderless,
-    /// It is a relay that cannot send the keys which the receiver wants.
-    LacksKeys,
     /// It works, but is the busiest server.
     Leader,
     Good,
 }
 
-pub fn fitness(status: &SourceStatus, wants_keys: bool) -> Fitness {
+pub fn fitness(status: &SourceStatus) -> Fitness {
     if status.last_contact > LEADERLESS {
         Fitness::Leaderless
-    } else if status.lacks_keys && wants_keys {
-        Fitness::LacksKeys
     } else if status.leader == Some(status.id) {
         Fitness::Leader
     } else {

@@ -542,7 +542,6 @@ impl Server {
             last_contact: self.raft.disk_hung_for().unwrap_or(cluster_status.last_contact),
             applied: self.replica.snapshot().applied(),
             path: Vec::new(),
-            lacks_keys: false,
         }
     }
 }

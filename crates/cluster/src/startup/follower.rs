@@ -18,6 +18,7 @@ use crate::edge::changed_token;
 use crate::edge::deleted_policies;
 use crate::edge::history_file;
 use crate::edge::local_node::LocalNode;
+use crate::edge::passthrough::RelayedNetwork;
 use crate::edge::receiver::ReplicationReceiver;
 use crate::edge::recovery_grace;
 use crate::edge::rejoin::Rejoin;
@@ -88,11 +89,13 @@ impl Startup {
             StreamApplier::new(writer, options, me.level, ChecksumComparison::new(differed));
         let (upstream, watched) = watch::channel(None);
         let selector = Arc::new(Selector::new(me.clone(), self.replica.clone(), watched));
+        let direct = self.pool.with_network(self.config.environment.network.clone());
+        let for_gateway = selector.clone();
         let sources = Sources {
             me,
             replica: self.replica.clone(),
             selector: selector.clone(),
-            streams: self.pool.with_network(self.config.environment.network.clone()),
+            streams: RelayedNetwork::over(direct, move || for_gateway.gateway()),
             requests: self.pool.clone(),
             join: self.config.join.clone(),
         };

@@ -315,33 +315,28 @@ async fn relays_pass_connections_on_to_servers_and_to_no_other_agent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_edge_without_policies_is_told_to_leave_a_relay_with_policies() {
+async fn an_edge_without_policies_replicates_past_a_relay_with_policies() {
     let (world, test_network) = World::with_test_network();
     let server = Agent::start(server(&world)).await;
     set_rules(&server, r#"key "web" { policy = "read" }"#).await;
-    server.put("other", "1").await;
-    let mut config = edge_with(&server, &[POLICY], world.relay("r1", &[server.addr()])).await;
+    let mut config = edge_with(&server, &[], world.relay("r1", &[server.addr()])).await;
     // The same after each start.
     config.bind.set_port(39_000);
     let relay = Agent::start(config).await;
     relay.synced().await;
     let config = edge_with(&server, &[], world.edge("e1", &[relay.addr()])).await;
     let edge = Agent::start(config).await;
-    until("it has joined", || edge.cluster.cluster_status().id.0 != 0).await;
-    until("it is told why", || edge.status_board().contains("a relay with policies")).await;
-    assert!(!edge.cluster.cluster_status().synced);
-    // The relay gets all keys with another token, and then serves the edge.
-    let config = relay.stop().await;
-    let relay = Agent::start(edge_with(&server, &[], config).await).await;
-    until("the edge has every key", || edge.has("other")).await;
+    edge.synced().await;
     test_network.block("e1", "s1");
     assert_eq!(edge.cluster.cluster_status().upstream, Some(relay.addr()));
-    // Without them again, it ends the edge's stream instead of leaving keys out.
+    // With policies, the relay passes the server's stream on instead of leaving keys out.
     let config = relay.stop().await;
     let relay = Agent::start(edge_with(&server, &[POLICY], config).await).await;
     relay.synced().await;
-    until("it is told why", || edge.status_board().contains("a relay with policies")).await;
-    assert!(edge.has("other"), "it keeps what it has");
+    server.put("other", "1").await;
+    until("the edge has every key", || edge.has("other")).await;
+    assert_eq!(edge.cluster.cluster_status().upstream, Some(server.addr()));
+    assert!(!relay.has("other"));
     for agent in [edge, relay, server] {
         agent.stop().await;
     }

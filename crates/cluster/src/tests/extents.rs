@@ -1,6 +1,9 @@
 //! Edges and relays that hold less than the whole state, in a cluster without ACLs.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use tokio::time::sleep;
 
 use remora_model::{Folded, NodeId, ServiceDef, Source};
 use remora_state::{CatalogOp, Command, Extent, NodeDef, Outcome, Topic};
@@ -80,14 +83,30 @@ async fn an_edge_holds_the_keys_in_use_whatever_its_relay_holds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_edge_that_wants_all_keys_passes_over_a_relay_that_lacks_them() {
+async fn an_edge_stays_with_a_relay_that_lacks_the_keys() {
     let world = World::new();
     let server = world.servers(1).await.remove(0);
-    server.put("a", "1").await;
     let relay = start(world.relay("r1", &[server.addr()]), Extent::Catalog).await;
     let edge = start(world.edge("e1", &[relay.addr()]), Extent::All).await;
-    until("it holds all keys", || edge.cluster.snapshot().holds_all_keys()).await;
-    assert!(edge.has("a"));
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(edge.cluster.cluster_status().upstream, Some(relay.addr()));
+    assert_eq!(edge.cluster.snapshot().extent(), Extent::Catalog);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edge_that_reaches_only_a_relay_without_the_catalog_replicates_through_it() {
+    let (world, network) = World::with_test_network();
+    let server = world.servers(1).await.remove(0);
+    let relay = start(world.relay("r1", &[server.addr()]), Extent::OwnNode).await;
+    // Only a server admits an agent, so the edge joins before the firewall is closed.
+    let config = start(world.edge_with_disk("e1", &[relay.addr()]), Extent::All).await.stop().await;
+    network.cut_both_ways("e1", server.name());
+    let edge = start(config, Extent::All).await;
+    register(&server, "db").await;
+    until("it follows the catalog", || lists(&edge, "db")).await;
+    register_own(&edge, "web").await;
+    assert!(lists(&server, "web"));
+    assert!(matches!(edge.cluster.keep_alive(KeepAlive::Presence).await, Ok(TtlStatus::For(_))));
 }
 
 #[tokio::test(start_paused = true)]

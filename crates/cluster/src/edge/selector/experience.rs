@@ -20,6 +20,13 @@ pub struct Contact {
     pub is_relay: bool,
 }
 
+/// A relay that cannot feed this agent, but passes its connections on to these servers.
+#[derive(Debug, Clone)]
+pub struct Gateway {
+    pub addr: SocketAddr,
+    pub servers: Vec<SocketAddr>,
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Failure {
     at: Instant,
@@ -33,6 +40,8 @@ pub struct Experience {
     failures: BTreeMap<SocketAddr, Failure>,
     /// The agents that are reachable but do not feed this one, the most reliable first.
     contacts: Vec<Contact>,
+    /// Unlike a contact, it stays while there is a source: the stream may lead through it.
+    pub gateway: Option<Gateway>,
     /// The servers that have ever failed a stream or a request, in the order of their last failure.
     servers: Vec<SocketAddr>,
 }
@@ -43,11 +52,13 @@ impl Experience {
         self.last_source = Some(addr);
         self.failures.remove(&addr);
         self.contacts.clear();
+        self.gateway.take_if(|gateway| gateway.addr == addr);
     }
 
     /// Records that an agent was unreachable, slow or unfit as a source.
     pub fn record_failure(&mut self, addr: SocketAddr, now: Instant) {
         self.contacts.retain(|contact| contact.addr != addr);
+        self.gateway.take_if(|gateway| gateway.addr == addr);
         self.failure_of(addr, now);
     }
 
