@@ -136,7 +136,7 @@ mod tests {
     use remora_access::{AclCommand, DefaultPolicy};
     use remora_cluster::Cluster;
     use remora_model::{Applied, ClusterTime, NodeName, Source};
-    use remora_state::{Change, Command, Proposal};
+    use remora_state::{Change, Command, Extent, Proposal};
 
     use super::*;
 
@@ -157,6 +157,19 @@ mod tests {
             let result = restrict_alias(&mut def, &Caller::Nobody, &own, &state);
             assert_eq!((result.is_ok(), &def.kind), (node.is_none(), &kind));
             assert_eq!(evaluate(&Check::new(def, Source::Api), &own, &state).0, Health::Critical);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_alias_keeps_its_result_while_the_agent_has_no_memory_for_the_other_node() {
+        let cluster = Cluster::solo(NodeName::new("own").unwrap());
+        let state = State::clone(&cluster.snapshot());
+        let state = state.into_view(cluster.cluster_status().id, Extent::OwnNode).unwrap();
+        let kind = CheckKind::Alias { node: Some("other".into()), service: None };
+        for status in [Health::Passing, Health::Critical] {
+            let def = CheckDef::new("alias", "alias", kind.clone());
+            let check = Check::new(def, Source::Api).with_result(status, "");
+            assert_eq!(evaluate(&check, &Folded::new("own"), &state).0, status);
         }
     }
 }

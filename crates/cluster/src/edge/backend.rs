@@ -33,7 +33,7 @@ use crate::peer::messages::health::Liveness;
 use crate::peer::messages::join::nonce_hash;
 use crate::peer::messages::{Forwarding, Heartbeat, ReadIndex, ReadIndexUnavailable};
 use crate::peer::read_batch::ReadBatcher;
-use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency, route_through};
+use crate::peer::read_index_batch::{Overlap, ReadIndexBatcher, Urgency, route_through};
 use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, LEADERLESS, SUBJECT};
 use crate::replication::downstream::SourceState;
@@ -90,6 +90,7 @@ impl Edge {
             read_index_batcher: ReadIndexBatcher::start(
                 context,
                 route_through(edge.clone(), Edge::confirm_once),
+                Overlap::IfSlow,
             ),
             read_batcher: ReadBatcher::start(context, edge.clone(), replica.clone()),
             me,

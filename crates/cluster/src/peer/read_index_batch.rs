@@ -1,4 +1,4 @@
-//! Batches read-index requests and heartbeats: at most one message to the leader is in flight.
+//! Batches read-index requests and heartbeats: each message to the leader waits for the last one.
 //!
 //! Heartbeats, and requests that are forwarded for edges and relays, make at most one message per
 //! `MERGE_INTERVAL`. A read of this agent's own clients is sent at once, together with everything
@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use remora_lifecycle::{TaskContext, grow_batch};
 use remora_model::limits;
@@ -23,6 +23,8 @@ use super::messages::{Heartbeat, ReadIndex, ReadIndexUnavailable};
 
 /// Minimum time between two messages that are not urgent.
 pub const MERGE_INTERVAL: Duration = Duration::from_millis(20);
+/// Far longer than a message takes within a region.
+const MAX_WAIT: Duration = Duration::from_millis(100);
 
 /// The urgency of a request: sent at once, or delayed to be batched with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +41,16 @@ impl Urgency {
             heartbeats.iter().all(|heartbeat| matches!(heartbeat, Heartbeat::LeaseLeft(_)));
         if only_queries { Urgency::Now } else { Urgency::Merged }
     }
+}
+
+/// Whether a message may be sent before the last one has its response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Overlap {
+    Never,
+    /// After [`MAX_WAIT`]. At a distant relay, a wait for a whole round trip would use up what the
+    /// TTL of its edges leaves for a change of the source. The route's timeout bounds the number of
+    /// messages in flight.
+    IfSlow,
 }
 
 type Answer = Result<ReadIndex, ReadIndexUnavailable>;
@@ -72,9 +84,9 @@ where
 }
 
 impl ReadIndexBatcher {
-    pub fn start(context: &TaskContext, route: Route) -> ReadIndexBatcher {
+    pub fn start(context: &TaskContext, route: Route, overlap: Overlap) -> ReadIndexBatcher {
         let (queue, waiting) = mpsc::channel(limits::READ_INDEX_REQUESTS);
-        context.spawn_until_shutdown("confirms", gather(waiting, route));
+        context.spawn_until_shutdown("confirms", gather(waiting, route, overlap, context.clone()));
         ReadIndexBatcher { queue }
     }
 
@@ -94,7 +106,12 @@ impl ReadIndexBatcher {
     }
 }
 
-async fn gather(mut queue: mpsc::Receiver<PendingRequest>, route: Route) {
+async fn gather(
+    mut queue: mpsc::Receiver<PendingRequest>,
+    route: Route,
+    overlap: Overlap,
+    context: TaskContext,
+) {
     let mut batch = Vec::new();
     let mut next = Instant::now();
     while queue.recv_many(&mut batch, limits::READ_INDEX_REQUESTS).await > 0 {
@@ -102,26 +119,36 @@ async fn gather(mut queue: mpsc::Receiver<PendingRequest>, route: Route) {
         // On a busy agent, the requests that have arrived on other connections join this round.
         grow_batch(&mut batch, &mut queue, limits::READ_INDEX_REQUESTS).await;
         next = Instant::now() + MERGE_INTERVAL;
-        let heartbeats: Vec<Heartbeat> =
-            batch.iter().flat_map(|w| w.heartbeats.iter().copied()).collect();
-        let wanted = heartbeats.len();
-        // The message belongs to the first request that is traced.
-        let scope = Scope::first(batch.iter().map(|waiting| &waiting.scope));
-        let confirmed = scope.run(route(heartbeats)).await;
-        let confirmed = confirmed.and_then(|confirmed| {
-            let complete = confirmed.verdicts.len() == wanted;
-            if complete { Ok(confirmed) } else { Err(ReadIndexUnavailable::NotYet) }
-        });
-        let mut verdicts = confirmed.iter().flat_map(|c| c.verdicts.iter().copied());
-        for waiting in batch.drain(..) {
-            let verdicts = verdicts.by_ref().take(waiting.heartbeats.len()).collect();
-            let answer = match &confirmed {
-                Ok(confirmed) => Ok(ReadIndex { index: confirmed.index, verdicts }),
-                Err(unconfirmed) => Err(*unconfirmed),
-            };
-            // The caller may have been cancelled.
-            let _ = waiting.reply.send(answer);
+        let mut message = send(route.clone(), std::mem::take(&mut batch)).boxed();
+        if overlap == Overlap::Never {
+            message.await;
+        } else if timeout(MAX_WAIT, &mut message).await.is_err() {
+            context.spawn_until_shutdown("slow confirm", message);
         }
+    }
+}
+
+/// Sends one message for a batch, and answers its requests.
+async fn send(route: Route, batch: Vec<PendingRequest>) {
+    let heartbeats: Vec<Heartbeat> =
+        batch.iter().flat_map(|w| w.heartbeats.iter().copied()).collect();
+    let wanted = heartbeats.len();
+    // The message belongs to the first request that is traced.
+    let scope = Scope::first(batch.iter().map(|waiting| &waiting.scope));
+    let confirmed = scope.run(route(heartbeats)).await;
+    let confirmed = confirmed.and_then(|confirmed| {
+        let complete = confirmed.verdicts.len() == wanted;
+        if complete { Ok(confirmed) } else { Err(ReadIndexUnavailable::NotYet) }
+    });
+    let mut verdicts = confirmed.iter().flat_map(|c| c.verdicts.iter().copied());
+    for waiting in batch {
+        let verdicts = verdicts.by_ref().take(waiting.heartbeats.len()).collect();
+        let answer = match &confirmed {
+            Ok(confirmed) => Ok(ReadIndex { index: confirmed.index, verdicts }),
+            Err(unconfirmed) => Err(*unconfirmed),
+        };
+        // The caller may have been cancelled.
+        let _ = waiting.reply.send(answer);
     }
 }
 

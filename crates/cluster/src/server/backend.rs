@@ -41,7 +41,7 @@ use crate::peer::messages::{
     Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
 };
 use crate::peer::read_batch::ReadBatcher;
-use crate::peer::read_index_batch::{ReadIndexBatcher, Urgency, route_through};
+use crate::peer::read_index_batch::{Overlap, ReadIndexBatcher, Urgency, route_through};
 use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, LEADERLESS, RaftRole};
 use crate::peer::{calls, raft_transport};
@@ -117,6 +117,7 @@ impl Server {
             read_index_batcher: ReadIndexBatcher::start(
                 context,
                 route_through(server.clone(), Server::confirm_once),
+                Overlap::Never,
             ),
             read_batcher: ReadBatcher::start(context, server.clone(), replica.clone()),
             me,

@@ -19,7 +19,7 @@ use crate::peer::calls;
 use crate::peer::messages::{
     Forwarding, Heartbeat, PeerResponse, ReadIndex, ReadIndexUnavailable, TtlVerdict, encode,
 };
-use crate::peer::read_index_batch::{MERGE_INTERVAL, ReadIndexBatcher, Urgency};
+use crate::peer::read_index_batch::{MERGE_INTERVAL, Overlap, ReadIndexBatcher, Urgency};
 use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
 use crate::{ProposeError, ReadError, TtlStatus};
 
@@ -229,7 +229,7 @@ async fn a_lost_quorum_is_waited_for_and_then_reported() {
 type Sent = Arc<Mutex<Vec<(usize, Instant)>>>;
 
 /// Returns a batcher whose messages are confirmed one at a time, when the gate is notified.
-fn gated_batcher(gate: &Arc<Notify>) -> (ReadIndexBatcher, Sent) {
+fn gated_batcher(gate: &Arc<Notify>, overlap: Overlap) -> (ReadIndexBatcher, Sent) {
     let sent = Sent::default();
     let (gate, noted) = (gate.clone(), sent.clone());
     let route = move |heartbeats: Vec<Heartbeat>| {
@@ -248,13 +248,13 @@ fn gated_batcher(gate: &Arc<Notify>) -> (ReadIndexBatcher, Sent) {
         }
         .boxed()
     };
-    (ReadIndexBatcher::start(&TaskContext::default(), Arc::new(route)), sent)
+    (ReadIndexBatcher::start(&TaskContext::default(), Arc::new(route), overlap), sent)
 }
 
 #[tokio::test(start_paused = true)]
 async fn requests_during_a_message_in_flight_share_the_next_one() {
     let gate = Arc::new(Notify::new());
-    let (read_index_batcher, sent) = gated_batcher(&gate);
+    let (read_index_batcher, sent) = gated_batcher(&gate, Overlap::Never);
     let first = tokio::spawn(read_index_batcher.ask(vec![], Urgency::Now));
     while sent.lock().is_empty() {
         tokio::task::yield_now().await;
@@ -279,9 +279,27 @@ async fn requests_during_a_message_in_flight_share_the_next_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_message_holds_up_the_next_one_only_without_overlap() {
+    for (overlap, expected) in [(Overlap::Never, 1), (Overlap::IfSlow, 2)] {
+        let gate = Arc::new(Notify::new());
+        let (read_index_batcher, sent) = gated_batcher(&gate, overlap);
+        let mut answers = Vec::new();
+        for _ in 0..2 {
+            answers.push(tokio::spawn(read_index_batcher.ask(vec![], Urgency::Now)));
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        }
+        assert_eq!(sent.lock().len(), expected, "{overlap:?}");
+        for answer in answers {
+            gate.notify_one();
+            answer.await.unwrap().unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn heartbeats_are_batched_and_go_along_with_urgent_requests() {
     let gate = Arc::new(Notify::new());
-    let (read_index_batcher, sent) = gated_batcher(&gate);
+    let (read_index_batcher, sent) = gated_batcher(&gate, Overlap::Never);
     let begun = Instant::now();
     let beats = (0..100).map(|n| {
         let (read_index_batcher, gate) = (read_index_batcher.clone(), gate.clone());

@@ -5,7 +5,7 @@ use std::future::{pending, ready};
 use tokio::time::sleep;
 
 use remora_model::{NodeId, NodeName};
-use remora_state::{Change, Changes, LEVEL, SnapshotScope};
+use remora_state::{Change, Changes, LEVEL, SnapshotScope, State};
 
 use super::*;
 use crate::peer::delivery::{Delivery, Repetition};
@@ -151,4 +151,19 @@ async fn a_server_without_a_connection_has_the_relay_probed_but_proves_nothing_a
     sleep(Duration::from_secs(9)).await;
     assert_eq!(selector.suspicion.borrow().map(|it| it.source), Some(addr(RELAY)));
     assert_eq!(selector.unreachable_for(addr(RELAY)), Duration::ZERO);
+}
+
+#[tokio::test]
+async fn without_a_source_a_contact_gets_heartbeats_only_from_an_agent_that_has_synced() {
+    let synced = crate::Cluster::solo(NodeName::new("n1").unwrap()).snapshot();
+    for (state, expected) in [(State::default(), None), (State::clone(&synced), Some(addr(2)))] {
+        let (mut writer, replica) = remora_replica::new(SnapshotScope::Shared);
+        writer.install(state);
+        let me = Arc::new(LocalNode::new(NodeId(7), Role::Edge, LEVEL));
+        let selector = Selector::new(me, replica, watch::channel(None).1);
+        selector.record_contact(Contact { addr: addr(2), is_relay: false });
+        assert_eq!(selector.choose(Recipient::Contact), expected);
+        assert_eq!(selector.choose(Recipient::ServerOrContact), Some(addr(2)));
+        assert_eq!(selector.choose(Recipient::Source), None);
+    }
 }
