@@ -59,7 +59,7 @@ pub struct AgentStatus {
     /// Bytes above which writes are rejected.
     pub quota: u64,
     pub storage: Storage,
-    /// False on an edge whose join token names policies.
+    /// False on an edge or relay that holds only the keys in use.
     pub holds_all_keys: bool,
     /// False if the join token's policies do not allow every service and node.
     pub holds_whole_catalog: bool,

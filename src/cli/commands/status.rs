@@ -95,6 +95,7 @@ mod tests {
         let listener = |n| json!({ "name": "http", "address": format!("127.0.0.1:{n}") });
         let status = json!({
             "node": "s1", "id": 1, "role": "server", "leader": 1, "voters": [1], "board": [],
+            "holds_all_keys": true,
             "size": 1536, "quota": 1_u64 << 31, "listeners": (8000..8050).map(listener).collect::<Vec<_>>(),
             "members": [{ "id": 1, "name": "s1", "role": "server", "alive": true },
                         { "id": 2, "name": "e1", "role": "edge", "alive": false }],
@@ -128,6 +129,14 @@ mod tests {
                 assert!(page.contains("1.5 KiB of 2 GiB") && !page.contains('\u{1b}'), "{page}");
             }
         }
+    }
+
+    #[test]
+    fn the_keys_in_use_are_not_shown_as_those_of_the_cluster() {
+        let status =
+            AgentStatus { synced: true, keys: 1, holds_all_keys: false, ..AgentStatus::default() };
+        let page = summary::lines(&status, &[], true, SystemTime::UNIX_EPOCH, 80).join("\n");
+        assert!(page.contains("only the keys in use: 1 key") && !page.contains("quota"), "{page}");
     }
 
     #[test]

@@ -80,6 +80,13 @@ fn breakdown(total: usize, noun: &str, parts: &[(usize, &str)]) -> String {
 
 fn storage(status: &AgentStatus) -> String {
     let keys = count(status.keys, "key");
+    if !status.holds_all_keys {
+        // Its sizes are not those of the cluster.
+        return format!(
+            "this agent holds only the keys in use: {keys}, {}",
+            human_bytes(status.size)
+        );
+    }
     format!("{keys}, {} of {} quota used", human_bytes(status.size), human_bytes(status.quota))
 }
 
