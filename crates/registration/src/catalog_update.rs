@@ -53,8 +53,8 @@ pub(super) struct CatalogUpdate {
     pub(super) requests: Vec<Pending>,
     /// Checks whose status is in the command.
     pub(super) reported: BTreeSet<Arc<str>>,
-    /// The clients that wait for a report, each with its check.
-    pub(super) reports: Vec<(Arc<str>, Answer)>,
+    /// The clients that wait for a report.
+    pub(super) reports: Vec<Answer>,
     /// The command repairs rows that differed from the local state.
     pub(super) repairs: bool,
     /// Some of those rows were registered by API.

@@ -21,7 +21,7 @@ pub(super) enum Row {
     Service(Arc<str>),
     /// A check of the node, or any check that was removed.
     Check(Arc<str>),
-    /// The result that an app has reported for a TTL check.
+    /// The result of a TTL check.
     Result(Arc<str>),
 }
 

@@ -18,8 +18,8 @@ use super::scope::LastComparison;
 pub(super) struct UnsentUpdates {
     /// Checks whose status in the catalog may differ.
     pub(super) checks: BTreeSet<Arc<str>>,
-    /// The clients that wait until their report is in the catalog, each with its check.
-    pub(super) reports: Vec<(Arc<str>, Answer)>,
+    /// The clients that wait until their report is in the catalog.
+    pub(super) reports: Vec<Answer>,
 }
 
 /// When to compare the local state with the catalog, and when to retry.

@@ -281,10 +281,9 @@ impl Worker {
         let shown = state.check(&self.local.folded, id).map(|row| row.status);
         // A state that lacks this agent's last write may show any status.
         let is_missing = shown != Some(status) && self.cluster.has_own_writes(&state);
-        self.local.unsent_results.retain(|earlier| earlier.check != *id);
         if changed || is_missing && !self.local.pending.has_result(id) {
             self.unsent.checks.insert(id.clone());
-            self.unsent.reports.push((id.clone(), answer));
+            self.unsent.reports.push(answer);
         } else {
             let _ = answer.send(Ok(()));
         }
@@ -334,8 +333,11 @@ impl Worker {
             self.record_result(id, status, output, now);
         }
         for id in due.to_deregister {
-            let service = self.local.check(&id).and_then(|check| check.def.service_id.clone());
-            if let Some(service) = service {
+            let Some(check) = self.local.check(&id) else { continue };
+            if !self.sync.compared {
+                // A check of the previous run is critical only until the catalog tells its status.
+                self.timers.retry_deregistration(check, now + CATCH_UP_POLL);
+            } else if let Some(service) = check.def.service_id.clone() {
                 tracing::info!(%service, check = %id, "deregistering the instance: critical for too long");
                 self.queue.push_back(Pending {
                     request: LocalRequest::Deregister(service),

@@ -120,7 +120,10 @@ async fn pending_results_survive_a_crash() {
     for id in ["fails", "recovers"] {
         registration.register(service(id), vec![ttl(600)], false).await.unwrap();
     }
-    report("fails", Health::Passing).await;
+    registration.register(service("expires"), vec![ttl(2)], false).await.unwrap();
+    for id in ["fails", "expires"] {
+        report(id, Health::Passing).await;
+    }
     let outage = harness.cluster.hold().await;
     registration.register(service("new"), vec![ttl(600)], false).await.unwrap();
     let results =
@@ -128,7 +131,7 @@ async fn pending_results_survive_a_crash() {
     for (id, status) in results {
         report(id, status).await;
     }
-    assert!(pending(&harness).unwrap().contains("result of service:fails"));
+    assert!(pending(&harness).unwrap().contains("result of service:expires"));
     let crashed = crash_copy(dir.path());
     let cluster = harness.end().await;
     drop(outage);
@@ -136,7 +139,7 @@ async fn pending_results_survive_a_crash() {
     let harness = start_with_disk(crashed.path(), cluster).await;
     harness.until("the instance is sent", |harness| harness.has("new")).await;
     until_sent(&harness).await;
-    for (id, status) in results {
+    for (id, status) in results.into_iter().chain([("expires", Health::Critical)]) {
         assert_eq!(harness.status(&format!("service:{id}")), Some(status), "{id}");
     }
 }

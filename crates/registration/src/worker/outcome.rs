@@ -55,7 +55,7 @@ impl Worker {
         self.context.status_board.set(subject::REGISTRATION, Level::Warning, error.to_string());
         self.failures.inc();
         self.back_off(now);
-        for (_, report) in catalog_update.reports {
+        for report in catalog_update.reports {
             let _ = report.send(Err(error.clone()));
         }
         self.one_by_one = self.one_by_one.saturating_sub(catalog_update.requests.len());
@@ -116,7 +116,7 @@ impl Worker {
         // A reload may have removed a denied service, which changes no row.
         self.sync.is_dirty |= !self.context.readiness_gates.is_open(Gate::Registered);
         catalog_update.requests.into_iter().for_each(|pending| pending.answer(Ok(())));
-        for (_, report) in catalog_update.reports {
+        for report in catalog_update.reports {
             let _ = report.send(Ok(()));
         }
         self.withdrawn = catalog_update.withdraws;
@@ -142,7 +142,7 @@ impl Worker {
                 self.fail(pending, error);
             }
         }
-        for (_, report) in self.unsent.reports.drain(..) {
+        for report in self.unsent.reports.drain(..) {
             let _ = report.send(Err(error.clone()));
         }
     }

@@ -5,19 +5,20 @@
 //! and learns of a refusal.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use remora_cluster::ProposeError;
 use remora_lifecycle::Level;
-use remora_model::limits;
+use remora_model::{CheckKind, limits};
 use remora_state::{Outcome, State};
 
 use super::Worker;
 use crate::RegistrationError;
 use crate::catalog_update::{CatalogUpdate, Pending};
-use crate::local_state::Edit;
+use crate::local_state::{Check, Edit};
 use crate::pending_rows::{Row, Sent};
 use crate::plan::plan;
 
@@ -53,9 +54,10 @@ impl Worker {
     /// Applies the waiting registrations to the local state, and answers them and all reports. The
     /// command in flight no longer speaks for its requests, whatever becomes of it.
     pub(super) fn keep_requests(&mut self, in_flight: Option<&mut CatalogUpdate>) {
-        let mut reports = std::mem::take(&mut self.unsent.reports);
+        let mut answers = std::mem::take(&mut self.unsent.reports);
         if let Some(update) = in_flight {
-            reports.append(&mut update.reports);
+            answers.append(&mut update.reports);
+            self.unsent.checks.append(&mut update.reported);
             if update.requests.iter().any(Pending::may_be_kept) {
                 update.edits.clear();
                 update.requests.drain(..).rev().for_each(|pending| self.queue.push_front(pending));
@@ -64,12 +66,7 @@ impl Worker {
         }
         self.one_by_one = 0;
         let state = self.timers.latest.overlay_rows(self.cluster.snapshot());
-        let mut has_changed = !reports.is_empty();
-        let mut answers = Vec::new();
-        for (check, answer) in reports {
-            self.local.pending.insert(Row::Result(check));
-            answers.push(answer);
-        }
+        let mut has_changed = self.keep_ttl_results();
         for pending in std::mem::take(&mut self.queue) {
             if !pending.may_be_kept() {
                 self.queue.push_back(pending);
@@ -93,6 +90,17 @@ impl Worker {
             // A client may have disconnected, but its request was processed.
             answers.into_iter().for_each(|answer| drop(answer.send(Ok(()))));
         });
+    }
+
+    /// Makes the unsent results of TTL checks pending, and returns whether there were any. A probe
+    /// repeats its result after a crash, but an app may not.
+    fn keep_ttl_results(&mut self) -> bool {
+        let has_ttl = |check: &Check| matches!(check.def.kind, CheckKind::Ttl { .. });
+        let is_kept = |id: &Arc<str>| self.local.check(id).is_some_and(has_ttl);
+        let kept: BTreeSet<_> = self.unsent.checks.extract_if(.., is_kept).collect();
+        self.local.unsent_results.retain(|earlier| !kept.contains(&earlier.check));
+        kept.iter().for_each(|id| self.local.pending.insert(Row::Result(id.clone())));
+        !kept.is_empty()
     }
 
     fn keep(&mut self, pending: &Pending, state: &State) -> Result<(), RegistrationError> {
