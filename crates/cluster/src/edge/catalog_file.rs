@@ -76,6 +76,8 @@ pub struct CatalogFile {
     pub dir: DataDir,
     pub clock: Clock,
     pub context: TaskContext,
+    /// The agent's config enables ACLs, which the cluster may have done since the file was written.
+    pub expects_acls: bool,
 }
 
 impl CatalogFile {
@@ -101,7 +103,7 @@ impl CatalogFile {
             {
                 tracing::debug!(?age, "serving the stored catalog until this agent has synced");
                 edge.replica.keep_last_catalog(state, age);
-                edge.was_open.store(was_open, Ordering::Relaxed);
+                edge.was_open.store(was_open && !self.expects_acls, Ordering::Relaxed);
             }
             Ok(Err(error)) => {
                 let file = self.dir.catalog_path();

@@ -148,7 +148,11 @@ impl Selector {
     /// Returns the members that this agent may replicate from, and the `configured` addresses, in
     /// the order in which to try them.
     pub fn candidates(&self, configured: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
-        let (me, state, now) = (self.me.id(), self.replica.snapshot(), Instant::now());
+        let (me, mut state, now) = (self.me.id(), self.replica.snapshot(), Instant::now());
+        if !state.is_bootstrapped() {
+            // The stored catalog has the relays, which may be all that a firewall lets through.
+            state = self.replica.lookup_snapshot();
+        }
         let leader = self.upstream.borrow().as_ref().and_then(|upstream| upstream.status.leader);
         let feeds = |member: &Member| match member.role {
             Role::Server => true,
@@ -195,7 +199,7 @@ impl Selector {
         self.experience.lock().record_failure(addr, Instant::now());
     }
 
-    /// Records that an agent has responded, but has not brought this agent up to date.
+    /// Records that an agent has accepted a stream, but has not brought this agent up to date.
     pub fn record_useless_stream(&self, addr: SocketAddr) {
         self.experience.lock().record_useless_stream(addr, Instant::now());
     }

@@ -193,7 +193,6 @@ impl Sources {
             Ok(status) => Ok(Offer { source, stream, status, connect_time }),
             Err(error) => {
                 if error.concerns_only_replication() {
-                    self.selector.record_useless_stream(addr);
                     self.selector.record_contact(source);
                     self.adopt_as_gateway(source).await;
                 } else {

@@ -108,7 +108,8 @@ impl Startup {
         let Some((dir, cluster)) = credentials.dir().zip(credentials.cluster()) else { return };
         let owner = Owner { cluster, agent: edge.id(), history };
         let clock = self.config.environment.clock.clone();
-        let file = CatalogFile { dir: dir.clone(), clock, context: self.context.clone() };
+        let (context, expects_acls) = (self.context.clone(), self.config.acl.is_some());
+        let file = CatalogFile { dir: dir.clone(), clock, context, expects_acls };
         self.context.tasks.spawn("catalog file", async move { file.run(&edge, owner).await });
     }
 

@@ -30,7 +30,7 @@ pub struct Gateway {
 #[derive(Debug, Clone, Copy)]
 struct Failure {
     at: Instant,
-    /// Streams in a row that it has accepted or declined without feeding this agent.
+    /// Streams in a row that it has accepted without feeding this agent.
     useless_streams: u32,
 }
 
@@ -62,7 +62,7 @@ impl Experience {
         self.failure_of(addr, now);
     }
 
-    /// Records that an agent has responded, but has not brought this agent up to date. Its quick
+    /// Records that an agent has accepted a stream, but has not brought this agent up to date. Its quick
     /// responses would win every race, so its next attempts are delayed.
     pub fn record_useless_stream(&mut self, addr: SocketAddr, now: Instant) {
         let failure = self.failure_of(addr, now);
