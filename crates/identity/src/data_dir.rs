@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use remora_lifecycle::disk::Disk;
+use remora_lifecycle::disk::{Disk, DiskFile};
 use remora_model::{Digest, LogMark, NodeId, NodeName};
 
 use super::{AgentCertificate, CertificateAuthority, IdentityError, Key, checksum};
@@ -363,17 +363,25 @@ impl DataDir {
         self.dir.join(CATALOG)
     }
 
-    /// Loads what `store_catalog` has stored, if anything. A file above `max` bytes is not read.
-    pub fn load_catalog(&self, max: u64) -> Result<Option<Zeroizing<Vec<u8>>>, IdentityError> {
-        let path = self.catalog_path();
-        if self.disk.len(&path).is_ok_and(|len| len > max) {
-            return Err(content(&path, "it is too large for this agent's memory"));
+    /// Returns the size of what `store_catalog` has stored, if anything.
+    pub fn catalog_len(&self) -> io::Result<Option<u64>> {
+        match self.disk.len(&self.catalog_path()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            len => len.map(Some),
         }
-        Ok(self.read(CATALOG)?.map(|(_, bytes)| bytes))
     }
 
-    pub fn store_catalog(&self, bytes: &[u8]) -> Result<(), IdentityError> {
-        self.write(CATALOG, bytes)
+    /// Reads a part of it. An agent may have no memory for the whole file beside its catalog.
+    pub fn read_catalog(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        self.disk.read_at(&self.catalog_path(), offset, len)
+    }
+
+    /// Replaces the file by one that `fill` writes.
+    pub fn store_catalog(
+        &self,
+        fill: impl FnOnce(&dyn DiskFile) -> io::Result<()>,
+    ) -> Result<(), IdentityError> {
+        self.write_with(CATALOG, fill)
     }
 
     pub fn has_restart_mark(&self) -> bool {
@@ -430,17 +438,29 @@ impl DataDir {
 
     /// Replaces a file atomically. The new content is durable when this returns.
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), IdentityError> {
-        let path = self.dir.join(name);
-        self.replace(&path, bytes).map_err(|source| IdentityError::File { path, source })
+        self.write_with(name, |file| file.write_at(bytes, 0))
     }
 
-    fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    fn write_with(
+        &self,
+        name: &str,
+        fill: impl FnOnce(&dyn DiskFile) -> io::Result<()>,
+    ) -> Result<(), IdentityError> {
+        let path = self.dir.join(name);
+        self.replace(&path, fill).map_err(|source| IdentityError::File { path, source })
+    }
+
+    fn replace(
+        &self,
+        path: &Path,
+        fill: impl FnOnce(&dyn DiskFile) -> io::Result<()>,
+    ) -> io::Result<()> {
         self.disk.create_dir(&self.dir)?;
         let staged = path.with_added_extension("new");
         // A file that is left from before would keep its mode.
         self.remove_if_present(&staged)?;
         let file = self.disk.create(&staged)?;
-        file.write_at(bytes, 0)?;
+        fill(&*file)?;
         file.sync()?;
         self.disk.rename(&staged, path)?;
         self.disk.sync_dir(&self.dir)

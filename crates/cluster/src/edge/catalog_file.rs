@@ -4,14 +4,14 @@
 //! The file is a cache. Nothing waits for it, replication never continues from it, and no token is
 //! accepted by it. It is a version, a [`Header`], a snapshot without keys, and a checksum.
 
-use std::convert::Infallible;
+use std::io;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use remora_identity::{DataDir, IdentityError};
+use remora_identity::DataDir;
 use remora_lifecycle::{Level, Repeats, TaskContext, memory, run_blocking};
 use remora_model::NodeId;
 use remora_replica::Watch;
@@ -24,6 +24,9 @@ use crate::replication::messages::FollowedHistory;
 
 const SUBJECT: &str = "data_dir/catalog";
 const VERSION: u8 = 1;
+/// The file is read in pieces of this size, and written in smaller ones. An edge has memory for two
+/// states while a snapshot arrives, but not for an encoded copy too.
+const PIECE: usize = 256 * 1024;
 /// An older catalog is ignored: by then, its addresses may belong to other services.
 const MAX_AGE: Duration = Duration::from_hours(72);
 /// The pause after a write. It doubles until the catalog has not changed for the longest one.
@@ -60,7 +63,7 @@ pub struct Owner {
 #[derive(Debug, thiserror::Error)]
 enum LoadError {
     #[error(transparent)]
-    Read(#[from] IdentityError),
+    Read(#[from] io::Error),
     #[error("it is damaged, or of a newer release")]
     Format,
     #[error(transparent)]
@@ -93,9 +96,10 @@ impl CatalogFile {
 
     async fn load(&self, edge: &Edge, owner: Owner) {
         let (dir, now) = (self.dir.clone(), (self.clock)());
-        let read = move || match dir.load_catalog(memory::budget().edge_state())? {
-            Some(bytes) => decode(&bytes, owner, now).map(Some),
-            None => Ok(None),
+        let read = move || {
+            let Some(len) = dir.catalog_len()? else { return Ok(None) };
+            let (header, state) = decode_file(len, |offset, len| dir.read_catalog(offset, len))?;
+            validate(header, state, owner, now).map(Some)
         };
         match run_blocking(read).await {
             Ok(Ok(Some(Stored { state, age, was_open })))
@@ -138,7 +142,12 @@ impl CatalogFile {
         let current_at = unix_seconds((self.clock)()).saturating_sub(age.as_secs());
         let was_open = !edge.replica.snapshot().requires_authentication();
         let (dir, header) = (self.dir.clone(), Header { agent: edge.id(), current_at, was_open });
-        let stored = run_blocking(move || dir.store_catalog(&encode_file(header, &state))).await;
+        let store = move || {
+            dir.store_catalog(|file| {
+                encode_file(header, &state, |piece, offset| file.write_at(piece, offset))
+            })
+        };
+        let stored = run_blocking(store).await;
         let Ok(Err(error)) = stored else {
             self.context.status_board.clear(SUBJECT);
             return true;
@@ -166,30 +175,61 @@ fn unix_seconds(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-fn encode_file(header: Header, state: &State) -> Vec<u8> {
-    let mut bytes = Vec::from(encode(&(VERSION, header)));
-    let Ok(()) = state.encode_to(SnapshotScope::Shared, |piece| {
-        bytes.extend_from_slice(piece);
-        Ok::<(), Infallible>(())
-    });
-    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
-    bytes
+/// Passes each piece of a file to `write`, with its offset.
+fn encode_file(
+    header: Header,
+    state: &State,
+    mut write: impl FnMut(&[u8], u64) -> io::Result<()>,
+) -> io::Result<()> {
+    let (mut checksum, mut offset) = (crc32fast::Hasher::new(), 0);
+    let mut append = |piece: &[u8]| -> io::Result<()> {
+        checksum.update(piece);
+        write(piece, offset)?;
+        offset += piece.len() as u64;
+        Ok(())
+    };
+    append(&encode(&(VERSION, header)))?;
+    state.encode_to(SnapshotScope::Shared, append)?;
+    write(&checksum.finalize().to_le_bytes(), offset)
 }
 
-fn decode(bytes: &[u8], owner: Owner, now: SystemTime) -> Result<Stored, LoadError> {
-    let (content, checksum) = bytes.split_last_chunk().ok_or(LoadError::Format)?;
-    let is_intact = crc32fast::hash(content).to_le_bytes() == *checksum;
-    let content = content.strip_prefix(&[VERSION]).filter(|_| is_intact);
-    let parts = content.and_then(|content| postcard::take_from_bytes::<Header>(content).ok());
-    let (header, snapshot) = parts.ok_or(LoadError::Format)?;
+/// Decodes a file of `len` bytes. `read` returns the piece with an offset and a length.
+fn decode_file(
+    len: u64,
+    read: impl Fn(u64, usize) -> io::Result<Vec<u8>>,
+) -> Result<(Header, State), LoadError> {
+    let end = len.checked_sub(size_of::<u32>() as u64).ok_or(LoadError::Format)?;
+    let mut checksum = crc32fast::Hasher::new();
+    let mut pieces = (0..end).step_by(PIECE).map(|offset| {
+        let len = usize::try_from(end - offset).map_or(PIECE, |rest| rest.min(PIECE));
+        read(offset, len).inspect(|piece| checksum.update(piece))
+    });
+    let first = pieces.next().ok_or(LoadError::Format)??;
+    let content = first.strip_prefix(&[VERSION]).ok_or(LoadError::Format)?;
+    let (header, rest) = postcard::take_from_bytes(content).map_err(|_| LoadError::Format)?;
+    let mut decoder = Decoder::new(SnapshotScope::Shared).within(memory::budget().edge_state());
+    decoder.push(rest)?;
+    for piece in pieces {
+        decoder.push(&piece?)?;
+    }
+    if read(end, size_of::<u32>())? != checksum.finalize().to_le_bytes() {
+        return Err(LoadError::Format);
+    }
+    Ok((header, decoder.finish()?))
+}
+
+/// Returns the content of a file if `owner` may use it now.
+fn validate(
+    header: Header,
+    state: State,
+    owner: Owner,
+    now: SystemTime,
+) -> Result<Stored, LoadError> {
     // A clock that is behind makes the file seem new, which is better than no catalog.
     let age = Duration::from_secs(unix_seconds(now).saturating_sub(header.current_at));
     if age > MAX_AGE {
         return Err(LoadError::Expired);
     }
-    let mut decoder = Decoder::new(SnapshotScope::Shared).within(memory::budget().edge_state());
-    decoder.push(snapshot)?;
-    let state = decoder.finish()?;
     let is_own = (state.identity().cluster, header.agent) == (owner.cluster, owner.agent);
     if !is_own || owner.history.is_some_and(|history| history.supersedes(&state)) {
         return Err(LoadError::Foreign);
@@ -207,10 +247,11 @@ mod tests {
     use bytes::Bytes;
 
     use remora_model::NodeName;
-    use remora_state::{Command, HistoryMark, KvCommand};
+    use remora_state::{CatalogOp, Command, HistoryMark, KvCommand};
 
     use super::*;
     use crate::Cluster;
+    use crate::tests::extents::external_node;
 
     const WRITTEN: u64 = 1_000_000;
     const OWNER: Owner = Owner { cluster: 1, agent: NodeId(1), history: None };
@@ -220,12 +261,31 @@ mod tests {
         let (key, value) = (Bytes::from_static(b"key"), Bytes::from_static(b"s3cret"));
         cluster.overtake(Command::Kv(KvCommand::Set { key, value, flags: 0, cas: None }));
         let header = Header { agent: OWNER.agent, current_at: WRITTEN, was_open: true };
-        encode_file(header, &cluster.snapshot().lookup_tables())
+        encode_to_vec(header, &cluster.snapshot().lookup_tables())
+    }
+
+    fn encode_to_vec(header: Header, state: &State) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let append = |piece: &[u8], offset| {
+            assert!(offset == bytes.len() as u64 && piece.len() <= PIECE);
+            bytes.extend_from_slice(piece);
+            Ok(())
+        };
+        encode_file(header, state, append).unwrap();
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Result<(Header, State), LoadError> {
+        decode_file(bytes.len() as u64, |offset, len| {
+            assert!(len <= PIECE);
+            Ok(bytes[usize::try_from(offset).unwrap()..][..len].to_vec())
+        })
     }
 
     fn age_of(bytes: &[u8], owner: Owner, now: u64) -> Result<u64, LoadError> {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(now);
-        decode(bytes, owner, now).map(|stored| stored.age.as_secs())
+        let (header, state) = decode(bytes)?;
+        validate(header, state, owner, now).map(|stored| stored.age.as_secs())
     }
 
     #[tokio::test]
@@ -236,9 +296,22 @@ mod tests {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             for damaged in [&flipped, &bytes[..bit / 8]] {
-                assert!(matches!(age_of(damaged, OWNER, WRITTEN), Err(LoadError::Format)), "{bit}");
+                assert!(decode(damaged).is_err(), "{bit}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_large_catalog_is_written_and_read_in_pieces() {
+        let cluster = Cluster::solo(NodeName::new("n1").unwrap());
+        for n in 0..10_000 {
+            let node = external_node(&format!("{n:0>100}"));
+            cluster.overtake(Command::Catalog(vec![CatalogOp::PutNode(node)]));
+        }
+        let header = Header { agent: OWNER.agent, current_at: WRITTEN, was_open: true };
+        let bytes = encode_to_vec(header, &cluster.snapshot().lookup_tables());
+        assert!(bytes.len() > 4 * PIECE);
+        assert_eq!(decode(&bytes).unwrap().1.nodes().count(), 10_000);
     }
 
     #[tokio::test]
