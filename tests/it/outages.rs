@@ -5,7 +5,7 @@ use std::thread;
 
 use serde_json::json;
 
-use remora_testkit::{Agent, AgentSpec, Client, run, wait_until};
+use remora_testkit::{Agent, AgentSpec, Client, run, run_ok, wait_until};
 
 fn register(client: &Client, id: &str, name: &str) -> u16 {
     let body = json!({ "ID": id, "Name": name, "Port": 80 }).to_string();
@@ -41,6 +41,16 @@ fn a_pending_registration_is_shown_and_protected_and_reaches_the_catalog() {
         manager.get("/v1/health/service/web?passing").unwrap().text().contains(r#""app""#)
     });
     wait_until("nothing is pending", || !status().contains("pending changes"));
+}
+
+#[test]
+fn maint_says_that_its_change_is_pending() {
+    let mut server = Agent::start(AgentSpec::server("server"));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
+    let says_pending = |script| run_ok(&edge, script).contains("what is pending");
+    assert!(!says_pending("remora maint --enable 2>&1"));
+    server.kill();
+    assert!(says_pending("remora maint --disable 2>&1"));
 }
 
 /// Starts an edge with a data directory, and waits until it has stored its catalog.

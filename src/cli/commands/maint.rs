@@ -65,6 +65,11 @@ pub(super) async fn run(args: &Args) -> Result {
     if let Some(id) = args.service.as_ref().filter(|_| !is_switch) {
         check_exists(&api, id).await?;
     }
+    let subject = args.service.as_deref().unwrap_or_default();
+    let is_listed = maintained.iter().any(|entry| entry.service_id == subject);
+    if is_switch && is_listed != args.enable && reads_node && visibility == Visibility::Complete {
+        note!("the catalog does not show that yet; `remora status` lists what is pending");
+    }
     let is_node_maintained = maintained.iter().any(|entry| entry.service_id.is_empty());
     if let Some(id) = &args.service {
         maintained.retain(|entry| entry.service_id == *id);
