@@ -20,6 +20,8 @@ pub(super) struct UnsentUpdates {
     pub(super) checks: BTreeSet<Arc<str>>,
     /// The clients that wait until their report is in the catalog.
     pub(super) reports: Vec<Answer>,
+    /// A TTL has expired since results were last kept. No client waits for that.
+    pub(super) has_expiries: bool,
 }
 
 /// When to compare the local state with the catalog, and when to retry.

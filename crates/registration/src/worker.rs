@@ -327,6 +327,7 @@ impl Worker {
                 log_status_change(&id, Some(check.status), Health::Critical, &output);
             }
             self.record_result(id, Health::Critical, output, now);
+            self.unsent.has_expiries = true;
         }
         for (id, output) in due.released_outputs {
             let Some(status) = self.local.check(&id).map(|check| check.status) else { continue };

@@ -8,8 +8,9 @@ use remora_cluster::Cluster;
 use remora_model::{CheckDef, CheckKind, Folded, Health, NodeId, NodeName};
 use remora_state::{Capacity, Command};
 
-use super::harness::{Harness, NODE, service, ttl};
+use super::harness::{Harness, NODE, config, service, ttl};
 use super::persistence::{crash_copy, start_with_disk};
+use crate::Config;
 
 fn pending(harness: &Harness) -> Option<String> {
     let mut entries = harness.context.status_board.entries().into_iter();
@@ -157,4 +158,35 @@ async fn an_automatic_deregistration_in_flight_does_not_undo_a_later_registratio
     drop(outage);
     until_sent(&harness).await;
     assert_eq!(harness.healthy(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expiry_becomes_pending_although_no_client_waits() {
+    let harness = Harness::open(vec![]).await;
+    harness.registration.register(service("web"), vec![ttl(10)], false).await.unwrap();
+    harness.registration.report("service:web", Health::Passing, String::new()).await.unwrap();
+    let _outage = harness.cluster.hold().await;
+    sleep(Duration::from_secs(14)).await;
+    assert!(pending(&harness).unwrap().contains("result of service:web"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_a_supervised_app_only_a_pending_failure_survives_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let supervised =
+        || Config { data_dir: Some(dir.path().to_owned()), supervises_app: true, ..config(vec![]) };
+    let harness = Harness::begin(supervised(), Cluster::solo(NodeName::new(NODE).unwrap())).await;
+    let registration = &harness.registration;
+    for id in ["fails", "recovers"] {
+        registration.register(service(id), vec![ttl(600)], false).await.unwrap();
+    }
+    registration.report("service:fails", Health::Passing, String::new()).await.unwrap();
+    let outage = harness.cluster.hold().await;
+    registration.report("service:fails", Health::Critical, String::new()).await.unwrap();
+    registration.report("service:recovers", Health::Passing, String::new()).await.unwrap();
+    let cluster = harness.end().await;
+    drop(outage);
+    let harness = Harness::begin(supervised(), cluster).await;
+    until_sent(&harness).await;
+    assert_eq!(harness.healthy(), 0);
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use remora_cluster::Consistency;
-use remora_model::Index;
+use remora_model::{CheckDef, Health, Index};
 use remora_state::{Outcome, State};
 
 use super::{PendingProposal, Worker};
@@ -43,7 +43,7 @@ impl Worker {
             self.edit(edit);
         }
         if !std::mem::replace(&mut self.sync.compared, true) {
-            self.resume_pending_results();
+            self.resume_pending_results(state);
             let results = std::mem::take(&mut self.local.unsent_results);
             self.resume_results(state, &results);
         }
@@ -57,8 +57,9 @@ impl Worker {
     /// first sync. The first comparison then goes as after any outage.
     pub(super) fn resume_offline(&mut self) {
         if self.persisted.has_previous() {
-            self.restore_previous_run(None, &self.cluster.snapshot());
-            self.resume_pending_results();
+            let state = self.cluster.snapshot();
+            self.restore_previous_run(None, &state);
+            self.resume_pending_results(&state);
         }
     }
 
@@ -81,12 +82,16 @@ impl Worker {
         }
     }
 
-    /// Continues with the results that were pending, unless their app has ended with the agent.
-    fn resume_pending_results(&mut self) {
+    /// Continues with the results that were pending. Of an app that has ended with the agent, only
+    /// a failure still holds.
+    fn resume_pending_results(&mut self, state: &State) {
+        let is_drained = state.check(&self.local.folded, CheckDef::DRAINED).is_some();
+        let have_apps_ended = self.local.supervises_app || is_drained;
         for result in std::mem::take(&mut self.local.unsent_results) {
+            let holds = result.status == Health::Critical || !have_apps_ended;
             if !self.local.pending.has_result(&result.check) {
                 self.local.unsent_results.push(result);
-            } else if !self.local.supervises_app && !self.unsent.checks.contains(&result.check) {
+            } else if holds && !self.unsent.checks.contains(&result.check) {
                 self.record_result(result.check, result.status, result.output, Instant::now());
             }
         }

@@ -38,7 +38,7 @@ pub(super) fn is_outage(error: &RegistrationError) -> bool {
 }
 
 impl Worker {
-    /// Returns when the clients that wait must be answered without the cluster, if any wait.
+    /// Returns when the waiting changes must be kept without the cluster, if there are any.
     pub(super) fn keep_deadline(&self, in_flight: Option<&CatalogUpdate>) -> Option<Instant> {
         // Before the first comparison, the local state lacks the rows of the last run.
         let since = self.sync.stalled_since.filter(|_| self.sync.compared)?;
@@ -48,7 +48,7 @@ impl Worker {
         let has_clients = in_flight.is_some_and(is_awaited)
             || !self.unsent.reports.is_empty()
             || self.queue.iter().any(Pending::may_be_kept);
-        has_clients.then_some(since + MAX_STALL)
+        (has_clients || self.unsent.has_expiries).then_some(since + MAX_STALL)
     }
 
     /// Applies the waiting registrations to the local state, and answers them and all reports. The
@@ -95,6 +95,7 @@ impl Worker {
     /// Makes the unsent results of TTL checks pending, and returns whether there were any. A probe
     /// repeats its result after a crash, but an app may not.
     fn keep_ttl_results(&mut self) -> bool {
+        self.unsent.has_expiries = false;
         let has_ttl = |check: &Check| matches!(check.def.kind, CheckKind::Ttl { .. });
         let is_kept = |id: &Arc<str>| self.local.check(id).is_some_and(has_ttl);
         let kept: BTreeSet<_> = self.unsent.checks.extract_if(.., is_kept).collect();
