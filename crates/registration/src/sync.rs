@@ -71,18 +71,18 @@ pub(super) fn restore_statuses(local: &LocalState, state: &State) -> Vec<Edit> {
     let node = &local.folded;
     let fresh =
         local.checks().filter(|check| check.status == check.def.initial && check.output.is_empty());
-    let resumed =
-        fresh.filter(|check| !local.pending.has_result(&check.def.id)).filter_map(|check| {
-            if let Some(status) = check.mirrored_status(node, state) {
-                return Some(Check { status, ..check.clone() });
-            }
-            let row = state.check(node, &check.def.id)?;
-            if (check.source, row.source) == (Source::Api, Source::Api) {
-                return Some(adopted_check(local, check.def.clone(), row, state));
-            }
-            still_holds(local, row, state)
-                .then(|| check.clone().with_result(row.status, &row.output))
-        });
+    let fresh = fresh.filter(|check| !local.pending.has_result(&check.def.id));
+    let resumed = fresh.filter_map(|check| {
+        if let Some(status) = check.mirrored_status(node, state) {
+            return Some(Check { status, ..check.clone() });
+        }
+        let row = state.check(node, &check.def.id)?;
+        // It was restored from the disk alone, before the first sync.
+        if (check.source, row.source) == (Source::Api, Source::Api) {
+            return Some(adopted_check(local, check.def.clone(), row, state));
+        }
+        still_holds(local, row, state).then(|| check.clone().with_result(row.status, &row.output))
+    });
     resumed.map(Edit::PutCheck).collect()
 }
 

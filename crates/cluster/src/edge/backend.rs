@@ -212,7 +212,6 @@ impl Edge {
         Some(SourceState { status, closed })
     }
 
-    /// Returns once this agent has received a state.
     /// Returns whether this agent has restarted during an outage of a cluster that was open to all.
     pub fn is_open_offline(&self) -> bool {
         self.was_open.load(Ordering::Relaxed)
@@ -226,6 +225,7 @@ impl Edge {
         self.is_open_offline()
     }
 
+    /// Returns once this agent has received a state.
     pub async fn until_synced(&self) {
         let mut applied = self.replica.applied();
         while !self.replica.snapshot().is_bootstrapped() && applied.changed().await.is_ok() {}

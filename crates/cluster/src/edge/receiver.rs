@@ -183,8 +183,7 @@ impl ReplicationReceiver {
                 // Writes that wait there for a leader are given up.
                 self.upstream.send_modify(|last| last.iter_mut().for_each(|it| it.losses += 1));
             }
-            Reason::Unfit(Fitness::Leader) => self.has_left_leader = true,
-            Reason::Unfit(Fitness::Good) => {}
+            Reason::Unfit(fitness) => self.has_left_leader |= fitness == Fitness::Leader,
             Reason::Unresponsive => tracing::warn!(
                 %source,
                 %successor,

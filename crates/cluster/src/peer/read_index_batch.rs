@@ -1,4 +1,5 @@
-//! Batches read-index requests and heartbeats: each message to the leader waits for the last one.
+//! Batches read-index requests and heartbeats: one message to the leader is in flight at a time,
+//! unless an [`Overlap`] is allowed.
 //!
 //! Heartbeats, and requests that are forwarded for edges and relays, make at most one message per
 //! `MERGE_INTERVAL`. A read of this agent's own clients is sent at once, together with everything

@@ -62,8 +62,8 @@ impl Experience {
         self.failure_of(addr, now);
     }
 
-    /// Records that an agent has accepted a stream, but has not brought this agent up to date. Its quick
-    /// responses would win every race, so its next attempts are delayed.
+    /// Records that an agent has accepted a stream, but has not brought this agent up to date. Its
+    /// quick responses would win every race, so its next attempts are delayed.
     pub fn record_useless_stream(&mut self, addr: SocketAddr, now: Instant) {
         let failure = self.failure_of(addr, now);
         failure.useless_streams = failure.useless_streams.saturating_add(1);
