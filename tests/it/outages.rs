@@ -122,6 +122,46 @@ fn an_edge_that_restarts_during_an_outage_trusts_no_caller_if_acls_were_enabled(
 }
 
 #[test]
+fn changes_without_a_token_are_discarded_if_acls_were_enabled_meanwhile() {
+    for restarts_again in [false, true] {
+        let mut server = Agent::start(AgentSpec::server("server"));
+        let dir = tempfile::tempdir().unwrap();
+        let mut edge = start_edge_with_disk(&server, dir.path());
+        edge.stop();
+        edge.spec.extra += "\nservices: [{ name: configured }]";
+        edge.start_again();
+        for id in ["removed", "replaced"] {
+            assert_eq!(register(&edge.client(), id, "web"), 200);
+        }
+        edge.stop();
+        remora_testkit::run_ok(&server, "remora acl enable --default-policy allow");
+        server.kill();
+
+        restart_during_the_outage(&mut edge);
+        for id in ["new", "replaced", "configured"] {
+            assert_eq!(register(&edge.client(), id, "rogue"), 200, "{id}");
+        }
+        let removal = edge.client().put("/v1/agent/service/deregister/removed", "").unwrap();
+        assert_eq!(removal.status, 200);
+        if restarts_again {
+            edge.kill();
+            restart_during_the_outage(&mut edge);
+        }
+        server.start_again();
+        edge.wait_for_log("discarding pending changes");
+        // It follows whatever the edge had to send.
+        assert_eq!(register(&edge.client(), "last", "web"), 200);
+        let node = server.client().get(&format!("/v1/catalog/node/{}", edge.spec.name));
+        let node = node.unwrap().json();
+        let services = node["Services"].as_object().unwrap().iter();
+        let services = services.map(|(id, row)| format!("{id}={}", row["Service"].as_str().unwrap()));
+        let mut services = Vec::from_iter(services);
+        services.sort();
+        assert_eq!(services.join(" "), "configured=configured last=web removed=web replaced=web");
+    }
+}
+
+#[test]
 #[ignore = "needs dig"]
 fn dns_answers_from_the_stored_catalog_and_marks_it_stale() {
     let mut server = Agent::start(AgentSpec::server("server"));

@@ -12,7 +12,7 @@ use remora_model::{CheckDef, Health, NodeName, ServiceDef, SortedMap, Source};
 use remora_state::{NodeDef, PRESENT, State, presence_check};
 
 use super::local_state::{Check, Edit, LocalState};
-use super::reload::configure;
+use super::reload::{Configured, configure};
 use super::{RegistrationError, validate};
 
 /// The settings of this agent's node, and its configured services.
@@ -71,7 +71,8 @@ impl Config {
         (local.node_id, local.supervises_app) = (self.node_id, self.supervises_app);
         let presence = Check::new(presence_check(), Source::System);
         local.edit(Edit::PutCheck(presence.with_result(Health::Passing, PRESENT)));
-        for edit in configure(&local, &State::default(), &self.services, &self.checks)? {
+        local.configured = Configured { services: self.services, node_checks: self.checks }.into();
+        for edit in configure(&local, &State::default(), &local.configured)? {
             local.edit(edit);
         }
         Ok(local)

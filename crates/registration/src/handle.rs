@@ -14,6 +14,7 @@ use remora_state::State;
 use super::RegistrationError;
 use super::latest_results::LatestResults;
 use super::plan::LocalRequest;
+use super::reload::Configured;
 use super::restart::RestartPhase;
 
 /// How long a clean stop waits for the update of the catalog.
@@ -174,7 +175,7 @@ impl Registration {
         services: Vec<(ServiceDef, Vec<CheckDef>)>,
         node_checks: Vec<CheckDef>,
     ) -> Result<(), RegistrationError> {
-        self.submit(LocalRequest::Configure(services, node_checks)).await
+        self.submit(LocalRequest::Configure(Configured { services, node_checks }.into())).await
     }
 
     async fn end(&self, request: LocalRequest) -> Result<(), RegistrationError> {

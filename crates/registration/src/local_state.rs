@@ -15,6 +15,7 @@ use super::approved_checks::ApprovedChecks;
 use super::former_instances::FormerInstances;
 use super::pending_rows::PendingRows;
 use super::published_checks::publish;
+use super::reload::Configured;
 use super::scope::RowIds;
 
 /// The id and name of the service whose instances are the servers.
@@ -65,6 +66,8 @@ pub(super) struct LocalState {
     /// True if checks that were registered by API may run programs.
     pub(super) exec_checks: bool,
     pub(super) supervises_app: bool,
+    /// The config that was applied last.
+    pub(super) configured: Arc<Configured>,
     pub(super) unsent_results: Vec<UnsentResult>,
     pub(super) approved_checks: ApprovedChecks,
     /// Encrypts the credentials of checks. None until it is requested.
@@ -101,6 +104,7 @@ impl LocalState {
             exec_checks,
             approved_checks: ApprovedChecks::default(),
             supervises_app: false,
+            configured: Arc::default(),
             unsent_results: Vec::new(),
             key: None,
             former_instances: FormerInstances::default(),

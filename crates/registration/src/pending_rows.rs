@@ -97,6 +97,8 @@ pub(super) struct PendingRows {
     refused: VecDeque<Row>,
     /// Those in the command in flight.
     sending: Vec<Row>,
+    /// A row was accepted from an unauthenticated caller, because the cluster seemed to be open.
+    pub(super) is_unauthenticated: bool,
 }
 
 impl PendingRows {
@@ -177,6 +179,7 @@ impl PendingRows {
                 Sent::Refused => self.refused.push_back(row.clone()),
             }
         }
+        self.is_unauthenticated &= !self.all.is_empty();
         rows
     }
 }

@@ -58,6 +58,9 @@ pub(super) struct PersistedServices {
     /// Those that are not among the services and checks were removed.
     #[serde(deserialize_with = "remora_cluster::if_sent")]
     pub(super) pending: BTreeSet<Row>,
+    /// As in [`PendingRows`](super::pending_rows::PendingRows).
+    #[serde(deserialize_with = "remora_cluster::if_sent")]
+    pub(super) is_unauthenticated: bool,
 }
 
 /// Schedules the writes of the registrations file, and holds its content from the previous run.
@@ -289,6 +292,7 @@ impl PersistedServices {
             history: local.history,
             results: local.unsent_results.iter().cloned().chain(pending_results).collect(),
             pending: local.pending.rows().clone(),
+            is_unauthenticated: local.pending.is_unauthenticated,
             services: services.map(|service| service.def.clone()).collect(),
             checks: checks.map(|check| check.def.clone()).collect(),
         }

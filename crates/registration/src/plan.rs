@@ -31,7 +31,7 @@ pub(super) enum LocalRequest {
     RegisterCheck(CheckDef),
     DeregisterCheck(Arc<str>),
     /// The services of the reloaded config file.
-    Configure(Configured, Vec<CheckDef>),
+    Configure(Arc<Configured>),
     /// Takes everything on the node out of service. It stays in the catalog.
     Drain,
     /// Like `Drain`, until the agent stops.
@@ -98,7 +98,7 @@ fn edits_for(
         LocalRequest::Deregister(id) => deregister(local, state, id),
         LocalRequest::RegisterCheck(def) => register_check(local, def),
         LocalRequest::DeregisterCheck(id) => deregister_check(local, state, id),
-        LocalRequest::Configure(services, checks) => configure(local, state, services, checks),
+        LocalRequest::Configure(configured) => configure(local, state, configured),
         LocalRequest::Drain => Ok(vec![drain(DRAINING)]),
         LocalRequest::DrainUntilStop => Ok(vec![drain(DRAINED)]),
         LocalRequest::Restart(phase) => Ok(restart::edits(*phase)),

@@ -8,8 +8,13 @@ use super::local_state::{Check, Edit, LocalState, Service};
 use super::scope::RowIds;
 use super::{RegistrationError, validate};
 
-/// The services of the config, each with its checks.
-pub(super) type Configured = Vec<(ServiceDef, Vec<CheckDef>)>;
+/// What the config file registers.
+#[derive(Debug, Default)]
+pub(super) struct Configured {
+    /// Each with its checks.
+    pub(super) services: Vec<(ServiceDef, Vec<CheckDef>)>,
+    pub(super) node_checks: Vec<CheckDef>,
+}
 
 /// Returns the edits for a reloaded config. Services of the file are set to its content, and those
 /// that it no longer has are removed. Services registered by API stay. Existing checks keep their
@@ -18,8 +23,7 @@ pub(super) type Configured = Vec<(ServiceDef, Vec<CheckDef>)>;
 pub(super) fn configure(
     local: &LocalState,
     state: &State,
-    services: &Configured,
-    node_checks: &[CheckDef],
+    Configured { services, node_checks }: &Configured,
 ) -> Result<Vec<Edit>, RegistrationError> {
     let mut edits = Vec::new();
     // The ids in the config file.

@@ -5,6 +5,7 @@ mod no_space;
 mod node_key;
 mod outcome;
 mod pending;
+mod unauthenticated;
 
 use std::cell::LazyCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -402,8 +403,13 @@ impl Worker {
         } else {
             self.persisted.persist_first(&self.local, &catalog_update.edits).boxed()
         };
+        let needs_open_cluster =
+            catalog_update.has_pending_rows && self.local.pending.is_unauthenticated;
         let proposal = async move {
             written.await;
+            if needs_open_cluster {
+                unauthenticated::confirm_open(&cluster).await?;
+            }
             cluster.update_node(ops, releases).await
         };
         Some((catalog_update, Box::pin(proposal)))
@@ -425,6 +431,7 @@ impl Worker {
         {
             self.compare(&mut update, state, now);
         }
+        self.discard_unauthenticated(state);
         // A request may need a pending row, such as the instance of its check.
         if self.local.pending.has_due() || self.pending_due_at().is_some_and(|due| due <= now) {
             if update.ops.is_empty() {

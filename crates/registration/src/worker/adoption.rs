@@ -70,6 +70,7 @@ impl Worker {
         self.local.unsent_results.extend(self.persisted.previous_results());
         let previous = self.persisted.previous_pending();
         previous.pending.iter().for_each(|row| self.local.pending.insert(row.clone()));
+        self.local.pending.is_unauthenticated |= previous.is_unauthenticated;
         for edit in previous.edits(&self.local, state) {
             self.edit(edit);
         }

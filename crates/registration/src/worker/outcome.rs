@@ -115,7 +115,10 @@ impl Worker {
         }
         // A reload may have removed a denied service, which changes no row.
         self.sync.is_dirty |= !self.context.readiness_gates.is_open(Gate::Registered);
-        catalog_update.requests.into_iter().for_each(|pending| pending.answer(Ok(())));
+        for pending in catalog_update.requests {
+            self.remember_config(&pending.request);
+            pending.answer(Ok(()));
+        }
         for report in catalog_update.reports {
             let _ = report.send(Ok(()));
         }

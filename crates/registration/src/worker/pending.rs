@@ -20,7 +20,7 @@ use crate::RegistrationError;
 use crate::catalog_update::{CatalogUpdate, Pending};
 use crate::local_state::{Check, Edit};
 use crate::pending_rows::{Row, Sent};
-use crate::plan::plan;
+use crate::plan::{LocalRequest, plan};
 
 const SUBJECT: &str = "presence/pending";
 /// How long requests wait for a cluster that does not respond. It covers an election, and is less
@@ -120,6 +120,10 @@ impl Worker {
         for edit in edits {
             Row::of(&edit, &self.local).into_iter().for_each(|row| self.local.pending.insert(row));
             self.edit(self.local.updated(edit));
+        }
+        self.remember_config(&pending.request);
+        if !matches!(pending.request, LocalRequest::Configure(_)) {
+            self.local.pending.is_unauthenticated |= !state.requires_authentication();
         }
         Ok(())
     }
