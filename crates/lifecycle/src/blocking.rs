@@ -4,6 +4,8 @@ use std::any::Any;
 use std::io;
 use std::thread::{Builder, JoinHandle};
 
+use tokio::runtime::{Handle, RuntimeFlavor};
+
 use super::rng::is_seeded;
 
 type Output = Box<dyn Any + Send>;
@@ -17,6 +19,15 @@ pub async fn run_blocking<T: Send + 'static>(
     let output = if is_seeded() { work() } else { spawn(work).await.map_err(io::Error::other)? };
     let Ok(output) = output.downcast::<T>() else { unreachable!("the work returns this type") };
     Ok(*output)
+}
+
+/// Like [`run_blocking`], for work that borrows its data. The thread's other tasks move to a new
+/// one, which costs far more than a small piece of work.
+pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
 }
 
 /// Not generic, so that tokio's code for a task is compiled once for all blocking work.
@@ -55,5 +66,23 @@ impl Worker {
     pub fn join(self) {
         // The caller that waited for the work has already seen a panic.
         let _ = self.0.map(JoinHandle::join);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_the_only_worker_blocks_in_place() {
+        let blocked = tokio::spawn(async {
+            let (sender, receiver) = mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            block_in_place(|| receiver.recv_timeout(Duration::from_secs(30)))
+        });
+        assert_eq!(blocked.await.unwrap(), Ok(()));
     }
 }

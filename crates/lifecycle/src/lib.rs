@@ -22,7 +22,7 @@ mod tasks;
 pub use allocator::{WipingAllocator, wipe_freed_memory};
 pub use backoff::Backoff;
 pub use batching::grow_batch;
-pub use blocking::{Worker, run_blocking, thread};
+pub use blocking::{Worker, block_in_place, run_blocking, thread};
 pub use context::TaskContext;
 pub use control::{AgentControl, ControlRequest, PendingRequest};
 pub use readiness::{Gate, ReadinessGates};
