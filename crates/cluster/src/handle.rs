@@ -175,10 +175,10 @@ impl Cluster {
     }
 
     /// Like [`Cluster::read`], for a request about keys, leases or sessions that was not forwarded.
-    /// Fails if this agent has dropped those since, so that they do not seem to be deleted.
     pub async fn read_keys(&self, consistency: Consistency) -> Result<Arc<State>, ReadError> {
         let state = self.read(consistency).await?;
-        if state.holds_all_keys() { Ok(state) } else { Err(ReadError::NotSynced) }
+        ReadError::require_all_keys(&state)?;
+        Ok(state)
     }
 
     /// Returns the state at the requested consistency. Waits up to `limits::LEADER_TIMEOUT` for a

@@ -55,10 +55,7 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 /// Evaluates a transaction that only reads, without the log. It never waits for an index.
 async fn read(call: &ConsulRequest<'_>, options: Options, wanted: &[DecodedOp]) -> HttpResult {
     let view = blocking::read_now(call.frontend, Class::Keys, &options, |_| 0).await?;
-    if !view.state.holds_all_keys() {
-        // They were dropped while the request waited, and must not seem to be deleted.
-        return Err(remora_cluster::ReadError::NotSynced.into());
-    }
+    remora_cluster::ReadError::require_all_keys(&view.state)?;
     let done = dry_run(call, &view.state, wanted)?;
     let mut response = respond(call, &view.state, done, Some(&view.freshness));
     response::add_contact(response.headers_mut(), &view.freshness);

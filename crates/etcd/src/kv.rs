@@ -159,7 +159,7 @@ async fn read(ctx: &CallContext, serializable: bool, latest: Revision) -> Result
 /// Fails a call that was not forwarded, if this agent has dropped its keys since. They must not seem
 /// to be deleted. Clients retry after this error, and the next call goes to a server.
 pub(super) fn require_all_keys(state: &State) -> Result<()> {
-    if state.holds_all_keys() { Ok(()) } else { Err(remora_cluster::ReadError::NotSynced.into()) }
+    Ok(remora_cluster::ReadError::require_all_keys(state)?)
 }
 
 pub(super) async fn range(ctx: CallContext, request: RangeRequest) -> Result<RangeResponse> {

@@ -134,13 +134,13 @@ impl CatalogFile {
 
     /// Writes the catalog, if this agent has one. Returns false if that has failed.
     async fn store(&self, edge: &Edge, repeats: &mut Repeats) -> bool {
-        if !edge.replica.snapshot().has_catalog() {
-            return true;
-        }
-        let state = edge.replica.snapshot().lookup_tables();
+        // The whole state is not held during the write.
+        let (state, was_open) = match edge.replica.snapshot() {
+            state if state.has_catalog() => (state.lookup_tables(), !state.requires_authentication()),
+            _ => return true,
+        };
         let age = edge.cluster_status().last_contact;
         let current_at = unix_seconds((self.clock)()).saturating_sub(age.as_secs());
-        let was_open = !edge.replica.snapshot().requires_authentication();
         let (dir, header) = (self.dir.clone(), Header { agent: edge.id(), current_at, was_open });
         let store = move || {
             dir.store_catalog(|file| {

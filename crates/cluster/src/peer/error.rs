@@ -67,3 +67,11 @@ pub enum ReadError {
     #[error("{0}")]
     Outdated(String),
 }
+
+impl ReadError {
+    /// Fails if the agent has dropped its keys, leases and sessions since it decided to serve a request
+    /// itself. They must not seem to be deleted.
+    pub fn require_all_keys(state: &remora_state::State) -> Result<(), ReadError> {
+        if state.holds_all_keys() { Ok(()) } else { Err(ReadError::NotSynced) }
+    }
+}
