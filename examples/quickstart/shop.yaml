@@ -11,4 +11,4 @@ services:
   - name: shop
     port: 8080
     checks:
-      - { http: "http://127.0.0.1:8080/", interval: 1s, timeout: 1s }
+      - { http: "http://127.0.0.1:8080/", interval: 1s, timeout: 25s }

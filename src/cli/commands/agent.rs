@@ -71,7 +71,8 @@ pub(in crate::cli) struct Args {
     #[arg(long, value_name = "ADDR:PORT")]
     dns: Vec<String>,
     /// Register a service that is healthy once it accepts connections or, with a path, responds
-    /// there: web:8080, web:8080/healthz; may be repeated [env: REMORA_SERVICES]
+    /// there: web:8080, web:8080/healthz. Append :interval=TIME or :timeout=TIME to replace 1s and
+    /// 25s; may be repeated [env: REMORA_SERVICES]
     #[arg(long, value_name = "NAME:PORT[/PATH]")]
     service: Vec<String>,
     /// Balance a port of 127.0.0.1 over the instances of a service, by tcp, http or udp: db:5432,

@@ -8,16 +8,40 @@ use serde_json::{Value, json};
 
 use remora_config::{ConfigError, parse_as};
 
-/// Parses `web:8080` or `web:8080/healthz` into a service with a TCP or HTTP check. `source` is the
-/// flag or variable, for errors.
+/// A refused connection or an unhealthy status shows within this time.
+const CHECK_INTERVAL: &str = "1s";
+/// Load slows all replicas down together, so a slow response must not take one out. A default probe
+/// of Kubernetes tolerates 21 to 31 s without a response.
+const CHECK_TIMEOUT: &str = "25s";
+
+/// Parses `web:8080` or `web:8080/healthz` into a service with a TCP or HTTP check. `:interval=TIME`
+/// and `:timeout=TIME` may follow. `source` is the flag or variable, for errors.
 pub fn service_json(source: &str, text: &str) -> Result<Value> {
-    let Some((name, port, path)) = split_at_port(text) else {
-        bail!("{source} {text:?}: write it like web:8080 or web:8080/healthz");
+    let (mut rest, mut interval, mut timeout) = (text, CHECK_INTERVAL, CHECK_TIMEOUT);
+    while let Some((before, option)) = rest.rsplit_once(':')
+        && let Some((key, value)) = option.split_once('=')
+    {
+        match key {
+            "interval" => interval = value,
+            "timeout" => timeout = value,
+            _ if key.bytes().all(|byte| byte.is_ascii_alphabetic())
+                && humantime::parse_duration(value).is_ok() =>
+            {
+                bail!("{source} {text:?}: unknown option {key}: expected interval or timeout");
+            }
+            // It is a part of the path.
+            _ => break,
+        }
+        rest = before;
+    }
+    let Some((name, port, path)) = split_at_port(rest) else {
+        bail!("{source} {text:?}: write it like web:8080, web:8080/healthz or web:8080:timeout=5s");
     };
-    let check = match path {
-        "" => json!({ "tcp": format!("127.0.0.1:{port}"), "interval": "1s" }),
-        path => json!({ "http": format!("http://127.0.0.1:{port}{path}"), "interval": "1s" }),
+    let (kind, target) = match path {
+        "" => ("tcp", format!("127.0.0.1:{port}")),
+        path => ("http", format!("http://127.0.0.1:{port}{path}")),
     };
+    let check = json!({ kind: target, "interval": interval, "timeout": timeout });
     Ok(json!({ "name": name, "port": port, "checks": [check] }))
 }
 
@@ -75,6 +99,27 @@ mod tests {
 
     fn template(source: &str, text: &str) -> Result<TemplateSection> {
         parse_section(source, &template_json(source, text)?)
+    }
+
+    #[test]
+    fn a_service_has_a_patient_check_unless_it_sets_the_timing() {
+        for (text, target, interval, timeout) in [
+            ("web:80", "127.0.0.1:80", "1s", "25s"),
+            ("web:80/up", "http://127.0.0.1:80/up", "1s", "25s"),
+            ("web:80:timeout=2s", "127.0.0.1:80", "1s", "2s"),
+            ("web:80/up:timeout=2s:interval=9s", "http://127.0.0.1:80/up", "9s", "2s"),
+            ("web:80/up?timeout=3s", "http://127.0.0.1:80/up?timeout=3s", "1s", "25s"),
+            ("web:80/a:b=c:interval=5s", "http://127.0.0.1:80/a:b=c", "5s", "25s"),
+        ] {
+            let check = &service_json("--service", text).unwrap()["checks"][0];
+            let found = [check.get("http").unwrap_or(&check["tcp"]), &check["interval"], &check["timeout"]];
+            assert_eq!(found, [target, interval, timeout], "{text}");
+        }
+        for text in ["web", "web:timeout=2s", "web:80/up:timout=2s", "web:80:timeout=soon"] {
+            let service = service_json("--service", text)
+                .and_then(|json| parse_section::<remora_config::Service>("--service", &json));
+            assert!(service.unwrap_err().to_string().starts_with("--service"), "{text}");
+        }
     }
 
     #[test]

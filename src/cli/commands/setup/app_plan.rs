@@ -25,7 +25,7 @@ const UNWRITABLE: [&str; 9] =
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Description {
     /// Service that the app registers: web:8080/healthz has an HTTP check, web:8080 a TCP check, and
-    /// web none
+    /// web none. Append :interval=TIME or :timeout=TIME to replace 1s and 25s
     #[arg(required_unless_present = "file")]
     service: Option<String>,
     /// Service that the app calls through a local port, such as db:5432 or api:9000/http; may be
