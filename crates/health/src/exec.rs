@@ -6,21 +6,23 @@ use std::time::Duration;
 use remora_lifecycle::process::{self, Leftovers};
 use remora_model::Health;
 
+use super::probe_error::ProbeError;
+
 /// The exit code for a warning. 0 is passing, every other code is critical.
 const WARNING: i32 = 1;
 
-pub(super) async fn run(argv: &[String], limit: Duration, keep: usize) -> (Health, String) {
+pub(super) async fn run(argv: &[String], limit: Duration, keep: usize) -> Result<(Health, String), ProbeError> {
     let ended = match process::run(argv, limit, keep, Leftovers::Stop).await {
         Ok(ended) => ended,
-        Err(error) => return (Health::Critical, spawn_error(argv, &error)),
+        Err(error) => return Ok((Health::Critical, spawn_error(argv, &error))),
     };
-    let Some(status) = ended.status else { return (Health::Critical, timed_out(limit)) };
+    let status = ended.status.ok_or(ProbeError::ExecTimeout(limit))?;
     let health = match status.code() {
         Some(0) => Health::Passing,
         Some(WARNING) => Health::Warning,
         _ => Health::Critical,
     };
-    (health, captured(ended.said))
+    Ok((health, captured(ended.said)))
 }
 
 pub(super) fn timed_out(limit: Duration) -> String {

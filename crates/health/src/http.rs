@@ -45,6 +45,12 @@ pub struct FetchError {
     cause: Box<RequestError>,
 }
 
+impl FetchError {
+    pub(super) fn is_timeout(&self) -> bool {
+        matches!(*self.cause, RequestError::Timeout)
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 enum RequestError {
     #[error("unsupported protocol scheme {0:?}")]

@@ -10,8 +10,6 @@ use remora_net::dial::Dialer;
 use super::probe_error::ProbeError::{self, Timeout};
 use super::{exec, http, http2, udp};
 
-const GRPC_TIMEOUT: &str = "context deadline exceeded";
-
 /// A check that this agent runs itself.
 #[derive(Debug, Clone)]
 pub(super) struct Probe {
@@ -35,15 +33,11 @@ impl Probe {
     }
 
     /// Runs the probe, which ends within its timeout.
-    pub(super) async fn run(&self, dialer: &Dialer) -> (Health, String) {
-        self.try_run(dialer).await.unwrap_or_else(|error| (Health::Critical, error.to_string()))
-    }
-
-    async fn try_run(&self, dialer: &Dialer) -> Result<(Health, String), ProbeError> {
+    pub(super) async fn run(&self, dialer: &Dialer) -> Result<(Health, String), ProbeError> {
         let until = Instant::now() + self.timeout;
         match &self.target {
             // `exec` handles the timeout itself: it has to stop the program with all its children.
-            Target::Exec { argv } => Ok(exec::run(argv, self.timeout, self.keep).await),
+            Target::Exec { argv } => exec::run(argv, self.timeout, self.keep).await,
             // Only the status has to arrive in time: the body may go on.
             Target::Http(target) => Ok(http::run(dialer, target, self.keep, until).await?),
             Target::Tcp { address, tls } => {
@@ -64,7 +58,7 @@ impl Probe {
             Target::Grpc { address, service, tls } => {
                 let call = http2::grpc(dialer, address, service, tls.as_ref());
                 let result = timeout_at(until, call).await;
-                result.map_err(|_| ProbeError::Rpc("DEADLINE_EXCEEDED", GRPC_TIMEOUT.to_owned()))?
+                result.map_err(|_| ProbeError::RpcTimeout)?
             }
         }
     }

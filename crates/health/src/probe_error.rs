@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use remora_text::errors::os_error_text;
 
@@ -24,6 +25,21 @@ pub(super) enum ProbeError {
     /// The name of a gRPC code, and the message.
     #[error("rpc error: code = {name} desc = {1}", name = go_name(.0))]
     Rpc(&'static str, String),
+    #[error("rpc error: code = DeadlineExceeded desc = context deadline exceeded")]
+    RpcTimeout,
+    #[error("{}", super::exec::timed_out(*.0))]
+    ExecTimeout(Duration),
+}
+
+impl ProbeError {
+    /// Returns whether the target has given no answer at all, not even a refusal.
+    pub(super) fn is_timeout(&self) -> bool {
+        match self {
+            ProbeError::Timeout(_) | ProbeError::RpcTimeout | ProbeError::ExecTimeout(_) => true,
+            ProbeError::Fetch(error) => error.is_timeout(),
+            _ => false,
+        }
+    }
 }
 
 /// Returns one of [`remora_http::GRPC_CODES`] as Go spells it.

@@ -16,6 +16,7 @@ use remora_telemetry::Metrics;
 use super::HealthError;
 use super::flap_filter::{FlapFilter, FlapOutcome};
 use super::probe::Probe;
+use super::probe_error::ProbeError;
 use super::probe_times::ProbeTimes;
 use super::tls::TlsTable;
 
@@ -28,6 +29,8 @@ pub struct CheckUpdate {
     pub check: Arc<str>,
     pub status: Health,
     pub output: String,
+    /// Every failure since the last good result of this probe was a timeout.
+    pub only_timeouts: bool,
     /// Identifies the start of the probe that sent this update. See [`Runner::is_current`].
     start: u64,
 }
@@ -215,6 +218,8 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
     let early = probe.interval.mul_f64(rand::random_range(0.0..1.0));
     let started = Instant::now();
     let (mut starting, mut failed_at) = (known.is_none_or(|it| it == Health::Critical), None);
+    // A failure other than a timeout has occurred since the last good result.
+    let mut has_failed = false;
     let mut next = started;
     let mut gap = early;
     let mut trigger = shared.trigger.0.subscribe();
@@ -225,7 +230,10 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
         let probed = Instant::now();
         let dialer = shared.tls.dialer(&shared.dialer, service.as_ref(), &def.id).await;
         shared.tls.report(&shared.status_board);
-        let (result, output) = probe.run(&dialer).await;
+        let result = probe.run(&dialer).await;
+        let is_timeout = result.as_ref().is_err_and(ProbeError::is_timeout);
+        let (result, output) = result.unwrap_or_else(|error| (Health::Critical, error.to_string()));
+        has_failed = result == Health::Critical && (has_failed || !is_timeout);
         drop(permits);
         shared.probes.inc();
         if result != Health::Passing {
@@ -258,7 +266,8 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
         // The status may differ from the result: a bad result may cause only a warning.
         let Some(status) = to_report else { continue };
         reported = Some((status, output.clone()));
-        let finding = CheckUpdate { check: def.id.clone(), status, output, start };
+        let only_timeouts = is_timeout && !has_failed;
+        let finding = CheckUpdate { check: def.id.clone(), status, output, only_timeouts, start };
         if shared.findings.send(finding).await.is_err() {
             return;
         }

@@ -294,6 +294,25 @@ impl CheckDef {
     }
 }
 
+/// Ends the output of a critical probe that has only timed out since it last passed. The output is
+/// the one field of a check that reaches every release, and other datacenters too.
+const ONLY_TIMEOUTS: &str = " (only timeouts since the check last passed)";
+
+/// Returns whether a probe's output says that the instance is slow, and has not reported a failure.
+pub fn has_only_timeouts(output: &str) -> bool {
+    output.ends_with(ONLY_TIMEOUTS)
+}
+
+/// Returns the output for which [`has_only_timeouts`] is as given, whatever an app has put into it.
+pub fn mark_only_timeouts(mut output: String, only_timeouts: bool) -> String {
+    if only_timeouts {
+        output.push_str(ONLY_TIMEOUTS);
+    } else if has_only_timeouts(&output) {
+        output.push('\n');
+    }
+    output
+}
+
 /// Truncates the note of an app's TTL update to its beginning, and appends the total size (Consul's
 /// format).
 pub fn truncate_note(note: String) -> String {
@@ -321,6 +340,13 @@ mod tests {
         ] {
             assert_eq!(HttpTarget::get(url).shown_url(), shown);
         }
+    }
+
+    #[test]
+    fn no_output_of_an_app_passes_for_a_timeout() {
+        let marked = mark_only_timeouts("slow".to_owned(), true);
+        assert!(has_only_timeouts(&marked));
+        assert!(!has_only_timeouts(&mark_only_timeouts(marked, false)));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 pub(crate) mod departure;
 pub(crate) mod discovery;
+mod eligibility;
 pub(crate) mod endpoint;
 pub(crate) mod http2;
 mod instance_series;
@@ -33,6 +34,7 @@ use crate::message::repeatable::Repeatable;
 use crate::transport::connect::{Alpn, ClientAddr, ConnectError, ConnectErrorKind, Connector};
 use crate::transport::stream::Stream;
 use departure::DepartedTargets;
+use eligibility::Eligibility;
 use endpoint::{EndpointKey, EndpointTarget, WeightedTarget};
 use metrics::UpstreamMetrics;
 use queue::Queue;
@@ -77,10 +79,12 @@ struct InstanceSet {
     unreadable: ArcSwapOption<Failure>,
 }
 
-/// The healthy instances of an upstream.
+/// The instances of an upstream that get calls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Instances {
     pub endpoints: Vec<(Tier, Endpoint)>,
+    /// That of the endpoints which are tried first.
+    pub eligibility: Eligibility,
     /// The number of instances in each tier, the unhealthy ones too.
     pub registered: BTreeMap<Tier, usize>,
     /// The first target whose service this agent may not read.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use remora_health::Deadlines;
-use remora_model::{CheckKind, Health, Source};
+use remora_model::{CheckKind, Health, Source, has_only_timeouts};
 
 use super::latest_results::LatestResults;
 use super::local_state::Check;
@@ -111,7 +111,8 @@ impl CheckTimers {
         self.record_status(&id, status);
         self.latest.put(&id, status, &output);
         self.deferred.remove(&id);
-        if check.status != status {
+        // Upstreams act on that mark as they do on the status.
+        if check.status != status || has_only_timeouts(&check.output) != has_only_timeouts(&output) {
             check.status = status;
             check.output = output;
             self.update_deregistration(check, now);

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep_until};
 use remora_cluster::{Cluster, ProposeError};
 use remora_health::{CheckUpdate, Runner, expired, log_status_change};
 use remora_lifecycle::{Gate, Level, TaskContext, subject};
-use remora_model::{CheckKind, Folded, Health, Index, NodeId, Source, limits};
+use remora_model::{CheckKind, Folded, Health, Index, NodeId, Source, has_only_timeouts, limits, mark_only_timeouts};
 use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
 use remora_telemetry::Metrics;
 
@@ -292,9 +292,15 @@ impl Worker {
 
     /// Processes a new status or output of a probe.
     fn handle_finding(&mut self, finding: CheckUpdate) {
-        if self.runner.is_current(&finding) {
-            self.record_result(finding.check, finding.status, finding.output, Instant::now());
-        }
+        let check = self.local.check(&finding.check).filter(|_| self.runner.is_current(&finding));
+        let Some(check) = check else { return };
+        // A timeout does not overturn an earlier answer, such as that of a database's replica to the
+        // check for the primary. That answer may be older than the probe.
+        let was_usable = check.status != Health::Critical || has_only_timeouts(&check.output);
+        let only_timeouts =
+            finding.only_timeouts && finding.status == Health::Critical && was_usable;
+        let output = mark_only_timeouts(finding.output, only_timeouts);
+        self.record_result(finding.check, finding.status, output, Instant::now());
     }
 
     /// Returns whether the queue has room. If not, further requests wait in the channel.

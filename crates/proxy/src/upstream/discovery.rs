@@ -6,11 +6,12 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use remora_lifecycle::{Level, StatusBoard, Subject};
-use remora_model::{Endpoint, Folded, Health, Locality};
+use remora_model::{Endpoint, Folded, Locality};
 use remora_replica::Watch;
 use remora_state::{NotHeld, State, Topic, Unavailable};
 
 use super::departure::standing;
+use super::eligibility::{Eligibility, select};
 use super::starter::Starter;
 use super::{Instances, Upstream};
 use crate::balance::{Distance, Tier};
@@ -143,7 +144,7 @@ pub(crate) fn healthy_instances(
     }
     let own = state.node(own_node.as_str()).and_then(|node| Locality::of(&node.def.meta));
     let targets = upstream.targets();
-    let (mut instances, mut drained) = (Instances::default(), Vec::new());
+    let (mut instances, mut candidates) = (Instances::default(), Vec::new());
     for (priority, target) in targets.iter().enumerate() {
         let linked = target.datacenter.as_ref().map(|it| state.catalog_for(it, &target.service));
         let (remote, is_stale) = match linked {
@@ -170,13 +171,11 @@ pub(crate) fn healthy_instances(
             let tier = Tier { is_stale, priority, distance: distance(own, view.locality()) };
             *instances.registered.entry(tier).or_default() += 1;
             let is_local = remote.is_none() && view.instance.node == *own_node;
-            let is_healthy = view.health() != Health::Critical;
-            let mut failing = view.all_checks().filter(|it| it.status == Health::Critical);
-            if (is_healthy || failing.all(|it| it.def.is_drained()))
+            if let Some(eligibility) = Eligibility::of(&view)
                 && let Some(endpoint) = view.endpoint(is_local)
             {
-                let list = if is_healthy { &mut instances.endpoints } else { &mut drained };
-                list.push((tier, Endpoint { datacenter: datacenter.clone(), ..endpoint }));
+                let endpoint = Endpoint { datacenter: datacenter.clone(), ..endpoint };
+                candidates.push((eligibility, tier, endpoint));
             }
         }
         // It may have healthy instances, so no later target replaces it.
@@ -185,10 +184,7 @@ pub(crate) fn healthy_instances(
             break;
         }
     }
-    // As kube-proxy does: a terminating pod that still serves is better than none.
-    if instances.endpoints.is_empty() {
-        instances.endpoints = drained;
-    }
+    (instances.eligibility, instances.endpoints) = select(candidates);
     Some(instances)
 }
 
@@ -232,6 +228,12 @@ fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard
         };
         tracing::error!(%service, "{}", Failure::NotHeld);
         status_board.set(&subject, Level::Failed, format!("{} {service}", Failure::NotHeld));
+    } else if instances.eligibility == Eligibility::TimedOut {
+        tracing::warn!(%service, "upstream has no healthy instance, and uses those whose checks time out");
+        let text = format!(
+            "no healthy instance of {service}: calls still go to those whose checks only time out"
+        );
+        status_board.set(&subject, Level::Warning, text);
     } else if let Some(fallback) = fallback {
         tracing::warn!(%service, %fallback, "upstream has no healthy instance, and uses a fallback");
         let text = format!("no healthy instance of {service}: traffic goes to {fallback}");
