@@ -151,9 +151,13 @@ impl CatalogUpdate {
     }
 
     fn push_edits(&mut self, edits: Vec<Edit>, local: &LocalState, state: &State) {
-        for edit in edits {
+        let mut edits = edits.into_iter().peekable();
+        while let Some(edit) = edits.next() {
             let op = edit.op(local);
-            if self.is_blind || changes(&op, state) {
+            // A check that is renewed keeps its row.
+            let is_renewal = matches!((&edit, edits.peek()),
+                (Edit::RemoveCheck(id), Some(Edit::PutCheck(next))) if next.def.id == *id);
+            if !is_renewal && (self.is_blind || changes(&op, state)) {
                 self.push(op);
             }
             self.edits.push(edit);

@@ -14,6 +14,7 @@ mod heartbeat;
 mod kubernetes_sync;
 mod latest_results;
 mod local_state;
+mod moved_instances;
 mod pending_rows;
 mod persist;
 mod plan;

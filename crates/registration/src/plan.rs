@@ -10,6 +10,7 @@ use remora_state::{CatalogOp, CheckKey, LEFT, STOPPED_CHECK, State};
 
 use super::check_ids::name_checks;
 use super::local_state::{Check, Edit, LocalState, SERVERS, Service};
+use super::moved_instances::renew_checks;
 use super::reload::{Configured, configure};
 use super::restart::{self, RESTARTING, RestartPhase};
 use super::{RegistrationError, validate};
@@ -75,6 +76,7 @@ pub(super) fn plan(
             check.status = status;
         }
     }
+    renew_checks(local, state, &mut edits);
     Ok(edits)
 }
 

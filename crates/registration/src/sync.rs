@@ -12,6 +12,7 @@ use remora_model::{CheckDef, CheckKind, Health, Source};
 use remora_state::{CatalogOp, CheckRow, CommandRejected, State};
 
 use super::local_state::{Check, Edit, LocalState, Service};
+use super::moved_instances::endpoint;
 use super::plan::{has_dependent_session, runs_program};
 use super::published_checks::{publish, restore};
 use super::scope::Scope;
@@ -136,7 +137,9 @@ pub(super) fn adopted_check(
 ) -> Check {
     let keeps_status = match def.kind {
         CheckKind::Static | CheckKind::Maintenance | CheckKind::Presence => true,
-        CheckKind::Ttl { .. } => state.check(&row.node, CheckDef::DRAINED).is_none(),
+        CheckKind::Ttl { .. } => {
+            state.check(&row.node, CheckDef::DRAINED).is_none() && !has_moved(local, row, state)
+        }
         _ => false,
     };
     let check = Check::new(def, row.source);
@@ -155,14 +158,21 @@ fn still_holds(local: &LocalState, row: &CheckRow, state: &State) -> bool {
 pub(super) fn stayed_in_service(local: &LocalState, row: &CheckRow, state: &State) -> bool {
     let mut of_node = state.checks_of(&row.node, "").iter();
     let was_down = of_node.any(|it| it.source == Source::System && it.status == Health::Critical);
-    let id = row.def.service_id.as_deref().unwrap_or_default();
-    let has_moved =
-        local.service(id).zip(state.instance(&row.node, id)).is_some_and(|(new, old)| {
-            (&new.def.address, new.def.port) != (&old.def.address, old.def.port)
-        });
-    !(was_down || has_moved || local.supervises_app)
+    !(was_down || has_moved(local, row, state) || local.supervises_app)
         && row.source != Source::Catalog
         && row.def.kind != CheckKind::Static
+}
+
+/// Returns whether the instance of a check has another address than the one in the catalog, for which
+/// its result was made.
+fn has_moved(local: &LocalState, row: &CheckRow, state: &State) -> bool {
+    let id = row.def.service_id.as_deref().unwrap_or_default();
+    let (Some(node), Some(old)) = (state.node(row.node.as_str()), state.instance(&row.node, id))
+    else {
+        return false;
+    };
+    let new = local.service(id).map_or(&old.def, |service| &service.def);
+    endpoint(new, &local.node) != endpoint(&old.def, &node.def)
 }
 
 /// Returns the operations that make the catalog match the local state; none if it does.

@@ -98,17 +98,17 @@ impl Worker {
         }
     }
 
-    /// Continues with the results that the catalog lacks, and with the thresholds of probes, which
-    /// a first result would bypass.
+    /// Continues with the last results, which the catalog may lack. Each probe starts again from there:
+    /// until now it may have failed only because the app could not use this agent yet, and a first
+    /// result would bypass its thresholds.
     fn resume_results(&mut self, state: &State, unsent: &[UnsentResult]) {
         for row in state.checks_on_node(&self.local.folded.clone()) {
             let id = &row.def.id;
             let newer = unsent.iter().find(|it| it.check == *id && row.modified <= it.after);
             let (status, output) =
                 newer.map_or((row.status, &row.output), |it| (it.status, &it.output));
-            let is_valid = stayed_in_service(&self.local, row, state);
-            let has_thresholds = row.def.flaps.fall.max(row.def.flaps.rise) > 1;
-            let is_resumed = is_valid && has_thresholds && self.runner.resume(id, status);
+            let is_resumed =
+                stayed_in_service(&self.local, row, state) && self.runner.resume(id, status);
             let is_latest = newer.is_some() && !self.unsent.checks.contains(id);
             if is_resumed || is_latest && !self.local.supervises_app {
                 self.record_result(id.clone(), status, output.clone(), Instant::now());
