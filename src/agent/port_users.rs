@@ -5,45 +5,28 @@ use std::fs;
 
 /// The tables of the agent's network namespace, which a sidecar shares with its app.
 const TCP: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
-const UDP: [&str; 2] = ["/proc/self/net/udp", "/proc/self/net/udp6"];
-const UNCONNECTED: &str = "07";
-const LISTEN: &str = "0A";
-/// With ESTABLISHED and CLOSE_WAIT. No program holds a socket in any other state.
-const IN_USE: [&str; 3] = ["01", "08", LISTEN];
+/// ESTABLISHED, CLOSE_WAIT and LISTEN. No program holds a socket in any other state.
+const IN_USE: [&str; 3] = ["01", "08", "0A"];
 
 /// Returns whether a program listens on one of the ports, or has open connections there.
 pub(super) fn are_used(ports: &BTreeSet<u16>) -> bool {
-    has_socket(TCP, ports, &IN_USE)
+    let used = |table| fs::read_to_string(table).is_ok_and(|text| lists(&text, ports));
+    !ports.is_empty() && TCP.into_iter().any(used)
 }
 
-pub(super) fn have_listener(ports: &BTreeSet<u16>) -> bool {
-    has_socket(TCP, ports, &[LISTEN]) || has_socket(UDP, ports, &[UNCONNECTED])
-}
-
-fn has_socket(tables: [&str; 2], ports: &BTreeSet<u16>, states: &[&str]) -> bool {
-    let used = |table| fs::read_to_string(table).is_ok_and(|text| lists(&text, ports, states));
-    !ports.is_empty() && tables.into_iter().any(used)
-}
-
-/// Returns whether a table of proc_net_tcp(5) has a socket in one of the states on one of the ports.
-fn lists(table: &str, ports: &BTreeSet<u16>, states: &[&str]) -> bool {
+/// Returns whether a table of proc_net_tcp(5) has a socket in use on one of the ports.
+fn lists(table: &str, ports: &BTreeSet<u16>) -> bool {
     table.lines().skip(1).any(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let (Some(local), Some(state)) = (fields.next(), fields.nth(1)) else { return false };
         let port = local.rsplit_once(':').map(|(_, port)| u16::from_str_radix(port, 16));
-        states.contains(&state) && matches!(port, Some(Ok(port)) if ports.contains(&port))
+        IN_USE.contains(&state) && matches!(port, Some(Ok(port)) if ports.contains(&port))
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_udp_socket_is_a_listener() {
-        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        assert!(have_listener(&[socket.local_addr().unwrap().port()].into()));
-    }
 
     #[test]
     fn only_sockets_held_by_a_process_count() {
@@ -60,8 +43,8 @@ mod tests {
             ("1F90", "06", false),
             ("1F91", "0A", false),
         ] {
-            assert_eq!(lists(&table(port, state), &ports, &IN_USE), used, "{port} {state}");
+            assert_eq!(lists(&table(port, state), &ports), used, "{port} {state}");
         }
-        assert!(!lists("", &ports, &IN_USE));
+        assert!(!lists("", &ports));
     }
 }

@@ -1,15 +1,20 @@
-//! Stops the agent, and decides what that means for its apps in the catalog.
+//! Stops the agent.
+//!
+//! A stop never changes the health of the agent's apps: they stay listed for the node's TTL, within
+//! which the next process takes over. Only a drain or a check does. Whatever knows that the apps end
+//! too drains first: `remora run`, the shutdown of a host, the hook of a pod. The stop then removes
+//! what the drain has already taken out of service.
 
 use std::collections::BTreeSet;
 use std::os::unix::process::CommandExt as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use futures::future::maybe_done;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use remora_lifecycle::{Gate, process, run_blocking};
 use remora_model::Source;
+use remora_net::service_manager;
 use remora_registration::{RegistrationError, is_drained};
 use remora_telemetry::flush_outputs;
 
@@ -25,11 +30,18 @@ const APP_EXIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Interval at which a sidecar checks whether its app has exited.
 const APP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// What a stopping agent knows about the apps that use it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Apps {
+    MayRun,
+    /// None is left to wait for, or to keep listed.
+    Ended,
+}
+
 impl Agent {
-    /// Stops the agent. It goes on serving while local apps may still work and call upstreams. Then
-    /// it closes everything in reverse order. A second signal ends it at once.
+    /// Stops the agent, which runs no app. A second signal ends it at once.
     pub async fn stop(self) {
-        self.stop_once(true).await;
+        self.stop_once(Apps::MayRun).await;
     }
 
     /// Replaces this process by a new agent, unless a signal stops it first. Nothing that the agent
@@ -38,7 +50,7 @@ impl Agent {
         tracing::warn!("the servers were reinstalled: restarting to join the new cluster");
         self.withdraws = false;
         let closed = async {
-            self.close(false).await;
+            self.close(Apps::Ended).await;
             process::stop_all_trees();
             run_blocking(flush_outputs).await
         };
@@ -50,53 +62,30 @@ impl Agent {
         Err(command.exec()).context("cannot restart the agent")
     }
 
-    /// `has_clients` is false once the app has exited: no client of the upstreams is left to wait
-    /// for.
-    pub(super) async fn stop_once(self, has_clients: bool) {
+    pub(super) async fn stop_once(self, apps: Apps) {
         self.unit_state.stopping();
-        let Ok(mut again) = Signals::listen() else { return self.close(has_clients).await };
-        if again.or(self.close(has_clients)).await.is_none() {
+        let Ok(mut again) = Signals::listen() else { return self.close(apps).await };
+        if again.or(self.close(apps)).await.is_none() {
             tracing::warn!("second stop signal: closing open connections");
         }
     }
 
-    async fn close(self, has_clients: bool) {
+    async fn close(self, apps: Apps) {
         let begun = Instant::now();
-        let app_ports = self.app_ports();
-        let drained = async {
-            if has_clients {
-                self.upstreams.drained(|| port_users::are_used(&app_ports)).await;
-                while port_users::are_used(&app_ports) && begun.elapsed() < APP_EXIT_TIMEOUT {
-                    sleep(APP_POLL_INTERVAL).await;
-                }
+        let keeps_apps = || apps == Apps::MayRun && !self.is_drained();
+        // The service manager holds the listening sockets, so new clients can wait for the next process.
+        let hands_over = keeps_apps() && service_manager::is_present();
+        if apps == Apps::MayRun && !hands_over {
+            self.serve_while_used().await;
+        }
+        if keeps_apps() {
+            self.registration.stop_probes().await;
+            if hands_over {
+                self.upstreams.hand_over().await;
             }
-        };
-        let is_drained = is_drained(&self.cluster.snapshot(), &self.cluster.name().folded());
-        let follows = self.cluster.cluster_status().role.follows();
-        // Without claims, only a withdrawal frees the name for the next process.
-        let can_suspend = !follows || self.cluster.snapshot().has_claims();
-        let may_stay = has_clients && !is_drained && can_suspend && !self.listing.is_empty();
-        // Ports that are closed from the start may be in another network namespace.
-        let sees_apps =
-            !app_ports.is_empty() && (self.is_sidecar || port_users::are_used(&app_ports));
-        let apps_run = || may_stay && (!sees_apps || port_users::have_listener(&app_ports));
-        let mut drained = std::pin::pin!(maybe_done(drained));
-        // The upstreams must keep the instances that a withdrawal removes.
-        self.upstreams.keep_instances();
-        if self.is_sidecar && follows && is_drained {
-            // The pod is being deleted. Its app keeps its locks for as long as it may work.
-            drained.await;
-            self.core.readiness_gates.open(Gate::Withdrawing);
-            self.update_catalog(self.registration.leave()).await;
+            self.update_catalog(self.registration.suspend(&self.cluster)).await;
         } else {
-            while apps_run() && timeout(APP_POLL_INTERVAL, &mut drained).await.is_err() {}
-            let update = async {
-                match apps_run() {
-                    true => self.registration.suspend(&self.cluster).await,
-                    false => self.registration.withdraw().await,
-                }
-            };
-            tokio::join!(drained, self.update_catalog(update));
+            self.update_catalog(self.withdraw()).await;
         }
         self.frontends.shutdown.begin();
         let rest = DRAIN.saturating_sub(begun.elapsed()).max(DRAIN_MIN);
@@ -109,6 +98,29 @@ impl Agent {
         }
         self.traces.stop().await;
         tracing::info!("stopped");
+    }
+
+    fn is_drained(&self) -> bool {
+        let state = self.registration.with_pending(self.cluster.snapshot());
+        is_drained(&state, &self.cluster.name().folded())
+    }
+
+    /// Returns once the local apps no longer need the upstreams to finish their work.
+    async fn serve_while_used(&self) {
+        let (begun, app_ports) = (Instant::now(), self.app_ports());
+        self.upstreams.drained(|| port_users::are_used(&app_ports)).await;
+        while port_users::are_used(&app_ports) && begun.elapsed() < APP_EXIT_TIMEOUT {
+            sleep(APP_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn withdraw(&self) -> Result<(), RegistrationError> {
+        // A pod never returns, so nothing of its node has to wait for a next start.
+        if self.is_sidecar && self.cluster.cluster_status().role.follows() {
+            self.core.readiness_gates.open(Gate::Withdrawing);
+            return self.registration.leave().await;
+        }
+        self.registration.withdraw().await
     }
 
     /// Returns the ports of the apps that a sidecar waits for at shutdown, because a pod's

@@ -61,7 +61,6 @@ struct Shared {
     tls: TlsTable,
     findings: mpsc::Sender<CheckUpdate>,
     permits: Arc<Semaphore>,
-    shutdown: Shutdown,
     tasks: Tasks,
     probes: Counter,
     status_changes: Counter,
@@ -73,14 +72,22 @@ struct Shared {
 
 /// Runs probes ahead of their schedule. Each holds the sender that it receives until it has reported.
 #[derive(Debug, Clone)]
-pub struct ProbeTrigger(broadcast::Sender<mpsc::Sender<()>>);
+pub struct ProbeTrigger {
+    rounds: broadcast::Sender<mpsc::Sender<()>>,
+    stop: Shutdown,
+}
 
 impl ProbeTrigger {
     /// Returns once every probe has run again, and sent what it has found.
     pub async fn run_all(&self) {
         let (running, mut done) = mpsc::channel(1);
-        drop(self.0.send(running));
+        drop(self.rounds.send(running));
         done.recv().await;
+    }
+
+    /// Stops all probes for good. Their checks keep the last results.
+    pub fn stop_all(&self) {
+        self.stop.begin();
     }
 }
 
@@ -99,14 +106,13 @@ impl Runner {
             tls,
             findings,
             permits: Arc::new(Semaphore::new(limits::PROBES_IN_FLIGHT)),
-            shutdown: context.shutdown.clone(),
             tasks: context.tasks.clone(),
             probes: metrics.counter("health_probes", "Health checks run"),
             status_changes: metrics.counter("health_turns", "Health check status changes"),
             times: ProbeTimes::default(),
             recovery,
             status_board: context.status_board.clone(),
-            trigger: ProbeTrigger(broadcast::Sender::new(1)),
+            trigger: ProbeTrigger { rounds: broadcast::Sender::new(1), stop: context.shutdown.child() },
         };
         let service_permits = BTreeMap::new();
         Ok((Runner { running: BTreeMap::new(), service_permits, starts: 0, shared }, received))
@@ -161,7 +167,7 @@ impl Runner {
             is_configured,
             service_permits: permits.clone(),
             start: self.starts,
-            stop: self.shared.shutdown.child(),
+            stop: self.shared.trigger.stop.child(),
         };
         self.running.insert(def.id.clone(), running.clone());
         self.shared.times.add(&def.id);
@@ -222,7 +228,7 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
     let mut has_failed = false;
     let mut next = started;
     let mut gap = early;
-    let mut trigger = shared.trigger.0.subscribe();
+    let mut trigger = shared.trigger.rounds.subscribe();
     loop {
         let _triggered = tokio::time::timeout_at(next, trigger.recv()).await;
         // The semaphores are never closed.

@@ -187,11 +187,6 @@ pub fn start(
 }
 
 impl Proxy {
-    #[cfg(test)]
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.starter.leaving.has_begun()
-    }
-
     /// Returns the upstream at this position of the config.
     #[cfg(test)]
     pub(crate) fn configured_upstream(&self, position: usize) -> Arc<Upstream> {
@@ -332,16 +327,14 @@ impl Proxy {
     }
 
     /// Keeps the instances of this agent's own node in the sets from now on, even after the agent
-    /// deregisters them.
+    /// drains them.
     pub fn keep_instances(&self) {
         self.starter.leaving.begin();
     }
 
     /// Returns once no client uses the upstreams any more, or their `drain` times have passed. The
-    /// upstreams are served meanwhile, including the instances that this agent deregisters. While
-    /// `is_expected` returns true, the upstreams count as used.
+    /// upstreams are served meanwhile. While `is_expected` returns true, they count as used.
     pub async fn drained(&self, is_expected: impl Fn() -> bool) {
-        self.keep_instances();
         let begun = Instant::now();
         let mut quiet = begun;
         let mut before = None;

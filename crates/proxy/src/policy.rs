@@ -229,6 +229,8 @@ pub(crate) enum Standing {
     Failing,
     /// Its agent is unreachable, which says nothing about the instance.
     AgentLost,
+    /// Its agent has stopped without a drain, which says as little. The cluster soon removes it.
+    AgentStopped,
     /// Its agent or scheduler is stopping it, and kills it after its grace period.
     Stopping,
     /// It is deregistered or in maintenance, or has lost the tag or changed its address.
@@ -240,7 +242,7 @@ impl Standing {
     pub(crate) fn drain_time(self, config: &UpstreamConfig) -> Option<Duration> {
         match self {
             Standing::Healthy | Standing::Stopping => None,
-            Standing::Failing | Standing::AgentLost => {
+            Standing::Failing | Standing::AgentLost | Standing::AgentStopped => {
                 config.close_on_failed_check.then_some(Duration::ZERO)
             }
             Standing::Left => Some(config.timeouts.drain),

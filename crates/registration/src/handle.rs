@@ -152,11 +152,16 @@ impl Registration {
         self.end(LocalRequest::Withdraw).await
     }
 
-    /// Like [`Self::withdraw`], but the apps keep their health until the node's TTL expires. They are
-    /// probed once more, in case they have stopped just before the agent.
+    /// Probes the apps once more, in case they have stopped just before the agent, and then no longer:
+    /// an app that uses its stopping agent may fail a probe for that reason alone.
+    pub async fn stop_probes(&self) {
+        let _ = tokio::time::timeout(LAST_ROUND_TIMEOUT, self.probes.run_all()).await;
+        self.probes.stop_all();
+    }
+
+    /// Like [`Self::withdraw`], but the apps keep their health until the node's TTL expires.
     pub async fn suspend(&self, cluster: &Cluster) -> Result<(), RegistrationError> {
         self.readiness_gates.open(Gate::Withdrawing);
-        let _ = tokio::time::timeout(LAST_ROUND_TIMEOUT, self.probes.run_all()).await;
         // The next process gets the whole TTL.
         let _ =
             tokio::time::timeout(LAST_ROUND_TIMEOUT, cluster.keep_alive(KeepAlive::Presence)).await;

@@ -6,7 +6,7 @@ use remora_lifecycle::memory;
 use remora_model::{
     CheckDef, CheckKind, Feature, Folded, Health, ServiceDef, Source, Target, limits,
 };
-use remora_state::{CatalogOp, CheckKey, LEFT, STOPPED_CHECK, State};
+use remora_state::{CatalogOp, CheckKey, LEFT, State, stopped_check};
 
 use super::check_ids::name_checks;
 use super::local_state::{Check, Edit, LocalState, SERVERS, Service};
@@ -275,8 +275,7 @@ fn withdraw(local: &LocalState, state: &State) -> Vec<Edit> {
 }
 
 fn stopped(status: Health) -> Edit {
-    let def = CheckDef::new(STOPPED_CHECK, "Agent stopped", CheckKind::Static);
-    Edit::PutCheck(Check::new(def, Source::System).with_result(status, LEFT))
+    Edit::PutCheck(Check::new(stopped_check(), Source::System).with_result(status, LEFT))
 }
 
 /// Returns whether the node's sessions get their grace time from the servers, after its TTL.

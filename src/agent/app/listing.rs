@@ -28,7 +28,7 @@ pub(in crate::agent) struct Listing {
 }
 
 impl Listing {
-    pub(in crate::agent) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         app_instances(&self.cluster.snapshot(), &self.cluster.name().folded()).is_empty()
     }
 

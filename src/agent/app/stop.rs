@@ -12,6 +12,7 @@ use super::foreground::{Foreground, Termination};
 use super::forwarded_signals::ForwardedSignals;
 use super::steps::watch_services;
 use super::supervisor::Supervisor;
+use crate::agent::shutdown::Apps;
 use crate::agent::{Agent, ConfigSource, Signals};
 
 impl Agent {
@@ -66,7 +67,7 @@ impl Agent {
         }
         drop(supervisor);
         // Without an app here, others may still use the upstreams.
-        self.stop_once(is_serving).await;
+        self.stop_once(if is_serving { Apps::MayRun } else { Apps::Ended }).await;
         match (ended, after) {
             (Ok(0), after) => after,
             (ended, Err(error)) => {

@@ -8,6 +8,7 @@ use anyhow::anyhow;
 use remora_admin_api::{Level, check_title};
 use remora_client::{Check, Client, Document, Listing, Visibility, is_maintenance};
 use remora_model::Health;
+use remora_state::{LEFT, PRESENCE_CHECK, STOPPED_CHECK};
 use remora_text::printable;
 
 use crate::cli::Result;
@@ -51,7 +52,7 @@ fn worst_level(checks: &[&Check]) -> Level {
 fn state(check: &Check) -> &'static str {
     if is_maintenance(&check.id) {
         "maintenance"
-    } else if check.id == remora_state::PRESENCE_CHECK && check.output == remora_state::LEFT {
+    } else if [PRESENCE_CHECK, STOPPED_CHECK].contains(&&*check.id) && check.output == LEFT {
         "left"
     } else {
         check.status.as_str()

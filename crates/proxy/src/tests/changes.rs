@@ -134,7 +134,7 @@ async fn a_stopping_proxy_serves_while_clients_are_active() {
         async move { proxy.drained(|| false).await }
     });
     // The instance that the agent withdraws is on its own node.
-    eventually("the stop has begun", async || harness.proxy.is_leaving()).await;
+    harness.proxy.keep_instances();
     harness.remove("one").await;
     assert_eq!(harness.get("/").await.status, 200, "new ones are served");
     assert!(!stopping.is_finished());

@@ -2,7 +2,7 @@
 
 use h2::Reason;
 
-use remora_state::presence_check;
+use remora_state::{presence_check, stopped_check};
 
 use super::peers::*;
 use super::scene::*;
@@ -12,7 +12,7 @@ use super::*;
 use Fate::{Closed, Drained, Kept};
 use Step::{
     BeginMaintenance, ChangeAddress, Deregister, EndMaintenance, FailCheck, LoseAgent, LoseTag,
-    PassCheck, Register, RemoveNode, StopApp, Wait,
+    PassCheck, Register, RemoveNode, StopAgent, StopApp, Wait,
 };
 
 const DRAIN: Duration = Duration::from_secs(600);
@@ -31,6 +31,7 @@ enum Step {
     FailCheck,
     PassCheck,
     LoseAgent,
+    StopAgent,
     RemoveNode,
     BeginMaintenance,
     EndMaintenance,
@@ -61,6 +62,7 @@ impl Step {
             Register => return harness.register("one", "127.0.0.1", port, 1).await,
             Wait => return skip(DRAIN * 3 / 4).await,
             LoseAgent => put_critical(presence_check()),
+            StopAgent => put_critical(stopped_check()),
             RemoveNode => CatalogOp::RemoveNode(node),
             BeginMaintenance => {
                 let mut def = CheckDef::new("maintenance", "maintenance", CheckKind::Maintenance);
@@ -117,6 +119,8 @@ async fn only_an_instance_that_has_left_is_drained() {
         (&[LoseAgent][..], Kept),
         (&[LoseAgent, Wait, RemoveNode][..], Kept),
         (&[LoseAgent, RemoveNode][..], Drained),
+        (&[StopAgent, Deregister][..], Kept),
+        (&[StopAgent, RemoveNode][..], Kept),
         (&[Deregister][..], Drained),
         (&[RemoveNode][..], Drained),
         (&[BeginMaintenance][..], Drained),

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use remora_model::{CheckDef, CheckKind, Endpoint, Folded, Health};
-use remora_state::{InstanceKey, State};
+use remora_state::{InstanceKey, STOPPED_CHECK, State};
 
 use super::Upstream;
 use super::endpoint::{EndpointKey, EndpointTarget};
@@ -136,6 +136,9 @@ pub(crate) fn standing(
     let catalog = remote.as_ref().unwrap_or(state);
     let key = InstanceKey::new(&Folded::new(node), id);
     let Some(view) = catalog.instance_view(&key) else {
+        if before == Standing::AgentStopped {
+            return before;
+        }
         // The cluster removes the node of a lost agent after a grace time. A much earlier removal is
         // an operator's.
         let has_expired = before == Standing::AgentLost
@@ -155,6 +158,8 @@ pub(crate) fn standing(
         Standing::Stopping
     } else if !is_member || failing().any(|check| check.def.is_maintenance()) {
         Standing::Left
+    } else if failing().any(|check| &*check.def.id == STOPPED_CHECK) {
+        Standing::AgentStopped
     } else if is_agent_lost {
         Standing::AgentLost
     } else if view.health() == Health::Critical {

@@ -44,7 +44,7 @@ pub(crate) struct EndpointWatch {
     starter: Starter,
     watch: Watch,
     last: Option<Instances>,
-    /// The instances of this node when the agent began to stop.
+    /// The instances of this node when the agent began to stop its app.
     own: Option<Vec<(Tier, Endpoint)>>,
 }
 
@@ -116,8 +116,8 @@ impl EndpointWatch {
         }
     }
 
-    /// Keeps the instances of this agent's own node, if there are no others. A stopping agent
-    /// removes its node from the catalog, but the apps on it may still have to find each other.
+    /// Keeps the instances of this agent's own node, if there are no others. The agent drains
+    /// its node before it stops its app, whose processes may still have to find each other.
     fn keep_own(&mut self, instances: &mut Instances) {
         let own = |(_, endpoint): &(Tier, Endpoint)| {
             endpoint.datacenter.is_none()

@@ -21,7 +21,7 @@ pub(crate) struct Starter {
     pub cluster: Cluster,
     pub context: TaskContext,
     pub meters: Arc<ProxyMetrics>,
-    /// Begins when the agent is told to stop.
+    /// Begins when the agent stops the app that it supervises.
     pub leaving: Shutdown,
     /// The number of running upstreams by label. Those with the same label share their series and
     /// their status entry, which must stay until the last one stops.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use remora_model::{CheckDef, CheckKind, Folded, Health, Member, NodeId};
+use remora_model::{CheckDef, CheckKind, Feature, Folded, Health, Member, NodeId, Source};
 
-use crate::State;
+use crate::{CatalogOp, State};
 
 /// The id of the check that reflects an agent's heartbeat. Consul's clients know it by this name.
 pub const PRESENCE_CHECK: &str = "serfHealth";
@@ -18,9 +18,13 @@ pub const ABSENT: &str = "Agent not live or unreachable";
 /// The check's output after a graceful shutdown of the agent. Consul has no such text.
 pub const LEFT: &str = "Agent has left";
 
-/// The check of a stopped agent whose node has sessions. It takes the instances out of service
-/// without ending those, at once or when the node's TTL expires.
+/// The check of an agent that has stopped cleanly. It takes the instances out of service without
+/// ending the node's sessions, at once or when the node's TTL expires.
 pub const STOPPED_CHECK: &str = "agentStopped";
+
+pub fn stopped_check() -> CheckDef {
+    CheckDef::new(STOPPED_CHECK, "Agent stopped", CheckKind::Static)
+}
 
 /// Returns the check that every agent registers for its own node.
 pub fn presence_check() -> CheckDef {
@@ -71,6 +75,25 @@ impl State {
         let health =
             AgentHealth { agent: member.id, node: None, ttl: Duration::ZERO, silent: true };
         (member.role.follows() && self.nodes_of_agent(member.id).next().is_none()).then_some(health)
+    }
+
+    /// Returns what the leader writes before it expires an agent that has stopped cleanly, if that
+    /// would remove instances. Their apps may still run, but to upstreams a removal looks like a
+    /// deregistration, after which they close their connections. With this check, the node first
+    /// fails for `limits::AGENT_RESTART_GRACE`, which tells them the reason.
+    pub fn expiry_notice(&self, agent: NodeId) -> Option<CatalogOp> {
+        let node = self.nodes_of_agent(agent).next()?;
+        let is_needed = self.supports(Feature::LateWithdrawal)
+            && self.claim(agent).is_some_and(|claim| claim.released)
+            && self.check(node, STOPPED_CHECK).is_none()
+            && self.instances_on_node(node).any(|row| row.source == Source::Config);
+        is_needed.then(|| CatalogOp::PutCheck {
+            node: node.clone(),
+            def: stopped_check(),
+            status: Health::Passing,
+            output: LEFT.to_owned(),
+            source: Source::System,
+        })
     }
 
     /// Returns true if the node's agent counts as failed.

@@ -124,6 +124,8 @@ impl Due {
     pub fn commands(&self, term: u64, state: &State) -> Vec<Command> {
         let Due { silent, expired, sessions, delays, lost } = self.clone();
         let mut commands = Vec::new();
+        let notices = silent.iter().filter_map(|agent| state.expiry_notice(*agent));
+        commands.extend(notices.map(|notice| Command::Catalog(vec![notice])));
         if !silent.is_empty() {
             commands.push(Command::MarkAgentFailed { nodes: silent, term });
         }
