@@ -173,6 +173,7 @@ async fn start(
         exec_checks: false,
         supervises_app: false,
         recovery: Duration::ZERO,
+        lasting_drain: Duration::from_secs(15),
         wan_address: None,
         data_dir: None,
     };

@@ -59,7 +59,7 @@ pub(super) enum Command {
     Run(run::Args),
     /// Exit with 0 if the agent is ready, for probes and scripts
     Ready(ready::Args),
-    /// Take the agent's instances out of service until it stops
+    /// Take the agent's instances out of service, until it stops or `remora maint --disable`
     Drain(output::CommonArgs),
     /// Make the agent leave the cluster and shut down
     Leave(ApiArgs),

@@ -103,6 +103,7 @@ impl Agent {
             exec_checks: false,
             supervises_app: false,
             recovery: Duration::ZERO,
+            lasting_drain: Duration::from_secs(15),
             wan_address: None,
             data_dir: None,
         };

@@ -62,6 +62,7 @@ impl Agent {
             exec_checks: false,
             supervises_app: false,
             recovery: Duration::ZERO,
+            lasting_drain: Duration::from_secs(15),
             wan_address: None,
             // Registrations would be persisted on the real disk.
             data_dir: None,

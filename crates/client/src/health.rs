@@ -56,9 +56,9 @@ pub struct Check {
     pub service_id: String,
 }
 
-/// Returns whether a check with this ID stands for maintenance. Its notes then hold the reason.
+/// Returns whether a check with this ID stands for maintenance or a drain. Its notes then hold the reason.
 pub fn is_maintenance(check_id: &str) -> bool {
-    check_id == CheckDef::NODE_MAINTENANCE || check_id.starts_with(CheckDef::SERVICE_MAINTENANCE)
+    [CheckDef::NODE_MAINTENANCE, CheckDef::DRAINED].contains(&check_id) || check_id.starts_with(CheckDef::SERVICE_MAINTENANCE)
 }
 
 impl ServiceEntry {

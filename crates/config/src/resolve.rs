@@ -37,6 +37,9 @@ const PRESENCE_TTL: Duration = Duration::from_secs(5);
 /// Kubernetes restarts a crashed app, and its Service may notice that before a regular check does. So
 /// for this long, the app's sidecar probes often, and those of its callers wait for the result.
 const POD_RECOVERY: Duration = Duration::from_mins(1);
+/// A drain that precedes a stop is no problem. A pod's lasts for its grace period.
+const LASTING_DRAIN: Duration = Duration::from_secs(15);
+const LASTING_POD_DRAIN: Duration = Duration::from_mins(10);
 /// The loss of a sync says nothing about the pods that it has registered.
 const SYNC_PRESENCE_TTL: Duration = Duration::from_hours(24);
 
@@ -354,6 +357,7 @@ fn members(
         exec_checks: file.exec_checks,
         supervises_app: false,
         recovery: if flags.sidecar { POD_RECOVERY } else { Duration::ZERO },
+        lasting_drain: if flags.sidecar { LASTING_POD_DRAIN } else { LASTING_DRAIN },
         data_dir: data_dir.clone(),
     };
     let auto_tls = file.http.tls.as_ref().filter(|tls| tls.auto);

@@ -118,6 +118,7 @@ impl Api {
                 exec_checks: true,
                 supervises_app: false,
                 recovery: Duration::ZERO,
+                lasting_drain: Duration::from_secs(15),
                 wan_address: None,
                 data_dir: None,
             },

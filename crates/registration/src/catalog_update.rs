@@ -31,6 +31,8 @@ impl Pending {
                 | LocalRequest::RegisterCheck(_)
                 | LocalRequest::DeregisterCheck(_)
                 | LocalRequest::Configure(..)
+                | LocalRequest::DrainUntilStop
+                | LocalRequest::EndDrain
         );
         is_registration && self.answer.is_some()
     }

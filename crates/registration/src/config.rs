@@ -41,6 +41,8 @@ pub struct Config {
     pub supervises_app: bool,
     /// For how long a check that has turned critical runs every second.
     pub recovery: Duration,
+    /// The time after which the status reports a drain.
+    pub lasting_drain: Duration,
     /// Where services registered by API are persisted; none: they are not.
     pub data_dir: Option<PathBuf>,
 }

@@ -128,9 +128,16 @@ impl Registration {
         self.end(LocalRequest::Drain).await
     }
 
-    /// Like [`Self::drain`], but only the agent's next start ends it, not a restart of its app.
+    /// Like [`Self::drain`], but it outlasts a restart of the app. It is kept during an outage.
     pub async fn drain_until_stop(&self) -> Result<(), RegistrationError> {
         self.end(LocalRequest::DrainUntilStop).await
+    }
+
+    /// Undoes [`Self::drain_until_stop`].
+    pub async fn end_drain(&self) -> Result<(), RegistrationError> {
+        self.submit(LocalRequest::EndDrain).await?;
+        tracing::info!("the drain has ended: this node is in service again");
+        Ok(())
     }
 
     /// Records the phase of the app's restart in the catalog. Retries for 5 seconds.

@@ -12,6 +12,7 @@ mod former_instances;
 mod handle;
 mod heartbeat;
 mod kubernetes_sync;
+mod lasting_drain;
 mod latest_results;
 mod local_state;
 mod moved_instances;
@@ -40,6 +41,7 @@ use remora_lifecycle::TaskContext;
 use remora_model::limits;
 use remora_telemetry::Metrics;
 
+use lasting_drain::LastingDrain;
 use worker::Worker;
 
 pub use alias_check::restrict_alias;
@@ -68,6 +70,7 @@ pub fn start(
     let persisted = persist::PersistedState::open(config.data_dir.clone(), &context);
     let check_tls = TlsTable::load(&config.check_tls)?;
     let recovery = config.recovery;
+    let drain = LastingDrain::new(context.status_board.clone(), config.lasting_drain);
     let mut local = config.local_state()?;
     local.approved_checks = persisted.approved_checks();
     let (runner, findings) = Runner::new(check_tls.clone(), recovery, &context, metrics)?;
@@ -79,7 +82,7 @@ pub fn start(
     let heartbeat_context = TaskContext { shutdown: stop_heartbeats.clone(), ..context.clone() };
     let node = local.folded.clone();
     let inputs = worker::Inputs { requests: received, findings, gone: gone.clone() };
-    let worker = Worker::new(cluster.clone(), context.clone(), local, persisted, runner, metrics);
+    let worker = Worker::new(cluster.clone(), context.clone(), local, persisted, runner, drain, metrics);
     let help = "Heartbeats of this agent that were not acknowledged";
     let missed = metrics.counter("presence_missed_beats", help);
     let beats = heartbeat::beat(cluster, heartbeat_context, presence_ttl, gone, missed);

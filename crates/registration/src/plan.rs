@@ -35,8 +35,9 @@ pub(super) enum LocalRequest {
     Configure(Arc<Configured>),
     /// Takes everything on the node out of service. It stays in the catalog.
     Drain,
-    /// Like `Drain`, until the agent stops.
+    /// Like `Drain`, until `EndDrain` or the agent's stop.
     DrainUntilStop,
+    EndDrain,
     Restart(RestartPhase),
     Withdraw,
     /// The agent stops, and its apps keep running.
@@ -103,6 +104,7 @@ fn edits_for(
         LocalRequest::Configure(configured) => configure(local, state, configured),
         LocalRequest::Drain => Ok(vec![drain(DRAINING)]),
         LocalRequest::DrainUntilStop => Ok(vec![drain(DRAINED)]),
+        LocalRequest::EndDrain => Ok(vec![Edit::RemoveCheck(DRAINED.into())]),
         LocalRequest::Restart(phase) => Ok(restart::edits(*phase)),
         LocalRequest::Withdraw => Ok(withdraw(local, state)),
         LocalRequest::Suspend => {
@@ -217,7 +219,10 @@ fn deregister_check(
 /// Returns the edit that puts the node into maintenance: clients may finish their open requests. It
 /// belongs to the agent, so it is gone after the next start.
 fn drain(id: &str) -> Edit {
-    let def = CheckDef::new(id, "Draining", CheckKind::Maintenance);
+    let mut def = CheckDef::new(id, "Draining", CheckKind::Maintenance);
+    if id == DRAINED {
+        def.notes = "Drained by `remora drain`".to_owned();
+    }
     let output = "The app on this node is being stopped";
     Edit::PutCheck(Check::new(def, Source::System).with_result(Health::Critical, output))
 }

@@ -21,13 +21,14 @@ use tokio::time::{Instant, sleep_until};
 use remora_cluster::{Cluster, ProposeError};
 use remora_health::{CheckUpdate, Runner, expired, log_status_change};
 use remora_lifecycle::{Gate, Level, TaskContext, subject};
-use remora_model::{CheckKind, Folded, Health, Index, NodeId, Source, has_only_timeouts, limits, mark_only_timeouts};
+use remora_model::{CheckDef, CheckKind, Folded, Health, Index, NodeId, Source, has_only_timeouts, limits, mark_only_timeouts};
 use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
 use remora_telemetry::Metrics;
 
 use super::catalog_update::{CatalogUpdate, Pending};
 use super::check_timers::CheckTimers;
 use super::handle::{Answer, Request};
+use super::lasting_drain::LastingDrain;
 use super::local_state::{Check, Edit, LocalState};
 use super::persist::PersistedState;
 use super::plan::LocalRequest;
@@ -63,6 +64,7 @@ pub(super) struct Worker {
     persisted: PersistedState,
     pub(super) timers: CheckTimers,
     runner: Runner,
+    drain: LastingDrain,
     queue: VecDeque<Pending>,
     /// The number of requests that are sent one by one, because a command with several was
     /// rejected.
@@ -85,6 +87,7 @@ impl Worker {
         local: LocalState,
         persisted: PersistedState,
         runner: Runner,
+        drain: LastingDrain,
         metrics: &Metrics,
     ) -> Worker {
         let services_help = "Instances that this agent runs, those of Remora itself included";
@@ -95,6 +98,7 @@ impl Worker {
             persisted,
             timers: CheckTimers::default(),
             runner,
+            drain,
             queue: VecDeque::new(),
             one_by_one: 0,
             unsent: UnsentUpdates::default(),
@@ -316,7 +320,8 @@ impl Worker {
         let next_report =
             (!self.unsent.checks.is_empty() && !is_in_flight).then_some(sync.retry_after);
         let next_rows = self.pending_due_at().filter(|_| !is_in_flight);
-        [self.timers.next(), next_comparison, next_report, next_rows, self.persisted.due()]
+        let (next_write, next_warning) = (self.persisted.due(), self.drain.due());
+        [self.timers.next(), next_comparison, next_report, next_rows, next_write, next_warning]
             .into_iter()
             .flatten()
             .min()
@@ -326,6 +331,7 @@ impl Worker {
         if self.persisted.due().is_some_and(|due| due <= now) {
             self.persisted.save(&self.local);
         }
+        self.drain.tick(now);
         let due = self.timers.take_due(now);
         for id in due.expired {
             let Some(check) = self.local.check(&id) else { continue };
@@ -561,6 +567,9 @@ impl Worker {
 
     /// Updates the probe and the timers of a check that was added, changed or removed.
     fn update_check(&mut self, id: &Arc<str>) {
+        if &**id == CheckDef::DRAINED {
+            self.drain.update(self.local.check(id).is_some(), Instant::now());
+        }
         match self.local.check(id) {
             Some(check) => {
                 self.timers.watch(check, Instant::now());

@@ -72,7 +72,7 @@ impl Listing {
     /// confirmed that. Unlike [`Self::drain`], it waits for an election: no app is held up.
     pub(in crate::agent) async fn drain_until_stop(&self) -> Result<bool, RegistrationError> {
         self.registration.drain_until_stop().await?;
-        tracing::info!("drained: this node is out of service until the agent stops");
+        tracing::info!("drained: this node is out of service");
         Ok(timeout(CONFIRM_TIMEOUT, self.cluster.reached_all()).await == Ok(true))
     }
 

@@ -20,7 +20,7 @@ pub(in crate::cli) struct Args {
     /// Enable maintenance: take the node and all its instances out of DNS, lookups and balancing
     #[arg(long)]
     enable: bool,
-    /// Disable maintenance
+    /// Disable maintenance. For the node, this also ends a drain
     #[arg(long, conflicts_with = "enable")]
     disable: bool,
     /// Only this instance: its ID, as `remora services NAME` shows it

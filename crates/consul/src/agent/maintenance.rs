@@ -24,11 +24,15 @@ pub async fn of_service(call: ConsulRequest<'_>) -> HttpResult {
     set(&call, enable, def).await
 }
 
-/// Handles `agent/maintenance`.
+/// Handles `agent/maintenance`. To disable it puts the node back in service, so it ends a drain too.
 pub async fn of_node(call: ConsulRequest<'_>) -> HttpResult {
     let enable = enable(&call)?;
     let def = check(CheckDef::NODE_MAINTENANCE, "Node", &call);
-    set(&call, enable, def).await
+    let response = set(&call, enable, def).await?;
+    if !enable && call.own_state().check(&call.node(), CheckDef::DRAINED).is_some() {
+        call.frontend.registration.end_drain().await?;
+    }
+    Ok(response)
 }
 
 fn enable(call: &ConsulRequest<'_>) -> Result<bool> {

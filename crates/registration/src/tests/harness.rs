@@ -33,6 +33,7 @@ pub(super) fn config(services: Vec<(ServiceDef, Vec<CheckDef>)>) -> Config {
         exec_checks: false,
         supervises_app: false,
         recovery: Duration::ZERO,
+        lasting_drain: Duration::from_secs(15),
         wan_address: None,
         data_dir: None,
     }
