@@ -34,6 +34,7 @@ use remora_lifecycle::{
     AgentControl, Gate, PendingRequest, Shutdown, Signal, TaskContext, process, run_blocking,
 };
 use remora_link::Links;
+use remora_net::SocketStore;
 use remora_proxy::{Listen, Proxy};
 use remora_registration::{KubernetesSync, Registration};
 use remora_telemetry::{Logs, Metrics, register_output_metrics};
@@ -71,7 +72,7 @@ pub struct Agent {
     registration: Registration,
     listing: Listing,
     upstreams: Proxy,
-    sockets: remora_net::SocketStore,
+    sockets: SocketStore,
     files: Files,
     links: Links,
     listeners: ListenerStatus,
@@ -170,14 +171,19 @@ impl Agent {
         resolved.cluster.tracer = tracer.clone();
         let peer = resolved.cluster.advertise;
         let api_issuer = resolved.http.issuer.clone();
-        let http = Listeners::bind(resolved.http, resolved.sidecar, &metrics)?;
-        // Sockets are bound early, so that connections of local apps wait while the agent restarts
-        // instead of being refused.
-        let zone = remora_proxy::DnsZone::new(&resolved.dns.domains);
-        let shared =
-            remora_proxy::ListenerResources::of_this_process(http.tls(), tracer.clone(), zone);
-        let sockets = shared.sockets.clone();
+        // Sockets are bound early, so that local apps wait while the agent restarts instead of being
+        // refused.
+        let sockets = SocketStore::of_this_process();
+        let http = Listeners::bind(resolved.http, resolved.sidecar, &sockets, &metrics)?;
+        let shared = remora_proxy::ListenerResources {
+            tls: http.tls(),
+            sockets: sockets.clone(),
+            tracer: tracer.clone(),
+            zone: remora_proxy::DnsZone::new(&resolved.dns.domains),
+        };
         let upstreams = remora_proxy::bind(resolved.proxy, shared)?;
+        let dns = remora_dns::bind(resolved.dns, &sockets)?;
+        sockets.forget_rest();
 
         let cluster = remora_cluster::start(resolved.cluster, core.clone(), &metrics).await?;
         if let Some(issuer) = &api_issuer {
@@ -204,8 +210,7 @@ impl Agent {
         let links = Links::default();
         links.configure(resolved.links);
         links.start(&cluster, &frontends, &metrics);
-        let dns =
-            remora_dns::start(resolved.dns, cluster.clone(), frontends.clone(), &metrics).await?;
+        let dns = remora_dns::start(dns, cluster.clone(), frontends.clone(), &metrics)?;
         let upstreams =
             remora_proxy::start(upstreams, cluster.clone(), frontends.clone(), &metrics);
         let files = remora_files::start(resolved.files, &cluster, &frontends, &metrics)?;

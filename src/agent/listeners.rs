@@ -22,7 +22,7 @@ use remora_http::{
     UnixSocketListener, serve,
 };
 use remora_lifecycle::{Gate, TaskContext};
-use remora_net::{ListenAddr, OwnListener, Privilege};
+use remora_net::{ListenAddr, OwnListener, Privilege, SocketStore};
 use remora_telemetry::{Metrics, Tracer};
 use remora_tls::ServerTls;
 
@@ -71,16 +71,17 @@ impl Listeners {
     pub(super) fn bind(
         config: HttpConfig,
         is_sidecar: bool,
+        sockets: &SocketStore,
         metrics: &Metrics,
     ) -> Result<Listeners> {
         let tls = config.tls.map(|files| ServerTls::open(files, metrics)).transpose()?;
         let all = config.listen.iter().chain(&config.metrics_listen);
         let all: Vec<SocketAddr> = all.filter_map(HttpListen::addr).collect();
         let bind = |setting, listen| match listen {
-            HttpListen::Plain(addr) => bind_tcp(setting, addr, &all, None),
+            HttpListen::Plain(addr) => bind_tcp(setting, addr, &all, None, sockets),
             HttpListen::Secure(addr) => {
                 let tls = tls.clone().ok_or_else(|| anyhow!("{setting}: needs http.tls"))?;
-                bind_tcp(setting, addr, &all, Some(tls))
+                bind_tcp(setting, addr, &all, Some(tls), sockets)
             }
             HttpListen::Unix(path) => bind_unix(setting, path, Audience::Group),
         };
@@ -202,10 +203,15 @@ fn bind_tcp(
     addr: SocketAddr,
     all: &[SocketAddr],
     tls: Option<ServerTls>,
+    sockets: &SocketStore,
 ) -> Result<BoundListener> {
-    let socket = remora_net::bind_tcp(setting, addr, all)?;
+    let socket = sockets.bind_tcp(setting, addr, all)?;
     let addr = socket.local_addr()?;
     let loopback = remora_net::is_loopback(addr);
+    // A local app has no other agent to turn to. A remote client does, as soon as it is refused.
+    if loopback {
+        sockets.keep(&[&socket]);
+    }
     let (socket, address, insecure) = match tls {
         Some(tls) => (HttpListener::Secure(socket, tls), format!("https://{addr}"), false),
         None => (HttpListener::Plain(socket), addr.to_string(), !loopback),

@@ -39,13 +39,16 @@ mod tests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use tokio::net::{TcpListener, UdpSocket};
+use tokio::time::sleep;
 
 use remora_cluster::Cluster;
-use remora_lifecycle::{Level, TaskContext};
-use remora_net::{BindError, ListenAddr, OwnListener, Privilege, bind_tcp, bind_udp};
+use remora_lifecycle::{Level, Shutdown, TaskContext};
+use remora_model::limits;
+use remora_net::{BindError, ListenAddr, OwnListener, Privilege, SocketStore};
 use remora_state::State;
 use remora_telemetry::Metrics;
 
@@ -63,6 +66,10 @@ pub use zone::{Soa, Zone, seconds};
 const LISTEN: &str = "dns.listen";
 /// Attempts to find a port that is free for both TCP and UDP.
 const BIND_ATTEMPTS: usize = 16;
+/// The interval at which waiting queries check for the first catalog.
+const STARTUP_POLL: Duration = Duration::from_millis(10);
+/// How long a stopping agent waits for the servers to which it has forwarded queries.
+const STOP_GRACE: Duration = Duration::from_millis(800);
 
 /// Why the DNS frontend cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -104,6 +111,8 @@ struct DnsContext {
     staleness: Staleness,
     /// Queries a second over UDP from one source beyond loopback.
     rate_limit: u32,
+    /// Until then, a query that needs the catalog waits for the first one.
+    startup_deadline: Instant,
 }
 
 impl DnsContext {
@@ -116,6 +125,23 @@ impl DnsContext {
             Freshness::Current => StateAge::Current(state),
             Freshness::Stale => StateAge::Stale(state),
             Freshness::Expired => StateAge::Expired,
+        }
+    }
+
+    /// Returns whether a response is an error only because this agent has just started. A resolver
+    /// would pass that on to its app, which may wait but does not retry.
+    fn must_wait(&self, kind: ResponseKind, state_age: StateAge<'_>) -> bool {
+        matches!(state_age, StateAge::Nothing)
+            && matches!(kind, ResponseKind::Answered { rcode: Rcode::ServFail, .. })
+            && Instant::now() < self.startup_deadline
+    }
+
+    /// Returns once no query has to wait any more.
+    async fn started(&self) {
+        while Instant::now() < self.startup_deadline
+            && matches!(self.state_age(&self.cluster.lookup_snapshot()), StateAge::Nothing)
+        {
+            sleep(STARTUP_POLL).await;
         }
     }
 
@@ -132,20 +158,42 @@ impl DnsContext {
     }
 }
 
-/// Binds every address for UDP and TCP, then answers queries until shutdown.
-pub async fn start(
+/// Like [`Shutdown::or`], but lets a query finish that has been taken from its socket. The next
+/// process cannot answer it, and its client would wait for a timeout.
+async fn or_stopped<F: Future>(shutdown: &Shutdown, query: F) -> Option<F::Output> {
+    tokio::select! {
+        output = query => Some(output),
+        () = shutdown.begun().then(|()| sleep(STOP_GRACE)) => None,
+    }
+}
+
+/// The sockets of a config. Queries wait in them until [`start`].
+#[derive(Debug)]
+pub struct BoundDns {
     config: Config,
+    listeners: Vec<Listener>,
+}
+
+/// Binds every address for UDP and TCP, and has the sockets kept for the next process.
+pub fn bind(config: Config, sockets: &SocketStore) -> Result<BoundDns, Error> {
+    config.guard()?;
+    let listeners = config.listen.iter().map(|addr| bind_address(*addr, &config, sockets));
+    let listeners: Vec<Listener> = listeners.collect::<Result<_, _>>()?;
+    for listener in &listeners {
+        sockets.keep(&[&listener.tcp]);
+        sockets.keep(&listener.udp);
+    }
+    Ok(BoundDns { config, listeners })
+}
+
+/// Answers queries until the shutdown.
+pub fn start(
+    BoundDns { config, listeners }: BoundDns,
     cluster: Cluster,
     context: TaskContext,
     metrics: &Metrics,
 ) -> Result<Handle, Error> {
     let zone = Arc::new(config.zone(cluster.name().clone())?);
-    config.guard()?;
-    let workers = config.workers.max(1);
-    let mut listeners = Vec::new();
-    for addr in &config.listen {
-        listeners.push(bind(*addr, &config.listen, workers)?);
-    }
     let addrs: Vec<SocketAddr> = listeners.iter().map(|listener| listener.addr).collect();
     let forwarder = Forwarder::new(&config.forward, &addrs);
     if config.forward != Forward::Off {
@@ -163,6 +211,7 @@ pub async fn start(
         counts: DnsMetrics::register(metrics),
         staleness: Staleness::new(config.max_stale),
         rate_limit: config.rate_limit,
+        startup_deadline: Instant::now() + limits::LEADER_TIMEOUT,
     };
     for Listener { tcp, udp, .. } in listeners {
         context.tasks.spawn("dns tcp", tcp::serve(front.clone(), tcp, context.clone()));
@@ -178,6 +227,7 @@ pub async fn start(
     Ok(Handle { addrs, answers, _own })
 }
 
+#[derive(Debug)]
 struct Listener {
     addr: SocketAddr,
     tcp: TcpListener,
@@ -185,13 +235,13 @@ struct Listener {
 }
 
 /// Binds TCP first: it fails if another program has the port, while a shared UDP port wouldn't.
-fn bind(addr: SocketAddr, all: &[SocketAddr], workers: usize) -> Result<Listener, Error> {
+fn bind_address(addr: SocketAddr, config: &Config, sockets: &SocketStore) -> Result<Listener, Error> {
+    let all = &config.listen;
     let mut tries = if addr.port() == 0 { BIND_ATTEMPTS } else { 1 };
     loop {
-        let tcp = bind_tcp(LISTEN, addr, all)?;
+        let tcp = sockets.bind_tcp(LISTEN, addr, all)?;
         let bound = tcp.local_addr().unwrap_or(addr);
-        let udp: Result<Vec<UdpSocket>, BindError> =
-            (0..workers).map(|_| bind_udp(LISTEN, bound, all, workers > 1)).collect();
+        let udp = sockets.bind_udp(LISTEN, bound, all, config.workers.max(1));
         tries -= 1;
         match udp {
             Ok(udp) => return Ok(Listener { addr: bound, tcp, udp }),

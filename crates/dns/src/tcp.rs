@@ -2,9 +2,11 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
@@ -14,16 +16,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use remora_cluster::OwnToken;
-use remora_lifecycle::{Backoff, TaskContext};
+use remora_lifecycle::{Backoff, Shutdown, TaskContext};
 use remora_model::limits;
 use remora_net::{SourceLimit, SourcePermit, is_loopback};
 
-use super::DnsContext;
+use super::{DnsContext, or_stopped};
 use super::forward::ClientQuery;
 use super::responder::{Channel, Responder, ResponseKind};
+
+/// How long a stopping agent still reads queries. A client sends its first right after it connects.
+const LAST_QUERY_GRACE: Duration = Duration::from_millis(50);
 
 /// State shared by all connections of a listener.
 struct TcpConnections {
@@ -64,7 +69,8 @@ pub async fn serve(front: DnsContext, listener: TcpListener, context: TaskContex
         };
         let shutdown = context.shutdown.clone();
         context.tasks.spawn("dns connection", async move {
-            if let Some(Err(error)) = shutdown.or(slot.shared.serve_connection(stream, from)).await
+            let serving = slot.shared.serve_connection(stream, from, &shutdown);
+            if let Some(Err(error)) = or_stopped(&shutdown, serving).await
             {
                 tracing::debug!(%error, "dns: connection failed");
             }
@@ -103,22 +109,29 @@ type ForwardedAnswers<'d> = FuturesUnordered<BoxFuture<'d, Vec<u8>>>;
 impl TcpConnections {
     /// Answers names of ours in the order of the queries, and forwarded ones when the response
     /// arrives (RFC 7766, 6.2.1.1). A slow server delays no other answer.
-    async fn serve_connection(&self, stream: TcpStream, from: SocketAddr) -> io::Result<()> {
+    async fn serve_connection(&self, stream: TcpStream, from: SocketAddr, shutdown: &Shutdown) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let (reader, writer) = stream.into_split();
         let mut writer = BufWriter::new(writer);
         let mut forwarded = ForwardedAnswers::new();
         let mut reading = Box::pin(read_message(BufReader::new(reader)));
+        let mut closing = pin!(shutdown.begun().then(|()| sleep(LAST_QUERY_GRACE)));
         loop {
             let room = forwarded.len() < limits::DNS_PIPELINE;
             tokio::select! {
+                () = &mut closing => break,
                 Some(answer) = forwarded.next(), if !forwarded.is_empty() => {
                     write(&mut writer, &answer).await?;
                     flush(&mut writer).await?;
                 }
                 read = &mut reading, if room => {
                     let Some((reader, packet)) = read? else { break };
-                    let (kind, ours) = self.answer(&packet);
+                    let (kind, ours) = loop {
+                        match self.answer(&packet) {
+                            Some(answer) => break answer,
+                            None => self.front.started().await,
+                        }
+                    };
                     match kind {
                         ResponseKind::Silent => break,
                         ResponseKind::Answered { .. } => write(&mut writer, &ours).await?,
@@ -144,7 +157,8 @@ impl TcpConnections {
         flush(&mut writer).await
     }
 
-    fn answer(&self, packet: &[u8]) -> (ResponseKind, Vec<u8>) {
+    /// Returns none if the query has to wait for the first catalog.
+    fn answer(&self, packet: &[u8]) -> Option<(ResponseKind, Vec<u8>)> {
         let begun = Instant::now();
         let state = self.front.cluster.lookup_snapshot();
         let state_age = self.front.state_age(&state);
@@ -153,9 +167,12 @@ impl TcpConnections {
         let (responder, rng) = &mut *answering;
         responder.set_caller(&state, || self.front.cluster.own_token_caller(OwnToken::Dns));
         let kind = responder.answer(packet, state_age, Channel::Tcp, rng, &mut out);
+        if self.front.must_wait(kind, state_age) {
+            return None;
+        }
         self.front.counts.count(kind);
         self.front.counts.responses.observe(begun.elapsed().as_secs_f64());
-        (kind, out)
+        Some((kind, out))
     }
 }
 

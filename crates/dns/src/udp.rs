@@ -12,7 +12,7 @@ use remora_cluster::OwnToken;
 use remora_lifecycle::TaskContext;
 use remora_net::is_loopback;
 
-use super::DnsContext;
+use super::{DnsContext, or_stopped};
 use super::forward::ClientQuery;
 use super::rate_limit::RateLimit;
 use super::responder::{Channel, Responder, ResponseKind, StateAge};
@@ -26,6 +26,8 @@ const MAX_REMOTE_PAYLOAD: usize = 1232;
 
 /// Batches that a worker answers before it yields: some milliseconds.
 const BATCHES: usize = 16;
+/// Queries of one worker that wait for the first catalog. Further ones get SERVFAIL.
+const MAX_WAITING: usize = 1024;
 
 struct Worker {
     front: Arc<DnsContext>,
@@ -36,6 +38,7 @@ struct Worker {
     rate_limit: RateLimit,
     responses: SendBatch,
     started: Instant,
+    waiting: Vec<(Vec<u8>, ReceivedDatagram, Channel)>,
 }
 
 pub async fn serve(front: DnsContext, socket: UdpSocket, context: TaskContext) {
@@ -52,8 +55,18 @@ pub async fn serve(front: DnsContext, socket: UdpSocket, context: TaskContext) {
         socket: Arc::new(socket),
         rng: SmallRng::seed_from_u64(rand::random()),
         started: Instant::now(),
+        waiting: Vec::new(),
     };
-    while let Some(ready) = context.shutdown.or(worker.socket.readable()).await {
+    loop {
+        let ready = tokio::select! {
+            biased;
+            () = context.shutdown.begun() => return,
+            () = worker.front.started(), if !worker.waiting.is_empty() => {
+                worker.answer_waiting();
+                continue;
+            }
+            ready = worker.socket.readable() => ready,
+        };
         match ready.and_then(|()| worker.answer_batches(&mut batch)) {
             Ok(()) => tokio::task::yield_now().await,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -72,6 +85,16 @@ impl Worker {
             self.answer_batch(batch);
         }
         Ok(())
+    }
+
+    fn answer_waiting(&mut self) {
+        let state = self.front.cluster.lookup_snapshot();
+        let state_age = self.front.state_age(&state);
+        self.responder.set_caller(&state, || self.front.cluster.own_token_caller(OwnToken::Dns));
+        for (packet, datagram, channel) in std::mem::take(&mut self.waiting) {
+            self.answer(&packet, datagram, channel, state_age);
+            self.responses.send(&self.socket);
+        }
     }
 
     /// Answers a batch of queries from one state.
@@ -106,6 +129,9 @@ impl Worker {
     ) {
         let out = self.responses.buffer();
         let kind = self.responder.answer(packet, state_age, channel, &mut self.rng, out);
+        if self.front.must_wait(kind, state_age) && self.waiting.len() < MAX_WAITING {
+            return self.waiting.push((packet.to_vec(), datagram, channel));
+        }
         self.front.counts.count(kind);
         match kind {
             ResponseKind::Silent => {}
@@ -117,7 +143,7 @@ impl Worker {
                 let ours = self.responses.buffer().clone();
                 self.context.tasks.spawn("dns forward", async move {
                     let asked = ClientQuery { packet: &packet, from: datagram.from, channel };
-                    if let Some(bytes) = shutdown.or(front.forward(kind, asked, ours)).await {
+                    if let Some(bytes) = or_stopped(&shutdown, front.forward(kind, asked, ours)).await {
                         let response = Datagram { to: datagram.from, from: datagram.to, bytes };
                         udp_send_batch::send(&socket, &[&response]);
                     }

@@ -1,6 +1,7 @@
 //! HTTP listeners: TCP, TLS and Unix sockets.
 
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +26,15 @@ pub struct ControlSocket;
 pub struct UnixSocketListener {
     listener: UnixListener,
     path: PathBuf,
+    /// The socket outlives this process, so its file must stay.
+    pub is_kept: bool,
     _own: Arc<OwnListener>,
 }
 
 impl UnixSocketListener {
     pub fn new(listener: UnixListener, path: PathBuf) -> UnixSocketListener {
         let _own = ListenAddr::Unix(path.clone()).register(Privilege::Credentials);
-        UnixSocketListener { listener, path, _own }
+        UnixSocketListener { listener, path, is_kept: false, _own }
     }
 
     pub async fn accept(&self) -> io::Result<UnixStream> {
@@ -42,7 +45,15 @@ impl UnixSocketListener {
 impl Drop for UnixSocketListener {
     fn drop(&mut self) {
         // If this fails, the next agent removes the file.
-        let _ = std::fs::remove_file(&self.path);
+        if !self.is_kept {
+            let _ = std::fs::remove_file(&self.path);
+        }
+    }
+}
+
+impl AsFd for UnixSocketListener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.listener.as_fd()
     }
 }
 

@@ -8,15 +8,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
 
 use remora_admin_api::{UpstreamInstance, UpstreamTotal};
 use remora_cluster::Cluster;
 use remora_http::UnixSocketListener;
 use remora_lifecycle::{Shutdown, TaskContext};
-use remora_net::{ListenAddr, OwnListener, Privilege, SocketStore};
+use remora_net::{ListenAddr, OwnListener, Privilege, SocketStore, service_manager};
 use remora_telemetry::{Metrics, Tracer};
 use remora_tls::{ServerTls, TlsConnector};
 
@@ -25,6 +26,7 @@ use crate::listener::accept::ListeningSocket;
 use crate::listener::services::{DnsZone, ServiceUpstreams};
 use crate::listener::{Listener, udp};
 use crate::upstream::Upstream;
+use crate::upstream::endpoint::EndpointTarget;
 use crate::upstream::metrics::ProxyMetrics;
 use crate::upstream::starter::Starter;
 
@@ -51,16 +53,6 @@ pub struct ListenerResources {
     pub tracer: Tracer,
     /// Decides which hosts are services, for listeners that serve every service.
     pub zone: DnsZone,
-}
-
-impl ListenerResources {
-    pub fn of_this_process(
-        tls: Option<ServerTls>,
-        tracer: Tracer,
-        zone: DnsZone,
-    ) -> ListenerResources {
-        ListenerResources { tls, sockets: SocketStore::of_this_process(), tracer, zone }
-    }
 }
 
 struct BoundUpstream {
@@ -92,13 +84,15 @@ struct Running {
     listen: Listen,
     listener: Listener,
     own: Option<Arc<OwnListener>>,
+    /// Has a shutdown of its own, which stops this listener and its upstreams ahead of the agent.
+    starter: Starter,
+    /// Begins when the last client of a TCP or unix listener has disconnected.
+    closed: Shutdown,
 }
 
 /// Opens the sockets of all upstreams. Clients may connect from now on, and wait until `start`.
 pub fn bind(config: Config, shared: ListenerResources) -> Result<BoundUpstreams, Error> {
-    let bound = bind_beside(&[], config, &shared)?;
-    shared.sockets.forget_rest();
-    Ok(bound)
+    bind_beside(&[], config, &shared)
 }
 
 /// Like [`bind`], but skips the upstreams whose sockets are among `open`.
@@ -135,15 +129,12 @@ fn open_socket(
     shared: &ListenerResources,
 ) -> Result<OpenSocket, Error> {
     let all: Vec<SocketAddr> = all.iter().filter_map(Listen::addr).collect();
-    let open = |addr: SocketAddr| -> Result<TcpListener, Error> {
-        if let Some(inherited) = shared.sockets.take(addr) {
-            return Ok(inherited);
-        }
-        Ok(remora_net::bind_tcp(setting, addr, &all)?)
-    };
+    let open = |addr: SocketAddr| shared.sockets.bind_tcp(setting, addr, &all);
     Ok(OpenSocket::Stream(match listen {
         Listen::Udp(addr) => {
-            return Ok(OpenSocket::Udp(remora_net::bind_udp(setting, *addr, &all, false)?));
+            // The result is never empty.
+            let socket = shared.sockets.bind_udp(setting, *addr, &all, 1)?.swap_remove(0);
+            return Ok(OpenSocket::Udp(socket));
         }
         Listen::Tcp(addr) => ListeningSocket::tcp(open(*addr)?, None),
         Listen::Tls(addr) => {
@@ -152,7 +143,7 @@ fn open_socket(
             ListeningSocket::tcp(open(*addr)?, Some(tls))
         }
         Listen::Unix(path) => {
-            let socket = remora_net::bind_unix(setting, path)?;
+            let socket = shared.sockets.bind_unix(setting, path)?;
             ListeningSocket::Unix(UnixSocketListener::new(socket, path.clone()))
         }
     }))
@@ -248,9 +239,11 @@ impl Proxy {
         for gone in &before {
             self.starter.retire(&gone.listener.upstream.load());
             gone.listener.closing.begin();
-            if let Some(addr) = gone.listen.addr() {
-                self.shared.sockets.forget(addr);
-            }
+            self.shared.sockets.forget(&match &gone.listen {
+                Listen::Tcp(addr) | Listen::Tls(addr) => ListenAddr::Tcp(*addr),
+                Listen::Udp(addr) => ListenAddr::Udp(*addr),
+                Listen::Unix(path) => ListenAddr::Unix(path.clone()),
+            });
         }
         for label in &labels {
             self.starter.forget(label);
@@ -259,38 +252,48 @@ impl Proxy {
 
     fn open(
         &self,
-        socket: OpenSocket,
+        mut socket: OpenSocket,
         config: UpstreamConfig,
         tls: Option<Arc<TlsConnector>>,
     ) -> Running {
-        let listen = match &socket {
+        let listen = match &mut socket {
             OpenSocket::Stream(ListeningSocket::Tcp(listener, server_tls)) => {
-                self.shared.sockets.keep(listener);
+                self.shared.sockets.keep(&[&*listener]);
                 let kind = if server_tls.is_some() { Listen::Tls } else { Listen::Tcp };
                 listener.local_addr().ok().map(kind)
             }
-            // Its path is in the config.
-            OpenSocket::Stream(ListeningSocket::Unix(_)) => None,
-            OpenSocket::Udp(socket) => socket.local_addr().ok().map(Listen::Udp),
+            OpenSocket::Stream(ListeningSocket::Unix(listener)) => {
+                self.shared.sockets.keep(&[&*listener]);
+                listener.is_kept = service_manager::is_present();
+                // Its path is in the config.
+                None
+            }
+            OpenSocket::Udp(socket) => {
+                self.shared.sockets.keep(&[&*socket]);
+                socket.local_addr().ok().map(Listen::Udp)
+            }
         };
         let listen = listen.unwrap_or_else(|| config.listen.clone());
         let own = register_listener(&listen, &config);
         let context = &self.starter.context;
-        let closing = context.shutdown.child();
-        let upstream = self.starter.start(config, tls, &listen, Shutdown::default(), None);
+        let starter = Starter {
+ context: TaskContext { shutdown: context.shutdown.child(), ..context.clone() }, ..self.starter.clone() };
+        let (closing, closed) = (starter.context.shutdown.child(), Shutdown::default());
+        let upstream = starter.start(config, tls, &listen, Shutdown::default(), None);
         let zone = self.shared.zone.clone();
-        let services = ServiceUpstreams::new(self.starter.clone(), listen.clone(), zone);
+        let services = ServiceUpstreams::new(starter.clone(), listen.clone(), zone);
         let listener = Listener::new(upstream, services, closing, self.shared.tracer.clone());
         match socket {
             OpenSocket::Stream(socket) => {
                 let running = listener.clone().run(socket, context.clone());
-                context.tasks.spawn("proxy listener", running);
+                let closed = closed.clone();
+                context.tasks.spawn("proxy listener", running.map(move |()| closed.begin()));
             }
             OpenSocket::Udp(socket) => {
                 context.tasks.spawn("proxy datagrams", udp::run(listener.clone(), socket));
             }
         }
-        Running { listen, listener, own }
+        Running { listen, listener, own, starter, closed }
     }
 
     fn change(
@@ -314,7 +317,7 @@ impl Proxy {
         // the same instances.
         let cutoff = if changes_instances { Shutdown::default() } else { old.cutoff.clone() };
         let predecessor = (!changes_instances).then_some(&*old);
-        let upstream = self.starter.start(config, tls, &running.listen, cutoff, predecessor);
+        let upstream = running.starter.start(config, tls, &running.listen, cutoff, predecessor);
         running.listener.upstream.store(upstream);
         if changes_instances {
             let shutdown = self.starter.context.shutdown.clone();
@@ -330,6 +333,34 @@ impl Proxy {
     /// drains them.
     pub fn keep_instances(&self) {
         self.starter.leaving.begin();
+    }
+
+    /// Stops accepting connections, which then wait for the next process. Returns once the open requests
+    /// have ended, or their `drain` times have passed.
+    ///
+    /// An instance on this node may call other upstreams to answer an open request. So those that lead
+    /// to such instances are closed first, and the others serve until then.
+    pub async fn hand_over(&self) {
+        let node = self.starter.cluster.name();
+        let is_local = |target: &Arc<EndpointTarget>| {
+            target.endpoint.datacenter.is_none()
+                && target.endpoint.node.eq_ignore_ascii_case(node.as_str())
+        };
+        let leads_here = |one: &Running| {
+            status::upstreams(&one.listener).iter().any(|it| it.targets().iter().any(is_local))
+        };
+        for only_local in [true, false] {
+            // Datagrams have no end to wait for, so they are forwarded until the agent exits.
+            let closing: Vec<Shutdown> = (self.running.lock().iter())
+                .filter(|one| !matches!(one.listen, Listen::Udp(_)))
+                .filter(|one| !only_local || leads_here(one))
+                .inspect(|one| one.starter.context.shutdown.begin())
+                .map(|one| one.closed.clone())
+                .collect();
+            for closed in closing {
+                closed.begun().await;
+            }
+        }
     }
 
     /// Returns once no client uses the upstreams any more, or their `drain` times have passed. The

@@ -55,7 +55,7 @@ pub(crate) struct Upstream {
     pub connector: Connector,
     /// Begins when the connections that still use this upstream are closed.
     pub cutoff: Shutdown,
-    /// Begins when the agent has closed its listeners.
+    /// Begins when a stopping agent has closed the listener.
     pub stopping: Shutdown,
     /// Begins when new requests and connections use another upstream.
     pub replaced: Shutdown,

@@ -16,11 +16,15 @@ use crate::{Error, Handle};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+fn bind(config: Config) -> Result<crate::BoundDns, Error> {
+    crate::bind(config, &remora_net::SocketStore::default())
+}
+
 pub(super) async fn started(fixture: &Fixture, config: Config) -> (Handle, TaskContext, Metrics) {
     let (context, metrics) = (TaskContext::default(), Metrics::default());
     let config = Config { listen: vec![([127, 0, 0, 1], 0).into()], ..config };
     let handle =
-        crate::start(config, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap();
+        crate::start(bind(config).unwrap(), fixture.cluster.clone(), context.clone(), &metrics).unwrap();
     (handle, context, metrics)
 }
 
@@ -148,15 +152,11 @@ async fn a_taken_port_and_an_open_address_are_errors_that_name_the_setting() {
     let fixture = Fixture::new(&Config::default()).await;
     let (handle, context, _) = started(&fixture, Config::default()).await;
     let again = Config { listen: handle.addrs.clone(), workers: 2, ..Config::default() };
-    let metrics = Metrics::default();
-    let error =
-        crate::start(again, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap_err();
+    let error = bind(again).unwrap_err();
     assert!(matches!(error, Error::Bind(_)));
     assert!(error.to_string().starts_with("dns.listen: cannot listen on"), "{error}");
     let open = Config { listen: vec![([0, 0, 0, 0], 0).into()], ..Config::default() };
-    let error = crate::start(open.clone(), fixture.cluster.clone(), context.clone(), &metrics)
-        .await
-        .unwrap_err();
+    let error = bind(open).unwrap_err();
     assert!(error.to_string().contains("dns.insecure"), "{error}");
     context.shutdown.begin();
 }
@@ -168,7 +168,7 @@ async fn an_answer_comes_from_the_address_that_was_asked() {
     let listen = vec![([0, 0, 0, 0], 0).into(), ([0_u16; 8], 0).into()];
     let config = Config { listen, insecure: true, ..Config::default() };
     let handle =
-        crate::start(config, fixture.cluster.clone(), context.clone(), &metrics).await.unwrap();
+        crate::start(bind(config).unwrap(), fixture.cluster.clone(), context.clone(), &metrics).unwrap();
     let [v4, v6] = [handle.addrs[0].port(), handle.addrs[1].port()];
     // A connected socket accepts responses only from that address.
     for (from, to) in [

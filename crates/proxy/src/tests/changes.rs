@@ -148,6 +148,36 @@ async fn a_stopping_proxy_serves_while_clients_are_active() {
 }
 
 #[tokio::test]
+async fn a_handover_accepts_no_client_and_waits_for_the_open_request() {
+    let (release, held) = watch::channel(false);
+    let app = App::tcp("one", move |mut stream| {
+        let mut held = held.clone();
+        async move {
+            read_head(&mut stream).await;
+            let _ = held.wait_for(|released| *released).await;
+            stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+        }
+    })
+    .await;
+    let mut upstream = upstream(Protocol::Http);
+    (upstream.timeouts.drain, upstream.timeouts.response) = (10 * MINUTE, 10 * MINUTE);
+    let harness = Harness::with(upstream, &[&app]).await;
+    let mut client = TcpStream::connect(harness.addr).await.unwrap();
+    client.write_all(b"GET / HTTP/1.1\r\nHost: api\r\n\r\n").await.unwrap();
+    eventually("it is under way", async || app.connections() == 1).await;
+    let proxy = harness.proxy.clone();
+    let handover = tokio::spawn(async move { proxy.hand_over().await });
+    // No service manager holds the socket here.
+    eventually("it is closed", async || TcpStream::connect(harness.addr).await.is_err()).await;
+    skip(Duration::from_secs(5)).await;
+    assert!(!handover.is_finished());
+    release.send_replace(true);
+    assert!(soon(read_head(&mut client)).await.unwrap().starts_with("HTTP/1.1 200"));
+    drop(client);
+    soon(handover).await.unwrap();
+}
+
+#[tokio::test]
 async fn an_idle_connection_delays_shutdown_only_for_the_drain_time() {
     let app = App::tcp("one", |stream| async move {
         let _held = stream;
