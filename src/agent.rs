@@ -7,6 +7,7 @@ mod frontends;
 mod insecure_listeners;
 mod listeners;
 mod port_users;
+mod reload_result;
 mod shutdown;
 mod signals;
 mod temp_data_dir;
@@ -49,6 +50,7 @@ use unit_state::UnitState;
 
 pub use app::StartError;
 pub use control_loop::ConfigSource;
+pub use reload_result::request_reload;
 pub use signals::Signals;
 pub use temp_data_dir::TempDataDir;
 

@@ -1,7 +1,5 @@
 //! The loop of a running agent: stop, leave, and reload of the config.
 
-use std::fs::OpenOptions;
-use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,6 +13,7 @@ use remora_registration::TlsTable;
 
 use super::Agent;
 use super::config_watch::ConfigWatch;
+use super::reload_result::Reply;
 use super::signals::Signals;
 
 const APP_PORT: &str = "config/app_port";
@@ -163,16 +162,12 @@ impl Agent {
         Ok(())
     }
 
-    /// A signal has no response. So the packaged unit creates a file before it sends one, and waits
-    /// for the result there.
     async fn reload_for_signal(&mut self, source: &ConfigSource) {
-        let path = std::env::var_os("RUNTIME_DIRECTORY").map(|dir| Path::new(&dir).join(".reload"));
-        let file = path.and_then(|path| OpenOptions::new().write(true).open(path).ok());
+        let reply = Reply::open();
         // An error is logged, and is on the status board, as are the keys that need a restart.
         let _ = self.reload(source).await;
-        let result = if self.core.status_board.contains(subject::CONFIG) { "no\n" } else { "ok\n" };
-        if let Some(Err(error)) = file.map(|mut file| file.write_all(result.as_bytes())) {
-            tracing::warn!(%error, "cannot report the result of the reload");
+        if let Some(reply) = reply {
+            reply.send(self.core.status_board.get(subject::CONFIG).map(|entry| entry.text));
         }
     }
 

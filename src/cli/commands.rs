@@ -99,7 +99,7 @@ pub(super) enum Command {
     /// Enable or disable maintenance mode for a node or an instance
     Maint(maint::Args),
     /// Make the agent reload its config file
-    Reload(ApiArgs),
+    Reload(reload::Args),
     /// Stream the agent's log
     Monitor(monitor::Args),
     /// Read, write and watch keys

@@ -9,8 +9,22 @@ use crate::cli::connection::ApiArgs;
 use crate::cli::console::output;
 use crate::cli::{Result, local_catalog};
 
-pub(super) async fn run(args: &ApiArgs) -> Result {
-    let api = args.open()?;
+#[derive(clap::Args)]
+pub(in crate::cli) struct Args {
+    /// Send SIGHUP to this process instead of calling the API, and fail unless the whole config is
+    /// applied. For ExecReload in a unit with a RuntimeDirectory
+    #[arg(long, value_name = "PID", value_parser = clap::value_parser!(i32).range(1..))]
+    pid: Option<i32>,
+    #[command(flatten)]
+    api: ApiArgs,
+}
+
+pub(super) async fn run(args: &Args) -> Result {
+    if let Some(pid) = args.pid {
+        crate::agent::request_reload(pid).await?;
+        return output::print("reloaded");
+    }
+    let api = args.api.open()?;
     let before = local_catalog::instances(&api).await;
     api.reload().await?;
     let status = api.status().await?;
