@@ -7,6 +7,7 @@ mod frontends;
 mod insecure_listeners;
 mod listeners;
 mod port_users;
+mod published_address;
 mod reload_result;
 mod shutdown;
 mod signals;
@@ -191,6 +192,9 @@ impl Agent {
         if let Some(issuer) = &api_issuer {
             cluster.share_authority(issuer);
         }
+        let (is_routed, board) = (resolved.has_routed_address, core.status_board.clone());
+        let address = published_address::watch(peer.ip(), is_routed, cluster.clone(), board);
+        frontends.spawn_until_shutdown("published address", address);
         let is_sync = resolved.kubernetes_sync.is_some();
         if is_sync {
             resolved.registration.meta.insert(remora_admin::SYNC_META.into(), "true".into());

@@ -16,6 +16,7 @@ mod erased;
 mod error;
 mod file_output;
 mod host;
+mod join_route;
 mod kubernetes;
 mod listeners;
 mod load;

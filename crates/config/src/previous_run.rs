@@ -34,6 +34,10 @@ impl PreviousRun {
         self.identity.admitted.is_some()
     }
 
+    pub fn peers(&self) -> &[std::net::SocketAddr] {
+        &self.identity.peers
+    }
+
     /// Returns whether agents on other hosts have to reach this one.
     pub fn has_peers(&self) -> bool {
         self.identity.peers.iter().any(|peer| !remora_net::is_loopback(*peer))

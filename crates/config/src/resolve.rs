@@ -15,6 +15,7 @@ use super::acl;
 use super::client_urls;
 use super::error::{ConfigError, Result, check_count};
 use super::file_output::file_outputs;
+use super::join_route;
 use super::kubernetes::{LoginSection, SyncSection};
 use super::listeners;
 use super::name::name;
@@ -97,6 +98,8 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
     let recovery = registration.recovery;
     let own = datacenter.as_deref().unwrap_or_default();
     let resolved = Resolved {
+        has_routed_address: cluster.bind.ip().is_unspecified()
+            && matches!(advertise_setting(&file.cluster, flags), None | Some(Advertise::Join)),
         links: file.datacenters.resolve(own, file.translate_wan_addrs, may_be_server)?,
         app,
         registration,
@@ -234,6 +237,10 @@ fn join_names(join: &[String]) -> Result<()> {
     Ok(())
 }
 
+fn advertise_setting<'a>(section: &'a ClusterSection, flags: &'a Flags) -> Option<&'a Advertise> {
+    flags.advertise.as_ref().or(section.advertise.as_ref())
+}
+
 /// Returns the address to listen on for other agents, and the one at which they reach this agent.
 /// `alone`: no other agent has to reach it yet.
 fn peer(
@@ -253,15 +260,15 @@ fn peer(
         None if ip.is_ipv6() => SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), PEER.port()),
         _ => bind,
     };
-    let ip = match flags.advertise.clone().or(section.advertise.clone()) {
+    let ip = match advertise_setting(section, flags).cloned() {
         Some(Advertise::Addr(addr)) => return Ok((bind_for(addr.ip()), addr)),
         Some(Advertise::Ip(ip)) => ip,
         Some(Advertise::Interface(name)) => remora_net::interface_ip(&name)?,
         // If all agents to join are on this host, loopback is enough.
-        None if configured.is_none() && !join.is_empty() && join.iter().all(is_here) => {
+        None | Some(Advertise::Join) if configured.is_none() && !join.is_empty() && join.iter().all(is_here) => {
             Ipv4Addr::LOCALHOST.into()
         }
-        None if bind.ip().is_unspecified() => match route() {
+        None | Some(Advertise::Join) if bind.ip().is_unspecified() => match route() {
             Ok(ip) if ip.is_ipv6() && bind_for(ip).is_ipv4() => {
                 if !alone {
                     // Transient, because IPv4 may come up after IPv6.
@@ -277,7 +284,7 @@ fn peer(
             Err(_) if alone => Ipv4Addr::LOCALHOST.into(),
             ip => ip?,
         },
-        None => bind.ip(),
+        None | Some(Advertise::Join) => bind.ip(),
     };
     Ok((bind_for(ip), SocketAddr::new(ip, bind.port())))
 }
@@ -313,7 +320,13 @@ fn members(
     // The agent that bootstraps a cluster names no agent to join. It is not alone once others have
     // joined.
     let alone = join.is_empty() && !previous.is_some_and(PreviousRun::has_peers);
-    let (bind, advertise) = peer(section, flags, join, alone, remora_net::default_route_ip)?;
+    let route = || {
+        let follows_join = advertise_setting(section, flags) == Some(&Advertise::Join);
+        let known = previous.map(PreviousRun::peers).unwrap_or_default();
+        let source = follows_join.then(|| join_route::source(join, known)).flatten();
+        source.map_or_else(remora_net::default_route_ip, Ok)
+    };
+    let (bind, advertise) = peer(section, flags, join, alone, route)?;
     let data_dir = flags.data_dir.clone().or(file.data_dir.clone());
     let is_member = previous.is_some_and(PreviousRun::is_member);
     let variable = std::env::var(token::VARIABLE).ok();

@@ -26,6 +26,8 @@ pub struct Resolved {
     /// The trace export. `None` if tracing is off.
     pub traces: TracesConfig,
     pub app: Option<AppSpec>,
+    /// True if the advertised address was derived from a route, and not chosen by the user.
+    pub has_routed_address: bool,
     /// True if the agent belongs to one pod, and ends with it.
     pub sidecar: bool,
     /// How long the agent serves on after a stop signal, while it reports that it is not ready.

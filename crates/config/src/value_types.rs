@@ -199,13 +199,15 @@ impl<'de> Deserialize<'de> for HttpListen {
     }
 }
 
-/// The address at which other agents reach this one: an IP address, an IP address and port, or the
-/// name of an interface.
+/// The address at which other agents reach this one: an IP address, an IP address and port, the
+/// name of an interface, or `join`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Advertise {
     Addr(SocketAddr),
     Ip(IpAddr),
     Interface(String),
+    /// The address from which this host reaches its cluster.
+    Join,
 }
 
 impl FromStr for Advertise {
@@ -218,11 +220,14 @@ impl FromStr for Advertise {
         if let Ok(ip) = text.parse() {
             return Ok(Advertise::Ip(ip));
         }
+        if text == "join" {
+            return Ok(Advertise::Join);
+        }
         let named = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
         if !text.is_empty() && text.len() < 16 && text.chars().all(named) {
             return Ok(Advertise::Interface(text.to_owned()));
         }
-        Err(format!("{text:?} is neither an IP address, nor address:port, nor an interface"))
+        Err(format!("{text:?} is neither an IP address, nor address:port, nor an interface, nor `join`"))
     }
 }
 

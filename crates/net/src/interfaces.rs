@@ -30,7 +30,7 @@ pub fn default_route_ip() -> Result<IpAddr, RouteError> {
 }
 
 /// Returns the source address of the route to `destination`. Connecting a UDP socket sends nothing.
-pub(crate) fn route_source(destination: IpAddr) -> io::Result<IpAddr> {
+pub fn route_source(destination: IpAddr) -> io::Result<IpAddr> {
     let socket = UdpSocket::bind(any_source(destination))?;
     socket.connect(SocketAddr::new(destination, 9))?;
     Ok(socket.local_addr()?.ip())

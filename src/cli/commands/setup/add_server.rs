@@ -114,7 +114,7 @@ fn set_addresses(
     if let Some(ip) = server.ip {
         cluster.insert("advertise".to_owned(), json!(ip));
     } else if is_new {
-        cluster.remove("advertise");
+        cluster.insert("advertise".to_owned(), json!("join"));
     }
     let join = cluster.get_mut("join")?.as_array_mut()?;
     let missing: Vec<Value> = members.map(Value::from).filter(|it| !join.contains(it)).collect();

@@ -12,6 +12,7 @@ use anyhow::{Context as _, anyhow, ensure};
 
 use remora_admin_api::JoinTokenRequest;
 use remora_client::{Client, ObjectKind};
+use remora_config::Advertise;
 use remora_identity::{JoinToken, digest_of};
 use remora_model::{Role, host_of};
 
@@ -45,6 +46,10 @@ pub(in crate::cli) struct Args {
     /// Server or relay that the edges join; may be repeated [default: the servers' addresses and names]
     #[arg(long, value_name = "HOST:PORT")]
     join: Vec<String>,
+    /// Address at which callers reach the app: an interface such as eth1, an IP address if the app has
+    /// one host, or `join` for the one from which each host reaches the cluster
+    #[arg(long, value_name = "ADDR", default_value = "join")]
+    advertise: String,
     #[command(flatten)]
     api: ApiArgs,
 }
@@ -67,7 +72,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         // Host names also lead to servers that were recovered at new addresses.
         join.extend(list.join.into_iter().filter(|it| host_of(it).parse::<IpAddr>().is_err()));
     }
-    let config = plan.config(&api.status().await?.datacenter, &join)?;
+    let config = plan.config(&api.status().await?.datacenter, &join, &args.advertise)?;
     plan.check(&config).map_err(CliError::usage)?;
     let has_token = has_token(&api, &dir, &names).await?;
     let mut changes = Vec::new();
@@ -111,6 +116,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
 }
 
 fn read_plan(args: &Args) -> anyhow::Result<Plan> {
+    args.advertise.parse::<Advertise>().map_err(|why| anyhow!("--advertise: {why}"))?;
     let mut plan = Plan::default();
     if args.file.is_empty() {
         plan.add(&args.app, Path::new(""))?;

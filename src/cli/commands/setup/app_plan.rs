@@ -157,13 +157,14 @@ impl Plan {
         Ok(remora_files::check(&resolved.files)?)
     }
 
-    pub fn config(&self, datacenter: &str, join: &[String]) -> Result<String> {
+    pub fn config(&self, datacenter: &str, join: &[String], advertise: &str) -> Result<String> {
         Ok(format!(
             "datacenter: {datacenter}
 role: edge
 data_dir: /var/lib/remora
 cluster:
   join: {join}
+  advertise: {advertise}
   token_file: /etc/remora/join-token
 http:
   control_socket: {CONTROL_SOCKET}
@@ -172,6 +173,7 @@ dns:
 {entries}",
             datacenter = json!(datacenter),
             join = json!(join),
+            advertise = json!(advertise),
             entries = serde_saphyr::to_string(&self.entries)?,
         ))
     }

@@ -193,9 +193,10 @@ fn config(args: &Args, server: &Server) -> String {
     if servers.len() >= 5 {
         cluster += "  voters: 5\n";
     }
-    if let Some(ip) = server.ip {
-        cluster += &format!("  advertise: \"{ip}\"\n");
-    }
+    cluster += &match server.ip {
+        Some(ip) => format!("  advertise: \"{ip}\"\n"),
+        None => "  advertise: join\n".to_owned(),
+    };
     let insecure = if dns.ip().is_loopback() { "" } else { "  insecure: true\n" };
     format!(
         r#"# Written by `remora init`.

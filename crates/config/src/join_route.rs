@@ -1,0 +1,37 @@
+//! Finds the address from which this host reaches its cluster, for `cluster.advertise: join`.
+
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::sync::mpsc;
+use std::time::Duration;
+
+/// A start must not wait for a name server that is down, or that is this very agent.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the source address of the route to an entry of `join`, or to one of the `known` peers of
+/// the previous run. Host names are the last resort, and commands are not run.
+pub(super) fn source(join: &[String], known: &[SocketAddr]) -> Option<IpAddr> {
+    let first = |targets: Vec<SocketAddr>| {
+        let sources = targets.into_iter().filter_map(|it| remora_net::route_source(it.ip()).ok());
+        // Debian resolves a host's own name to loopback.
+        sources.filter(|ip| !ip.is_loopback()).min_by_key(IpAddr::is_ipv6)
+    };
+    first(join.iter().filter_map(|target| target.parse().ok()).collect())
+        .or_else(|| first(known.to_vec()))
+        .or_else(|| first(resolve(join)))
+}
+
+/// Returns the addresses of the host names that resolve in time.
+fn resolve(join: &[String]) -> Vec<SocketAddr> {
+    let (sender, resolved) = mpsc::channel();
+    let mut names = join.to_vec();
+    names.retain(|target| !target.starts_with(remora_cluster::JOIN_COMMAND_PREFIX));
+    // The system's resolver cannot be cancelled, so its thread may outlive the wait.
+    let _ = remora_lifecycle::thread("resolve", move || {
+        for name in names {
+            let _ = sender.send(Vec::from_iter(name.to_socket_addrs().into_iter().flatten()));
+        }
+    });
+    let deadline = std::time::Instant::now() + RESOLVE_TIMEOUT;
+    let remaining = || deadline.saturating_duration_since(std::time::Instant::now());
+    std::iter::from_fn(|| resolved.recv_timeout(remaining()).ok()).flatten().collect()
+}
