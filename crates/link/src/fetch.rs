@@ -10,11 +10,12 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use remora_http::url::encode_query;
-use remora_lifecycle::{Backoff, run_blocking};
+use remora_lifecycle::{Backoff, StatusBoard, run_blocking};
 use remora_model::limits;
 use remora_state::LinkErrorKind::{Invalid, Unreachable};
 use remora_state::{LinkError, State};
 
+use crate::cursor_losses::CursorLosses;
 use crate::decode::Catalog;
 use crate::diff::lost_service;
 use crate::request::{self, Response, error};
@@ -85,6 +86,7 @@ pub struct Reader<'a> {
     pub stored: &'a (dyn Fn() -> State + Sync),
     /// Only one link at a time holds a large decoded catalog, so more links take no more memory.
     pub turn: &'a Mutex<()>,
+    pub status_board: &'a StatusBoard,
 }
 
 impl Reader<'_> {
@@ -114,18 +116,20 @@ impl Reader<'_> {
         // Whatever the server returns counts, also a lower index after a restore.
         let (mut index, mut cursor, mut wait) = (0, None, Duration::ZERO);
         let mut transfer = Duration::ZERO;
+        let mut losses = CursorLosses::new(&config.name, self.status_board);
         loop {
             let limit = wait + if cursor.is_some() { SHORT_WAIT } else { BUILD_TIMEOUT };
             let target = target(config, index, cursor, wait);
             let (response, turn) = self.receive(server, &target, limit, transfer).await?;
             if response.head.status == StatusCode::GONE && cursor.take().is_some() {
+                losses.record(Instant::now());
                 index = 0;
                 continue;
             }
             let number = response.number("x-consul-index");
             index =
                 number.ok_or_else(|| error(Invalid, "the response has no X-Consul-Index"))?.max(1);
-            let next = response.number(CURSOR_HEADER);
+            let next = response.number(CURSOR_HEADER).filter(|_| losses.allows_cursor(Instant::now()));
             transfer = response.transfer;
             let begun = Instant::now();
             let catalog = self.decode(response).await;

@@ -10,6 +10,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use remora_cluster::Cluster;
+use remora_lifecycle::StatusBoard;
 use remora_model::Feature;
 use remora_state::{Freshness, LinkErrorKind, LinkRow, Topic};
 
@@ -26,7 +27,7 @@ const UNCONFIGURED: &str =
 /// the stored age lags behind.
 type Observations = BTreeMap<Arc<str>, watch::Sender<Observation>>;
 
-pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) {
+pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster, status_board: StatusBoard) {
     // The feature level belongs to the topic of the members.
     let mut rows = cluster.watch([Topic::Links, Topic::Members]);
     // The names of the links that this process has had in its config.
@@ -57,7 +58,7 @@ pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster) 
         tokio::select! {
             Ok(()) = config.changed() => {}
             () = outdated => observations.clear(),
-            () = lead(&cluster, term, &links, &known, min_age, &mut observations) => {}
+            () = lead(&cluster, term, &links, &known, min_age, &mut observations, &status_board) => {}
         }
     }
 }
@@ -70,6 +71,7 @@ async fn lead(
     known: &BTreeSet<Arc<str>>,
     min_age: Duration,
     observations: &mut Observations,
+    status_board: &StatusBoard,
 ) {
     let Some(term) = term else { return pending().await };
     let writer = |name: &Arc<str>| Writer { cluster, name: name.clone(), term };
@@ -95,7 +97,7 @@ async fn lead(
     }
     let turn = &Mutex::new(());
     let replicated = (0..).zip(links).map(|(position, link)| {
-        replicate(writer(&link.config.name), link, position, &observations[&link.config.name], turn)
+        replicate(writer(&link.config.name), link, position, &observations[&link.config.name], turn, status_board)
     });
     let orphans = stored.iter().filter(|(name, _)| links.iter().all(|it| it.config.name != *name));
     let retired = orphans
@@ -125,6 +127,7 @@ async fn replicate(
     position: u32,
     observed: &watch::Sender<Observation>,
     turn: &Mutex<()>,
+    status_board: &StatusBoard,
 ) {
     let configured = LinkRow {
         position,
@@ -134,7 +137,7 @@ async fn replicate(
         error: None,
     };
     let stored = || writer.cluster.snapshot().link_catalog(&writer.name);
-    let reader = Reader { link, observed, stored: &stored, turn };
+    let reader = Reader { link, observed, stored: &stored, turn, status_board };
     tokio::join!(reader.run(), writer.run(&configured, observed));
 }
 
