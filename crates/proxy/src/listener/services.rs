@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use remora_model::dns_name::{self, NameTarget};
 use remora_model::limits;
+use remora_state::{NotHeld, Unavailable};
 
 use crate::config::{self, Listen};
 use crate::message::failure::Failure;
@@ -68,6 +69,8 @@ pub(crate) struct ServiceUpstreams {
 struct ServiceName {
     service: String,
     tag: Option<String>,
+    /// A linked datacenter.
+    datacenter: Option<String>,
 }
 
 struct Running {
@@ -89,7 +92,12 @@ impl ServiceUpstreams {
         host: &str,
         settings: &Arc<Upstream>,
     ) -> Result<Arc<Upstream>, Failure> {
-        let name = ServiceName::parse(host, &self.zone, self.starter.cluster.datacenter());
+        let cluster = &self.starter.cluster;
+        let links = || {
+            let state = cluster.lookup_snapshot();
+            state.links().into_iter().map(|(name, _)| name.to_string()).collect()
+        };
+        let name = ServiceName::parse(host, &self.zone, cluster.datacenter(), links);
         let mut running = self.running.lock();
         if let Some(known) = running.get_mut(&name)
             && Arc::ptr_eq(&known.settings, settings)
@@ -100,7 +108,17 @@ impl ServiceUpstreams {
         if self.starter.cluster.catalog_age().is_none() {
             return Err(Failure::NotSynced);
         }
-        let state = self.starter.cluster.lookup_snapshot();
+        let own = cluster.lookup_snapshot();
+        let linked = name.datacenter.as_ref().map(|datacenter| own.catalog_for(datacenter, &name.service));
+        let linked = match linked.transpose() {
+            Ok(linked) => linked,
+            Err(Unavailable::NotHeld(_, NotHeld::NotLinked(_))) => {
+                return Err(Failure::UnknownService(host.to_owned()));
+            }
+            Err(Unavailable::NotHeld(..)) => return Err(Failure::NotHeld),
+            Err(_) => return Err(Failure::NoPath),
+        };
+        let state = linked.as_ref().map_or(&*own, |(remote, _)| remote);
         if !state.holds_service(&name.service) && !name.may_be_foreign() {
             return Err(Failure::NotHeld);
         }
@@ -122,6 +140,7 @@ impl ServiceUpstreams {
         let config = config::UpstreamConfig {
             service: name.service.clone(),
             tag: name.tag.clone(),
+            datacenter: name.datacenter.clone().or_else(|| settings.config.datacenter.clone()),
             ..settings.config.clone()
         };
         let (tls, cutoff) = (settings.connector.tls.clone(), settings.cutoff.child());
@@ -168,19 +187,33 @@ impl ServiceName {
     /// Parses a name for which this agent's DNS has the addresses of a service, or
     /// `[TAG.]NAME.service`. Any other host is a bare name as a whole, because the name of a
     /// service may contain dots. A port is ignored: the catalog has it.
-    fn parse(host: &str, zone: &DnsZone, datacenter: &str) -> ServiceName {
+    fn parse(
+        host: &str,
+        zone: &DnsZone,
+        datacenter: &str,
+        links: impl FnOnce() -> Vec<String>,
+    ) -> ServiceName {
         let host = host.to_ascii_lowercase();
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
             _ => &host,
         };
         let name = name.strip_suffix('.').unwrap_or(name);
-        match zone.target(name, datacenter) {
+        let in_datacenter = |datacenter: &str| match zone.target(name, datacenter) {
             NameTarget::Service { name: service, tag, srv_only: false, port: None } => {
-                ServiceName { service, tag }
+                Some(ServiceName { service, tag, datacenter: None })
             }
-            _ => ServiceName { service: name.to_owned(), tag: None },
-        }
+            _ => None,
+        };
+        let linked = || {
+            // Most hosts are bare names, which need not look at the state.
+            let links = if name.contains('.') { links() } else { Vec::new() };
+            links.into_iter().find_map(|link| {
+                in_datacenter(&link).map(|name| ServiceName { datacenter: Some(link), ..name })
+            })
+        };
+        let bare = || ServiceName { service: name.to_owned(), tag: None, datacenter: None };
+        in_datacenter(datacenter).or_else(linked).unwrap_or_else(bare)
     }
 
     /// Returns whether this looks like another domain's host or an IP address. An agent with
@@ -195,7 +228,7 @@ mod tests {
     use super::*;
 
     fn name(service: &str, tag: Option<&str>) -> ServiceName {
-        ServiceName { service: service.to_owned(), tag: tag.map(str::to_owned) }
+        ServiceName { service: service.to_owned(), tag: tag.map(str::to_owned), datacenter: None }
     }
 
     #[test]
@@ -217,9 +250,23 @@ mod tests {
             ("consul", "consul", None),
             ("", "", None),
         ] {
-            let parsed = ServiceName::parse(host, &DnsZone::default(), "dc1");
+            let parsed = ServiceName::parse(host, &DnsZone::default(), "dc1", Vec::new);
             assert_eq!(parsed, name(service, tag), "{host}");
             assert!(!parsed.may_be_foreign(), "{host}");
+        }
+    }
+
+    #[test]
+    fn a_name_may_have_a_linked_datacenter() {
+        for (host, service, datacenter) in [
+            ("web.service.dc2.consul", "web", Some("dc2")),
+            ("web.service.DC3.dc.remora:80", "web", Some("dc3")),
+            ("web.service.dc1.consul", "web", None),
+            ("web.service.dc4.consul", "web.service.dc4.consul", None),
+        ] {
+            let links = || vec!["dc2".to_owned(), "dc3".to_owned()];
+            let parsed = ServiceName::parse(host, &DnsZone::default(), "dc1", links);
+            assert_eq!((&*parsed.service, parsed.datacenter.as_deref()), (service, datacenter));
         }
     }
 
@@ -245,7 +292,7 @@ mod tests {
             "10.0.0.1",
             "[::1]",
         ] {
-            let parsed = ServiceName::parse(&format!("{host}:80"), &DnsZone::default(), "dc1");
+            let parsed = ServiceName::parse(&format!("{host}:80"), &DnsZone::default(), "dc1", Vec::new);
             assert_eq!(parsed, name(host.strip_suffix('.').unwrap_or(host), None), "{host}");
             assert!(parsed.may_be_foreign(), "{host}");
         }
@@ -265,7 +312,7 @@ mod tests {
             ("web.service.remora", false),
         ] {
             assert_eq!(
-                ServiceName::parse(host, &zone, "East") == name("web", None),
+                ServiceName::parse(host, &zone, "East", Vec::new) == name("web", None),
                 is_service,
                 "{host}"
             );
