@@ -178,6 +178,17 @@ fn an_edge_answers_and_balances_without_a_cluster_and_says_how_stale_it_is() {
 }
 
 #[test]
+fn the_instances_of_a_stopped_agent_fail_before_they_are_removed() {
+    let cluster = Cluster::of(1);
+    let client = cluster.servers[0].client();
+    let mut edge = Agent::start(AgentSpec::edge("edge", cluster.peers()).with(SERVICE));
+    assert!(edge.stop().success());
+    let rows = || client.get("/v1/health/service/web").unwrap().text();
+    remora_testkit::wait_until("upstreams can see why", || rows().contains("agentStopped"));
+    remora_testkit::wait_until("they are removed", || !rows().contains("edge"));
+}
+
+#[test]
 fn the_instances_of_a_stopped_agent_expire_before_its_sessions() {
     let cluster = Cluster::of(1);
     let client = cluster.servers[0].client();

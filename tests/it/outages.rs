@@ -134,7 +134,7 @@ fn changes_without_a_token_are_discarded_if_acls_were_enabled_meanwhile() {
             assert_eq!(register(&edge.client(), id, "web"), 200);
         }
         edge.stop();
-        remora_testkit::run_ok(&server, "remora acl enable --default-policy allow");
+        run_ok(&server, "remora acl enable --default-policy allow");
         server.kill();
 
         restart_during_the_outage(&mut edge);
@@ -154,11 +154,34 @@ fn changes_without_a_token_are_discarded_if_acls_were_enabled_meanwhile() {
         let node = server.client().get(&format!("/v1/catalog/node/{}", edge.spec.name));
         let node = node.unwrap().json();
         let services = node["Services"].as_object().unwrap().iter();
-        let services = services.map(|(id, row)| format!("{id}={}", row["Service"].as_str().unwrap()));
+        let services =
+            services.map(|(id, row)| format!("{id}={}", row["Service"].as_str().unwrap()));
         let mut services = Vec::from_iter(services);
         services.sort();
         assert_eq!(services.join(" "), "configured=configured last=web removed=web replaced=web");
     }
+}
+
+#[test]
+#[ignore = "needs dig"]
+fn a_dns_query_waits_for_the_first_catalog() {
+    let server = Agent::start(AgentSpec::server("server"));
+    server.pause();
+    let edge = Agent::launch(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
+    wait_until("it listens", || edge.client().get("/livez").is_ok());
+    let address = format!("@{}", edge.spec.loopback.0);
+    let ask = |transport, timeout| {
+        let query = [&address, "-p", "8600", "+tries=1", transport, timeout, "server.node.remora"];
+        run("dig", &query).unwrap_or_default()
+    };
+    thread::scope(|scope| {
+        let waiting = ["+notcp", "+tcp"].map(|it| scope.spawn(move || ask(it, "+timeout=30")));
+        assert!(!ask("+notcp", "+timeout=1").contains("status:"));
+        server.resume();
+        for query in waiting {
+            assert!(query.join().unwrap().contains("status: NOERROR"));
+        }
+    });
 }
 
 #[test]

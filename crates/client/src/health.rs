@@ -58,7 +58,8 @@ pub struct Check {
 
 /// Returns whether a check with this ID stands for maintenance or a drain. Its notes then hold the reason.
 pub fn is_maintenance(check_id: &str) -> bool {
-    [CheckDef::NODE_MAINTENANCE, CheckDef::DRAINED].contains(&check_id) || check_id.starts_with(CheckDef::SERVICE_MAINTENANCE)
+    [CheckDef::NODE_MAINTENANCE, CheckDef::DRAINED].contains(&check_id)
+        || check_id.starts_with(CheckDef::SERVICE_MAINTENANCE)
 }
 
 impl ServiceEntry {

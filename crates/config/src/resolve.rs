@@ -265,7 +265,9 @@ fn peer(
         Some(Advertise::Ip(ip)) => ip,
         Some(Advertise::Interface(name)) => remora_net::interface_ip(&name)?,
         // If all agents to join are on this host, loopback is enough.
-        None | Some(Advertise::Join) if configured.is_none() && !join.is_empty() && join.iter().all(is_here) => {
+        None | Some(Advertise::Join)
+            if configured.is_none() && !join.is_empty() && join.iter().all(is_here) =>
+        {
             Ipv4Addr::LOCALHOST.into()
         }
         None | Some(Advertise::Join) if bind.ip().is_unspecified() => match route() {

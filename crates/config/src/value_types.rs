@@ -227,7 +227,9 @@ impl FromStr for Advertise {
         if !text.is_empty() && text.len() < 16 && text.chars().all(named) {
             return Ok(Advertise::Interface(text.to_owned()));
         }
-        Err(format!("{text:?} is neither an IP address, nor address:port, nor an interface, nor `join`"))
+        Err(format!(
+            "{text:?} is neither an IP address, nor address:port, nor an interface, nor `join`"
+        ))
     }
 }
 

@@ -235,7 +235,11 @@ struct Listener {
 }
 
 /// Binds TCP first: it fails if another program has the port, while a shared UDP port wouldn't.
-fn bind_address(addr: SocketAddr, config: &Config, sockets: &SocketStore) -> Result<Listener, Error> {
+fn bind_address(
+    addr: SocketAddr,
+    config: &Config,
+    sockets: &SocketStore,
+) -> Result<Listener, Error> {
     let all = &config.listen;
     let mut tries = if addr.port() == 0 { BIND_ATTEMPTS } else { 1 };
     loop {

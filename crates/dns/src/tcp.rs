@@ -23,9 +23,9 @@ use remora_lifecycle::{Backoff, Shutdown, TaskContext};
 use remora_model::limits;
 use remora_net::{SourceLimit, SourcePermit, is_loopback};
 
-use super::{DnsContext, or_stopped};
 use super::forward::ClientQuery;
 use super::responder::{Channel, Responder, ResponseKind};
+use super::{DnsContext, or_stopped};
 
 /// How long a stopping agent still reads queries. A client sends its first right after it connects.
 const LAST_QUERY_GRACE: Duration = Duration::from_millis(50);
@@ -58,7 +58,7 @@ pub async fn serve(front: DnsContext, listener: TcpListener, context: TaskContex
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "dns: cannot accept a connection");
-                tokio::time::sleep(backoff.next_delay()).await;
+                sleep(backoff.next_delay()).await;
                 continue;
             }
         };
@@ -70,8 +70,7 @@ pub async fn serve(front: DnsContext, listener: TcpListener, context: TaskContex
         let shutdown = context.shutdown.clone();
         context.tasks.spawn("dns connection", async move {
             let serving = slot.shared.serve_connection(stream, from, &shutdown);
-            if let Some(Err(error)) = or_stopped(&shutdown, serving).await
-            {
+            if let Some(Err(error)) = or_stopped(&shutdown, serving).await {
                 tracing::debug!(%error, "dns: connection failed");
             }
             drop((slot, permit));
@@ -109,7 +108,12 @@ type ForwardedAnswers<'d> = FuturesUnordered<BoxFuture<'d, Vec<u8>>>;
 impl TcpConnections {
     /// Answers names of ours in the order of the queries, and forwarded ones when the response
     /// arrives (RFC 7766, 6.2.1.1). A slow server delays no other answer.
-    async fn serve_connection(&self, stream: TcpStream, from: SocketAddr, shutdown: &Shutdown) -> io::Result<()> {
+    async fn serve_connection(
+        &self,
+        stream: TcpStream,
+        from: SocketAddr,
+        shutdown: &Shutdown,
+    ) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let (reader, writer) = stream.into_split();
         let mut writer = BufWriter::new(writer);

@@ -12,12 +12,12 @@ use remora_cluster::OwnToken;
 use remora_lifecycle::TaskContext;
 use remora_net::is_loopback;
 
-use super::{DnsContext, or_stopped};
 use super::forward::ClientQuery;
 use super::rate_limit::RateLimit;
 use super::responder::{Channel, Responder, ResponseKind, StateAge};
 use super::udp_recv_batch::{ReceivedDatagram, RecvBatch};
 use super::udp_send_batch::{self, Datagram, SendBatch};
+use super::{DnsContext, or_stopped};
 
 /// The largest UDP payload of an answer on loopback, as in Consul.
 const MAX_LOOPBACK_PAYLOAD: usize = 65_467;
@@ -143,7 +143,9 @@ impl Worker {
                 let ours = self.responses.buffer().clone();
                 self.context.tasks.spawn("dns forward", async move {
                     let asked = ClientQuery { packet: &packet, from: datagram.from, channel };
-                    if let Some(bytes) = or_stopped(&shutdown, front.forward(kind, asked, ours)).await {
+                    if let Some(bytes) =
+                        or_stopped(&shutdown, front.forward(kind, asked, ours)).await
+                    {
                         let response = Datagram { to: datagram.from, from: datagram.to, bytes };
                         udp_send_batch::send(&socket, &[&response]);
                     }

@@ -11,7 +11,11 @@ use super::probe_error::ProbeError;
 /// The exit code for a warning. 0 is passing, every other code is critical.
 const WARNING: i32 = 1;
 
-pub(super) async fn run(argv: &[String], limit: Duration, keep: usize) -> Result<(Health, String), ProbeError> {
+pub(super) async fn run(
+    argv: &[String],
+    limit: Duration,
+    keep: usize,
+) -> Result<(Health, String), ProbeError> {
     let ended = match process::run(argv, limit, keep, Leftovers::Stop).await {
         Ok(ended) => ended,
         Err(error) => return Ok((Health::Critical, spawn_error(argv, &error))),

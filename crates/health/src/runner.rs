@@ -112,7 +112,10 @@ impl Runner {
             times: ProbeTimes::default(),
             recovery,
             status_board: context.status_board.clone(),
-            trigger: ProbeTrigger { rounds: broadcast::Sender::new(1), stop: context.shutdown.child() },
+            trigger: ProbeTrigger {
+                rounds: broadcast::Sender::new(1),
+                stop: context.shutdown.child(),
+            },
         };
         let service_permits = BTreeMap::new();
         Ok((Runner { running: BTreeMap::new(), service_permits, starts: 0, shared }, received))

@@ -129,7 +129,8 @@ impl Reader<'_> {
             let number = response.number("x-consul-index");
             index =
                 number.ok_or_else(|| error(Invalid, "the response has no X-Consul-Index"))?.max(1);
-            let next = response.number(CURSOR_HEADER).filter(|_| losses.allows_cursor(Instant::now()));
+            let next =
+                response.number(CURSOR_HEADER).filter(|_| losses.allows_cursor(Instant::now()));
             transfer = response.transfer;
             let begun = Instant::now();
             let catalog = self.decode(response).await;

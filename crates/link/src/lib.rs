@@ -103,7 +103,8 @@ impl Links {
 
     /// Starts the tasks that replicate while this agent is the leader, and that report the links.
     pub fn start(&self, cluster: &Cluster, context: &TaskContext, metrics: &Metrics) {
-        let supervisor = supervisor::run(self.0.subscribe(), cluster.clone(), context.status_board.clone());
+        let supervisor =
+            supervisor::run(self.0.subscribe(), cluster.clone(), context.status_board.clone());
         context.spawn_until_shutdown("links", supervisor);
         let standby = standby::run(self.clone(), cluster.clone(), context.status_board.clone());
         context.spawn_until_shutdown("link probes", standby);

@@ -27,7 +27,11 @@ const UNCONFIGURED: &str =
 /// the stored age lags behind.
 type Observations = BTreeMap<Arc<str>, watch::Sender<Observation>>;
 
-pub async fn run(mut config: watch::Receiver<Vec<Arc<Link>>>, cluster: Cluster, status_board: StatusBoard) {
+pub async fn run(
+    mut config: watch::Receiver<Vec<Arc<Link>>>,
+    cluster: Cluster,
+    status_board: StatusBoard,
+) {
     // The feature level belongs to the topic of the members.
     let mut rows = cluster.watch([Topic::Links, Topic::Members]);
     // The names of the links that this process has had in its config.
@@ -97,7 +101,14 @@ async fn lead(
     }
     let turn = &Mutex::new(());
     let replicated = (0..).zip(links).map(|(position, link)| {
-        replicate(writer(&link.config.name), link, position, &observations[&link.config.name], turn, status_board)
+        replicate(
+            writer(&link.config.name),
+            link,
+            position,
+            &observations[&link.config.name],
+            turn,
+            status_board,
+        )
     });
     let orphans = stored.iter().filter(|(name, _)| links.iter().all(|it| it.config.name != *name));
     let retired = orphans

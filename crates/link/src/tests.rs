@@ -136,8 +136,13 @@ async fn no_broken_response_passes_for_a_catalog() {
         let link = Link::new(config(&[&server(script)]));
         let (observed, mut receiver) = watch::channel(Observation::Pending);
         let turn = &tokio::sync::Mutex::new(());
-        let reader =
-            fetch::Reader { link: &link, observed: &observed, stored: &State::default, turn, status_board: &Default::default() };
+        let reader = fetch::Reader {
+            link: &link,
+            observed: &observed,
+            stored: &State::default,
+            turn,
+            status_board: &Default::default(),
+        };
         tokio::select! {
             never = reader.run() => match never {},
             _ = receiver.changed() => {}
@@ -269,8 +274,13 @@ async fn an_overdue_catalog_is_an_outage_until_it_arrives() {
         let link = Link::new(config(&[&remote]));
         let (observed, mut receiver) = watch::channel(Observation::Pending);
         let turn = &tokio::sync::Mutex::new(());
-        let reader =
-            fetch::Reader { link: &link, observed: &observed, stored: &State::default, turn, status_board: &Default::default() };
+        let reader = fetch::Reader {
+            link: &link,
+            observed: &observed,
+            stored: &State::default,
+            turn,
+            status_board: &Default::default(),
+        };
         let links = async {
             let other = async {
                 if cause == "another transfer" {
@@ -576,8 +586,13 @@ async fn behind_a_balancer_an_idle_link_blocks_and_the_status_says_why() {
     let link = Link::new(LinkConfig { servers: vec![remote.clone()], ..config(&[]) });
     let (observed, mut receiver) = watch::channel(Observation::Pending);
     let (turn, status_board) = (&tokio::sync::Mutex::new(()), &Default::default());
-    let reader =
-        fetch::Reader { link: &link, observed: &observed, stored: &State::default, turn, status_board };
+    let reader = fetch::Reader {
+        link: &link,
+        observed: &observed,
+        stored: &State::default,
+        turn,
+        status_board,
+    };
     let writer = async {
         loop {
             drop(receiver.wait_for(|it| matches!(it, Observation::Catalog(_))).await);

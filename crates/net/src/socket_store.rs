@@ -133,7 +133,9 @@ impl SocketStore {
             return bound;
         }
         let mut rivals = self.0.lock().stored.clone();
-        rivals.retain(|it| matches!(it, ListenAddr::Tcp(at) | ListenAddr::Udp(at) if at.port() == port));
+        rivals.retain(
+            |it| matches!(it, ListenAddr::Tcp(at) | ListenAddr::Udp(at) if at.port() == port),
+        );
         rivals.iter().for_each(|addr| self.forget(addr));
         let begun = Instant::now();
         while !rivals.is_empty() && is_in_use(&bound) && begun.elapsed() < RELEASE_TIMEOUT {
@@ -242,7 +244,10 @@ mod tests {
         let old = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
         let addr = SocketAddr::from(([127, 0, 0, 1], old.local_addr().unwrap().port()));
         let store = SocketStore::of(vec![stored(old)]);
-        assert_eq!(store.bind_tcp("dns.listen", addr, &[addr]).unwrap().local_addr().unwrap(), addr);
+        assert_eq!(
+            store.bind_tcp("dns.listen", addr, &[addr]).unwrap().local_addr().unwrap(),
+            addr
+        );
     }
 
     #[test]

@@ -277,7 +277,9 @@ impl Proxy {
         let own = register_listener(&listen, &config);
         let context = &self.starter.context;
         let starter = Starter {
- context: TaskContext { shutdown: context.shutdown.child(), ..context.clone() }, ..self.starter.clone() };
+            context: TaskContext { shutdown: context.shutdown.child(), ..context.clone() },
+            ..self.starter.clone()
+        };
         let (closing, closed) = (starter.context.shutdown.child(), Shutdown::default());
         let upstream = starter.start(config, tls, &listen, Shutdown::default(), None);
         let zone = self.shared.zone.clone();

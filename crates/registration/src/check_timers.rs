@@ -112,7 +112,8 @@ impl CheckTimers {
         self.latest.put(&id, status, &output);
         self.deferred.remove(&id);
         // Upstreams act on that mark as they do on the status.
-        if check.status != status || has_only_timeouts(&check.output) != has_only_timeouts(&output) {
+        if check.status != status || has_only_timeouts(&check.output) != has_only_timeouts(&output)
+        {
             check.status = status;
             check.output = output;
             self.update_deregistration(check, now);

@@ -82,7 +82,8 @@ pub fn start(
     let heartbeat_context = TaskContext { shutdown: stop_heartbeats.clone(), ..context.clone() };
     let node = local.folded.clone();
     let inputs = worker::Inputs { requests: received, findings, gone: gone.clone() };
-    let worker = Worker::new(cluster.clone(), context.clone(), local, persisted, runner, drain, metrics);
+    let worker =
+        Worker::new(cluster.clone(), context.clone(), local, persisted, runner, drain, metrics);
     let help = "Heartbeats of this agent that were not acknowledged";
     let missed = metrics.counter("presence_missed_beats", help);
     let beats = heartbeat::beat(cluster, heartbeat_context, presence_ttl, gone, missed);

@@ -21,7 +21,10 @@ use tokio::time::{Instant, sleep_until};
 use remora_cluster::{Cluster, ProposeError};
 use remora_health::{CheckUpdate, Runner, expired, log_status_change};
 use remora_lifecycle::{Gate, Level, TaskContext, subject};
-use remora_model::{CheckDef, CheckKind, Folded, Health, Index, NodeId, Source, has_only_timeouts, limits, mark_only_timeouts};
+use remora_model::{
+    CheckDef, CheckKind, Folded, Health, Index, NodeId, Source, has_only_timeouts, limits,
+    mark_only_timeouts,
+};
 use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
 use remora_telemetry::Metrics;
 

@@ -94,7 +94,8 @@ pub use authorize::KeyRight;
 pub use autopilot::{Autopilot, AutopilotRow};
 pub use capacity::{Bounds, Capacity, Resource};
 pub use catalog::agent_health::{
-    ABSENT, AgentHealth, LEFT, PRESENCE_CHECK, PRESENT, STOPPED_CHECK, presence_check, stopped_check,
+    ABSENT, AgentHealth, LEFT, PRESENCE_CHECK, PRESENT, STOPPED_CHECK, presence_check,
+    stopped_check,
 };
 pub use catalog::catalog_rows::CatalogRows;
 pub use catalog::health_view::InstanceView;

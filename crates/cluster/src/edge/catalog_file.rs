@@ -136,7 +136,9 @@ impl CatalogFile {
     async fn store(&self, edge: &Edge, repeats: &mut Repeats) -> bool {
         // The whole state is not held during the write.
         let (state, was_open) = match edge.replica.snapshot() {
-            state if state.has_catalog() => (state.lookup_tables(), !state.requires_authentication()),
+            state if state.has_catalog() => {
+                (state.lookup_tables(), !state.requires_authentication())
+            }
             _ => return true,
         };
         let age = edge.cluster_status().last_contact;

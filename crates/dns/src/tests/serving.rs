@@ -24,7 +24,8 @@ pub(super) async fn started(fixture: &Fixture, config: Config) -> (Handle, TaskC
     let (context, metrics) = (TaskContext::default(), Metrics::default());
     let config = Config { listen: vec![([127, 0, 0, 1], 0).into()], ..config };
     let handle =
-        crate::start(bind(config).unwrap(), fixture.cluster.clone(), context.clone(), &metrics).unwrap();
+        crate::start(bind(config).unwrap(), fixture.cluster.clone(), context.clone(), &metrics)
+            .unwrap();
     (handle, context, metrics)
 }
 
@@ -168,7 +169,8 @@ async fn an_answer_comes_from_the_address_that_was_asked() {
     let listen = vec![([0, 0, 0, 0], 0).into(), ([0_u16; 8], 0).into()];
     let config = Config { listen, insecure: true, ..Config::default() };
     let handle =
-        crate::start(bind(config).unwrap(), fixture.cluster.clone(), context.clone(), &metrics).unwrap();
+        crate::start(bind(config).unwrap(), fixture.cluster.clone(), context.clone(), &metrics)
+            .unwrap();
     let [v4, v6] = [handle.addrs[0].port(), handle.addrs[1].port()];
     // A connected socket accepts responses only from that address.
     for (from, to) in [

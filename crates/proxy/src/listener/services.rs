@@ -109,7 +109,8 @@ impl ServiceUpstreams {
             return Err(Failure::NotSynced);
         }
         let own = cluster.lookup_snapshot();
-        let linked = name.datacenter.as_ref().map(|datacenter| own.catalog_for(datacenter, &name.service));
+        let linked =
+            name.datacenter.as_ref().map(|datacenter| own.catalog_for(datacenter, &name.service));
         let linked = match linked.transpose() {
             Ok(linked) => linked,
             Err(Unavailable::NotHeld(_, NotHeld::NotLinked(_))) => {
@@ -292,7 +293,8 @@ mod tests {
             "10.0.0.1",
             "[::1]",
         ] {
-            let parsed = ServiceName::parse(&format!("{host}:80"), &DnsZone::default(), "dc1", Vec::new);
+            let parsed =
+                ServiceName::parse(&format!("{host}:80"), &DnsZone::default(), "dc1", Vec::new);
             assert_eq!(parsed, name(host.strip_suffix('.').unwrap_or(host), None), "{host}");
             assert!(parsed.may_be_foreign(), "{host}");
         }

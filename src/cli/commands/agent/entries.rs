@@ -112,7 +112,8 @@ mod tests {
             ("web:80/a:b=c:interval=5s", "http://127.0.0.1:80/a:b=c", "5s", "25s"),
         ] {
             let check = &service_json("--service", text).unwrap()["checks"][0];
-            let found = [check.get("http").unwrap_or(&check["tcp"]), &check["interval"], &check["timeout"]];
+            let found =
+                [check.get("http").unwrap_or(&check["tcp"]), &check["interval"], &check["timeout"]];
             assert_eq!(found, [target, interval, timeout], "{text}");
         }
         for text in ["web", "web:timeout=2s", "web:80/up:timout=2s", "web:80:timeout=soon"] {
