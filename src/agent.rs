@@ -67,6 +67,8 @@ const REJOIN_PAUSE: Duration = Duration::from_secs(5);
 pub struct Agent {
     /// The context of the cluster's tasks, which end last.
     core: TaskContext,
+    /// The context of heartbeats, checks and registrations. It outlasts the requests that need them.
+    presence: TaskContext,
     /// The context of everything that serves clients. It ends first.
     frontends: TaskContext,
     /// Makes `/readyz` fail before anything ends.
@@ -166,7 +168,7 @@ impl Agent {
     /// Binds the listeners, starts the cluster and what depends on it, then serves clients.
     async fn build(mut resolved: Resolved) -> Result<Agent> {
         let core = TaskContext::default();
-        let frontends = core.child();
+        let (presence, frontends) = (core.child(), core.child());
         report_app_port(&core.status_board, app_port_warning(&resolved));
         let metrics = Metrics::default();
         register_output_metrics(&metrics);
@@ -199,7 +201,7 @@ impl Agent {
         if is_sync {
             resolved.registration.meta.insert(remora_admin::SYNC_META.into(), "true".into());
         }
-        let (own, context) = (cluster.clone(), frontends.clone());
+        let (own, context) = (cluster.clone(), presence.clone());
         let registration =
             remora_registration::start(resolved.registration, own, context, &metrics)?;
         if let Some(namespaces) = resolved.kubernetes_sync {
@@ -274,6 +276,7 @@ impl Agent {
         Ok(Agent {
             unit_state: UnitState::start(has_app, &listing, &frontends),
             core,
+            presence,
             frontends,
             delayed_shutdown,
             cluster,

@@ -20,9 +20,6 @@ enum Problem {
 
 /// `is_routed`: the address was derived from a route. One that the user chose may differ on purpose.
 pub(super) async fn watch(address: IpAddr, is_routed: bool, cluster: Cluster, board: StatusBoard) {
-    if address.is_loopback() {
-        return;
-    }
     // Behind a NAT, the host never has its published address.
     let mut has_had_it = false;
     let mut reported = None;

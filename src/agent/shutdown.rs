@@ -83,14 +83,16 @@ impl Agent {
             if hands_over {
                 self.upstreams.hand_over().await;
             }
+            // An app's last registration or report must come before the agent's last write.
+            self.close_frontends(begun).await;
             self.update_catalog(self.registration.suspend(&self.cluster)).await;
         } else {
             self.update_catalog(self.withdraw()).await;
+            self.close_frontends(begun).await;
         }
-        self.frontends.shutdown.begin();
-        let rest = DRAIN.saturating_sub(begun.elapsed()).max(DRAIN_MIN);
-        if !self.frontends.tasks.join(rest).await {
-            tracing::warn!("requests still running after {rest:?} were aborted");
+        self.presence.shutdown.begin();
+        if !self.presence.tasks.join(CLOSE_TIMEOUT).await {
+            tracing::warn!("checks and registrations did not stop in {CLOSE_TIMEOUT:?}");
         }
         self.core.shutdown.begin();
         if !self.core.tasks.join(CLOSE_TIMEOUT).await {
@@ -98,6 +100,14 @@ impl Agent {
         }
         self.traces.stop().await;
         tracing::info!("stopped");
+    }
+
+    async fn close_frontends(&self, begun: Instant) {
+        self.frontends.shutdown.begin();
+        let rest = DRAIN.saturating_sub(begun.elapsed()).max(DRAIN_MIN);
+        if !self.frontends.tasks.join(rest).await {
+            tracing::warn!("requests still running after {rest:?} were aborted");
+        }
     }
 
     fn is_drained(&self) -> bool {

@@ -237,13 +237,13 @@ fn a_reload_by_signal_fails_unless_the_whole_config_is_applied() {
     let spec = AgentSpec { before: format!("export {variable}"), ..AgentSpec::server("one") };
     let agent = Agent::start(spec);
     let path = agent.path("remora.yaml");
-    let config = std::fs::read_to_string(&path).unwrap();
+    let config = fs::read_to_string(&path).unwrap();
     for (line, expected) in [
         ("services: [{ name: db }]", "reloaded\nexit 0"),
         ("unknown: key", "unknown"),
         ("exec_checks: true", "needs a restart to take effect\nexit 1"),
     ] {
-        std::fs::write(&path, format!("{config}\n{line}\n")).unwrap();
+        fs::write(&path, format!("{config}\n{line}\n")).unwrap();
         let script = format!(
             "{variable} remora reload --pid {} 2>&1 && c=0 || c=$?; echo exit $c",
             agent.pid()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, App, Client, Cluster, dig, eventually};
+use remora_testkit::{Agent, AgentSpec, App, Client, Cluster, dig, eventually, wait_until};
 
 /// The default of `cluster.presence_ttl`.
 const TTL: Duration = Duration::from_secs(5);
@@ -184,8 +184,8 @@ fn the_instances_of_a_stopped_agent_fail_before_they_are_removed() {
     let mut edge = Agent::start(AgentSpec::edge("edge", cluster.peers()).with(SERVICE));
     assert!(edge.stop().success());
     let rows = || client.get("/v1/health/service/web").unwrap().text();
-    remora_testkit::wait_until("upstreams can see why", || rows().contains("agentStopped"));
-    remora_testkit::wait_until("they are removed", || !rows().contains("edge"));
+    wait_until("upstreams can see why", || rows().contains("agentStopped"));
+    wait_until("they are removed", || !rows().contains("edge"));
 }
 
 #[test]

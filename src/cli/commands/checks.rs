@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn intended_states_are_not_faults() {
         let maintenance = check("web", "_service_maintenance:web", "critical", "");
-        let left = check("", "serfHealth", "critical", remora_state::LEFT);
+        let left = check("", "serfHealth", "critical", LEFT);
         let slow = check("web", "http", "warning", "slow");
         assert_eq!(worst_level(&[&maintenance, &left, &slow]), Level::Warning);
         let dead = check("", "serfHealth", "critical", remora_state::ABSENT);

@@ -1,7 +1,7 @@
 """Runs a command as systemd runs a service: keeps the sockets that it hands over, and starts it again
 with them whenever it ends, until SIGTERM. Writes the process id of the command to the file PIDFILE.
 """
-import array, ctypes, os, signal, socket, sys
+import array, ctypes, os, select, signal, socket, sys
 
 PR_SET_PDEATHSIG = 1
 
@@ -57,5 +57,9 @@ while True:
     with open(pidfile + ".new", "w") as f:
         f.write(str(running))
     os.rename(pidfile + ".new", pidfile)
+    exited = os.pidfd_open(running)
+    while exited not in select.select([manager, exited], [], [])[0]:
+        read()
+    os.close(exited)
     os.waitpid(running, 0)
     read()
