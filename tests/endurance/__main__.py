@@ -54,9 +54,10 @@ def run_cell(name, cell):
     try:
         cell()
     except Failure as failure:
-        details = [why for p, text, why in ALLOWED if fnmatch(name, p) and text in str(failure)]
+        complaints = str(failure).splitlines()
+        details = [why for p, text, why in ALLOWED if fnmatch(name, p) and all(text in it for it in complaints)]
         verdict = "allowed" if details else "FAILED"
-        details = details or [*str(failure).splitlines(), *getattr(failure, "__notes__", [])]
+        details = details or [*complaints, *getattr(failure, "__notes__", [])]
     except Exception:  # noqa: BLE001 - a fault of the harness fails only its cell
         verdict = "BROKEN"
         details = traceback.format_exc().splitlines()

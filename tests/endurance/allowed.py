@@ -4,4 +4,10 @@ Each entry is a pattern of cell names, a part of the expected complaint, and the
 still runs, and fails with any other complaint.
 """
 
-ALLOWED = []
+ALLOWED = [
+    (
+        "apps/agent/callee-restarts-all-down/policies",
+        "registrations: ",
+        "Until it has synced, a restarted agent cannot know whether a token was revoked, so it rejects the request.",
+    ),
+]

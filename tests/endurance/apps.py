@@ -1,4 +1,4 @@
-"""The matrix apps/ROW/EVENT/PLACE: apps call each other while something happens to the cluster.
+"""The matrix apps/ROW/EVENT/PLACE: apps call each other while something happens around them.
 
 The rule: no call or lookup fails that the direct path delivers, and every registration is accepted
 and reaches discovery. Afterwards, checks and keys are current. `remora status` at a healthy server
@@ -55,6 +55,19 @@ EVENTS = {
     "network/delay": Event(events.delay_packets),
     "network/loss": Event(events.lose_packets),
     "network/break": Event(events.cut_off_callee),
+    "agent/reload": Event(events.reload_edges),
+    "agent/caller-restarts": Event(events.restart_caller),
+    "agent/callee-restarts": Event(events.restart_callee),
+    "agent/caller-restarts-all-down": Event(
+        events.without_servers(events.restart_caller), events.wait_for_stored_catalog
+    ),
+    "agent/callee-restarts-all-down": Event(
+        events.without_servers(events.restart_callee), events.wait_for_catalog_of_callee
+    ),
+    "app/slow-health": Event(events.slow_down_health),
+    "app/health-uses-agent": Event(events.restart_callee, events.make_health_use_agent),
+    "app/slow-start": Event(events.start_slow_app),
+    "app/new-address": Event(events.change_address),
     "data/keys": Event(events.add_keys),
     "data/catalog": Event(events.add_instances),
 }
@@ -82,7 +95,11 @@ def start_site(cluster, row, event, place):
     site.start_servers(1 if row == "data" else 3, config)
     if place == "relay" or event.has_relay:
         site.relay = site.add_relay("relay").start().wait_ready()
-    site.add_edges()
+    is_on_hosts = row in ("agent", "app")
+    site.add_edges(callees_have_disks=is_on_hosts)
+    if is_on_hosts:
+        for edge in site.edges:
+            site.supervise(edge)
     if row == "data":
         for edge in site.edges:
             site.limit_memory(edge, events.EDGE_MEMORY)

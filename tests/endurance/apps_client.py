@@ -124,6 +124,10 @@ class Caller(Workload):
         """A stream must be open before an event to be exposed to it."""
         wait_until("all streams are open", lambda: len(self.open_streams) == 2 * len(self.site.apps))
 
+    def excuse_streams(self):
+        """A stream does not outlast the process of its proxy."""
+        self.controls += [one for one in self.activities if one.name.startswith("streams")]
+
     def call(self, path, app, ip, port):
         status, body = request(ip, "GET", path, port=port, timeout=DEADLINE)
         require((status, body) == (200, app.line), f"{status} {body[:200]}")

@@ -4,18 +4,23 @@ import contextlib
 import signal
 import socket
 import time
+from functools import partial
 
 from harness.client import Client
 from harness.wait import Failure, require
 
+from .apps_client import resolve
 from .apps_site import RESOLVER_PORT, start_all
-from .cluster import DEADLINE, Refused, wait_until
+from .cluster import DEADLINE, Refused, observe, wait_until
 from .memory_limit import KIB, MIB
 from .memory_load import random_text
 
 ROUND_TRIP = 0.6
 LOSS_PERCENT = 10
 BREAK_DURATION = 3
+RESTARTS = 4
+OLD_ADDRESS = "127.2.0.1"
+NEW_ADDRESS = "127.2.0.2"
 # Seconds after which an edge that has no stored catalog at all is restarted without one.
 FIRST_STORE_DEADLINE = 15
 # An edge needs about 15 MiB beside the two states that it holds while a snapshot arrives.
@@ -105,6 +110,87 @@ def restart_edge_without_servers(trial):
         wait_until("the caller's edge listens again", is_listening)
         trial.caller.start()
         trial.hold()
+
+
+def wait_for_catalog_of_callee(trial):
+    wait_until("there is a stored catalog", (trial.site.callees[0].data_dir / "catalog").exists)
+
+
+def reload_edges(trial):
+    site = trial.site
+    for edge in site.edges:
+        edge.config["services"] = [{"name": "reloaded"}]
+        edge.write_config()
+        site.send_signal(edge, signal.SIGHUP)
+        wait_until("the config is applied", partial(edge.must, "GET", "/v1/agent/service/reloaded"))
+
+
+def restart_caller(trial):
+    trial.caller.excuse_streams()
+    # The streams are young at the first restart, and older than the drain time at the second.
+    trial.site.restart(trial.site.caller)
+    trial.hold()
+    trial.site.restart(trial.site.caller)
+
+
+def restart_callee(trial):
+    for _ in range(RESTARTS):
+        trial.site.restart(trial.site.callees[0])
+        observe(2, trial.require_agents)
+
+
+def without_servers(happen):
+    def happen_without_servers(trial):
+        with all_servers_down(trial.site):
+            happen(trial)
+
+    return happen_without_servers
+
+
+def set_mode_of_callees(site, mode):
+    for callee in site.callees:
+        site.mode_file(callee).write_text(mode)
+
+
+def slow_down_health(trial):
+    set_mode_of_callees(trial.site, "slow")
+    trial.hold(trial.require_passing)
+    set_mode_of_callees(trial.site, "")
+
+
+def make_health_use_agent(trial):
+    trial.site.mode_file(trial.site.callees[0]).write_text("uses-agent")
+
+
+def start_slow_app(trial):
+    site = trial.site
+    newcomer = site.add_edge("newcomer")
+    site.mode_file(newcomer).write_text("starting")
+    site.start_instance(site.apps[0], newcomer)
+    newcomer.start().wait_ready()
+    trial.hold()
+    site.mode_file(newcomer).unlink()
+    wait_until("the new instance is listed", lambda: newcomer.ip in resolve(site.apps[0].name))
+
+
+def change_address(trial):
+    """Nobody calls this host: a direct call to its old address fails too."""
+    site = trial.site
+    mover = site.add_edge("mover", has_disk=True)
+    mover.config["services"] = [{"name": "mover"}]
+
+    def start_at(address):
+        site.network.run_ip_on(mover, f"address add {address}/32 dev eth0")
+        mover.config["cluster"]["advertise"] = address
+        mover.start().wait_ready()
+        path = "/v1/catalog/service/mover"
+        wait_until(f"{address} is published", lambda: address in trial.server.must("GET", path).text)
+
+    start_at(OLD_ADDRESS)
+    site.network.run_ip_on(mover, f"address del {OLD_ADDRESS}/32 dev eth0")
+    trial.wait_reported("address")
+    mover.stop()
+    start_at(NEW_ADDRESS)
 
 
 def restart_source(trial, agent):

@@ -123,6 +123,13 @@ class Network:
         agent.before_exec = prepare_child
         return agent
 
+    def run_ip_on(self, agent, command):
+        self.hosts[agent].enter()
+        try:
+            run_ip(command)
+        finally:
+            self.router.enter()
+
     def drop(self, these, those):
         return self.apply(these, those, "drop")
 

@@ -1,5 +1,6 @@
 """The agents and apps of a cell: servers, perhaps a relay, two callees' edges and a caller's edge."""
 
+import os
 import signal
 import sys
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from .cluster import CLONE_NEWNS, LIBC, Refused, die_with_parent, run, wait_unti
 RESOLVER_PORT = 53
 # From linux/mount.h.
 MS_BIND = 0x1000
+SERVICE_MANAGER = Path(__file__).parents[1] / "it/clients/service_manager.py"
 KEY = "app/setting"
 # These edges may read everything, so that the row `data` reaches them too.
 POLICY = """
@@ -78,9 +80,9 @@ class Site:
         )
         return self.network.add_host(edge)
 
-    def add_edges(self):
+    def add_edges(self, callees_have_disks):
         """Starts the apps, but not their edges."""
-        self.callees = [self.add_edge("callee1"), self.add_edge("callee2")]
+        self.callees = [self.add_edge(name, callees_have_disks) for name in ("callee1", "callee2")]
         for callee in self.callees:
             for app in self.apps:
                 self.start_instance(app, callee)
@@ -91,7 +93,7 @@ class Site:
 
     def start_instance(self, app, edge):
         script = Path(__file__).with_name("apps_server.py")
-        command = [sys.executable, "-I", script, app.name, edge.ip, str(app.port)]
+        command = [sys.executable, "-I", script, app.name, edge.ip, str(app.port), self.mode_file(edge)]
         log = self.cluster.directory / f"{app.name}-{edge.name}.log"
         instance = Server(command, edge.ip, log, port=app.port)
 
@@ -101,11 +103,32 @@ class Site:
 
         instance.before_exec = prepare_child
         self.cluster.cleanup.callback(instance.end, signal.SIGKILL)
-        # A busy machine must not fail the check.
-        check = {"http": f"http://{instance.address}/health", "interval": "1s", "timeout": "30s"}
-        service = {"name": app.name, "port": app.port, "checks": [check]}
-        edge.config.setdefault("services", []).append(service)
+        # The short form, so that the cells depend on its timing.
+        edge.arguments = [*edge.arguments, "--service", f"{app.name}:{app.port}/health"]
         return instance.start()
+
+    def mode_file(self, edge):
+        """Selects the behaviour of the edge's apps. See apps_server.py."""
+        return self.cluster.directory / f"{edge.name}.mode"
+
+    def supervise(self, edge):
+        """Has the edge run as under systemd, which keeps its sockets and starts it again."""
+        edge.arguments = [sys.executable, "-I", SERVICE_MANAGER, self.pid_file(edge), *edge.arguments]
+
+    def pid_file(self, edge):
+        return self.cluster.directory / f"{edge.name}.pid"
+
+    def send_signal(self, edge, number):
+        """Signals a supervised edge, and returns its process id."""
+        pid = self.pid_file(edge).read_text()
+        os.kill(int(pid), number)
+        return pid
+
+    def restart(self, edge):
+        """Restarts a supervised edge. Returns once the next process responds."""
+        old = self.send_signal(edge, signal.SIGTERM)
+        wait_until(f"{edge.name} has restarted", lambda: self.pid_file(edge).read_text() != old)
+        edge.must("GET", "/livez")
 
     def configure_caller(self):
         ip = self.caller.ip

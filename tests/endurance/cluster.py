@@ -102,8 +102,11 @@ class Agent(Server):
         self.set_limits = None
 
     def start(self):
-        self.cluster.write_file(f"{self.name}.json", json.dumps(self.config))
+        self.write_config()
         return super().start()
+
+    def write_config(self):
+        self.cluster.write_file(f"{self.name}.json", json.dumps(self.config))
 
     def prepare_child(self):
         die_with_parent()
