@@ -55,7 +55,7 @@ fn an_upstream_fails_open_only_if_the_last_answer_of_an_instance_was_yes() {
         wait_until(&output, || check_of_web(host)["Output"].as_str().unwrap().contains(&output));
         wait_until(&format!("calls get {expected} after {status:?}"), || call() == expected);
     };
-    let reports = |host: &Agent| run_ok(host, "remora status || true").contains("only time out");
+    let reports = |host: &Agent| run_ok(host, "remora status || true").contains("fails open");
 
     change(&host, Some(200), 200);
     change(&host, None, 200);

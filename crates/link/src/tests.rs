@@ -575,7 +575,8 @@ impl RemoteServer for Balanced {
                 tokio::time::sleep(Duration::from_secs(30)).await;
             }
             *self.0.lock().unwrap() += 1;
-            Ok(response.header(crate::CURSOR_HEADER, 7).body("[]".into()).unwrap())
+            let catalog = json!([node("a", json!([]), json!([]))]).to_string();
+            Ok(response.header(crate::CURSOR_HEADER, 7).body(catalog.into()).unwrap())
         })
     }
 }

@@ -19,7 +19,7 @@ use remora_access::table_diff::changed;
 use remora_model::{AclId, Feature, Folded, Health, Index, Member, NodeId, Source, TokenId};
 
 use super::State;
-use super::catalog::agent_health::LEFT;
+use super::catalog::agent_health::{LEFT, STOPPED_CHECK, stopped_check};
 use super::command::{Admission, CatalogOp, CommandRejected, TokenPut};
 
 pub use super::claims::{
@@ -119,6 +119,25 @@ impl State {
         };
         member.role.follows()
             && self.claim(member.id).map_or_else(has_said_so, |claim| claim.released)
+    }
+
+    /// Returns what the leader writes before it expires an agent that has stopped cleanly, if that
+    /// would remove instances. Their apps may still run, but to upstreams a removal looks like a
+    /// deregistration, after which they close their connections. With this check, the node first
+    /// fails for `limits::AGENT_RESTART_GRACE`, which tells them the reason.
+    pub fn expiry_notice(&self, agent: NodeId) -> Option<CatalogOp> {
+        let node = self.nodes_of_agent(agent).next()?;
+        let is_needed = self.supports(Feature::LateWithdrawal)
+            && self.claim(agent).is_some_and(|claim| claim.released)
+            && self.check(node, STOPPED_CHECK).is_none()
+            && self.instances_on_node(node).any(|row| row.source == Source::Config);
+        is_needed.then(|| CatalogOp::PutCheck {
+            node: node.clone(),
+            def: stopped_check(),
+            status: Health::Passing,
+            output: LEFT.to_owned(),
+            source: Source::System,
+        })
     }
 
     /// Fails if a node with this name was registered through the catalog API, and has no agent.

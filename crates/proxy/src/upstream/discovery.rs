@@ -230,10 +230,7 @@ fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard
         status_board.set(&subject, Level::Failed, format!("{} {service}", Failure::NotHeld));
     } else if instances.eligibility == Eligibility::TimedOut {
         tracing::warn!(%service, "upstream has no healthy instance, and uses those whose checks time out");
-        let text = format!(
-            "no healthy instance of {service}: calls still go to those whose checks only time out"
-        );
-        status_board.set(&subject, Level::Warning, text);
+        status_board.set(&subject, Level::Warning, "fails open on instances whose checks time out");
     } else if let Some(fallback) = fallback {
         tracing::warn!(%service, %fallback, "upstream has no healthy instance, and uses a fallback");
         let text = format!("no healthy instance of {service}: traffic goes to {fallback}");

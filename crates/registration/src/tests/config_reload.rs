@@ -14,7 +14,7 @@ async fn a_reload_applies_the_file_and_keeps_api_services() {
     let harness = Harness::open(before).await;
     harness.registration.register(service("by-api"), vec![], false).await.unwrap();
     harness.registration.report("service:kept", Health::Passing, "fine".to_owned()).await.unwrap();
-    kept.port = 9;
+    kept.tags = vec!["new".into()];
     let mut second = ttl(30);
     second.id = "second".into();
     let mut same = ttl(90);
@@ -26,13 +26,16 @@ async fn a_reload_applies_the_file_and_keeps_api_services() {
     }
     let state = harness.state();
     let row = state.instance(&Folded::new(NODE), "kept").unwrap();
-    assert_eq!(row.def.port, 9);
+    assert_eq!(row.def.tags, kept.tags);
     assert_eq!(harness.check("service:kept"), Some((Health::Passing, "fine".to_owned())));
     assert_eq!(harness.status("second"), Some(Health::Critical));
     assert_eq!(harness.status("service:gone"), None);
+    kept.port = 9;
+    harness.registration.configure(vec![(kept.clone(), vec![ttl(60)])], vec![]).await.unwrap();
+    assert_eq!(harness.status("service:kept"), Some(Health::Critical), "the address is new");
     // A check that was removed from the file is deregistered.
     harness.registration.configure(vec![(kept, vec![])], vec![]).await.unwrap();
-    assert_eq!((harness.status("second"), harness.has("new")), (None, false));
+    assert_eq!((harness.status("service:kept"), harness.has("new")), (None, false));
     assert!(harness.has("by-api"));
 }
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use remora_model::{CheckDef, CheckKind, Feature, Folded, Health, Member, NodeId, Source};
+use remora_model::{CheckDef, CheckKind, Folded, Health, Member, NodeId};
 
-use crate::{CatalogOp, State};
+use crate::State;
 
 /// The id of the check that reflects an agent's heartbeat. Consul's clients know it by this name.
 pub const PRESENCE_CHECK: &str = "serfHealth";
@@ -75,25 +75,6 @@ impl State {
         let health =
             AgentHealth { agent: member.id, node: None, ttl: Duration::ZERO, silent: true };
         (member.role.follows() && self.nodes_of_agent(member.id).next().is_none()).then_some(health)
-    }
-
-    /// Returns what the leader writes before it expires an agent that has stopped cleanly, if that
-    /// would remove instances. Their apps may still run, but to upstreams a removal looks like a
-    /// deregistration, after which they close their connections. With this check, the node first
-    /// fails for `limits::AGENT_RESTART_GRACE`, which tells them the reason.
-    pub fn expiry_notice(&self, agent: NodeId) -> Option<CatalogOp> {
-        let node = self.nodes_of_agent(agent).next()?;
-        let is_needed = self.supports(Feature::LateWithdrawal)
-            && self.claim(agent).is_some_and(|claim| claim.released)
-            && self.check(node, STOPPED_CHECK).is_none()
-            && self.instances_on_node(node).any(|row| row.source == Source::Config);
-        is_needed.then(|| CatalogOp::PutCheck {
-            node: node.clone(),
-            def: stopped_check(),
-            status: Health::Passing,
-            output: LEFT.to_owned(),
-            source: Source::System,
-        })
     }
 
     /// Returns true if the node's agent counts as failed.
