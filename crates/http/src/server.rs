@@ -78,6 +78,10 @@ impl Default for Limits {
     }
 }
 
+/// How long a stopping agent waits for one more request on a connection of HTTP/1, whose response then
+/// announces the close. That protocol has no other way to close without losing a request.
+const LAST_REQUEST_GRACE: Duration = Duration::from_millis(100);
+
 /// Serves requests until the agent stops, then waits for those in flight.
 pub fn serve(
     listener: HttpListener,
@@ -170,7 +174,11 @@ async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>, has_m
     };
     let is_trusted = server.rules.trusts_local_clients && incoming.is_local();
     // Boxed, so that its memory is freed before the connection is served.
-    match server.context.shutdown.or(incoming.handshake().boxed()).await {
+    let handshake = tokio::select! {
+        handshake = incoming.handshake().boxed() => Some(handshake),
+        () = too_late_to_begin(&server) => None,
+    };
+    match handshake {
         Some(Ok((stream, name))) => {
             let timer = &ConnectionTimer::new(Instant::now());
             let serving =
@@ -227,7 +235,16 @@ async fn handle_connection(
             let guarded = |body| GuardedBody { body, _guard: guard, _memory: memory };
             let answering =
                 audit.serve(request, |request| answer(&server, &work, request, is_admitted));
-            answering.map_ok(move |answered| budgeted(answered.map(guarded), refusal, transport))
+            let is_last = work.is_closing();
+            answering.map_ok(move |mut answered| {
+                if is_last {
+                    answered
+                        .headers_mut()
+                        .entry(CONNECTION)
+                        .or_insert(HeaderValue::from_static("close"));
+                }
+                budgeted(answered.map(guarded), refusal, transport)
+            })
         })
     };
     let stream = TokioIo::new(stream);
@@ -236,7 +253,7 @@ async fn handle_connection(
             let connection =
                 pin!(server.http1.clone().keep_alive(has_memory).serve_connection(stream, answer));
             let both = InlineConnection::new(connection, None);
-            run_connection(both, timer, timeouts, &work, &server).await
+            run_connection(both, version, timer, timeouts, &work, &server).await
         }
         // Boxed: it is twice as large as the one for HTTP/1.
         DetectedVersion::Http2 => {
@@ -245,13 +262,21 @@ async fn handle_connection(
             let http2 = http2(&server.limits, executor.clone());
             let mut connection = Box::pin(http2.serve_connection(stream, answer));
             let both = InlineConnection::new(connection.as_mut(), Some(executor));
-            run_connection(both, timer, timeouts, &work, &server).await
+            run_connection(both, version, timer, timeouts, &work, &server).await
         }
     };
     // Clients cause resets, timeouts and invalid data, so operators need no warning.
     if let Err(error) = ended {
         tracing::debug!(%error, "an HTTP connection closed early");
     }
+}
+
+/// Returns once a stopping agent no longer waits for a client that has just connected. Until then, its
+/// request may be on the way, and only this process can answer it.
+async fn too_late_to_begin(server: &ServerContext) {
+    server.context.shutdown.begun().await;
+    // Boxed, because every connection's task would have the size of the timer.
+    Box::pin(tokio::time::sleep(LAST_REQUEST_GRACE)).await;
 }
 
 /// Detects the HTTP version. Returns none if the client sends nothing in time, or the agent stops.
@@ -270,7 +295,7 @@ async fn detect_in_time(
         detected = detect_version(stream) => {
             detected.inspect_err(|error| tracing::debug!(%error, "an HTTP connection broke")).ok()
         }
-        () = server.context.shutdown.begun() => None,
+        () = too_late_to_begin(server) => None,
         () = overdue => None,
     }
 }
@@ -278,6 +303,7 @@ async fn detect_in_time(
 /// Runs a connection until it ends, has been idle for too long, or the agent stops.
 async fn run_connection<C>(
     mut both: InlineConnection<Pin<&mut C>>,
+    version: DetectedVersion,
     timer: &ConnectionTimer,
     timeouts: ConnectionTimeouts,
     work: &Work,
@@ -307,6 +333,12 @@ where
                     () = shutdown.begun() => break,
                 }
             }
+        }
+    }
+    if matches!(version, DetectedVersion::Http1) {
+        work.begin_closing();
+        if let Ok(ended) = Box::pin(tokio::time::timeout(LAST_REQUEST_GRACE, &mut both)).await {
+            return ended;
         }
     }
     timer.stop();

@@ -34,6 +34,7 @@ pub struct Work(Arc<Activity>);
 struct Activity {
     running: AtomicUsize,
     has_progressed: AtomicBool,
+    is_closing: AtomicBool,
 }
 
 impl Work {
@@ -41,6 +42,15 @@ impl Work {
     pub fn begin(&self) -> Share {
         self.0.running.fetch_add(1, Ordering::Relaxed);
         Share { work: self.clone(), is_counted: AtomicBool::new(true) }
+    }
+
+    /// Makes the next request the last one of its connection.
+    pub fn begin_closing(&self) {
+        self.0.is_closing.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_closing(&self) -> bool {
+        self.0.is_closing.load(Ordering::Relaxed)
     }
 
     /// Starts the grace period again.
