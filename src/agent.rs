@@ -68,8 +68,9 @@ pub struct Agent {
     /// The context of the cluster's tasks, which end last.
     core: TaskContext,
     /// The context of heartbeats, checks and registrations. It outlasts the requests that need them.
+    /// DNS is in it too, because resolvers wait only for seconds.
     presence: TaskContext,
-    /// The context of everything that serves clients. It ends first.
+    /// The context of everything else that serves clients. It ends first.
     frontends: TaskContext,
     /// Makes `/readyz` fail before anything ends.
     delayed_shutdown: Shutdown,
@@ -153,7 +154,11 @@ impl Agent {
     pub async fn start(resolved: Resolved, signals: &mut Signals) -> Result<Option<Agent>> {
         // Replaying the log blocks the thread, and signals have to be handled meanwhile.
         let runtime = Handle::current();
-        let mut building = Box::pin(run_blocking(move || runtime.block_on(Agent::build(resolved))));
+        let mut building = Box::pin(run_blocking(move || {
+            let sockets = SocketStore::of_this_process();
+            let built = runtime.block_on(Agent::build(resolved, sockets.clone()));
+            built.inspect_err(|_| sockets.forget_all())
+        }));
         let Some(built) = signals.or(&mut building).await else {
             tracing::info!("stopping during the start");
             // An agent serves requests shortly before its start is complete.
@@ -166,7 +171,7 @@ impl Agent {
     }
 
     /// Binds the listeners, starts the cluster and what depends on it, then serves clients.
-    async fn build(mut resolved: Resolved) -> Result<Agent> {
+    async fn build(mut resolved: Resolved, sockets: SocketStore) -> Result<Agent> {
         let core = TaskContext::default();
         let (presence, frontends) = (core.child(), core.child());
         report_app_port(&core.status_board, app_port_warning(&resolved));
@@ -178,7 +183,6 @@ impl Agent {
         let api_issuer = resolved.http.issuer.clone();
         // Sockets are bound early, so that local apps wait while the agent restarts instead of being
         // refused.
-        let sockets = SocketStore::of_this_process();
         let http = Listeners::bind(resolved.http, resolved.sidecar, &sockets, &metrics)?;
         let shared = remora_proxy::ListenerResources {
             tls: http.tls(),
@@ -218,7 +222,7 @@ impl Agent {
         let links = Links::default();
         links.configure(resolved.links);
         links.start(&cluster, &frontends, &metrics);
-        let dns = remora_dns::start(dns, cluster.clone(), frontends.clone(), &metrics)?;
+        let dns = remora_dns::start(dns, cluster.clone(), presence.clone(), &metrics)?;
         let upstreams =
             remora_proxy::start(upstreams, cluster.clone(), frontends.clone(), &metrics);
         let files = remora_files::start(resolved.files, &cluster, &frontends, &metrics)?;

@@ -83,7 +83,7 @@ impl Listeners {
                 let tls = tls.clone().ok_or_else(|| anyhow!("{setting}: needs http.tls"))?;
                 bind_tcp(setting, addr, &all, Some(tls), sockets)
             }
-            HttpListen::Unix(path) => bind_unix(setting, path, Audience::Group),
+            HttpListen::Unix(path) => bind_unix(setting, path, Audience::Group, sockets),
         };
         let mut bound = Vec::new();
         for listen in config.listen {
@@ -95,7 +95,7 @@ impl Listeners {
             bound.push(metrics);
         }
         if let Some(path) = config.control_socket {
-            bound.push(bind_unix("http.control_socket", path, Audience::Control)?);
+            bound.push(bind_unix("http.control_socket", path, Audience::Control, sockets)?);
         }
         let audit = config.audit_log.map(|path| {
             AuditLog::open(&path, metrics)
@@ -222,13 +222,17 @@ fn bind_tcp(
     Ok(BoundListener { socket, listener, audience, own })
 }
 
-fn bind_unix(setting: &str, path: PathBuf, audience: Audience) -> Result<BoundListener> {
-    let socket = remora_net::bind_unix(setting, &path)?;
+fn bind_unix(
+    setting: &str,
+    path: PathBuf,
+    audience: Audience,
+    sockets: &SocketStore,
+) -> Result<BoundListener> {
     let listener = ListenerInfo::new("http", format!("unix:{}", path.display()), false);
-    Ok(BoundListener {
-        socket: HttpListener::Unix(UnixSocketListener::new(socket, path)),
-        listener,
-        audience,
-        own: None,
-    })
+    let mut socket = UnixSocketListener::new(sockets.bind_unix(setting, &path)?, path);
+    // Commands take the file of the control socket as the sign of a running agent.
+    if audience != Audience::Control {
+        socket.keep_in(sockets);
+    }
+    Ok(BoundListener { socket: HttpListener::Unix(socket), listener, audience, own: None })
 }

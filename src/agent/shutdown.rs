@@ -14,7 +14,6 @@ use tokio::time::sleep;
 
 use remora_lifecycle::{Gate, process, run_blocking};
 use remora_model::Source;
-use remora_net::service_manager;
 use remora_registration::{RegistrationError, is_drained};
 use remora_telemetry::flush_outputs;
 
@@ -74,7 +73,7 @@ impl Agent {
         let begun = Instant::now();
         let keeps_apps = || apps == Apps::MayRun && !self.is_drained();
         // The service manager holds the listening sockets, so new clients can wait for the next process.
-        let hands_over = keeps_apps() && service_manager::is_present();
+        let hands_over = keeps_apps() && self.sockets.is_available();
         if apps == Apps::MayRun && !hands_over {
             self.serve_while_used().await;
         }
@@ -92,7 +91,7 @@ impl Agent {
         }
         self.presence.shutdown.begin();
         if !self.presence.tasks.join(CLOSE_TIMEOUT).await {
-            tracing::warn!("checks and registrations did not stop in {CLOSE_TIMEOUT:?}");
+            tracing::warn!("DNS, checks and registrations did not stop in {CLOSE_TIMEOUT:?}");
         }
         self.core.shutdown.begin();
         if !self.core.tasks.join(CLOSE_TIMEOUT).await {

@@ -1,14 +1,13 @@
 //! HTTP listeners: TCP, TLS and Unix sockets.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use remora_net::{Connection, ListenAddr, OwnListener, Privilege, is_loopback};
+use remora_net::{Connection, ListenAddr, OwnListener, Privilege, SocketStore, is_loopback};
 use remora_tls::{AcceptError, ClientName, ServerTls};
 
 /// A listener of one of three kinds: plain TCP, TLS or a unix socket.
@@ -26,15 +25,20 @@ pub struct ControlSocket;
 pub struct UnixSocketListener {
     listener: UnixListener,
     path: PathBuf,
-    /// The socket outlives this process, so its file must stay.
-    pub is_kept: bool,
+    store: Option<SocketStore>,
     _own: Arc<OwnListener>,
 }
 
 impl UnixSocketListener {
     pub fn new(listener: UnixListener, path: PathBuf) -> UnixSocketListener {
         let _own = ListenAddr::Unix(path.clone()).register(Privilege::Credentials);
-        UnixSocketListener { listener, path, is_kept: false, _own }
+        UnixSocketListener { listener, path, store: None, _own }
+    }
+
+    /// Has the socket kept for the next process. Its file stays for as long as the store has it.
+    pub fn keep_in(&mut self, store: &SocketStore) {
+        store.keep(&[&self.listener]);
+        self.store = Some(store.clone());
     }
 
     pub async fn accept(&self) -> io::Result<UnixStream> {
@@ -44,16 +48,11 @@ impl UnixSocketListener {
 
 impl Drop for UnixSocketListener {
     fn drop(&mut self) {
-        // If this fails, the next agent removes the file.
-        if !self.is_kept {
+        let addr = ListenAddr::Unix(self.path.clone());
+        if !self.store.as_ref().is_some_and(|store| store.keeps(&addr)) {
+            // If this fails, the next agent removes the file.
             let _ = std::fs::remove_file(&self.path);
         }
-    }
-}
-
-impl AsFd for UnixSocketListener {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.listener.as_fd()
     }
 }
 

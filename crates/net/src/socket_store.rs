@@ -39,6 +39,7 @@ struct Sockets {
     stored: Vec<ListenAddr>,
     /// The names of the sockets in use that the service manager has.
     kept: BTreeSet<String>,
+    is_available: bool,
 }
 
 impl SocketStore {
@@ -55,11 +56,15 @@ impl SocketStore {
     }
 
     fn of(inherited: Vec<NamedSocket>) -> SocketStore {
-        let stored = inherited
+        let stored: Vec<ListenAddr> = inherited
             .iter()
             .filter_map(|one| address(&one.socket).filter(|addr| one.name == name(addr)))
             .collect();
-        SocketStore(Arc::new(Mutex::new(Sockets { inherited, stored, kept: BTreeSet::new() })))
+        // systemd announces a store from version 254 on. The packaged unit does so for earlier ones.
+        let is_announced = env::var("FDSTORE").is_ok_and(|max| max != "0");
+        let is_available = service_manager::is_present() && (is_announced || !stored.is_empty());
+        let sockets = Sockets { inherited, stored, kept: BTreeSet::new(), is_available };
+        SocketStore(Arc::new(Mutex::new(sockets)))
     }
 
     /// Returns the inherited socket for this address, or opens one as [`listen::bind_tcp`] does.
@@ -153,6 +158,25 @@ impl SocketStore {
             for socket in sockets {
                 service_manager::notify(&format!("FDSTORE=1\nFDNAME={name}"), Some(socket.as_fd()));
             }
+        }
+    }
+
+    /// Returns whether sockets outlive this process. A unit may have notifications, but no store.
+    pub fn is_available(&self) -> bool {
+        self.0.lock().is_available
+    }
+
+    /// Returns whether the socket for this address outlives this process.
+    pub fn keeps(&self, addr: &ListenAddr) -> bool {
+        self.is_available() && self.0.lock().kept.contains(&name(addr))
+    }
+
+    /// Has the service manager close every socket, after a start that has failed. The next may fail too,
+    /// and clients are better refused than kept waiting.
+    pub fn forget_all(&self) {
+        self.forget_rest();
+        for name in std::mem::take(&mut self.0.lock().kept) {
+            service_manager::notify(&format!("FDSTOREREMOVE=1\nFDNAME={name}"), None);
         }
     }
 

@@ -293,8 +293,8 @@ pub struct Timeouts {
     pub keep_alive: Duration,
     /// Time for which an idle connection to an instance stays in the pool.
     pub pool_idle: Duration,
-    /// How long a stopping agent goes on serving while clients still connect. Also the time for
-    /// open connections to end if their instance has left, or their upstream has changed.
+    /// The time for open connections to end if the agent stops, their instance has left, or their
+    /// upstream has changed. Without a socket store, a stopping agent also accepts clients that long.
     pub drain: Duration,
     /// The age at which an HTTP connection gets no further request, and any other one is closed.
     pub max_age: Option<Duration>,

@@ -17,7 +17,7 @@ use remora_admin_api::{UpstreamInstance, UpstreamTotal};
 use remora_cluster::Cluster;
 use remora_http::UnixSocketListener;
 use remora_lifecycle::{Shutdown, TaskContext};
-use remora_net::{ListenAddr, OwnListener, Privilege, SocketStore, service_manager};
+use remora_net::{ListenAddr, OwnListener, Privilege, SocketStore};
 use remora_telemetry::{Metrics, Tracer};
 use remora_tls::{ServerTls, TlsConnector};
 
@@ -238,12 +238,12 @@ impl Proxy {
         }
         for gone in &before {
             self.starter.retire(&gone.listener.upstream.load());
-            gone.listener.closing.begin();
             self.shared.sockets.forget(&match &gone.listen {
                 Listen::Tcp(addr) | Listen::Tls(addr) => ListenAddr::Tcp(*addr),
                 Listen::Udp(addr) => ListenAddr::Udp(*addr),
                 Listen::Unix(path) => ListenAddr::Unix(path.clone()),
             });
+            gone.listener.closing.begin();
         }
         for label in &labels {
             self.starter.forget(label);
@@ -263,8 +263,7 @@ impl Proxy {
                 listener.local_addr().ok().map(kind)
             }
             OpenSocket::Stream(ListeningSocket::Unix(listener)) => {
-                self.shared.sockets.keep(&[&*listener]);
-                listener.is_kept = service_manager::is_present();
+                listener.keep_in(&self.shared.sockets);
                 // Its path is in the config.
                 None
             }

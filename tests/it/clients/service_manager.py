@@ -51,7 +51,7 @@ while True:
         for i, fd in enumerate(high):
             os.dup2(fd, 3 + i, inheritable=True)
             os.close(fd)
-        os.environ.update(NOTIFY_SOCKET=path, LISTEN_PID=str(os.getpid()), LISTEN_FDS=str(len(passed)),
+        os.environ.update(NOTIFY_SOCKET=path, FDSTORE="1024", LISTEN_PID=str(os.getpid()), LISTEN_FDS=str(len(passed)),
                           LISTEN_FDNAMES=":".join(name for name, _ in passed))
         os.execvp(command[0], command)
     with open(pidfile + ".new", "w") as f:

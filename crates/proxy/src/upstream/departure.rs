@@ -94,7 +94,7 @@ impl Upstream {
     /// Returns when a request or a connection to this target has to end, and why. `begun`: its
     /// start.
     pub(crate) async fn closing(&self, target: &EndpointTarget, begun: Instant) -> Fault {
-        // Clients are refused while a stopping agent waits for its last calls. So it does not wait
+        // No client is accepted while a stopping agent waits for its last calls. So it does not wait
         // for one that has outlasted the whole drain time, such as a connection of a database pool.
         let outlasted_drain = async {
             self.stopping.begun().await;
