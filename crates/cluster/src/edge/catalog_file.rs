@@ -86,11 +86,8 @@ pub struct CatalogFile {
 impl CatalogFile {
     pub async fn run(self, edge: &Edge, owner: Owner) {
         let mut repeats = Repeats::default();
-        let keep_current = async {
-            self.load(edge, owner).await;
-            self.keep_current(edge, &mut repeats).await;
-        };
-        self.context.shutdown.or(keep_current).await;
+        self.context.shutdown.or(self.load(edge, owner)).await;
+        self.keep_current(edge, &mut repeats).await;
         self.store(edge, &mut repeats).await;
     }
 
@@ -117,15 +114,18 @@ impl CatalogFile {
         }
     }
 
+    /// Returns at the shutdown, but never during a write: that would go on beside the last one, in the
+    /// same temporary file.
     async fn keep_current(&self, edge: &Edge, repeats: &mut Repeats) {
+        let shutdown = &self.context.shutdown;
         let mut pause = PAUSE.0;
-        loop {
+        while !shutdown.has_begun() {
             let mut changes = watch_catalog(edge);
             let is_stored = self.store(edge, repeats).await;
-            sleep(pause).await;
+            shutdown.or(sleep(pause)).await;
             let idle_since = Instant::now();
             if is_stored {
-                let _ = timeout(REFRESH_INTERVAL, changes.changed()).await;
+                shutdown.or(timeout(REFRESH_INTERVAL, changes.changed())).await;
             }
             let is_busy = idle_since.elapsed() < PAUSE.1;
             pause = if is_busy { (2 * pause).min(PAUSE.1) } else { PAUSE.0 };
