@@ -220,10 +220,11 @@ fn deregister_check(
 /// belongs to the agent, so it is gone after the next start.
 fn drain(id: &str) -> Edit {
     let mut def = CheckDef::new(id, "Draining", CheckKind::Maintenance);
+    let mut output = "The app on this node is being stopped";
     if id == DRAINED {
-        def.notes = "Drained by `remora drain`".to_owned();
+        output = "Drained by `remora drain`";
+        def.notes = output.to_owned();
     }
-    let output = "The app on this node is being stopped";
     Edit::PutCheck(Check::new(def, Source::System).with_result(Health::Critical, output))
 }
 

@@ -70,6 +70,10 @@ pub(super) async fn run(args: &Args) -> Result {
     if is_switch && is_listed != args.enable && reads_node && visibility == Visibility::Complete {
         note!("the catalog does not show that yet; `remora status` lists what is pending");
     }
+    if !is_switch && !is_listed && args.service.is_none() && is_drain_pending(&api).await {
+        let reason = "Drained by `remora drain`; the catalog does not show that yet".to_owned();
+        maintained.push(MaintenanceEntry { node: node.clone(), service_id: String::new(), reason });
+    }
     let is_node_maintained = maintained.iter().any(|entry| entry.service_id.is_empty());
     if let Some(id) = &args.service {
         maintained.retain(|entry| entry.service_id == *id);
@@ -99,6 +103,11 @@ pub(super) async fn run(args: &Args) -> Result {
         return output::print(&format!("maintenance is {state}; {denial}"));
     }
     Err(anyhow!(denial).into())
+}
+
+/// The agent knows of its drain even while the cluster is unavailable.
+async fn is_drain_pending(api: &Client) -> bool {
+    api.local_checks().await.is_ok_and(|checks| checks.items.contains_key(CheckDef::DRAINED))
 }
 
 /// Fails if neither the agent nor the catalog has the instance on this node.
