@@ -25,17 +25,19 @@ pub(super) fn start(parts: &Arc<AdminParts>) {
     parts.metrics.read_unprefixed(move || readings(&cluster));
 }
 
-/// Sends nothing while all is well. What an earlier process has reported expires.
+/// Sends nothing while all is well, except once at the start: a restart is the remedy for some problems
+/// that the earlier process has reported.
 async fn report(parts: Arc<AdminParts>) {
     let idle = if parts.is_sync { NO_PROBLEMS } else { &[] };
-    let (mut report, mut sent, mut sent_at) = (idle.to_vec(), Vec::new(), Instant::now());
+    let (mut report, mut sent, mut sent_at) = (idle.to_vec(), None, Instant::now());
     if parts.is_sync {
         parts.context.readiness_gates.wait(Gate::Synced).await;
     }
     while parts.cluster.require_server().is_err() {
-        let is_due = report != sent || !report.is_empty() && sent_at.elapsed() >= REPORT_TTL / 4;
+        let is_due = sent.as_ref() != Some(&report)
+            || !report.is_empty() && sent_at.elapsed() >= REPORT_TTL / 4;
         if is_due && parts.cluster.report_problems(report.clone().into()).await {
-            (sent, sent_at) = (report, Instant::now());
+            (sent, sent_at) = (Some(report), Instant::now());
         }
         sleep(INTERVAL).await;
         let board = Some(status::status_board(&parts));
