@@ -317,8 +317,10 @@ where
     let mut look = Instant::now();
     loop {
         tokio::select! {
-            ended = &mut both => return ended,
+            // A request that is read after the shutdown must be the last.
+            biased;
             () = shutdown.begun() => break,
+            ended = &mut both => return ended,
             () = tokio::time::sleep_until(look) => {}
         }
         match timer.check(Instant::now(), timeouts) {

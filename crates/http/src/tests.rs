@@ -341,6 +341,31 @@ async fn a_request_in_flight_is_answered_before_shutdown() {
     assert!(TcpStream::connect(addr).await.is_err());
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_open_connection_gets_one_more_request_at_shutdown() {
+    let _clock = hold_clock();
+    let (addr, context) = serving(Limits::default()).await;
+    let request = b"GET /last HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let unused = TcpStream::connect(addr).await.expect("a connection");
+    let mut used = TcpStream::connect(addr).await.expect("a connection");
+    used.write_all(request).await.expect("sent");
+    let mut first = Vec::new();
+    while !first.ends_with(b"/last") {
+        first.push(used.read_u8().await.expect("a response"));
+    }
+    context.shutdown.begin();
+    while TcpStream::connect(addr).await.is_ok() {}
+    for mut client in [unused, used] {
+        client.write_all(request).await.expect("sent");
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.expect("a response");
+        assert!(
+            response.contains("Connection: close") && response.ends_with("/last"),
+            "{response}"
+        );
+    }
+}
+
 /// Sends two HTTP/2 requests. The second one refers to the authority of the first by its index in
 /// the server's dynamic table.
 async fn ask_twice(addr: SocketAddr, authority: &str) -> Vec<u8> {
