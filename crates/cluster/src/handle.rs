@@ -170,7 +170,7 @@ impl Cluster {
         let status = self.cluster_status();
         // A server's state may be older than what it has served before, until it has synced.
         let is_usable = status.synced || status.role.follows();
-        (is_usable && self.template_snapshot().has_catalog())
+        (is_usable && self.lookup_snapshot().has_catalog())
             .then_some(CatalogAge::Replicated(status.last_contact))
     }
 

@@ -4,6 +4,7 @@
 //! Templates never use it. Their files may be newer, and stay as they are.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -25,14 +26,35 @@ impl Replica {
     /// Returns the state that DNS and upstreams follow.
     pub fn lookup_snapshot(&self) -> Arc<State> {
         let state = self.template_snapshot();
-        if state.has_catalog() {
+        if state.has_catalog() && !self.are_lookups_deferred() {
             return state;
         }
         match &*self.shared.last_catalog.load() {
             Some(last) => last.state.clone(),
+            None if self.are_lookups_deferred() => Arc::default(),
             // A state with a catalog may just have replaced both.
             None => self.template_snapshot(),
         }
+    }
+
+    /// Keeps DNS and upstreams from the next state until [`Replica::resume_lookups`]. A source shares its
+    /// snapshots among receivers, so the first one may be older than what this agent served before it
+    /// restarted.
+    pub fn defer_lookups(&self) {
+        self.shared.defers_lookups.store(true, Ordering::SeqCst);
+    }
+
+    pub fn resume_lookups(&self) {
+        if self.shared.defers_lookups.swap(false, Ordering::SeqCst) {
+            if self.snapshot().has_catalog() {
+                self.shared.last_catalog.store(None);
+            }
+            self.shared.topics.notify_all(Revision::MAX);
+        }
+    }
+
+    pub(super) fn are_lookups_deferred(&self) -> bool {
+        self.shared.defers_lookups.load(Ordering::SeqCst)
     }
 
     /// Gives DNS and upstreams a catalog of that age, until a state with a catalog is installed.
@@ -46,7 +68,7 @@ impl Replica {
     /// Returns the age of the last catalog, if DNS and upstreams are using it.
     pub fn last_catalog_age(&self) -> Option<Duration> {
         let last = self.shared.last_catalog.load_full()?;
-        let is_used = !self.template_snapshot().has_catalog();
+        let is_used = self.are_lookups_deferred() || !self.template_snapshot().has_catalog();
         is_used.then(|| last.age.saturating_add(last.kept_at.elapsed()))
     }
 }

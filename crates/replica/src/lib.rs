@@ -16,6 +16,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::SystemTime;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -54,6 +55,7 @@ struct Shared {
     root: ArcSwap<State>,
     frozen: ArcSwapOption<State>,
     last_catalog: ArcSwapOption<LastCatalog>,
+    defers_lookups: AtomicBool,
     applied: watch::Sender<Applied>,
     topics: Subscriptions,
     feed: Feed,
@@ -319,7 +321,7 @@ impl Writer {
         self.state = state.with_wall_clock(WallClock(None));
         let state = self.copy_for_readers();
         let before = self.shared.root.swap(state.clone()).revision();
-        if state.has_catalog() {
+        if state.has_catalog() && !self.replica().are_lookups_deferred() {
             self.shared.last_catalog.store(None);
         }
         self.shared.views.replace(&state);

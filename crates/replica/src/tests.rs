@@ -132,3 +132,21 @@ fn a_blank_entry_wakes_waiters_for_its_index() {
     });
     assert_eq!(replica.snapshot().applied(), next);
 }
+
+#[test]
+fn deferred_lookups_keep_the_last_catalog_until_they_resume() {
+    let (mut source, _) = bootstrapped();
+    let snapshot = source.state().clone();
+    take(&mut source, Command::Catalog(Vec::new()));
+    for last in [None, Some(source.state().clone())] {
+        let (mut writer, replica) = super::new(SnapshotScope::Shared);
+        let before = last.as_ref().map_or(0, |state| state.index());
+        last.into_iter().for_each(|it| replica.keep_last_catalog(it, std::time::Duration::ZERO));
+        replica.defer_lookups();
+        writer.install(snapshot.clone());
+        assert_eq!(replica.lookup_snapshot().index(), before);
+        replica.resume_lookups();
+        assert_eq!(replica.lookup_snapshot().index(), snapshot.index());
+        assert_eq!(replica.last_catalog_age(), None);
+    }
+}
