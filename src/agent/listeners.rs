@@ -230,9 +230,6 @@ fn bind_unix(
 ) -> Result<BoundListener> {
     let listener = ListenerInfo::new("http", format!("unix:{}", path.display()), false);
     let mut socket = UnixSocketListener::new(sockets.bind_unix(setting, &path)?, path);
-    // Commands take the file of the control socket as the sign of a running agent.
-    if audience != Audience::Control {
-        socket.keep_in(sockets);
-    }
+    socket.keep_in(sockets);
     Ok(BoundListener { socket: HttpListener::Unix(socket), listener, audience, own: None })
 }

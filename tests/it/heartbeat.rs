@@ -80,6 +80,21 @@ fn an_apps_session_outlives_a_restart_of_its_agent() {
 }
 
 #[test]
+fn a_report_waits_until_a_restarted_agent_knows_its_checks() {
+    let cluster = Cluster::of(1);
+    let spec = AgentSpec { server: true, role: "edge", ..AgentSpec::edge("edge", cluster.peers()) };
+    let mut edge = Agent::start(spec.with_cluster("presence_ttl: 10m"));
+    let service = r#"{"Name": "web", "Check": {"TTL": "1h"}}"#;
+    assert_eq!(edge.client().put("/v1/agent/service/register", service).unwrap().status, 200);
+    // After a crash, the next process has to claim the name before it adopts the checks.
+    edge.kill();
+    edge.launch_again();
+    wait_until("it listens", || edge.client().get("/livez").is_ok());
+    let response = edge.client().put("/v1/agent/check/pass/service:web", "").unwrap();
+    assert_eq!(response.status, 200, "{}", response.text());
+}
+
+#[test]
 fn a_paused_agent_leaves_and_returns() {
     let cluster = Cluster::of(1);
     let client = cluster.servers[0].client();

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use remora_lifecycle::Shutdown;
-use remora_model::Endpoint;
+use remora_model::{Endpoint, limits};
 
 use crate::balance::{LocalitySet, PrioritySet, RetryBudget, Tier, most_ejected};
 use crate::config;
@@ -40,7 +40,7 @@ use metrics::UpstreamMetrics;
 use queue::Queue;
 
 /// Interval at which a client that connects during the agent's start checks for an instance.
-const STARTUP_POLL: Duration = Duration::from_millis(20);
+pub(crate) const STARTUP_POLL: Duration = Duration::from_millis(20);
 /// Time after the start in which healthy instances may be missing. In particular, the agent's own
 /// instances are critical until the cluster has heard from the agent again.
 const STARTUP_GRACE: Duration = Duration::from_secs(3);
@@ -163,18 +163,20 @@ impl Upstream {
 
     /// Waits until there has been an instance, but no longer than the timeout of a connection. A
     /// client that comes while the agent starts, or the only instance restarts, then gets a response.
+    /// Like DNS and the API, it waits longer for the agent's first catalog.
     pub(crate) async fn settled(&self) {
         if self.set.settled.load(Ordering::Relaxed) {
             return;
         }
         let (begun, recovery) = (Instant::now(), self.config.timeouts.recovery);
         let may_recover = || self.set.failed_at.lock().is_some_and(|at| at.elapsed() < recovery);
-        while !self.set.settled.load(Ordering::Relaxed)
-            && (self.set.current.load().is_none()
-                || self.epoch.elapsed() < STARTUP_GRACE
-                || may_recover())
-            && begun.elapsed() < self.config.timeouts.connect
-        {
+        let may_get_instance = || {
+            let has_catalog = self.set.current.load().is_some();
+            let is_starting = !has_catalog && self.epoch.elapsed() < limits::LEADER_TIMEOUT;
+            let may_change = !has_catalog || self.epoch.elapsed() < STARTUP_GRACE || may_recover();
+            is_starting || may_change && begun.elapsed() < self.config.timeouts.connect
+        };
+        while !self.set.settled.load(Ordering::Relaxed) && may_get_instance() {
             Box::pin(sleep(STARTUP_POLL)).await;
         }
     }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{SetOnce, mpsc, oneshot};
 
 use remora_cluster::{Cluster, KeepAlive, ProposeError};
 use remora_health::{ProbeTime, ProbeTimes, ProbeTrigger, TlsTable};
 use remora_lifecycle::{Backoff, Gate, ReadinessGates};
-use remora_model::{CheckDef, Folded, Health, ServiceDef, truncate_note};
+use remora_model::{CheckDef, Folded, Health, ServiceDef, limits, truncate_note};
 use remora_state::State;
 
 use super::RegistrationError;
@@ -47,6 +47,8 @@ pub struct Registration {
     pub(super) probe_times: ProbeTimes,
     pub(super) probes: ProbeTrigger,
     pub(super) check_tls: TlsTable,
+    /// Set once the worker knows the registrations of the previous run.
+    pub(super) adopted: Arc<SetOnce<()>>,
     pub(super) readiness_gates: ReadinessGates,
 }
 
@@ -119,7 +121,20 @@ impl Registration {
         output: String,
     ) -> Result<(), RegistrationError> {
         let output = truncate_note(output);
-        self.send(|answer| Request::Report { check: check.into(), status, output, answer }).await
+        let send = |output| {
+            self.send(move |answer| Request::Report { check: check.into(), status, output, answer })
+        };
+        if self.adopted.initialized() {
+            return send(output).await;
+        }
+        match send(output.clone()).await {
+            // The check may be one of the previous run. The report has waited for this process already.
+            Err(RegistrationError::Cluster(ProposeError::NotSynced)) => {
+                let _ = tokio::time::timeout(limits::LEADER_TIMEOUT, self.adopted.wait()).await;
+                send(output).await
+            }
+            result => result,
+        }
     }
 
     /// Takes everything on this node out of service, before its app is stopped. The registrations

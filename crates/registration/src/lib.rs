@@ -87,11 +87,20 @@ pub fn start(
     let help = "Heartbeats of this agent that were not acknowledged";
     let missed = metrics.counter("presence_missed_beats", help);
     let beats = heartbeat::beat(cluster, heartbeat_context, presence_ttl, gone, missed);
-    let latest = worker.timers.latest.clone();
+    let (latest, adopted) = (worker.timers.latest.clone(), worker.adopted.clone());
     context.tasks.spawn("presence-heartbeat", beats);
     context.tasks.spawn("presence", async move {
         worker.run(inputs).await;
         stop_heartbeats.begin();
     });
-    Ok(Registration { requests, node, latest, probe_times, probes, check_tls, readiness_gates })
+    Ok(Registration {
+        requests,
+        node,
+        latest,
+        probe_times,
+        probes,
+        check_tls,
+        adopted,
+        readiness_gates,
+    })
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt as _, OptionFuture};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, SetOnce, mpsc};
 use tokio::time::{Instant, sleep_until};
 
 use remora_cluster::{Cluster, ProposeError};
@@ -66,6 +66,7 @@ pub(super) struct Worker {
     local: LocalState,
     persisted: PersistedState,
     pub(super) timers: CheckTimers,
+    pub(super) adopted: Arc<SetOnce<()>>,
     runner: Runner,
     drain: LastingDrain,
     queue: VecDeque<Pending>,
@@ -100,6 +101,7 @@ impl Worker {
             local,
             persisted,
             timers: CheckTimers::default(),
+            adopted: Arc::default(),
             runner,
             drain,
             queue: VecDeque::new(),

@@ -127,6 +127,7 @@ impl Connection<'_> {
             let hop = self.caller.hop(&upstream);
             let destination = self.read_head(&upstream, |input| head::destination(input, &hop));
             let Destination { host, tunnel } = destination.await?;
+            self.listener.services.started().await;
             upstream = match self.listener.services.find(&host, &upstream) {
                 Ok(upstream) => upstream,
                 Err(failure) => return Err(self.reject(&upstream, &failure).await),

@@ -134,6 +134,9 @@ impl Session {
     /// Answers one request, until the client has the whole response or cancels the request.
     async fn respond(self: Arc<Session>, head: Parts, mut client: Http2Peer) {
         let mut upstream = self.listener.upstream.load_full();
+        if upstream.config.is_for_every_service() {
+            self.listener.services.started().await;
+        }
         let end = match self.route(&head, client.has_frames(), &mut upstream) {
             Ok(mut request) => {
                 drop(head);

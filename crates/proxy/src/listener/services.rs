@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use remora_model::dns_name::{self, NameTarget};
 use remora_model::limits;
@@ -14,8 +14,8 @@ use remora_state::{NotHeld, Unavailable};
 
 use crate::config::{self, Listen};
 use crate::message::failure::Failure;
-use crate::upstream::Upstream;
 use crate::upstream::starter::Starter;
+use crate::upstream::{STARTUP_POLL, Upstream};
 
 /// An upstream that no request has used for this long is stopped.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -60,6 +60,7 @@ pub(crate) struct ServiceUpstreams {
     starter: Starter,
     listen: Listen,
     zone: DnsZone,
+    opened: Instant,
     /// By service and tag, in lower case.
     running: Mutex<HashMap<ServiceName, Running>>,
 }
@@ -82,7 +83,23 @@ struct Running {
 
 impl ServiceUpstreams {
     pub(crate) fn new(starter: Starter, listen: Listen, zone: DnsZone) -> ServiceUpstreams {
-        ServiceUpstreams { starter, listen, zone, running: Mutex::default() }
+        ServiceUpstreams {
+            starter,
+            listen,
+            zone,
+            opened: Instant::now(),
+            running: Mutex::default(),
+        }
+    }
+
+    /// Returns once the agent has a catalog, or has run for too long without one. Clients that have
+    /// waited through a restart come before it.
+    pub(crate) async fn started(&self) {
+        while self.opened.elapsed() < limits::LEADER_TIMEOUT
+            && self.starter.cluster.catalog_age().is_none()
+        {
+            Box::pin(sleep(STARTUP_POLL)).await;
+        }
     }
 
     /// Returns the upstream of the service that a host name stands for. `settings`: the listener's

@@ -72,7 +72,10 @@ pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamIns
     };
     let targets = upstream.targets_by_priority();
     if targets.is_empty() {
-        let unreadable = upstream.set().err().filter(|why| *why != Failure::NoInstance);
+        let unreadable = upstream
+            .set()
+            .err()
+            .filter(|why| *why != Failure::NoInstance && !upstream.config.is_for_every_service());
         return vec![UpstreamInstance {
             unreadable: unreadable.map(|why| why.to_string()),
             ..empty

@@ -46,6 +46,8 @@ impl Worker {
             self.resume_pending_results(state);
             let results = std::mem::take(&mut self.local.unsent_results);
             self.resume_results(state, &results);
+            // This is the only time.
+            let _ = self.adopted.set(());
         }
         self.sync.unseen.clear();
         self.publish_pending();
