@@ -131,7 +131,9 @@ fn changes_without_a_token_are_discarded_if_acls_were_enabled_meanwhile() {
         edge.spec.extra += "\nservices: [{ name: configured }]";
         edge.start_again();
         for id in ["removed", "replaced"] {
-            assert_eq!(register(&edge.client(), id, "web"), 200);
+            let check = json!({ "TCP": server.spec.loopback.http(), "Interval": "1s" });
+            let body = json!({ "ID": id, "Name": "web", "Check": check }).to_string();
+            assert_eq!(edge.client().put("/v1/agent/service/register", body).unwrap().status, 200);
         }
         edge.stop();
         run_ok(&server, "remora acl enable --default-policy allow");
@@ -159,6 +161,10 @@ fn changes_without_a_token_are_discarded_if_acls_were_enabled_meanwhile() {
         let mut services = Vec::from_iter(services);
         services.sort();
         assert_eq!(services.join(" "), "configured=configured last=web removed=web replaced=web");
+        wait_until("their checks run again", || {
+            let passing = server.client().get("/v1/health/service/web?passing").unwrap().json();
+            passing.as_array().unwrap().len() == 3
+        });
     }
 }
 

@@ -17,6 +17,8 @@ pub const SOURCE: &str = "cluster/upstream";
 pub const CONFIG: &str = "config";
 pub const DNS_STALENESS: &str = "dns/staleness";
 pub const REGISTRATION: &str = "presence";
+/// Changes that the agent has accepted, and the catalog lacks.
+pub const PENDING: &str = "presence/pending";
 pub const HEARTBEAT: &str = "presence/heartbeat";
 
 /// What an entry of the status board is about.

@@ -17,9 +17,16 @@ use super::scope::RowIds;
 pub(super) struct Pending {
     pub(super) request: LocalRequest,
     pub(super) answer: Option<Answer>,
+    /// A client has sent it while the cluster seemed to require no authentication.
+    pub(super) is_unauthenticated: bool,
 }
 
 impl Pending {
+    /// Returns a request of the agent itself.
+    pub(super) fn own(request: LocalRequest) -> Pending {
+        Pending { request, answer: None, is_unauthenticated: false }
+    }
+
     /// Returns whether the agent may keep the request and answer it before the catalog has it. The
     /// callers of the others rely on the catalog. And an instance that was critical for too long may
     /// recover before the cluster does.

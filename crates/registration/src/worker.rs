@@ -242,7 +242,9 @@ impl Worker {
         match request {
             Request::Local(request, answer) => {
                 self.has_credentials |= node_key::has_credentials(&request);
-                self.queue.push_back(Pending { request, answer: Some(answer) });
+                let is_unauthenticated = !matches!(request, LocalRequest::Configure(_))
+                    && !self.cluster.snapshot().requires_authentication();
+                self.queue.push_back(Pending { request, answer: Some(answer), is_unauthenticated });
             }
             Request::Report { check, status, output, answer } => {
                 self.report(&check, status, output, answer);
@@ -358,10 +360,7 @@ impl Worker {
                 self.timers.retry_deregistration(check, now + CATCH_UP_POLL);
             } else if let Some(service) = check.def.service_id.clone() {
                 tracing::info!(%service, check = %id, "deregistering the instance: critical for too long");
-                self.queue.push_back(Pending {
-                    request: LocalRequest::Deregister(service),
-                    answer: None,
-                });
+                self.queue.push_back(Pending::own(LocalRequest::Deregister(service)));
             }
         }
     }
@@ -420,8 +419,7 @@ impl Worker {
         } else {
             self.persisted.persist_first(&self.local, &catalog_update.edits).boxed()
         };
-        let needs_open_cluster =
-            catalog_update.has_pending_rows && self.local.pending.is_unauthenticated;
+        let needs_open_cluster = self.needs_open_cluster(&catalog_update);
         let proposal = async move {
             written.await;
             if needs_open_cluster {

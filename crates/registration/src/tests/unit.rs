@@ -44,7 +44,7 @@ fn a_node_that_leaves_with_the_command_that_registers_it_is_removed() {
     let local = config(vec![]).local_state().unwrap();
     let mut update = CatalogUpdate::default();
     update.push(CatalogOp::PutNode(local.node.clone()));
-    let mut queue = VecDeque::from([Pending { request: LocalRequest::Leave, answer: None }]);
+    let mut queue = VecDeque::from([Pending::own(LocalRequest::Leave)]);
     let state = State::new(SnapshotScope::Shared);
     update.take_requests(&mut queue, usize::MAX, &local, &state);
     assert!(matches!(update.ops.last(), Some(CatalogOp::RemoveNode(_))));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use remora_cluster::ProposeError;
-use remora_lifecycle::Level;
+use remora_lifecycle::{Level, subject};
 use remora_model::{CheckKind, limits};
 use remora_state::{Outcome, State};
 
@@ -20,9 +20,8 @@ use crate::RegistrationError;
 use crate::catalog_update::{CatalogUpdate, Pending};
 use crate::local_state::{Check, Edit};
 use crate::pending_rows::{Row, Sent};
-use crate::plan::{LocalRequest, plan};
+use crate::plan::plan;
 
-const SUBJECT: &str = "presence/pending";
 /// How long requests wait for a cluster that does not respond. It covers an election, and is less
 /// than the timeouts of usual clients.
 const MAX_STALL: Duration = Duration::from_secs(3);
@@ -122,9 +121,7 @@ impl Worker {
             self.edit(self.local.updated(edit));
         }
         self.remember_config(&pending.request);
-        if !matches!(pending.request, LocalRequest::Configure(_)) {
-            self.local.pending.is_unauthenticated |= !state.requires_authentication();
-        }
+        self.local.pending.is_unauthenticated |= pending.is_unauthenticated;
         Ok(())
     }
 
@@ -193,7 +190,7 @@ impl Worker {
 
     pub(super) fn show_pending(&self, pending: &BTreeSet<Row>) {
         if pending.is_empty() {
-            return self.context.status_board.clear(SUBJECT);
+            return self.context.status_board.clear(subject::PENDING);
         }
         let ids: Vec<String> = pending.iter().take(MAX_LISTED).map(Row::to_string).collect();
         let mut text = format!("pending changes, which the catalog lacks: {}", ids.join(", "));
@@ -203,6 +200,6 @@ impl Worker {
         if let Some(refusal) = &self.sync.refusal {
             text += &format!(". The catalog has rejected them: {refusal}");
         }
-        self.context.status_board.set(SUBJECT, Level::Warning, text);
+        self.context.status_board.set(subject::PENDING, Level::Warning, text);
     }
 }

@@ -8,6 +8,7 @@ use remora_model::Source;
 use remora_state::State;
 
 use super::Worker;
+use crate::catalog_update::CatalogUpdate;
 use crate::local_state::Edit;
 use crate::pending_rows::Row;
 use crate::plan::LocalRequest;
@@ -28,6 +29,16 @@ pub(super) async fn confirm_open(cluster: &Cluster) -> Result<(), ProposeError> 
 }
 
 impl Worker {
+    /// Returns whether a command may be sent only after [`confirm_open`]. A new request needs that too
+    /// while the agent is cut off: its command is still in flight when the connection returns.
+    pub(super) fn needs_open_cluster(&self, update: &CatalogUpdate) -> bool {
+        if update.has_pending_rows {
+            return self.local.pending.is_unauthenticated;
+        }
+        update.requests.iter().any(|pending| pending.is_unauthenticated && pending.may_be_kept())
+            && self.cluster.cluster_status().leader.is_none()
+    }
+
     /// Keeps the content of an applied config, because a client can replace its services.
     pub(super) fn remember_config(&mut self, request: &LocalRequest) {
         if let LocalRequest::Configure(configured) = request {
@@ -46,12 +57,12 @@ impl Worker {
             match row {
                 Row::Service(id) => {
                     if self.local.service(id).is_some_and(|it| it.source == Source::Api) {
-                        self.forget(Edit::RemoveService(id.clone()), row);
+                        self.edit(Edit::RemoveService(id.clone()));
                     }
                 }
                 Row::Check(id) => {
                     if self.local.check(id).is_some_and(|it| it.source != Source::Config) {
-                        self.forget(Edit::RemoveCheck(id.clone()), row);
+                        self.edit(Edit::RemoveCheck(id.clone()));
                     }
                 }
                 Row::Result(_) => {
@@ -70,17 +81,12 @@ impl Worker {
             "the cluster requires authentication now: discarding pending changes that were made \
              without it. Make them again"
         );
+        // The checks that were replaced or removed are only in the catalog now. It is trusted for one
+        // comparison, as it is with a new disk.
+        self.local.approved_checks.complete = false;
         self.sync.last = LastComparison::default();
         self.sync.is_dirty = true;
         self.persisted.touch();
         self.publish_pending();
-    }
-
-    /// Removes a row from the local state. Its checks stay approved, in case the catalog has them.
-    fn forget(&mut self, removal: Edit, row: &Row) {
-        let checks = self.local.checks().filter(|check| Row::of_check(&check.def) == *row);
-        let checks: Vec<_> = checks.map(|check| check.def.clone()).collect();
-        self.edit(removal);
-        checks.iter().for_each(|def| self.local.approved_checks.note(def));
     }
 }
