@@ -32,7 +32,7 @@ fn a_drain_and_its_end_are_kept_through_an_outage() {
     for (command, expected) in [("remora drain", false), ("remora maint --disable", true)] {
         server.kill();
         run_ok(&host, command);
-        assert!(expected || run_ok(&host, "remora maint").contains("remora drain"));
+        assert!(run_ok(&host, "remora maint 2>&1").contains("what is pending"));
         server.start_again();
         wait_until(command, || is_listed(&server) == expected);
     }

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use remora_admin_api::AgentStatus;
 use remora_client::{Check, Client, Consistency, Visibility, is_maintenance};
+use remora_lifecycle::subject::PENDING;
 use remora_model::CheckDef;
 use remora_text::printable;
 
@@ -44,7 +45,7 @@ struct MaintenanceEntry {
 
 pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
-    let AgentStatus { node, members, .. } = api.status().await?.value;
+    let AgentStatus { node, members, board, .. } = api.status().await?.value;
     let reads_node = members.iter().any(|member| member.name == node);
     let is_switch = args.enable || args.disable;
     let state = if args.enable { "enabled" } else { "disabled" };
@@ -70,9 +71,8 @@ pub(super) async fn run(args: &Args) -> Result {
     if is_switch && is_listed != args.enable && reads_node && visibility == Visibility::Complete {
         note!("the catalog does not show that yet; `remora status` lists what is pending");
     }
-    if !is_switch && !is_listed && args.service.is_none() && is_drain_pending(&api).await {
-        let reason = "Drained by `remora drain`; the catalog does not show that yet".to_owned();
-        maintained.push(MaintenanceEntry { node: node.clone(), service_id: String::new(), reason });
+    if !is_switch && board.iter().flatten().any(|entry| entry.subject == PENDING) {
+        note!("this list may lack a drain or maintenance; `remora status` lists what is pending");
     }
     let is_node_maintained = maintained.iter().any(|entry| entry.service_id.is_empty());
     if let Some(id) = &args.service {
@@ -103,11 +103,6 @@ pub(super) async fn run(args: &Args) -> Result {
         return output::print(&format!("maintenance is {state}; {denial}"));
     }
     Err(anyhow!(denial).into())
-}
-
-/// The agent knows of its drain even while the cluster is unavailable.
-async fn is_drain_pending(api: &Client) -> bool {
-    api.local_checks().await.is_ok_and(|checks| checks.items.contains_key(CheckDef::DRAINED))
 }
 
 /// Fails if neither the agent nor the catalog has the instance on this node.
