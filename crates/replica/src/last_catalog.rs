@@ -26,35 +26,36 @@ impl Replica {
     /// Returns the state that DNS and upstreams follow.
     pub fn lookup_snapshot(&self) -> Arc<State> {
         let state = self.template_snapshot();
-        if state.has_catalog() && !self.are_lookups_deferred() {
+        if state.has_catalog() && !self.is_catching_up() {
             return state;
         }
         match &*self.shared.last_catalog.load() {
             Some(last) => last.state.clone(),
-            None if self.are_lookups_deferred() => Arc::default(),
+            None if self.is_catching_up() => Arc::default(),
             // A state with a catalog may just have replaced both.
             None => self.template_snapshot(),
         }
     }
 
-    /// Keeps DNS and upstreams from the next state until [`Replica::resume_lookups`]. A source shares its
-    /// snapshots among receivers, so the first one may be older than what this agent served before it
-    /// restarted.
-    pub fn defer_lookups(&self) {
-        self.shared.defers_lookups.store(true, Ordering::SeqCst);
+    /// Marks the first state as not yet usable, until [`Replica::end_catch_up`]. A source shares its
+    /// snapshots among receivers, so one may be older than what this agent served before it restarted.
+    pub fn begin_catch_up(&self) {
+        self.shared.is_catching_up.store(true, Ordering::SeqCst);
     }
 
-    pub fn resume_lookups(&self) {
-        if self.shared.defers_lookups.swap(false, Ordering::SeqCst) {
+    pub fn end_catch_up(&self) {
+        if self.shared.is_catching_up.swap(false, Ordering::SeqCst) {
             if self.snapshot().has_catalog() {
                 self.shared.last_catalog.store(None);
             }
+            // Wakes those that wait for the first sync.
+            self.shared.applied.send_modify(|_| {});
             self.shared.topics.notify_all(Revision::MAX);
         }
     }
 
-    pub(super) fn are_lookups_deferred(&self) -> bool {
-        self.shared.defers_lookups.load(Ordering::SeqCst)
+    pub fn is_catching_up(&self) -> bool {
+        self.shared.is_catching_up.load(Ordering::SeqCst)
     }
 
     /// Gives DNS and upstreams a catalog of that age, until a state with a catalog is installed.
@@ -68,7 +69,7 @@ impl Replica {
     /// Returns the age of the last catalog, if DNS and upstreams are using it.
     pub fn last_catalog_age(&self) -> Option<Duration> {
         let last = self.shared.last_catalog.load_full()?;
-        let is_used = self.are_lookups_deferred() || !self.template_snapshot().has_catalog();
+        let is_used = self.is_catching_up() || !self.template_snapshot().has_catalog();
         is_used.then(|| last.age.saturating_add(last.kept_at.elapsed()))
     }
 }

@@ -55,7 +55,7 @@ struct Shared {
     root: ArcSwap<State>,
     frozen: ArcSwapOption<State>,
     last_catalog: ArcSwapOption<LastCatalog>,
-    defers_lookups: AtomicBool,
+    is_catching_up: AtomicBool,
     applied: watch::Sender<Applied>,
     topics: Subscriptions,
     feed: Feed,
@@ -321,7 +321,7 @@ impl Writer {
         self.state = state.with_wall_clock(WallClock(None));
         let state = self.copy_for_readers();
         let before = self.shared.root.swap(state.clone()).revision();
-        if state.has_catalog() && !self.replica().are_lookups_deferred() {
+        if state.has_catalog() && !self.replica().is_catching_up() {
             self.shared.last_catalog.store(None);
         }
         self.shared.views.replace(&state);

@@ -134,7 +134,7 @@ fn a_blank_entry_wakes_waiters_for_its_index() {
 }
 
 #[test]
-fn deferred_lookups_keep_the_last_catalog_until_they_resume() {
+fn lookups_keep_the_last_catalog_during_the_first_catch_up() {
     let (mut source, _) = bootstrapped();
     let snapshot = source.state().clone();
     take(&mut source, Command::Catalog(Vec::new()));
@@ -142,10 +142,10 @@ fn deferred_lookups_keep_the_last_catalog_until_they_resume() {
         let (mut writer, replica) = super::new(SnapshotScope::Shared);
         let before = last.as_ref().map_or(0, |state| state.index());
         last.into_iter().for_each(|it| replica.keep_last_catalog(it, std::time::Duration::ZERO));
-        replica.defer_lookups();
+        replica.begin_catch_up();
         writer.install(snapshot.clone());
         assert_eq!(replica.lookup_snapshot().index(), before);
-        replica.resume_lookups();
+        replica.end_catch_up();
         assert_eq!(replica.lookup_snapshot().index(), snapshot.index());
         assert_eq!(replica.last_catalog_age(), None);
     }

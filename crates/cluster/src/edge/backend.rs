@@ -225,14 +225,18 @@ impl Edge {
         self.is_open_offline()
     }
 
-    /// Returns once this agent has received a state.
+    /// Returns once this agent has received a state, and the changes that its source had by then.
     pub async fn until_synced(&self) {
         let mut applied = self.replica.applied();
-        while !self.replica.snapshot().is_bootstrapped() && applied.changed().await.is_ok() {}
+        while !self.has_state() && applied.changed().await.is_ok() {}
+    }
+
+    fn has_state(&self) -> bool {
+        self.replica.snapshot().is_bootstrapped() && !self.replica.is_catching_up()
     }
 
     pub fn is_synced(&self) -> bool {
-        self.replica.snapshot().is_bootstrapped() && self.outdated().is_none()
+        self.has_state() && self.outdated().is_none()
     }
 
     pub fn cluster_status(&self) -> ClusterStatus {

@@ -150,14 +150,14 @@ impl ReplicationReceiver {
         let mut session = Session { source, stream, begun_at, has_synced: false };
         self.applier.begin();
         let replica = self.applier.replica();
-        if !self.applier.state().has_catalog() {
-            replica.defer_lookups();
+        if !self.applier.state().is_bootstrapped() {
+            replica.begin_catch_up();
         }
         self.record_status(&mut session, status);
         let mut better_source = pin!(review.until_better_source());
         let ended = loop {
             if self.applier.state().applied().index >= begun_at {
-                replica.resume_lookups();
+                replica.end_catch_up();
             }
             tokio::select! {
                 step = self.step(&mut session, keys) => if let Err(error) = step {
@@ -166,8 +166,8 @@ impl ReplicationReceiver {
                 better = &mut better_source => break Ok(better),
             }
         };
-        // An older catalog is better than none.
-        replica.resume_lookups();
+        // An older state is better than none.
+        replica.end_catch_up();
         sources.selector.record_stream_end(source.addr);
         // A stopping relay cuts the connections to servers that lead through it. After a break of
         // the network, TCP would resume the old connections only seconds later.
