@@ -57,12 +57,12 @@ impl Worker {
             match row {
                 Row::Service(id) => {
                     if self.local.service(id).is_some_and(|it| it.source == Source::Api) {
-                        self.edit(Edit::RemoveService(id.clone()));
+                        self.forget(Edit::RemoveService(id.clone()), row);
                     }
                 }
                 Row::Check(id) => {
                     if self.local.check(id).is_some_and(|it| it.source != Source::Config) {
-                        self.edit(Edit::RemoveCheck(id.clone()));
+                        self.forget(Edit::RemoveCheck(id.clone()), row);
                     }
                 }
                 Row::Result(_) => {
@@ -88,5 +88,14 @@ impl Worker {
         self.sync.is_dirty = true;
         self.persisted.touch();
         self.publish_pending();
+    }
+
+    /// Removes a row from the local state. A check that was registered again without a change stays
+    /// approved: no program is run on the catalog's word alone.
+    fn forget(&mut self, removal: Edit, row: &Row) {
+        let checks = self.local.checks().filter(|check| Row::of_check(&check.def) == *row);
+        let checks: Vec<_> = checks.map(|check| check.def.clone()).collect();
+        self.edit(removal);
+        checks.iter().for_each(|def| self.local.approved_checks.note(def));
     }
 }
