@@ -68,8 +68,9 @@ pub struct Agent {
     /// The context of the cluster's tasks, which end last.
     core: TaskContext,
     /// The context of heartbeats, checks and registrations. It outlasts the requests that need them.
-    /// DNS is in it too, because resolvers wait only for seconds.
     presence: TaskContext,
+    /// The context of DNS. It ends after the other frontends, because resolvers wait only for seconds.
+    dns: TaskContext,
     /// The context of everything else that serves clients. It ends first.
     frontends: TaskContext,
     /// Makes `/readyz` fail before anything ends.
@@ -173,7 +174,7 @@ impl Agent {
     /// Binds the listeners, starts the cluster and what depends on it, then serves clients.
     async fn build(mut resolved: Resolved, sockets: SocketStore) -> Result<Agent> {
         let core = TaskContext::default();
-        let (presence, frontends) = (core.child(), core.child());
+        let [presence, dns_context, frontends] = [(); 3].map(|()| core.child());
         report_app_port(&core.status_board, app_port_warning(&resolved));
         let metrics = Metrics::default();
         register_output_metrics(&metrics);
@@ -222,7 +223,7 @@ impl Agent {
         let links = Links::default();
         links.configure(resolved.links);
         links.start(&cluster, &frontends, &metrics);
-        let dns = remora_dns::start(dns, cluster.clone(), presence.clone(), &metrics)?;
+        let dns = remora_dns::start(dns, cluster.clone(), dns_context.clone(), &metrics)?;
         let upstreams =
             remora_proxy::start(upstreams, cluster.clone(), frontends.clone(), &metrics);
         let files = remora_files::start(resolved.files, &cluster, &frontends, &metrics)?;
@@ -281,6 +282,7 @@ impl Agent {
             unit_state: UnitState::start(has_app, &listing, &frontends),
             core,
             presence,
+            dns: dns_context,
             frontends,
             delayed_shutdown,
             cluster,

@@ -71,27 +71,26 @@ impl Agent {
 
     async fn close(self, apps: Apps) {
         let begun = Instant::now();
-        let keeps_apps = || apps == Apps::MayRun && !self.is_drained();
-        // The service manager holds the listening sockets, so new clients can wait for the next process.
-        let hands_over = keeps_apps() && self.sockets.is_available();
-        if apps == Apps::MayRun && !hands_over {
-            self.serve_while_used().await;
-        }
-        if keeps_apps() {
-            self.registration.stop_probes().await;
-            if hands_over {
-                self.upstreams.hand_over().await;
+        match apps {
+            Apps::MayRun => {
+                let is_drained = self.finish_requests().await;
+                // An app's last registration or report must come before the agent's last write. The
+                // node's TTL runs from that write, so nothing slow may follow it.
+                self.close_frontends(begun).await;
+                if is_drained {
+                    self.update_catalog(self.withdraw()).await;
+                } else {
+                    self.update_catalog(self.registration.suspend(&self.cluster)).await;
+                }
             }
-            // An app's last registration or report must come before the agent's last write.
-            self.close_frontends(begun).await;
-            self.update_catalog(self.registration.suspend(&self.cluster)).await;
-        } else {
-            self.update_catalog(self.withdraw()).await;
-            self.close_frontends(begun).await;
+            Apps::Ended => {
+                self.update_catalog(self.withdraw()).await;
+                self.close_frontends(begun).await;
+            }
         }
         self.presence.shutdown.begin();
         if !self.presence.tasks.join(CLOSE_TIMEOUT).await {
-            tracing::warn!("DNS, checks and registrations did not stop in {CLOSE_TIMEOUT:?}");
+            tracing::warn!("checks and registrations did not stop in {CLOSE_TIMEOUT:?}");
         }
         self.core.shutdown.begin();
         if !self.core.tasks.join(CLOSE_TIMEOUT).await {
@@ -101,11 +100,29 @@ impl Agent {
         tracing::info!("stopped");
     }
 
+    /// Lets the calls of local apps end. Returns whether the node is drained then.
+    async fn finish_requests(&self) -> bool {
+        // With a socket store, new clients can wait for the next process. After a drain none may come.
+        let hands_over = self.sockets.is_available() && !self.is_drained();
+        if !hands_over {
+            self.serve_while_used().await;
+        }
+        self.registration.stop_probes().await;
+        if hands_over {
+            self.upstreams.hand_over().await;
+        }
+        self.is_drained()
+    }
+
     async fn close_frontends(&self, begun: Instant) {
         self.frontends.shutdown.begin();
         let rest = DRAIN.saturating_sub(begun.elapsed()).max(DRAIN_MIN);
         if !self.frontends.tasks.join(rest).await {
             tracing::warn!("requests still running after {rest:?} were aborted");
+        }
+        self.dns.shutdown.begin();
+        if !self.dns.tasks.join(CLOSE_TIMEOUT).await {
+            tracing::warn!("DNS did not stop in {CLOSE_TIMEOUT:?}");
         }
     }
 

@@ -68,8 +68,9 @@ const LISTEN: &str = "dns.listen";
 const BIND_ATTEMPTS: usize = 16;
 /// The interval at which waiting queries check for the first catalog.
 const STARTUP_POLL: Duration = Duration::from_millis(10);
-/// How long a stopping agent waits for the servers to which it has forwarded queries.
-const STOP_GRACE: Duration = Duration::from_millis(800);
+/// How long a stopping agent waits for the servers to which it has forwarded queries. New queries
+/// wait meanwhile, and glibc repeats one after 5 s.
+const STOP_GRACE: Duration = Duration::from_secs(4);
 
 /// Why the DNS frontend cannot start.
 #[derive(Debug, thiserror::Error)]

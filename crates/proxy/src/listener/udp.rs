@@ -91,6 +91,11 @@ impl Forwarder {
             }
         }
         self.count_dropped(DropReason::Closed, self.inbox.len() + self.waiting.datagram_count());
+        if self.listener.upstream.load().stopping.has_begun() {
+            // The next process cannot receive the replies to what this one has sent.
+            let ended = async { while self.sessions.remove_ended().await.is_some() {} };
+            let _ = timeout_at(deadline, ended).await;
+        }
         self.sessions.close_all().await;
     }
 

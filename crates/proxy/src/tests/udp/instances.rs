@@ -84,6 +84,18 @@ async fn the_silence_of_an_earlier_session_does_not_readmit() {
 }
 
 #[tokio::test]
+async fn a_stopping_agent_still_forwards_a_reply() {
+    let (client, instance) = (Peer::new(), Peer::new());
+    let harness = start_with(config(), instance.addr()).await;
+    let session = client.reach(&harness, &instance).await;
+    harness.context.shutdown.begin();
+    // The listener sees the shutdown before the reply exists.
+    skip(Duration::ZERO).await;
+    instance.send(b"pong", session);
+    client.expect(b"pong").await;
+}
+
+#[tokio::test]
 async fn the_rest_of_a_burst_goes_on_after_a_closed_port() {
     let port = Port::new();
     let instance = port.open();
