@@ -177,7 +177,10 @@ impl Args {
             (None, None) => Origin::Text { name: "flags", text: String::new() },
         };
         let (source, file) = ConfigSource::load(origin, flags.clone()).map_err(config_failure)?;
-        let resolved = remora_config::resolve(file, &flags).map_err(config_failure)?;
+        let resolved = remora_config::resolve(file, &flags)
+            // This may recur until the network is up, and clients must not wait that long.
+            .inspect_err(|_| remora_net::SocketStore::of_this_process().forget_all())
+            .map_err(config_failure)?;
         run_resolved(resolved, source)
     }
 
