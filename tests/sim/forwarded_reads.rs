@@ -151,7 +151,10 @@ fn an_edge_that_lacks_a_restore_keeps_to_its_own_keys_and_takes_writes() {
         call(world, leader, Call::etcd_put("key", "after the backup"))?;
         let cluster = world.hosts[edge].cluster().unwrap().clone();
         let _follows_the_key = cluster.watch([Topic::Key("key".into())]);
+        // The write opens a connection for requests. No stream can follow it, however long the rest takes.
+        assert!(call(world, edge, Call::etcd_put("other", ""))?.is_some());
         world.pass(Duration::from_secs(2))?;
+        block(world, &[(edge, leader), (edge, follower)], Block::DropNew);
         let restored = restore(world, cast, backup)?;
         assert!(call(world, edge, Call::etcd_put("other", ""))? > Some(restored));
         let revision = call(world, edge, Call::etcd("kv/range", &range()))?;
