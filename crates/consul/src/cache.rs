@@ -13,6 +13,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 
 use remora_cluster::Cluster;
+use remora_lifecycle::block_in_place;
 use remora_lifecycle::memory::Cache;
 use remora_model::limits;
 use remora_replica::Watch;
@@ -126,10 +127,16 @@ impl ResponseCache {
             return Ok(cached);
         }
         self.0.evaluated.inc();
-        let evaluated = entry.evaluate(&state, |content| content.digest(&self.0.hash_builder))?;
+        let evaluated = entry.evaluate(&state, |content| self.digest(content))?;
         self.keep(entry, &evaluated);
         self.trim(entry.key());
         Ok(evaluated)
+    }
+
+    /// Like its encoding, the digest of a huge response must not delay the agent's heartbeats.
+    fn digest(&self, content: &CachedBody) -> u64 {
+        let digest = || content.digest(&self.0.hash_builder);
+        if content.size() > limits::RESPONSE_MEASURED { block_in_place(digest) } else { digest() }
     }
 
     pub fn newest(&self, entry: &CacheEntry) -> Result<Arc<QueryResult>> {

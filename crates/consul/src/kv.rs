@@ -10,7 +10,6 @@ use serde::Serialize;
 use remora_access::{Caller, RequiredPermission};
 use remora_cluster::Consistency;
 use remora_http::url;
-use remora_lifecycle::block_in_place;
 use remora_model::{Feature, KeyRange, Revision, SessionId};
 use remora_state::{Command, Key, KvCommand, Outcome, State, Topic};
 
@@ -26,11 +25,6 @@ use crate::routes;
 use crate::row_json::KeyJson;
 use crate::session;
 
-/// Bytes from which the encoding of a list must not hold up other tasks. A sidecar may have one
-/// thread, which also sends its heartbeats.
-const LARGE_RESPONSE: usize = 4 << 20;
-/// The approximate size of a row's JSON, without its key and value.
-const ROW_SIZE: usize = 100;
 
 pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     match *call.method {
@@ -227,9 +221,7 @@ impl Keys {
                 Err(_) => omitted += 1,
             }
         }
-        let size: usize = rows.iter().map(|it| it.key.len() + it.row.value.len() + ROW_SIZE).sum();
-        let encode = || self.encode(&rows, !rows.is_empty(), omitted);
-        if size > LARGE_RESPONSE { block_in_place(encode) } else { encode() }
+        self.encode(&rows, !rows.is_empty(), omitted)
     }
 
     /// Encodes the names, each cut after the first separator that follows the prefix.

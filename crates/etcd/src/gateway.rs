@@ -256,7 +256,7 @@ fn result_line<A: Serialize>(answer: &A) -> Bytes {
 
 fn encode<A: Serialize>(answer: &A, end: &[u8]) -> Vec<u8> {
     encode_body(|out| {
-        // Messages have string keys, and the writer cannot fail.
+        // Messages have string keys, and `encode_body` handles the failures of its writer.
         let _ = serde_json::to_writer(&mut *out, answer);
         out.put(end);
     })

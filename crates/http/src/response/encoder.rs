@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use remora_lifecycle::block_in_place;
 use remora_model::limits;
 
 /// Collects up to `max` bytes, and only counts those beyond. Writing fails beyond `limit`.
@@ -12,22 +13,30 @@ pub struct BodyWriter {
     limit: usize,
 }
 
-/// Returns what `encode` writes. For a huge body it runs twice, first to measure: a buffer that
-/// doubles needs up to three times the size of its content.
+/// Returns what `encode` writes. It should stop at the writer's first error.
 pub fn encode_body(encode: impl Fn(&mut BodyWriter)) -> Vec<u8> {
     encode_body_within(usize::MAX, encode).unwrap_or_default()
 }
 
 /// Like [`encode_body`], but returns `None` for more than `limit` bytes, without allocating them.
 pub fn encode_body_within(limit: usize, encode: impl Fn(&mut BodyWriter)) -> Option<Vec<u8>> {
-    let max = limits::RESPONSE_MEASURED;
-    let mut writer = BodyWriter { bytes: Vec::with_capacity(256), len: 0, max, limit };
-    encode(&mut writer);
-    if writer.len > max && writer.len <= limit {
-        writer = BodyWriter { bytes: Vec::with_capacity(writer.len), len: 0, max: limit, limit };
+    let run = |bytes: Vec<u8>, max: usize, limit: usize| {
+        let mut writer = BodyWriter { bytes, len: 0, max, limit };
         encode(&mut writer);
+        writer
+    };
+    let small = limit.min(limits::RESPONSE_MEASURED);
+    let attempt = run(Vec::with_capacity(256), small, small);
+    if attempt.len <= small {
+        return Some(attempt.bytes);
     }
-    (writer.len <= limit).then_some(writer.bytes)
+    drop(attempt);
+    // A sidecar may have only one thread, which also sends its heartbeats.
+    block_in_place(|| {
+        // Measured first, because a buffer that doubles needs up to three times its content.
+        let len = run(Vec::new(), 0, limit).len;
+        (len <= limit).then(|| run(Vec::with_capacity(len), limit, limit).bytes)
+    })
 }
 
 impl BodyWriter {
@@ -63,7 +72,22 @@ impl Write for BodyWriter {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_a_huge_body_is_encoded() {
+        let encode = |out: &mut BodyWriter| {
+            if out.write_all(&vec![7; limits::RESPONSE_MEASURED + 1]).is_ok() {
+                let (sender, receiver) = mpsc::channel();
+                tokio::spawn(async move { sender.send(()) });
+                receiver.recv_timeout(Duration::from_secs(30)).unwrap();
+            }
+        };
+        tokio::spawn(async move { encode_body(encode) }).await.unwrap();
+    }
 
     #[test]
     fn a_huge_body_is_whole_and_has_no_spare_capacity() {
