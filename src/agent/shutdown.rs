@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use tokio::time::sleep;
 
-use remora_lifecycle::{Gate, process, run_blocking};
+use remora_lifecycle::{Gate, TaskContext, process, run_blocking};
 use remora_model::Source;
 use remora_registration::{RegistrationError, is_drained};
 use remora_telemetry::flush_outputs;
@@ -88,14 +88,8 @@ impl Agent {
                 self.close_frontends(begun).await;
             }
         }
-        self.presence.shutdown.begin();
-        if !self.presence.tasks.join(CLOSE_TIMEOUT).await {
-            tracing::warn!("checks and registrations did not stop in {CLOSE_TIMEOUT:?}");
-        }
-        self.core.shutdown.begin();
-        if !self.core.tasks.join(CLOSE_TIMEOUT).await {
-            tracing::warn!("the cluster's tasks did not stop in {CLOSE_TIMEOUT:?}");
-        }
+        stop_tasks(&self.presence, "checks and registrations", CLOSE_TIMEOUT).await;
+        stop_tasks(&self.core, "the cluster's tasks", CLOSE_TIMEOUT).await;
         self.traces.stop().await;
         tracing::info!("stopped");
     }
@@ -115,15 +109,9 @@ impl Agent {
     }
 
     async fn close_frontends(&self, begun: Instant) {
-        self.frontends.shutdown.begin();
         let rest = DRAIN.saturating_sub(begun.elapsed()).max(DRAIN_MIN);
-        if !self.frontends.tasks.join(rest).await {
-            tracing::warn!("requests still running after {rest:?} were aborted");
-        }
-        self.dns.shutdown.begin();
-        if !self.dns.tasks.join(CLOSE_TIMEOUT).await {
-            tracing::warn!("DNS did not stop in {CLOSE_TIMEOUT:?}");
-        }
+        stop_tasks(&self.frontends, "open requests", rest).await;
+        stop_tasks(&self.dns, "DNS", CLOSE_TIMEOUT).await;
     }
 
     fn is_drained(&self) -> bool {
@@ -178,5 +166,12 @@ impl Agent {
                 tracing::info!("stopping without leaving the cluster: no quorum");
             }
         }
+    }
+}
+
+async fn stop_tasks(context: &TaskContext, what: &str, timeout: Duration) {
+    context.shutdown.begin();
+    if !context.tasks.join(timeout).await {
+        tracing::warn!("{what} did not stop in {timeout:?}");
     }
 }

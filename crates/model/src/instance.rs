@@ -97,6 +97,11 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// Returns whether the instance is on this node of the agent's own datacenter.
+    pub fn is_on(&self, node: &str) -> bool {
+        self.datacenter.is_none() && self.node.eq_ignore_ascii_case(node)
+    }
+
     /// Returns a name of the node that is unique across datacenters: `NODE` or `NODE@DATACENTER`.
     pub fn qualified_node(&self) -> Arc<str> {
         match &self.datacenter {

@@ -176,7 +176,7 @@ impl SocketStore {
     pub fn forget_all(&self) {
         self.forget_rest();
         for name in std::mem::take(&mut self.0.lock().kept) {
-            service_manager::notify(&format!("FDSTOREREMOVE=1\nFDNAME={name}"), None);
+            remove_from_store(&name);
         }
     }
 
@@ -187,7 +187,7 @@ impl SocketStore {
         sockets.kept.remove(&name);
         sockets.stored.retain(|stored| stored != addr);
         sockets.inherited.retain(|one| one.name != name);
-        service_manager::notify(&format!("FDSTOREREMOVE=1\nFDNAME={name}"), None);
+        remove_from_store(&name);
     }
 
     /// Closes the sockets that an earlier agent has stored, and that the config no longer names. Has to
@@ -210,6 +210,10 @@ impl SocketStore {
         };
         sockets.inherited.iter().map(copy).collect()
     }
+}
+
+fn remove_from_store(name: &str) {
+    service_manager::notify(&format!("FDSTOREREMOVE=1\nFDNAME={name}"), None);
 }
 
 /// Takes a socket, and marks it close-on-exec so that no check or reload holds it open.

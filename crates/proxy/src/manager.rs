@@ -340,13 +340,12 @@ impl Proxy {
     /// have ended, or their `drain` times have passed.
     ///
     /// An instance on this node may call other upstreams to answer an open request. So those that lead
-    /// to such instances are closed first, and the others serve until then.
+    /// to such instances are closed first, and the others serve until then. No finer order is safe,
+    /// because such a call looks like any new one: a listener that serves for longer admits requests
+    /// that may need one which is already closed.
     pub async fn hand_over(&self) {
         let node = self.starter.cluster.name();
-        let is_local = |target: &Arc<EndpointTarget>| {
-            target.endpoint.datacenter.is_none()
-                && target.endpoint.node.eq_ignore_ascii_case(node.as_str())
-        };
+        let is_local = |target: &Arc<EndpointTarget>| target.endpoint.is_on(node.as_str());
         let leads_here = |one: &Running| {
             status::upstreams(&one.listener).iter().any(|it| it.targets().iter().any(is_local))
         };

@@ -119,10 +119,8 @@ impl EndpointWatch {
     /// Keeps the instances of this agent's own node, if there are no others. The agent drains
     /// its node before it stops its app, whose processes may still have to find each other.
     fn keep_own(&mut self, instances: &mut Instances) {
-        let own = |(_, endpoint): &(Tier, Endpoint)| {
-            endpoint.datacenter.is_none()
-                && endpoint.node.eq_ignore_ascii_case(self.starter.cluster.name().as_str())
-        };
+        let node = self.starter.cluster.name();
+        let own = |(_, endpoint): &(Tier, Endpoint)| endpoint.is_on(node.as_str());
         let before = self.last.iter().flat_map(|last| &last.endpoints).filter(|it| own(it));
         let kept = self.own.get_or_insert_with(|| before.cloned().collect());
         if instances.endpoints.iter().all(own) {
