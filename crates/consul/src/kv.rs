@@ -25,7 +25,6 @@ use crate::routes;
 use crate::row_json::KeyJson;
 use crate::session;
 
-
 pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     match *call.method {
         Method::PUT => put(call, body).await,

@@ -16,6 +16,10 @@ use crate::http::acl_filter::AclFilter;
 use crate::http::cached_body::CachedBody;
 use crate::http::error::Result;
 
+/// The memory of an entry without its key and response: the query, the channel of its waiters, and
+/// its place in the shard's tables.
+const ENTRY_OVERHEAD: usize = 1536;
+
 /// The response to a query in one state.
 #[derive(Debug)]
 pub struct QueryResult {
@@ -215,7 +219,8 @@ impl CacheEntry {
     /// Returns the size of the entry in bytes, with the response that it keeps.
     pub fn size(&self) -> usize {
         let kept = self.latest.lock().kept.as_ref().map_or(0, |kept| kept.content.size());
-        size_of::<CacheEntry>() + self.key.size() + kept
+        // The query has its own copy of the parameters in the key.
+        ENTRY_OVERHEAD + 2 * self.key.size() + kept
     }
 
     /// Drops the response. Its memory is freed once no request is sending it.
