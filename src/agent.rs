@@ -6,6 +6,7 @@ mod control_loop;
 mod frontends;
 mod insecure_listeners;
 mod listeners;
+mod memory_watch;
 mod port_users;
 mod published_address;
 mod reload_result;
@@ -176,6 +177,7 @@ impl Agent {
         let core = TaskContext::default();
         let [presence, dns_context, frontends] = [(); 3].map(|()| core.child());
         report_app_port(&core.status_board, app_port_warning(&resolved));
+        core.spawn_until_shutdown("memory", memory_watch::run(core.status_board.clone()));
         let metrics = Metrics::default();
         register_output_metrics(&metrics);
         let (traces, tracer) = TraceExporter::start(resolved.traces, &metrics)?;

@@ -49,15 +49,21 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
+#[expect(unsafe_code, reason = "the crate declares this function only with a further dependency")]
+// SAFETY: this is the signature in mimalloc.h, and any thread may call it at any time.
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
+/// Returns all free memory to the system now, instead of after mimalloc's delay.
+pub(crate) fn release() {
+    mi_collect(true);
+}
+
 /// Frees the calling thread's empty pages, at most once per second. mimalloc does that only after
 /// 10,000 slow allocations. Until then each size class of large blocks keeps a page of up to 4 MiB,
 /// which `tests/endurance/run-soak` shows as growth.
-#[expect(unsafe_code, reason = "the crate declares this function only with a further dependency")]
 pub(crate) fn collect() {
-    // SAFETY: this is the signature in mimalloc.h, and any thread may call it at any time.
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
-    }
     thread_local!(static LAST: Cell<Instant> = Cell::new(Instant::now()));
     if LAST.get().elapsed() >= Duration::from_secs(1) {
         LAST.set(Instant::now());

@@ -63,20 +63,20 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "Keys and leases take {{ $value | humanizePercentage }} of their quota"
+          summary: "The data takes {{ $value | humanizePercentage }} of the quota"
           description: >-
-            Writes fail at 100 %. Delete keys, or raise the quota: `remora servers set --quota BYTES`.
+            Writes fail at 100 %. Delete keys, or raise the quota. `remora status` says how.
           runbook: docs/guides/troubleshooting.md#fix-database-space-exceeded
       - alert: RemoraCapacity
-        expr: max by (job) (remora_storage_live_bytes / remora_storage_live_max_bytes) > 0.8
+        expr: max by (job) (remora_storage_small_servers) > 0
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "Live data takes {{ $value | humanizePercentage }} of what the servers can hold"
+          summary: "{{ $value }} of the servers are too small for the quota"
           description: >-
-            Writes fail at 100 %. `remora status` shows whose memory or disk is the limit. Enlarge it, or
-            delete keys or instances.
-          runbook: docs/guides/troubleshooting.md#fix-database-space-exceeded
+            They stay behind once the data outgrows them. `remora status` shows whose memory or disk is too
+            small. Enlarge it, or lower the quota.
+          runbook: docs/reference/capacity.md#a-server-that-is-too-small
       - alert: RemoraDiskLow
         expr: remora_storage_disk_low == 1
         for: 5m
@@ -136,6 +136,16 @@ groups:
             It answers lookups from memory, and they get out of date. Check the way to port 8300 of the
             servers, then `remora status` on it.
           runbook: docs/guides/monitoring.md
+      - alert: RemoraMemory
+        expr: remora_memory_used_bytes / remora_memory_limit_bytes > 0.8
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
+          description: >-
+            It has shrunk its caches, and will refuse requests that need more. Give it more memory, or reduce
+            its data, its clients or its edges.
+          runbook: docs/reference/capacity.md#when-memory-runs-short
       - alert: RemoraEdgeMemory
         expr: remora_storage_replica_bytes / remora_storage_replica_max_bytes > 0.8
         for: 5m

@@ -85,9 +85,9 @@ networkPolicy:
   # Further ingress rules.
   extraIngress: []
 
-# `limits` of the servers' remora.yaml. `quota` bounds the size of all keys and their history. It is
-# read when the cluster bootstraps. The memory limit and the volume bound the data too: give both
-# about eight times the quota.
+# `limits` of the servers' remora.yaml. `quota` bounds the size of the data, and is read when the
+# cluster bootstraps. Give the servers three times the quota in memory, and five times in storage.
+# With `quota: null`, it follows what they can hold.
 limits:
   quota: 128MiB
 

@@ -10,7 +10,7 @@ use http::header::{ALLOW, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, StatusCode};
 use tokio::time::Instant;
 
-use remora_cluster::{Cluster, Consistency, OTHER_CLUSTER, ReadError};
+use remora_cluster::{Cluster, Consistency, OTHER_CLUSTER, OUT_OF_MEMORY, ReadError};
 use remora_lifecycle::{Gate, Level, Subject, TaskContext, subject};
 use remora_state::AlarmKind;
 
@@ -148,7 +148,9 @@ pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
         return why;
     }
     if gate == Gate::Synced {
-        if let Some(why) = problem(context, OTHER_CLUSTER) {
+        if let Some(why) =
+            problem(context, OTHER_CLUSTER).or_else(|| problem(context, OUT_OF_MEMORY))
+        {
             return why;
         }
         if let Some(entry) =

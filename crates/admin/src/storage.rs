@@ -1,9 +1,10 @@
 //! Reads the usage of memory and disk, for `/status` and the metrics.
 
 use remora_admin_api::{LimitedBy, Meter, Storage};
-use remora_cluster::Cluster;
+use remora_cluster::{Cluster, largest_quota};
 use remora_lifecycle::memory;
-use remora_model::Role;
+use remora_model::{NodeId, Role, limits};
+use remora_state::{History, Quota, Resource, State};
 use remora_telemetry::{Reading, Value};
 
 pub(super) fn read(cluster: &Cluster) -> Storage {
@@ -14,25 +15,60 @@ pub(super) fn read(cluster: &Cluster) -> Storage {
     let servers = state.servers().map(|server| server.id);
     let low_disks =
         servers.filter(|id| state.capacity(*id).is_some_and(|it| it.is_disk_low(usage)));
+    let Quota { used, max } = state.quota();
+    let is_limited = max < state.identity().settings.explicit_quota().unwrap_or(limits::QUOTA);
+    let oldest = state.history().and_then(History::oldest_time);
     Storage {
-        live: bounds.map(|bounds| Meter { used: usage.live(), max: bounds.live() }),
+        live: bounds.map(|_| Meter { used, max }),
         catalog: bounds
             .map(|bounds| Meter { used: usage.catalog + usage.access, max: bounds.catalog(usage) }),
         history: state.max_history().map(|max| Meter { used: usage.history(), max }),
-        limited_by: bounds
-            .map(|it| LimitedBy { server: it.server.0, resource: it.resource.to_string() }),
+        history_age_s: oldest.map(|oldest| state.stamp().since(oldest).as_secs()),
+        limited_by: bounds.filter(|_| is_limited).map(|it| shortage(it.server, it.resource)),
+        small_servers: small_servers(&state),
         disk: cluster
             .disk_usage()
             .map(|disk| Meter { used: disk.used, max: disk.used.saturating_add(disk.volume.free) }),
         replica: (!is_server)
             .then(|| Meter { used: usage.shared(), max: memory::budget().edge_state() }),
         memory: memory::budget().limit() as u64,
+        memory_used: memory::budget().resident() as u64,
         low_disks: low_disks.map(|id| id.0).collect(),
     }
 }
 
+fn shortage(server: NodeId, resource: Resource) -> LimitedBy {
+    LimitedBy { server: server.0, resource: resource.to_string() }
+}
+
+fn small_servers(state: &State) -> Vec<LimitedBy> {
+    if state.majority_capacity().is_none() {
+        return Vec::new();
+    }
+    // Machines of one type differ slightly, and the automatic quota has margins for that.
+    let automatic = state.quota().max / 8 * 7;
+    let needed = state.identity().settings.explicit_quota().unwrap_or(automatic);
+    let shortages = state.servers().filter_map(|server| {
+        let (quota, resource) = largest_quota(state.capacity(server.id)?);
+        (quota < needed).then(|| shortage(server.id, resource))
+    });
+    shortages.collect()
+}
+
 pub(super) fn readings(cluster: &Cluster) -> Vec<Reading> {
-    let Storage { live, catalog, history, disk, replica, memory, low_disks, .. } = read(cluster);
+    let Storage {
+        live,
+        catalog,
+        history,
+        disk,
+        replica,
+        memory,
+        memory_used,
+        low_disks,
+        small_servers,
+        history_age_s,
+        ..
+    } = read(cluster);
     let is_disk_low = disk.map(|_| u64::from(low_disks.contains(&cluster.cluster_status().id.0)));
     let used = |meter: Option<Meter>| meter.map(|meter| meter.used);
     let max = |meter: Option<Meter>| meter.map(|meter| meter.max);
@@ -41,10 +77,16 @@ pub(super) fn readings(cluster: &Cluster) -> Vec<Reading> {
         (
             "remora_storage_quota_used_bytes",
             "What counts against the quota",
-            Some(cluster.snapshot().live_size()),
+            Some(cluster.snapshot().quota().used),
         ),
-        ("remora_storage_live_bytes", "Memory of all data but history", used(live)),
-        ("remora_storage_live_max_bytes", "Live data above which keys cannot grow", max(live)),
+        ("remora_storage_live_bytes", "The same as `remora_storage_quota_used_bytes`", used(live)),
+        ("remora_storage_live_max_bytes", "The quota", max(live)),
+        (
+            "remora_storage_small_servers",
+            "Servers that are too small for the quota",
+            Some(small_servers.len() as u64),
+        ),
+        ("remora_storage_history_age_seconds", "Age of the oldest revision", history_age_s),
         ("remora_storage_catalog_bytes", "Memory of the catalog and ACLs", used(catalog)),
         ("remora_storage_catalog_max_bytes", "Size above which they cannot grow", max(catalog)),
         ("remora_storage_history_bytes", "Memory of old versions and tombstones", used(history)),
@@ -55,6 +97,7 @@ pub(super) fn readings(cluster: &Cluster) -> Vec<Reading> {
         ("remora_storage_replica_bytes", "Memory of an edge's or relay's data", used(replica)),
         ("remora_storage_replica_max_bytes", "Size above which it replicates less", max(replica)),
         ("remora_memory_limit_bytes", "Memory that this agent may use", Some(memory)),
+        ("remora_memory_used_bytes", "Resident anonymous memory of this agent", Some(memory_used)),
         ("remora_memory_traffic_bytes", "Memory held for clients", Some(traffic)),
     ];
     let readings = gauges.into_iter().filter_map(|(name, help, value)| {

@@ -89,7 +89,7 @@ pub(super) async fn status(ctx: CallContext, _: StatusRequest) -> Result<StatusR
         format!("memberID:{} alarm:{} ", id_of(&state, alarm.member), alarm.kind.as_str())
     }));
     // All allocated space is in use.
-    let size = count(state.size());
+    let size = count(state.database_size());
     Ok(StatusResponse {
         header: Some(header(frontend, &state)),
         version: ETCD_VERSION.to_owned(),
@@ -102,7 +102,7 @@ pub(super) async fn status(ctx: CallContext, _: StatusRequest) -> Result<StatusR
         db_size_in_use: size,
         is_learner: cluster_status.raft == Some(RaftRole::Learner),
         storage_version: ETCD_VERSION.to_owned(),
-        db_size_quota: count(state.identity().settings.quota),
+        db_size_quota: count(state.quota().max),
         downgrade_info: Some(DowngradeInfo::default()),
     })
 }

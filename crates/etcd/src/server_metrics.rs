@@ -45,17 +45,17 @@ fn readings(cluster: &Cluster) -> Vec<Reading> {
         gauge(
             "etcd_server_quota_backend_bytes",
             "Quota for keys and leases in bytes",
-            count(state.identity().settings.quota),
+            count(state.quota().max),
         ),
         gauge(
             "etcd_mvcc_db_total_size_in_bytes",
             "Size of keys, their history and leases in bytes",
-            count(state.size()),
+            count(state.database_size()),
         ),
         gauge(
             "etcd_mvcc_db_total_size_in_use_in_bytes",
             "Size of keys, their history and leases in use in bytes",
-            count(state.size()),
+            count(state.database_size()),
         ),
         gauge("etcd_debugging_mvcc_keys_total", "Number of keys", count(state.key_count() as u64)),
         gauge(

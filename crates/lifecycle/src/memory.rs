@@ -1,25 +1,28 @@
 //! The memory budget: derives every share from the memory that the process may use.
 //!
-//! | part | share |
-//! |---|---|
-//! | the state | about a quarter on a server, three eighths on an edge |
-//! | all [`Class`]es of traffic together | what the state leaves of one half, at most three eighths |
-//! | the [`Cache`]s | an eighth |
-//! | the program, [`Copies`], and a second state during a restore or a snapshot | the rest |
+//! `shares.rs` has the table of all shares, and `pressure.rs` the response to real usage.
 //!
 //! The budget only counts. Each user of a pool decides whether it refuses, waits or evicts. It is a
 //! static for the same reason as the allocator: a process has one memory.
 
 mod copies;
 mod limit;
+mod pressure;
+mod shares;
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 
+use parking_lot::Mutex;
+
 use remora_model::limits;
 
+use pressure::Defragmentation;
+
 pub use copies::{Copies, CopyPermit};
+pub use pressure::Pressure;
+pub use shares::ServerMemory;
 
 /// The memory of an idle connection with its buffers, of an HTTP/2 stream beside its headers, of a
 /// blocking query, and of an etcd watch beside its keys.
@@ -29,8 +32,10 @@ pub const WAITER: usize = 2 * 1024;
 pub const WATCH: usize = 1024;
 /// How often a request is copied on its way into the log.
 pub const REQUEST_COPIES: usize = 4;
-/// The program, the buffers of the log, and what the allocator has not returned yet.
-const PROGRAM: usize = 64 << 20;
+/// The memory of one of an edge's two connections at its source.
+const EDGE_CONNECTION: usize = 85 * 1024;
+/// A cache shrinks by this factor while memory is short. Without any, the work would cost more.
+const CACHE_SHRINKAGE: usize = 4;
 
 static BUDGET: LazyLock<MemoryBudget> = LazyLock::new(|| MemoryBudget::new(limit::read_limit()));
 
@@ -95,18 +100,18 @@ impl Class {
     /// Returns the most that the class gets, while no other needs it.
     fn max(self, limit: usize) -> usize {
         match self {
-            Class::Connections | Class::Streams => limit / 4,
-            Class::Waiters => (limit / 8).min(limits::WAITERS * WAITER),
+            Class::Connections | Class::Streams => shares::LARGE_POOL.of(limit),
+            Class::Waiters => shares::MEDIUM_POOL.of(limit).min(limits::WAITERS * WAITER),
             Class::UnprivilegedWaiters => {
-                (limit / 128).min(limits::UNPRIVILEGED_WAITERS * CONNECTION)
+                shares::POOL_MINIMUM.of(limit).min(limits::UNPRIVILEGED_WAITERS * CONNECTION)
             }
-            Class::Watches => (limit / 4).min(limits::WATCHES * WATCH),
-            Class::IncompleteBodies => (limit / 4).min(limits::INCOMPLETE_BODIES),
+            Class::Watches => shares::LARGE_POOL.of(limit).min(limits::WATCHES * WATCH),
+            Class::IncompleteBodies => shares::LARGE_POOL.of(limit).min(limits::INCOMPLETE_BODIES),
             Class::Requests => limit / limits::REQUEST_MEMORY_DIVISOR * REQUEST_COPIES,
-            Class::Proposals => limit / 8,
+            Class::Proposals => shares::MEDIUM_POOL.of(limit),
             Class::Backlogs => limit / limits::RESPONSE_BACKLOG_DIVISOR,
-            Class::Compression => (limit / 16).min(limits::GZIP_MEMORY),
-            Class::ReadBuffers | Class::Events => limit / 16,
+            Class::Compression => shares::SMALL_POOL.of(limit).min(limits::GZIP_MEMORY),
+            Class::ReadBuffers | Class::Events => shares::SMALL_POOL.of(limit),
             Class::MediumResponses
             | Class::LargeResponses
             | Class::Transfers
@@ -119,14 +124,14 @@ impl Class {
     fn min(self, limit: usize) -> usize {
         match self {
             // Nothing evicts a stalled client while no other can connect.
-            Class::Connections => limit / 16,
-            _ => self.max(limit).min(limit / 128),
+            Class::Connections => shares::SMALL_POOL.of(limit),
+            _ => self.max(limit).min(shares::POOL_MINIMUM.of(limit)),
         }
     }
 }
 
-/// Data that an agent can compute or fetch again. A cache fills up in normal use, so its share is
-/// fixed.
+/// Data that an agent can compute or fetch again. A cache fills up in normal use, so its share does
+/// not depend on the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cache {
     RecentChanges,
@@ -140,12 +145,13 @@ impl Cache {
     /// Returns its size in bytes.
     pub fn max(self) -> usize {
         let limit = BUDGET.limit();
-        match self {
-            Cache::RecentChanges => (limit / 16).min(limits::RING_BYTES),
-            Cache::Responses => limit / 32,
-            Cache::DnsAnswers => limit / 64,
-            Cache::Events => (limit / 64).min(limits::EVENT_CACHE),
-        }
+        let max = match self {
+            Cache::RecentChanges => shares::RECENT_CHANGES.of(limit).min(limits::RING_BYTES),
+            Cache::Responses => shares::RESPONSE_CACHE.of(limit),
+            Cache::DnsAnswers => shares::SMALL_CACHE.of(limit),
+            Cache::Events => shares::SMALL_CACHE.of(limit).min(limits::EVENT_CACHE),
+        };
+        if BUDGET.pressure() >= Pressure::High { max / CACHE_SHRINKAGE } else { max }
     }
 }
 
@@ -156,22 +162,36 @@ pub struct MemoryBudget {
     pub backups: Copies,
     pub edge_snapshots: Copies,
     pub view_snapshots: Copies,
+    defragmentation: Mutex<Defragmentation>,
+    /// The bytes of values that the state's writer is to copy next.
+    relocation: AtomicUsize,
 }
 
 struct Totals {
     limit: usize,
     state: AtomicUsize,
     traffic: AtomicUsize,
+    /// The last sample.
+    resident: AtomicUsize,
 }
 
 impl Totals {
     fn new(limit: usize) -> Arc<Totals> {
-        Arc::new(Totals { limit, state: AtomicUsize::new(0), traffic: AtomicUsize::new(0) })
+        let [state, traffic, resident] = [0; 3].map(AtomicUsize::new);
+        Arc::new(Totals { limit, state, traffic, resident })
     }
 
-    /// A small state counts as larger, because it can grow while clients hold the rest.
+    fn pressure(&self) -> Pressure {
+        Pressure::of(self.resident.load(Relaxed), self.limit)
+    }
+
     fn max_traffic(&self) -> usize {
-        (self.limit / 2).saturating_sub(self.state.load(Relaxed).max(self.limit / 8))
+        if self.pressure() >= Pressure::Full {
+            return 0;
+        }
+        let left =
+            shares::STATE_AND_TRAFFIC.of(self.limit).saturating_sub(self.state.load(Relaxed));
+        left.clamp(shares::MIN_TRAFFIC.of(self.limit), shares::MAX_TRAFFIC.of(self.limit))
     }
 }
 
@@ -184,13 +204,15 @@ impl MemoryBudget {
             used: AtomicUsize::new(0),
             totals: totals.clone(),
         });
-        let copies = || Copies::new(limit as u64 / 8);
+        let copies = || Copies::new(shares::COPIES.of(limit) as u64);
         MemoryBudget {
             totals,
             pools,
             backups: copies(),
             edge_snapshots: copies(),
             view_snapshots: copies(),
+            defragmentation: Mutex::default(),
+            relocation: AtomicUsize::new(0),
         }
     }
 
@@ -199,43 +221,84 @@ impl MemoryBudget {
         self.totals.limit
     }
 
-    /// Returns the capacity of a server. A restore needs almost three times as much, beside the
-    /// program.
-    pub fn server_state(&self) -> u64 {
-        (self.limit() - self.program() / 2) as u64 / 4
+    /// Returns what this agent can hold as a server.
+    pub fn server(&self) -> ServerMemory {
+        ServerMemory::new(self.limit())
     }
 
-    fn program(&self) -> usize {
-        PROGRAM.min(self.limit() / 4)
-    }
-
-    /// Returns the size of the largest state that fits beside the current one. A server needs that
-    /// only in a cluster that is above its capacity.
-    pub fn second_state(&self) -> u64 {
-        let others = self.program() + self.totals.state.load(Relaxed);
-        (self.limit() / 8 * 7).saturating_sub(others).min(self.limit() / 2) as u64
-    }
-
-    /// Returns the capacity of an edge or relay. It holds two states while a snapshot arrives.
+    /// Returns the capacity of an edge or relay.
     pub fn edge_state(&self) -> u64 {
-        self.limit() as u64 / 8 * 3
+        shares::EDGE_STATE.of(self.limit()) as u64
     }
 
-    /// Returns how much of its log a starting server keeps in memory. It reads the rest twice.
+    /// Returns the size of the largest state that a server encodes whole for an edge or relay.
+    pub fn shared_snapshot(&self) -> u64 {
+        shares::SHARED_SNAPSHOT.of(self.limit()) as u64
+    }
+
+    /// Returns how much of its log a starting server keeps in memory.
     pub fn replayed_log(&self) -> usize {
-        self.limit() / 16
+        shares::REPLAYED_LOG.of(self.limit())
     }
 
     /// Returns the size of the largest response that a link accepts, and of the text that it keeps
-    /// of a catalog. Decoding takes a multiple of it.
+    /// of a catalog.
     pub fn link_response(&self) -> usize {
-        (self.limit() / 16).min(limits::LINK_RESPONSE)
+        shares::LINK_RESPONSE.of(self.limit()).min(limits::LINK_RESPONSE)
     }
 
-    /// Returns the size of the definitions that apps may register with this agent. It keeps several
-    /// copies of them, and the catalog does not count the secret parts.
+    /// Returns the size of the definitions that apps may register with this agent. The catalog does
+    /// not count their secret parts.
     pub fn registrations(&self) -> usize {
-        self.limit() / 64
+        shares::REGISTRATIONS.of(self.limit())
+    }
+
+    /// Returns whether an edge may connect to this agent, which has `open` connections from peers.
+    pub fn admits_edge(&self, open: usize) -> bool {
+        self.pressure() < Pressure::High
+            || open * EDGE_CONNECTION < shares::EDGE_CONNECTIONS.of(self.limit())
+    }
+
+    /// Returns the resident memory at the last sample.
+    pub fn resident(&self) -> usize {
+        self.totals.resident.load(Relaxed)
+    }
+
+    /// Returns the pressure at the last sample.
+    pub fn pressure(&self) -> Pressure {
+        self.totals.pressure()
+    }
+
+    /// Returns whether memory is short, and has clearly grown since an earlier sample.
+    pub fn has_run_short_since(&self, resident: usize) -> bool {
+        self.pressure() >= Pressure::High
+            && self.resident() > resident + shares::GROWTH.of(self.limit())
+    }
+
+    /// Measures the resident memory now, which takes some microseconds.
+    pub fn sample(&self) -> Pressure {
+        self.totals.resident.store(limit::read_resident(), Relaxed);
+        self.pressure()
+    }
+
+    /// Plans the next step of defragmentation, once the writer has taken the last one. Returns whether
+    /// the next sample is urgent.
+    pub fn plan_relocation(&self) -> bool {
+        if self.relocation.load(Relaxed) == 0 {
+            let state = self.totals.state.load(Relaxed);
+            let step = self.defragmentation.lock().next_step(self.resident(), state, self.limit());
+            self.relocation.store(step, Relaxed);
+        }
+        self.resident() >= shares::DEFRAGMENT_FROM.of(self.limit())
+    }
+
+    fn has_relocation(&self) -> bool {
+        self.relocation.load(Relaxed) > 0
+    }
+
+    /// Returns the bytes of values that the caller is to copy to new memory now, if any.
+    pub fn take_relocation(&self) -> Option<u64> {
+        self.has_relocation().then(|| self.relocation.swap(0, Relaxed) as u64)
     }
 
     pub fn record_state(&self, bytes: u64) {
@@ -351,9 +414,23 @@ mod tests {
     }
 
     #[test]
+    fn real_usage_limits_clients_and_edges() {
+        let budget = &*Box::leak(Box::new(MemoryBudget::new(LIMIT)));
+        let watches = &budget.pools[Class::Watches as usize];
+        for (resident, admits_many_edges, has_minimum) in
+            [(200, true, false), (210, false, false), (230, false, true)]
+        {
+            budget.totals.resident.store(resident << 20, Relaxed);
+            assert!(budget.admits_edge(300));
+            assert_eq!(budget.admits_edge(400), admits_many_edges, "{resident}");
+            assert_eq!(watches.allowance() == watches.min, has_minimum, "{resident}");
+        }
+    }
+
+    #[test]
     fn all_classes_fit_beside_the_state_and_none_is_starved() {
         let budget = &*Box::leak(Box::new(MemoryBudget::new(LIMIT)));
-        for state in [0, budget.server_state(), budget.edge_state()] {
+        for state in [0, budget.server().state(), budget.edge_state()] {
             budget.record_state(state);
             for first in 0..Class::ALL.len() {
                 let pools = budget.pools.iter().cycle().skip(first).take(Class::ALL.len());

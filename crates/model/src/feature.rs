@@ -75,6 +75,8 @@ pub enum Feature {
     RestoreKeepsSemaphores,
     /// Servers record which ACL tokens were imported.
     ImportedTokens,
+    /// The quota follows what a majority of the voters can hold, unless an operator has set it.
+    MajorityQuota,
 }
 
 impl Feature {
@@ -99,6 +101,7 @@ impl Feature {
             | Exclusion
             | RestoreKeepsSemaphores
             | ImportedTokens => 7,
+            MajorityQuota => 8,
         }
     }
 }
@@ -144,6 +147,7 @@ mod tests {
             (Exclusion, 7),
             (RestoreKeepsSemaphores, 7),
             (ImportedTokens, 7),
+            (MajorityQuota, 8),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

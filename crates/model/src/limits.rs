@@ -35,8 +35,8 @@ pub const TXN_RESPONSE: u64 = (PEER_FRAME - 1024 * 1024) as u64;
 /// Maximum reads of past revisions that an edge sends at the same time. Each takes megabytes
 /// there and on the server, outside the budgets for responses.
 pub const PAST_RANGES: usize = 16;
-/// Default quota for the logical size of the current keys, values, leases and sessions (etcd's
-/// default).
+/// Maximum of the automatic quota, for the logical size of the current keys, values, leases and
+/// sessions (etcd's default).
 pub const QUOTA: u64 = 2 * 1024 * 1024 * 1024;
 /// Allowed range of the quota, up to etcd's maximum. [`BACKUP`] and [`SNAPSHOT`] depend on it.
 pub const QUOTA_RANGE: (u64, u64) = (1024 * 1024, 8 * 1024 * 1024 * 1024);

@@ -70,6 +70,8 @@ pub enum ServerFault {
     Disconnected,
     #[error("files of its log were deleted")]
     LogDeleted,
+    #[error("its memory is full")]
+    MemoryFull,
     /// A fault that a later release has added. This variant stays last.
     #[error("it reports a fault")]
     #[serde(other)]

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use remora_lifecycle::memory::{self, ServerMemory};
 use remora_model::{LogMark, NodeId, limits};
 use remora_state::LEVEL;
 
@@ -46,6 +47,7 @@ pub struct Config {
     /// The `data_dir`: the log is in `wal` and the snapshots are in `snapshots` below it.
     pub dir: PathBuf,
     pub sizes: LogSizes,
+    pub memory: ServerMemory,
     /// The last mark that `marker` has stored; `None` before the log is created. If the log does
     /// not match the mark, it was lost and the server refuses to start.
     pub mark: Option<LogMark>,
@@ -67,6 +69,7 @@ impl Config {
             id,
             dir: dir.into(),
             sizes: LogSizes::default(),
+            memory: memory::budget().server(),
             mark: None,
             marker: Marker::default(),
             heartbeat: Duration::from_millis(100),

@@ -3,6 +3,7 @@
 //! openraft would let each voter wait for a random time after the leader's lease. That time would
 //! delay every failover, and two voters that wait equally long would split the votes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -11,6 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::handle::Core;
 use super::leader_lease::{LeaderExit, LeaderLease};
+use super::memory_guard::MemoryGuard;
 
 /// Margin for voters that heard the leader slightly earlier or later than this one.
 const MARGIN: Duration = Duration::from_millis(10);
@@ -20,18 +22,18 @@ const TURN: Duration = Duration::from_millis(50);
 const ROUNDS: u32 = 7;
 
 /// Starts this server's elections until Raft stops.
-pub(super) async fn run_elections(core: Core, lease: LeaderLease) {
+pub(super) async fn run_elections(core: Core, lease: LeaderLease, memory: Arc<MemoryGuard>) {
     // The regular turns do not depend on the early ones: voters without evidence of the exit, such
     // as those of older releases, reject every early turn.
     tokio::select! {
         biased;
-        () = elect_after_silence(&core, lease.duration) => {}
-        () = elect_after_exits(&core, lease.duration, lease.exits()) => {}
+        () = elect_after_silence(&core, &memory, lease.duration) => {}
+        () = elect_after_exits(&core, &memory, lease.duration, lease.exits()) => {}
     }
 }
 
 /// Takes the regular turns, which begin once the leader has been silent for `lease`.
-async fn elect_after_silence(core: &Core, lease: Duration) {
+async fn elect_after_silence(core: &Core, memory: &MemoryGuard, lease: Duration) {
     let (mut silent_since, mut round) = (Instant::now(), 0);
     loop {
         let (place, voters) = place(core);
@@ -41,7 +43,7 @@ async fn elect_after_silence(core: &Core, lease: Duration) {
             (silent_since, round) = (heard, 0);
         } else if round < ROUNDS {
             // Starts with a pre-vote. Voters reject it while they hear a leader.
-            if core.trigger().elect(true).await.is_err() {
+            if !memory.is_stalled() && core.trigger().elect(true).await.is_err() {
                 return;
             }
             round += 1;
@@ -54,6 +56,7 @@ async fn elect_after_silence(core: &Core, lease: Duration) {
 /// Takes the early turns after each exit of a leader, until any leader is heard.
 async fn elect_after_exits(
     core: &Core,
+    memory: &MemoryGuard,
     lease: Duration,
     mut exits: watch::Receiver<Option<LeaderExit>>,
 ) {
@@ -65,7 +68,7 @@ async fn elect_after_exits(
             if leader_contact(core) > Some(exit.heard) {
                 break;
             }
-            if core.trigger().elect(true).await.is_err() {
+            if !memory.is_stalled() && core.trigger().elect(true).await.is_err() {
                 return;
             }
         }

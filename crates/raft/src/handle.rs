@@ -34,6 +34,7 @@ use super::error::{MembershipError, OpenError, ProposeError, ReadIndexError};
 use super::feature_level::FeatureLevelGuard;
 use super::leader_lease::LeaderLease;
 use super::maintenance::Maintenance;
+use super::memory_guard::MemoryGuard;
 use super::metrics::publish_status;
 use super::network::client::{Network, Transport};
 use super::network::lost_log::AckTracker;
@@ -79,7 +80,16 @@ impl PreparedRaft {
         let store = opened.snapshots.clone();
         let feature_level_guard = Arc::new(FeatureLevelGuard::new(config.level));
         let (level_guard, cluster_clock) = (feature_level_guard.clone(), clock.clone());
-        let machine = StateMachine::new(writer, store.clone(), cluster_clock, metrics, level_guard);
+        let memory = Arc::new(MemoryGuard::new(config.memory));
+        let machine = StateMachine::new(
+            writer,
+            store.clone(),
+            cluster_clock,
+            metrics,
+            level_guard,
+            memory.clone(),
+        )
+        .replaying_to(opened.log.committed());
         let signals = machine.signals();
         let acknowledged = Arc::new(AckTracker::default());
         let chunk_size = config.sizes.snapshot_chunk;
@@ -94,7 +104,7 @@ impl PreparedRaft {
             })?;
         let status = publish_status(&core, &replica, metrics);
         let lease = LeaderLease::new(core.clone(), config.election_max);
-        tokio::spawn(run_elections(core.clone(), lease.clone()));
+        tokio::spawn(run_elections(core.clone(), lease.clone(), memory.clone()));
         register_log_times(metrics, &opened);
         let disk_usage = Arc::new(parking_lot::Mutex::new(opened.disk_usage));
         let maintenance = Maintenance {
@@ -114,14 +124,18 @@ impl PreparedRaft {
             metrics: core.metrics(),
             server_metrics: core.server_metrics(),
             queue: WriteQueue::start(core.clone()),
-            replica,
+            replica: replica.clone(),
+            id: config.id,
+            memory: memory.clone(),
+            refusals: parking_lot::Mutex::default(),
             clock,
             pressure: opened.pressure.clone(),
             permits: Arc::new(Semaphore::new(limits::PROPOSALS_IN_FLIGHT)),
             timeout: config.proposal_timeout,
             lost_after: config.election_max * 2,
         };
-        let service = Arc::new(RaftService::new(core.clone(), opened, lease.clone()));
+        let service =
+            Arc::new(RaftService::new(core.clone(), opened, lease.clone(), memory, replica));
         let membership_lock = Mutex::default();
         let inner = Inner {
             config,
@@ -198,7 +212,7 @@ impl RaftHandle {
         // openraft's metrics would not do: they have no voters until its task has run.
         let alone =
             core.with_raft_state(move |it| it.membership_state.effective().voter_ids().eq([id]));
-        if alone.await.map_err(failed)? {
+        if alone.await.map_err(failed)? && !self.lacks_memory() {
             core.trigger().elect(false).await.map_err(failed)?;
         }
         Ok(())
@@ -490,6 +504,16 @@ impl RaftHandle {
     /// once the present segment is full.
     pub fn is_full(&self) -> bool {
         self.inner.service.pressure().is_short()
+    }
+
+    /// Returns true while this server stays behind, because the data does not fit into its memory.
+    pub fn lacks_memory(&self) -> bool {
+        self.inner.service.memory().is_behind()
+    }
+
+    /// Returns true while this server lacks memory, or is about to.
+    pub fn is_memory_full(&self) -> bool {
+        self.inner.service.memory().is_full(self.inner.proposer.replica.snapshot().usage())
     }
 
     /// Returns the last measurement of the disk, if its file system reports a size.

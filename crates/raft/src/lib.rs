@@ -16,6 +16,7 @@ pub mod fuzzing;
 mod handle;
 mod leader_lease;
 mod maintenance;
+mod memory_guard;
 mod metrics;
 mod network;
 mod propose;

@@ -50,6 +50,8 @@ pub(super) struct Maintenance {
 struct Progress {
     /// The bytes that the log had written before it.
     written_before: u64,
+    /// The rows that entries had changed before it.
+    rows_before: u64,
     peak_state: u64,
 }
 
@@ -76,9 +78,13 @@ impl Maintenance {
                 && (retention.is_snapshot_due()
                     || snapshot_check::is_damaged(&self.store, &mut verified_at).await)
             {
-                let written_before = self.pressure.written();
+                let (written_before, rows_before) =
+                    (self.pressure.written(), self.replica.changed_rows());
                 match take_snapshot(&self.core, &self.store).await {
-                    Ok(()) => progress = Progress { written_before, peak_state: retention.state },
+                    Ok(()) => {
+                        progress =
+                            Progress { written_before, rows_before, peak_state: retention.state }
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "cannot take a snapshot");
                         resume_at = Instant::now() + PAUSE;
@@ -107,6 +113,7 @@ impl Maintenance {
         Retention {
             sizes: self.sizes,
             grown: self.pressure.written() - progress.written_before,
+            changed_rows: self.replica.changed_rows() - progress.rows_before,
             snapshot_file,
             is_sending: self.store.is_sending(),
             peak_state: progress.peak_state,
@@ -131,7 +138,8 @@ impl Maintenance {
 /// The file is written first, because openraft stops for good if it fails to build a snapshot.
 pub(super) async fn take_snapshot(core: &Core, store: &SnapshotStore) -> io::Result<()> {
     let view = core.with_state_machine(|machine| Box::pin(std::future::ready(machine.view())));
-    let (meta, state) = view.await.map_err(|fatal| io::Error::other(fatal.to_string()))?;
+    let view = view.await.map_err(|fatal| io::Error::other(fatal.to_string()))?;
+    let Some((meta, state)) = view else { return Ok(()) };
     let newest = store.newest().and_then(|newest| newest.meta.last_log_id);
     let has_advanced = meta.last_log_id > newest;
     if !has_advanced && !store.newest().is_some_and(|newest| newest.is_damaged()) {

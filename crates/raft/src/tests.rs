@@ -6,6 +6,7 @@ mod full_disk;
 mod log_cache;
 mod openraft_suite;
 mod single_server;
+mod small_memory;
 mod snapshot_transfers;
 mod three_servers;
 pub(crate) mod world;

@@ -16,7 +16,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -56,6 +56,7 @@ struct Shared {
     frozen: ArcSwapOption<State>,
     last_catalog: ArcSwapOption<LastCatalog>,
     is_catching_up: AtomicBool,
+    changed_rows: AtomicU64,
     applied: watch::Sender<Applied>,
     topics: Subscriptions,
     feed: Feed,
@@ -74,6 +75,8 @@ pub struct Writer {
     /// Topics that the pending changes touched.
     touched: BTreeSet<Topic>,
     feed_enabled: bool,
+    /// The last key whose value was copied to new memory.
+    relocation_cursor: Option<Bytes>,
 }
 
 /// Creates an empty state, and returns its writer and its readers' side.
@@ -89,6 +92,7 @@ pub fn new(part: SnapshotScope) -> (Writer, Replica) {
         pending_weight: 0,
         touched,
         feed_enabled: true,
+        relocation_cursor: None,
     };
     (writer, Replica { shared })
 }
@@ -127,6 +131,11 @@ impl Replica {
     /// changes included.
     pub fn applied(&self) -> watch::Receiver<Applied> {
         self.shared.applied.subscribe()
+    }
+
+    /// Returns the number of rows that entries have changed since the start.
+    pub fn changed_rows(&self) -> u64 {
+        self.shared.changed_rows.load(Ordering::Relaxed)
     }
 
     /// Returns once the entry at `index` has been published here.
@@ -234,6 +243,7 @@ impl Writer {
         if entry.changes.is_checkpoint() {
             self.checkpoint();
         }
+        self.shared.changed_rows.fetch_add(entry.changes.rows.len() as u64, Ordering::Relaxed);
         self.pending_weight += entry.weight();
         self.pending.push(Arc::new(entry));
     }
@@ -293,6 +303,11 @@ impl Writer {
 
     /// Shows readers the state, and wakes the subscribers. `entries` have led to it.
     fn publish_state(&mut self, entries: Vec<Arc<Published>>) {
+        // Only writes fragment the memory, so they also drive its defragmentation.
+        if let Some(bytes) = memory::budget().take_relocation() {
+            self.relocation_cursor =
+                self.state.relocate_values(self.relocation_cursor.take(), bytes);
+        }
         let state = self.copy_for_readers();
         let before = self.shared.root.swap(state.clone()).revision();
         if self.feed_enabled {

@@ -67,8 +67,10 @@ pub fn serve(
                 };
                 let handshake = peer_tls.handshake(from.ip());
                 let (peer_tls, services, stop) = (peer_tls.clone(), services.clone(), stop.clone());
+                let open = limits::PEER_CONNECTIONS - permits.available_permits();
                 spawner.spawn("peer connection", async move {
-                    connection(stream, &peer_tls, from, (handshake, &services), &stop).await;
+                    connection(stream, &peer_tls, (from, open), (handshake, &services), &stop)
+                        .await;
                     drop(permit);
                 });
             }
@@ -77,10 +79,11 @@ pub fn serve(
     });
 }
 
+/// `open` is the number of connections from all peers.
 async fn connection(
     stream: Connection,
     peer_tls: &PeerTls,
-    from: SocketAddr,
+    (from, open): (SocketAddr, usize),
     (handshake, services): (HandshakeSlot, &BTreeMap<RpcChannel, Service>),
     stop: &Shutdown,
 ) {
@@ -110,6 +113,12 @@ async fn connection(
             return;
         }
     };
+    let is_edge = caller.peer.is_some_and(|peer| peer.role == remora_model::Role::Edge);
+    if is_edge && !remora_lifecycle::memory::budget().admits_edge(open) {
+        // It continues with another source.
+        tracing::debug!(%from, "no memory for further edges");
+        return;
+    }
     // Connections without a certificate have few permits, and each holds its own until it ends.
     let unauthenticated_permit =
         caller.peer.is_none().then(|| peer_tls.admit_unauthenticated(from.ip()));

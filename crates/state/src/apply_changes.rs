@@ -1,8 +1,10 @@
 //! Applies changes to a state: the only code that mutates it.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 
 use remora_access::table_diff::put_row;
@@ -162,6 +164,11 @@ impl State {
             Change::Imported(record) => self.import = record.clone().filter(|_| is_server),
             Change::Link(name, change) => self.apply_link(name, change, touch),
             Change::Capacity(server, capacity) => self.put_capacity(*server, *capacity),
+            Change::MajorityCapacity(capacity) => {
+                self.majority_capacity = Some(*capacity);
+                // Like a change of the settings, it can change the quota.
+                touch.topics.insert(Topic::Members);
+            }
             Change::Datacenter(name) => {
                 self.datacenter = Some(name.clone());
                 touch.topics.insert(Topic::Links);
@@ -232,6 +239,30 @@ impl State {
         topics
     }
 
+    /// Copies the values of about `max_bytes` of the keys after `cursor` to new memory. Returns the
+    /// next cursor, which is `None` at the end. No reader can tell the difference.
+    ///
+    /// An allocator can release a page only once all of its blocks are free. So the few values that
+    /// outlive those written with them can pin many times their size, until they are copied together.
+    pub fn relocate_values(&mut self, cursor: Option<Key>, max_bytes: u64) -> Option<Key> {
+        // The history points to all later versions too, so a copy of those would free nothing.
+        let compacted = self.history.as_ref().map_or(Revision::MAX, History::compacted);
+        let start = cursor.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut scanned = 0;
+        for (key, row) in self.keys.clone().range((start, Bound::Unbounded)) {
+            if row.modified < compacted {
+                let copy =
+                    KeyRow { value: Bytes::copy_from_slice(&row.value), ..KeyRow::clone(row) };
+                self.keys.insert(KeyVersion::of(key.clone(), Arc::new(copy)));
+            }
+            scanned += footprint::VERSION + quota_usage::version(key, Some(row));
+            if scanned >= max_bytes {
+                return Some(key.clone());
+            }
+        }
+        None
+    }
+
     fn apply_key(&mut self, key: &Key, row: Option<&Arc<KeyRow>>, touch: &mut Touch) -> KeyWrite {
         touch.topics.insert(Topic::Key(key.clone()));
         self.remove_tombstone(key);
@@ -262,6 +293,9 @@ impl State {
         let weight = |row: &Arc<KeyRow>| quota_usage::version(key, Some(row));
         self.keys_size += row.map_or(0, weight);
         self.keys_size -= old.map_or(0, weight);
+        let discount = |row: &Arc<KeyRow>| footprint::value_discount(&row.value);
+        self.value_discount += row.map_or(0, discount);
+        self.value_discount -= old.map_or(0, discount);
         let holder = |row: &Arc<KeyRow>| row.holder();
         move_key(&mut self.sessions.held, key, old.and_then(holder), row.and_then(holder));
         let lease = |row: &Arc<KeyRow>| (!row.lease.is_none()).then_some(row.lease);

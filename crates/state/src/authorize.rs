@@ -159,6 +159,7 @@ impl State {
             | Command::CompactForQuota
             | Command::Datacenter(_)
             | Command::Capacity(..)
+            | Command::MajorityCapacity(_)
             | Command::Checkpoint => authorizer.may(RequiredPermission::Root),
         }
     }

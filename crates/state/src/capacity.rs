@@ -1,13 +1,20 @@
-//! How large the state may become, so that every server can hold it.
+//! How large the state may become on the servers that the cluster has.
 //!
-//! Each server logs its own capacity. `apply` goes by the smallest, and so decides alike on servers
-//! of different sizes. All sizes are bytes as [`Usage`] counts them.
+//! Each server logs its own [`Capacity`], and the leader logs the [`MajorityCapacity`] of the voters.
+//! `apply` reads only those numbers, and so decides alike on servers of different sizes. Users see
+//! the result as one number: see [`quota`].
+//!
+//! Feature level 7 goes by the smallest server instead. Its logs must replay as before, so both
+//! levels have their own way to derive the [`Bounds`], and share the code that enforces them. All
+//! sizes are bytes as [`Usage`] counts them.
+
+pub(crate) mod quota;
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use remora_model::{NodeId, Revision};
+use remora_model::{Feature, NodeId, Revision};
 
 use crate::State;
 use crate::footprint::{self, Usage};
@@ -17,15 +24,18 @@ use crate::footprint::{self, Usage};
 const HISTORY_RESERVE: u64 = 32 * 1024 * 1024;
 /// About 300 MiB on the disk.
 const LOW_DISK: u64 = 64 * 1024 * 1024;
+/// How much more a byte of overhead or of the catalog weighs than a byte of a value. A restore or a
+/// large deletion copies every row at once, but only points to the values.
+const ROW_WEIGHT: u64 = 2;
 
-/// The size of the largest state that one server can hold.
+/// The size of the state up to which one server keeps history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
     pub memory: u64,
     /// On the volume of its data directory, if that had no other files.
     pub volume: u64,
-    /// On that volume beside the other files, but at most `memory`. It bounds only history:
-    /// otherwise one full disk would stop the writes of the whole cluster.
+    /// On that volume beside the other files, but at most `memory`. It bounds only history, because
+    /// other files come and go.
     pub available: u64,
 }
 
@@ -53,42 +63,102 @@ impl fmt::Display for Resource {
     }
 }
 
-/// The bounds that follow from the capacities of all servers.
+/// What a majority of the voters can hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MajorityCapacity {
+    /// The largest quota that fits.
+    pub quota: u64,
+    /// The smallest server of that majority, and what limits it.
+    pub server: NodeId,
+    pub resource: Resource,
+    /// The size of the state up to which history is kept.
+    pub total: u64,
+    /// The same for now, while memory or disks are short.
+    pub available: u64,
+    /// The memory for the old data, the file and the new data of a restore together.
+    pub restore: u64,
+}
+
+/// The sizes that `apply` enforces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// The smallest capacity, and where it comes from.
+    /// The size of the state up to which history is kept. The reserves are shares of it.
     pub total: u64,
     pub server: NodeId,
     pub resource: Resource,
     available: u64,
+    live: u64,
+    max_file: u64,
+    max_restored: u64,
+    restore_room: u64,
+    /// False at feature level 7.
+    pub(crate) discounts_values: bool,
 }
 
 impl Bounds {
-    /// Returns the size of live data up to which keys, leases and sessions may grow.
+    /// Returns the bounds of feature level 7, whose fractions are frozen.
+    fn of_smallest(total: u64, server: NodeId, resource: Resource, available: u64) -> Bounds {
+        Bounds {
+            total,
+            server,
+            resource,
+            available,
+            live: total / 4 * 3,
+            max_file: (total / 4).saturating_mul(5),
+            max_restored: total,
+            restore_room: (total / 8).saturating_mul(23),
+            discounts_values: false,
+        }
+    }
+
+    /// `explicit_quota` raises only the bound on live data: history and restores need real room.
+    pub(crate) fn of_majority(capacity: MajorityCapacity, explicit_quota: Option<u64>) -> Bounds {
+        let MajorityCapacity { quota, server, resource, total, available, restore } = capacity;
+        Bounds {
+            total,
+            server,
+            resource,
+            available,
+            live: quota.max(explicit_quota.unwrap_or_default()) / ROW_WEIGHT,
+            // A file has history too, and its values may not compress.
+            max_file: quota.saturating_add(quota / 4),
+            // The backup may be that of a cluster above its quota.
+            max_restored: quota.saturating_add(quota / 2),
+            restore_room: restore,
+            discounts_values: true,
+        }
+    }
+
+    /// Returns the usage as it counts against [`Bounds::live`].
+    pub fn weigh(self, usage: Usage) -> Usage {
+        if self.discounts_values { usage.discounted() } else { usage }
+    }
+
+    /// Converts a weighed size, so that a byte of a value is a byte of the quota.
+    pub(crate) fn in_quota_bytes(self, weighed: u64) -> u64 {
+        if self.discounts_values { weighed.saturating_mul(ROW_WEIGHT) } else { weighed }
+    }
+
+    /// Returns the weighed size of live data up to which keys, leases and sessions may grow.
     pub fn live(self) -> u64 {
-        self.total / 4 * 3
+        self.live
     }
 
-    /// Returns the size up to which the catalog and ACLs may grow. An eighth is theirs alone, so that
-    /// keys cannot stop registrations and logins.
+    /// Returns the size up to which the catalog and ACLs may grow. An eighth of the total is theirs
+    /// alone, so that keys cannot stop registrations and logins.
     pub fn catalog(self, usage: Usage) -> u64 {
-        self.live().saturating_sub(usage.keys) + self.total / 8
+        self.live.saturating_sub(self.weigh(usage).keys) + self.total / 8
     }
 
-    /// Returns the size of the largest backup file. That of a full state has a little more than the
-    /// capacity if its values do not compress.
+    /// Returns the size of the largest backup file.
     pub(crate) fn staged(self, usage: Usage) -> u64 {
-        (self.total / 4).saturating_mul(5).min(self.restore_room(usage))
+        self.max_file.min(self.restore_room.saturating_sub(usage.live()))
     }
 
-    /// Returns how much live data may be read from the staged file.
+    /// Returns how much live data may be read from the staged file, in bytes of the quota. A server
+    /// holds the old data, the file and the new data at once.
     pub(crate) fn restored(self, usage: Usage) -> u64 {
-        self.total.min(self.restore_room(usage).saturating_sub(usage.staged))
-    }
-
-    /// A server holds the old data, the file and the new data at once.
-    fn restore_room(self, usage: Usage) -> u64 {
-        (self.total / 8).saturating_mul(23).saturating_sub(usage.live())
+        self.max_restored.min(self.restore_room.saturating_sub(usage.live() + usage.staged))
     }
 
     pub fn tombstones(self) -> u64 {
@@ -102,15 +172,44 @@ impl Bounds {
     }
 }
 
+impl Usage {
+    fn discounted(self) -> Usage {
+        Usage { keys: self.keys - self.value_discount, value_discount: 0, ..self }
+    }
+
+    /// Returns the live data in bytes of the quota: values count once, and all else twice.
+    pub(crate) fn charge(self) -> u64 {
+        self.discounted().live() * ROW_WEIGHT
+    }
+}
+
 impl State {
     /// Returns what a server has logged, if anything.
     pub fn capacity(&self, server: NodeId) -> Option<Capacity> {
         self.capacities.get(&server).copied()
     }
 
-    /// Returns `None` until a server has logged its capacity.
+    /// Returns what the leader has logged, if anything.
+    pub fn majority_capacity(&self) -> Option<MajorityCapacity> {
+        self.majority_capacity
+    }
+
+    /// Returns whether a server with this much room for a restore is clearly smaller than most voters.
+    /// Machines of one type differ slightly.
+    pub fn is_below_majority(&self, room: u64) -> bool {
+        self.majority_capacity.is_some_and(|it| room < it.restore - it.restore / 16)
+    }
+
+    /// Returns `None` until a capacity has been logged.
     pub fn bounds(&self) -> Option<Bounds> {
-        self.bounds
+        self.bounds_with(self.identity.settings.explicit_quota())
+    }
+
+    fn bounds_with(&self, explicit_quota: Option<u64>) -> Option<Bounds> {
+        if !self.supports(Feature::MajorityQuota) {
+            return self.smallest_bounds;
+        }
+        Some(Bounds::of_majority(self.majority_capacity?, explicit_quota))
     }
 
     /// Returns about the size at which a server's history shrinks, for the quota or the capacity.
@@ -118,15 +217,19 @@ impl State {
         let usage = self.usage();
         let overhead = self.old_versions(self.history.as_ref()?) - self.history_size();
         let by_quota = self.max_history_size() + overhead;
-        Some(self.bounds?.versions(usage).min(by_quota) + usage.tombstones)
+        Some(self.bounds()?.versions(usage).min(by_quota) + usage.tombstones)
     }
 
-    /// Returns false if a new server with this capacity could not hold the live data, or would put
-    /// the cluster above its bound. One of about the size of the smallest can still replace that.
+    /// Returns false if a new server with this capacity could not even load the live data. At
+    /// feature level 7, also if it would put the cluster above its bound. One of about the size of
+    /// the smallest can still replace that.
     pub fn admits_server(&self, capacity: u64) -> bool {
-        let lowered = self.bounds.filter(|bounds| capacity < bounds.total / 8 * 7);
-        let max = lowered.map(|bounds| Bounds { total: capacity, ..bounds }.live());
-        self.usage().live() <= max.unwrap_or(capacity.saturating_mul(2))
+        if self.supports(Feature::MajorityQuota) {
+            // A capacity is less than a quarter of the memory.
+            return self.usage().live() <= capacity.saturating_mul(3);
+        }
+        let lowers = self.smallest_bounds.is_some_and(|bounds| capacity < bounds.total / 8 * 7);
+        self.usage().live() <= if lowers { capacity / 4 * 3 } else { capacity.saturating_mul(2) }
     }
 
     /// For a cluster below `Feature::Capacity`: returns the bounds that one server would set, and the
@@ -138,7 +241,7 @@ impl State {
     ) -> Option<(Bounds, Option<Revision>)> {
         let mut state = self.clone();
         state.put_capacity(server, Some(capacity));
-        Some((state.bounds?, state.compaction_for_capacity(self.usage(), usize::MAX)))
+        Some((state.bounds()?, state.compaction_for_capacity(self.usage(), usize::MAX)))
     }
 
     pub(crate) fn put_capacity(&mut self, server: NodeId, capacity: Option<Capacity>) {
@@ -146,9 +249,9 @@ impl State {
         let available = self.capacities.values().map(|it| it.available).min().unwrap_or_default();
         let all = self.capacities.iter().flat_map(|(&server, capacity)| {
             [(capacity.memory, Resource::Memory), (capacity.volume, Resource::Disk)]
-                .map(|(total, resource)| Bounds { total, server, resource, available })
+                .map(|(total, resource)| Bounds::of_smallest(total, server, resource, available))
         });
-        self.bounds = all.min_by_key(|bounds| bounds.total);
+        self.smallest_bounds = all.min_by_key(|bounds| bounds.total);
     }
 
     /// Returns the revision for one step of compaction, if old versions exceed their bound. A step
@@ -158,14 +261,14 @@ impl State {
         usage: Usage,
         max_events: usize,
     ) -> Option<Revision> {
-        let max = self.bounds?.versions(usage);
+        let max = self.bounds()?.versions(usage);
         let surplus = usage.versions.checked_sub(max + 1)? + max / 16;
         self.history.as_ref()?.compaction_for_space(surplus, max_events, footprint::VERSION)
     }
 
     /// The same for the revision up to which tombstones are removed.
     pub(crate) fn floor_for_capacity(&self, max_tombstones: usize) -> Option<Revision> {
-        let max = self.bounds?.tombstones();
+        let max = self.bounds()?.tombstones();
         let mut surplus = self.tombstones_size.checked_sub(max + 1)? + max / 16;
         let mut floor = None;
         for (revision, key) in self.deletions.iter().take(max_tombstones) {
@@ -178,7 +281,7 @@ impl State {
 
     pub(crate) fn exceeds_history_bounds(&self) -> bool {
         let usage = self.usage();
-        self.bounds.is_some_and(|bounds| {
+        self.bounds().is_some_and(|bounds| {
             usage.versions > bounds.versions(usage) || usage.tombstones > bounds.tombstones()
         })
     }

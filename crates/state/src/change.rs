@@ -14,7 +14,7 @@ use remora_model::{
 
 use super::alarms::{Alarm, RaisedBy};
 use super::autopilot::AutopilotRow;
-use super::capacity::Capacity;
+use super::capacity::{Capacity, MajorityCapacity};
 use super::catalog::user_events::EventDef;
 use super::claims::NameChange;
 use super::import_record::ImportRecord;
@@ -98,6 +98,8 @@ pub enum Change {
     Datacenter(Arc<str>),
     /// The index at which an ACL token was imported. Servers only; from feature level 7 on.
     ImportedToken(AclId, Option<Index>),
+    /// Sent from feature level 8 on.
+    MajorityCapacity(MajorityCapacity),
 }
 
 impl Changes {
@@ -154,6 +156,7 @@ impl Change {
             Change::Staged(_)
                 | Change::Checkpoint
                 | Change::Capacity(..)
+                | Change::MajorityCapacity(_)
                 | Change::Datacenter(_)
                 | Change::Link(_, LinkChange::TableIndexes(_))
         )

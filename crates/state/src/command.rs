@@ -17,7 +17,7 @@ use remora_model::{
 use super::LEVEL;
 use super::alarms::Alarm;
 use super::autopilot::Autopilot;
-use super::capacity::{Capacity, Resource};
+use super::capacity::{Capacity, MajorityCapacity, Resource};
 use super::catalog::user_events::EventDef;
 use super::decode_depth;
 use super::import_summary::{ImportRejected, ImportSummary};
@@ -191,6 +191,8 @@ pub enum Command {
     Capacity(NodeId, Capacity),
     /// Names the cluster's datacenter.
     Datacenter(Arc<str>),
+    /// Records what a majority of the voters can hold. Valid from `Feature::MajorityQuota` on.
+    MajorityCapacity(MajorityCapacity),
 }
 
 /// The occasion of a [`Command::Close`], which is applied in the same log entry.
@@ -217,6 +219,18 @@ impl Command {
         Command::OnBehalfOf(Box::new(OnBehalfOf { caller, command: self }))
     }
 
+    /// Returns true if applying the command decodes the staged backup.
+    pub fn reads_staged(&self) -> bool {
+        match self {
+            Command::OnBehalfOf(inner) => inner.command.reads_staged(),
+            Command::Restore { .. }
+            | Command::ImportEtcd { .. }
+            | Command::Replace(_)
+            | Command::Close(CloseOn::Restore { .. }, _) => true,
+            _ => false,
+        }
+    }
+
     /// Returns the feature level below which the command must not enter the log, because some
     /// servers may not be able to decode it.
     pub fn min_level(&self) -> u32 {
@@ -232,6 +246,7 @@ impl Command {
             Command::Replace(_) => Feature::Replace.level(),
             Command::Link(_) => Feature::Links.level(),
             Command::Capacity(..) => Feature::Capacity.level(),
+            Command::MajorityCapacity(_) => Feature::MajorityQuota.level(),
             Command::Datacenter(_) => Feature::Datacenter.level(),
             Command::LeaseExpireGrant { .. } => Feature::ExpireGrant.level(),
             Command::Kv(KvCommand::ReleaseAcquisition { .. }) => {
@@ -678,8 +693,8 @@ pub enum CommandRejected {
     #[error(transparent)]
     Import(#[from] ImportRejected),
     #[error(
-        "no space: the data has reached what the {resource} of the server {server} can hold; \
-         delete some, or enlarge the {resource}"
+        "no space: the data has reached the quota, or what the {resource} of the server {server} \
+         can hold; delete some, or enlarge the {resource}, or see `remora status`"
     )]
     OverCapacity { server: String, resource: Resource },
     #[error(

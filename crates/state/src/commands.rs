@@ -48,9 +48,7 @@ impl State {
             Ok(outcome) => outcome,
             Err(rejection) => {
                 change_set.discard();
-                if rejection == CommandRejected::NoSpace {
-                    quota::raise(&mut change_set);
-                }
+                quota::raise_alarm(&mut change_set, &rejection);
                 Outcome::Refused(rejection)
             }
         };
@@ -156,6 +154,7 @@ fn evaluate(
         Command::Replace(replacement) => replace::replace(change_set, replacement),
         Command::Link(update) => links::update(change_set, at, update),
         Command::Capacity(server, capacity) => capacity::put(change_set, *server, *capacity),
+        Command::MajorityCapacity(capacity) => capacity::put_majority(change_set, *capacity),
         Command::Datacenter(name) => {
             change_set.push(Change::Datacenter(name.clone()));
             Ok(Outcome::Done)

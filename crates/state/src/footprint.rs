@@ -1,5 +1,4 @@
-//! The memory that a state takes, overhead included. The quota counts far less: only keys, leases
-//! and sessions, and those as etcd does.
+//! The memory that a state takes, overhead included.
 //!
 //! Like those of [`remora_access::footprint`], these numbers change only with a feature level.
 
@@ -54,6 +53,8 @@ pub struct Usage {
     pub tombstones: u64,
     /// A backup that is being restored.
     pub staged: u64,
+    /// The part of `keys` that [`crate::Bounds::weigh`] deducts: about half of the values.
+    pub value_discount: u64,
 }
 
 impl Usage {
@@ -96,6 +97,7 @@ impl State {
             versions: self.history.as_ref().map_or(0, |history| self.old_versions(history)),
             tombstones: self.tombstones_size,
             staged: self.staging.as_ref().map_or(0, |staging| staging.bytes),
+            value_discount: self.value_discount,
         }
     }
 
@@ -104,6 +106,14 @@ impl State {
         let count = history.count().saturating_sub(self.keys.len());
         history.size().saturating_sub(self.keys_size) + count as u64 * VERSION
     }
+}
+
+/// Returns what is left of a value's length if it counts as half of its block of memory.
+pub(crate) fn value_discount(value: &[u8]) -> u64 {
+    const PAGE: usize = 4096;
+    // The allocator has four block sizes per power of two. Untouched pages of a block are free.
+    let step = (value.len().next_power_of_two() / 8).clamp(1, PAGE);
+    (value.len() - value.len().next_multiple_of(step) / 2) as u64
 }
 
 pub(crate) fn tombstone(key: &[u8]) -> u64 {

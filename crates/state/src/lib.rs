@@ -92,7 +92,8 @@ use prepared_query::Queries;
 pub use alarms::{Alarm, AlarmKind, RaisedBy};
 pub use authorize::KeyRight;
 pub use autopilot::{Autopilot, AutopilotRow};
-pub use capacity::{Bounds, Capacity, Resource};
+pub use capacity::quota::Quota;
+pub use capacity::{Bounds, Capacity, MajorityCapacity, Resource};
 pub use catalog::agent_health::{
     ABSENT, AgentHealth, LEFT, PRESENCE_CHECK, PRESENT, STOPPED_CHECK, presence_check,
     stopped_check,
@@ -148,7 +149,7 @@ pub use view::{StateDiff, ViewChanges};
 
 /// The highest feature level that this build supports. All servers must evaluate a command alike,
 /// so a change to the decisions of `State::apply` takes effect only from a new level on.
-pub const LEVEL: u32 = 7;
+pub const LEVEL: u32 = 8;
 
 /// The whole state at one position of the log. Rows are private: only `apply_changes` mutates them.
 #[derive(Clone)]
@@ -175,8 +176,9 @@ pub struct State {
     sessions: Sessions,
     alarms: OrdMap<Alarm, RaisedBy>,
     capacities: OrdMap<NodeId, Capacity>,
-    /// Derived from the capacities.
-    bounds: Option<Bounds>,
+    majority_capacity: Option<MajorityCapacity>,
+    /// Derived from the capacities: the bounds of feature level 7.
+    smallest_bounds: Option<Bounds>,
     catalog: Catalog,
     links: Links,
     datacenter: Option<Arc<str>>,
@@ -187,6 +189,8 @@ pub struct State {
     autopilot: AutopilotRow,
     /// Derived: the bytes of the current keys, as the quota counts them.
     keys_size: u64,
+    /// Derived: [`Usage::value_discount`].
+    value_discount: u64,
     /// Derived: the memory of the tombstones.
     tombstones_size: u64,
     accounts: UserTable,
@@ -251,7 +255,8 @@ impl State {
             sessions: Sessions::default(),
             alarms: OrdMap::new(),
             capacities: OrdMap::new(),
-            bounds: None,
+            majority_capacity: None,
+            smallest_bounds: None,
             catalog: Catalog::default(),
             links: Links::new(),
             datacenter: None,
@@ -260,6 +265,7 @@ impl State {
             events: Events::new(),
             autopilot: AutopilotRow::default(),
             keys_size: 0,
+            value_discount: 0,
             tombstones_size: 0,
             accounts: UserTable::default(),
             acl: Acl::default(),

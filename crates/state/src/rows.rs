@@ -224,12 +224,27 @@ pub struct Settings {
     /// How long a failed node stays in the catalog before it is removed.
     pub node_grace: Duration,
     /// The bytes that keys, leases and sessions may take before writes are rejected:
-    /// `State::live_size`.
+    /// `State::live_size`. May be [`Settings::AUTO_QUOTA`].
     pub quota: u64,
     /// The age up to which history is kept, unless the quota requires an earlier compaction.
     pub history: Duration,
     /// The multiple of its TTL that a session lives without a renewal.
     pub session_factor: u32,
+}
+
+impl Settings {
+    /// The quota is what a majority of the voters can hold. Valid from `Feature::MajorityQuota` on.
+    pub const AUTO_QUOTA: u64 = 0;
+
+    /// Returns the quota that an operator has set.
+    pub fn explicit_quota(&self) -> Option<u64> {
+        (self.quota != Settings::AUTO_QUOTA).then_some(self.quota)
+    }
+
+    /// Returns the quota on servers that are large enough for any.
+    pub(crate) fn max_quota(&self) -> u64 {
+        self.explicit_quota().unwrap_or(limits::QUOTA)
+    }
 }
 
 impl Default for Settings {
@@ -238,7 +253,7 @@ impl Default for Settings {
             voters: 3,
             standbys: 1,
             node_grace: Duration::from_secs(600),
-            quota: limits::QUOTA,
+            quota: Settings::AUTO_QUOTA,
             history: limits::HISTORY_AGE,
             session_factor: 2,
         }

@@ -23,7 +23,7 @@ impl State {
         if !self.supports(Feature::LargeState) {
             return SizeLimits { quota: 3 * GIB, backup: 2 * GIB, snapshot: 4 * GIB };
         }
-        let staged = self.bounds.map_or(u64::MAX, |it| it.staged(self.usage()));
+        let staged = self.bounds().map_or(u64::MAX, |it| it.staged(self.usage()));
         SizeLimits {
             quota: limits::QUOTA_RANGE.1,
             backup: staged.min(limits::BACKUP as u64),

@@ -26,7 +26,8 @@ impl State {
                 let without_keys = self.leases.len().saturating_sub(self.lease_keys.len());
                 // Readers need leases to observe elections, so callers without rights get fewer.
                 let max = if self.has_any_right(caller, &[Resource::Key], Level::Read) {
-                    limits::READER_LEASES.min((self.identity.settings.quota / 8 / LEASE) as usize)
+                    limits::READER_LEASES
+                        .min((self.identity.settings.max_quota() / 8 / LEASE) as usize)
                 } else {
                     limits::UNPRIVILEGED_LEASES
                 };

@@ -109,7 +109,8 @@ impl View {
         let mut selected = State {
             alarms: state.alarms.clone(),
             capacities: state.capacities.clone(),
-            bounds: state.bounds,
+            majority_capacity: state.majority_capacity,
+            smallest_bounds: state.smallest_bounds,
             datacenter: state.datacenter.clone(),
             queries: state.queries.clone(),
             events: state.events.clone(),

@@ -13,8 +13,8 @@ use remora_model::{
     NodeId, NodeName, QueryId, ServiceDef, SessionId, Source, Target,
 };
 use remora_state::{
-    Capacity, CatalogOp, ClusterBootstrap, Command, CommandRejected, KvCommand, NodeDef, Outcome,
-    Proposal, Put, QueryDef, SessionDef, SnapshotScope, State,
+    CatalogOp, ClusterBootstrap, Command, CommandRejected, KvCommand, MajorityCapacity, NodeDef,
+    Outcome, Proposal, Put, QueryDef, Resource, SessionDef, SnapshotScope, State,
 };
 
 const COUNT: usize = 5000;
@@ -217,8 +217,15 @@ fn every_table_is_refused_before_its_real_memory_exceeds_the_capacity() {
             &mut state,
             Command::Acl(AclCommand::Enable { default: DefaultPolicy::Allow, created: 0 }),
         );
-        let capacity = Capacity { memory: CAPACITY, volume: u64::MAX, available: CAPACITY };
-        apply(&mut state, Command::Capacity(NodeId(1), capacity));
+        let capacity = MajorityCapacity {
+            quota: CAPACITY / 2 * 3,
+            server: NodeId(1),
+            resource: Resource::Memory,
+            total: CAPACITY,
+            available: CAPACITY,
+            restore: 0,
+        };
+        apply(&mut state, Command::MajorityCapacity(capacity));
         let allocated = allocation_counter::measure(|| {
             let filled = (1..COUNT).flat_map(rows).try_for_each(|it| try_apply(&mut state, it));
             assert!(

@@ -61,12 +61,21 @@ struct SettingsArgs {
     /// Number of standby servers, which don't vote
     #[arg(long, value_name = "N")]
     standbys: Option<u32>,
-    /// Bytes that keys and leases may take before writes are rejected
-    #[arg(long, value_name = "SIZE", value_parser = crate::cli::flags::size)]
+    /// Bytes that the data may take before writes are rejected, or `auto` for what most voters
+    /// can hold
+    #[arg(long, value_name = "SIZE", value_parser = parse_quota)]
     quota: Option<u64>,
     /// How long the history of keys is kept, such as 90s or 1h
     #[arg(long, value_name = "TIME", value_parser = crate::cli::flags::seconds)]
     history: Option<u64>,
+}
+
+fn parse_quota(text: &str) -> std::result::Result<u64, remora_text::units::UnitError> {
+    if text == "auto" {
+        Ok(remora_state::Settings::AUTO_QUOTA)
+    } else {
+        crate::cli::flags::size(text)
+    }
 }
 
 pub(super) async fn run(args: &Args) -> Result {

@@ -111,11 +111,13 @@ async fn save(file: &Path, api: &ApiArgs) -> Result {
     let api = api.open()?;
     let mut target = Target::open(file)?;
     let mut reader = BackupReader::default();
+    let mut len = 0;
     let progress = Progress::new("saving", Unit::Bytes, None);
     let download = async {
         let mut backup = api.download_backup().await?;
         while let Some(chunk) = backup.next_chunk().await? {
             progress.add(chunk.len());
+            len += chunk.len() as u64;
             let written = target.file().write_all(&chunk);
             written.with_context(|| format!("cannot write {}", target_name(file)))?;
             reader.push(&chunk)?;
@@ -129,7 +131,10 @@ async fn save(file: &Path, api: &ApiArgs) -> Result {
         signal = signals.next() => return Err(interrupted(signal, "receiving the response")),
     }
     drop(progress);
-    let BackupHead { revision, keys, instances, .. } = reader.finish()?.0;
+    let (BackupHead { revision, keys, instances, .. }, state) = reader.finish()?;
+    if !state.is_restorable(len) {
+        note!("remora: warning: only servers with more memory can restore this much data");
+    }
     let is_stream = matches!(target, Target::Stream(_));
     target.finish()?;
     let contents = [count(keys, "key"), count(instances, "instance")].join(", ");

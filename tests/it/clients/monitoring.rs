@@ -18,7 +18,7 @@ use super::prometheus::Prometheus;
 type Series = (&'static str, &'static str, &'static str);
 
 /// Each alert, with the series that make it fire.
-const CONDITIONS: [(&str, &[Series]); 27] = [
+const CONDITIONS: [(&str, &[Series]); 28] = [
     ("RemoraAgentDown", &[("up{job='remora'}", "0x20", "1x20")]),
     ("RemoraNoLeader", &[("etcd_server_has_leader", "0x20", "1x20")]),
     ("RemoraLeaderChanges", &[("etcd_server_leader_changes_seen_total", "0+1x20", "1x20")]),
@@ -40,11 +40,12 @@ const CONDITIONS: [(&str, &[Series]); 27] = [
             ("etcd_server_quota_backend_bytes", "100x20", "100x20"),
         ],
     ),
+    ("RemoraCapacity", &[("remora_storage_small_servers", "1x20", "0x20")]),
     (
-        "RemoraCapacity",
+        "RemoraMemory",
         &[
-            ("remora_storage_live_bytes", "81x20", "79x20"),
-            ("remora_storage_live_max_bytes", "100x20", "100x20"),
+            ("remora_memory_used_bytes", "81x20", "79x20"),
+            ("remora_memory_limit_bytes", "100x20", "100x20"),
         ],
     ),
     ("RemoraDiskLow", &[("remora_storage_disk_low", "1x20", "0x20")]),

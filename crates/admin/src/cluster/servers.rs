@@ -9,9 +9,9 @@ use remora_admin_api::{
     TransferRequest, TransferResponse,
 };
 use remora_cluster::{AdminRequest, Consistency};
-use remora_model::{Folded, NodeId, Role, limits};
+use remora_model::{Feature, Folded, NodeId, Role, limits};
 use remora_state::names::NameCommand;
-use remora_state::{Command, Settings};
+use remora_state::{Command, Settings, State};
 use remora_text::units::{human_bytes, human_duration};
 
 use super::{ApiError, Json, Result, parse};
@@ -22,7 +22,7 @@ pub(super) async fn list(parts: AdminState) -> Result<Json<ServerList>> {
     parts.cluster.require_server()?;
     let silent = parts.cluster.silent().await;
     let (state, cluster_status) = (parts.cluster.snapshot(), parts.cluster.cluster_status());
-    let settings = describe(&state.identity().settings);
+    let settings = describe(&state, &state.identity().settings);
     let servers = state.servers().map(|member| Server {
         id: member.id.0,
         name: member.name.to_string(),
@@ -58,8 +58,9 @@ fn server(parts: &AdminParts, text: &str) -> Result<NodeId> {
     }
 }
 
-fn describe(settings: &Settings) -> ClusterSettings {
-    let Settings { voters, standbys, quota, history, .. } = *settings;
+fn describe(state: &State, settings: &Settings) -> ClusterSettings {
+    let Settings { voters, standbys, history, .. } = *settings;
+    let quota = settings.explicit_quota().unwrap_or(state.quota_with(settings).max);
     ClusterSettings { voters, standbys, quota, history: history.as_secs() }
 }
 
@@ -72,8 +73,12 @@ pub(super) async fn set(parts: AdminState, body: RequestBody) -> Result<Json<Clu
     settings.voters = request.voters.unwrap_or(settings.voters);
     settings.standbys = request.standbys.unwrap_or(settings.standbys);
     settings.quota = request.quota.unwrap_or(settings.quota);
+    if settings.explicit_quota().is_none() && !state.supports(Feature::MajorityQuota) {
+        // It becomes the automatic one with the feature level.
+        settings.quota = limits::QUOTA;
+    }
     settings.history = request.history.map_or(settings.history, Duration::from_secs);
-    let agreed = describe(&settings);
+    let agreed = describe(&state, &settings);
     let (voters, standbys) = (settings.voters, settings.standbys);
     if voters == 0 {
         return Err(ApiError::Request("voters: a cluster needs at least one voter".to_owned()));
@@ -83,7 +88,7 @@ pub(super) async fn set(parts: AdminState, body: RequestBody) -> Result<Json<Clu
         return Err(ApiError::Request(format!("voters and standbys: at most {most} servers")));
     }
     let (min, max) = limits::QUOTA_RANGE;
-    if !(min..=max).contains(&settings.quota) {
+    if settings.explicit_quota().is_some_and(|quota| !(min..=max).contains(&quota)) {
         let why = format!("quota: must be from {} to {}", human_bytes(min), human_bytes(max));
         return Err(ApiError::Request(why));
     }

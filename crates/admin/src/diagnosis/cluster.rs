@@ -98,8 +98,12 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
     status.leader.is_none().then(|| {
         if let Some(fault) = status.member(status.id).and_then(|own| own.fault) {
             let summary = format!("{fault}, so it serves only stale reads");
-            let cause = if fault == ServerFault::Disconnected { "connections" } else { "disk" };
-            let advice = format!("Repair its {cause}, and use the other servers meanwhile.");
+            let remedy = match fault {
+                ServerFault::Disconnected => "Repair its connections",
+                ServerFault::MemoryFull => "Give it more memory",
+                _ => "Repair its disk",
+            };
+            let advice = format!("{remedy}, and use the other servers meanwhile.");
             return Outage::new("This server cannot follow a leader".to_owned(), &summary, advice);
         }
         let advice = "If no election succeeds soon, the servers' logs have the reason.".to_owned();

@@ -1,7 +1,7 @@
-//! Data that approaches the quota, or what memory and disks can hold. History is no problem, because
-//! it shrinks by itself.
+//! Data that approaches the quota, and agents that are too small for it. History is no problem,
+//! because it shrinks by itself.
 
-use remora_admin_api::{AgentStatus, Kind, Level, Meter, Problem};
+use remora_admin_api::{AgentStatus, Kind, Level, LimitedBy, Meter, Problem};
 use remora_model::limits::WARNING_PERCENT;
 use remora_text::shell;
 use remora_text::units::human_bytes;
@@ -9,11 +9,12 @@ use remora_text::units::human_bytes;
 /// A write is refused if it would pass a bound, so the usage stays just below that.
 const FULL_PERCENT: u64 = 98;
 
-pub(super) const REPLICA_ADVICE: &str = "Give this agent more memory, delete data, or limit what \
-                                         it replicates by a join token with policies.";
+pub(super) const REPLICA_ADVICE: &str = "Give this agent more memory, or delete data. A join token \
+                                         with policies limits what an edge replicates.";
 
 pub(super) fn find(status: &AgentStatus) -> impl Iterator<Item = Problem> {
-    [quota(status), capacity(status), replica(status)].into_iter().flatten().chain(disks(status))
+    let own = [quota(status), replica(status)].into_iter().flatten();
+    own.chain(small_servers(status)).chain(disks(status))
 }
 
 /// Returns the level and the summary if a meter is nearly full.
@@ -28,23 +29,34 @@ fn judge(meter: Meter, effect: &str) -> Option<(Level, String)> {
 
 fn quota(status: &AgentStatus) -> Option<Problem> {
     let (level, summary) = judge(Meter { used: status.size, max: status.quota }, "writes fail")?;
+    let problem = Problem::new(level, Kind::Quota, "quota", summary);
+    if let Some(LimitedBy { server, resource }) = &status.storage.limited_by {
+        let server = status.member(*server).map_or("a server", |it| &it.name);
+        let advice = format!(
+            "The {resource} of {server} sets the quota. Delete keys or instances, or give the \
+             servers more {resource}."
+        );
+        return Some(Problem { advice, ..problem });
+    }
     let doubled = format!("{}MiB", status.size.max(status.quota).div_ceil(1 << 20) * 2);
     Some(Problem {
         advice: "Delete keys, or raise the quota.".to_owned(),
         command: shell::command(["remora", "servers", "set", "--quota", &doubled]),
-        ..Problem::new(level, Kind::Quota, "quota", summary)
+        ..problem
     })
 }
 
-/// The catalog reaches its own bound only after live data has, so this covers both.
-fn capacity(status: &AgentStatus) -> Option<Problem> {
-    let (level, summary) = judge(status.storage.live?, "writes fail")?;
-    let limit = status.storage.limited_by.as_ref()?;
-    let server = status.member(limit.server).map_or("the smallest server", |it| &it.name);
-    let summary = format!("the {} of {server} limits live data: {summary}", limit.resource);
-    Some(Problem {
-        advice: format!("Delete keys or instances, or give the servers more {}.", limit.resource),
-        ..Problem::new(level, Kind::Cluster, "cluster", summary)
+fn small_servers(status: &AgentStatus) -> impl Iterator<Item = Problem> {
+    status.storage.small_servers.iter().filter_map(|LimitedBy { server, resource }| {
+        let quota = human_bytes(status.quota);
+        let summary = format!("its {resource} is too small for the quota of {quota}");
+        Some(Problem {
+            advice: format!(
+                "It stays behind once the data outgrows it. Give it more {resource}, or lower the \
+                 quota with `remora servers set --quota`."
+            ),
+            ..Problem::new(Level::Warning, Kind::Node, &status.member(*server)?.name, summary)
+        })
     })
 }
 

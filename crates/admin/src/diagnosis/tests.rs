@@ -250,18 +250,11 @@ fn a_wrong_clock_is_reported_and_replaces_the_advice_for_what_it_causes() {
 #[test]
 fn storage_is_reported_before_a_refusal_and_history_never() {
     let meter = |used| json!({ "used": used, "max": 100 });
-    let live =
-        |used| json!({ "live": meter(used), "limited_by": { "server": 2, "resource": "disk" } });
     for (storage, expected) in [
         (json!({ "history": meter(100), "replica": meter(79) }), ""),
-        (live(79), ""),
         (
-            live(80),
-            "warning cluster: the disk of n2 limits live data: 80 B of 100 B used (80%); writes fail at 100% []",
-        ),
-        (
-            live(99),
-            "critical cluster: the disk of n2 limits live data: 99 B of 100 B used, so writes fail []",
+            json!({ "small_servers": [{ "server": 2, "resource": "disk" }] }),
+            "warning node n2: its disk is too small for the quota of 100 B []",
         ),
         (
             json!({ "replica": meter(80) }),

@@ -58,7 +58,7 @@ impl IdentityStore {
     /// Returns the capacity that this agent would have as a server.
     pub fn capacity(&self) -> u64 {
         let usage = self.disk.space(self.files.path()).map(DiskUsage::empty);
-        usage.map_or(u64::MAX, DiskUsage::volume_capacity).min(memory::budget().server_state())
+        usage.map_or(u64::MAX, DiskUsage::volume_capacity).min(memory::budget().server().state())
     }
 
     pub fn admitted(&self) -> Option<LocalMember> {

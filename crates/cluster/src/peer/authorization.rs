@@ -339,6 +339,7 @@ fn permission_for(command: &Command) -> CommandPermission {
         | Command::PruneHistory { .. }
         | Command::Recover { .. }
         | Command::Checkpoint
+        | Command::MajorityCapacity(_)
         | Command::CompactForQuota => CommandPermission::Leader,
     }
 }

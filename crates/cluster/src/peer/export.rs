@@ -135,23 +135,29 @@ impl ScanLimiter {
             let _permits = (permit, memory);
             state.back_up_with(&sealed_authority, out)
         });
-        let pieces = cut_off_by(until_restore_needs(replica.clone(), size), pieces);
+        let pieces = cut_off_by(until_memory_is_needed(replica.clone(), size), pieces);
         Ok(Backup { len, pieces: pieces.map(Ok).boxed() })
     }
 }
 
-/// Returns once a restore needs the memory of an old state of this size.
-async fn until_restore_needs(replica: Replica, size: u64) {
+/// Returns once a restore or later writes need the memory of an old state of this size.
+async fn until_memory_is_needed(replica: Replica, size: u64) {
     let (mut applied, budget) = (replica.applied(), memory::budget());
     // These pieces may be abandoned.
     let staged = replica.snapshot().usage().staged;
-    while [0, staged].contains(&replica.snapshot().usage().staged)
-        || size + budget.server_state() <= budget.second_state()
-    {
+    let is_needed_by_restore = || {
+        let (usage, memory) = (replica.snapshot().usage(), budget.server());
+        ![0, staged].contains(&usage.staged)
+            && size + usage.total() + memory.quota() > memory.two_states()
+    };
+    // A stalled download must end before writes are refused. But a server that is always short of
+    // memory still needs its backups.
+    let resident = budget.resident();
+    while !is_needed_by_restore() && !budget.has_run_short_since(resident) {
         // The sender lives as long as the replica.
         let _ = applied.changed().await;
     }
-    tracing::warn!("aborting the download of a backup: a restore needs its memory");
+    tracing::warn!("aborting the download of a backup: newer data needs its memory");
 }
 
 /// Drops `pieces` when `end` completes. That takes a task, because nothing polls a stalled response.

@@ -67,7 +67,9 @@ pub async fn report(
     let mut watch = replica.watch([Topic::Members]);
     loop {
         let state = replica.snapshot();
-        let differences = configured_settings.differences(&state.identity().settings);
+        let mut settings = state.identity().settings.clone();
+        settings.quota = settings.explicit_quota().unwrap_or(state.quota().max);
+        let differences = configured_settings.differences(&settings);
         status_board.warn_or_clear(SUBJECT, differences.filter(|_| state.is_bootstrapped()));
         // The wait may be long, and must not keep old keys in memory.
         drop(state);

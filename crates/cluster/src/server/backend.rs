@@ -191,10 +191,13 @@ impl Server {
         }
     }
 
+    /// Returns why this server cannot store entries, on its disk or in its memory.
     pub fn disk_fault(&self) -> Option<ServerFault> {
         let is_hung = self.raft.disk_hung_for().map(|_| ServerFault::DiskHung);
         let is_deleted = (self.log_deleted.get() > 0).then_some(ServerFault::LogDeleted);
-        is_hung.or(self.raft.is_full().then_some(ServerFault::DiskFull)).or(is_deleted)
+        let is_full = self.raft.is_full().then_some(ServerFault::DiskFull);
+        let lacks_memory = self.raft.is_memory_full().then_some(ServerFault::MemoryFull);
+        is_hung.or(is_full).or(is_deleted).or(lacks_memory)
     }
 
     /// Returns whether the cluster needs more servers. Only the leader knows which servers are up.

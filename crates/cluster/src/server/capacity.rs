@@ -1,10 +1,11 @@
-//! Keeps this server's capacity in the state up to date.
+//! Keeps this server's capacity in the state up to date, and on the leader that of the majority.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
+use remora_lifecycle::memory::Pressure;
 use remora_lifecycle::{Level, StatusBoard, memory};
 use remora_model::Feature;
 use remora_model::limits::WARNING_PERCENT;
@@ -12,13 +13,13 @@ use remora_raft::DiskUsage;
 use remora_state::{Capacity, Command, Outcome};
 
 use super::Server;
+use super::leader::majority_capacity;
 use crate::peer::retry;
 
 const SUBJECT: &str = "cluster/capacity";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// It does not wait until this server has the state: a small server may be able to receive that only
-/// once the others have compacted their history for it.
+/// It does not wait until this server has the state, which a small server may never receive.
 pub async fn run(server: Arc<Server>, board: StatusBoard) {
     let mut logged = None;
     loop {
@@ -39,8 +40,38 @@ pub async fn run(server: Arc<Server>, board: StatusBoard) {
                 .is_ok_and(|(effect, _)| effect.outcome == Outcome::Done)
                 .then_some(current);
         }
-        sleep(CHECK_INTERVAL).await;
+        let is_settled = log_majority(&server).await;
+        // The data has no bounds until the first capacity of the majority is logged.
+        sleep(if is_settled { CHECK_INTERVAL } else { CHECK_INTERVAL / 10 }).await;
     }
+}
+
+/// Logs what a majority of the voters can hold, if this server leads. Returns false if the cluster
+/// has no such record yet.
+async fn log_majority(server: &Server) -> bool {
+    let (status, state) = (server.raft.status(), server.replica.snapshot());
+    if !state.supports(Feature::MajorityQuota) {
+        return state.is_bootstrapped();
+    }
+    let voters: Vec<_> =
+        status.settled_voters.iter().map(|id| (*id, state.capacity(*id))).collect();
+    let logged = state.majority_capacity();
+    let is_smaller = state.is_below_majority(memory::budget().server().two_states());
+    drop(state);
+    let Some(mut majority) = majority_capacity::of(&voters).filter(|_| status.leads()) else {
+        return logged.is_some();
+    };
+    // All servers apply the same writes, so the leader's shortage stands for the others', unless it
+    // is smaller than they are.
+    if memory::budget().pressure() >= Pressure::High && !is_smaller {
+        majority.available = 0;
+    }
+    if logged != Some(majority)
+        && let Err(error) = server.raft.propose(Command::MajorityCapacity(majority)).await
+    {
+        tracing::debug!(%error, "cannot log the capacity of the voters");
+    }
+    logged.is_some()
 }
 
 /// While an older agent remains, the state machine enforces no bounds. Every release knows
@@ -67,7 +98,7 @@ async fn keep_within(server: &Server, capacity: Capacity, board: &StatusBoard) {
 }
 
 fn measure(disk: Option<DiskUsage>) -> Capacity {
-    let memory = memory::budget().server_state();
+    let memory = memory::budget().server().state();
     Capacity {
         memory,
         volume: disk.map_or(u64::MAX, DiskUsage::volume_capacity),

@@ -132,7 +132,7 @@ impl JoinServer {
             && join.capacity.is_some_and(|it| !server.replica.snapshot().admits_server(it))
         {
             return denied(
-                "the new server has too little memory or disk: it needs 8 times the live data that `remora status` shows",
+                "the new server has too little memory or disk: it needs as much as the others for the data that `remora status` shows",
             );
         }
         let role = admission.role;

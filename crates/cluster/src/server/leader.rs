@@ -7,6 +7,7 @@ pub mod expiry_loop;
 pub mod expiry_pause;
 pub mod feature_level;
 pub mod handover;
+pub mod majority_capacity;
 pub mod removal_plan;
 pub mod state_checksum;
 pub mod ttl_table;

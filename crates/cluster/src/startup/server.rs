@@ -74,7 +74,8 @@ impl Startup {
         };
         let server = Server::start(parts, &self.config, &self.metrics, &self.context);
         self.backend_slot.publish(Phase::WaitingForVoters(server.clone()));
-        if me.founder && !self.replica.snapshot().is_bootstrapped() {
+        // A server whose snapshot does not fit into its memory has an empty state too.
+        if me.founder && !self.replica.snapshot().is_bootstrapped() && !server.raft.lacks_memory() {
             self.begin_cluster(&server).await?;
             bootstrapped(&self.config.name, me, self.config.join.is_empty());
         }

@@ -8,6 +8,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
+use super::{Pressure, budget};
+
 /// A semaphore counts in 32 bits.
 const UNIT: u64 = 4096;
 /// How long a copy may keep another from its memory, at first.
@@ -59,8 +61,11 @@ impl Copies {
 }
 
 impl CopyPermit {
-    /// Fails once another copy has waited too long for this one's memory.
+    /// Fails once another copy has waited too long for this one's memory, or the agent needs it.
     pub fn check_revoked(&self) -> io::Result<()> {
+        if budget().pressure() == Pressure::Critical {
+            return Err(io::Error::other("this agent is out of memory"));
+        }
         if Some(self.acquired) <= *self.copies.revoked_before.lock() {
             return Err(io::Error::other(
                 "the receiver is too slow, and others wait for a snapshot",

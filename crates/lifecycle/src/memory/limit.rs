@@ -1,4 +1,4 @@
-//! The memory that this process may use.
+//! The memory that this process may use, and what it does use.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
@@ -14,29 +14,39 @@ pub(super) fn read_limit() -> usize {
     let files = limit_files(&cgroups);
     // A cgroup without a limit has `max`, which is no number.
     let read = |file: &PathBuf| read_to_string(file).ok()?.trim().parse::<u64>().ok();
-    let machine = total_memory(&read_to_string("/proc/meminfo").unwrap_or_default());
+    let machine = parse_size(&read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:");
     let limits = files.iter().filter_map(read).chain(getrlimit(Resource::Data).current);
     let least = limits.fold(machine.unwrap_or(DEFAULT), u64::min);
     usize::try_from(least).unwrap_or(usize::MAX)
 }
 
+/// Returns the anonymous resident memory, or 0 if that is unknown. The kernel can reclaim the rest.
+pub(super) fn read_resident() -> usize {
+    let status = read_to_string("/proc/self/status").unwrap_or_default();
+    usize::try_from(parse_size(&status, "RssAnon:").unwrap_or_default()).unwrap_or(usize::MAX)
+}
+
 /// Returns the files with the limits of the process's cgroups and their parents, in both versions.
+/// Above `memory.high` the kernel throttles a process until it can no longer answer.
 fn limit_files(cgroups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in cgroups.lines() {
-        let (root, name, path) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", path] => ("/sys/fs/cgroup", "memory.max", path),
-            [_, "memory", path] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", path),
+        let (root, names, path): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..]
+        {
+            [_, "", path] => ("/sys/fs/cgroup", &["memory.max", "memory.high"], path),
+            [_, "memory", path] => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"], path),
             _ => continue,
         };
-        let groups = Path::new(path.trim_start_matches('/')).ancestors();
-        files.extend(groups.map(|group| Path::new(root).join(group).join(name)));
+        for group in Path::new(path.trim_start_matches('/')).ancestors() {
+            files.extend(names.iter().map(|name| Path::new(root).join(group).join(name)));
+        }
     }
     files
 }
 
-fn total_memory(meminfo: &str) -> Option<u64> {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+/// Returns the bytes of a line such as `MemTotal: 2048 kB`.
+fn parse_size(table: &str, label: &str) -> Option<u64> {
+    let line = table.lines().find_map(|line| line.strip_prefix(label))?;
     line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
@@ -46,12 +56,15 @@ mod tests {
 
     #[test]
     fn the_limits_of_the_machine_and_of_parent_cgroups_are_found() {
-        assert_eq!(total_memory("MemTotal:    2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
+        assert_eq!(parse_size("MemTotal:    2048 kB\nMemFree: 1 kB\n", "MemTotal:"), Some(2 << 20));
         let expected = [
             "/sys/fs/cgroup/memory/memory.limit_in_bytes",
             "/sys/fs/cgroup/a/b/memory.max",
+            "/sys/fs/cgroup/a/b/memory.high",
             "/sys/fs/cgroup/a/memory.max",
+            "/sys/fs/cgroup/a/memory.high",
             "/sys/fs/cgroup/memory.max",
+            "/sys/fs/cgroup/memory.high",
         ];
         assert_eq!(limit_files("5:cpu:/c\n4:memory:/\n0::/a/b\n"), expected.map(PathBuf::from));
     }

@@ -10,14 +10,16 @@ use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use remora_lifecycle::{memory, run_blocking};
+use remora_lifecycle::run_blocking;
+use remora_replica::Replica;
 
 use super::codec::{CodecError, PlainVote};
 use super::commit_lag::CommitLag;
 use super::lost_log::LogExtent;
-use super::messages::{self, Append, Chunk, ChunkReply, Request, Response, SnapshotId};
+use super::messages::{self, Append, Chunk, ChunkReply, Request, Response};
 use crate::handle::Core;
 use crate::leader_lease::LeaderLease;
+use crate::memory_guard::MemoryGuard;
 use crate::storage::log_store::LogStore;
 use crate::storage::open::Storage;
 use crate::storage::snapshot_store::SnapshotStore;
@@ -32,6 +34,8 @@ enum RequestError {
     Malformed(#[from] CodecError),
     #[error("the disk is full")]
     DiskFull,
+    #[error("the memory is full")]
+    MemoryFull,
     #[error("another leader has taken over")]
     LeaderChanged,
     /// A snapshot cannot be stored or read back.
@@ -52,18 +56,37 @@ pub struct RaftService {
     /// Set once another server reports that this one's log lacks entries which this one
     /// acknowledged.
     lost: watch::Sender<bool>,
-    /// Held while a snapshot chunk is handled: one at a time, whichever server sends it. It has the
-    /// last snapshot that did not fit into memory, which is not received again.
-    receive_lock: Mutex<Option<SnapshotId>>,
+    /// Held while a snapshot chunk is handled: one at a time, whichever server sends it.
+    receive_lock: Mutex<()>,
+    memory: Arc<MemoryGuard>,
+    replica: Replica,
     lag: parking_lot::Mutex<CommitLag>,
 }
 
 impl RaftService {
-    pub(crate) fn new(core: Core, opened: Storage, lease: LeaderLease) -> RaftService {
+    pub(crate) fn new(
+        core: Core,
+        opened: Storage,
+        lease: LeaderLease,
+        memory: Arc<MemoryGuard>,
+        replica: Replica,
+    ) -> RaftService {
         let Storage { incarnation, log, pressure, snapshots: store, .. } = opened;
         let lost = watch::Sender::new(false);
         let (receive_lock, lag) = Default::default();
-        RaftService { core, lease, store, pressure, log, incarnation, lost, receive_lock, lag }
+        RaftService {
+            core,
+            lease,
+            store,
+            pressure,
+            log,
+            incarnation,
+            lost,
+            receive_lock,
+            memory,
+            replica,
+            lag,
+        }
     }
 
     #[cfg(test)]
@@ -77,7 +100,11 @@ impl RaftService {
 
     /// Entries count before they are durable, because a follower applies them.
     pub fn behind_since(&self) -> Option<Instant> {
-        self.lag.lock().behind_since(self.log.next())
+        self.memory.stalled_since().or_else(|| self.lag.lock().behind_since(self.log.next()))
+    }
+
+    pub(crate) fn memory(&self) -> &MemoryGuard {
+        &self.memory
     }
 
     /// Returns the extent of this server's log, for a response.
@@ -125,6 +152,7 @@ impl RaftService {
             }
             // Boxed, so that appends don't carry the memory of this future.
             Request::Chunk(chunk) => Box::pin(self.chunk(chunk)).await,
+            Request::Transfer(_) if self.memory.is_stalled() => Err(RequestError::MemoryFull),
             Request::Transfer(transfer) => {
                 let reply = self.core.handle_transfer_leader(transfer.into()).await;
                 Ok(Response::Transfer(reply.map_err(stopped)?.into()))
@@ -148,6 +176,10 @@ impl RaftService {
         if append.has_entries() && self.pressure.refuses_with_reserve(append.size()) {
             return Err(RequestError::DiskFull);
         }
+        let has_entries = append.has_entries();
+        if has_entries && self.memory.is_stalled() {
+            return Err(RequestError::MemoryFull);
+        }
         let request: AppendEntriesRequest<Types> = append.try_into()?;
         let term = request.vote.leader_id().term;
         let result = self.core.append_entries(request).await.map_err(stopped)?;
@@ -155,6 +187,9 @@ impl RaftService {
             && !self.log.keeps(last)
         {
             return Err(RequestError::DiskFull);
+        }
+        if has_entries && result.is_ok() {
+            self.memory.forget_refusal();
         }
         let extent = match result {
             Err(AppendError::HigherVote(_)) => self.extent(),
@@ -167,17 +202,15 @@ impl RaftService {
     }
 
     async fn chunk(&self, chunk: Chunk) -> Result<Response, RequestError> {
-        let mut too_large = self.receive_lock.lock().await;
+        let _receiving = self.receive_lock.lock().await;
         let Chunk { vote, snapshot_id, offset, bytes } = chunk;
         // The leader has not received the response to the last chunk. openraft ignores a snapshot
         // that it already has, and answers.
         if let Some(stored) = self.store.newest().filter(|stored| stored.covers(&snapshot_id)) {
             return self.install(vote, stored.meta.clone(), SnapshotSource::Stored(stored)).await;
         }
-        let max_state = memory::budget().second_state();
-        // A state is larger than its file, which therefore need not be received.
-        if *too_large == Some(snapshot_id) || snapshot_id.total > max_state {
-            return Err(refuse_too_large(&mut too_large, snapshot_id));
+        if self.memory.refuses(snapshot_id) {
+            return Err(RequestError::MemoryFull);
         }
         if self.pressure.is_short() {
             // The received chunks take up room that the log needs.
@@ -192,9 +225,11 @@ impl RaftService {
         }
         // Read before openraft sees it, as openraft stops for good if that fails.
         let store = self.store.clone();
-        let unpacked = run_blocking(move || store.unpack(&snapshot_id, max_state)).await?;
+        let decoder = self.memory.decoder(&self.replica.snapshot());
+        let unpacked = run_blocking(move || store.unpack(&snapshot_id, decoder)).await?;
         if unpacked.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::OutOfMemory) {
-            return Err(refuse_too_large(&mut too_large, snapshot_id));
+            self.memory.refuse(snapshot_id);
+            return Err(RequestError::MemoryFull);
         }
         let (meta, state) = unpacked?;
         let answer =
@@ -214,15 +249,6 @@ impl RaftService {
             self.core.install_full_snapshot(vote.into(), snapshot).await.map_err(stopped)?;
         Ok(Response::Chunk(ChunkReply::Installed(PlainVote::from(&answer.vote))))
     }
-}
-
-fn refuse_too_large(last: &mut Option<SnapshotId>, id: SnapshotId) -> RequestError {
-    if last.replace(id) != Some(id) {
-        tracing::error!(
-            "cannot hold the leader's snapshot: delete data, or give this server more memory"
-        );
-    }
-    io::Error::from(io::ErrorKind::OutOfMemory).into()
 }
 
 /// Converts an error of openraft, which fails a request only once it has stopped.

@@ -2,12 +2,19 @@
 
 use crate::config::LogSizes;
 
+/// The changed rows after which a snapshot is due. Tiny ones take seconds to replay per 10 MiB of log.
+const SNAPSHOT_ROWS: u64 = 250_000;
+/// About the memory of the smallest row. A snapshot of a large state costs more than a replay saves.
+const MIN_ROW_SIZE: u64 = 320;
+
 /// A server's files and state at one moment.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Retention {
     pub sizes: LogSizes,
     /// The log since the last snapshot.
     pub grown: u64,
+    /// The number of rows that those entries have changed.
+    pub changed_rows: u64,
     pub snapshot_file: u64,
     pub is_sending: bool,
     /// The memory of the state at its largest since the last snapshot, and now.
@@ -25,7 +32,10 @@ impl Retention {
     pub fn is_snapshot_due(self) -> bool {
         let enough = self.sizes.snapshot_bytes.max(self.snapshot_file);
         let enough = if self.is_sending { enough.saturating_mul(2) } else { enough };
-        self.grown > enough.min(self.capacity.unwrap_or(u64::MAX)) || self.has_shrunk()
+        let max_rows = SNAPSHOT_ROWS.max(self.state / MIN_ROW_SIZE);
+        self.grown > enough.min(self.capacity.unwrap_or(u64::MAX))
+            || self.changed_rows > max_rows && !self.is_sending
+            || self.has_shrunk()
     }
 
     /// A deletion or a compaction frees the disk only with the next snapshot. Until then, a start and
@@ -37,6 +47,10 @@ impl Retention {
 
     /// Returns the size of the entries before a snapshot that stay for lagging followers.
     pub fn tail(self) -> u64 {
+        // A follower that had no memory for the old state can continue only with the new snapshot.
+        if self.has_shrunk() {
+            return 0;
+        }
         self.sizes.keep_bytes.min(self.capacity.map_or(u64::MAX, |capacity| capacity / 2))
     }
 
@@ -81,6 +95,16 @@ mod tests {
         for (peak_state, state, expected) in [(100, 75, false), (100, 74, true), (20, 4, false)] {
             let retention = Retention { peak_state, state, ..base() };
             assert_eq!(retention.is_snapshot_due(), expected, "{peak_state} {state}");
+            assert_eq!(retention.tail() == 0, expected, "{peak_state} {state}");
+        }
+    }
+
+    #[test]
+    fn a_snapshot_is_due_once_more_rows_have_changed_than_the_state_can_have() {
+        for (state, threshold) in [(1 << 20, 250_000), (320_000_000, 1_000_000)] {
+            let is_due =
+                |changed_rows| Retention { state, changed_rows, ..base() }.is_snapshot_due();
+            assert!(!is_due(threshold) && is_due(threshold + 1), "{state}");
         }
     }
 }

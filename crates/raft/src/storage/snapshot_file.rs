@@ -10,6 +10,7 @@ use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
 use remora_lifecycle::disk::{Disk, DiskFile};
+use remora_lifecycle::memory::{self, Pressure};
 use remora_state::{Decoder, SnapshotScope, State};
 
 use crate::network::codec::{self, PlainId, PlainMembership};
@@ -24,6 +25,8 @@ const HEAD: usize = 16;
 const LEVEL: i32 = -3;
 /// Bytes that are written to and read from the disk at once.
 const CHUNK_SIZE: usize = 1024 * 1024;
+/// The resident memory is measured once per MiB that is decoded.
+const READS_PER_SAMPLE: u64 = 16;
 
 #[derive(Serialize, Deserialize)]
 struct Meta {
@@ -103,25 +106,29 @@ pub fn check(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, FileChec
     Ok((meta, reader.finish()?))
 }
 
-/// Reads a whole snapshot, and fails if it is damaged. There is no size limit: the log before the
-/// snapshot is purged, so a server that rejected its own snapshot could never start again.
+/// Reads a whole snapshot, and fails if it is damaged. Its format has no size limit: the log before
+/// the snapshot is purged, so a server that rejected its own snapshot could never start again.
 pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<(SnapshotMeta, State, FileChecksum)> {
-    read_within(disk, path, u64::MAX)
+    read_with(disk, path, Decoder::new(SnapshotScope::Server))
 }
 
-/// Like [`read`], for the snapshot of another server, which may have more memory than this one.
-pub fn read_within(
+/// Like [`read`]. Fails with `OutOfMemory` at the decoder's limit, or before the process is killed.
+pub fn read_with(
     disk: &dyn Disk,
     path: &Path,
-    max_state: u64,
+    mut decoder: Decoder,
 ) -> io::Result<(SnapshotMeta, State, FileChecksum)> {
     let mut reader = FileReader::open(disk, path)?;
     let meta = read_meta(&mut reader)?;
     let garbled = |why: String| io::Error::from(SnapshotError::Garbled(why));
     let mut decompressor = zstd::stream::Decoder::new(&mut reader)?;
-    let mut decoder = Decoder::new(SnapshotScope::Server).within(max_state);
     let mut chunk = vec![0; 64 * 1024];
-    loop {
+    for number in 1_u64.. {
+        if number.is_multiple_of(READS_PER_SAMPLE)
+            && memory::budget().sample() == Pressure::Critical
+        {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
         let read = decompressor.read(&mut chunk)?;
         let Some(read) = chunk.get(..read).filter(|read| !read.is_empty()) else { break };
         decoder.push(read).map_err(|error| match error {

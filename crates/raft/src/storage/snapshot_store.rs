@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use remora_lifecycle::disk::Disk;
-use remora_state::State;
+use remora_state::{Decoder, State};
 
 use super::snapshot_file::{self, FileChecksum, SnapshotError};
 use crate::error::OpenError;
@@ -97,6 +97,10 @@ impl StoredSnapshot {
 
     pub fn read(&self) -> io::Result<State> {
         snapshot_file::read(&*self.disk, &self.path).map(|(_, state, _)| state)
+    }
+
+    pub fn read_with(&self, decoder: Decoder) -> io::Result<State> {
+        snapshot_file::read_with(&*self.disk, &self.path, decoder).map(|(_, state, _)| state)
     }
 }
 
@@ -284,17 +288,16 @@ impl SnapshotStore {
     }
 
     /// Reads a completely received snapshot. Removes it if it is damaged.
-    pub fn unpack(&self, id: &SnapshotId, max_state: u64) -> io::Result<(SnapshotMeta, State)> {
+    pub fn unpack(&self, id: &SnapshotId, decoder: Decoder) -> io::Result<(SnapshotMeta, State)> {
         let path = self.dir.join(incoming_name(id));
-        let read = snapshot_file::read_within(&*self.disk, &path, max_state).and_then(
-            |(meta, state, sum)| {
+        let read =
+            snapshot_file::read_with(&*self.disk, &path, decoder).and_then(|(meta, state, sum)| {
                 let last = meta.last_log_id.as_ref().map(PlainId::from);
                 if (SnapshotId { last, total: sum.bytes, crc: sum.crc }) == *id {
                     return Ok((meta, state));
                 }
                 Err(SnapshotError::Garbled("it does not match the announced id".to_owned()).into())
-            },
-        );
+            });
         read.inspect_err(|_| self.forget(id))
     }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -17,9 +18,13 @@ use remora_telemetry::{Metrics, short_times};
 use super::snapshot_store::{SnapshotStore, StoredSnapshot};
 use crate::clock::ClusterClock;
 use crate::feature_level::FeatureLevelGuard;
+use crate::memory_guard::MemoryGuard;
 use crate::network::messages::SnapshotId;
 use crate::status_signals::{StatusSignal, StatusSignals};
 use crate::types::{Entry, LogId, Reply, Snapshot, SnapshotMeta, StoredMembership, Types, applied};
+
+/// Interval at which a starting server logs how far it has replayed its log.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A snapshot as openraft passes it around.
 pub enum SnapshotSource {
@@ -41,7 +46,10 @@ pub struct StateMachine {
     /// Duration of the application of entries that were committed together.
     applies: Histogram,
     feature_level_guard: Arc<FeatureLevelGuard>,
+    memory: Arc<MemoryGuard>,
     signals: Arc<StatusSignals>,
+    /// The last entry that was committed before the start, and when the progress was last logged.
+    replay: (u64, Instant),
     /// The greatest distance between the indexes of two entries in a row.
     max_step: u64,
 }
@@ -53,6 +61,7 @@ impl StateMachine {
         clock: Arc<ClusterClock>,
         metrics: &Metrics,
         feature_level_guard: Arc<FeatureLevelGuard>,
+        memory: Arc<MemoryGuard>,
     ) -> StateMachine {
         let installed =
             metrics.counter("raft_snapshots_installed", "Snapshots installed from the leader");
@@ -71,8 +80,23 @@ impl StateMachine {
             installed,
             applies,
             feature_level_guard,
+            memory,
             signals,
+            replay: (0, Instant::now()),
             max_step: 1,
+        }
+    }
+
+    /// Logs the progress up to this entry. The agent answers no request until then.
+    pub fn replaying_to(self, last: Option<LogId>) -> StateMachine {
+        StateMachine { replay: (last.map_or(0, |last| last.index), Instant::now()), ..self }
+    }
+
+    fn log_progress(&mut self, index: u64) {
+        let (last, logged_at) = &mut self.replay;
+        if index < *last && logged_at.elapsed() >= PROGRESS_INTERVAL {
+            tracing::info!(index, last = *last, "replaying the log");
+            *logged_at = Instant::now();
         }
     }
 
@@ -92,11 +116,20 @@ impl StateMachine {
         self.writer.corrupt(key);
     }
 
-    /// Returns the contents of a snapshot of this moment.
-    pub fn view(&self) -> (SnapshotMeta, State) {
+    /// Returns the contents of a snapshot of this moment, unless entries were skipped.
+    pub fn view(&self) -> Option<(SnapshotMeta, State)> {
         let meta =
             SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone() };
-        (meta, self.writer.state().clone())
+        (!self.memory.is_stalled()).then(|| (meta, self.writer.state().clone()))
+    }
+
+    /// Advances the position of a stalled server. A proposer learns that the outcome is unknown.
+    fn skip_entry(&mut self, entry: &Entry) -> Reply {
+        if let EntryPayload::Membership(membership) = &entry.payload {
+            self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
+        }
+        self.last = Some(entry.log_id);
+        Reply(None)
     }
 
     fn apply_entry(&mut self, entry: &Entry) -> io::Result<Reply> {
@@ -107,6 +140,10 @@ impl StateMachine {
             "entry {at:?} is applied after {:?}",
             self.last
         );
+        if self.memory.is_stalled() {
+            return Ok(self.skip_entry(entry));
+        }
+        self.log_progress(at.index);
         let begins_term = self.last.is_none_or(|last| applied(&last).term < at.term);
         if begins_term {
             self.signals.note(StatusSignal::Term(at.term));
@@ -117,6 +154,10 @@ impl StateMachine {
                     let why = format!("entry {} of the log cannot be read: {error}", at.index);
                     io::Error::new(io::ErrorKind::InvalidData, why)
                 })?;
+                if !self.memory.can_apply(self.writer.state(), &proposal.command) {
+                    self.memory.stall();
+                    return Ok(self.skip_entry(entry));
+                }
                 let outcome = self.writer.apply(at, &proposal);
                 self.feature_level_guard.check(self.writer.state())?;
                 if proposal.command.is_void() {
@@ -185,8 +226,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let (meta, state) = self.view();
-        Builder::Build(self.store.clone(), meta, Box::new(state))
+        Builder::Build(self.store.clone(), self.view().map(Box::new))
     }
 
     async fn install_snapshot(
@@ -194,9 +234,17 @@ impl RaftStateMachine<Types> for StateMachine {
         meta: &SnapshotMeta,
         snapshot_source: SnapshotSource,
     ) -> Result<(), io::Error> {
+        self.last = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
         let state = match snapshot_source {
             SnapshotSource::Stored(stored) => {
-                let state = stored.read()?;
+                let state = match stored.read_with(self.memory.decoder(self.writer.state())) {
+                    Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                        self.memory.stall();
+                        return Ok(());
+                    }
+                    read => read?,
+                };
                 self.feature_level_guard.check(&state)?;
                 self.store.save(meta, &state)?;
                 state
@@ -207,9 +255,8 @@ impl RaftStateMachine<Types> for StateMachine {
                 *state
             }
         };
-        self.last = meta.last_log_id;
-        self.membership = meta.last_membership.clone();
         self.writer.install(state);
+        self.memory.resume();
         self.signals.note(StatusSignal::Skipped);
         self.installed.inc();
         Ok(())
@@ -227,7 +274,7 @@ impl RaftStateMachine<Types> for StateMachine {
 /// Provides a snapshot to openraft: one that is already written, or a new one.
 pub enum Builder {
     Built(Arc<StoredSnapshot>),
-    Build(SnapshotStore, SnapshotMeta, Box<State>),
+    Build(SnapshotStore, Option<Box<(SnapshotMeta, State)>>),
 }
 
 impl RaftSnapshotBuilder<Types> for Builder {
@@ -236,8 +283,10 @@ impl RaftSnapshotBuilder<Types> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let stored = match self {
             Builder::Built(stored) => stored.clone(),
-            Builder::Build(store, meta, state) => {
-                store.save(meta, state)?;
+            Builder::Build(store, view) => {
+                if let Some((meta, state)) = view.as_deref() {
+                    store.save(meta, state)?;
+                }
                 store.newest().ok_or_else(|| io::Error::other("no snapshot was kept"))?
             }
         };

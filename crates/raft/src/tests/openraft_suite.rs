@@ -13,6 +13,7 @@ use remora_telemetry::Metrics;
 
 use crate::clock::ClusterClock;
 use crate::feature_level::FeatureLevelGuard;
+use crate::memory_guard::MemoryGuard;
 use crate::runtime::Runtime;
 use crate::storage::log_store::LogStore;
 use crate::storage::open::open;
@@ -35,6 +36,7 @@ impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for EmptyStoreBuilder 
             Arc::<ClusterClock>::default(),
             &Metrics::default(),
             Arc::new(FeatureLevelGuard::new(LEVEL)),
+            Arc::new(MemoryGuard::new(remora_lifecycle::memory::budget().server())),
         );
         Ok((dir, opened.log, machine.allow_gaps()))
     }

@@ -213,6 +213,8 @@ pub struct Cluster {
     servers: BTreeMap<u64, Server>,
     /// How long a leader may be silent before an election. `None`: as in production.
     silence: Option<Duration>,
+    /// The memory of servers at their next start, if it is not that of the machine.
+    pub memory: BTreeMap<u64, usize>,
 }
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -239,8 +241,16 @@ impl Cluster {
         let disks = (1..=servers).map(|id| (id, Arc::default())).collect();
         let marks = (1..=servers).map(|id| (id, Arc::default())).collect();
         let switch = Arc::default();
-        let mut cluster =
-            Cluster { here, switch, dirs, disks, marks, servers: BTreeMap::new(), silence };
+        let mut cluster = Cluster {
+            here,
+            switch,
+            dirs,
+            disks,
+            marks,
+            servers: BTreeMap::new(),
+            silence,
+            memory: BTreeMap::new(),
+        };
         (1..=servers).for_each(|id| cluster.start(id));
         let first = cluster.raft(1);
         cluster.here.block_on(form_cluster(&first, servers));
@@ -258,6 +268,9 @@ impl Cluster {
         };
         let marker = Marker(Arc::new(keep));
         let mut config = Config { mark: known, marker, ..config(id, &self.dirs[&id]) };
+        if let Some(limit) = self.memory.get(&id) {
+            config.memory = remora_lifecycle::memory::ServerMemory::new(*limit);
+        }
         if let Some(silence) = self.silence {
             (config.election_min, config.election_max) = (silence, 2 * silence);
             config.proposal_timeout = Duration::from_secs(10);
@@ -334,7 +347,7 @@ impl Cluster {
         self.write_value(key, 4000);
     }
 
-    fn write_value(&self, key: &str, size: usize) {
+    pub fn write_value(&self, key: &str, size: usize) {
         self.write_bytes(key, vec![7; size]);
     }
 

@@ -1,17 +1,29 @@
 //! What an agent can still do while the catalog is at its bound.
 
 use remora_model::{CheckDef, CheckKind, Folded, Health, NodeId};
-use remora_state::{Capacity, CatalogOp, Command, RESERVED_OUTPUT};
+use remora_state::{CatalogOp, Command, MajorityCapacity, RESERVED_OUTPUT, Resource};
 
 use super::harness::{Harness, NODE, service, ttl};
 
-async fn set_capacity(harness: &Harness, memory: u64) {
-    let capacity = Capacity { memory, volume: u64::MAX, available: memory };
-    harness.cluster.propose(Command::Capacity(NodeId(1), capacity)).await.unwrap();
+/// Returns the command that leaves the catalog seven eighths of `total`.
+pub(super) fn capacity(total: u64) -> Command {
+    Command::MajorityCapacity(MajorityCapacity {
+        quota: total / 2 * 3,
+        server: NodeId(1),
+        resource: Resource::Memory,
+        total,
+        available: total,
+        restore: total,
+    })
+}
+
+async fn set_capacity(harness: &Harness, total: u64) {
+    harness.cluster.propose(capacity(total)).await.unwrap();
 }
 
 async fn full() -> Harness {
     let harness = Harness::open(vec![(service("configured"), vec![])]).await;
+    set_capacity(&harness, 1 << 20).await;
     harness.registration.register(service("w1"), vec![ttl(900)], false).await.unwrap();
     set_capacity(&harness, harness.state().usage().live()).await;
     harness

@@ -5,8 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use remora_cluster::Cluster;
-use remora_model::{CheckDef, CheckKind, Folded, Health, NodeId, NodeName};
-use remora_state::{Capacity, Command};
+use remora_model::{CheckDef, CheckKind, Folded, Health, NodeName};
 
 use super::harness::{Harness, NODE, config, service, ttl};
 use super::persistence::{crash_copy, start_with_disk};
@@ -92,10 +91,8 @@ async fn pending_changes_survive_a_restart() {
 #[tokio::test(start_paused = true)]
 async fn a_change_that_the_catalog_rejects_stays_pending_and_holds_up_no_other() {
     let harness = Harness::open(vec![]).await;
-    let set_memory = |memory| {
-        let capacity = Capacity { memory, volume: u64::MAX, available: memory };
-        harness.cluster.overtake(Command::Capacity(NodeId(1), capacity));
-    };
+    let set_memory = |memory| _ = harness.cluster.overtake(super::full_catalog::capacity(memory));
+    set_memory(1 << 20);
     harness.registration.register(service("removed"), vec![], false).await.unwrap();
     let outage = harness.cluster.hold().await;
     harness.registration.register(service("new"), vec![ttl(600)], false).await.unwrap();

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use remora_access::footprint::Footprint;
-use remora_model::{CheckKind, NodeId, Role, Source};
+use remora_model::{CheckKind, NodeId, Role, Source, limits};
 
-use super::change_set::ChangeSet;
+use super::change_set::{ChangeSet, change_identity};
 use super::quota;
 use crate::State;
-use crate::capacity::{Bounds, Capacity};
+use crate::capacity::{Bounds, Capacity, MajorityCapacity};
 use crate::change::Change;
 use crate::command::{Command, CommandRejected, Outcome};
 use crate::footprint::{RESERVED_OUTPUT, Usage, reserved_output};
@@ -27,6 +27,23 @@ pub(super) fn put(
     }
     if base.capacity(server) != Some(capacity) {
         change_set.push(Change::Capacity(server, Some(capacity)));
+    }
+    Ok(Outcome::Done)
+}
+
+pub(super) fn put_majority(
+    change_set: &mut ChangeSet<'_>,
+    capacity: MajorityCapacity,
+) -> Result<Outcome, CommandRejected> {
+    let base = change_set.base();
+    if base.majority_capacity != Some(capacity) {
+        change_set.push(Change::MajorityCapacity(capacity));
+    }
+    // An upgrade must not stop writes. If the first automatic quota would, the earlier one stays.
+    let is_first = base.majority_capacity.is_none();
+    let quota = change_set.state().quota();
+    if is_first && base.identity.settings.explicit_quota().is_none() && quota.is_full() {
+        return change_identity(change_set, |identity| identity.settings.quota = limits::QUOTA);
     }
     Ok(Outcome::Done)
 }
@@ -54,14 +71,14 @@ pub(super) fn fits(
 ) -> Result<(), CommandRejected> {
     let base = change_set.base();
     let Some(bounds) = base.bounds() else { return Ok(()) };
-    let before = base.usage();
+    let before = bounds.weigh(base.usage());
     // The exact size needs a copy of the state, which most commands are spared.
     let added: usize = change_set.rows().iter().map(Change::footprint).sum();
     if before.live() + added as u64 <= bounds.live() || command.space_effect() != SpaceEffect::Grows
     {
         return Ok(());
     }
-    let after = change_set.state().usage();
+    let after = bounds.weigh(change_set.state().usage());
     // Other commands add only the lock delays of the sessions that they end.
     let writes_keys = grows(command) || quota::releases(command);
     let keys_fit = !writes_keys || after.keys <= before.keys || after.live() <= bounds.live();

@@ -12,7 +12,7 @@ use crate::change::Change;
 use crate::claims::NameChange;
 use crate::command::{Admission, ClusterBootstrap, CommandRejected, Outcome};
 use crate::names::JoinGrant;
-use crate::rows::Identity;
+use crate::rows::{Identity, Settings};
 
 /// The id of the cluster's first member. It is fixed, because the Raft log must name the member
 /// before the first command is applied.
@@ -225,7 +225,14 @@ pub(super) fn raise_feature_level(
     if level < current || change_set.state().servers().any(|member| member.level < level) {
         return Err(CommandRejected::Level { asked: level, current });
     }
-    change_identity(change_set, |identity| identity.level = level)
+    let derives_quota = (current + 1..=level).contains(&Feature::MajorityQuota.level());
+    change_identity(change_set, |identity| {
+        identity.level = level;
+        // Earlier levels have stored the default like an operator's setting.
+        if derives_quota && identity.settings.quota == limits::QUOTA {
+            identity.settings.quota = Settings::AUTO_QUOTA;
+        }
+    })
 }
 
 pub(super) fn remove(

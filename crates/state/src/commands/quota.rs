@@ -64,7 +64,7 @@ pub(super) fn releases(command: &Command) -> bool {
 
 /// Checks that the changes of the command fit into the quota.
 pub(super) fn fits(change_set: &ChangeSet<'_>, command: &Command) -> Result<(), CommandRejected> {
-    let (state, quota) = (change_set.base(), settings(change_set).quota);
+    let (state, quota) = (change_set.base(), settings(change_set).max_quota());
     let live = state.live_size();
     let most = match (grows(command), releases(command)) {
         (true, _) if !state.supports(Feature::QuotaByGrowth) => quota,
@@ -84,11 +84,25 @@ fn has_headroom(size: u64, quota: u64) -> bool {
     size <= quota - quota / 10
 }
 
-/// Raises the alarm because the quota was reached, so that writes are rejected until there is space
-/// again. Raises none if there is space, and only a single large write didn't fit.
-pub(super) fn raise(change_set: &mut ChangeSet<'_>) {
-    let (state, quota) = (change_set.base(), settings(change_set).quota);
-    if state.has_alarm(AlarmKind::NoSpace) || has_headroom(state.live_size(), quota) {
+/// Returns whether there is headroom after the changes so far.
+fn ends_with_headroom(change_set: &mut ChangeSet<'_>) -> bool {
+    if !change_set.base().supports(Feature::MajorityQuota) {
+        return has_headroom(live_after(change_set), settings(change_set).max_quota());
+    }
+    let quota = change_set.state().quota();
+    has_headroom(quota.used, quota.max)
+}
+
+/// Raises the alarm if the command was rejected because the quota was reached, so that writes are
+/// rejected until there is space again. Raises none if only a single large write didn't fit.
+pub(super) fn raise_alarm(change_set: &mut ChangeSet<'_>, rejection: &CommandRejected) {
+    let state = change_set.base();
+    let is_for_quota = match rejection {
+        CommandRejected::NoSpace => true,
+        CommandRejected::OverCapacity { .. } => state.supports(Feature::MajorityQuota),
+        _ => false,
+    };
+    if !is_for_quota || state.has_alarm(AlarmKind::NoSpace) || ends_with_headroom(change_set) {
         return;
     }
     // etcd's alarms belong to one member. All servers store the same data, so any of them will do.
@@ -102,9 +116,9 @@ pub(super) fn raise(change_set: &mut ChangeSet<'_>) {
 pub(super) fn settle(change_set: &mut ChangeSet<'_>) {
     let state = change_set.base();
     let raised = state.alarms.iter().find(|(_, by)| **by == RaisedBy::Quota);
-    let quota = settings(change_set).quota;
+    let quota = settings(change_set).max_quota();
     if let Some((alarm, _)) = raised
-        && has_headroom(live_after(change_set), quota)
+        && ends_with_headroom(change_set)
     {
         change_set.push(Change::Alarm(*alarm, None));
     }

@@ -21,8 +21,9 @@ pub(super) fn replace(
             let outcome = restore::apply_backup(change_set, &backup, *lineage);
             close::keep_closed(change_set, &safeguards.access)?;
             close::add_missing(change_set, &safeguards.access)?;
-            let (needed, quota) = (change_set.state().live_size(), base.identity.settings.quota);
-            if needed > quota {
+            // An automatic quota must not refuse the data that another cluster of this size had.
+            let needed = change_set.state().live_size();
+            if let Some(quota) = base.identity.settings.explicit_quota().filter(|it| needed > *it) {
                 let why = ImportRejected::Quota { needed, quota };
                 return Err(CommandRejected::Restore(why.to_string()));
             }

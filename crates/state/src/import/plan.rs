@@ -183,20 +183,21 @@ fn check_space(
         + summary.leases.kept * quota_usage::LEASE
         + base.sessions.weight();
     let needed = source.live_size() + own_size;
-    let quota = base.identity.settings.quota;
+    let quota = base.identity.settings.max_quota();
     let grows = needed > base.live_size();
     if grows && needed > quota {
         return Err(ImportRejected::Quota { needed, quota });
     }
-    let live = source.usage().live()
-        + own_size
-        + own_keys.len() as u64 * crate::footprint::VERSION
-        + base.usage().catalog;
-    if let Some(bounds) = base.bounds().filter(|bounds| grows && live > bounds.live()) {
-        let (max, resource) = (bounds.live(), bounds.resource);
-        return Err(ImportRejected::Invalid(format!(
-            "live data would take {live} bytes, and the bound is {max}: give the servers more {resource}"
-        )));
+    if let Some(bounds) = base.bounds().filter(|_| grows) {
+        let live = bounds.weigh(source.usage()).live()
+            + own_size
+            + own_keys.len() as u64 * crate::footprint::VERSION
+            + base.usage().catalog;
+        if live > bounds.live() {
+            let (needed, quota) =
+                (bounds.in_quota_bytes(live), bounds.in_quota_bytes(bounds.live()));
+            return Err(ImportRejected::Quota { needed, quota });
+        }
     }
     if base.has_alarm(AlarmKind::Corrupt) || (grows && base.has_alarm(AlarmKind::NoSpace)) {
         return Err(ImportRejected::Alarm);

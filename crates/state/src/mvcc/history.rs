@@ -95,6 +95,11 @@ impl History {
         self.log.get(version.revision)?.events.replaced(&version.key)
     }
 
+    /// Returns the time of the oldest revision that a watch can start from.
+    pub fn oldest_time(&self) -> Option<ClusterTime> {
+        self.from(Revision::MIN).next().map(|(_, log)| log.at)
+    }
+
     /// Returns the newest revision that is older than `age`, if there is one.
     pub fn last_before(&self, age: ClusterTime) -> Option<Revision> {
         self.from(Revision::MIN).take_while(|(_, log)| log.at < age).last().map(|last| last.0)

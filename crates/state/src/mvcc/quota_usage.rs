@@ -62,7 +62,7 @@ impl State {
     /// Returns the space that history may use beside the current data. An eighth of the quota stays
     /// free, but history always gets at least a 64th of it.
     fn history_budget(&self) -> u64 {
-        let quota = self.identity.settings.quota;
+        let quota = self.identity.settings.max_quota();
         (quota - quota / 8).saturating_sub(self.live_size()).max(quota / 64)
     }
 
@@ -76,7 +76,7 @@ impl State {
     }
 
     pub(crate) fn max_history_size(&self) -> u64 {
-        self.history_budget() + self.identity.settings.quota / 16
+        self.history_budget() + self.identity.settings.max_quota() / 16
     }
 
     /// Returns the revision for one step of compaction, or `None` if history doesn't take too much

@@ -12,6 +12,7 @@ use remora_model::{Applied, Index, Revision, limits};
 
 use super::format::{Decoder, SnapshotError};
 use crate::State;
+use crate::capacity::{Bounds, MajorityCapacity};
 use crate::footprint::Usage;
 use crate::rows::Staging;
 use crate::scope::SnapshotScope;
@@ -76,7 +77,7 @@ pub enum BackupError {
     TooLarge,
     #[error(
         "the data needs more than the {0} bytes that the servers can hold beside their current \
-         data: give them more memory or disk"
+         data: delete that first, or give them more memory or disk"
     )]
     OverCapacity(u64),
 }
@@ -161,8 +162,8 @@ pub struct BackupReader {
     /// The checksum of everything before `last`.
     sum: crc32fast::Hasher,
     read: u64,
-    /// If set, only live data is read, up to this footprint.
-    capacity: Option<u64>,
+    /// Reads the body, once the head is complete. Without one, everything is read.
+    decoder: Option<Decoder>,
 }
 
 /// Receives the decompressed bytes.
@@ -209,9 +210,17 @@ impl BackupReader {
 
     /// The same for a file of this length that is not staged yet.
     pub fn for_file(target: &State, len: u64) -> BackupReader {
-        let usage = Usage { staged: len, ..target.usage() };
-        let capacity = target.bounds().map(|bounds| bounds.restored(usage));
-        BackupReader { capacity, ..BackupReader::default() }
+        let within = |bounds| BackupReader::within(bounds, target, len);
+        target.bounds().map_or_else(BackupReader::default, within)
+    }
+
+    fn within(bounds: Bounds, target: &State, len: u64) -> BackupReader {
+        let max = bounds.restored(Usage { staged: len, ..target.usage() });
+        let mut decoder = Decoder::new(SnapshotScope::Server).only_live().within(max);
+        if bounds.discounts_values {
+            decoder = decoder.charged().beside(target);
+        }
+        BackupReader { decoder: Some(decoder), ..BackupReader::default() }
     }
 
     /// Reads the next piece. After an error the reader can't be used any more.
@@ -232,10 +241,7 @@ impl BackupReader {
         }
         self.first.extend_from_slice(piece);
         let Some((head, rest)) = read_head(&self.first)? else { return Ok(()) };
-        let mut decoder = Decoder::new(SnapshotScope::Server);
-        if let Some(capacity) = self.capacity {
-            decoder = decoder.only_live().within(capacity);
-        }
+        let decoder = self.decoder.take().unwrap_or_else(|| Decoder::new(SnapshotScope::Server));
         let body = Body { decoder, len: 0 };
         let Ok(mut unpacker) = zstd::stream::write::Decoder::new(body) else {
             return Err(BackupError::Body(read));
@@ -309,6 +315,33 @@ fn read_head(bytes: &[u8]) -> Result<Option<(BackupHead, &[u8])>, BackupError> {
     let (head, sealed) = postcard::take_from_bytes(head)
         .map_err(|_| BackupError::Head("this release cannot decode it".to_owned()))?;
     Ok(Some((BackupHead { sealed_authority: sealed.to_vec(), ..head }, rest)))
+}
+
+impl State {
+    /// Returns whether an empty cluster of this one's size accepts its backup of `len` bytes. That
+    /// fails only far above the automatic quota.
+    pub fn is_restorable(&self, len: u64) -> bool {
+        self.majority_capacity.is_none_or(|capacity| {
+            let bounds = Bounds::of_majority(capacity, None);
+            let empty = Usage { staged: len, ..Usage::default() };
+            len <= bounds.staged(empty) && self.usage().charge() <= bounds.restored(empty)
+        })
+    }
+
+    /// Returns whether a server that has only `room` for a restore can hold the staged backup, and
+    /// with `is_decoded` its data too. One that is about as large as the majority always can, because
+    /// `apply` stops in time. Any other has to try, which takes as long as the restore.
+    pub fn can_hold_staged(&self, room: u64, is_decoded: bool) -> bool {
+        let larger = self.majority_capacity.filter(|_| self.is_below_majority(room));
+        let (Some(capacity), Some(staging)) = (larger, &self.staging) else { return true };
+        if !is_decoded {
+            return self.usage().live() + staging.bytes <= room;
+        }
+        let bounds = Bounds::of_majority(MajorityCapacity { restore: room, ..capacity }, None);
+        let mut reader = BackupReader::within(bounds, self, staging.bytes);
+        let read = staging.pieces.values().try_for_each(|piece| reader.push(piece));
+        !matches!(read, Err(BackupError::OverCapacity(_)))
+    }
 }
 
 impl Staging {

@@ -191,6 +191,18 @@ impl Decoder {
         Decoder { max_footprint, ..self }
     }
 
+    /// Shares the rows of keys that `old` has too, so that the state fits beside it.
+    pub fn beside(mut self, old: &State) -> Decoder {
+        self.tables.old_keys = old.keys.clone();
+        self
+    }
+
+    /// Measures the state in bytes of the quota.
+    pub(super) fn charged(mut self) -> Decoder {
+        self.tables.is_charged = true;
+        self
+    }
+
     /// Reads only what a restore uses.
     pub(super) fn only_live(mut self) -> Decoder {
         self.tables.only_live = true;

@@ -18,6 +18,7 @@ use crate::claims::NameChange;
 use crate::import_record::ImportRecord;
 use crate::links::LinkChange;
 use crate::mvcc::history::History;
+use crate::mvcc::key_table::Keys;
 use crate::mvcc::recent_revisions::RecentRevisions;
 use crate::prepared_query::QueryRow;
 use crate::rows::{
@@ -59,6 +60,8 @@ const LINKS: u8 = 22;
 /// Both are absent below feature level 7.
 const CAPACITIES: u8 = 23;
 const DATACENTER: u8 = 24;
+/// Absent below feature level 8.
+const MAJORITY_CAPACITY: u8 = 25;
 /// The server part starts here.
 const HISTORY: u8 = 128;
 /// The versions that a compaction kept. They aren't part of the log, so they have a section of
@@ -134,6 +137,7 @@ pub(super) fn write(
     }
     state.capacities.iter().try_for_each(|row| out.row(CAPACITIES, &row))?;
     state.datacenter.iter().try_for_each(|name| out.row(DATACENTER, name))?;
+    state.majority_capacity.iter().try_for_each(|row| out.row(MAJORITY_CAPACITY, row))?;
     match (part, &state.history) {
         (SnapshotScope::Server, Some(history)) => {
             write_history(state, history, out)?;
@@ -190,13 +194,21 @@ pub struct Tables {
     import: Option<ImportRecord>,
     /// Old versions, tombstones and a staged backup are left out.
     pub only_live: bool,
+    /// The footprint is in bytes of the quota.
+    pub is_charged: bool,
+    /// The keys of the state that this one will replace. Equal rows are shared with it.
+    pub old_keys: Keys,
+    /// The values of those rows, which take no further memory.
+    shared_bytes: u64,
 }
 
 impl Tables {
     /// Returns the memory of what was read so far.
     pub fn footprint(&self) -> u64 {
         let versions = self.history.as_ref().map_or(0, |it| self.state.old_versions(&it.history));
-        self.state.usage().total() + versions
+        let usage = self.state.usage();
+        let size = if self.is_charged { usage.charge() } else { usage.total() + versions };
+        size.saturating_sub(self.shared_bytes)
     }
 
     /// Reads the rows of one section. Unknown kinds come from a later release, and are ignored.
@@ -213,9 +225,11 @@ impl Tables {
                 state.lost.insert(id, row);
                 state.index_agent(id);
             }),
-            KEYS => {
-                each(rows, |(key, row): (Key, Arc<KeyRow>)| _ = state.put_key(&key, Some(&row)))
-            }
+            KEYS => each(rows, |(key, row): (Key, Arc<KeyRow>)| {
+                let shared = self.old_keys.get(&key).filter(|old| **old == row);
+                self.shared_bytes += shared.map_or(0, |old| old.value.len() as u64);
+                state.put_key(&key, Some(shared.unwrap_or(&row)));
+            }),
             TOMBSTONES => each(rows, |(key, row): (Key, Tombstone)| state.add_tombstone(&key, row)),
             LEASES => load(rows, &mut state.leases),
             NODES => each(rows, |(name, row)| state.catalog.load_node(name, row)),
@@ -247,6 +261,7 @@ impl Tables {
             LINKS => each(rows, |(name, row): (Arc<str>, LinkChange)| state.load_link(&name, row)),
             DATACENTER => each(rows, |name| state.datacenter = Some(name)),
             CAPACITIES => each(rows, |(server, row)| state.put_capacity(server, Some(row))),
+            MAJORITY_CAPACITY => each(rows, |row| state.majority_capacity = Some(row)),
             HISTORY.. if part == SnapshotScope::Server => self.take_server_part(kind, rows),
             _ => Ok(()),
         }

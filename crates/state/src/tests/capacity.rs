@@ -1,4 +1,5 @@
-//! The state stays within the capacity of the smallest server. `tests/footprint.rs` fills each table.
+//! The bounds of feature level 7, which go by the smallest server. Later levels enforce theirs with
+//! the same code. `tests/footprint.rs` fills each table.
 
 use proptest::prelude::*;
 

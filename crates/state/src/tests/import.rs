@@ -258,5 +258,5 @@ fn an_import_must_not_put_the_cluster_above_its_bound() {
     let (memory, mut store) = (store.state.usage().live() * 9 / 8, cluster());
     let capacity = crate::Capacity { memory, volume: u64::MAX, available: memory };
     store.apply(NOW, Command::Capacity(remora_model::NodeId(1), capacity));
-    assert!(import(&mut store, etcd(), false).unwrap_err().to_string().contains("the bound is"));
+    assert!(import(&mut store, etcd(), false).unwrap_err().to_string().contains("quota"));
 }

@@ -200,6 +200,7 @@ impl Model {
             | Command::CompactForQuota
             | Command::Datacenter(_)
             | Command::Capacity(..)
+            | Command::MajorityCapacity(_)
             | Command::Account(_)
             | Command::Acl(_)
             | Command::OnBehalfOf(_)

@@ -150,6 +150,9 @@ fn common_changes(old: &State, new: &State) -> Vec<Change> {
     rows.extend(new.accounts.changes_since(&old.accounts).map(Change::Account));
     rows.extend(changes(&old.alarms, &new.alarms, Change::Alarm));
     rows.extend(changes(&old.capacities, &new.capacities, Change::Capacity));
+    if new.majority_capacity != old.majority_capacity {
+        rows.extend(new.majority_capacity.map(Change::MajorityCapacity));
+    }
     rows.extend(changes(&old.queries.rows, &new.queries.rows, Change::Query));
     rows.extend(changes(&old.events, &new.events, Change::Event));
     for name in BTreeSet::from_iter(old.links.keys().chain(new.links.keys())) {

@@ -91,8 +91,10 @@ fn storage(status: &AgentStatus) -> String {
 }
 
 fn meters(storage: &Storage) -> Vec<String> {
+    let memory = Meter { used: storage.memory_used, max: storage.memory };
     let meters = [
-        ("live data", storage.live),
+        // Earlier releases do not report their usage.
+        ("memory", Some(memory).filter(|memory| memory.used > 0)),
         ("catalog", storage.catalog),
         ("history", storage.history),
         ("disk", storage.disk),
@@ -100,7 +102,9 @@ fn meters(storage: &Storage) -> Vec<String> {
     ];
     let texts = meters.into_iter().filter_map(|(name, meter)| {
         let Meter { used, max } = meter?;
-        Some(format!("{name} {} of {}", human_bytes(used), human_bytes(max)))
+        let age = storage.history_age_s.filter(|_| name == "history").map(Duration::from_secs);
+        let age = age.map(|age| format!(" (last {})", human_duration(age))).unwrap_or_default();
+        Some(format!("{name} {} of {}{age}", human_bytes(used), human_bytes(max)))
     });
     texts.collect::<Vec<_>>().chunks(2).map(|pair| pair.join(", ")).collect()
 }

@@ -20,7 +20,6 @@ const QUOTA_WARNING = 0.8;
 const QUOTA_FULL = 0.98;
 /** The fields of `status.storage`, with their labels and what happens at their maximum. */
 const METERS = [
-  ["live", "Live data", "keys cannot grow"],
   ["catalog", "Catalog", "registrations fail"],
   ["history", "History", "the oldest is compacted"],
   ["disk", "Disk", "this server stores no writes"],
@@ -92,22 +91,17 @@ function catalogTile(label, resource) {
   };
 }
 
-/** Shows the quota or the servers' capacity, whichever is reached first. */
 function quotaTile() {
-  const { size, quota, keys, holds_all_keys, storage } = status;
+  const { size, quota, keys, holds_all_keys } = status;
   const tile = { label: "Quota", url: href("keys") };
   if (!holds_all_keys) return { ...tile, value: "–", detail: "This edge holds only some keys" };
   if (!quota) return { ...tile, value: bytes(size), detail: plural(keys, "key") };
-  const data = storage?.live;
-  const isCapacity = data && (data.max - data.used < quota - size || data.used / data.max > QUOTA_WARNING);
-  const { used, max } = isCapacity ? data : { used: size, max: quota };
-  const share = used / max;
+  const share = size / quota;
   const level = share >= QUOTA_FULL ? "critical" : share > QUOTA_WARNING ? "warning" : "passing";
   const percent = `${Math.floor(100 * share)}%`;
   return {
     ...tile,
-    label: isCapacity ? "Capacity" : "Quota",
-    value: figure(percent, `of ${bytes(max)} used`),
+    value: figure(percent, `of ${bytes(quota)} used`),
     detail: [
       svg("svg", { class: `meter ${level}`, "aria-hidden": "true" },
         svg("rect", { width: `${Math.min(100, Math.ceil(100 * share))}%`, height: "100%" })),

@@ -150,6 +150,7 @@ impl Handovers {
         let why = match disk_fault {
             Some(ServerFault::DiskFull) => "disk full",
             Some(ServerFault::LogDeleted) => "log files were deleted",
+            Some(ServerFault::MemoryFull) => "memory full",
             Some(_) => "this server's disk does not complete writes",
             None => "connections to or from this server are blocked",
         };

@@ -1,0 +1,86 @@
+//! Derives what a majority of the voters can hold, from what each has logged. Pure.
+//!
+//! A voter that is down counts with its last record, so an outage changes nothing.
+
+use std::cmp::Reverse;
+
+use remora_lifecycle::memory::ServerMemory;
+use remora_model::NodeId;
+use remora_state::{Capacity, MajorityCapacity, Resource};
+
+/// Returns the largest quota that one server can hold, and what limits it.
+pub fn largest_quota(capacity: Capacity) -> (u64, Resource) {
+    let by_memory = ServerMemory::with_state(capacity.memory).quota();
+    // Snapshots have the history and the reserve of the catalog too.
+    let by_disk = capacity.volume - capacity.volume / 8;
+    if by_disk < by_memory { (by_disk, Resource::Disk) } else { (by_memory, Resource::Memory) }
+}
+
+/// Returns `None` while too few voters have logged their capacity to limit every majority.
+pub fn of(voters: &[(NodeId, Option<Capacity>)]) -> Option<MajorityCapacity> {
+    let size = |size: fn(Capacity) -> u64| select(voters, size).map(|(_, it)| size(it));
+    let (server, limiting) = select(voters, |it| largest_quota(it).0)?;
+    let (quota, resource) = largest_quota(limiting);
+    Some(MajorityCapacity {
+        quota,
+        server,
+        resource,
+        total: size(|it| it.memory.min(it.volume))?,
+        available: size(|it| it.available)?,
+        restore: size(|it| ServerMemory::with_state(it.memory).two_states())?,
+    })
+}
+
+/// Returns the smallest voter of the largest majority. One without a record counts as large.
+fn select(
+    voters: &[(NodeId, Option<Capacity>)],
+    size: impl Fn(Capacity) -> u64,
+) -> Option<(NodeId, Capacity)> {
+    let mut voters = voters.to_vec();
+    voters.sort_by_key(|(id, capacity)| (Reverse(capacity.map_or(u64::MAX, &size)), *id));
+    let (id, capacity) = *voters.get(voters.len() / 2)?;
+    Some((id, capacity?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn server(memory: usize) -> Option<Capacity> {
+        let memory = ServerMemory::new(memory << 20).state();
+        Some(Capacity { memory, volume: u64::MAX, available: memory })
+    }
+
+    fn majority(voters: &[Option<Capacity>]) -> Option<MajorityCapacity> {
+        of(&(1..).map(NodeId).zip(voters.iter().copied()).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn no_minority_lowers_any_size() {
+        let large = server(1024);
+        let sizes = |it: MajorityCapacity| (it.quota, it.total, it.available, it.restore);
+        let expected = majority(&[large]).map(sizes);
+        let small_volume = large.map(|it| Capacity { volume: MIB, ..it });
+        let full_volume = large.map(|it| Capacity { available: 0, ..it });
+        for small in [server(256), small_volume, full_volume, None] {
+            assert_eq!(majority(&[small, large, large]).map(sizes), expected, "{small:?}");
+            assert_eq!(majority(&[large, small, large, small, large]).map(sizes), expected);
+            assert_ne!(majority(&[small, large, small]).map(sizes), expected, "{small:?}");
+        }
+    }
+
+    #[test]
+    fn the_smallest_server_of_the_majority_is_named() {
+        let small_volume = server(4096).map(|it| Capacity { volume: 80 * MIB, ..it });
+        for (voters, expected) in [
+            (vec![server(256), server(1024), server(512)], (204, 3, Resource::Memory)),
+            (vec![server(1024), server(256)], (88, 2, Resource::Memory)),
+            (vec![small_volume, server(64), server(512)], (70, 1, Resource::Disk)),
+        ] {
+            let MajorityCapacity { quota, server, resource, .. } = majority(&voters).unwrap();
+            assert_eq!((quota / MIB, server.0, resource), expected);
+        }
+    }
+}

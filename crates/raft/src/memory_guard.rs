@@ -1,0 +1,117 @@
+//! Keeps a server alive whose memory is too small for the data.
+//!
+//! The quota follows the majority, or an operator's setting, so any server may be sent more than it
+//! can hold. Were it killed, it would replay the same log and be killed again. Instead it *stalls*:
+//!
+//! * Its state machine skips entries, and the replica keeps its last state. If the stored snapshot
+//!   is too large, that state is empty.
+//! * It refuses further entries, starts no election and takes no snapshot. It still votes, and its
+//!   log keeps all that it has acknowledged, so nothing is lost.
+//! * A snapshot that fits ends the stall. So does a start with more memory, which replays the log.
+//!
+//! Well before that, a leader refuses writes that add data. So servers of one size do not stall.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use remora_lifecycle::memory::{self, Pressure, ServerMemory};
+use remora_state::{Command, Decoder, SnapshotScope, State, Usage};
+
+use crate::network::messages::SnapshotId;
+
+/// How long a snapshot that did not fit is not received again. Clients may have held the memory.
+const SNAPSHOT_RETRY: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(crate) struct MemoryGuard {
+    memory: ServerMemory,
+    stalled_since: Mutex<Option<Instant>>,
+    refused_snapshot: Mutex<Option<(SnapshotId, Instant)>>,
+}
+
+impl MemoryGuard {
+    pub(crate) fn new(memory: ServerMemory) -> MemoryGuard {
+        MemoryGuard { memory, stalled_since: Mutex::default(), refused_snapshot: Mutex::default() }
+    }
+
+    pub(crate) fn stalled_since(&self) -> Option<Instant> {
+        *self.stalled_since.lock()
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stalled_since().is_some()
+    }
+
+    pub(crate) fn stall(&self) {
+        self.stalled_since.lock().get_or_insert_with(Instant::now);
+    }
+
+    /// Records that a snapshot was installed.
+    pub(crate) fn resume(&self) {
+        *self.stalled_since.lock() = None;
+        self.forget_refusal();
+    }
+
+    /// Returns whether the server can no longer follow the leader.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_stalled() || self.refused_snapshot.lock().is_some()
+    }
+
+    /// Returns whether the server should neither lead nor be relied on.
+    pub(crate) fn is_full(&self, usage: Usage) -> bool {
+        self.is_behind()
+            || usage.live() > self.memory.writable_state()
+            || memory::budget().pressure() >= Pressure::Full
+    }
+
+    /// Returns whether a leader may let clients add data. A staged backup needs its room too.
+    pub(crate) fn can_grow(&self, usage: Usage) -> bool {
+        !self.is_full(usage) && usage.live() + usage.staged <= self.memory.writable_state()
+    }
+
+    /// Returns whether there is memory to apply a command to the state.
+    pub(crate) fn can_apply(&self, state: &State, command: &Command) -> bool {
+        let usage = state.usage();
+        let room = self.memory.two_states();
+        // Clients and restores take memory only for a while, and a stall lasts.
+        if usage.total() - usage.staged > self.memory.safe_state() {
+            // A smaller server keeps room for a later snapshot. Any other is needed for the quorum.
+            let max =
+                if state.is_below_majority(room) { Pressure::High } else { Pressure::Critical };
+            if memory::budget().sample() >= max {
+                return false;
+            }
+        }
+        usage.live() <= room && state.can_hold_staged(room, command.reads_staged())
+    }
+
+    /// Returns a decoder for a snapshot, which stops at what fits beside this state.
+    pub(crate) fn decoder(&self, state: &State) -> Decoder {
+        let left = self.memory.two_states().saturating_sub(state.usage().total());
+        // By that estimate a stalled server has no room left, so its resident memory has to decide.
+        let room = left.max(self.memory.reserve());
+        Decoder::new(SnapshotScope::Server).beside(state).within(room)
+    }
+
+    /// Returns whether a snapshot is not worth its transfer.
+    pub(crate) fn refuses(&self, id: SnapshotId) -> bool {
+        // A state is larger than its file.
+        if id.total > self.memory.two_states() {
+            self.refuse(id);
+        }
+        self.refused_snapshot
+            .lock()
+            .is_some_and(|(last, at)| last == id && at.elapsed() < SNAPSHOT_RETRY)
+    }
+
+    pub(crate) fn refuse(&self, id: SnapshotId) {
+        *self.refused_snapshot.lock() = Some((id, Instant::now()));
+    }
+
+    /// Records that the log has caught up by entries, so that no snapshot is needed any more.
+    pub(crate) fn forget_refusal(&self) {
+        *self.refused_snapshot.lock() = None;
+    }
+}
