@@ -10,4 +10,9 @@ ALLOWED = [
         "registrations: ",
         "Until it has synced, a restarted agent cannot know whether a token was revoked, so it rejects the request.",
     ),
+    (
+        "apps/agent/nested-call/*",
+        "the nested call has failed",
+        "A stopping agent cannot tell this call from a new one, and would never end if it accepted those.",
+    ),
 ]

@@ -49,6 +49,10 @@ EVENTS = {
     "servers/all-down-edge-restarts": Event(
         events.restart_edge_without_servers, events.wait_for_stored_catalog
     ),
+    "shortage/slow-disk": Event(events.slow_down_disk),
+    "shortage/little-memory": Event(events.shrink_server),
+    "shortage/full-volume": Event(events.fill_volume),
+    "shortage/full-store": Event(events.fill_store),
     "relays/restart": Event(events.restart_source_of_callee, has_relay=True),
     "relays/several-gone": Event(events.restart_source_of_callee, events.remove_six_relays),
     "relays/firewalled": Event(events.restart_source_of_callee, events.hide_three_relays),
@@ -57,6 +61,7 @@ EVENTS = {
     "network/break": Event(events.cut_off_callee),
     "agent/reload": Event(events.reload_edges),
     "agent/caller-restarts": Event(events.restart_caller),
+    "agent/nested-call": Event(events.restart_during_nested_call),
     "agent/callee-restarts": Event(events.restart_callee),
     "agent/caller-restarts-all-down": Event(
         events.without_servers(events.restart_caller), events.wait_for_stored_catalog
@@ -82,7 +87,7 @@ def cells():
 
 
 def play(row, event, place):
-    kind = LimitedCluster if row == "data" else Cluster
+    kind = LimitedCluster if row in ("data", "shortage") else Cluster
     with kind(acl=place == "policies") as cluster:
         Trial(start_site(cluster, row, event, place)).run(event)
 

@@ -1,17 +1,23 @@
 """The events of the matrix of apps. Each takes a `Trial`, and undoes its fault unless that is permanent."""
 
 import contextlib
+import http.client
+import itertools
 import signal
 import socket
+import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from harness.client import Client
+from harness.server import request
+from harness.tools import need
 from harness.wait import Failure, require
 
 from .apps_client import resolve
-from .apps_site import RESOLVER_PORT, start_all
-from .cluster import DEADLINE, Refused, observe, wait_until
+from .apps_site import RESOLVER_PORT, App, start_all
+from .cluster import DEADLINE, Refused, observe, run, wait_until
 from .memory_limit import KIB, MIB
 from .memory_load import random_text
 
@@ -19,6 +25,8 @@ ROUND_TRIP = 0.6
 LOSS_PERCENT = 10
 BREAK_DURATION = 3
 RESTARTS = 4
+SYNC_DELAY_MICROSECONDS = 300_000
+SMALL_SERVER = 96 * MIB
 OLD_ADDRESS = "127.2.0.1"
 NEW_ADDRESS = "127.2.0.2"
 # Seconds after which an edge that has no stored catalog at all is restarted without one.
@@ -72,6 +80,62 @@ def all_servers_down(site):
 def kill_all_servers(trial):
     with all_servers_down(trial.site):
         trial.hold()
+
+
+def slow_down_disk(trial):
+    need("strace", "strace")
+    calls = "fsync,fdatasync"
+    command = ["strace", "-f", "-qq", "-o", "/dev/null", "-p", str(trial.cluster.leader().pid)]
+    command += ["-e", f"trace={calls}", "-e", f"inject={calls}:delay_exit={SYNC_DELAY_MICROSECONDS}"]
+    with subprocess.Popen(command) as tracer:
+        trial.hold()
+        require(tracer.poll() is None, "strace cannot delay the leader's calls")
+        tracer.terminate()
+
+
+def write_ballast(server, size):
+    """Repeats the writes that a change of the leader interrupts."""
+    value = random_text(ROW_SIZE)
+    for row in range(size // ROW_SIZE):
+        wait_until("a write succeeds", partial(server.must, "PUT", f"/v1/kv/ballast/{row}", value))
+
+
+def shrink_server(trial):
+    site = trial.site
+    small = site.servers[-1]
+    small.stop()
+    site.limit_memory(small, SMALL_SERVER)
+    small.start().wait_ready()
+    write_ballast(trial.server, SMALL_SERVER)
+    trial.wait_reported("memory is full", without=small)
+    trial.hold()
+    small.stop()
+    small.set_limits = None
+    small.start().wait_ready()
+
+
+def fill_volume(trial):
+    full = trial.site.servers[-1]
+    with contextlib.suppress(OSError), (full.data_dir / "other").open("wb") as other:
+        run("mount", "-o", "remount,size=128m", full.data_dir)
+        while True:
+            other.write(bytes(MIB))
+    # The log has allocated its next segments already.
+    write_ballast(trial.server, 48 * MIB)
+    trial.wait_reported("disk is full", without=full)
+    trial.hold()
+    (full.data_dir / "other").unlink()
+    run("mount", "-o", "remount,size=50%", full.data_dir)
+
+
+def fill_store(trial):
+    server = trial.server
+    server.must("POST", "/admin/servers/set", {"quota": MIB})
+    writes = (server.call("PUT", f"/v1/kv/ballast/{row}", bytes(8 * KIB)) for row in itertools.count())
+    next(response for response in writes if "no space" in response.text)
+    trial.wait_reported("quota")
+    trial.hold()
+    server.must("POST", "/admin/servers/set", {"quota": 0})
 
 
 def wait_for_stored_catalog(trial):
@@ -131,6 +195,35 @@ def restart_caller(trial):
     trial.site.restart(trial.site.caller)
     trial.hold()
     trial.site.restart(trial.site.caller)
+
+
+def restart_during_nested_call(trial):
+    """An app beside the caller's edge calls its own upstream, in order to answer an open request."""
+    site, app = trial.site, App("nested", 8004)
+    edge = site.caller
+    site.start_instance(app, edge)
+    edge.must("PUT", "/v1/agent/service/register", {"Name": app.name, "Port": app.port})
+    edge.config["upstreams"].append({"service": app.name, "listen": f"{edge.ip}:{app.upstream_port}"})
+    edge.write_config()
+    site.send_signal(edge, signal.SIGHUP)
+
+    def call(path):
+        site.network.hosts[edge].enter()
+        try:
+            return request(edge.ip, "GET", path, port=app.upstream_port, timeout=DEADLINE) == (200, app.line)
+        except (OSError, http.client.HTTPException):
+            return False
+
+    def is_open():
+        return any(row["service"] == app.name and row["active"] for row in edge.status()["upstreams"])
+
+    trial.caller.excuse_streams()
+    with ThreadPoolExecutor(1) as pool:
+        wait_until("the app responds", lambda: pool.submit(call, "/short").result())
+        outer = pool.submit(call, f"/nested/{app.upstream_port}")
+        wait_until("the call is open", is_open)
+        site.restart(edge)
+        require(outer.result(), "the nested call has failed")
 
 
 def restart_callee(trial):

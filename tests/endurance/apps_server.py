@@ -10,6 +10,7 @@ IP is that of the app's agent. MODE_FILE, if it exists, has one word:
 """
 
 import contextlib
+import http.client
 import http.server
 import socket
 import socketserver
@@ -51,6 +52,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
         is_probe = self.path == "/health"
         if self.path == "/slow" or (is_probe and mode == "slow"):
             time.sleep(SLOW_CALL_DURATION)
+        if self.path.startswith("/nested/"):
+            time.sleep(SLOW_CALL_DURATION)
+            port = int(self.path.removeprefix("/nested/"))
+            with contextlib.closing(http.client.HTTPConnection(self.server.agent, port)) as upstream:
+                upstream.request("GET", "/short")
+                line = upstream.getresponse().read()
         fails = mode == "starting" or (is_probe and mode == "uses-agent" and not can_resolve(self.server.agent))
         self.send_response_only(503 if fails else 200)
         if self.path == "/stream":

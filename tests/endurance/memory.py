@@ -14,7 +14,7 @@ from functools import partial
 from harness.wait import Failure, require
 
 from .cluster import run, wait_until
-from .memory_limit import AMPLE, KIB, MIB, SERVER, LimitedCluster, read_sidecar_limit
+from .memory_limit import AMPLE, KIB, MIB, SERVER, LimitedCluster, read_anonymous_memory, read_sidecar_limit
 from .memory_load import (
     Connection,
     Mock,
@@ -24,12 +24,19 @@ from .memory_load import (
     require_reads,
     resolve,
 )
+from .memory_quota import (
+    check_growing_values,
+    check_large_quota,
+    check_small_follower,
+    check_too_small_to_start,
+    check_values,
+    count_rows,
+)
 from .memory_routes import SHAPES, check_routes
 from .memory_tables import (
     Filler,
     check_table,
     etcd,
-    is_out_of_space,
     key_range,
     list_tables,
     put,
@@ -122,8 +129,7 @@ def check_pools(cluster, role):
     service = {"Service": "wide", "Port": 80, "Tags": [f"t{n}" for n in range(1000)]}
     for number in range(64):
         server.must(*put("catalog/register", Node=f"n{number}", Address="::1", Service=service))
-    # A state may take about a quarter of the memory, so this ends with a refusal.
-    Filler(server, TABLES["keys/large"]).grow(SERVER // 3)
+    Filler(server, TABLES["keys/large"]).fill()
     with contextlib.ExitStack() as stack:
         pools = Pools(agent, stack)
         # The clients that an agent disconnects soonest come last.
@@ -188,9 +194,9 @@ def check_descriptors(cluster):
     require_reads(server)
 
 
-def replace_keys(server):
+def replace_keys(server, keys=176):
     """Writes almost as much as the smallest server holds. Returns the revision."""
-    for key in range(84):
+    for key in range(keys):
         value = random_text(640 * KIB)
         response = server.must(*etcd("kv/put", key=encode(f"k/{key}"), value=value))
     return int(response.json()["header"]["revision"])
@@ -231,7 +237,7 @@ def check_watched_deletion(cluster, table):
 def check_large_revision(cluster):
     """The responses fit one at a time, and every watch must get its own."""
     server = cluster.start_server()
-    request = key_range("k") | {"prev_kv": True, "start_revision": replace_keys(server) + 1}
+    request = key_range("k") | {"prev_kv": True, "start_revision": replace_keys(server, 84) + 1}
 
     def count_events(stream):
         stream.readline()
@@ -249,12 +255,14 @@ def check_large_revision(cluster):
 def check_restore_beside_backup(cluster):
     server = cluster.start_server()
     edge = cluster.add_edge("edge").start().wait_ready()
-    replace_keys(server)
+    # The most of which a restore can hold the old keys, the file and the new keys.
+    keys = 120
+    replace_keys(server, keys)
     backup = server.must("GET", "/v1/snapshot").body
     with contextlib.ExitStack() as stack:
-        replace_keys(server)
+        replace_keys(server, keys)
         Pools(server, stack).stall("GET", "/v1/snapshot")
-        replace_keys(server)
+        replace_keys(server, keys)
         server.must("PUT", "/v1/snapshot", backup)
         edge.wait_writable()
 
@@ -266,29 +274,6 @@ def check_small_newcomer(cluster):
     newcomer = cluster.limit(cluster.add_edge("s2", role="server", has_disk=True), SERVER).start()
     wait_until("the newcomer is refused", lambda: "too little memory" in newcomer.log())
     filler.require_writes()
-
-
-def check_small_follower(cluster, table):
-    large, _, small = cluster.add_servers(3)
-    for server in cluster.servers:
-        cluster.limit(server, SERVER if server is small else AMPLE)
-    cluster.start_servers()
-    if (leader := cluster.leader()) is not large:
-        leader.must("POST", "/admin/servers/transfer-leader", {"id": large.name})
-    filler = Filler(large, table)
-    if table.delete:
-        refusal = filler.fill()
-        require(is_out_of_space(refusal), f"the refusal does not mention space: {refusal}")
-    else:
-        filler.grow_unrefused(SERVER * 5 // 4)
-    restart(small)
-    require(count_rows(small) == count_rows(large), "the servers have decided differently")
-
-
-def count_rows(agent):
-    request = etcd("kv/range", **key_range("k"), count_only=True)
-    keys = wait_until("keys can be counted", lambda: agent.must(*request)).json().get("count")
-    return keys, len(agent.must("GET", "/v1/catalog/nodes?consistent").json())
 
 
 def check_lowered_limit(cluster, table):
@@ -390,6 +375,17 @@ def check_probes(cluster, count, body_size, header_size):
     require_reads(agent)
 
 
+def check_response_cache(cluster):
+    """Each lookup has a tiny response, and an entry of its own."""
+    server = cluster.start_server()
+    before = read_anonymous_memory(server)
+    with contextlib.closing(Connection(server)) as connection:
+        for tag in range(40_000):
+            connection.send("GET", f"/v1/health/service/web?tag=v{tag}").receive()
+    growth = read_anonymous_memory(server) - before
+    require(growth < 2 * SERVER // 32, f"a cache of {SERVER // 32} bytes takes {growth}")
+
+
 def run_cell(name, check, *arguments):
     with LimitedCluster() as cluster:
         try:
@@ -415,6 +411,11 @@ def cells():
         "watched-deletion/tiny": (check_watched_deletion, TABLES["keys/tiny"]),
         "small-newcomer": (check_small_newcomer,),
         "small-follower/history": (check_small_follower, TABLES["history/large"]),
+        "quota/values": (check_values,),
+        "quota/too-large": (check_large_quota,),
+        "too-small-to-start": (check_too_small_to_start,),
+        "growing-values": (check_growing_values,),
+        "response-cache": (check_response_cache,),
         "small-volume": (check_small_volume,),
         "pools/server": (check_pools, "server"),
         "pools/sidecar": (check_pools, "sidecar"),

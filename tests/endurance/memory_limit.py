@@ -1,7 +1,6 @@
 """Limits and measures the memory of agents.
 
-Each limit is a cgroup below that of the test. In version 2, a cgroup with processes cannot limit
-its children, unless it is the root: set ENDURANCE_CGROUP to the directory of a delegated one.
+Each limit is a cgroup below that of the test, as described in harness/cgroup.py.
 Without a cgroup, the limit is RLIMIT_DATA, which also counts pages that were never touched.
 """
 
@@ -12,6 +11,7 @@ import resource
 import threading
 from pathlib import Path
 
+from harness.cgroup import find_parent_cgroup, limit_cgroup
 from harness.wait import Failure
 
 from .cluster import Cluster
@@ -40,30 +40,6 @@ def read_anonymous_memory(agent):
             if match := re.search(r"RssAnon:\s*(\d+)", status):
                 return int(match[1]) * KIB
     return 0
-
-
-def find_parent_cgroup():
-    if delegated := os.environ.get("ENDURANCE_CGROUP"):
-        return Path(delegated)
-    lines = Path("/proc/self/cgroup").read_text().splitlines()
-    paths = dict(line.split(":", 2)[1:] for line in lines)
-    if "memory" in paths:
-        return Path(f"/sys/fs/cgroup/memory{paths['memory']}")
-    return Path(f"/sys/fs/cgroup{paths.get('', '')}")
-
-
-def limit_cgroup(group, size):
-    """Returns the name of the mechanism."""
-    if (group / "memory.limit_in_bytes").exists():
-        (group / "memory.limit_in_bytes").write_text(str(size))
-        (group / "memory.swappiness").write_text("0")
-        return "cgroup v1"
-    if not (group / "memory.max").exists():
-        raise FileNotFoundError(f"{group} has no memory controller")
-    (group / "memory.max").write_text(str(size))
-    if (group / "memory.swap.max").exists():
-        (group / "memory.swap.max").write_text("0")
-    return "cgroup v2"
 
 
 class LimitedCluster(Cluster):

@@ -1,0 +1,161 @@
+"""The cells of the matrix of memory about the quota, and about servers that are too small for it."""
+
+import base64
+import itertools
+import os
+import random
+from dataclasses import replace
+
+from harness.wait import require
+
+from .cluster import wait_until
+from .memory_limit import AMPLE, KIB, MIB, SERVER
+from .memory_load import encode, random_text, require_reads
+from .memory_tables import Filler, etcd, is_out_of_space, key_range, keys, restart
+
+VALUE = 4 * KIB
+ROWS = 100
+
+
+def put_values(number):
+    values = (base64.b64encode(os.urandom(VALUE)).decode() for _ in range(ROWS))
+    pairs = ({"key": encode(f"k/{number}/{row}"), "value": value} for row, value in enumerate(values))
+    return etcd("kv/txn", success=[{"request_put": pair} for pair in pairs])
+
+
+VALUES = replace(keys(ROWS, 0), create=put_values)
+
+
+def count_rows(agent):
+    request = etcd("kv/range", **key_range("k"), count_only=True)
+    count = wait_until("keys can be counted", lambda: agent.must(*request)).json().get("count")
+    return count, len(agent.must("GET", "/v1/catalog/nodes?consistent").json())
+
+
+def start_three(cluster, sizes):
+    """Returns the servers, of which the first leads."""
+    for server, size in zip(cluster.add_servers(3), sizes, strict=True):
+        cluster.limit(server, size)
+    first, *_ = cluster.start_servers()
+    if (leader := cluster.leader()) is not first:
+        leader.must("POST", "/admin/servers/transfer-leader", {"id": first.name})
+    return cluster.servers
+
+
+def compact(server):
+    server.must(*etcd("kv/compaction", revision=server.status()["revision"]))
+
+
+def require_one_full_quota(server):
+    """Everything that an operator watches must show the same, full quota."""
+    status = server.status()
+    lines = server.must("GET", "/metrics").text.splitlines()
+    metrics = {name: int(value) for name, value, *_ in map(str.split, lines) if name.endswith("_bytes")}
+    quotas = {
+        status["quota"],
+        status["storage"]["live"]["max"],
+        server.must("GET", "/admin/servers").json()["quota"],
+        int(server.must(*etcd("maintenance/status")).json()["dbSizeQuota"]),
+        metrics["etcd_server_quota_backend_bytes"],
+        metrics["remora_storage_live_max_bytes"],
+    }
+    require(len(quotas) == 1, f"there are several quotas: {quotas}")
+    sizes = [status["size"], metrics["remora_storage_quota_used_bytes"], metrics["etcd_mvcc_db_total_size_in_bytes"]]
+    require(min(sizes) > 0.98 * status["quota"], f"{sizes} of {quotas} do not look full")
+    require("NOSPACE" in server.must(*etcd("maintenance/alarm", action="GET")).text, "there is no alarm")
+    require("writes are refused" in server.log(), "the refusal is not logged")
+
+
+def check_values(cluster):
+    """Full servers survive the worst catch-up, in which no value is left as it was."""
+    size = 512 * MIB
+    leader, follower, lagging = start_three(cluster, [size] * 3)
+    filler = Filler(leader, VALUES)
+    require(is_out_of_space(filler.grow(size)), "no write was refused")
+    expected = count_rows(leader)
+    stored = int(expected[0]) * VALUE
+    cluster.remarks.append(f"{stored // MIB} MiB of values")
+    require(stored >= 170 * MIB, f"only {stored // MIB} MiB fit")
+    require_one_full_quota(leader)
+
+    wait_until("the follower has all keys", lambda: count_rows(lagging) == expected)
+    lagging.kill()
+    for _, response in filler.exchange([number for number, _ in filler.created], put_values):
+        require(response.status == 200, f"a value was not replaced: {response}")
+    require(count_rows(lagging.start().wait_ready()) == expected, "the follower has not caught up")
+    restart(follower)
+
+    backup = str(cluster.directory / "backup")
+    result = leader.cli("snapshot", "save", backup)
+    require(result.returncode == 0 and "warning" not in result.stderr, result.stderr)
+    for server in cluster.servers:
+        server.stop()
+    with type(cluster)() as other:
+        empty = other.start_server(size)
+        result = empty.cli("snapshot", "restore", backup)
+        require(result.returncode == 0, f"cannot restore the backup: {result.stderr}")
+        require(count_rows(empty)[0] == expected[0], "keys are missing after the restore")
+        cluster.remarks.append(f"restore: {other.summarize()}")
+
+
+def check_large_quota(cluster):
+    """The operator's quota wins, and still kills no server."""
+    server = cluster.start_server(config={"limits": {"quota": "1GiB"}})
+    wait_until("the server is named", lambda: "too small for the quota of 1 GiB" in server.diagnose())
+    filler = Filler(server, VALUES)
+    filler.grow_unrefused(SERVER // 2)
+    filler.fill()
+    restart(server)
+    filler.shrink(0.5)
+
+
+def check_small_follower(cluster, table):
+    large, _, small = start_three(cluster, [AMPLE, AMPLE, SERVER])
+    wait_until("the small server is named", lambda: "too small for the quota" in large.diagnose())
+    quota = large.status()["quota"]
+    filler = Filler(large, table)
+    filler.grow_unrefused(SERVER * 5 // 4)
+
+    def is_reported():
+        small.require_running()
+        output = large.diagnose()
+        return "its memory is full" in output and "failure tolerance 0" in output
+
+    wait_until("the small server stays behind", is_reported)
+    small.kill()
+    filler.require_writes()
+    small.start()
+    wait_until("it says so after a restart", lambda: "stays behind" in small.log() and is_reported())
+    require(large.status()["quota"] == quota, "the small server has changed the quota")
+    filler.shrink(0.95 if table.delete else 0)
+    compact(large)
+    require(count_rows(small.wait_ready()) == count_rows(large), "the servers have decided differently")
+
+
+def check_too_small_to_start(cluster):
+    server = cluster.start_server(AMPLE)
+    Filler(server, keys(1, 640 * KIB)).grow_unrefused(SERVER * 5 // 4)
+    expected = count_rows(server)
+    server.kill()
+    cluster.limit(server, SERVER).start()
+    wait_until("the server reports its memory", lambda: "too little memory" in server.diagnose())
+    restart(cluster.limit(server, 2 * AMPLE))
+    require(count_rows(server) == expected, "the state has not opened whole")
+
+
+def check_growing_values(cluster):
+    """The values grow through the allocator's size classes, and every 50th stays in its page."""
+    server = cluster.start_server()
+    total, written = 560 * MIB, 0
+    text, jitter = random_text(12_000), random.Random(1)
+    for batch in itertools.takewhile(lambda _: written < total, itertools.count()):
+        puts = []
+        for row in range(ROWS):
+            size = int(1000 * 8 ** (written / total) * jitter.uniform(0.95, 1.05))
+            key = f"k/{row}" if row % 50 else f"result/{batch}/{row}"
+            puts.append({"request_put": {"key": encode(key), "value": text[: size // 3 * 4]}})
+            written += size
+        response = server.call(*etcd("kv/txn", success=puts))
+        server.require_running()
+        require(not is_out_of_space(response), f"refused after {written // MIB} MiB: {response}")
+    require_reads(server)
