@@ -29,6 +29,7 @@ from benchmarks.workloads import Case, Options, Run, Suite, select_cases
 NAMES = [
     "kv",
     "keys",
+    "capacity",
     "failover",
     "memory",
     "instances",
