@@ -25,6 +25,7 @@ from .memory_load import (
     resolve,
 )
 from .memory_quota import (
+    VALUES,
     check_growing_values,
     check_large_quota,
     check_small_follower,
@@ -194,7 +195,7 @@ def check_descriptors(cluster):
     require_reads(server)
 
 
-def replace_keys(server, keys=176):
+def replace_keys(server, keys=168):
     """Writes almost as much as the smallest server holds. Returns the revision."""
     for key in range(keys):
         value = random_text(640 * KIB)
@@ -412,7 +413,8 @@ def cells():
         "small-newcomer": (check_small_newcomer,),
         "small-follower/history": (check_small_follower, TABLES["history/large"]),
         "quota/values": (check_values,),
-        "quota/too-large": (check_large_quota,),
+        "quota/too-large/values": (check_large_quota, VALUES),
+        "quota/too-large/tiny": (check_large_quota, TABLES["keys/tiny"]),
         "too-small-to-start": (check_too_small_to_start,),
         "growing-values": (check_growing_values,),
         "response-cache": (check_response_cache,),

@@ -4,13 +4,14 @@ import base64
 import itertools
 import os
 import random
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 from harness.wait import require
 
 from .cluster import wait_until
 from .memory_limit import AMPLE, KIB, MIB, SERVER
-from .memory_load import encode, random_text, require_reads
+from .memory_load import encode, random_text, require_clear, require_reads
 from .memory_tables import Filler, etcd, is_out_of_space, key_range, keys, restart
 
 VALUE = 4 * KIB
@@ -98,15 +99,20 @@ def check_values(cluster):
         cluster.remarks.append(f"restore: {other.summarize()}")
 
 
-def check_large_quota(cluster):
+def check_large_quota(cluster, table):
     """The operator's quota wins, and still kills no server."""
     server = cluster.start_server(config={"limits": {"quota": "1GiB"}})
     wait_until("the server is named", lambda: "too small for the quota of 1 GiB" in server.diagnose())
-    filler = Filler(server, VALUES)
-    filler.grow_unrefused(SERVER // 2)
-    filler.fill()
+    Filler(server, table).fill()
+    require(server.status()["size"] > 100 * MIB, "the automatic quota still applies")
+    require("NOSPACE" in server.must(*etcd("maintenance/alarm", action="GET")).text, "there is no alarm")
+    server.must("PUT", "/v1/agent/service/register", {"Name": "web"})
+    with ThreadPoolExecutor(8) as pool:
+        for response in pool.map(lambda n: server.call(*etcd("kv/range", **key_range("k"), limit=n * 1000)), range(8)):
+            require_clear("a large read", response)
     restart(server)
-    filler.shrink(0.5)
+    require_clear("the deletion", server.call(*etcd("kv/deleterange", **key_range("k"))))
+    server.wait_writable()
 
 
 def check_small_follower(cluster, table):

@@ -74,7 +74,7 @@ groups:
         annotations:
           summary: "{{ $value }} of the servers are too small for the quota"
           description: >-
-            They stay behind once the data outgrows them. `remora status` shows whose memory or disk is too
+            They stay behind, or writes stop, before it is reached. `remora status` shows whose memory or disk is too
             small. Enlarge it, or lower the quota.
           runbook: docs/reference/capacity.md#a-server-that-is-too-small
       - alert: RemoraDiskLow

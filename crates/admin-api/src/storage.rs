@@ -18,8 +18,10 @@ impl Meter {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Storage {
-    /// The quota. At its maximum, keys cannot grow.
+    /// The quota, as far as the servers survive it. At its maximum, keys cannot grow.
     pub live: Option<Meter>,
+    /// The alarm `NOSPACE` is raised.
+    pub has_alarm: bool,
     /// The catalog and ACLs alone.
     pub catalog: Option<Meter>,
     /// Only on a server. At its maximum, the oldest history is compacted.

@@ -4,7 +4,7 @@ use remora_admin_api::{LimitedBy, Meter, Storage};
 use remora_cluster::{Cluster, largest_quota};
 use remora_lifecycle::memory;
 use remora_model::{NodeId, Role, limits};
-use remora_state::{History, Quota, Resource, State};
+use remora_state::{AlarmKind, History, Quota, Resource, State};
 use remora_telemetry::{Reading, Value};
 
 pub(super) fn read(cluster: &Cluster) -> Storage {
@@ -15,11 +15,12 @@ pub(super) fn read(cluster: &Cluster) -> Storage {
     let servers = state.servers().map(|server| server.id);
     let low_disks =
         servers.filter(|id| state.capacity(*id).is_some_and(|it| it.is_disk_low(usage)));
-    let Quota { used, max } = state.quota();
-    let is_limited = max < state.identity().settings.explicit_quota().unwrap_or(limits::QUOTA);
+    let Quota { used, limit, .. } = state.quota();
+    let is_limited = limit < state.identity().settings.explicit_quota().unwrap_or(limits::QUOTA);
     let oldest = state.history().and_then(History::oldest_time);
     Storage {
-        live: bounds.map(|_| Meter { used, max }),
+        live: bounds.map(|_| Meter { used, max: limit }),
+        has_alarm: state.has_alarm(AlarmKind::NoSpace),
         catalog: bounds
             .map(|bounds| Meter { used: usage.catalog + usage.access, max: bounds.catalog(usage) }),
         history: state.max_history().map(|max| Meter { used: usage.history(), max }),
@@ -80,7 +81,11 @@ pub(super) fn readings(cluster: &Cluster) -> Vec<Reading> {
             Some(cluster.snapshot().quota().used),
         ),
         ("remora_storage_live_bytes", "The same as `remora_storage_quota_used_bytes`", used(live)),
-        ("remora_storage_live_max_bytes", "The quota", max(live)),
+        (
+            "remora_storage_live_max_bytes",
+            "The quota, or less if the servers are far too small for it",
+            max(live),
+        ),
         (
             "remora_storage_small_servers",
             "Servers that are too small for the quota",

@@ -18,7 +18,7 @@ use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
 use remora_lifecycle::Repeats;
-use remora_lifecycle::memory::Class;
+use remora_lifecycle::memory::{self, Class};
 use remora_model::limits;
 
 use crate::conn::timeouts::ConnectionTimer;
@@ -37,9 +37,9 @@ static MEDIUM: LazyLock<ResponseBudget> =
 static LARGE: LazyLock<ResponseBudget> =
     LazyLock::new(|| ResponseBudget::new(Class::LargeResponses.pool()));
 
-/// Returns the size in bytes beyond which a response is not built: that of a whole budget.
+/// Returns the size in bytes beyond which a response is not built: normally that of a whole budget.
 pub fn max_response_size() -> usize {
-    Class::LargeResponses.pool().max()
+    memory::budget().max_response()
 }
 
 /// Returns the size in bytes up to which a response fits now, without evicting another.

@@ -23,9 +23,13 @@ pub async fn run_blocking<T: Send + 'static>(
 
 /// Like [`run_blocking`], for work that borrows its data. The thread's other tasks move to a new
 /// one, which costs far more than a small piece of work.
+///
+/// Only one piece of work is moved aside at a time, and others run on their threads. Large work takes
+/// much memory, which the number of threads has to bound.
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
-    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+    static ASIDE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    match (Handle::try_current().map(|runtime| runtime.runtime_flavor()), ASIDE.try_lock()) {
+        (Ok(RuntimeFlavor::MultiThread), Some(_turn)) => tokio::task::block_in_place(work),
         _ => work(),
     }
 }

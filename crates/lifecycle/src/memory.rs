@@ -253,6 +253,14 @@ impl MemoryBudget {
         shares::REGISTRATIONS.of(self.limit())
     }
 
+    /// Returns the size beyond which a response is not built. Only a finished one is counted.
+    pub fn max_response(&self) -> usize {
+        if self.totals.state.load(Relaxed) > shares::SAFE_STATE.of(self.limit()) {
+            return shares::CRAMPED_RESPONSE.of(self.limit());
+        }
+        self.pools[Class::LargeResponses as usize].max()
+    }
+
     /// Returns whether an edge may connect to this agent, which has `open` connections from peers.
     pub fn admits_edge(&self, open: usize) -> bool {
         self.pressure() < Pressure::High

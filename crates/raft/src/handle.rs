@@ -125,7 +125,6 @@ impl PreparedRaft {
             server_metrics: core.server_metrics(),
             queue: WriteQueue::start(core.clone()),
             replica: replica.clone(),
-            id: config.id,
             memory: memory.clone(),
             refusals: parking_lot::Mutex::default(),
             clock,
@@ -513,7 +512,12 @@ impl RaftHandle {
 
     /// Returns true while this server lacks memory, or is about to.
     pub fn is_memory_full(&self) -> bool {
-        self.inner.service.memory().is_full(self.inner.proposer.replica.snapshot().usage())
+        self.inner.service.memory().is_full()
+    }
+
+    /// Returns true if the data is more than this server is sized for, but not more than most are.
+    pub fn is_outgrown(&self) -> bool {
+        self.inner.service.memory().is_outgrown(&self.inner.proposer.replica.snapshot())
     }
 
     /// Returns the last measurement of the disk, if its file system reports a size.

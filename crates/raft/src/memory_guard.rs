@@ -3,13 +3,13 @@
 //! The quota follows the majority, or an operator's setting, so any server may be sent more than it
 //! can hold. Were it killed, it would replay the same log and be killed again. Instead it *stalls*:
 //!
-//! * Its state machine skips entries, and the replica keeps its last state. If the stored snapshot
-//!   is too large, that state is empty.
+//! * Its state machine skips entries, and the replica keeps its last state. If it stalls at its start,
+//!   that state is empty: a part of the log would revive revoked tokens and old values.
 //! * It refuses further entries, starts no election and takes no snapshot. It still votes, and its
 //!   log keeps all that it has acknowledged, so nothing is lost.
 //! * A snapshot that fits ends the stall. So does a start with more memory, which replays the log.
 //!
-//! Well before that, a leader refuses writes that add data. So servers of one size do not stall.
+//! `apply` refuses data well before most voters would stall, so servers of one size do not.
 
 use std::time::Duration;
 
@@ -17,12 +17,14 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use remora_lifecycle::memory::{self, Pressure, ServerMemory};
-use remora_state::{Command, Decoder, SnapshotScope, State, Usage};
+use remora_state::{Command, Decoder, SnapshotScope, State};
 
 use crate::network::messages::SnapshotId;
 
 /// How long a snapshot that did not fit is not received again. Clients may have held the memory.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(30);
+/// The memory to apply one changed row: its tombstone, its history and the tables' copied nodes.
+const ROW_COST: u64 = 700;
 
 #[derive(Debug)]
 pub(crate) struct MemoryGuard {
@@ -60,19 +62,24 @@ impl MemoryGuard {
     }
 
     /// Returns whether the server should neither lead nor be relied on.
-    pub(crate) fn is_full(&self, usage: Usage) -> bool {
-        self.is_behind()
-            || usage.live() > self.memory.writable_state()
-            || memory::budget().pressure() >= Pressure::Full
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_behind() || memory::budget().pressure() >= Pressure::Full
     }
 
-    /// Returns whether a leader may let clients add data. A staged backup needs its room too.
-    pub(crate) fn can_grow(&self, usage: Usage) -> bool {
-        !self.is_full(usage) && usage.live() + usage.staged <= self.memory.writable_state()
+    /// Returns whether a larger server should lead, before this one stalls.
+    pub(crate) fn is_outgrown(&self, state: &State) -> bool {
+        state.is_below_majority(self.memory.two_states())
+            && state.usage().total() > self.memory.quota()
     }
 
-    /// Returns whether there is memory to apply a command to the state.
-    pub(crate) fn can_apply(&self, state: &State, command: &Command) -> bool {
+    /// Returns whether there is memory to apply this many changed rows, as of a large deletion.
+    pub(crate) fn can_change(&self, state: &State, rows: usize) -> bool {
+        let room = self.memory.two_states();
+        !state.is_below_majority(room) || state.usage().total() + rows as u64 * ROW_COST <= room
+    }
+
+    /// Returns whether there is memory to evaluate a command.
+    pub(crate) fn can_evaluate(&self, state: &State, command: &Command) -> bool {
         let usage = state.usage();
         let room = self.memory.two_states();
         // Clients and restores take memory only for a while, and a stall lasts.

@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use remora_access::Caller;
 use remora_lifecycle::Repeats;
 use remora_lifecycle::memory::{Class, Reservation};
-use remora_model::{Applied, ClusterTime, NodeId, limits};
+use remora_model::{Applied, ClusterTime, limits};
 use remora_replica::Replica;
-use remora_state::{Command, CommandRejected, Effect, Outcome, Resource, SpaceEffect};
+use remora_state::{Command, CommandRejected, Effect, Outcome, SpaceEffect};
 
 use super::channels::WatchRx;
 use super::clock::ClusterClock;
@@ -37,7 +37,6 @@ pub(super) struct Proposer {
     pub(super) server_metrics: WatchRx<RaftServerMetrics<Types>>,
     pub(super) queue: WriteQueue,
     pub(super) replica: Replica,
-    pub(super) id: NodeId,
     pub(super) memory: Arc<MemoryGuard>,
     /// The refusals for lack of space that were logged.
     pub(super) refusals: parking_lot::Mutex<Repeats>,
@@ -54,10 +53,7 @@ impl Proposer {
         &self,
         command: &Command,
     ) -> Result<(Effect, Applied), ProposeError> {
-        let (effect, at) = match self.refuse_for_memory(command) {
-            Some(refusal) => refusal,
-            None => self.append(command).await?,
-        };
+        let (effect, at) = self.append(command).await?;
         if let Outcome::Refused(
             why @ (CommandRejected::NoSpace | CommandRejected::OverCapacity { .. }),
         ) = &effect.outcome
@@ -66,23 +62,6 @@ impl Proposer {
             tracing::warn!("writes are refused: {why}");
         }
         Ok((effect, at))
-    }
-
-    /// Refuses a client's command that may add data, if this leader has no memory for it. Normally
-    /// the quota comes first. The writes of agents pass, or a failed check would stay unknown.
-    fn refuse_for_memory(&self, command: &Command) -> Option<(Effect, Applied)> {
-        if command.space_effect() != SpaceEffect::Grows || matches!(command, Command::Name(_)) {
-            return None;
-        }
-        let state = self.replica.snapshot();
-        if self.memory.can_grow(state.usage()) || self.leading().is_err() {
-            return None;
-        }
-        let server = state.member(self.id)?.name.to_string();
-        let refusal = CommandRejected::OverCapacity { server, resource: Resource::Memory };
-        let effect =
-            Effect { outcome: Outcome::Refused(refusal), revision: Some(state.revision()) };
-        Some((effect, state.applied()))
     }
 
     async fn append(&self, command: &Command) -> Result<(Effect, Applied), ProposeError> {
@@ -126,6 +105,13 @@ impl Proposer {
                 || self.pressure.refuses_with_reserve(len))
         {
             return Err(ProposeError::NoSpace);
+        }
+        // The writes of agents pass, or a failed check would stay unknown.
+        if self.memory.is_full()
+            && command.space_effect() == SpaceEffect::Grows
+            && !matches!(command, Command::Name(_))
+        {
+            return Err(ProposeError::Busy("the leader's memory is full".to_owned()));
         }
         if len <= limits::REQUEST_SMALL {
             return Ok(None);

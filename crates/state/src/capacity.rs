@@ -66,8 +66,12 @@ impl fmt::Display for Resource {
 /// What a majority of the voters can hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MajorityCapacity {
-    /// The largest quota that fits.
+    /// The largest quota that fits into memory and disk.
     pub quota: u64,
+    /// The same for memory alone.
+    pub memory_quota: u64,
+    /// The most that a quota of an operator lets the data take of the memory. Rows count three times.
+    pub ceiling: u64,
     /// The smallest server of that majority, and what limits it.
     pub server: NodeId,
     pub resource: Resource,
@@ -87,6 +91,8 @@ pub struct Bounds {
     pub server: NodeId,
     pub resource: Resource,
     available: u64,
+    /// The quota without a setting, before its maximum applies.
+    automatic: u64,
     live: u64,
     max_file: u64,
     max_restored: u64,
@@ -103,6 +109,7 @@ impl Bounds {
             server,
             resource,
             available,
+            automatic: total / 4 * 3,
             live: total / 4 * 3,
             max_file: (total / 4).saturating_mul(5),
             max_restored: total,
@@ -112,19 +119,30 @@ impl Bounds {
     }
 
     /// `explicit_quota` raises only the bound on live data: history and restores need real room.
-    pub(crate) fn of_majority(capacity: MajorityCapacity, explicit_quota: Option<u64>) -> Bounds {
-        let MajorityCapacity { quota, server, resource, total, available, restore } = capacity;
+    pub(crate) fn of_majority(
+        capacity: MajorityCapacity,
+        explicit_quota: Option<u64>,
+        usage: Usage,
+    ) -> Bounds {
+        let MajorityCapacity { quota, memory_quota, ceiling, total, .. } = capacity;
+        // The quota counts these bytes twice. A disk needs them once, and the ceiling three times:
+        // it has no second state, whose room would absorb the copies of a large deletion.
+        let rows = usage.live() - 2 * usage.value_discount;
+        let automatic = memory_quota.min(quota.saturating_add(rows));
+        let explicit = explicit_quota.unwrap_or_default().min(ceiling.saturating_sub(rows));
         Bounds {
             total,
-            server,
-            resource,
-            available,
-            live: quota.max(explicit_quota.unwrap_or_default()) / ROW_WEIGHT,
+            server: capacity.server,
+            resource: capacity.resource,
+            available: capacity.available,
+            automatic: quota,
+            live: automatic.max(explicit) / ROW_WEIGHT,
             // A file has history too, and its values may not compress.
-            max_file: quota.saturating_add(quota / 4),
+            max_file: memory_quota.saturating_add(memory_quota / 4),
             // The backup may be that of a cluster above its quota.
-            max_restored: quota.saturating_add(quota / 2),
-            restore_room: restore,
+            max_restored: memory_quota.saturating_add(memory_quota / 2),
+            // The reserve of the catalog counts twice in the new data, but takes its memory once.
+            restore_room: capacity.restore.saturating_add(total / 8),
             discounts_values: true,
         }
     }
@@ -209,7 +227,7 @@ impl State {
         if !self.supports(Feature::MajorityQuota) {
             return self.smallest_bounds;
         }
-        Some(Bounds::of_majority(self.majority_capacity?, explicit_quota))
+        Some(Bounds::of_majority(self.majority_capacity?, explicit_quota, self.usage()))
     }
 
     /// Returns about the size at which a server's history shrinks, for the quota or the capacity.

@@ -60,7 +60,9 @@ struct TestStore {
 impl TestStore {
     fn founded() -> TestStore {
         let mut store = TestStore { state: State::new(SnapshotScope::Server), entries: Vec::new() };
-        let (settings, founder) = (Settings::default(), founder());
+        // As releases of the founder's feature level have stored it.
+        let settings = Settings { quota: remora_model::limits::QUOTA, ..Settings::default() };
+        let founder = founder();
         let founding = ClusterBootstrap {
             cluster: 1,
             lineage: 1,

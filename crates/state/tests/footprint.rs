@@ -219,6 +219,8 @@ fn every_table_is_refused_before_its_real_memory_exceeds_the_capacity() {
         );
         let capacity = MajorityCapacity {
             quota: CAPACITY / 2 * 3,
+            memory_quota: CAPACITY / 2 * 3,
+            ceiling: 0,
             server: NodeId(1),
             resource: Resource::Memory,
             total: CAPACITY,

@@ -133,7 +133,7 @@ async fn save(file: &Path, api: &ApiArgs) -> Result {
     drop(progress);
     let (BackupHead { revision, keys, instances, .. }, state) = reader.finish()?;
     if !state.is_restorable(len) {
-        note!("remora: warning: only servers with more memory can restore this much data");
+        note!("remora: warning: only larger servers can restore this much data");
     }
     let is_stream = matches!(target, Target::Stream(_));
     target.finish()?;

@@ -25,7 +25,7 @@ pub fn documented() -> Vec<Limit> {
         TXN_RESPONSE "Keys and values in a transaction's response"
         TXN_SCAN_PASSES "Full scans of all keys per transaction"
         TXN_SCAN "Keys scanned in addition to those"
-        QUOTA "Total size of keys, leases and sessions"
+        QUOTA "Largest automatic quota"
         QUOTA_RANGE "Configurable quota"
         HISTORY_AGE "Key history"
         ALARMS "Active etcd alarms"

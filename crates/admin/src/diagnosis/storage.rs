@@ -28,13 +28,18 @@ fn judge(meter: Meter, effect: &str) -> Option<(Level, String)> {
 }
 
 fn quota(status: &AgentStatus) -> Option<Problem> {
-    let (level, summary) = judge(Meter { used: status.size, max: status.quota }, "writes fail")?;
+    let meter = status.storage.live.unwrap_or(Meter { used: status.size, max: status.quota });
+    let (mut level, mut summary) = judge(meter, "writes fail")?;
+    if status.storage.has_alarm {
+        let (used, max) = (human_bytes(meter.used), human_bytes(meter.max));
+        level = Level::Critical;
+        summary = format!("{used} of {max} used, so writes fail until a tenth is free");
+    }
     let problem = Problem::new(level, Kind::Quota, "quota", summary);
     if let Some(LimitedBy { server, resource }) = &status.storage.limited_by {
         let server = status.member(*server).map_or("a server", |it| &it.name);
         let advice = format!(
-            "The {resource} of {server} sets the quota. Delete keys or instances, or give the \
-             servers more {resource}."
+            "Delete keys or instances, or give {server} and the other servers more {resource}."
         );
         return Some(Problem { advice, ..problem });
     }
@@ -52,8 +57,7 @@ fn small_servers(status: &AgentStatus) -> impl Iterator<Item = Problem> {
         let summary = format!("its {resource} is too small for the quota of {quota}");
         Some(Problem {
             advice: format!(
-                "It stays behind once the data outgrows it. Give it more {resource}, or lower the \
-                 quota with `remora servers set --quota`."
+                "Give it more {resource}, or lower the quota with `remora servers set --quota`."
             ),
             ..Problem::new(Level::Warning, Kind::Node, &status.member(*server)?.name, summary)
         })

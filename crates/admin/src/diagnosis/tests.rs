@@ -251,7 +251,15 @@ fn a_wrong_clock_is_reported_and_replaces_the_advice_for_what_it_causes() {
 fn storage_is_reported_before_a_refusal_and_history_never() {
     let meter = |used| json!({ "used": used, "max": 100 });
     for (storage, expected) in [
-        (json!({ "history": meter(100), "replica": meter(79) }), ""),
+        (json!({ "history": meter(100), "replica": meter(79), "live": meter(79) }), ""),
+        (
+            json!({ "live": meter(91) }),
+            "warning quota: 91 B of 100 B used (91%); writes fail at 100% []",
+        ),
+        (
+            json!({ "live": meter(91), "has_alarm": true }),
+            "critical quota: 91 B of 100 B used, so writes fail until a tenth is free []",
+        ),
         (
             json!({ "small_servers": [{ "server": 2, "resource": "disk" }] }),
             "warning node n2: its disk is too small for the quota of 100 B []",

@@ -33,7 +33,7 @@ impl MemoryReport {
             (Extent::OwnNode, Some((_, text))) => tracing::error!("{text}"),
             // Apps lose nothing by that, so it is no problem in the status.
             _ if extent < wanted => tracing::warn!(
-                "the keys do not fit into the memory of this agent or of its relay: it holds only \
+                "the keys do not fit into the memory of this agent or of its source: it holds only \
                  those in use, and forwards other requests for keys"
             ),
             _ if before < wanted => tracing::info!("the data fits into this agent's memory again"),

@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
 use remora_model::{Applied, NodeId};
-use remora_replica::Replica;
+use remora_replica::{Fetch, Replica};
 use remora_rpc::{PeerCaller, StreamSender, Streamer};
 use remora_state::State;
 
@@ -154,7 +154,9 @@ impl<'a> Downstream<'a> {
         if let Some(why) = receiver.and_then(|receiver| lack(&state, receiver, &request)) {
             return self.send(ReplicationFrame::Declined(why.to_owned())).await;
         }
-        let with_view = receiver.filter(|receiver| !extent::gets_all(&state, *receiver, &request));
+        let can_resume =
+            is_known && !request.anew && matches!(replica.feed().after(applied, 0), Fetch::Tail(_));
+        let with_view = receiver.filter(|it| !extent::gets_all(&state, *it, &request, can_resume));
         // The stream lasts long, and must not keep this state in memory.
         drop(state);
         // Only now, because a first heartbeat makes the receiver drop its other candidates.

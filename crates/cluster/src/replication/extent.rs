@@ -10,37 +10,45 @@ use remora_state::{Extent, State};
 
 use super::messages::ReplicationRequest;
 
-/// Returns whether the receiver gets every change, and not a view.
-pub(super) fn gets_all(state: &State, receiver: NodeId, request: &ReplicationRequest) -> bool {
+/// Returns whether the receiver gets every change, and not a view. `can_resume`: it needs no snapshot
+/// for that.
+pub(super) fn gets_all(
+    state: &State,
+    receiver: NodeId,
+    request: &ReplicationRequest,
+    can_resume: bool,
+) -> bool {
+    let size = state.usage().shared();
+    // A server may hold more keys than it has the memory to encode.
+    let max_state = request.max_state.map(|max| match state.history() {
+        Some(_) if !can_resume => max.min(memory::budget().shared_snapshot()),
+        _ => max,
+    });
     state.view().is_none()
         && state.may_hold_all(receiver)
-        && fits(state, request, Extent::All, state.usage().shared())
+        && fits(&ReplicationRequest { max_state, ..*request }, Extent::All, size)
 }
 
-/// Returns the extent for a receiver. May take as long as selecting its view.
+/// Returns the extent for a receiver that needs a snapshot. May take as long as selecting its view.
 pub(super) fn choose(state: &State, receiver: NodeId, request: &ReplicationRequest) -> Extent {
-    if gets_all(state, receiver, request) {
+    if gets_all(state, receiver, request, false) {
         return Extent::All;
     }
-    if fits(state, request, Extent::Catalog, state.usage().without_keys()) {
+    if fits(request, Extent::Catalog, state.usage().without_keys()) {
         return Extent::Catalog;
     }
     // Policies may leave out most of the catalog.
     let view = state.view_of(receiver, Extent::Catalog).filter(|it| !it.rights.is_unlimited());
     match view.map(|view| view.select(state).usage().without_keys()) {
-        Some(size) if fits(state, request, Extent::Catalog, size) => Extent::Catalog,
+        Some(size) if fits(request, Extent::Catalog, size) => Extent::Catalog,
         _ => Extent::OwnNode,
     }
 }
 
-fn fits(state: &State, request: &ReplicationRequest, extent: Extent, size: u64) -> bool {
+fn fits(request: &ReplicationRequest, extent: Extent, size: u64) -> bool {
     let (Some(extents), Some(max_state)) = (request.extents, request.max_state) else {
         return true;
     };
-    // A server may hold more keys than it has the memory to encode.
-    let encodes_keys = extent == Extent::All && state.history().is_some();
-    let max_state =
-        if encodes_keys { max_state.min(memory::budget().shared_snapshot()) } else { max_state };
     // Without a margin, keys near the bound would be dropped and fetched again and again. The
     // catalog has none: lookups depend on it, so it returns as soon as it fits.
     let regains_keys = extent == Extent::All && extents.held < Extent::All;

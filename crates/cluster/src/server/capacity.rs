@@ -7,8 +7,8 @@ use tokio::time::sleep;
 
 use remora_lifecycle::memory::Pressure;
 use remora_lifecycle::{Level, StatusBoard, memory};
-use remora_model::Feature;
 use remora_model::limits::WARNING_PERCENT;
+use remora_model::{Feature, NodeId};
 use remora_raft::DiskUsage;
 use remora_state::{Capacity, Command, Outcome};
 
@@ -58,7 +58,12 @@ async fn log_majority(server: &Server) -> bool {
     let logged = state.majority_capacity();
     let is_smaller = state.is_below_majority(memory::budget().server().two_states());
     drop(state);
-    let Some(mut majority) = majority_capacity::of(&voters).filter(|_| status.leads()) else {
+    // After an upgrade, the first record decides whether the quota becomes automatic.
+    let will_log = |(id, capacity): &(NodeId, Option<Capacity>)| {
+        capacity.is_none() && server.probes.lock().answers(*id)
+    };
+    let is_due = status.leads() && (logged.is_some() || !voters.iter().any(will_log));
+    let Some(mut majority) = majority_capacity::of(&voters).filter(|_| is_due) else {
         return logged.is_some();
     };
     // All servers apply the same writes, so the leader's shortage stands for the others', unless it

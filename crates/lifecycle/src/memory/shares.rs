@@ -8,7 +8,7 @@
 //! | `EDGE_STATE` | 384 MiB | an edge holds its data twice while a snapshot arrives, and serves apps meanwhile |
 //! | `TWO_STATES` | 896 MiB | the old and the new state of a restore or a snapshot, beside the program |
 //! | `SHARED_SNAPSHOT` | 204 MiB | for new edges, a server holds its keys once more encoded, and their later changes. With more, edges get the keys in use |
-//! | `WRITABLE_STATE` | 682 MiB | where a leader stops writes under a quota that is too large, so that followers can still apply deletions |
+//! | `CEILING` | 768 MiB | where writes stop under a quota that is too large, so that servers can still serve and delete |
 //! | `SAFE_STATE` | 512 MiB | more than the automatic quota allows, so a smaller state is never the cause of a shortage |
 //! | `SNAPSHOT_RESERVE` | 128 MiB | a server that stays behind at high pressure has this much left to catch up |
 //! | `COPIES` | 128 MiB | each kind of copy that is being sent. A larger copy is sent alone |
@@ -22,6 +22,7 @@
 //! | `LARGE_POOL` | 256 MiB | connections, streams, watches and bodies, of which clients keep thousands |
 //! | `MEDIUM_POOL` | 128 MiB | waiters and proposals. Requests and responses have theirs in `limits` |
 //! | `SMALL_POOL` | 64 MiB | buffers and events, which are short-lived. Also the minimum for connections |
+//! | `CRAMPED_RESPONSE` | 32 MiB | beside more than a safe state, each thread must still be able to build a response |
 //! | `POOL_MINIMUM` | 8 MiB | no kind of request starves. Also all that callers without rights get |
 //! | `EDGE_CONNECTIONS` | 128 MiB | what a source gives to edges even while its memory is short |
 //! | **Caches** | | |
@@ -61,7 +62,7 @@ shares! {
     EDGE_STATE = 3 / 8,
     TWO_STATES = 7 / 8,
     SHARED_SNAPSHOT = 1 / 5,
-    WRITABLE_STATE = 2 / 3,
+    CEILING = 3 / 4,
     SAFE_STATE = 1 / 2,
     SNAPSHOT_RESERVE = 1 / 8,
     COPIES = 1 / 8,
@@ -74,6 +75,7 @@ shares! {
     LARGE_POOL = 1 / 4,
     MEDIUM_POOL = 1 / 8,
     SMALL_POOL = 1 / 16,
+    CRAMPED_RESPONSE = 1 / 32,
     POOL_MINIMUM = 1 / 128,
     EDGE_CONNECTIONS = 1 / 8,
     RECENT_CHANGES = 1 / 16,
@@ -116,9 +118,9 @@ impl ServerMemory {
     }
 
     /// Returns the largest quota. On a small server, two copies of the data must also leave room for
-    /// the program, and for some history in the file of a restore.
+    /// the program, and for the history and the catalog's reserve in a restore.
     pub fn quota(self) -> u64 {
-        let beside_program = (self.limit - self.program() - self.program() / 4) / 2;
+        let beside_program = (self.limit - self.program() - self.program() / 8 * 3) / 2;
         QUOTA.of(self.limit).min(beside_program) as u64
     }
 
@@ -132,9 +134,9 @@ impl ServerMemory {
         SNAPSHOT_RESERVE.of(self.limit) as u64
     }
 
-    /// Returns the size of the state above which a leader lets no client add data.
-    pub fn writable_state(self) -> u64 {
-        WRITABLE_STATE.of(self.limit) as u64
+    /// Returns the most live data under any quota.
+    pub fn ceiling(self) -> u64 {
+        CEILING.of(self.limit - self.program() / 2) as u64
     }
 
     /// Returns the size of the state up to which a shortage has another cause.
@@ -169,6 +171,6 @@ mod tests {
             assert!(memory.quota() >= memory.state() / 2 * 3, "{mebibytes}");
         }
         let quota = |mebibytes: usize| ServerMemory::new(mebibytes << 20).quota() / MIB;
-        assert_eq!([256, 512, 1024].map(quota), [88, 204, 409]);
+        assert_eq!([256, 512, 1024].map(quota), [84, 204, 409]);
     }
 }

@@ -11,8 +11,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 
+use remora_model::Applied;
 use remora_replica::Writer;
-use remora_state::{Effect, State};
+use remora_state::{Effect, Outcome, Proposal, SnapshotScope, State};
 use remora_telemetry::{Metrics, short_times};
 
 use super::snapshot_store::{SnapshotStore, StoredSnapshot};
@@ -123,6 +124,28 @@ impl StateMachine {
         (!self.memory.is_stalled()).then(|| (meta, self.writer.state().clone()))
     }
 
+    /// Applies a command, unless the memory is too small for that.
+    fn try_apply(&mut self, at: Applied, proposal: &Proposal) -> Option<Outcome> {
+        let state = self.writer.state();
+        if !self.memory.can_evaluate(state, &proposal.command) {
+            return None;
+        }
+        let (outcome, changes) = state.apply(at, proposal);
+        if !self.memory.can_change(state, changes.rows.len()) {
+            return None;
+        }
+        self.writer.apply_changes(changes);
+        Some(outcome)
+    }
+
+    fn stall(&mut self, index: u64) {
+        self.memory.stall();
+        let (last_replayed, _) = self.replay;
+        if index <= last_replayed {
+            self.writer.install(State::new(SnapshotScope::Server));
+        }
+    }
+
     /// Advances the position of a stalled server. A proposer learns that the outcome is unknown.
     fn skip_entry(&mut self, entry: &Entry) -> Reply {
         if let EntryPayload::Membership(membership) = &entry.payload {
@@ -154,11 +177,10 @@ impl StateMachine {
                     let why = format!("entry {} of the log cannot be read: {error}", at.index);
                     io::Error::new(io::ErrorKind::InvalidData, why)
                 })?;
-                if !self.memory.can_apply(self.writer.state(), &proposal.command) {
-                    self.memory.stall();
+                let Some(outcome) = self.try_apply(at, &proposal) else {
+                    self.stall(at.index);
                     return Ok(self.skip_entry(entry));
-                }
-                let outcome = self.writer.apply(at, &proposal);
+                };
                 self.feature_level_guard.check(self.writer.state())?;
                 if proposal.command.is_void() {
                     self.signals.note(StatusSignal::Void(Box::new(proposal.command)));

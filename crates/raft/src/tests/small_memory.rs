@@ -1,8 +1,8 @@
 //! A server whose memory is too small for the data stays behind, and returns once the data fits.
 
-use remora_state::{Command, CommandRejected, KvCommand, Outcome};
+use remora_state::{Command, KvCommand};
 
-use super::world::{Cluster, put};
+use super::world::Cluster;
 
 const SMALL: u64 = 3;
 const LIMIT: usize = 256 << 10;
@@ -30,6 +30,9 @@ fn stalled(case: &str) -> (Cluster, Vec<String>) {
     let keys = fill(&cluster);
     if case != "growth" {
         cluster.all_have(&keys);
+        // An append makes the position of the last commit durable.
+        cluster.write("committed");
+        cluster.all_have(&["committed".to_owned()]);
         if case == "snapshot" {
             cluster.snapshot(SMALL);
         }
@@ -70,17 +73,9 @@ fn a_stalled_server_continues_once_the_data_has_shrunk() {
 }
 
 #[test]
-fn a_leader_refuses_data_before_it_would_stall() {
-    let mut cluster = Cluster::new(1);
-    restart(&mut cluster, 1, LIMIT);
-    cluster.write("first");
-    let propose = |command| cluster.block_on(cluster.raft(1).propose(command)).unwrap().0.outcome;
-    let is_refused = |number: &usize| {
-        let outcome = propose(put(&format!("k/{number}"), vec![0; VALUE]));
-        matches!(outcome, Outcome::Refused(CommandRejected::OverCapacity { .. }))
-    };
-    assert!((0..LIMIT / VALUE).find(is_refused).unwrap() > LIMIT / VALUE / 2);
-    assert!(cluster.raft(1).is_memory_full() && !cluster.raft(1).lacks_memory());
-    propose(Command::Kv(KvCommand::DeleteTree { prefix: "k/".into() }));
-    assert!(!is_refused(&0));
+fn a_server_that_stalls_at_its_start_serves_no_older_state() {
+    for case in ["log", "snapshot"] {
+        let (cluster, _) = stalled(case);
+        assert!(!cluster.status(SMALL).synced, "{case}");
+    }
 }

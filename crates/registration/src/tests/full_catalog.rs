@@ -9,6 +9,8 @@ use super::harness::{Harness, NODE, service, ttl};
 pub(super) fn capacity(total: u64) -> Command {
     Command::MajorityCapacity(MajorityCapacity {
         quota: total / 2 * 3,
+        memory_quota: total / 2 * 3,
+        ceiling: 0,
         server: NodeId(1),
         resource: Resource::Memory,
         total,

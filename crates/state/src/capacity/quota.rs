@@ -15,12 +15,14 @@ use crate::rows::Settings;
 pub struct Quota {
     pub used: u64,
     pub max: u64,
+    /// Where writes stop. Below `max` only if an operator has set more than the servers survive.
+    pub limit: u64,
 }
 
 impl Quota {
     /// A write is refused if it would pass the quota, so the usage stays just below it.
     pub(crate) fn is_full(self) -> bool {
-        self.used > self.max - self.max / 32
+        self.used > self.limit - self.limit / 32
     }
 }
 
@@ -33,15 +35,16 @@ impl State {
     pub fn quota_with(&self, settings: &Settings) -> Quota {
         let size = self.live_size();
         let Some(bounds) = self.bounds_with(settings.explicit_quota()) else {
-            return Quota { used: size, max: settings.max_quota() };
+            return Quota { used: size, max: settings.max_quota(), limit: settings.max_quota() };
         };
         let room = bounds.in_quota_bytes(bounds.live());
         let max = match settings.explicit_quota() {
             Some(explicit) if bounds.discounts_values => explicit,
-            _ => settings.max_quota().min(room),
+            _ => settings.max_quota().min(bounds.automatic),
         };
         let charge = bounds.in_quota_bytes(bounds.weigh(self.usage()).live());
-        Quota { used: size.max(charge.saturating_sub(room.saturating_sub(max))), max }
+        let spare = room.saturating_sub(max);
+        Quota { used: size.max(charge.saturating_sub(spare)), max, limit: max.min(room) }
     }
 
     /// Returns what etcd reports as the size of its database: the used quota, and the history.

@@ -90,7 +90,7 @@ fn ends_with_headroom(change_set: &mut ChangeSet<'_>) -> bool {
         return has_headroom(live_after(change_set), settings(change_set).max_quota());
     }
     let quota = change_set.state().quota();
-    has_headroom(quota.used, quota.max)
+    has_headroom(quota.used, quota.limit)
 }
 
 /// Raises the alarm if the command was rejected because the quota was reached, so that writes are

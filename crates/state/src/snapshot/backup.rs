@@ -322,8 +322,9 @@ impl State {
     /// fails only far above the automatic quota.
     pub fn is_restorable(&self, len: u64) -> bool {
         self.majority_capacity.is_none_or(|capacity| {
-            let bounds = Bounds::of_majority(capacity, None);
-            let empty = Usage { staged: len, ..Usage::default() };
+            // Even an empty cluster has its agents in the catalog.
+            let empty = Usage { staged: len, catalog: capacity.total / 256, ..Usage::default() };
+            let bounds = Bounds::of_majority(capacity, None, empty);
             len <= bounds.staged(empty) && self.usage().charge() <= bounds.restored(empty)
         })
     }
@@ -337,7 +338,11 @@ impl State {
         if !is_decoded {
             return self.usage().live() + staging.bytes <= room;
         }
-        let bounds = Bounds::of_majority(MajorityCapacity { restore: room, ..capacity }, None);
+        let bounds = Bounds::of_majority(
+            MajorityCapacity { restore: room, total: 0, ..capacity },
+            None,
+            self.usage(),
+        );
         let mut reader = BackupReader::within(bounds, self, staging.bytes);
         let read = staging.pieces.values().try_for_each(|piece| reader.push(piece));
         !matches!(read, Err(BackupError::OverCapacity(_)))

@@ -255,8 +255,8 @@ fn invalid_data_is_refused() {
 fn an_import_must_not_put_the_cluster_above_its_bound() {
     let mut store = cluster();
     import(&mut store, etcd(), false).unwrap();
-    let (memory, mut store) = (store.state.usage().live() * 9 / 8, cluster());
-    let capacity = crate::Capacity { memory, volume: u64::MAX, available: memory };
-    store.apply(NOW, Command::Capacity(remora_model::NodeId(1), capacity));
+    let (quota, mut store) = (store.state.usage().charge() * 7 / 8, cluster());
+    store.apply(NOW, Command::Settings(crate::Settings { quota, ..Default::default() }));
+    store.apply(NOW, Command::MajorityCapacity(super::majority_quota::capacity(quota)));
     assert!(import(&mut store, etcd(), false).unwrap_err().to_string().contains("quota"));
 }

@@ -20,15 +20,21 @@ fn run(store: &mut TestStore, command: Command) -> Outcome {
     store.apply(ClusterTime(0), command)
 }
 
-fn majority(quota: u64) -> Command {
-    Command::MajorityCapacity(MajorityCapacity {
+pub(super) fn capacity(quota: u64) -> MajorityCapacity {
+    MajorityCapacity {
         quota,
+        memory_quota: quota,
+        ceiling: quota * 3,
         server: NodeId(1),
         resource: Resource::Memory,
         total: quota / 8 * 5,
         available: quota / 8 * 5,
         restore: quota / 16 * 35,
-    })
+    }
+}
+
+fn majority(quota: u64) -> Command {
+    Command::MajorityCapacity(capacity(quota))
 }
 
 fn set_quota(store: &mut TestStore, quota: u64) {
@@ -91,9 +97,34 @@ fn every_refusal_shows_as_a_full_quota_with_an_alarm() {
             assert!(quota.max == expected && quota.is_full(), "{case}: {quota:?}");
             assert!(quota.used <= quota.max && store.state.database_size() >= quota.used, "{case}");
             assert!(store.state.has_alarm(AlarmKind::NoSpace), "{case}");
+            run(&mut store, majority(4 * capacity));
             set_quota(&mut store, 4 * QUOTA);
             assert!(!store.state.has_alarm(AlarmKind::NoSpace), "{case}");
         }
+    }
+}
+
+#[test]
+fn a_quota_far_above_the_servers_stops_at_their_ceiling_with_an_alarm() {
+    for (rows, max_memory) in [(LARGE, 3 * QUOTA), (TINY, QUOTA + KIB), (LEASES, QUOTA + KIB)] {
+        let mut store = cluster(QUOTA, limits::QUOTA);
+        fill(&mut store, rows);
+        let quota = store.state.quota();
+        assert!(quota.max == limits::QUOTA && quota.limit > QUOTA && quota.is_full(), "{quota:?}");
+        assert!(store.state.usage().live() <= max_memory);
+        assert!(store.state.has_alarm(AlarmKind::NoSpace));
+    }
+}
+
+#[test]
+fn a_disk_holds_as_many_tiny_rows_as_values() {
+    for rows in [LARGE, TINY] {
+        let mut store = at_level(LEVEL, Settings::AUTO_QUOTA);
+        let capacity = MajorityCapacity { quota: QUOTA, ..capacity(8 * QUOTA) };
+        run(&mut store, Command::MajorityCapacity(capacity));
+        fill(&mut store, rows);
+        assert!(store.state.usage().live().abs_diff(QUOTA) < 8 * KIB);
+        assert!(store.state.quota().max == QUOTA && store.state.quota().is_full());
     }
 }
 
@@ -166,7 +197,7 @@ fn a_restore_is_refused_before_three_copies_are_in_memory() {
 
 #[test]
 fn a_backup_that_needs_larger_servers_is_recognized() {
-    for (keys, fits) in [(120, true), (200, false)] {
+    for (keys, fits) in [(120, true), (150, false)] {
         let mut source = cluster(QUOTA, 4 * QUOTA);
         (0..keys).for_each(|number| _ = run(&mut source, LARGE(number)));
         let file = backup(&source.state);

@@ -68,6 +68,7 @@ impl Model {
     /// Returns the model of a new cluster with one member.
     pub fn founded(founder: &Admission) -> Model {
         let mut model = Model { index: 1, revision: 1, next_node: 2, level: 1, ..Model::default() };
+        model.settings.quota = remora_model::limits::QUOTA;
         model.members.put(1, &NodeId(1), member(NodeId(1), founder));
         for def in super::trust().offline {
             let founds = (def.role == Role::Server).then_some(def.id);

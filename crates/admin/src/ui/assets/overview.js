@@ -92,7 +92,8 @@ function catalogTile(label, resource) {
 }
 
 function quotaTile() {
-  const { size, quota, keys, holds_all_keys } = status;
+  const { size, keys, holds_all_keys, storage } = status;
+  const quota = storage?.live?.max ?? status.quota;
   const tile = { label: "Quota", url: href("keys") };
   if (!holds_all_keys) return { ...tile, value: "–", detail: "This edge holds only some keys" };
   if (!quota) return { ...tile, value: bytes(size), detail: plural(keys, "key") };

@@ -140,7 +140,8 @@ impl Handovers {
         if server.cluster_status().leader != Some(status.id) {
             return;
         }
-        let (disk_fault, now) = (server.disk_fault(), Instant::now());
+        let is_outgrown = server.raft.is_outgrown().then_some(ServerFault::MemoryFull);
+        let (disk_fault, now) = (server.disk_fault().or(is_outgrown), Instant::now());
         let replacements = replacements(&status, &server.probes.lock(), disk_fault.is_some(), now);
         // Earlier failures for another cause must not keep a leader that stores nothing.
         if std::mem::replace(&mut self.disk_fault, disk_fault).is_none() && disk_fault.is_some() {
@@ -150,7 +151,7 @@ impl Handovers {
         let why = match disk_fault {
             Some(ServerFault::DiskFull) => "disk full",
             Some(ServerFault::LogDeleted) => "log files were deleted",
-            Some(ServerFault::MemoryFull) => "memory full",
+            Some(ServerFault::MemoryFull) => "too little memory",
             Some(_) => "this server's disk does not complete writes",
             None => "connections to or from this server are blocked",
         };

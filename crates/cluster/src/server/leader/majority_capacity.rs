@@ -23,6 +23,8 @@ pub fn of(voters: &[(NodeId, Option<Capacity>)]) -> Option<MajorityCapacity> {
     let (quota, resource) = largest_quota(limiting);
     Some(MajorityCapacity {
         quota,
+        memory_quota: size(|it| ServerMemory::with_state(it.memory).quota())?,
+        ceiling: size(|it| ServerMemory::with_state(it.memory).ceiling())?,
         server,
         resource,
         total: size(|it| it.memory.min(it.volume))?,
@@ -60,7 +62,9 @@ mod tests {
     #[test]
     fn no_minority_lowers_any_size() {
         let large = server(1024);
-        let sizes = |it: MajorityCapacity| (it.quota, it.total, it.available, it.restore);
+        let sizes = |it: MajorityCapacity| {
+            [it.quota, it.memory_quota, it.ceiling, it.total, it.available, it.restore]
+        };
         let expected = majority(&[large]).map(sizes);
         let small_volume = large.map(|it| Capacity { volume: MIB, ..it });
         let full_volume = large.map(|it| Capacity { available: 0, ..it });
@@ -76,7 +80,7 @@ mod tests {
         let small_volume = server(4096).map(|it| Capacity { volume: 80 * MIB, ..it });
         for (voters, expected) in [
             (vec![server(256), server(1024), server(512)], (204, 3, Resource::Memory)),
-            (vec![server(1024), server(256)], (88, 2, Resource::Memory)),
+            (vec![server(1024), server(256)], (84, 2, Resource::Memory)),
             (vec![small_volume, server(64), server(512)], (70, 1, Resource::Disk)),
         ] {
             let MajorityCapacity { quota, server, resource, .. } = majority(&voters).unwrap();
