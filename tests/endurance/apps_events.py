@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import itertools
+import shutil
 import signal
 import socket
 import subprocess
@@ -104,6 +105,8 @@ def shrink_server(trial):
     site = trial.site
     small = site.servers[-1]
     small.stop()
+    # The files of a tmpfs would count as the server's memory.
+    small.config["data_dir"] = str(shutil.copytree(small.data_dir, site.cluster.directory / "on-disk"))
     site.limit_memory(small, SMALL_SERVER)
     small.start().wait_ready()
     write_ballast(trial.server, SMALL_SERVER)

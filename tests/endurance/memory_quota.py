@@ -9,13 +9,15 @@ from dataclasses import replace
 
 from harness.wait import require
 
-from .cluster import wait_until
+from .cluster import observe, wait_until
 from .memory_limit import AMPLE, KIB, MIB, SERVER
 from .memory_load import encode, random_text, require_clear, require_reads
 from .memory_tables import Filler, etcd, is_out_of_space, key_range, keys, restart
 
 VALUE = 4 * KIB
 ROWS = 100
+# Seconds within which the leader gives a learner its vote.
+PROMOTION_TIME = 15
 
 
 def put_values(number):
@@ -104,7 +106,7 @@ def check_large_quota(cluster, table):
     server = cluster.start_server(config={"limits": {"quota": "1GiB"}})
     wait_until("the server is named", lambda: "too small for the quota of 1 GiB" in server.diagnose())
     Filler(server, table).fill()
-    require(server.status()["size"] > 100 * MIB, "the automatic quota still applies")
+    require(server.status()["size"] > 90 * MIB, "the automatic quota still applies")
     require("NOSPACE" in server.must(*etcd("maintenance/alarm", action="GET")).text, "there is no alarm")
     server.must("PUT", "/v1/agent/service/register", {"Name": "web"})
     with ThreadPoolExecutor(8) as pool:
@@ -138,9 +140,20 @@ def check_small_follower(cluster, table):
     require(count_rows(small.wait_ready()) == count_rows(large), "the servers have decided differently")
 
 
-def check_too_small_to_start(cluster):
+def check_small_newcomer_with_data(cluster):
+    """It can hold the data, but with a vote it would lower the quota below that."""
     server = cluster.start_server(AMPLE)
-    Filler(server, keys(1, 640 * KIB)).grow_unrefused(SERVER * 5 // 4)
+    filler = Filler(server, keys(1, 640 * KIB))
+    filler.grow_unrefused(SERVER * 3 // 8)
+    newcomer = cluster.limit(cluster.add_edge("s2", role="server", has_disk=True), SERVER)
+    newcomer.start().wait_ready()
+    observe(PROMOTION_TIME, lambda: require(len(server.status()["voters"]) == 1, "it has a vote"))
+    filler.require_writes()
+
+
+def check_too_small_to_start(cluster, value_size):
+    server = cluster.start_server(AMPLE)
+    Filler(server, keys(1, value_size)).grow_unrefused(SERVER * 5 // 4)
     expected = count_rows(server)
     server.kill()
     cluster.limit(server, SERVER).start()

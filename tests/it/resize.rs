@@ -154,12 +154,12 @@ fn only_a_shrink_needs_a_cluster() {
 
 #[test]
 fn a_server_reports_a_config_and_a_token_that_do_not_fit_its_data() {
-    let spec = AgentSpec::server("r-0").with("limits: { quota: 8GiB }");
+    let spec = AgentSpec::server("r-0").with("limits: { quota: 64MiB }");
     let mut server = Agent::start(AgentSpec { in_memory: true, ..spec });
     let status = |server: &Agent| {
         String::from_utf8(remora(&server.spec.loopback.http(), "status").stdout).unwrap()
     };
-    assert_eq!(list(&server)["quota"], 8_u64 << 30);
+    assert_eq!(list(&server)["quota"], 64_u64 << 20);
     run_ok(&server, "servers set --voters 1");
     server.stop();
     server.start_again();

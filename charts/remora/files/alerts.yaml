@@ -59,7 +59,10 @@ groups:
             directory to a faster one.
           runbook: docs/reference/cluster.md#move-a-server
       - alert: RemoraQuota
-        expr: remora_storage_quota_used_bytes / etcd_server_quota_backend_bytes > 0.8
+        # Servers that are far too small for their quota stop writes earlier.
+        expr: >-
+          remora_storage_quota_used_bytes / etcd_server_quota_backend_bytes > 0.8
+          or remora_storage_live_bytes / remora_storage_live_max_bytes > 0.8
         for: 5m
         labels: { severity: ticket }
         annotations:

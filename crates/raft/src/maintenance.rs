@@ -53,6 +53,8 @@ struct Progress {
     /// The rows that entries had changed before it.
     rows_before: u64,
     peak_state: u64,
+    /// The state had shrunk before it.
+    had_shrunk: bool,
 }
 
 impl Maintenance {
@@ -82,8 +84,12 @@ impl Maintenance {
                     (self.pressure.written(), self.replica.changed_rows());
                 match take_snapshot(&self.core, &self.store).await {
                     Ok(()) => {
-                        progress =
-                            Progress { written_before, rows_before, peak_state: retention.state }
+                        progress = Progress {
+                            written_before,
+                            rows_before,
+                            peak_state: retention.state,
+                            had_shrunk: retention.has_shrunk(),
+                        }
                     }
                     Err(error) => {
                         tracing::warn!(%error, "cannot take a snapshot");
@@ -91,7 +97,9 @@ impl Maintenance {
                     }
                 }
             }
-            self.purge(retention.tail()).await;
+            // A follower without the memory for the old state can continue only with the new snapshot,
+            // which it gets only once its next entry is gone.
+            self.purge(if progress.had_shrunk { 0 } else { retention.tail() }).await;
         }
     }
 

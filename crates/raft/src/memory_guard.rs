@@ -72,10 +72,12 @@ impl MemoryGuard {
             && state.usage().total() > self.memory.quota()
     }
 
-    /// Returns whether there is memory to apply this many changed rows, as of a large deletion.
-    pub(crate) fn can_change(&self, state: &State, rows: usize) -> bool {
+    /// Returns whether there is memory to apply this many changed rows, as of a large deletion, and to
+    /// read `read_ahead` bytes of further entries.
+    pub(crate) fn can_change(&self, state: &State, rows: usize, read_ahead: u64) -> bool {
         let room = self.memory.two_states();
-        !state.is_below_majority(room) || state.usage().total() + rows as u64 * ROW_COST <= room
+        let needed = state.usage().total() + rows as u64 * ROW_COST + read_ahead;
+        !state.is_below_majority(room) || needed <= room
     }
 
     /// Returns whether there is memory to evaluate a command.

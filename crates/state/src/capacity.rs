@@ -138,9 +138,9 @@ impl Bounds {
             automatic: quota,
             live: automatic.max(explicit) / ROW_WEIGHT,
             // A file has history too, and its values may not compress.
-            max_file: memory_quota.saturating_add(memory_quota / 4),
+            max_file: quota.saturating_add(quota / 4),
             // The backup may be that of a cluster above its quota.
-            max_restored: memory_quota.saturating_add(memory_quota / 2),
+            max_restored: memory_quota.min(quota.saturating_mul(ROW_WEIGHT)) / 2 * 3,
             // The reserve of the catalog counts twice in the new data, but takes its memory once.
             restore_room: capacity.restore.saturating_add(total / 8),
             discounts_values: true,

@@ -34,7 +34,7 @@ use crate::peer::status::{OUT_OF_MEMORY, SUBJECT};
 const DISK: &str = "cluster/disk";
 const FULL: &str = "the disk has no room for more log: writes are refused until it has";
 const LACKS_MEMORY: &str = "the data does not fit into this server's memory, so it stays behind: \
-                            give it more memory, or delete data";
+                            give it more memory, or delete data and compact the history";
 const NETWORK: &str = "cluster/network";
 /// Interval at which a server without a leader announces its address.
 const ANNOUNCE: Duration = Duration::from_millis(500);
@@ -209,35 +209,29 @@ async fn detect_move(server: Arc<Server>, before: Vec<(NodeId, SocketAddr)>, own
 /// Shows refused agents, lossy links and a lack of disk or memory on the status board, and logs when
 /// a lack begins or ends.
 async fn show_conditions(server: Arc<Server>, status_board: StatusBoard) {
-    let mut was_full = false;
     loop {
         let refused = server.refused_joins.lock().describe(&server.replica.snapshot());
         status_board.warn_or_clear(refused_joins::SUBJECT, refused);
         status_board.warn_or_clear(NETWORK, describe_delays(&server));
-        match (status_board.contains(OUT_OF_MEMORY), server.raft.lacks_memory()) {
-            (false, true) => {
-                tracing::error!("{LACKS_MEMORY}");
-                status_board.set(OUT_OF_MEMORY, Level::Failed, LACKS_MEMORY);
-            }
-            (true, false) => {
-                tracing::info!("the data fits into this server's memory again");
-                status_board.clear(OUT_OF_MEMORY);
-            }
-            _ => {}
-        }
-        let full = server.raft.is_full();
-        match (std::mem::replace(&mut was_full, full), full) {
-            (false, true) => {
-                tracing::error!("{FULL}");
-                status_board.set(DISK, Level::Failed, FULL);
-            }
-            (true, false) => {
-                tracing::info!("disk space for the log is available again");
-                status_board.clear(DISK);
-            }
-            _ => {}
-        }
+        let lacks_memory = server.raft.lacks_memory().then_some(LACKS_MEMORY);
+        show_shortage(&status_board, OUT_OF_MEMORY, lacks_memory, "memory for the data");
+        let lacks_disk = server.raft.is_full().then_some(FULL);
+        show_shortage(&status_board, DISK, lacks_disk, "disk space for the log");
         sleep(ANNOUNCE).await;
+    }
+}
+
+fn show_shortage(status_board: &StatusBoard, subject: &str, problem: Option<&str>, resource: &str) {
+    match (status_board.contains(subject), problem) {
+        (false, Some(text)) => {
+            tracing::error!("{text}");
+            status_board.set(subject, Level::Failed, text);
+        }
+        (true, None) => {
+            tracing::info!("{resource} is available again");
+            status_board.clear(subject);
+        }
+        _ => {}
     }
 }
 

@@ -8,7 +8,7 @@
 //! | `EDGE_STATE` | 384 MiB | an edge holds its data twice while a snapshot arrives, and serves apps meanwhile |
 //! | `TWO_STATES` | 896 MiB | the old and the new state of a restore or a snapshot, beside the program |
 //! | `SHARED_SNAPSHOT` | 204 MiB | for new edges, a server holds its keys once more encoded, and their later changes. With more, edges get the keys in use |
-//! | `CEILING` | 768 MiB | where writes stop under a quota that is too large, so that servers can still serve and delete |
+//! | `CEILING` | 682 MiB | where writes stop under a quota that is too large, so that servers can still serve and delete |
 //! | `SAFE_STATE` | 512 MiB | more than the automatic quota allows, so a smaller state is never the cause of a shortage |
 //! | `SNAPSHOT_RESERVE` | 128 MiB | a server that stays behind at high pressure has this much left to catch up |
 //! | `COPIES` | 128 MiB | each kind of copy that is being sent. A larger copy is sent alone |
@@ -62,7 +62,7 @@ shares! {
     EDGE_STATE = 3 / 8,
     TWO_STATES = 7 / 8,
     SHARED_SNAPSHOT = 1 / 5,
-    CEILING = 3 / 4,
+    CEILING = 2 / 3,
     SAFE_STATE = 1 / 2,
     SNAPSHOT_RESERVE = 1 / 8,
     COPIES = 1 / 8,

@@ -40,17 +40,13 @@ impl Retention {
 
     /// A deletion or a compaction frees the disk only with the next snapshot. Until then, a start and
     /// a new server also need the memory of the old state.
-    fn has_shrunk(self) -> bool {
+    pub fn has_shrunk(self) -> bool {
         let freed = self.peak_state.saturating_sub(self.state);
         freed > (self.peak_state / 4).max(self.sizes.segment_bytes as u64)
     }
 
     /// Returns the size of the entries before a snapshot that stay for lagging followers.
     pub fn tail(self) -> u64 {
-        // A follower that had no memory for the old state can continue only with the new snapshot.
-        if self.has_shrunk() {
-            return 0;
-        }
         self.sizes.keep_bytes.min(self.capacity.map_or(u64::MAX, |capacity| capacity / 2))
     }
 
@@ -95,7 +91,6 @@ mod tests {
         for (peak_state, state, expected) in [(100, 75, false), (100, 74, true), (20, 4, false)] {
             let retention = Retention { peak_state, state, ..base() };
             assert_eq!(retention.is_snapshot_due(), expected, "{peak_state} {state}");
-            assert_eq!(retention.tail() == 0, expected, "{peak_state} {state}");
         }
     }
 

@@ -27,6 +27,9 @@ use crate::types::{Entry, LogId, Reply, Snapshot, SnapshotMeta, StoredMembership
 /// Interval at which a starting server logs how far it has replayed its log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The entries that openraft reads at once for a replay, whatever their size.
+const REPLAY_BATCH: u64 = 64;
+
 /// A snapshot as openraft passes it around.
 pub enum SnapshotSource {
     /// A snapshot of this server, in its file.
@@ -124,14 +127,16 @@ impl StateMachine {
         (!self.memory.is_stalled()).then(|| (meta, self.writer.state().clone()))
     }
 
-    /// Applies a command, unless the memory is too small for that.
-    fn try_apply(&mut self, at: Applied, proposal: &Proposal) -> Option<Outcome> {
+    /// Applies a command of `len` bytes, unless the memory is too small for that.
+    fn try_apply(&mut self, at: Applied, proposal: &Proposal, len: usize) -> Option<Outcome> {
         let state = self.writer.state();
         if !self.memory.can_evaluate(state, &proposal.command) {
             return None;
         }
         let (outcome, changes) = state.apply(at, proposal);
-        if !self.memory.can_change(state, changes.rows.len()) {
+        let (last_replayed, _) = self.replay;
+        let read_ahead = last_replayed.saturating_sub(at.index).min(REPLAY_BATCH) * len as u64;
+        if !self.memory.can_change(state, changes.rows.len(), read_ahead) {
             return None;
         }
         self.writer.apply_changes(changes);
@@ -177,7 +182,7 @@ impl StateMachine {
                     let why = format!("entry {} of the log cannot be read: {error}", at.index);
                     io::Error::new(io::ErrorKind::InvalidData, why)
                 })?;
-                let Some(outcome) = self.try_apply(at, &proposal) else {
+                let Some(outcome) = self.try_apply(at, &proposal, logged.len()) else {
                     self.stall(at.index);
                     return Ok(self.skip_entry(entry));
                 };

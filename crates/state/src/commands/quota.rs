@@ -89,6 +89,13 @@ fn ends_with_headroom(change_set: &mut ChangeSet<'_>) -> bool {
     if !change_set.base().supports(Feature::MajorityQuota) {
         return has_headroom(live_after(change_set), settings(change_set).max_quota());
     }
+    if change_set.rows().len() > quota_usage::STEP {
+        // The exact size needs a copy of the state, which takes much memory after a large deletion.
+        // This may overlook freed overhead, and then the next command clears the alarm.
+        let (base, live) = (change_set.base(), live_after(change_set));
+        let quota = base.quota();
+        return has_headroom(quota.used - base.live_size() + live, quota.limit);
+    }
     let quota = change_set.state().quota();
     has_headroom(quota.used, quota.limit)
 }

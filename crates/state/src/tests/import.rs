@@ -256,7 +256,7 @@ fn an_import_must_not_put_the_cluster_above_its_bound() {
     let mut store = cluster();
     import(&mut store, etcd(), false).unwrap();
     let (quota, mut store) = (store.state.usage().charge() * 7 / 8, cluster());
-    store.apply(NOW, Command::Settings(crate::Settings { quota, ..Default::default() }));
+    store.apply(NOW, Command::Settings(Settings { quota, ..Default::default() }));
     store.apply(NOW, Command::MajorityCapacity(super::majority_quota::capacity(quota)));
     assert!(import(&mut store, etcd(), false).unwrap_err().to_string().contains("quota"));
 }

@@ -107,10 +107,10 @@ fn every_refusal_shows_as_a_full_quota_with_an_alarm() {
 #[test]
 fn a_quota_far_above_the_servers_stops_at_their_ceiling_with_an_alarm() {
     for (rows, max_memory) in [(LARGE, 3 * QUOTA), (TINY, QUOTA + KIB), (LEASES, QUOTA + KIB)] {
-        let mut store = cluster(QUOTA, limits::QUOTA);
+        let mut store = cluster(QUOTA, 99 * QUOTA);
         fill(&mut store, rows);
         let quota = store.state.quota();
-        assert!(quota.max == limits::QUOTA && quota.limit > QUOTA && quota.is_full(), "{quota:?}");
+        assert!(quota.max == 99 * QUOTA && quota.limit > QUOTA && quota.is_full(), "{quota:?}");
         assert!(store.state.usage().live() <= max_memory);
         assert!(store.state.has_alarm(AlarmKind::NoSpace));
     }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 use remora_model::{NodeId, ServerFault};
 use remora_raft::{MembershipError, Status};
 
+use super::majority_capacity;
 use super::voters::MAX_LAG;
 use crate::server::Server;
 use crate::server::health::ServerProbes;
@@ -142,7 +143,13 @@ impl Handovers {
         }
         let is_outgrown = server.raft.is_outgrown().then_some(ServerFault::MemoryFull);
         let (disk_fault, now) = (server.disk_fault().or(is_outgrown), Instant::now());
-        let replacements = replacements(&status, &server.probes.lock(), disk_fault.is_some(), now);
+        let mut replacements =
+            replacements(&status, &server.probes.lock(), disk_fault.is_some(), now);
+        if disk_fault == Some(ServerFault::MemoryFull) {
+            // Another small voter would only hand the leadership back.
+            let state = server.replica.snapshot();
+            replacements.retain(|id| !majority_capacity::has_less_memory(&state, *id));
+        }
         // Earlier failures for another cause must not keep a leader that stores nothing.
         if std::mem::replace(&mut self.disk_fault, disk_fault).is_none() && disk_fault.is_some() {
             self.pause = MIN_PAUSE;

@@ -6,7 +6,8 @@ use std::cmp::Reverse;
 
 use remora_lifecycle::memory::ServerMemory;
 use remora_model::NodeId;
-use remora_state::{Capacity, MajorityCapacity, Resource};
+use remora_model::limits::WARNING_PERCENT;
+use remora_state::{Capacity, MajorityCapacity, Resource, State};
 
 /// Returns the largest quota that one server can hold, and what limits it.
 pub fn largest_quota(capacity: Capacity) -> (u64, Resource) {
@@ -14,6 +15,22 @@ pub fn largest_quota(capacity: Capacity) -> (u64, Resource) {
     // Snapshots have the history and the reserve of the catalog too.
     let by_disk = capacity.volume - capacity.volume / 8;
     if by_disk < by_memory { (by_disk, Resource::Disk) } else { (by_memory, Resource::Memory) }
+}
+
+/// Returns whether a server is smaller than most voters, and the data is near its own largest quota.
+/// With a vote it could lower the quota so far that writes stop.
+pub fn is_too_small_to_vote(state: &State, id: NodeId) -> bool {
+    let (Some(own), Some(majority)) = (state.capacity(id), state.majority_capacity()) else {
+        return false;
+    };
+    let (quota, _) = largest_quota(own);
+    quota < majority.quota / 8 * 7 && state.quota().used > quota / 100 * WARNING_PERCENT
+}
+
+/// Returns whether a server has clearly less memory than most voters.
+pub fn has_less_memory(state: &State, id: NodeId) -> bool {
+    let room = state.capacity(id).map(|it| ServerMemory::with_state(it.memory).two_states());
+    room.is_some_and(|room| state.is_below_majority(room))
 }
 
 /// Returns `None` while too few voters have logged their capacity to limit every majority.

@@ -11,9 +11,9 @@ use remora_model::NodeId;
 use remora_raft::{MembershipError, Status};
 use remora_state::{Command, Topic};
 
-use super::feature_level;
 use super::handover::Handovers;
 use super::voter_plan::{ServerView, VoterChange, next_step};
+use super::{feature_level, majority_capacity};
 use crate::peer::config::RaftTimings;
 use crate::server::Server;
 use crate::server::liveness::call;
@@ -162,6 +162,7 @@ fn view(
             answered.reachable && answered.since.elapsed() >= timings.stabilization_time
         })
     };
+    let fits = |id: &NodeId| !majority_capacity::is_too_small_to_vote(&state, *id);
     let silent = |time: Duration| {
         let silent = answered.iter().filter(move |(_, one)| one.last.elapsed() >= time);
         silent.map(|(id, _)| *id)
@@ -177,7 +178,11 @@ fn view(
         voters: status.voters.iter().copied().collect(),
         halfway: server.raft.is_halfway(),
         reachable: reachable.map(|(id, _)| *id).chain([status.id]).collect(),
-        ready: learners.iter().copied().filter(|id| near(id) && is_stable(id)).collect(),
+        ready: learners
+            .iter()
+            .copied()
+            .filter(|id| near(id) && is_stable(id) && fits(id))
+            .collect(),
         learners,
         dead: silent(timings.replace_after).chain(lost.iter().copied()).collect(),
         gone: silent(timings.retire_after).collect(),
