@@ -359,8 +359,8 @@ def cut_off_callee(trial):
 
 def send_to_server(site, requests):
     with contextlib.closing(Client(site.servers[0], site.cluster.token)) as client:
-        for request in requests:
-            client.fetch(*request)
+        for arguments in requests:
+            client.fetch(*arguments)
 
 
 def add_keys(trial):

@@ -14,7 +14,15 @@ from functools import partial
 from harness.wait import Failure, require
 
 from .cluster import run, wait_until
-from .memory_limit import AMPLE, KIB, MIB, SERVER, LimitedCluster, read_anonymous_memory, read_sidecar_limit
+from .memory_limit import (
+    AMPLE,
+    KIB,
+    MIB,
+    SERVER,
+    LimitedCluster,
+    read_anonymous_memory,
+    read_sidecar_limit,
+)
 from .memory_load import (
     Connection,
     Mock,

@@ -1,7 +1,6 @@
 """The cells of the matrix of memory about the quota, and about servers that are too small for it."""
 
 import base64
-import itertools
 import os
 import random
 from concurrent.futures import ThreadPoolExecutor
@@ -167,11 +166,11 @@ def check_growing_values(cluster):
     server = cluster.start_server()
     total, written = 560 * MIB, 0
     text, jitter = random_text(12_000), random.Random(1)
-    for batch in itertools.takewhile(lambda _: written < total, itertools.count()):
+    while written < total:
         puts = []
         for row in range(ROWS):
             size = int(1000 * 8 ** (written / total) * jitter.uniform(0.95, 1.05))
-            key = f"k/{row}" if row % 50 else f"result/{batch}/{row}"
+            key = f"k/{row}" if row % 50 else f"result/{written}"
             puts.append({"request_put": {"key": encode(key), "value": text[: size // 3 * 4]}})
             written += size
         response = server.call(*etcd("kv/txn", success=puts))
