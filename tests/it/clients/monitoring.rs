@@ -41,13 +41,6 @@ const CONDITIONS: [(&str, &[Series]); 28] = [
         ],
     ),
     ("RemoraCapacity", &[("remora_storage_small_servers", "1x20", "0x20")]),
-    (
-        "RemoraMemory",
-        &[
-            ("remora_memory_used_bytes", "81x20", "79x20"),
-            ("remora_memory_limit_bytes", "100x20", "100x20"),
-        ],
-    ),
     ("RemoraDiskLow", &[("remora_storage_disk_low", "1x20", "0x20")]),
     ("RemoraServersDiffer", &[("remora_cluster_replicas_differ", "1x20", "0x20")]),
     ("RemoraWritesFail", &[("remora_cluster_proposal_failures_total", "0+1x20", "3x20")]),
@@ -57,6 +50,13 @@ const CONDITIONS: [(&str, &[Series]); 28] = [
     ),
     ("RemoraClockSkew", &[("remora_cluster_clock_offset_seconds", "-3600x20", "0x20")]),
     ("RemoraStaleAnswers", &[("remora_dns_staleness_seconds", "30x20", "0x20")]),
+    (
+        "RemoraMemory",
+        &[
+            ("remora_memory_used_bytes", "81x20", "79x20"),
+            ("remora_memory_limit_bytes", "100x20", "100x20"),
+        ],
+    ),
     (
         "RemoraEdgeMemory",
         &[
