@@ -265,13 +265,13 @@ impl Cluster {
 
     /// Like `propose`, and also returns the key space's revision right after the command.
     async fn apply(&self, command: Command) -> Result<(Outcome, Revision), ProposeError> {
-        let proposing = self.proposal_metrics.begin();
-        let applied = match self.backend_slot.backend() {
-            Some(backend) => backend.apply(command).await,
-            None => Err(ProposeError::NotSynced),
+        let proposal = async move {
+            match self.backend_slot.backend() {
+                Some(backend) => backend.apply(command).await,
+                None => Err(ProposeError::NotSynced),
+            }
         };
-        proposing.ended(applied.is_ok());
-        applied
+        self.proposal_metrics.measure(proposal).await
     }
 
     /// Waits until all that this agent has applied has reached the other agents: every server and

@@ -104,10 +104,7 @@ impl Cluster {
 
     async fn write_unclaimed(&self, command: Command) -> Result<Outcome, ProposeError> {
         let Some(server) = self.backend_slot.server() else { return self.propose(command).await };
-        let proposing = self.proposal_metrics.begin();
-        let result = server.write_own(command).await;
-        proposing.ended(result.is_ok());
-        result
+        self.proposal_metrics.measure(server.write_own(command).boxed()).await
     }
 
     /// A write whose outcome is unknown may wait at a former source, and undo later ones when it
@@ -152,9 +149,6 @@ impl Cluster {
     }
 
     async fn write_own(&self, edge: &Edge, command: NameCommand) -> Result<Outcome, ProposeError> {
-        let proposing = self.proposal_metrics.begin();
-        let result = edge.write_own(command).await;
-        proposing.ended(result.is_ok());
-        result
+        self.proposal_metrics.measure(edge.write_own(command).boxed()).await
     }
 }

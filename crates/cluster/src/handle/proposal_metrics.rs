@@ -35,31 +35,29 @@ impl ProposalMetrics {
         }
     }
 
-    /// Counts a proposal as pending until the guard is dropped.
-    pub fn begin(&self) -> ProposalGuard<'_> {
+    /// Runs a proposal and records its result. One that is cancelled counts only as pending.
+    pub async fn measure<T, E>(
+        &self,
+        proposal: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
         self.pending.inc();
-        ProposalGuard { metrics: self, begun: Instant::now() }
+        let _pending = PendingGuard(&self.pending);
+        let begun = Instant::now();
+        let result = proposal.await;
+        self.proposals.inc();
+        self.durations.observe(begun.elapsed().as_secs_f64());
+        if result.is_err() {
+            self.failures.inc();
+        }
+        result
     }
 }
 
 /// A proposal in flight, until its outcome is known or the caller is cancelled.
-pub struct ProposalGuard<'a> {
-    metrics: &'a ProposalMetrics,
-    begun: Instant,
-}
+struct PendingGuard<'a>(&'a Gauge);
 
-impl ProposalGuard<'_> {
-    pub fn ended(self, ok: bool) {
-        self.metrics.proposals.inc();
-        self.metrics.durations.observe(self.begun.elapsed().as_secs_f64());
-        if !ok {
-            self.metrics.failures.inc();
-        }
-    }
-}
-
-impl Drop for ProposalGuard<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
-        self.metrics.pending.dec();
+        self.0.dec();
     }
 }

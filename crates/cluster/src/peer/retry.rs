@@ -117,20 +117,24 @@ pub async fn propose_and_wait(
 ) -> Result<(Outcome, Revision), ProposeError> {
     let (effect, index) = propose(client, command).await?;
     // The leader has applied it already, and is spared the timer and the subscription.
-    if replica.snapshot().applied().index < index
-        && Box::pin(timeout(limits::LEADER_TIMEOUT, client.catch_up(replica, index))).await.is_err()
-    {
-        return Err(not_received(index));
+    if replica.snapshot().applied().index < index {
+        Box::pin(wait_for_entry(index, client.catch_up(replica, index))).await?;
     }
     let revision = effect.revision().unwrap_or_else(|| replica.snapshot().revision());
     Ok((effect.outcome, revision))
 }
 
-/// Returns the error for a committed command that this agent has not applied in time.
-pub fn not_received(index: u64) -> ProposeError {
-    ProposeError::Unknown(format!(
-        "it is in the log at {index}, but this agent does not receive the log"
-    ))
+/// Waits up to `limits::LEADER_TIMEOUT` for `applied`, which resolves once this agent has the
+/// committed entry at `index`.
+pub async fn wait_for_entry(
+    index: u64,
+    applied: impl Future<Output = ()>,
+) -> Result<(), ProposeError> {
+    timeout(limits::LEADER_TIMEOUT, applied).await.map_err(|_| {
+        ProposeError::Unknown(format!(
+            "it is in the log at {index}, but this agent does not receive the log"
+        ))
+    })
 }
 
 /// Returns a state with everything that was acknowledged before the call.

@@ -11,10 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use remora_lifecycle::memory;
-use remora_model::limits;
 use remora_replica::Writer;
 use remora_rpc::RpcChannel;
 use remora_state::{Command, Extent, LEVEL, Outcome, State};
@@ -44,10 +43,8 @@ impl Server {
                 () = self.own_node.wait_for(index) => {}
             }
         };
-        match timeout(limits::LEADER_TIMEOUT, is_visible).await {
-            Ok(()) => Ok(effect.outcome),
-            Err(_) => Err(retry::not_received(index)),
-        }
+        retry::wait_for_entry(index, is_visible).await?;
+        Ok(effect.outcome)
     }
 }
 
