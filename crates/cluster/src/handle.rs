@@ -17,6 +17,7 @@ mod export;
 pub(crate) mod import;
 mod liveness;
 mod name_claim;
+mod own_node;
 mod own_tokens;
 pub mod probe;
 mod proposal_metrics;

@@ -1,6 +1,5 @@
 //! Changes this agent's node only while the agent holds its name.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::FutureExt as _;
@@ -13,32 +12,9 @@ use remora_state::{CatalogOp, Command, Outcome, State};
 use super::Cluster;
 use crate::edge::Edge;
 use crate::edge::name_claim::TOPICS;
-use crate::peer::error::{ProposeError, ReadError};
+use crate::peer::error::ProposeError;
 
 impl Cluster {
-    /// Returns the state from which this agent reads its own node. On a server that is behind the
-    /// others, that is a view with little else, so it must not answer a lookup.
-    pub fn own_node_snapshot(&self) -> Arc<State> {
-        self.backend_slot.server().map_or_else(|| self.snapshot(), |it| it.own_node_snapshot())
-    }
-
-    /// Returns whether [`Cluster::own_node_snapshot`] has caught up with the cluster.
-    pub fn knows_own_node(&self) -> bool {
-        self.is_synced() || self.own_node_view().is_some()
-    }
-
-    /// Like [`Cluster::synced`], for a request that concerns only this agent's node.
-    pub async fn synced_own_node(&self) -> Result<Arc<State>, ReadError> {
-        match self.own_node_view() {
-            Some(view) => Ok(view),
-            None => self.synced().await,
-        }
-    }
-
-    fn own_node_view(&self) -> Option<Arc<State>> {
-        Some(self.backend_slot.server()?.own_node_snapshot()).filter(|state| state.view().is_some())
-    }
-
     /// Returns true if this agent may change its node.
     pub fn holds_name(&self) -> bool {
         let state = self.snapshot();

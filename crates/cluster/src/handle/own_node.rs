@@ -1,0 +1,34 @@
+//! Chooses the state from which this agent reads its own node. `server/own_node.rs` explains why a
+//! server may have two.
+
+use std::sync::Arc;
+
+use remora_state::State;
+
+use super::Cluster;
+use crate::peer::error::ReadError;
+
+impl Cluster {
+    /// Returns the state from which this agent reads its own node. On a server that is behind the
+    /// others, that is a view with little else, so it must not answer a lookup.
+    pub fn own_node_snapshot(&self) -> Arc<State> {
+        self.backend_slot.server().map_or_else(|| self.snapshot(), |it| it.own_node_snapshot())
+    }
+
+    /// Returns whether [`Cluster::own_node_snapshot`] has caught up with the cluster.
+    pub fn knows_own_node(&self) -> bool {
+        self.is_synced() || self.own_node_view().is_some()
+    }
+
+    /// Like [`Cluster::synced`], for a request that concerns only this agent's node.
+    pub async fn synced_own_node(&self) -> Result<Arc<State>, ReadError> {
+        match self.own_node_view() {
+            Some(view) => Ok(view),
+            None => self.synced().await,
+        }
+    }
+
+    fn own_node_view(&self) -> Option<Arc<State>> {
+        Some(self.backend_slot.server()?.own_node_snapshot()).filter(|state| state.view().is_some())
+    }
+}
