@@ -118,6 +118,8 @@ async fn authorize(
     };
     let requester = cluster.authenticate(&credential).await?;
     // Authentication may have waited for a newer state, which has the token.
+    // A server's view of its own node suits every right: it has all ACLs and users, and is chosen
+    // only while it is newer than the server's state, which may still have a revoked token.
     right.check(&cluster.own_node_snapshot(), &requester.caller, cluster.name().as_str())?;
     Ok(requester)
 }

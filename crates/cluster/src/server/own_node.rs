@@ -5,7 +5,9 @@
 //! have no state at all. Such a server replicates a second, small state from the leader, as an edge
 //! without memory for the catalog does: its own node, and the ACLs that authorize registrations.
 //!
-//! Only registration reads that view. Raft and all lookups stay on the server's real state.
+//! That view serves what concerns the server's own node: registration, the drain, Consul's routes
+//! of the agent, and the node's secret. Requests under `/admin/` are also authorized by it, because
+//! its ACLs are complete and newer. Raft and all lookups stay on the server's real state.
 
 use std::sync::Arc;
 use std::time::Duration;
