@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use remora_model::limits;
 
+use limit::Usage;
 use pressure::Defragmentation;
 
 pub use copies::{Copies, CopyPermit};
@@ -285,15 +286,20 @@ impl MemoryBudget {
 
     /// Measures the resident memory now, which takes some microseconds.
     pub fn sample(&self) -> Pressure {
-        self.totals.resident.store(limit::read_resident(), Relaxed);
-        self.pressure()
+        self.record_usage(&Usage::read())
     }
 
     /// Like `sample`, but under `RLIMIT_DATA` also counts memory that is reserved and unused, as that
     /// limit does. The allocator keeps what it has reserved, so this suits only a lasting decision.
     pub fn sample_reserved(&self) -> Pressure {
-        let reserved = limit::read_data_segment().map(|(used, limit)| Pressure::of(used, limit));
-        self.sample().max(reserved.unwrap_or(Pressure::Normal))
+        let usage = Usage::read();
+        let reserved = usage.data_segment().map(|(used, limit)| Pressure::of(used, limit));
+        self.record_usage(&usage).max(reserved.unwrap_or(Pressure::Normal))
+    }
+
+    fn record_usage(&self, usage: &Usage) -> Pressure {
+        self.totals.resident.store(usage.resident(), Relaxed);
+        self.pressure()
     }
 
     /// Plans the next step of defragmentation, once the writer has taken the last one. Returns whether

@@ -96,6 +96,13 @@ impl MemoryGuard {
         usage.live() <= room && state.can_hold_staged(room, command.reads_staged())
     }
 
+    /// Returns whether a starting server must stall before it replays the next batch of its log.
+    pub(crate) fn must_stall_replay(&self) -> bool {
+        // The buffers with which the log was opened take tens of MiB, so on a very small server
+        // even a state that is safe later may not fit now.
+        !self.is_stalled() && memory::budget().sample() >= Pressure::Critical
+    }
+
     /// Returns a decoder for a snapshot, which stops at what fits beside this state.
     pub(crate) fn decoder(&self, state: &State) -> Decoder {
         let left = self.memory.two_states().saturating_sub(state.usage().total());

@@ -20,17 +20,28 @@ pub(super) fn read_limit() -> usize {
     usize::try_from(least).unwrap_or(usize::MAX)
 }
 
-/// Returns the anonymous resident memory, or 0 if that is unknown. The kernel can reclaim the rest.
-pub(super) fn read_resident() -> usize {
-    let status = read_to_string("/proc/self/status").unwrap_or_default();
-    usize::try_from(parse_size(&status, "RssAnon:").unwrap_or_default()).unwrap_or(usize::MAX)
+/// The memory that this process uses, from one read of `/proc/self/status`.
+pub(super) struct Usage {
+    status: String,
 }
 
-/// Returns the memory that counts against `RLIMIT_DATA`, and that limit, if the process has one.
-pub(super) fn read_data_segment() -> Option<(usize, usize)> {
-    let limit = getrlimit(Resource::Data).current?;
-    let used = parse_size(&read_to_string("/proc/self/status").ok()?, "VmData:")?;
-    Some((usize::try_from(used).ok()?, usize::try_from(limit).ok()?))
+impl Usage {
+    pub(super) fn read() -> Usage {
+        Usage { status: read_to_string("/proc/self/status").unwrap_or_default() }
+    }
+
+    /// Returns the anonymous resident memory, or 0 if that is unknown. The kernel can reclaim the rest.
+    pub(super) fn resident(&self) -> usize {
+        let resident = parse_size(&self.status, "RssAnon:").unwrap_or_default();
+        usize::try_from(resident).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the memory that counts against `RLIMIT_DATA`, and that limit, if the process has one.
+    pub(super) fn data_segment(&self) -> Option<(usize, usize)> {
+        let limit = getrlimit(Resource::Data).current?;
+        let used = parse_size(&self.status, "VmData:")?;
+        Some((usize::try_from(used).ok()?, usize::try_from(limit).ok()?))
+    }
 }
 
 /// Returns the files with the limits of the process's cgroups and their parents, in both versions.

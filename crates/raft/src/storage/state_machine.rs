@@ -11,7 +11,6 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 
-use remora_lifecycle::memory::{self, Pressure};
 use remora_replica::Writer;
 use remora_state::{Effect, SnapshotScope, State};
 use remora_telemetry::{Metrics, short_times};
@@ -111,9 +110,7 @@ impl StateMachine {
             if entries.first().is_none_or(|first| first.log_id.index != next) {
                 break;
             }
-            // The buffers with which the log was opened take tens of MiB, so on a very small server
-            // even a state that is safe later may not fit now.
-            if !self.memory.is_stalled() && memory::budget().sample() >= Pressure::Critical {
+            if self.memory.must_stall_replay() {
                 self.stall();
             }
             self.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await?;
