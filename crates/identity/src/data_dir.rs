@@ -354,11 +354,7 @@ impl DataDir {
 
     /// Records whether the stored registrations may lack some that the agent has accepted.
     pub fn store_unsaved_mark(&self, is_set: bool) -> Result<(), IdentityError> {
-        match (self.has_unsaved_mark(), is_set) {
-            (false, true) => self.write(UNSAVED_MARK, &[]),
-            (true, false) => self.forget(&[UNSAVED_MARK]),
-            _ => Ok(()),
-        }
+        self.store_mark(UNSAVED_MARK, is_set)
     }
 
     pub fn history_path(&self) -> PathBuf {
@@ -404,7 +400,16 @@ impl DataDir {
     }
 
     pub fn store_restart_mark(&self, is_set: bool) -> Result<(), IdentityError> {
-        if is_set { self.write(RESTART_MARK, &[]) } else { self.forget(&[RESTART_MARK]) }
+        self.store_mark(RESTART_MARK, is_set)
+    }
+
+    /// Creates or removes an empty file. A mark that does not change costs no fsync.
+    fn store_mark(&self, name: &str, is_set: bool) -> Result<(), IdentityError> {
+        match (self.has(name), is_set) {
+            (false, true) => self.write(name, &[]),
+            (true, false) => self.forget(&[name]),
+            _ => Ok(()),
+        }
     }
 
     /// Removes key, chain and authority, because the server has lost its log and must join again.
