@@ -75,7 +75,8 @@ pub struct Writer {
     /// Topics that the pending changes touched.
     touched: BTreeSet<Topic>,
     feed_enabled: bool,
-    /// The memory budget takes the size of this state for that of the agent's data.
+    /// The memory budget takes the size of this state for that of the agent's data, and plans its
+    /// defragmentation.
     is_budgeted: bool,
     /// The last key whose value was copied to new memory.
     relocation_cursor: Option<Bytes>,
@@ -314,7 +315,9 @@ impl Writer {
     /// Shows readers the state, and wakes the subscribers. `entries` have led to it.
     fn publish_state(&mut self, entries: Vec<Arc<Published>>) {
         // Only writes fragment the memory, so they also drive its defragmentation.
-        if let Some(bytes) = memory::budget().take_relocation() {
+        if self.is_budgeted
+            && let Some(bytes) = memory::budget().take_relocation()
+        {
             self.relocation_cursor =
                 self.state.relocate_values(self.relocation_cursor.take(), bytes);
         }
