@@ -89,8 +89,13 @@ class LimitedCluster(Cluster):
             self.mechanism = limit_cgroup(group, size)
             agent.set_limits = lambda: (group / "cgroup.procs").write_text(str(os.getpid()))
         except OSError:
-            self.mechanism = "RLIMIT_DATA"
-            agent.set_limits = lambda: resource.setrlimit(resource.RLIMIT_DATA, (size, size))
+            self.limit_data_segment(agent, size)
+        return agent
+
+    def limit_data_segment(self, agent, size):
+        """Like `limit`, but uses RLIMIT_DATA even where a cgroup is available."""
+        self.mechanism = "RLIMIT_DATA"
+        agent.set_limits = lambda: resource.setrlimit(resource.RLIMIT_DATA, (size, size))
         return agent
 
     def start_server(self, size=SERVER, config=None):

@@ -3,7 +3,6 @@
 import base64
 import os
 import random
-import resource
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
@@ -180,8 +179,7 @@ def check_small_restart(cluster, size, uses_rlimit):
     """A server that has stayed behind replays large values at each start, and must survive that."""
     large, _, small = start_three(cluster, [AMPLE, AMPLE, AMPLE if uses_rlimit else size])
     if uses_rlimit:
-        small.set_limits = lambda: resource.setrlimit(resource.RLIMIT_DATA, (size, size))
-        restart(small)
+        restart(cluster.limit_data_segment(small, size))
     Filler(large, keys(1, 640 * KIB)).grow_unrefused(size * 5 // 4)
 
     def has_stayed_behind():
@@ -197,10 +195,15 @@ def check_small_restart(cluster, size, uses_rlimit):
 
 def check_small_leader(cluster):
     """Tiny keys cost most to delete, so with them a small server stalls at its smallest state."""
-    small, large, _ = start_three(cluster, [SERVER * 3 // 8, AMPLE, AMPLE])
+    size = SERVER * 3 // 8
+    small, large, _ = start_three(cluster, [size, AMPLE, AMPLE])
     filler = Filler(large, keys(100, 0))
+    written = 0
     while "stays behind" not in small.log():
+        small.require_running()
+        require(written < size, f"a server with {size // MIB} MiB has not stalled after as many MiB of keys")
         filler.grow_unrefused(MIB)
+        written += MIB
     handover, stall = (small.log().find(text) for text in ("transferring leadership", "stays behind"))
     require(0 <= handover < stall, "the leader has stalled before it handed over")
 

@@ -17,6 +17,25 @@ use crate::peer::export::ExportError;
 
 const SEGMENT: usize = 64 * 1024;
 
+/// Starts `s2` and `s3`, and returns them with the simulated disk of `s3`.
+async fn add_two_voters(world: &World, s1: &Agent) -> (Agent, Agent, SimDisk) {
+    let s2 = Agent::start(world.server("s2", &[s1.addr()])).await;
+    let (disk, mut config) = (SimDisk::new(1), world.server("s3", &[s1.addr()]));
+    config.environment.disk = Arc::new(disk.clone());
+    config.sizes.segment_bytes = SEGMENT as _;
+    let s3 = Agent::start(config).await;
+    until("all vote", || s3.cluster.cluster_status().voters.len() == 3).await;
+    (s2, s3, disk)
+}
+
+/// Makes the disk full, and writes more than its current segment of the log can take.
+async fn fill_disk(disk: &SimDisk, leader: &Agent) {
+    disk.inject(DiskFault::Full);
+    for _ in 0..8 {
+        leader.put("filler", &"x".repeat(SEGMENT / 2)).await;
+    }
+}
+
 /// Starts an export of each kind at the server with this address. The caller has no right to them,
 /// which only a server with a current state may tell it.
 async fn assert_exports_reach_another_server(edge: &Agent, first: SocketAddr) {
@@ -39,12 +58,7 @@ async fn an_edge_does_not_use_a_server_that_is_behind_or_unreachable() {
     let (world, network) = World::with_test_network();
     let s1 = Agent::start(server(&world)).await;
     set_rules(&s1, r#"key "web" { policy = "read" }"#).await;
-    let s2 = Agent::start(world.server("s2", &[s1.addr()])).await;
-    let (disk, mut config) = (SimDisk::new(1), world.server("s3", &[s1.addr()]));
-    config.environment.disk = Arc::new(disk.clone());
-    config.sizes.segment_bytes = SEGMENT as _;
-    let s3 = Agent::start(config).await;
-    until("all vote", || s3.cluster.cluster_status().voters.len() == 3).await;
+    let (s2, s3, disk) = add_two_voters(&world, &s1).await;
     // The relay must keep its source.
     network.block("r1", "s3");
     let (relay, edge) = relay_and_edge(&world, &s1).await;
@@ -59,10 +73,7 @@ async fn an_edge_does_not_use_a_server_that_is_behind_or_unreachable() {
     network.open("e1", "s3");
     assert!(takes_requests().await);
 
-    disk.inject(DiskFault::Full);
-    for _ in 0..8 {
-        s1.put("filler", &"x".repeat(SEGMENT / 2)).await;
-    }
+    fill_disk(&disk, &s1).await;
     until("it is behind", || s3.cluster.backend_slot.server().unwrap().is_behind()).await;
     assert!(!takes_requests().await);
     assert_exports_reach_another_server(&edge, addr).await;
@@ -80,16 +91,8 @@ async fn an_edge_does_not_use_a_server_that_is_behind_or_unreachable() {
 async fn a_server_that_is_behind_sees_the_writes_of_its_own_node() {
     let (world, _network) = World::with_test_network();
     let s1 = Agent::start(server(&world)).await;
-    let s2 = Agent::start(world.server("s2", &[s1.addr()])).await;
-    let (disk, mut config) = (SimDisk::new(1), world.server("s3", &[s1.addr()]));
-    config.environment.disk = Arc::new(disk.clone());
-    config.sizes.segment_bytes = SEGMENT as _;
-    let s3 = Agent::start(config).await;
-    until("all vote", || s3.cluster.cluster_status().voters.len() == 3).await;
-    disk.inject(DiskFault::Full);
-    for _ in 0..8 {
-        s1.put("filler", &"x".repeat(SEGMENT / 2)).await;
-    }
+    let (s2, s3, disk) = add_two_voters(&world, &s1).await;
+    fill_disk(&disk, &s1).await;
     until("it has a view", || s3.cluster.own_node_snapshot().view().is_some()).await;
 
     let node = s3.cluster.name().folded();
