@@ -1,4 +1,4 @@
-"""Scenarios that follow a recipe of docs/guides/kubernetes.md, and check more than the page does."""
+"""Scenarios that follow a recipe of the Kubernetes guides, and check more than the page does."""
 
 import json
 from functools import partial
@@ -29,7 +29,7 @@ def login(namespace: Namespace) -> None:
     """A service account's token gets the identity of its service, but only with the right audience."""
     release = Release(namespace)
     release.install(replicas=1)
-    run_page(namespace, "Credentials", "Log in with a service account")
+    run_page(namespace, "Log in with a service account")
     client = Client.start(namespace)
 
     def log_in(audience: str) -> Json:
