@@ -81,6 +81,7 @@ networkPolicy:
   # pods. Empty: the pods of this namespace. `[{namespaceSelector: {}}]` allows all namespaces.
   apiFrom: []
   dnsFrom: []
+  # If this is empty, the sidecars' namespaces are admitted too, and with `agentService`, every address.
   agentsFrom: []
   # Further ingress rules.
   extraIngress: []
@@ -135,6 +136,16 @@ service:
   loadBalancerSourceRanges: []
   labels: {}
   annotations: {}
+
+# The Service FULLNAME-agents, which agents outside Kubernetes put into `join`. It has only port 8300,
+# which uses mutual TLS.
+agentService:
+  enabled: false
+  type: LoadBalancer
+  # 0: Kubernetes chooses.
+  nodePort: 0
+  annotations: {}
+  loadBalancerSourceRanges: []
 
 serviceAccount:
   create: true
@@ -229,6 +240,11 @@ metrics:
     enabled: false
     labels: { grafana_dashboard: "1" }
 
+# In sidecars and in the sync, a name means the service of the pod's or Service's own namespace. The
+# catalog lists `web` of the namespace team-a as web--team-a, and that of `default` as web.
+# With false, all namespaces share their names. A change renames the services as pods are replaced.
+separateNamespaces: false
+
 # Adds a sidecar to each pod in `sidecar.namespaces` that has the annotation remora.io/services,
 # remora.io/upstreams or remora.io/config. It needs the API MutatingAdmissionPolicy.
 inject:
@@ -249,6 +265,9 @@ sync:
 
 # Injected sidecars, and the template `remora.sidecar`.
 sidecar:
+  # Each empty part is that of `image`, but a tag here also replaces its digest. For one injected pod,
+  # the annotation remora.io/image replaces the whole reference.
+  image: { registry: "", repository: "", tag: "", digest: "", pullPolicy: "" }
   # How the template's sidecars join: `token` or `serviceAccount`. Injected ones use the latter.
   auth: token
   # Where a service account may join, and register the service of its name.

@@ -1,11 +1,11 @@
 {{/*
-An agent as a native sidecar: one entry of a pod's `initContainers`. Takes a dict:
+An agent as a native sidecar, and a container that waits for it: two entries of a pod's `initContainers`. Takes a dict:
 
   remora        this chart's scope, which is `.Subcharts.remora` in a parent chart
   services      list of NAME:PORT[/PATH]
   upstreams     list of SERVICE:PORT[/PROTOCOL]
   templates     list of SOURCE:FILE[:COMMAND]
-  args, env, volumeMounts   lists that are added to the container's
+  args, env, volumeMounts   lists that are added to the agent's. Both containers get the last two
   volumes       true if the pod has `remora.sidecarVolumes`, which sidecar.auth=serviceAccount requires
 
 The app starts once the agent has joined. The agent's API listens on loopback only.
@@ -15,7 +15,9 @@ The app starts once the agent has joined. The agent's API listens on loopback on
   {{- fail (printf "remora.sidecar: unknown argument %s" $key) -}}
 {{- end -}}
 {{- $v := include "remora.values" (required "remora.sidecar: pass \"remora\" .Subcharts.remora" .remora) | fromJson -}}
-{{- include "remora.edge" (set (omit . "remora") "v" $v) -}}
+{{- $arguments := merge (dict "v" $v "image" $v.sidecar.image) (omit . "remora") -}}
+{{ include "remora.edge" $arguments }}
+{{ include "remora.wait" $arguments }}
 {{- end -}}
 
 {{/* The entries of a pod's `volumes` for `remora.sidecar`. The app may mount remora-files too. */}}
@@ -32,7 +34,10 @@ The app starts once the agent has joined. The agent's API listens on loopback on
 ["remora.io/services", "remora.io/upstreams", "remora.io/config"]
 {{- end -}}
 
-{{/* `remora.sidecar`, with the values as `v`, and optionally a `node`. */}}
+{{/*
+The agent's container. Takes the arguments of `remora.sidecar`, with the values as `v`, an `image`, and optionally a `node`.
+It has no probes: Kubernetes counts a sidecar's probes towards the pod's readiness, also after a restart of the kubelet.
+*/}}
 {{- define "remora.edge" -}}
 {{- $v := .v -}}
 {{- $login := eq $v.sidecar.auth "serviceAccount" -}}
@@ -42,12 +47,13 @@ The app starts once the agent has joined. The agent's API listens on loopback on
 {{- /* The full name also works in other namespaces, and in a pod with its own dnsConfig. */ -}}
 {{- $join := $v.sidecar.join | default (printf "%s.%s.svc.%s:8300" $v.names.peers $v.names.namespace $v.clusterDomain) -}}
 {{- $args := list "agent" "--sidecar" (printf "--node=%s" (.node | default "$(POD_NAME).$(POD_NAMESPACE)")) (printf "--join=%s" $join) -}}
+{{- if $v.separateNamespaces }}{{ $args = append $args "--namespace=$(POD_NAMESPACE)" }}{{ end -}}
 {{- $mounts := .volumeMounts | default list -}}
 {{- $env := .env | default list -}}
 {{- if or .volumes $login -}}
-  {{- /* For `kubectl exec`. The app cannot reach it, because it does not share /tmp. */ -}}
+  {{- /* For remora-wait and `kubectl exec`. The app cannot reach it, because it does not share /tmp. */ -}}
   {{- $args = append $args "--control-socket=/tmp/control.sock" -}}
-  {{- $env = prepend $env (dict "name" "REMORA_HTTP_ADDR" "value" "unix:/tmp/control.sock") -}}
+  {{- $env = prepend $env (include "remora.controlSocketVariable" . | fromYaml) -}}
   {{- $mounts = concat $mounts (list (dict "name" "remora-files" "mountPath" "/run/remora") (dict "name" "remora-tmp" "mountPath" "/tmp")) -}}
 {{- end -}}
 {{- if $login -}}
@@ -60,8 +66,8 @@ The app starts once the agent has joined. The agent's API listens on loopback on
 {{- /* The pod is the caller's, so the container has to pass `restricted` on its own. */ -}}
 {{- $security := merge (include "remora.containerSecurityContext" $v | fromJson) (pick (include "remora.podSecurityContext" $v | fromJson) "runAsNonRoot" "seccompProfile") -}}
 - name: remora
-  image: {{ include "remora.image" $v.image | quote }}
-  imagePullPolicy: {{ $v.image.pullPolicy }}
+  image: {{ include "remora.image" .image | quote }}
+  imagePullPolicy: {{ .image.pullPolicy }}
   restartPolicy: Always
   args: {{ concat $args (.args | default list) | toJson }}
   env:
@@ -74,28 +80,37 @@ The app starts once the agent has joined. The agent's API listens on loopback on
     {{- else }}
     - { name: REMORA_JOIN_TOKEN, valueFrom: { secretKeyRef: { name: {{ quote $v.names.edgeSecret }}, key: token } } }
     {{- end }}
-    - { name: POD_UID, valueFrom: { fieldRef: { fieldPath: metadata.uid } } }
     {{- range $env }}
     - {{ toJson . }}
     {{- end }}
-  {{- $tagged := $v.image }}
-  {{- if kindIs "map" $tagged }}{{ $tagged = omit $tagged "digest" }}{{ end }}
-  {{- if regexMatch `:v?0\.[0-2](\.[^/]*)?$` (include "remora.image" $tagged) }}
-  {{- /* These releases lack the flags below. */}}
-  startupProbe: { exec: { command: [/remora, ready] }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 300 }
-  {{- else }}
-  {{- /* The latches outlast a restart of the container, after which the servers may be unreachable. */}}
-  startupProbe: { exec: { command: [/remora, ready, --latch=/dev/shm/remora-started] }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 300 }
-  {{- /*
-  An update keeps the old pods until callers find the new ones. --wait reports that at once, in spite of the long period.
-  The threshold is never reached: no later trouble of the agent may take a serving pod out of its Kubernetes Services.
-  */}}
-  readinessProbe: { exec: { command: [/remora, ready, --instances, --wait=30s, --latch=/dev/shm/remora-ready] }, periodSeconds: 30, timeoutSeconds: 35, failureThreshold: 1000000 }
-  {{- end }}
   lifecycle: { preStop: { exec: { command: [/remora, drain] } } }
   resources: {{ toJson $v.sidecar.resources }}
   securityContext: {{ toJson $security }}
   {{- with $mounts }}
   volumeMounts: {{ toJson . }}
   {{- end }}
+{{- end -}}
+
+{{/*
+The init container that holds the app back until the agent has joined and written its files. Takes the arguments of `remora.edge`.
+Unlike a startup probe, it runs once for each pod, so a later restart of the agent does not wait for the servers.
+*/}}
+{{- define "remora.wait" -}}
+{{- $agent := include "remora.edge" . | fromYamlArray | first -}}
+{{- /* Not the variables for joining: a namespace may lack LOGIN_ROOT's ConfigMap, and a policy replaces only the agent's reference to it. */ -}}
+{{- $env := .env | default list -}}
+{{- if or .volumes (eq .v.sidecar.auth "serviceAccount") }}{{ $env = prepend $env (include "remora.controlSocketVariable" . | fromYaml) }}{{ end -}}
+- name: remora-wait
+  args: [ready, --wait=24h]
+  {{- with $env }}
+  env: {{ toJson . }}
+  {{- end }}
+  {{- /* With the agent's resources, the pod keeps its QoS class. With its user, the control socket can be opened. */}}
+  {{- range $key, $value := pick $agent "image" "imagePullPolicy" "resources" "securityContext" "volumeMounts" }}
+  {{ $key }}: {{ toJson $value }}
+  {{- end }}
+{{- end -}}
+
+{{- define "remora.controlSocketVariable" -}}
+{ name: REMORA_HTTP_ADDR, value: "unix:/tmp/control.sock" }
 {{- end -}}

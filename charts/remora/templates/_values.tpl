@@ -17,6 +17,9 @@ Every other template reads them through this one.
 {{- $_ := set $v "global" ($v.global | default dict) -}}
 {{- $_ := set $v "limits" ($v.limits | default dict) -}}
 {{- include "remora.translateBitnami" $v -}}
+{{- /* A digest replaces a tag, so the servers' digest would hide the sidecars' own tag. */ -}}
+{{- $inherited := $v.sidecar.image.tag | empty | ternary $v.image (omit $v.image "digest") -}}
+{{- $_ := set $v.sidecar "image" (merge ($v.sidecar.image | default dict) $inherited) -}}
 {{- $_ := set $v "replicas" (int $v.replicas) -}}
 {{- $_ := set $v "login" (or $v.inject.enabled (eq $v.sidecar.auth "serviceAccount")) -}}
 {{- if $v.login }}{{ $_ := set $v.acl "serviceAccountLogin" true }}{{ end -}}

@@ -3,7 +3,7 @@
 {{- $name := printf "%s.%s.warnings" $v.names.full $v.names.namespace }}
 {{- $metadata := include "remora.metadata" (dict "v" $v "name" $name "clusterScoped" true) }}
 {{- $triggers := include "remora.injectAnnotations" . }}
-{{- $known := concat (fromJsonArray $triggers) (include "remora.resourceAnnotations" . | fromJsonArray) }}
+{{- $known := concat (fromJsonArray $triggers) (list "remora.io/image") (include "remora.resourceAnnotations" . | fromJsonArray) }}
 # Warns of a pod that asks for a sidecar and gets none. Only a controller would see the warnings about
 # its pods, so workloads are checked too.
 apiVersion: admissionregistration.k8s.io/v1

@@ -33,7 +33,10 @@ matchConditions:
 {{- range $variable, $key := dict "REMORA_SERVICES" "services" "REMORA_UPSTREAMS" "upstreams" "REMORA_CONFIG_YAML" "config" }}
   {{- $env = append $env (dict "name" $variable "valueFrom" (dict "fieldRef" (dict "fieldPath" (printf "metadata.annotations['remora.io/%s']" $key)))) }}
 {{- end }}
+{{- $env = append $env (dict "name" "POD_IP" "valueFrom" (dict "fieldRef" (dict "fieldPath" "status.podIP"))) }}
 {{- $_ := set $v.sidecar "auth" "serviceAccount" }}
+{{- $agent := include "remora.edge" (dict "v" $v "image" $v.sidecar.image "env" $env) | fromYamlArray | first }}
+{{- $wait := include "remora.wait" (dict "v" $v "image" $v.sidecar.image) | fromYamlArray | first }}
 apiVersion: {{ $version }}
 kind: MutatingAdmissionPolicy
 {{ $metadata }}
@@ -42,7 +45,17 @@ spec:
   {{- include "remora.annotatedPods" $v | nindent 2 }}
     - name: without-agent
       expression: '!object.spec.?initContainers.orValue([]).exists(c, c.name == "remora") && !object.spec.containers.exists(c, c.name == "remora")'
-  variables: {{- include "remora.resourceVariables" $v | nindent 4 }}
+  variables:
+    {{- include "remora.resourceVariables" $v | nindent 4 }}
+    {{- include "remora.containersVariable" . | nindent 4 }}
+    - name: image
+      expression: object.metadata.annotations[?"remora.io/image"].orValue("")
+    # Names must be unique in a pod. There is one more candidate than there are names that could be in the way.
+    - name: taken_names
+      expression: variables.containers.map(c, string(c.name)).filter(name, name.startsWith("remora-wait"))
+    - name: wait_name
+      expression: |
+        (["remora-wait"] + variables.taken_names.transformList(i, name, "remora-wait-" + string(i + 2))).filter(name, !(name in variables.taken_names))[0]
   # One JSONPatch: an ApplyConfiguration cannot set `args`, and an empty list is lost between two patches.
   mutations:
     - patchType: JSONPatch
@@ -67,11 +80,19 @@ spec:
             ? JSONPatch{op: "add", path: "/spec/containers/" + string(i) + "/lifecycle/preStop", value: {"sleep": {"seconds": 5}}}
             : JSONPatch{op: "add", path: "/spec/containers/" + string(i) + "/lifecycle", value: {"preStop": {"sleep": {"seconds": 5}}}}) +
           // First, so that the other init containers have files and upstreams.
-          [JSONPatch{op: "add", path: "/spec/initContainers/0", value: {{ include "remora.edge" (dict "v" $v "env" $env) | fromYamlArray | first | include "remora.cel" }}}] +
+          [JSONPatch{op: "add", path: "/spec/initContainers/0", value: {{ include "remora.cel" $agent }}}] +
+          [JSONPatch{op: "add", path: "/spec/initContainers/0/env/-", value: {"name": "REMORA_CONTAINERS", "value": variables.containers_json}}] +
+          (variables.image == "" ? [] : [JSONPatch{op: "add", path: "/spec/initContainers/0/image", value: variables.image}]) +
           {{- include "remora.resourcePatches" $v | trim | nindent 10 }}
           // The agent has the pod's user, unless that is root.
           (object.spec.?securityContext.?runAsUser.orValue(1) != 0 ? [] :
             [JSONPatch{op: "add", path: "/spec/initContainers/0/securityContext/runAsUser", value: 65534}]) +
+          // The container that waits for the agent takes over what was adapted to this pod.
+          [JSONPatch{op: "add", path: "/spec/initContainers/1", value: {{ include "remora.cel" $wait }}}] +
+          [JSONPatch{op: "add", path: "/spec/initContainers/1/name", value: variables.wait_name}] +
+          {{- range list "image" "resources" "securityContext" }}
+          [JSONPatch{op: "copy", from: "/spec/initContainers/0/{{ . }}", path: "/spec/initContainers/1/{{ . }}"}] +
+          {{- end }}
           {{- $evictable := "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" }}
           [JSONPatch{op: "add", path: "/metadata/annotations/{{ replace "/" "~1" $evictable }}",
             value: object.metadata.annotations[?{{ quote $evictable }}].optMap(own, own + ",").orValue("") + "remora-tmp"}]

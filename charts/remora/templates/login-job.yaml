@@ -1,6 +1,7 @@
 {{- $v := include "remora.values" . | fromJson }}
 {{- if and $v.servers.enabled $v.login }}
 {{- $args := list "kubernetes" "login" "--wait=5m" }}
+{{- if $v.separateNamespaces }}{{ $args = append $args "--separate-namespaces" }}{{ end }}
 {{- range $v.sidecar.namespaces }}{{ $args = append $args (printf "--namespace=%s" .) }}{{ end }}
 {{- range $account, $prefixes := $v.sidecar.keys }}
   {{- range $prefixes }}{{ $args = append $args (printf "--keys=%s=%s" $account (replace "$" "$$" .)) }}{{ end }}

@@ -29,6 +29,10 @@ spec:
     - from: [{ namespaceSelector: {{ include "remora.sidecarNamespaces" $v }} }]
       ports: [{ port: 8300 }]
     {{- end }}
+    {{- if and $v.agentService.enabled (not $policy.agentsFrom) }}
+    # Agents outside Kubernetes. A Service may replace their addresses with a node's, so no range would match reliably.
+    - ports: [{ port: 8300 }]
+    {{- end }}
     {{- with $policy.extraIngress }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

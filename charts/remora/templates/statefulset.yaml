@@ -154,7 +154,10 @@ spec:
   {{- if $v.storage.enabled }}
   # These are immutable, so they do not get the chart's labels, which change with its version.
   volumeClaimTemplates:
-    - metadata:
+    # The API server adds apiVersion and kind. Without them here, Argo CD would always see a difference.
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
         {{- with $v.storage.annotations }}
         annotations: {{- include "remora.strings" (list .) | nindent 10 }}

@@ -7,9 +7,11 @@
 {{- /* The instances stay healthy while this pod is replaced. */}}
 {{- $config := dict "cluster" (dict "presence_ttl" "24h") "kubernetes_sync" (pick $v.sync "namespaces") }}
 {{- $env := list (dict "name" "REMORA_CONFIG_YAML" "value" (toJson $config)) }}
-{{- $edge := include "remora.edge" (dict "v" $v "node" (printf "kubernetes-%s" $v.sync.cluster) "env" $env "volumes" true) | fromYamlArray | first }}
+{{- $edge := include "remora.edge" (dict "v" $v "image" $v.image "node" (printf "kubernetes-%s" $v.sync.cluster) "env" $env "volumes" true) | fromYamlArray | first }}
+{{- $ready := dict "command" (list "/remora" "ready") }}
+{{- $_ := set $edge "startupProbe" (dict "exec" $ready "periodSeconds" 1 "timeoutSeconds" 5 "failureThreshold" 300) }}
 {{- /* A hung agent does not react to SIGTERM either. */}}
-{{- $_ := set $edge "livenessProbe" (dict "exec" (dict "command" (list "/remora" "ready"))
+{{- $_ := set $edge "livenessProbe" (dict "exec" $ready
   "periodSeconds" 15 "timeoutSeconds" 10 "failureThreshold" 4 "terminationGracePeriodSeconds" 5) }}
 {{- /* In place of Kubernetes' 300 s. They come first, because the first toleration that matches a taint counts. */}}
 {{- $tolerated := list }}
@@ -38,7 +40,7 @@ spec:
       serviceAccountName: {{ $name }}
       {{- include "remora.pod" $v | nindent 6 }}
       volumes: {{- include "remora.sidecarVolumes" . | nindent 8 }}
-      containers: {{- omit $edge "restartPolicy" "lifecycle" "readinessProbe" | list | toYaml | nindent 8 }}
+      containers: {{- omit $edge "restartPolicy" "lifecycle" | list | toYaml | nindent 8 }}
 ---
 apiVersion: v1
 kind: ServiceAccount
