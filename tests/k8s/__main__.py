@@ -17,10 +17,14 @@ from harness.wait import Failure
 
 from k8s import (
     backups,
+    hosts,
     injection,
     installation,
+    kubelet,
+    names,
     page,
     parity,
+    probes,
     recipes,
     released_sidecars,
     removal,
@@ -30,6 +34,7 @@ from k8s import (
     store,
     sync,
     teams,
+    upgrade,
 )
 from k8s.cluster import Cluster, local_cluster, other_cluster
 from k8s.commands import ROOT
@@ -38,10 +43,13 @@ from k8s.runner import Scenario, run_scenarios
 # The longest first, so that the jobs finish at about the same time.
 SCENARIOS: dict[str, Scenario] = {
     "parity": parity.parity,
-    "restart-alone": parity.restart_alone,
     "docs": page.docs,
     "scaling": servers.scaling,
     "inject": injection.inject,
+    "upgrade": upgrade.upgrade,
+    "probes": probes.probes,
+    "namespaces": names.namespaces,
+    "hosts": hosts.hosts,
     "released-chart": installation.released_chart,
     "reinstall": installation.reinstall,
     "rolling-app": sidecars.rolling_app,
@@ -65,10 +73,14 @@ SCENARIOS: dict[str, Scenario] = {
     "sync": sync.sync,
     "apply": installation.apply,
     "kubeadm": store.kubeadm,
+    "kubelet": kubelet.kubelet,
     "store": store.store,
 }
 # They change the node or the whole cluster.
-LOCAL_ONLY = ("kubeadm", "store", "labelled", "old-sidecars")
+LOCAL_ONLY = ("kubeadm", "store", "kubelet", "labelled", "old-sidecars", "upgrade", "hosts")
+# Each gets a cluster of its own, with so many members of etcd. `labelled` denies the JWTs of all other scenarios'
+# sidecars, `kubelet` makes their pods unready, and `store` stops the API server.
+ALONE = {"labelled": 1, "kubelet": 1, "store": 3}
 QUICK: dict[str, Scenario] = {
     "inject": injection.inject,
     "parity": parity.sample,
@@ -123,13 +135,11 @@ def main() -> None:
     start = time.monotonic()
     if arguments.kubeconfig and not selected:
         scenarios = {name: run for name, run in scenarios.items() if name not in LOCAL_ONLY}
-    # `store` stops the API server, so it gets a cluster of its own.
-    alone = {"store": scenarios.pop("store")} if "store" in scenarios else {}
-    # `labelled` denies the JWTs of all other scenarios' sidecars.
-    labelled = {"labelled": scenarios.pop("labelled")} if "labelled" in scenarios else {}
+    together = {name: run for name, run in scenarios.items() if name not in ALONE}
+    alone = [({name: scenarios[name]}, members) for name, members in ALONE.items() if name in scenarios]
     failed = []
     try:
-        for group, etcd_members in ((scenarios, 1), (labelled, 1), (alone, 3)):
+        for group, etcd_members in [(together, 1), *alone]:
             if group:
                 with open_cluster(arguments, etcd_members) as cluster:
                     failed += run_scenarios(cluster, group, arguments.jobs, arguments.keep)

@@ -87,6 +87,19 @@ class Client:
     def shell(self, script: str) -> str:
         return self.namespace.kubectl("exec", self.pod, "-c", "app", "--", "sh", "-c", script)
 
+    def status(self) -> Json:
+        return self.namespace.get("pod", self.pod)["status"]
+
+    def address(self) -> str:
+        return str(self.status()["podIP"])
+
+    def condition(self, kind: str) -> Json:
+        return next(condition for condition in self.status()["conditions"] if condition["type"] == kind)
+
+    def init_status(self, container: str) -> Json:
+        """Returns the status of an init container, which is empty until the kubelet has reported one."""
+        return next((status for status in self.status().get("initContainerStatuses", []) if status["name"] == container), {})
+
     def write(self, path: str, text: str) -> None:
         # Not through `cat > FILE`: containerd discards the input of a command that has closed its output.
         self.shell(f"printf %s {shlex.quote(text)} > {path}")

@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from harness.wait import Failure
+
 from k8s.commands import ROOT, run
 
 KUBE = ROOT / "tests/k8s/kube"
@@ -29,6 +31,12 @@ class Cluster:
     def command(self, *arguments: str | Path) -> list[str | Path]:
         """Returns a command line that runs where the API server is reachable."""
         return [KUBE, "run", *arguments] if self.directory else list(arguments)
+
+
+def local(path: Path | None) -> Path:
+    if path is None:
+        raise Failure("this scenario needs the local cluster")
+    return path
 
 
 def install_tools() -> Path:

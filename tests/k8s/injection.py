@@ -3,7 +3,8 @@
 from harness.wait import require
 
 from k8s import requests
-from k8s.client import POD_SECURITY, Client, busybox
+from k8s.apps import annotated_pod
+from k8s.client import Client, busybox
 from k8s.commands import expect_equal, expect_failure, wait_for
 from k8s.namespace import Json, Namespace
 from k8s.page import run_page
@@ -12,36 +13,26 @@ from k8s.release import Release
 UPSTREAM = requests.http("http://127.0.0.1:9000/motd")
 
 
-def annotated_pod(name: str, annotation: str, value: str, **more: Json) -> Json:
-    spec = {
-        "securityContext": POD_SECURITY,
-        "automountServiceAccountToken": False,
-        "terminationGracePeriodSeconds": 1,
-        "containers": [busybox("sleep 86400 & wait")],
-    }
-    metadata = {"name": name, "annotations": {f"remora.io/{annotation}": value}}
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec | more}
-
-
-def expect_refusal(apps: Namespace, annotation: str, value: str, reason: str) -> None:
-    apps.apply(annotated_pod(annotation, annotation, value))
+def expect_refusal(apps: Namespace, annotation: str, value: str, reason: str, **spec: Json) -> None:
+    apps.apply(annotated_pod(annotation, annotation, value, **spec))
     wait_for(reason, lambda: reason in apps.kubectl("logs", annotation, "-c", "remora"), True)
     expect_equal("the phase of a refused pod", apps.get("pod", annotation)["status"]["phase"], "Pending")
-    apps.kubectl("delete", "pod", annotation, "--wait=false")
+    apps.kubectl("delete", "pod", annotation)
 
 
 def inject(namespace: Namespace) -> None:
     """One annotation gives an app registration, an upstream and a file. Updates fail no request."""
-    run_page(namespace, "Inject the sidecar")
+    run_page(namespace, "Install", "Write keys to files")
     release = Release(namespace)
     apps = namespace.for_apps()
+    apps.kubectl("label", "namespace", apps.name, "pod-security.kubernetes.io/enforce=restricted")
     expect_equal("the Secrets of the app's namespace", apps.get("secrets")["items"], [])
 
     apps.apply(annotated_pod("client", "upstreams", "api:9000", initContainers=[busybox(UPSTREAM) | {"name": "init"}]))
     client = Client(apps, "client")
     release.remora("kv", "put", "api/motd", "changed")
     client.wait_for_success(f"{UPSTREAM} | grep changed")
-    expect_equal("restarts", apps.get("pod", "client")["status"]["initContainerStatuses"][1]["restartCount"], 0)
+    expect_equal("restarts", client.init_status("init")["restartCount"], 0)
 
     old_pods, old_servers = set(apps.pods("app=api")), set(release.pods().values())
     with client.count_requests("rolling the servers and the app", {"upstream": UPSTREAM}):

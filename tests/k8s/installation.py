@@ -1,12 +1,16 @@
 """Scenarios about the ways to install the chart."""
 
+import os
 import shutil
 from pathlib import Path
 
+from harness.wait import require
+
 from k8s import requests
 from k8s.client import Client, run_remora
+from k8s.cluster import import_image
 from k8s.commands import ROOT, expect_equal, run, wait_for
-from k8s.namespace import Namespace
+from k8s.namespace import Json, Namespace
 from k8s.release import CHART, Release
 
 RELEASED = "22fc51b"
@@ -43,6 +47,15 @@ def extract_chart(namespace: Namespace, commit: str) -> Path:
     run(["git", "-C", ROOT, "archive", f"--output={archive}", commit, "charts/remora"])
     run(["tar", "-C", namespace.directory, "-xf", archive])
     return namespace.directory / "charts/remora"
+
+
+def install_commit(release: Release, commit: str, **values: Json) -> None:
+    """Installs the chart of an earlier commit, with an image of the binary that tests/upgrade/run has built of it."""
+    binary = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "upgrade" / commit / "remora"
+    require(binary.is_file(), f"there is no {binary}: run `tests/upgrade/run {commit}`")
+    import_image(binary, f"registry.example/remora:{commit}")
+    image = {"repository": "registry.example/remora", "tag": commit}
+    release.install(chart=extract_chart(release.namespace, commit), image=image, **values)
 
 
 def released_chart(namespace: Namespace) -> None:

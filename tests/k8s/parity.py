@@ -12,9 +12,9 @@ from pathlib import Path
 
 from harness.wait import Failure, require
 
+from k8s.apps import annotated_pod
 from k8s.client import AGENT_PID, POD_SECURITY, Client, busybox
 from k8s.commands import wait_for
-from k8s.injection import annotated_pod
 from k8s.namespace import Json, Namespace
 from k8s.release import Release
 
@@ -218,18 +218,6 @@ def parity(namespace: Namespace) -> None:
     run_table(namespace, (1, 3), list(DISRUPTIONS))
 
 
-def restart_alone(namespace: Namespace) -> None:
-    """A pod stays in its Service if its sidecar restarts while the servers are down."""
-    release = Release(namespace)
-    release.install(replicas=1, inject={"enabled": True})
-    app = App(namespace, 1)
-    app.create()
-    app.wait_for_pods(1)
-    release.scale(0)
-    restart_sidecar(app)
-    app.wait_for_pods(1)
-
-
 def sample(namespace: Namespace) -> None:
-    """The row that needs both the sidecar's readiness probe and the draining of open requests."""
+    """The row that needs both a prompt first check and the draining of open requests."""
     run_table(namespace, (1,), ["roll to a slow start"])

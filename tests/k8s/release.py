@@ -2,9 +2,11 @@
 
 import base64
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from k8s.client import Client
 from k8s.commands import ROOT, TIMEOUT, wait_for
 from k8s.namespace import Json, Namespace
 
@@ -60,6 +62,23 @@ class Release:
 
     def remora_json(self, *arguments: str) -> Json:
         return json.loads(self.remora(*arguments, "--json"))
+
+    def read_health(self, path: str) -> Json:
+        proxy = f"/api/v1/namespaces/{self.namespace.name}/services/{self.fullname}:http/proxy"
+        return json.loads(self.namespace.kubectl("get", f"--raw={proxy}/v1/health/{path}"))
+
+    def health(self, service: str) -> list[str]:
+        """Returns the sorted statuses of a service's own checks."""
+        return sorted(check["Status"] for check in self.read_health(f"checks/{service}"))
+
+    def wait_for_instances(self, service: str, pods: Sequence[Client]) -> None:
+        """Waits until these pods are the only healthy instances."""
+
+        def list_addresses() -> list[str]:
+            entries = self.read_health(f"service/{service}?passing")
+            return sorted(entry["Service"]["Address"] or entry["Node"]["Address"] for entry in entries)
+
+        wait_for(f"the instances of {service}", list_addresses, sorted(pod.address() for pod in pods))
 
     def back_up(self, job: str) -> None:
         """Runs the backup CronJob now."""

@@ -1,29 +1,21 @@
 """The scenario of an app whose sidecars are of an earlier release."""
 
 import json
-import os
 
-from harness.wait import require
-
-from k8s.cluster import import_image
-from k8s.commands import ROOT, expect_equal, wait_for
-from k8s.installation import extract_chart
+from k8s.commands import expect_equal, wait_for
+from k8s.installation import install_commit
 from k8s.namespace import Namespace
 from k8s.release import Release
 from k8s.sidecars import UPSTREAM, start_caller
 
 COMMIT = "6c4e996"
-BINARY = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "upgrade" / COMMIT / "remora"
 
 
 def released_sidecars(namespace: Namespace) -> None:
     """A rolling update replaces sidecars of 6c4e996 by injected ones. `tests/upgrade/run 6c4e996` builds those."""
-    require(BINARY.is_file(), f"there is no {BINARY}: run `tests/upgrade/run {COMMIT}`")
-    import_image(BINARY, f"registry.example/remora:{COMMIT}")
     release = Release(namespace)
-    image = {"repository": "registry.example/remora", "tag": COMMIT}
     example = {"enabled": True, "image": "busybox:1", "replicas": 1}
-    release.install(chart=extract_chart(namespace, COMMIT), replicas=1, image=image, sidecarExample=example)
+    install_commit(release, COMMIT, replicas=1, sidecarExample=example)
 
     # A copy of that release's example, which the chart's upgrade leaves alone.
     pod = namespace.get("deployment", f"{release.fullname}-sidecar-example")["spec"]["template"]["spec"]

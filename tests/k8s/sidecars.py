@@ -70,16 +70,16 @@ def defaults(namespace: Namespace) -> None:
     api = requests.http(f"http://{address}:8500/livez")
     expect_failure("a request to another pod's agent", lambda: client.shell(api), "refused")
 
-    def count_failed_probes() -> int:
-        events = namespace.get("events", "--field-selector=reason=Unhealthy")["items"]
-        new_pods = set(namespace.pods("app=web")) - set(good_pods)
-        return sum(event.get("count") or 1 for event in events if event["involvedObject"]["name"] in new_pods)
+    def is_held_back() -> bool:
+        new_pods = [Client(namespace, pod) for pod in namespace.pods("app=web") if pod not in good_pods]
+        waiting = [pod for pod in new_pods if "running" in pod.init_status("remora-wait").get("state", {})]
+        return any("WARN" in namespace.kubectl("logs", pod.pod, "-c", "remora") for pod in waiting)
 
     # The Service has no port 8300.
     join = {"name": "REMORA_JOIN", "value": "remora-remora:8300"}
     with client.count_requests("an update that cannot join", {"upstream": UPSTREAM}):
         patch_web(namespace, {"initContainers": [{"name": "remora", "env": [join]}]})
-        wait_for("five failed probes", lambda: count_failed_probes() >= 5, True)
+        wait_for("a new pod that waits for its failing agent", is_held_back, True)
     pods = namespace.get("pods", "--selector=app=web")["items"]
     running = [pod["metadata"]["name"] for pod in pods if pod["status"]["phase"] == "Running"]
     expect_equal("the pods whose app runs", sorted(running), good_pods)

@@ -5,14 +5,13 @@ import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from pathlib import Path
 
-from harness.wait import Failure, require
+from harness.wait import require
 
 from k8s import workload
 from k8s.api import Api, names, version
 from k8s.client import Client
-from k8s.cluster import KUBE
+from k8s.cluster import KUBE, local
 from k8s.commands import expect_equal, run, wait_for
 from k8s.namespace import Json, Namespace
 
@@ -52,12 +51,6 @@ class Store:
 
         wait_for(f"a leader of {self.name}", count_leaders, 1)
         return f"{self.name}-{leaders[0]}"
-
-
-def local(path: Path | None) -> Path:
-    if path is None:
-        raise Failure("this scenario needs the local cluster")
-    return path
 
 
 def start_remora(remora: Store) -> None:

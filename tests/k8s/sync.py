@@ -12,7 +12,7 @@ SYNC = "app.kubernetes.io/name=remora-sync"
 
 
 def sync(namespace: Namespace) -> None:
-    """The catalog follows a labelled Service through a failed probe, a restart of the sync, and the label's removal."""
+    """The catalog follows a labelled Service through a failed probe, the sync's restart and absence, and the label's removal."""
     release = Release(namespace)
     release.install(replicas=1, sync={"enabled": True, "cluster": "test"})
     probe = {"readinessProbe": {"exec": {"command": ["test", "!", "-e", "/tmp/down"]}, "periodSeconds": 1}}
@@ -39,6 +39,10 @@ def sync(namespace: Namespace) -> None:
         namespace.kubectl("delete", "pod", f"--selector={SYNC}")
         namespace.kubectl("delete", "pod", "b", "--wait=false")
         wait_for_pods("c")
+    release.upgrade(sync={"enabled": False})
+    wait_for("the service without the sync", lambda: "postgres" in release.remora("services"), False)
+    release.upgrade(sync={"enabled": True})
+    wait_for_pods("c")
     namespace.kubectl("label", "service", "db", "remora.io/service-")
     wait_for("the service's removal", lambda: "postgres" in release.remora("services"), False)
 

@@ -3,9 +3,9 @@
 import json
 from functools import partial
 
+from k8s.apps import annotated_pod
 from k8s.client import Client, busybox
 from k8s.commands import TIMEOUT, expect_equal, expect_failure, wait_for
-from k8s.injection import annotated_pod
 from k8s.namespace import Json, Namespace
 from k8s.release import CHART, Release
 
