@@ -59,6 +59,21 @@ fn the_newest_dated_backup_is_restored_into_a_new_cluster() {
 }
 
 #[test]
+fn only_an_empty_cluster_needs_a_backup_for_a_restore_if_empty() {
+    let agent = Agent::start(spec("server"));
+    let at = agent.spec.loopback;
+    let dirs = [agent.path("no-backups"), agent.path("missing")];
+    fs::create_dir(&dirs[0]).unwrap();
+    for dir in &dirs {
+        assert!(!snapshot(at, "restore --if-empty", dir).status.success(), "{dir:?}");
+    }
+    agent.client().put("/v1/kv/color", "blue").unwrap();
+    for dir in &dirs {
+        assert!(snapshot_ok(at, "restore --if-empty", dir).contains("the cluster has keys"));
+    }
+}
+
+#[test]
 fn every_kind_of_user_data_prevents_a_restore_if_empty() {
     let agent = Agent::start(spec("server"));
     let at = agent.spec.loopback;
