@@ -98,7 +98,7 @@ impl remora_admin::Frontends for Frontends {
         let (is_registered, state) = (gates.is_open(Gate::Registered), cluster.snapshot());
         let is_healthy = is_registered
             && !state.is_failed(&cluster.name().folded())
-            && self.listing.passes_in(&state);
+            && self.listing.has_healthy_instance(&state);
         self.was_healthy.fetch_or(is_healthy, Ordering::Relaxed) || is_healthy
     }
 

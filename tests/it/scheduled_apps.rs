@@ -142,9 +142,10 @@ fn every_report_has_the_latest_result_without_a_leader() {
 }
 
 #[test]
-fn a_pod_is_ready_from_the_first_time_that_its_instances_pass() {
-    let spec = AgentSpec::server("host").with("services: [{ name: a, checks: [{ ttl: 1h }] }]");
-    let host = Agent::start(spec);
+fn a_pod_is_ready_from_the_first_time_that_one_of_its_instances_passes() {
+    let services = ["a", "b"].map(|name| json!({ "name": name, "checks": [{ "ttl": "1h" }] }));
+    let host =
+        Agent::start(AgentSpec::server("host").with(&format!("services: {}", json!(services))));
     assert!(fails(&host, "remora ready --instances").1.contains("has not passed yet"));
     for report in ["pass", "fail"] {
         put(&host, &format!("check/{report}/service:a"), &Value::Null);

@@ -62,7 +62,7 @@ pub trait Frontends: Send + Sync {
     fn checks(&self, is_visible: &dyn Fn(&str) -> bool) -> Value;
     /// Returns the state with the latest results of this agent's checks.
     fn with_latest(&self, state: Arc<remora_state::State>) -> Arc<remora_state::State>;
-    /// Returns whether this or an earlier call has found all instances of this agent healthy.
+    /// Returns whether this or an earlier call has found a healthy instance of this agent, or none at all.
     fn has_been_healthy(&self) -> bool;
     /// Returns the SRV records with which DNS answers for a service, as far as `reader` sees them.
     fn dns(&self, service: &str, reader: Visibility) -> Vec<String>;

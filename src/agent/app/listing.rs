@@ -38,9 +38,17 @@ impl Listing {
     }
 
     /// Another replica may stop only once this holds in the catalog, where clients look.
-    pub(in crate::agent) fn passes_in(&self, state: &State) -> bool {
+    fn passes_in(&self, state: &State) -> bool {
         let own = app_instances(state, &self.cluster.name().folded());
         own.iter().flat_map(|view| view.checks).all(|check| check.status != Health::Critical)
+    }
+
+    /// Returns false while all of the app's instances are critical in the catalog. Some may fail by
+    /// design, such as the `primary` of a database's replica.
+    pub(in crate::agent) fn has_healthy_instance(&self, state: &State) -> bool {
+        let own = app_instances(state, &self.cluster.name().folded());
+        own.is_empty()
+            || own.iter().any(|view| view.checks.iter().all(|it| it.status != Health::Critical))
     }
 
     pub(super) fn replicated_services(&self) -> BTreeSet<String> {

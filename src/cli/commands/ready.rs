@@ -26,7 +26,7 @@ pub(in crate::cli) struct Args {
         value_parser = crate::cli::flags::duration
     )]
     wait: Option<Duration>,
-    /// Also require that the agent's instances have become healthy, as a pod's readiness probe
+    /// Also require that one of the agent's instances has become healthy, as a pod's readiness probe
     #[arg(long)]
     instances: bool,
     /// Record the first success as `FILE.$POD_UID`. From then on, only require that the agent responds
