@@ -10,6 +10,7 @@ use remora_cluster::{Cluster, MAX_REPORT, REPORT_TTL};
 use remora_lifecycle::Gate;
 use remora_model::limits;
 use remora_telemetry::{Reading, Value};
+use remora_text::shell::remora_command;
 
 use super::{AdminParts, diagnosis, status};
 
@@ -66,7 +67,12 @@ pub(super) fn read(cluster: &Cluster) -> Vec<(String, Vec<Problem>)> {
             return Some((name.to_owned(), serde_json::from_slice(report).ok()?));
         }
         state.node(name)?.def.meta.get(SYNC_META).filter(|_| is_complete)?;
-        let text = "the sync is unreachable, so its instances may be stale".to_owned();
+        // `force-leave` refuses a node until its TTL has passed. Of a report, only the summary is shown.
+        let revoke = remora_command(&["revoke"], name);
+        let text = format!(
+            "the sync is unreachable, so its instances may be stale. `{revoke}` removes them; \
+             repeat it with --undo to let the sync return"
+        );
         Some((name.to_owned(), vec![Problem::new(Level::Warning, Kind::Agent, "kubernetes", text)]))
     });
     problems.collect()

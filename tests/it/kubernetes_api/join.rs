@@ -149,7 +149,8 @@ fn sidecars_rejoin_a_reinstalled_cluster_once_it_is_restored() {
     setup.server.kill();
     fs::remove_dir_all(setup.server.path("data")).unwrap();
     setup.server.start_again();
-    sidecars[0].wait_for_log("there is no such auth method");
+    sidecars[0]
+        .wait_for_log("there is no such auth method; in Kubernetes, `helm upgrade` creates it");
     sidecars[1].wait_for_log("for a restore");
     setup.remora("snapshot restore --if-empty backup");
     sidecars[0].wait_for_log("lacks the policy remora-sidecars_shop_web");

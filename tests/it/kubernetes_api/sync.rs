@@ -200,6 +200,8 @@ fn a_lost_sync_shows_at_the_servers_and_its_successor_follows_all_namespaces() {
     };
     edge.kill();
     wait_for_warning(true);
+    let problems = server.client().get("/status/problems").unwrap().text();
+    assert!(problems.contains("`remora revoke sync` removes them"), "{problems}");
     assert_eq!(endpoints(&server), [(1, true)]);
     mock.objects.lock().slices.list.push(in_namespace("test", 2));
     edge.spec.extra = "kubernetes_sync: { namespaces: ['*'] }".into();

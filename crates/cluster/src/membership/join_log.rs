@@ -11,6 +11,7 @@ use remora_model::{NodeId, NodeName, Role};
 
 use super::join_client::JoinRejection;
 use super::name_conflict::NameConflict;
+use crate::peer::messages::auth::JwtLoginError;
 use crate::peer::messages::denial::Denial;
 use crate::peer::status::SUBJECT;
 
@@ -46,7 +47,13 @@ impl JoinFailures {
         if std::mem::replace(&mut self.was_rejected, decided) && is_limited {
             return None;
         }
-        let why = rejection.to_string();
+        let mut why = rejection.to_string();
+        // The hint is added here, because the text of a denial is frozen.
+        if why.ends_with(&JwtLoginError::NoMethod.to_string()) {
+            why.push_str(
+                "; in Kubernetes, `helm upgrade` creates it with `remora kubernetes login`",
+            );
+        }
         let waiting = format!("waiting to join: {why}");
         if rejection.is_name_conflict() {
             self.status_board.clear(SUBJECT);
