@@ -1,6 +1,8 @@
 //! Builds the agent bottom-up from its config, starts it, and stops it in reverse.
 
 mod app;
+#[cfg(test)]
+mod chart_defaults;
 mod config_watch;
 mod control_loop;
 mod frontends;

@@ -21,7 +21,7 @@ use super::{Agent, REJOINING, Signals, port_users};
 
 /// The time for open requests to end when the agent stops, before they are cut off. It includes the
 /// time in which the upstreams drain, but at least `DRAIN_MIN` is left after that.
-const DRAIN: Duration = Duration::from_secs(10);
+pub(super) const DRAIN: Duration = Duration::from_secs(10);
 const DRAIN_MIN: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a sidecar without upstreams waits for its app to exit.
