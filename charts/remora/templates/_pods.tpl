@@ -99,13 +99,14 @@ spec:
 
 {{/*
 The spec of a Job that runs `remora`. Takes `v` and `args`, and optionally `retries`, `envFrom`,
-`claim` (mounted at /backup) and `serviceAccount`. A Job with a service account calls Kubernetes, any
-other calls the servers.
+`claim` (mounted at /backup), `serviceAccount` and `env`. A Job with a service account calls Kubernetes,
+one with `env` brings its own credentials, and any other calls the servers' API.
 */}}
 {{- define "remora.job" -}}
 {{- $v := .v -}}
 {{- $own := dict "app.kubernetes.io/name" (printf "%s-job" $v.names.app) "app.kubernetes.io/instance" $v.names.release -}}
-{{- $tls := and $v.tls.enabled (not .serviceAccount) -}}
+{{- $callsApi := not (or .serviceAccount .env) -}}
+{{- $tls := and $v.tls.enabled $callsApi -}}
 backoffLimit: {{ .retries | default 0 }}
 template:
   metadata:
@@ -131,7 +132,10 @@ template:
         {{- with .envFrom }}
         envFrom: {{ toJson . }}
         {{- end }}
-        {{- if not .serviceAccount }}
+        {{- with .env }}
+        env: {{ toJson . }}
+        {{- end }}
+        {{- if $callsApi }}
         env:
           - name: REMORA_HTTP_ADDR
             value: {{ printf "%s://%s:%d" ($tls | ternary "https" "http") $v.names.host (int $v.service.ports.http) }}
