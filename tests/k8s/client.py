@@ -120,7 +120,8 @@ class Client:
     @contextmanager
     def count_requests(self, what: str, requests: Mapping[str, str]) -> Iterator[None]:
         """Sends the requests, which are shell commands, from before the block until after it. None may fail."""
-        self.shell("rm -rf /tmp/requests; mkdir /tmp/requests")
+        # The pod may still be starting.
+        self.wait_for_success("rm -rf /tmp/requests; mkdir /tmp/requests")
         for name, request in requests.items():
             self.wait_for_success(request)
             self.write(f"/tmp/requests/{name}", request)
