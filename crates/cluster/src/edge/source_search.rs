@@ -189,6 +189,11 @@ impl Sources {
         let connect_time = started.elapsed();
         let is_relay = stream.caller.peer.is_some_and(|peer| peer.role == Role::Relay);
         let source = Contact { addr, is_relay };
+        // Over a long distance, the first frame takes another round trip, which heartbeats cannot
+        // spare after the handshakes. They need only the connection.
+        if connect_time > HEAD_START {
+            self.selector.record_contact(source);
+        }
         match self.read_status(&mut stream).await {
             Ok(status) => Ok(Offer { source, stream, status, connect_time }),
             Err(error) => {
