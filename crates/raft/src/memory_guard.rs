@@ -100,7 +100,7 @@ impl MemoryGuard {
     pub(crate) fn must_stall_replay(&self) -> bool {
         // The buffers with which the log was opened take tens of MiB, so on a very small server
         // even a state that is safe later may not fit now.
-        !self.is_stalled() && memory::budget().sample() >= Pressure::Critical
+        !self.is_stalled() && memory::budget().sample_reserved() >= Pressure::Critical
     }
 
     /// Returns a decoder for a snapshot, which stops at what fits beside this state.
