@@ -9,11 +9,15 @@ use tokio::time::sleep;
 
 use remora_client::Probe;
 
+use crate::agent::Signals;
 use crate::cli::Result;
 use crate::cli::connection::ApiArgs;
+use crate::cli::console::signals::interrupted;
 
 /// Interval between polls of an agent that is not ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a long wait prints its reason.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
@@ -37,11 +41,25 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) async fn run(args: &Args) -> Result {
+    // As the first process of an init container, it would ignore SIGTERM without a handler.
+    let mut signals = Signals::listen()?;
+    tokio::select! {
+        result = wait(args) => result,
+        signal = signals.next() => Err(interrupted(signal, "waiting for the agent")),
+    }
+}
+
+async fn wait(args: &Args) -> Result {
     let started = Instant::now();
+    let mut next_report = REPORT_INTERVAL;
     loop {
         let Err(error) = check(args).await else { return Ok(()) };
         if args.wait.is_none_or(|wait| started.elapsed() >= wait) {
             return Err(error);
+        }
+        if started.elapsed() >= next_report {
+            note!("remora: still waiting: {:#}", error.error);
+            next_report = started.elapsed() + REPORT_INTERVAL;
         }
         sleep(POLL_INTERVAL).await;
     }
