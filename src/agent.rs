@@ -193,9 +193,10 @@ impl Agent {
             tls: http.tls(),
             sockets: sockets.clone(),
             tracer: tracer.clone(),
-            zone: remora_proxy::DnsZone::new(&resolved.dns.domains),
+            zone: remora_proxy::DnsZone::new(&resolved.dns.domains, resolved.dns.namespace.clone()),
         };
         let upstreams = remora_proxy::bind(resolved.proxy, shared)?;
+        let separates_namespaces = resolved.dns.namespace.name().is_some();
         let dns = remora_dns::bind(resolved.dns, &sockets)?;
         sockets.forget_rest();
 
@@ -217,7 +218,14 @@ impl Agent {
             let api_server = ApiServer::of_this_pod().context("kubernetes_sync")?;
             let (cluster, registration, context) =
                 (cluster.clone(), registration.clone(), frontends.clone());
-            let sync = KubernetesSync { api_server, namespaces, cluster, registration, context };
+            let sync = KubernetesSync {
+                api_server,
+                namespaces,
+                separates_namespaces,
+                cluster,
+                registration,
+                context,
+            };
             frontends.tasks.spawn("kubernetes sync", sync.run());
         }
         if std::env::var_os(REJOINING).is_some() {

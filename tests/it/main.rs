@@ -60,6 +60,7 @@ mod logins;
 mod main_job;
 mod membership;
 mod names;
+mod namespaces;
 mod nomad_requests;
 mod open_streams;
 mod operate;

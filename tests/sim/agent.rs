@@ -61,7 +61,7 @@ impl Agent {
             check_tls: Vec::new(),
             exec_checks: false,
             supervises_app: false,
-            recovery: Duration::ZERO,
+            pod_checks: Default::default(),
             lasting_drain: Duration::from_secs(15),
             wan_address: None,
             // Registrations would be persisted on the real disk.

@@ -73,6 +73,10 @@ It has no probes: Kubernetes counts a sidecar's probes towards the pod's readine
   env:
     - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
     - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+    {{- if $v.separateNamespaces }}
+    {{- /* For `remora render` in `kubectl exec`. The agent has the flag, which an older image rejects instead of ignoring it. */}}
+    - { name: REMORA_NAMESPACE, value: $(POD_NAMESPACE) }
+    {{- end }}
     {{- if and $login $v.sidecar.root }}
     - { name: LOGIN_ROOT, value: {{ quote $v.sidecar.root }} }
     {{- else if $login }}

@@ -42,6 +42,7 @@ pub fn diagnose(status: &AgentStatus, catalog: &Catalog, now: SystemTime) -> Rep
     others.extend(cluster::paused_expiry(status));
     others.extend(storage::find(status));
     others.extend(services.into_problems());
+    others.extend(services::find_shared(catalog));
 
     let node_headline = nodes.headline();
     let (mut problems, degraded_nodes) = nodes.into_problems();

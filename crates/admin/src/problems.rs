@@ -10,8 +10,8 @@ use axum::response::Response;
 
 use remora_access::{Caller, Level, RequiredPermission, Resource, Visibility};
 use remora_admin_api::check_title;
-use remora_model::{Folded, Health};
-use remora_state::{CheckRow, State};
+use remora_model::{Folded, Health, NAMESPACE_META};
+use remora_state::{CheckRow, InstanceView, State};
 
 use super::credentials::Reader;
 use super::health::{HealthChanges, has_left};
@@ -39,6 +39,7 @@ pub async fn show(
         };
         catalog.reported =
             edge_problems::read(&parts.cluster).into_iter().filter(|it| may_read(&it.0)).collect();
+        catalog.shared_services = shared_services(&state, &visibility);
         catalog.is_filtered |=
             state.members().any(|it| it.role.follows() && !may_read(it.name.as_str()));
     }
@@ -69,6 +70,33 @@ fn read_catalog(state: &State, visibility: &Visibility, changes: &HealthChanges)
         }
     }
     catalog
+}
+
+/// Returns the services whose instances are in several Kubernetes namespaces, with those.
+fn shared_services(state: &State, visibility: &Visibility) -> BTreeMap<String, BTreeSet<String>> {
+    let mut shared = BTreeMap::new();
+    for name in state.service_names().filter(|name| visibility.service(name.as_str())) {
+        let visible =
+            state.instances(name.as_str()).filter(|it| visibility.node(&it.node.def.name));
+        let namespaces: BTreeSet<&str> =
+            visible.filter_map(|it| namespace_of(state, &it)).collect();
+        if namespaces.len() > 1 {
+            shared.insert(name.to_string(), namespaces.into_iter().map(str::to_owned).collect());
+        }
+    }
+    shared
+}
+
+/// Returns the namespace of an instance that a sync or a sidecar has registered.
+fn namespace_of<'a>(state: &State, view: &InstanceView<'a>) -> Option<&'a str> {
+    let node = &view.node.def;
+    if let Some(namespace) = view.instance.def.meta.get(NAMESPACE_META) {
+        return Some(namespace);
+    }
+    if node.agent.is_some_and(|agent| state.has_joined_by_login(agent)) {
+        return node.name.rsplit_once('.').map(|(_pod, namespace)| namespace);
+    }
+    node.meta.get(NAMESPACE_META).map(String::as_str)
 }
 
 /// Returns the services with an instance whose own check, or whose node's, does not pass.

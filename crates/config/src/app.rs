@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, de};
 
 use remora_lifecycle::Signal;
 use remora_lifecycle::process::Stop;
-use remora_model::validate_service_name;
+use remora_model::{Namespace, validate_service_name};
 
 use super::env_names::EnvNames;
 use super::value_types::Argv;
@@ -50,6 +50,19 @@ pub struct AppSpec {
     pub watch: Vec<ServiceWatch>,
     /// The address of the agent's own HTTP listener, for commands that call its API.
     pub api: Option<String>,
+}
+
+impl AppSpec {
+    /// Replaces the names of the services that it waits for or watches by those of the catalog.
+    pub(super) fn qualify_names(&mut self, namespace: &Namespace) {
+        let awaited = self.wait_for.iter_mut().filter_map(|dependency| match dependency {
+            Dependency::Service(name) => Some(name),
+            Dependency::Address(_) => None,
+        });
+        for name in awaited.chain(self.watch.iter_mut().map(|watch| &mut watch.service)) {
+            *name = namespace.qualify(name).into_owned();
+        }
+    }
 }
 
 /// The action when the app's files or variables have changed.

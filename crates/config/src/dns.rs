@@ -27,6 +27,7 @@ pub(super) fn dns(section: DnsSection, flags: &[Listen]) -> Result<remora_dns::C
     }
     let ttl = section.ttl;
     Ok(remora_dns::Config {
+        namespace: Default::default(),
         listen,
         insecure: section.insecure,
         domains: section.domains.unwrap_or(default.domains),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use remora_cluster::ConfiguredRole;
 use remora_identity::Lifetimes;
-use remora_model::{NodeName, SortedMap, limits};
+use remora_model::{NAMESPACE_META, Namespace, NodeName, SortedMap, limits};
 use remora_raft::LogSizes;
 use remora_state::{DEFAULT_DATACENTER, Extent, LEVEL, OwnDatacenter, Settings};
 use remora_telemetry::Tracer;
@@ -19,6 +19,7 @@ use super::join_route;
 use super::kubernetes::{LoginSection, SyncSection};
 use super::listeners;
 use super::name::name;
+use super::pod::Pod;
 use super::ports::check_conflicts;
 use super::previous_run::PreviousRun;
 use super::resolved::Resolved;
@@ -69,6 +70,12 @@ pub struct Flags {
     /// Likewise, by destination.
     pub templates: Vec<TemplateSection>,
     pub sidecar: bool,
+    /// The namespace of the services whose names the config and the app do not qualify.
+    pub namespace: Namespace,
+    /// The Kubernetes namespace that a sidecar runs in, whether or not it qualifies names.
+    pub pod_namespace: Option<String>,
+    /// The pod of an injected sidecar.
+    pub pod: Option<Pod>,
     pub run: Option<RunSection>,
 }
 
@@ -81,6 +88,8 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
     overlay(&mut file.services, &flags.services, |a, b| a.def.id == b.def.id);
     overlay(&mut file.upstreams, &flags.upstreams, |a, b| a.listen == b.listen);
     overlay(&mut file.templates, &flags.templates, |a, b| a.destination == b.destination);
+    qualify_names(&mut file, &flags.namespace);
+    let readiness_probes = flags.pod.as_ref().map(|pod| pod.add_probes(&mut file.services));
     let data_dir = flags.data_dir.as_ref().or(file.data_dir.as_ref());
     let previous = PreviousRun::load(data_dir.map(PathBuf::as_path));
     let node = name(flags.node.as_ref().or(file.node.as_ref()), previous.as_ref())?;
@@ -89,13 +98,18 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
     let etcd = etcd(&file.limits)?;
     let mut dns = super::dns::dns(file.dns.clone(), &flags.dns)?;
     let (cluster, mut registration) = members(&file, flags, node, previous.as_ref())?;
+    registration.pod_checks.readiness_probes = readiness_probes.transpose()?.unwrap_or_default();
     dns.datacenter = cluster.datacenter.clone();
+    dns.namespace = flags.namespace.clone();
     let http = listeners::resolve(&file.http, &cluster)?;
     let may_be_server = cluster.data_dir.is_some()
         && !matches!(cluster.role, ConfiguredRole::Edge | ConfiguredRole::Relay);
-    let app = super::run::app(file.run.take(), flags.run.clone(), &http.listen)?;
+    let mut app = super::run::app(file.run.take(), flags.run.clone(), &http.listen)?;
+    if let Some(app) = &mut app {
+        app.qualify_names(&flags.namespace);
+    }
     registration.supervises_app = app.as_ref().is_some_and(|app| !app.command.is_empty());
-    let recovery = registration.recovery;
+    let recovery = registration.pod_checks.recovery;
     let own = datacenter.as_deref().unwrap_or_default();
     let resolved = Resolved {
         has_routed_address: cluster.bind.ip().is_unspecified()
@@ -122,6 +136,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
         files: remora_files::Config {
             data_dir: data_dir.cloned(),
             datacenter,
+            namespace: flags.namespace.clone(),
             ..file_outputs(file.templates, file.files, file.reloads)?
         },
         traces: super::traces::traces(file.traces, cluster.name.to_string()),
@@ -137,6 +152,16 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
     }
     check_conflicts(&resolved)?;
     Ok(resolved)
+}
+
+/// Replaces the names of services and upstreams by those of the catalog. The ids of instances stay.
+fn qualify_names(file: &mut File, namespace: &Namespace) {
+    for Service { def, .. } in &mut file.services {
+        def.name = namespace.qualify(&def.name).into();
+    }
+    for upstream in &mut file.upstreams {
+        upstream.qualify_names(namespace);
+    }
 }
 
 fn proxy(file: &File, own: &str, node: IpAddr, recovery: Duration) -> Result<remora_proxy::Config> {
@@ -363,7 +388,7 @@ fn members(
         node_id: file.node_id.map(|id| id.0),
         address: advertise.ip().to_string(),
         wan_address: section.advertise_wan,
-        meta: node_meta(file)?,
+        meta: node_meta(file, flags)?,
         presence_ttl,
         services: services.collect(),
         checks: file.checks.iter().map(|check| check.0.clone()).collect(),
@@ -371,7 +396,10 @@ fn members(
         check_tls: super::check_tls::resolve(&file.check_tls)?,
         exec_checks: file.exec_checks,
         supervises_app: false,
-        recovery: if flags.sidecar { POD_RECOVERY } else { Duration::ZERO },
+        pod_checks: remora_registration::PodChecks {
+            recovery: if flags.sidecar { POD_RECOVERY } else { Duration::ZERO },
+            ..Default::default()
+        },
         lasting_drain: if flags.sidecar { LASTING_POD_DRAIN } else { LASTING_DRAIN },
         data_dir: data_dir.clone(),
     };
@@ -479,8 +507,16 @@ fn client_urls(section: &HttpSection, agent: IpAddr) -> Vec<String> {
 }
 
 /// Returns the metadata of this node, which includes its locality.
-fn node_meta(file: &File) -> Result<SortedMap<String>> {
+fn node_meta(file: &File, flags: &Flags) -> Result<SortedMap<String>> {
     let mut meta = file.meta.clone();
+    // The servers warn of a service with instances in several namespaces. If a pod has joined by
+    // login, they know its namespace already, and every agent is spared the entry.
+    if let Some(namespace) = &flags.pod_namespace
+        && flags.sidecar
+        && flags.login.is_none()
+    {
+        meta.insert(NAMESPACE_META.into(), namespace.clone());
+    }
     if let Some(locality) = &file.locality {
         locality.check().map_err(|message| ConfigError::setting("locality", message))?;
         locality.put(&mut meta);

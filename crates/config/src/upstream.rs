@@ -235,6 +235,14 @@ impl UpstreamSection {
         }
     }
 
+    /// Replaces the names of its services by those of the catalog.
+    pub(super) fn qualify_names(&mut self, namespace: &remora_model::Namespace) {
+        let fallbacks = self.fallback.iter_mut().filter_map(|it| it.service.as_mut());
+        for name in fallbacks.chain([&mut self.service]) {
+            *name = namespace.qualify(name).into_owned();
+        }
+    }
+
     fn fallback(&self, primary: Option<String>, own: &str) -> Result<Vec<Target>, Invalid> {
         if self.fallback.len() > limits::PROXY_FALLBACKS {
             return Err(("fallback", format!("at most {} are allowed", limits::PROXY_FALLBACKS)));

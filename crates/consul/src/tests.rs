@@ -117,7 +117,7 @@ impl Api {
                 check_tls: Vec::new(),
                 exec_checks: true,
                 supervises_app: false,
-                recovery: Duration::ZERO,
+                pod_checks: Default::default(),
                 lasting_drain: Duration::from_secs(15),
                 wan_address: None,
                 data_dir: None,

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use remora_model::NodeName;
+use remora_model::{Namespace, NodeName};
 use remora_net::is_loopback;
 
 use super::Error;
@@ -30,6 +30,8 @@ pub struct Config {
     /// For example `remora` and `consul`. Answers to reverse lookups use the first.
     pub domains: Vec<String>,
     pub datacenter: remora_state::OwnDatacenter,
+    /// The namespace of the services that queries do not qualify.
+    pub namespace: Namespace,
     pub node_ttl: Duration,
     /// By service name, `prefix*` or `*`. Without a match the TTL is 0.
     pub service_ttl: Vec<(String, Duration)>,
@@ -60,6 +62,7 @@ impl Default for Config {
             insecure: false,
             domains: vec!["remora".to_owned(), "consul".to_owned()],
             datacenter: remora_state::OwnDatacenter::default(),
+            namespace: Namespace::default(),
             node_ttl: Duration::ZERO,
             service_ttl: Vec::new(),
             only_passing: false,
@@ -88,6 +91,7 @@ impl Config {
         Ok(Zone {
             domains: self.domains.iter().map(parse).collect::<Result<_, _>>()?,
             datacenter: self.datacenter.clone(),
+            namespace: self.namespace.clone(),
             agent,
             node_ttl: seconds(self.node_ttl),
             service_ttl: ServiceTtl::new(&self.service_ttl),

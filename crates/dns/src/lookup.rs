@@ -8,7 +8,7 @@ use remora_state::{InstanceRow, InstanceView, NodeRow, QueryRow, State};
 
 use super::cname::{AnswerBuilder, Host};
 use super::dual_stack;
-use super::name::NameTarget;
+use super::name::{self, NameTarget};
 use super::record_set::{Bodies, HostNumbers, RecordSet};
 use super::txt;
 use super::wire::{self, WireName, rtype};
@@ -53,6 +53,11 @@ pub struct Lookup<'a> {
 }
 
 impl<'a> Lookup<'a> {
+    /// Returns what the labels before the domain mean to the callers of this agent.
+    pub fn parse(&self, labels: &[&str]) -> NameTarget {
+        name::target(labels, self.datacenter).in_namespace(&self.zone.namespace)
+    }
+
     pub fn find(&self, target: &NameTarget, qtype: u16) -> Found {
         let found = match self.query_visibility(target) {
             Some(visibility) => Lookup { visibility: &visibility, ..*self }.found(target, qtype),
@@ -281,7 +286,8 @@ impl<'a> Lookup<'a> {
             let rows = rows.take(NAMES);
             names.extend(rows.filter_map(|row| {
                 let ttl = self.zone.service_ttl.of(Folded::of(&row.def.name).as_str());
-                let labels = row.def.name.split('.').chain(["service", self.datacenter]);
+                let name = self.zone.namespace.localize(&row.def.name);
+                let labels = name.split('.').chain(["service", self.datacenter]);
                 Some((self.domain.name.below(labels)?, ttl))
             }));
         }

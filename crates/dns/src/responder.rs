@@ -249,15 +249,14 @@ impl ActiveQuery<'_> {
         let labels = queried.labels.before(queried.domain);
         let labels = labels.as_deref();
         let lookup = self.lookup(state, queried);
-        let target =
-            labels.map_or(NameTarget::Unknown, |labels| name::target(labels, lookup.datacenter));
+        let target = labels.map_or(NameTarget::Unknown, |labels| lookup.parse(labels));
         if target == NameTarget::Unknown
             && let Some(labels) = labels
             && let Some(datacenter) = linked_datacenter(state, labels)
         {
             let Ok(remote) = state.in_datacenter(datacenter) else { return self.no_path(out) };
             let lookup = Lookup { state: &remote, datacenter, ..lookup };
-            let target = name::target(labels, datacenter);
+            let target = lookup.parse(labels);
             let mut found =
                 lookup.find(&lookup.find_dotted_service(&target).unwrap_or(target), qtype);
             return self.over_link(state, datacenter).write(out, &mut found, state, queried, rng);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use remora_model::NodeName;
+use remora_model::{Namespace, NodeName};
 
 use super::wire::WireName;
 
@@ -11,6 +11,7 @@ use super::wire::WireName;
 pub struct Zone {
     pub domains: Vec<Domain>,
     pub datacenter: remora_state::OwnDatacenter,
+    pub namespace: Namespace,
     /// The node of this agent: some prepared queries prefer instances near it.
     pub agent: NodeName,
     pub node_ttl: u32,

@@ -20,6 +20,8 @@ pub struct Config {
     pub data_dir: Option<PathBuf>,
     /// The name of this datacenter, as templates see it. `None` is the cluster's.
     pub datacenter: Option<String>,
+    /// The namespace of the services that templates do not qualify.
+    pub namespace: remora_model::Namespace,
 }
 
 /// A template, and the file that is kept up to date with it.

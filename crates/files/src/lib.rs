@@ -42,7 +42,7 @@ use tokio::sync::{oneshot, watch};
 
 use remora_cluster::Cluster;
 use remora_lifecycle::{Shutdown, Subject, TaskContext, process};
-use remora_render::{OWN_DATACENTER, OWN_NODE};
+use remora_render::{OWN_DATACENTER, OWN_NAMESPACE, OWN_NODE};
 use remora_telemetry::Metrics;
 
 use definition::{Definition, definitions};
@@ -117,7 +117,7 @@ pub fn start(
         context: context.clone(),
         tried: TriedCommands::open(config.data_dir.as_deref()),
         file_metrics,
-        environment: Arc::new(environment_of(cluster, config.datacenter)),
+        environment: Arc::new(environment_of(cluster, &config)),
         scratch_dir: config.data_dir.unwrap_or_else(std::env::temp_dir),
         running: BTreeMap::new(),
         progress,
@@ -298,10 +298,12 @@ fn subject(file: &str) -> String {
     Subject::File(file).to_string()
 }
 
-/// Returns the agent's environment, with the name of its node.
-fn environment_of(cluster: &Cluster, datacenter: Option<String>) -> BTreeMap<String, String> {
+/// Returns the agent's environment, with the names of its node, datacenter and namespace.
+fn environment_of(cluster: &Cluster, config: &Config) -> BTreeMap<String, String> {
     let mut environment = environment();
-    environment.extend(datacenter.map(|name| (OWN_DATACENTER.to_owned(), name)));
+    environment.extend(config.datacenter.clone().map(|name| (OWN_DATACENTER.to_owned(), name)));
+    let namespace = config.namespace.name().map(str::to_owned);
+    environment.extend(namespace.map(|name| (OWN_NAMESPACE.to_owned(), name)));
     environment.insert(OWN_NODE.to_owned(), cluster.name().to_string());
     environment
 }

@@ -22,7 +22,7 @@ mod tests;
 pub use flap_filter::{FlapFilter, FlapOutcome};
 pub use output::expired;
 pub use probe_times::{ProbeTime, ProbeTimes};
-pub use runner::{CheckUpdate, ProbeTrigger, Runner, log_status_change};
+pub use runner::{CheckUpdate, PodChecks, ProbeTrigger, Runner, log_status_change};
 pub use timers::Deadlines;
 pub use tls::{CheckTls, TlsTable};
 

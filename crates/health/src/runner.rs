@@ -15,6 +15,7 @@ use remora_telemetry::Metrics;
 
 use super::HealthError;
 use super::flap_filter::{FlapFilter, FlapOutcome};
+use super::http::HttpClient;
 use super::probe::Probe;
 use super::probe_error::ProbeError;
 use super::probe_times::ProbeTimes;
@@ -22,6 +23,18 @@ use super::tls::TlsTable;
 
 /// Longest interval between the probes of an app that was just started.
 const STARTUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How the checks of a pod keep up with its kubelet. The default is for other agents.
+#[derive(Debug, Clone, Default)]
+pub struct PodChecks {
+    /// For how long a check that has turned critical runs every second.
+    pub recovery: Duration,
+    /// The configured checks that copy a readiness probe, by id, with its initial delay.
+    ///
+    /// They judge HTTP responses as the kubelet does. While they are critical they run every second,
+    /// because a rolling update stops the old pod as soon as the kubelet finds the new one ready.
+    pub readiness_probes: BTreeMap<Arc<str>, Duration>,
+}
 
 /// A check update: a status that has changed, or new output for one that hasn't.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +79,7 @@ struct Shared {
     status_changes: Counter,
     times: ProbeTimes,
     trigger: ProbeTrigger,
-    recovery: Duration,
+    pod: Arc<PodChecks>,
     status_board: remora_lifecycle::StatusBoard,
 }
 
@@ -93,10 +106,10 @@ impl ProbeTrigger {
 
 impl Runner {
     /// Creates a runner, and the channel on which the findings arrive. While the channel is full,
-    /// the probes wait. A check runs every second for `recovery` after it turns critical.
+    /// the probes wait.
     pub fn new(
         tls: TlsTable,
-        recovery: Duration,
+        pod: PodChecks,
         context: &TaskContext,
         metrics: &Metrics,
     ) -> Result<(Runner, mpsc::Receiver<CheckUpdate>), HealthError> {
@@ -110,7 +123,7 @@ impl Runner {
             probes: metrics.counter("health_probes", "Health checks run"),
             status_changes: metrics.counter("health_turns", "Health check status changes"),
             times: ProbeTimes::default(),
-            recovery,
+            pod: Arc::new(pod),
             status_board: context.status_board.clone(),
             trigger: ProbeTrigger {
                 rounds: broadcast::Sender::new(1),
@@ -217,7 +230,19 @@ fn reason(output: &str) -> String {
 /// don't stay in step. Until the check is no longer critical for the first time, probes are more
 /// frequent.
 async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Health>) {
-    let Running { def, service, service_permits, start, .. } = running;
+    let Running { def, service, service_permits, start, is_configured, .. } = running;
+    let initial_delay = shared.pod.readiness_probes.get(&def.id).filter(|_| is_configured);
+    let client = if initial_delay.is_some() { HttpClient::Kubelet } else { HttpClient::Consul };
+    // After a restart of the agent the status is known, and the app has had its time.
+    if let Some(delay) = initial_delay.filter(|delay| known.is_none() && !delay.is_zero()) {
+        let output = format!("Waiting for the probe's initial delay of {} s", delay.as_secs());
+        let (check, status) = (def.id.clone(), Health::Critical);
+        let finding = CheckUpdate { check, status, output, only_timeouts: false, start };
+        if shared.findings.send(finding).await.is_err() {
+            return;
+        }
+        tokio::time::sleep(*delay).await;
+    }
     let mut filter = FlapFilter::new(def.flaps);
     if let Some(status) = known {
         filter.observe(status);
@@ -239,7 +264,7 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
         let probed = Instant::now();
         let dialer = shared.tls.dialer(&shared.dialer, service.as_ref(), &def.id).await;
         shared.tls.report(&shared.status_board);
-        let result = probe.run(&dialer).await;
+        let result = probe.run(&dialer, client).await;
         let is_timeout = result.as_ref().is_err_and(ProbeError::is_timeout);
         let (result, output) = result.unwrap_or_else(|error| (Health::Critical, error.to_string()));
         has_failed = result == Health::Critical && (has_failed || !is_timeout);
@@ -266,7 +291,8 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
             }
             FlapOutcome::BelowThreshold => None,
         };
-        if failed_at.is_some_and(|at| probed - at < shared.recovery) {
+        let is_unready = initial_delay.is_some() && filter.is_critical();
+        if is_unready || failed_at.is_some_and(|at| probed - at < shared.pod.recovery) {
             gap = gap.min(STARTUP_INTERVAL);
         }
         next = probed + if starting { gap.min(startup_interval(started.elapsed())) } else { gap };

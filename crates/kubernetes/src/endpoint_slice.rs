@@ -5,15 +5,13 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use remora_model::{NamedPort, ServiceDef, TaggedAddress};
+use remora_model::{NAMESPACE_META, NamedPort, ServiceDef, TaggedAddress};
 
 /// The label of a Service that names it in the catalog. Kubernetes copies it to the slices.
 pub(crate) const SERVICE_LABEL: &str = "remora.io/service";
 /// The label of a Service that names its default port.
 const PORT_LABEL: &str = "remora.io/port";
 const OWNER_LABEL: &str = "kubernetes.io/service-name";
-/// The key in an instance's metadata that marks it as synced.
-pub const NAMESPACE_META: &str = "kubernetes-namespace";
 /// The estimated memory of an instance, and of a string, without their text.
 const INSTANCE_BYTES: usize = 256;
 const STRING_BYTES: usize = 32;

@@ -22,7 +22,7 @@ use remora_text::errors::os_error_text;
 use remora_text::printable;
 use remora_tls::{Trust, client_tls};
 
-pub use endpoint_slice::{Instance, Instances, NAMESPACE_META};
+pub use endpoint_slice::{Instance, Instances};
 pub use watch::SliceWatch;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

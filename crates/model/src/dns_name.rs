@@ -3,6 +3,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use super::Namespace;
+
 /// The meaning of a name below one of our domains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NameTarget {
@@ -25,6 +27,18 @@ pub enum NameTarget {
     /// Has no records itself, but names below it exist: NODATA (RFC 8020).
     EmptyNonTerminal,
     Unknown,
+}
+
+impl NameTarget {
+    /// Returns what the name means to a caller in `namespace`.
+    pub fn in_namespace(mut self, namespace: &Namespace) -> NameTarget {
+        if let NameTarget::Service { name, .. } = &mut self
+            && namespace.name().is_some()
+        {
+            *name = namespace.qualify(name).into_owned();
+        }
+        self
+    }
 }
 
 /// Parses the lower-case labels before the domain.

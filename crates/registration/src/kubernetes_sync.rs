@@ -10,11 +10,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use remora_cluster::Cluster;
-use remora_kubernetes::{
-    ALL_NAMESPACES, ApiServer, Instance, Instances, NAMESPACE_META, SliceWatch,
-};
+use remora_kubernetes::{ALL_NAMESPACES, ApiServer, Instance, Instances, SliceWatch};
 use remora_lifecycle::{Gate, Level, TaskContext};
-use remora_model::{CheckDef, CheckKind, Folded, limits};
+use remora_model::{CheckDef, CheckKind, Folded, NAMESPACE_META, Namespace, limits};
 use remora_state::State;
 
 use crate::{Registration, RegistrationError, SERVERS};
@@ -36,6 +34,8 @@ enum Update {
 pub struct KubernetesSync {
     pub api_server: ApiServer,
     pub namespaces: BTreeSet<String>,
+    /// True if each service's name is qualified by the namespace of its Service.
+    pub separates_namespaces: bool,
     pub cluster: Cluster,
     pub registration: Registration,
     pub context: TaskContext,
@@ -52,8 +52,9 @@ impl KubernetesSync {
     async fn follow(&self, namespace: &str, wanted: &watch::Sender<Namespaces>) {
         let subject = format!("{SUBJECT}/{namespace}");
         let report = |result| match result {
-            Ok((instances, problem)) => {
-                self.report(&subject, problem);
+            Ok((mut instances, problem)) => {
+                let refusal = self.separates_namespaces.then(|| qualify(&mut instances)).flatten();
+                self.report(&subject, refusal.or(problem));
                 wanted.send_modify(|all| drop(all.insert(namespace.to_owned(), Some(instances))));
             }
             Err(error) => {
@@ -141,6 +142,23 @@ impl KubernetesSync {
         }
         board.set(subject, Level::Warning, text);
     }
+}
+
+/// Puts each instance into the namespace of its Service. Removes those whose label specifies a
+/// namespace itself, because that could be another team's, and returns a warning about them.
+fn qualify(instances: &mut Instances) -> Option<String> {
+    let mut refusal = None;
+    instances.retain(|id, Instance { def, .. }| {
+        if def.name.contains(Namespace::SEPARATOR) {
+            let why = format!("its name, {}, contains \"{}\"", def.name, Namespace::SEPARATOR);
+            refusal = Some(format!("cannot sync {id}: {why}"));
+            return false;
+        }
+        let namespace = Namespace::new(def.meta.get(NAMESPACE_META).map_or("", String::as_str));
+        def.name = namespace.qualify(&def.name).into();
+        true
+    });
+    refusal
 }
 
 /// Returns the critical check that an instance has while its endpoint is not ready.

@@ -5,13 +5,18 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use remora_model::{Folded, KeyListing, KeyPath, KeySource, limits};
+use remora_model::{Folded, KeyListing, KeyPath, KeySource, Namespace, limits};
 use remora_state::{KeyRow, NoPath, NotHeld, State};
 
 use super::host::Host;
 
 /// The datacenter of this cluster, as Consul's API names it.
 pub const OWN_DATACENTER: &str = "REMORA_DATACENTER";
+/// The namespace of the services that a template does not qualify.
+pub const OWN_NAMESPACE: &str = "REMORA_NAMESPACE";
+
+/// The name of a service, and the tags of its instances.
+type TaggedService = (Arc<str>, Vec<Arc<str>>);
 
 /// Something that a template has read, whether it exists or not.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -126,6 +131,23 @@ impl Session {
         Ok(state)
     }
 
+    /// Returns the services of a datacenter with their tags, sorted. Each has the name by which the
+    /// template can read its instances.
+    pub(super) fn services(
+        &self,
+        datacenter: Option<&str>,
+    ) -> Result<Vec<TaggedService>, ReadRejected> {
+        let mut services = self.read(datacenter, Dependency::Services)?.services();
+        let namespace = self.namespace();
+        if namespace.name().is_some() {
+            for (name, _) in &mut services {
+                *name = namespace.localize(name).into();
+            }
+            services.sort_by_cached_key(|(name, _)| Folded::of(name));
+        }
+        Ok(services)
+    }
+
     /// Returns the names of the own and the linked datacenters, sorted.
     pub(super) fn datacenters(&self, only_readable: bool) -> Result<Vec<String>, ReadRejected> {
         self.record(Dependency::Datacenters)?;
@@ -189,6 +211,11 @@ impl Session {
 
     pub(super) fn take(&self) -> RecordedReads {
         std::mem::take(&mut *self.recorded.lock())
+    }
+
+    /// Returns the namespace in which the template's service names are resolved.
+    pub(super) fn namespace(&self) -> Namespace {
+        Namespace::new(self.environment.get(OWN_NAMESPACE).map_or("", |name| name.trim()))
     }
 
     /// Returns the name of the own datacenter.

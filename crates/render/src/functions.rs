@@ -63,8 +63,7 @@ fn datacenter(options: &Kwargs) -> Result<Option<&str>, Error> {
 
 /// Returns all services with the tags of their instances, sorted by name.
 fn services(session: &Session, engine: &Engine, options: &Kwargs) -> Result<Value, Error> {
-    let services =
-        session.read(datacenter(options)?, Dependency::Services).map_err(fail)?.services();
+    let services = session.services(datacenter(options)?).map_err(fail)?;
     engine.consume_fuel(services.len() as u64)?;
     let rows = services.into_iter().map(|(name, tags)| Value::from_object(Service { name, tags }));
     Ok(Value::from(rows.collect::<Vec<_>>()))
@@ -80,6 +79,7 @@ fn service(
 ) -> Result<Value, Error> {
     let tag: Option<&str> = options.get("tag")?;
     let health: Option<&str> = options.get("health")?;
+    let name = &*session.namespace().qualify(name);
     let read = Dependency::Service(Folded::new(name));
     let state = session.read(datacenter(options)?, read).map_err(fail)?;
     let health_filter = HealthFilter::parse(health)?;

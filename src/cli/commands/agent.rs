@@ -12,7 +12,7 @@ use anyhow::{Context as _, anyhow};
 use remora_cluster::{ClusterError, ConfiguredRole};
 use remora_config::{ConfigError, Flags, LoginSection, Origin, Resolved};
 use remora_lifecycle::process;
-use remora_model::NodeName;
+use remora_model::{Namespace, NodeName};
 use remora_net::BindError;
 use remora_telemetry::{LogConfig, LogFormat, init_logging};
 
@@ -33,6 +33,10 @@ pub(in crate::cli) struct Args {
     /// Name of the datacenter [default: dc1] [env: REMORA_DATACENTER]
     #[arg(long, value_name = "NAME")]
     datacenter: Option<String>,
+    /// Kubernetes namespace of this agent's apps: the service `web` then means `web--NAME` in the
+    /// config, DNS and templates [env: REMORA_NAMESPACE]
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
     /// Directory of the Raft log and snapshots; without one the agent is an edge and stores nothing
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -216,6 +220,10 @@ impl Args {
         let node = node.map(|(source, name)| NodeName::new(name).context(source));
         let datacenter =
             variables.value("--datacenter", self.datacenter.as_deref(), variables::DATACENTER);
+        let namespace =
+            variables.value("--namespace", self.namespace.as_deref(), variables::NAMESPACE);
+        let namespace = namespace.map(|(source, name)| parse_namespace(source, name));
+        let pod = variables.pod()?;
         let services = variables.list("--service", &self.service, variables::SERVICES);
         let upstreams = variables.list("--upstream", &self.upstream, variables::UPSTREAMS);
         let templates = variables.list("--template", &self.template, variables::TEMPLATES);
@@ -224,7 +232,13 @@ impl Args {
             dns: parse_each("--dns", &self.dns)?,
             node: node.transpose()?,
             datacenter: datacenter.map(|(_, name)| name.to_owned()),
-            services: services.parse(entries::service_json)?,
+            services: services.parse(|source, text| match &pod {
+                Some(pod) => entries::pod_service_json(source, text, pod),
+                None => entries::service_json(source, text),
+            })?,
+            namespace: namespace.transpose()?.unwrap_or_default(),
+            pod_namespace: variables.text(variables::POD_NAMESPACE).map(str::to_owned),
+            pod,
             upstreams: upstreams.parse(entries::upstream_json)?,
             templates: templates.parse(entries::template_json)?,
             sidecar: self.sidecar || variables.is_true(variables::SIDECAR)?,
@@ -239,6 +253,11 @@ impl Args {
             ..more
         })
     }
+}
+
+fn parse_namespace(source: &str, name: &str) -> anyhow::Result<Namespace> {
+    remora_kubernetes::parse_name(name).map_err(|why| anyhow!("{source} {name:?}: {why}"))?;
+    Ok(Namespace::new(name))
 }
 
 fn parse_each<T: FromStr<Err = String>>(flag: &str, texts: &[String]) -> anyhow::Result<Vec<T>> {

@@ -37,12 +37,18 @@ impl Setup {
     }
 
     /// Returns the JWT of the pod `p` with the account shop/web, after a replacement in its claims.
-    fn jwt(&self, (from, to): (&str, &str)) -> String {
+    fn jwt(&self, replacement: (&str, &str)) -> String {
+        self.jwt_of(&[replacement])
+    }
+
+    fn jwt_of(&self, replacements: &[(&str, &str)]) -> String {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         let pod = json!({ "namespace": "shop", "serviceaccount": { "name": "web" }, "pod": { "name": "p" } });
         let claims =
             json!({ "aud": ["remora-join"], "iat": now, "exp": now + 600, "kubernetes.io": pod });
-        let claims: Value = serde_json::from_str(&claims.to_string().replace(from, to)).unwrap();
+        let text =
+            replacements.iter().fold(claims.to_string(), |text, (from, to)| text.replace(from, to));
+        let claims: Value = serde_json::from_str(&text).unwrap();
         jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &self.key).unwrap()
     }
 
@@ -212,4 +218,58 @@ fn a_login_for_all_namespaces_keeps_the_keys_of_each_account() {
     wait_for_color(&setup.sidecar(&setup.jwt(SAME), SAME), "blue");
     let other = ("shop", "other");
     setup.sidecar(&setup.jwt(other), other).wait_for_log("do not let it read the key");
+}
+
+#[test]
+fn with_separate_namespaces_a_pod_registers_only_in_its_own() {
+    let setup = Setup::new();
+    let register = |namespace: &str, account: &str, service: &str| {
+        let jwt = setup.jwt_of(&[("shop", namespace), ("web", account)]);
+        let flags = format!("--node=p.{namespace} --namespace={namespace} --service={service}:1");
+        setup.sidecar(&jwt, ("--node=p.shop --service=web:1", &flags))
+    };
+    for admitted in ["--namespace=shop --namespace=default", "--namespace='*'"] {
+        setup.remora(&format!("kubernetes login --separate-namespaces {admitted}"));
+        for (namespace, account, service) in [
+            ("shop", "web", "web--staging"),
+            ("shop", "web", "web--default"),
+            ("default", "web", "web--shop"),
+            ("default", "web--shop", "web--shop"),
+            ("shop", "web--a", "web--a--shop"),
+        ] {
+            let refusal = format!("to the service account {namespace}/{account}");
+            register(namespace, account, service).wait_for_log(&refusal);
+        }
+        for (namespace, name) in [("shop", "web--shop"), ("default", "web")] {
+            let mut sidecar = register(namespace, "web", "web");
+            sidecar.wait_for_log("do not let it read the key");
+            eventually(name, TIMEOUT, || {
+                let api = setup.server.client().with_token(MANAGEMENT);
+                let rows = api.get(&format!("/v1/catalog/service/{name}")).unwrap().text();
+                if rows.contains(&format!("p.{namespace}")) { Ok(()) } else { Err(rows) }
+            });
+            sidecar.kill();
+        }
+    }
+}
+
+#[test]
+fn a_service_with_pods_in_two_namespaces_is_a_warning() {
+    let setup = Setup::new();
+    setup.remora("kubernetes login --namespace=shop --namespace=staging");
+    let problems = || {
+        let api = setup.server.client().with_token(MANAGEMENT);
+        api.get("/status/problems").unwrap().text()
+    };
+    let expect = |text: &str| {
+        eventually(text, TIMEOUT, || {
+            Some(problems()).filter(|it| !it.contains(text)).map_or(Ok(()), Err)
+        });
+    };
+    let _shop = setup.sidecar(&setup.jwt(SAME), SAME);
+    expect("no healthy instance");
+    assert!(!problems().contains("namespaces"), "{}", problems());
+
+    let _staging = setup.sidecar(&setup.jwt(("shop", "staging")), ("shop", "staging"));
+    expect("has instances in the namespaces shop and staging");
 }

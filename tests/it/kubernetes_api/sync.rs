@@ -47,11 +47,15 @@ fn slice(name: &str, endpoints: &[(u8, bool)]) -> Value {
 }
 
 fn start(mock: &Mock, list: Vec<Value>) -> (Agent, Agent) {
+    start_with(mock, list, "")
+}
+
+fn start_with(mock: &Mock, list: Vec<Value>, variables: &str) -> (Agent, Agent) {
     mock.objects.lock().slices.list = list;
     let server = Agent::start(AgentSpec::server("server"));
     let edge = AgentSpec::edge("sync", vec![format!("{}:8300", server.spec.loopback.0)])
         .with("kubernetes_sync: { namespaces: [prod] }");
-    let before = format!("export {}", mock.environment().join(" "));
+    let before = format!("export {variables} {}", mock.environment().join(" "));
     (server, Agent::start(AgentSpec { before, ..edge }))
 }
 
@@ -229,4 +233,20 @@ fn an_upstream_uses_a_terminating_endpoint_only_while_it_serves() {
         });
         assert_eq!(endpoints(&server), [(1, false)]);
     }
+}
+
+#[test]
+fn a_sync_with_a_namespace_puts_each_service_into_that_of_its_slice() {
+    let mock = Mock::start();
+    let mut foreign = slice("b", &[(2, true)]);
+    foreign["metadata"]["labels"]["remora.io/service"] = json!("db--staging");
+    let slices = vec![slice("a", &[(1, true)]), foreign];
+    let (server, sync) = start_with(&mock, slices, "REMORA_NAMESPACE=remora");
+    sync.wait_for_log("its name, db--staging, contains \"--\"");
+    eventually("the service", Duration::from_secs(90), || {
+        match server.client().get("/v1/catalog/services").unwrap().json() {
+            services if services == json!({ "consul": [], "db--prod": [] }) => Ok(()),
+            services => Err(services.to_string()),
+        }
+    });
 }

@@ -1,6 +1,6 @@
 //! The input of the diagnosis. It holds only what the caller may see.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use remora_admin_api::{BoardEntry, Problem};
@@ -20,6 +20,8 @@ pub struct Catalog {
     /// When the health of a node last changed (RFC 3339), as far as it is known.
     pub node_changes: BTreeMap<String, String>,
     pub services: Vec<Service>,
+    /// The services that have instances in several Kubernetes namespaces, with those.
+    pub shared_services: BTreeMap<String, BTreeSet<String>>,
     /// What edges and relays report about themselves, by their names.
     pub reported: BTreeMap<String, Vec<Problem>>,
     /// True if ACLs hide a node, a service or the reports of an agent.

@@ -8,7 +8,7 @@ use remora_text::shell::remora_command;
 use remora_text::units::count;
 
 use super::nodes::{NodeState, Nodes};
-use super::{Catalog, Failure, Service};
+use super::{Catalog, Failure, Service, list_names};
 
 /// The service under which the servers register. Its failure would only repeat that of the server.
 const SERVERS: &str = "consul";
@@ -34,6 +34,21 @@ pub(super) fn find(catalog: &Catalog, nodes: &mut Nodes) -> Services {
         }
     }
     Services(services)
+}
+
+/// Returns a warning for each service whose callers reach instances of several namespaces.
+pub(super) fn find_shared(catalog: &Catalog) -> impl Iterator<Item = Problem> {
+    catalog.shared_services.iter().map(|(name, namespaces)| {
+        let namespaces = list_names(&Vec::from_iter(namespaces.iter().map(String::as_str)));
+        let summary = format!("has instances in the namespaces {namespaces}");
+        Problem {
+            advice: "Its calls go to all of them. Rename the service in all but one namespace, or \
+                     set the chart's separateNamespaces and replace the pods."
+                .to_owned(),
+            command: remora_command(&["services"], name),
+            ..Problem::new(Level::Warning, Kind::Service, name, summary)
+        }
+    })
 }
 
 fn describe(service: &Service) -> Option<Problem> {

@@ -14,7 +14,7 @@ use remora_net::reserve_port;
 use remora_telemetry::Metrics;
 
 use super::app::{App, answer};
-use crate::{CheckUpdate, Runner};
+use crate::{CheckUpdate, PodChecks, Runner};
 
 const INTERVAL: Duration = Duration::from_millis(50);
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,9 +27,19 @@ struct Harness {
 
 impl Harness {
     fn new() -> Harness {
+        Harness::in_pod(PodChecks::default())
+    }
+
+    /// Runs the check `c` as a readiness probe.
+    fn with_readiness_probe(initial_delay: Duration) -> Harness {
+        let readiness_probes = [("c".into(), initial_delay)].into();
+        Harness::in_pod(PodChecks { readiness_probes, ..PodChecks::default() })
+    }
+
+    fn in_pod(pod: PodChecks) -> Harness {
         let context = TaskContext::default();
         let (runner, findings) =
-            Runner::new(Default::default(), Duration::ZERO, &context, &Metrics::default()).unwrap();
+            Runner::new(Default::default(), pod, &context, &Metrics::default()).unwrap();
         Harness { context, runner, findings }
     }
 
@@ -551,4 +561,48 @@ async fn a_probe_restarts_when_its_rights_change() {
         watched.runner.put(&http(app.url()), None, is_configured);
         assert_eq!(watched.runner.is_current(&finding), is_configured);
     }
+}
+
+#[tokio::test]
+async fn a_readiness_probe_judges_responses_as_the_kubelet_does() {
+    let redirect = |to: &str| format!("HTTP/1.1 302 Found\r\nlocation: {to}\r\n\r\n");
+    for (answers, expected) in [
+        (vec![answer("304 Not Modified", "")], Health::Passing),
+        (vec![answer("429 Too Many Requests", "")], Health::Critical),
+        (vec![redirect("http://127.0.0.2:1/login")], Health::Passing),
+        (vec![redirect("/other"), answer("500 Internal Server Error", "")], Health::Critical),
+    ] {
+        let app = App::start(answers.clone()).await;
+        let mut harness = Harness::with_readiness_probe(Duration::ZERO);
+        harness.runner.put(&http(app.url()), None, true);
+        assert_eq!(harness.next().await.0, expected, "{answers:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_readiness_probe_waits_for_its_initial_delay_unless_its_status_is_known() {
+    let app = App::start(vec![answer("200 OK", "")]).await;
+    let mut harness = Harness::with_readiness_probe(Duration::from_secs(3600));
+    harness.runner.put(&http(app.url()), None, true);
+    let (status, output) = harness.next().await;
+    assert_eq!((status, output.contains("initial delay of 3600 s")), (Health::Critical, true));
+    harness.runner.trigger().run_all().await;
+    assert_eq!(app.requests().len(), 0);
+
+    harness.runner.resume("c", Health::Critical);
+    assert_eq!(harness.next().await.0, Health::Passing);
+}
+
+#[tokio::test]
+async fn a_readiness_probe_that_fails_does_not_wait_for_its_period() {
+    let down = answer("503 Service Unavailable", "");
+    let app = App::start(vec![down.clone(), down, answer("200 OK", "")]).await;
+    let target = Target::Http(HttpTarget::get(&app.url()));
+    let kind = CheckKind::probe(target, Duration::from_hours(24), TIMEOUT);
+    let mut harness = Harness::with_readiness_probe(Duration::ZERO);
+    harness.runner.put(&CheckDef::new("c", "c", kind), None, true);
+    // As after the app's start, when an ordinary check is back at its interval.
+    harness.runner.resume("c", Health::Passing);
+    while harness.next().await.0 != Health::Passing {}
+    assert_eq!(app.requests().len(), 3);
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use remora_model::dns_name::{self, NameTarget};
-use remora_model::limits;
+use remora_model::{Namespace, limits};
 use remora_state::{NotHeld, Unavailable};
 
 use crate::config::{self, Listen};
@@ -22,18 +22,19 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The interval of [`ServiceUpstreams::stop_idle`].
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The domains for which this agent's DNS answers.
+/// The domains for which this agent's DNS answers, and the namespace of its unqualified names.
 #[derive(Debug, Clone)]
 pub struct DnsZone {
     /// In lower case, with a leading dot and without a trailing one.
     suffixes: Vec<String>,
+    namespace: Namespace,
 }
 
 impl DnsZone {
-    pub fn new(domains: &[String]) -> DnsZone {
+    pub fn new(domains: &[String], namespace: Namespace) -> DnsZone {
         let suffix =
             |domain: &String| format!(".{}", domain.trim_end_matches('.').to_ascii_lowercase());
-        DnsZone { suffixes: domains.iter().map(suffix).collect() }
+        DnsZone { suffixes: domains.iter().map(suffix).collect(), namespace }
     }
 
     /// Returns the meaning of a name in lower case. The domain may be omitted after `.service`.
@@ -45,13 +46,13 @@ impl DnsZone {
             return NameTarget::Unknown;
         };
         let labels: Vec<&str> = prefix.split('.').collect();
-        dns_name::target(&labels, datacenter)
+        dns_name::target(&labels, datacenter).in_namespace(&self.namespace)
     }
 }
 
 impl Default for DnsZone {
     fn default() -> DnsZone {
-        DnsZone::new(&["remora".to_owned(), "consul".to_owned()])
+        DnsZone::new(&["remora".to_owned(), "consul".to_owned()], Namespace::default())
     }
 }
 
@@ -230,7 +231,10 @@ impl ServiceName {
                 in_datacenter(&link).map(|name| ServiceName { datacenter: Some(link), ..name })
             })
         };
-        let bare = || ServiceName { service: name.to_owned(), tag: None, datacenter: None };
+        let bare = || {
+            let service = zone.namespace.qualify(name).into_owned();
+            ServiceName { service, tag: None, datacenter: None }
+        };
         in_datacenter(datacenter).or_else(linked).unwrap_or_else(bare)
     }
 
@@ -319,7 +323,8 @@ mod tests {
 
     #[test]
     fn the_configured_domains_and_datacenter_count() {
-        let zone = DnsZone::new(&["example".to_owned(), "Corp.Example.".to_owned()]);
+        let zone =
+            DnsZone::new(&["example".to_owned(), "Corp.Example.".to_owned()], Namespace::default());
         for (host, is_service) in [
             ("web.service.example", true),
             ("web.service.corp.example", true),

@@ -148,7 +148,7 @@ async fn one_listener_serves_every_service_by_name() {
 async fn hosts_outside_the_agents_zone_get_404() {
     let web = App::http("web").await;
     let all = UpstreamConfig { service: EVERY_SERVICE.to_owned(), ..upstream(Protocol::Http) };
-    let zone = DnsZone::new(&["corp.example".to_owned()]);
+    let zone = DnsZone::new(&["corp.example".to_owned()], Default::default());
     let harness = Harness::with_resources(all, ListenerResources { zone, ..Default::default() });
     harness.register_as("web", "web", "127.0.0.1", web.addr.port(), 1).await;
     for (host, status) in [

@@ -94,12 +94,17 @@ impl State {
     /// Fails if the node is that of an agent with a join token. Whoever creates a pod chooses its name,
     /// which must not cost a restarting host its node.
     pub fn check_no_host(&self, name: &str) -> Result<(), CommandRejected> {
-        // The token of an old member is not recorded, but a login always limits the services.
-        let has_token =
-            |id| self.names.member_tokens.contains_key(&id) || self.member_services(id).is_none();
         let owner = self.member_named(name).or_else(|| self.lost_member_named(name));
-        let host = owner.filter(|owner| has_token(owner.id) && self.node(name).is_some());
+        let host =
+            owner.filter(|owner| !self.has_joined_by_login(owner.id) && self.node(name).is_some());
         host.map_or(Ok(()), |host| Err(CommandRejected::name_held(host)))
+    }
+
+    /// Returns whether the member is a pod that has joined with its service account. Its name is
+    /// then `POD.NAMESPACE`. Only servers know that.
+    pub fn has_joined_by_login(&self, id: NodeId) -> bool {
+        // The token of an old member is not recorded, but a login always limits the services.
+        !self.names.member_tokens.contains_key(&id) && self.member_services(id).is_some()
     }
 }
 

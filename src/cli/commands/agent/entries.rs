@@ -1,12 +1,13 @@
 //! The short forms of services, upstreams and templates, as flags and variables have them.
 
+use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Result, anyhow, bail};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use remora_config::{ConfigError, parse_as};
+use remora_config::{ConfigError, Pod, parse_as};
 
 /// A refused connection or an unhealthy status shows within this time.
 const CHECK_INTERVAL: &str = "1s";
@@ -42,6 +43,25 @@ pub fn service_json(source: &str, text: &str) -> Result<Value> {
         path => ("http", format!("http://127.0.0.1:{port}{path}")),
     };
     let check = json!({ kind: target, "interval": interval, "timeout": timeout });
+    Ok(json!({ "name": name, "port": port, "checks": [check] }))
+}
+
+/// Like [`service_json`], in an injected pod. There `web` and `web:8080` specify no check, and the
+/// service gets the readiness probe of its container later, together with those of the config.
+pub fn pod_service_json(source: &str, text: &str, pod: &Pod) -> Result<Value> {
+    let (name, port) = match split_at_port(text) {
+        Some((name, port, "")) => (name, port),
+        None if !text.contains([':', '/']) => {
+            (text, pod.port_of(text).map_err(|error| anyhow!("{source} {text:?}: {error}"))?)
+        }
+        _ => return service_json(source, text),
+    };
+    if pod.has_probe(port) {
+        return Ok(json!({ "name": name, "port": port }));
+    }
+    // Not loopback: the app need not listen there.
+    let address = SocketAddr::new(pod.ip, port);
+    let check = json!({ "tcp": address, "interval": CHECK_INTERVAL, "timeout": CHECK_TIMEOUT });
     Ok(json!({ "name": name, "port": port, "checks": [check] }))
 }
 
@@ -121,6 +141,27 @@ mod tests {
                 .and_then(|json| parse_section::<remora_config::Service>("--service", &json));
             assert!(service.unwrap_err().to_string().starts_with("--service"), "{text}");
         }
+    }
+
+    #[test]
+    fn a_service_in_a_pod_leaves_its_check_to_the_probe_unless_it_specifies_one() {
+        let containers =
+            "[{name: app, ports: [{containerPort: 80}], readinessProbe: {}}, {name: b}]";
+        let containers = parse_as(Path::new("containers"), containers).unwrap();
+        let pod = Pod { ip: [10, 0, 0, 7].into(), containers };
+        for (text, port, target) in [
+            ("web", 80, None),
+            ("web:80", 80, None),
+            ("web:81", 81, Some("10.0.0.7:81")),
+            ("web:80/up", 80, Some("http://127.0.0.1:80/up")),
+            ("web:80:timeout=2s", 80, Some("127.0.0.1:80")),
+        ] {
+            let service = pod_service_json("--service", text, &pod).unwrap();
+            let check = &service["checks"][0];
+            let found = check.get("http").or(check.get("tcp")).and_then(Value::as_str);
+            assert_eq!((&service["port"], found), (&json!(port), target), "{text}");
+        }
+        assert!(pod_service_json("--service", "web/up", &pod).is_err());
     }
 
     #[test]

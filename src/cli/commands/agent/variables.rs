@@ -6,10 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::env::{self, VarError};
+use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+
+use remora_config::{Pod, parse_as};
 
 use super::entries::parse_section;
 
@@ -21,11 +24,16 @@ pub(super) const SIDECAR: &str = "REMORA_SIDECAR";
 pub(super) const CONFIG_YAML: &str = "REMORA_CONFIG_YAML";
 pub(super) const JOIN: &str = "REMORA_JOIN";
 pub(super) const DATACENTER: &str = "REMORA_DATACENTER";
+pub(super) const NAMESPACE: &str = remora_render::OWN_NAMESPACE;
+pub(super) const CONTAINERS: &str = "REMORA_CONTAINERS";
+/// The chart sets these two in its sidecars.
+pub(super) const POD_NAMESPACE: &str = "POD_NAMESPACE";
+pub(super) const POD_IP: &str = "POD_IP";
 
 /// The variables that describe one agent, not its cluster. Its commands do not inherit them: a
 /// nested agent would claim the same name, services and ports, or start the same app again.
 pub(super) const OF_THIS_AGENT: &[&str] =
-    &[NODE, SERVICES, UPSTREAMS, TEMPLATES, SIDECAR, CONFIG_YAML];
+    &[NODE, SERVICES, UPSTREAMS, TEMPLATES, SIDECAR, CONFIG_YAML, CONTAINERS];
 
 /// The variables that are set. An empty one counts as unset.
 pub(super) struct Variables(BTreeMap<&'static str, String>);
@@ -40,7 +48,7 @@ impl Values {
     /// Parses each value. `to_json` gets the source, for its errors.
     pub(super) fn parse<T: DeserializeOwned>(
         &self,
-        to_json: fn(&str, &str) -> Result<Value>,
+        to_json: impl Fn(&str, &str) -> Result<Value>,
     ) -> Result<Vec<T>> {
         let source = self.source;
         self.texts.iter().map(|text| parse_section(source, &to_json(source, text)?)).collect()
@@ -50,7 +58,13 @@ impl Values {
 impl Variables {
     pub(super) fn of_this_process() -> Result<Variables> {
         let mut set = BTreeMap::new();
-        for name in OF_THIS_AGENT.iter().copied().chain([JOIN, DATACENTER]) {
+        for name in OF_THIS_AGENT.iter().copied().chain([
+            JOIN,
+            DATACENTER,
+            NAMESPACE,
+            POD_NAMESPACE,
+            POD_IP,
+        ]) {
             match env::var(name) {
                 Ok(value) if !value.trim().is_empty() => drop(set.insert(name, value)),
                 Ok(_) | Err(VarError::NotPresent) => {}
@@ -82,6 +96,14 @@ impl Variables {
             }
             _ => Values { source: flag, texts: given.to_vec() },
         }
+    }
+
+    /// Returns the pod that the injection has described, if this is an injected sidecar.
+    pub(super) fn pod(&self) -> Result<Option<Pod>> {
+        let Some(containers) = self.text(CONTAINERS) else { return Ok(None) };
+        let ip = self.text(POD_IP).unwrap_or_default().parse();
+        let ip = ip.with_context(|| format!("{CONTAINERS} needs the pod's address in {POD_IP}"))?;
+        Ok(Some(Pod { ip, containers: parse_as(Path::new(CONTAINERS), containers)? }))
     }
 
     pub(super) fn is_true(&self, name: &str) -> Result<bool> {

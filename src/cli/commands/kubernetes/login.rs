@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use remora_client::{Client, Object, ObjectKind};
 use remora_kubernetes::{ALL_NAMESPACES, parse_namespace};
+use remora_model::Namespace;
 use remora_model::limits::ACL_POLICY_NAME;
 
 use super::parse_qualified_name;
@@ -31,6 +32,10 @@ pub(in crate::cli) struct Args {
     /// its own name; `*` for all; may be repeated
     #[arg(long = "namespace", value_name = "NAME", value_parser = parse_namespace)]
     namespaces: Vec<String>,
+    /// Let each account register ACCOUNT--NAMESPACE instead, except in the namespace `default`; for
+    /// sidecars that run with --namespace
+    #[arg(long)]
+    separate_namespaces: bool,
     /// Keys that the sidecars of a service account may read; may be repeated
     #[arg(long, value_name = "NAMESPACE/ACCOUNT=PREFIX", value_parser = parse_keys)]
     keys: Vec<((String, String), String)>,
@@ -68,7 +73,11 @@ fn plan(args: &Args) -> Result<Plan> {
         };
         // `consul` is the service of the servers, and a service identity cannot have a dot.
         let named = format!(r#"{selector} and value.name != "consul" and "." not in value.name"#);
-        rules.insert([named, "service".into(), "${value.name}".into()]);
+        if args.separate_namespaces {
+            rules.extend(qualified_service_rules(namespace, &named));
+        } else {
+            rules.insert([named, "service".into(), "${value.name}".into()]);
+        }
         rules.insert([selector, "policy".into(), NAME.into()]);
     }
     for ((namespace, account), prefix) in &args.keys {
@@ -88,6 +97,24 @@ fn plan(args: &Args) -> Result<Plan> {
         rules.insert([selector, "policy".into(), name]);
     }
     Ok(Plan { policies, rules })
+}
+
+/// Returns the rules by which the accounts that `selector` matches in `namespace` register their
+/// names as [`Namespace::qualify`] writes them.
+fn qualified_service_rules(namespace: &str, selector: &str) -> Vec<[String; 3]> {
+    let (separator, default) = (Namespace::SEPARATOR, Namespace::DEFAULT);
+    // The account `web--a` in `b` would get the name of the account `web` in `a--b`.
+    let selector = format!("{selector} and {separator:?} not in value.name");
+    let rule = |comparison: &str, name: String| {
+        [format!("{selector} and value.namespace {comparison} {default:?}"), "service".into(), name]
+    };
+    let plain = rule("==", "${value.name}".into());
+    let qualified = rule("!=", format!("${{value.name}}{separator}${{value.namespace}}"));
+    match namespace {
+        ALL_NAMESPACES => vec![plain, qualified],
+        Namespace::DEFAULT => vec![plain],
+        _ => vec![qualified],
+    }
 }
 
 pub(super) async fn run(args: &Args) -> Result {

@@ -88,6 +88,7 @@ fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     if name.is_empty() || !name.chars().all(is_word) {
         return Err(format!("{text:?} does not specify a service: use \"tag.name|status\"").into());
     }
+    let name = &*m.session.namespace().qualify(name);
     let state = m.session.read(query.datacenter, Dependency::Service(Folded::new(name)))?;
     let mut found: Vec<Rc<Instance>> = Vec::new();
     for view in state.instances(name) {
@@ -107,8 +108,7 @@ fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
 
 fn services(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let text = a.texts(0).concat();
-    let services =
-        m.session.read(Query::parse(&text)?.datacenter, Dependency::Services)?.services();
+    let services = m.session.services(Query::parse(&text)?.datacenter)?;
     let mut rows = Vec::with_capacity(services.len());
     for (name, tags) in sorted(&services, Ord::cmp) {
         m.spend(0)?;
