@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use remora_model::{CheckDef, CheckKind, Flaps, HttpTarget, Target, TlsTarget};
-use remora_registration::name_checks;
+use remora_registration::{ReadinessProbe, name_checks};
 
 use super::error::{ConfigError, Result};
 use super::service::Service;
@@ -103,62 +103,41 @@ impl Pod {
         self.container_of(port).is_some_and(|container| container.readiness_probe.is_some())
     }
 
-    /// Gives each service without a check the readiness probe of its container. Returns the initial
-    /// delay of each new check, by its id.
+    /// Gives each service without a check the readiness probe of its container. Returns what the
+    /// runner needs to know about each new check, by its id.
     pub(super) fn add_probes(
         &self,
         services: &mut [Service],
-    ) -> Result<BTreeMap<Arc<str>, Duration>> {
-        let mut delays = BTreeMap::new();
+    ) -> Result<BTreeMap<Arc<str>, ReadinessProbe>> {
+        let mut added = BTreeMap::new();
         // A service with an address of its own does not run in this pod.
         let is_candidate = |it: &&mut Service| it.checks.is_empty() && it.def.address.is_empty();
         for service in services.iter_mut().filter(is_candidate) {
             let Ok(port @ 1..) = u16::try_from(service.def.port) else { continue };
             let Some(container) = self.container_of(port) else { continue };
             let Some(probe) = &container.readiness_probe else { continue };
-            service.checks = name_checks(&service.def, vec![self.check(container, probe, port)?]);
-            let delay = Duration::from_secs(probe.initial_delay_seconds.into());
-            delays.extend(service.checks.iter().map(|check| (check.id.clone(), delay)));
+            let address = match probe.handler() {
+                Some(handler) => self.address(container, handler)?,
+                None => SocketAddr::new(self.ip, port).to_string(),
+            };
+            service.checks = name_checks(&service.def, vec![probe.to_check(container, &address)]);
+            let initial_delay = Duration::from_secs(probe.initial_delay_seconds.into());
+            added.insert(service.checks[0].id.clone(), ReadinessProbe { address, initial_delay });
         }
-        Ok(delays)
+        Ok(added)
     }
 
-    /// Returns the container that serves a port. Kubernetes does not require it to declare that.
+    /// Returns the container that serves a port. Kubernetes does not require it to declare that, so
+    /// the last resort is the only container with a probe.
     fn container_of(&self, port: u16) -> Option<&Container> {
         let declares = |it: &&Container| it.ports.iter().any(|it| it.container_port == port);
         let probes = |container: &&Container| {
             let handler = container.readiness_probe.as_ref().and_then(Probe::handler);
             handler.and_then(|handler| container.resolve_port(handler)) == Some(port)
         };
-        let only = self.containers.first().filter(|_| self.containers.len() == 1);
+        let mut probed = self.containers.iter().filter(|it| it.readiness_probe.is_some());
+        let only = probed.next().filter(|_| probed.next().is_none());
         self.containers.iter().find(declares).or(self.containers.iter().find(probes)).or(only)
-    }
-
-    fn check(&self, container: &Container, probe: &Probe, service_port: u16) -> Result<CheckDef> {
-        let target = if let Some(handler) = &probe.http_get {
-            Target::Http(http_target(&self.address(container, handler)?, handler))
-        } else if let Some(handler) = &probe.grpc {
-            let address = self.address(container, handler)?;
-            Target::Grpc { address, service: handler.service.clone(), tls: None }
-        } else if let Some(handler) = &probe.tcp_socket {
-            Target::Tcp { address: self.address(container, handler)?, tls: None }
-        } else {
-            Target::Tcp { address: SocketAddr::new(self.ip, service_port).to_string(), tls: None }
-        };
-        let name = match probe.handler() {
-            Some(_) => format!("Readiness probe of {}", container.name),
-            None => format!("Open port, in place of the exec probe of {}", container.name),
-        };
-        let or_default = |value: u32, default| if value == 0 { default } else { value };
-        let interval = Duration::from_secs(or_default(probe.period_seconds, 10).into());
-        let timeout = Duration::from_secs(or_default(probe.timeout_seconds, 1).into());
-        let flaps = Flaps {
-            rise: or_default(probe.success_threshold, 1),
-            warn: None,
-            fall: or_default(probe.failure_threshold, 3),
-        };
-        let kind = CheckKind::probe(target, interval, timeout);
-        Ok(CheckDef { flaps, ..CheckDef::new("", &name, kind) })
     }
 
     /// Returns the `host:port` that the kubelet would connect to.
@@ -191,6 +170,30 @@ impl Container {
 }
 
 impl Probe {
+    fn to_check(&self, container: &Container, address: &str) -> CheckDef {
+        let target = if let Some(handler) = &self.http_get {
+            Target::Http(http_target(address, handler))
+        } else if let Some(Handler { service, .. }) = &self.grpc {
+            Target::Grpc { address: address.to_owned(), service: service.clone(), tls: None }
+        } else {
+            Target::Tcp { address: address.to_owned(), tls: None }
+        };
+        let name = match self.handler() {
+            Some(_) => format!("Readiness probe of {}", container.name),
+            None => format!("Open port, in place of the exec probe of {}", container.name),
+        };
+        let or_default = |value: u32, default| if value == 0 { default } else { value };
+        let interval = Duration::from_secs(or_default(self.period_seconds, 10).into());
+        let timeout = Duration::from_secs(or_default(self.timeout_seconds, 1).into());
+        let flaps = Flaps {
+            rise: or_default(self.success_threshold, 1),
+            warn: None,
+            fall: or_default(self.failure_threshold, 3),
+        };
+        let kind = CheckKind::probe(target, interval, timeout);
+        CheckDef { flaps, ..CheckDef::new("", &name, kind) }
+    }
+
     fn handler(&self) -> Option<&Handler> {
         self.http_get.as_ref().or(self.grpc.as_ref()).or(self.tcp_socket.as_ref())
     }
@@ -231,7 +234,7 @@ mod tests {
         let mut services: [Service; 1] = [parse_as(Path::new("service"), service).unwrap()];
         let delays = pod(containers).add_probes(&mut services).unwrap();
         let [service] = services;
-        (service.checks, delays.into_values().collect())
+        (service.checks, delays.into_values().map(|it| it.initial_delay).collect())
     }
 
     fn target(containers: &str) -> Option<String> {
@@ -275,6 +278,8 @@ mod tests {
             let expected = expected.map(|port| format!("tcp 10.0.0.7:{port}"));
             assert_eq!(target(&format!("[{other}, {{name: app, {app}}}]")), expected, "{app}");
         }
+        let only = "[{name: logs}, {name: app, readinessProbe: {tcpSocket: {port: 81}}}]";
+        assert_eq!(target(only).as_deref(), Some("tcp 10.0.0.7:81"));
     }
 
     #[test]

@@ -16,6 +16,7 @@ use remora_telemetry::Metrics;
 use super::HealthError;
 use super::flap_filter::{FlapFilter, FlapOutcome};
 use super::http::HttpClient;
+use super::pod::PodChecks;
 use super::probe::Probe;
 use super::probe_error::ProbeError;
 use super::probe_times::ProbeTimes;
@@ -23,18 +24,6 @@ use super::tls::TlsTable;
 
 /// Longest interval between the probes of an app that was just started.
 const STARTUP_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How the checks of a pod keep up with its kubelet. The default is for other agents.
-#[derive(Debug, Clone, Default)]
-pub struct PodChecks {
-    /// For how long a check that has turned critical runs every second.
-    pub recovery: Duration,
-    /// The configured checks that copy a readiness probe, by id, with its initial delay.
-    ///
-    /// They judge HTTP responses as the kubelet does. While they are critical they run every second,
-    /// because a rolling update stops the old pod as soon as the kubelet finds the new one ready.
-    pub readiness_probes: BTreeMap<Arc<str>, Duration>,
-}
 
 /// A check update: a status that has changed, or new output for one that hasn't.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -231,17 +220,18 @@ fn reason(output: &str) -> String {
 /// frequent.
 async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Health>) {
     let Running { def, service, service_permits, start, is_configured, .. } = running;
-    let initial_delay = shared.pod.readiness_probes.get(&def.id).filter(|_| is_configured);
-    let client = if initial_delay.is_some() { HttpClient::Kubelet } else { HttpClient::Consul };
-    // After a restart of the agent the status is known, and the app has had its time.
-    if let Some(delay) = initial_delay.filter(|delay| known.is_none() && !delay.is_zero()) {
+    let readiness = shared.pod.readiness_probes.get(&def.id).filter(|_| is_configured);
+    let client = if readiness.is_some() { HttpClient::Kubelet } else { HttpClient::Consul };
+    if let Some(readiness) = readiness
+        && let Some(delay) = readiness.remaining_delay().await
+    {
         let output = format!("Waiting for the probe's initial delay of {} s", delay.as_secs());
         let (check, status) = (def.id.clone(), Health::Critical);
         let finding = CheckUpdate { check, status, output, only_timeouts: false, start };
         if shared.findings.send(finding).await.is_err() {
             return;
         }
-        tokio::time::sleep(*delay).await;
+        tokio::time::sleep(delay).await;
     }
     let mut filter = FlapFilter::new(def.flaps);
     if let Some(status) = known {
@@ -258,7 +248,18 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
     let mut gap = early;
     let mut trigger = shared.trigger.rounds.subscribe();
     loop {
-        let _triggered = tokio::time::timeout_at(next, trigger.recv()).await;
+        let due = tokio::time::timeout_at(next, trigger.recv());
+        let _triggered = match readiness.filter(|_| !filter.is_critical()) {
+            None => due.await.ok(),
+            Some(readiness) => tokio::select! {
+                triggered = due => triggered.ok(),
+                () = readiness.until_refused() => {
+                    // A new filter takes the next result as it is, whatever the threshold.
+                    filter = FlapFilter::new(def.flaps);
+                    None
+                }
+            },
+        };
         // The semaphores are never closed.
         let permits = (service_permits.acquire().await, shared.permits.acquire().await);
         let probed = Instant::now();
@@ -291,7 +292,7 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
             }
             FlapOutcome::BelowThreshold => None,
         };
-        let is_unready = initial_delay.is_some() && filter.is_critical();
+        let is_unready = readiness.is_some() && filter.is_critical();
         if is_unready || failed_at.is_some_and(|at| probed - at < shared.pod.recovery) {
             gap = gap.min(STARTUP_INTERVAL);
         }

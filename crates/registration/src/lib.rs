@@ -75,7 +75,7 @@ pub use handle::Registration;
 pub use kubernetes_sync::KubernetesSync;
 pub use local_state::SERVERS;
 pub use plan::is_drained;
-pub use remora_health::{CheckTls, PodChecks, TlsTable};
+pub use remora_health::{CheckTls, PodChecks, ReadinessProbe, TlsTable};
 pub use restart::{
     RestartPhase, app_instances, is_restarting, replicated_services, service_that_needs,
 };

@@ -14,7 +14,7 @@ use remora_net::reserve_port;
 use remora_telemetry::Metrics;
 
 use super::app::{App, answer};
-use crate::{CheckUpdate, PodChecks, Runner};
+use crate::{CheckUpdate, PodChecks, ReadinessProbe, Runner};
 
 const INTERVAL: Duration = Duration::from_millis(50);
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,8 +31,9 @@ impl Harness {
     }
 
     /// Runs the check `c` as a readiness probe.
-    fn with_readiness_probe(initial_delay: Duration) -> Harness {
-        let readiness_probes = [("c".into(), initial_delay)].into();
+    fn with_readiness_probe(address: SocketAddr, initial_delay: Duration) -> Harness {
+        let probe = ReadinessProbe { address: address.to_string(), initial_delay };
+        let readiness_probes = [("c".into(), probe)].into();
         Harness::in_pod(PodChecks { readiness_probes, ..PodChecks::default() })
     }
 
@@ -573,24 +574,38 @@ async fn a_readiness_probe_judges_responses_as_the_kubelet_does() {
         (vec![redirect("/other"), answer("500 Internal Server Error", "")], Health::Critical),
     ] {
         let app = App::start(answers.clone()).await;
-        let mut harness = Harness::with_readiness_probe(Duration::ZERO);
+        let mut harness = Harness::with_readiness_probe(app.addr, Duration::ZERO);
         harness.runner.put(&http(app.url()), None, true);
         assert_eq!(harness.next().await.0, expected, "{answers:?}");
     }
 }
 
 #[tokio::test]
-async fn a_readiness_probe_waits_for_its_initial_delay_unless_its_status_is_known() {
+async fn a_readiness_probe_has_its_initial_delay_unless_the_app_listens_already() {
     let app = App::start(vec![answer("200 OK", "")]).await;
-    let mut harness = Harness::with_readiness_probe(Duration::from_secs(3600));
-    harness.runner.put(&http(app.url()), None, true);
-    let (status, output) = harness.next().await;
-    assert_eq!((status, output.contains("initial delay of 3600 s")), (Health::Critical, true));
-    harness.runner.trigger().run_all().await;
-    assert_eq!(app.requests().len(), 0);
-
-    harness.runner.resume("c", Health::Critical);
+    let (addr, check, delay) = (app.addr, http(app.url()), Duration::from_secs(3600));
+    let mut harness = Harness::with_readiness_probe(addr, delay);
+    harness.runner.put(&check, None, true);
     assert_eq!(harness.next().await.0, Health::Passing);
+
+    app.die().await;
+    let mut harness = Harness::with_readiness_probe(addr, delay);
+    harness.runner.put(&check, None, true);
+    let waiting = "Waiting for the probe's initial delay of 3600 s".to_owned();
+    assert_eq!(harness.next().await, (Health::Critical, waiting));
+}
+
+#[tokio::test]
+async fn a_readiness_probe_fails_as_soon_as_its_app_has_exited() {
+    let app = App::start(vec![answer("200 OK", "")]).await;
+    let target = Target::Http(HttpTarget::get(&app.url()));
+    let kind = CheckKind::probe(target, Duration::from_hours(24), TIMEOUT);
+    let flaps = Flaps { fall: 1000, ..Flaps::default() };
+    let mut harness = Harness::with_readiness_probe(app.addr, Duration::ZERO);
+    harness.runner.put(&CheckDef { flaps, ..CheckDef::new("c", "c", kind) }, None, true);
+    assert_eq!(harness.next().await.0, Health::Passing);
+    app.die().await;
+    assert_eq!(harness.next().await.0, Health::Critical);
 }
 
 #[tokio::test]
@@ -599,10 +614,10 @@ async fn a_readiness_probe_that_fails_does_not_wait_for_its_period() {
     let app = App::start(vec![down.clone(), down, answer("200 OK", "")]).await;
     let target = Target::Http(HttpTarget::get(&app.url()));
     let kind = CheckKind::probe(target, Duration::from_hours(24), TIMEOUT);
-    let mut harness = Harness::with_readiness_probe(Duration::ZERO);
+    let mut harness = Harness::with_readiness_probe(app.addr, Duration::ZERO);
     harness.runner.put(&CheckDef::new("c", "c", kind), None, true);
     // As after the app's start, when an ordinary check is back at its interval.
     harness.runner.resume("c", Health::Passing);
-    while harness.next().await.0 != Health::Passing {}
-    assert_eq!(app.requests().len(), 3);
+    assert_eq!(harness.next().await.0, Health::Critical);
+    assert_eq!(harness.next().await.0, Health::Passing);
 }
