@@ -47,13 +47,7 @@ impl JoinFailures {
         if std::mem::replace(&mut self.was_rejected, decided) && is_limited {
             return None;
         }
-        let mut why = rejection.to_string();
-        // The hint is added here, because the text of a denial is frozen.
-        if why.ends_with(&JwtLoginError::NoMethod.to_string()) {
-            why.push_str(
-                "; in Kubernetes, `helm upgrade` creates it with `remora kubernetes login`",
-            );
-        }
+        let why = explain(rejection);
         let waiting = format!("waiting to join: {why}");
         if rejection.is_name_conflict() {
             self.status_board.clear(SUBJECT);
@@ -91,4 +85,13 @@ pub fn joined(node: &NodeName, id: NodeId, role: Role, through: SocketAddr) {
 /// Logs that the agent was already a member before it started.
 pub fn resumed(node: &NodeName, id: NodeId, role: Role) {
     tracing::info!(%node, %id, role = role.as_str(), "rejoined the cluster as a known member");
+}
+
+/// Returns the reason for a rejection, with a remedy that the frozen text of a denial lacks.
+pub fn explain(rejection: &JoinRejection) -> String {
+    let mut why = rejection.to_string();
+    if why.ends_with(&JwtLoginError::NoMethod.to_string()) {
+        why.push_str("; in Kubernetes, `helm upgrade` creates it with `remora kubernetes login`");
+    }
+    why
 }

@@ -15,6 +15,7 @@ use crate::membership::bootstrap_expect::Discovered;
 use crate::membership::credentials::AgentCredentials;
 use crate::membership::discovery::discover;
 use crate::membership::join_client::{ask_servers, check_join};
+use crate::membership::join_log;
 use crate::peer::config::Config;
 use crate::peer::error::ClusterError;
 use crate::peer::messages::PeerInfo;
@@ -70,7 +71,7 @@ pub fn wait_for_successor<'a>(
                     };
                     format!("it lacks {lost}: waiting up to {RESTORE_TIMEOUT:?} for a restore")
                 }
-                Err(rejection) => rejection.to_string(),
+                Err(rejection) => join_log::explain(&rejection),
             };
             if repeats.is_new(&why) {
                 tracing::warn!(why, "not joining the new cluster yet");
