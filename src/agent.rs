@@ -193,10 +193,9 @@ impl Agent {
             tls: http.tls(),
             sockets: sockets.clone(),
             tracer: tracer.clone(),
-            zone: remora_proxy::DnsZone::new(&resolved.dns.domains, resolved.dns.namespace.clone()),
+            zone: remora_proxy::DnsZone::new(&resolved.dns.domains, resolved.namespace.clone()),
         };
         let upstreams = remora_proxy::bind(resolved.proxy, shared)?;
-        let separates_namespaces = resolved.dns.namespace.name().is_some();
         let dns = remora_dns::bind(resolved.dns, &sockets)?;
         sockets.forget_rest();
 
@@ -221,7 +220,7 @@ impl Agent {
             let sync = KubernetesSync {
                 api_server,
                 namespaces,
-                separates_namespaces,
+                separates_namespaces: resolved.namespace.name().is_some(),
                 cluster,
                 registration,
                 context,

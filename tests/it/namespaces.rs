@@ -41,12 +41,12 @@ fn upstreams_dns_and_templates_resolve_names_in_the_namespace_of_their_agent() {
     let mut upstreams = Vec::from_iter((0..3).map(|at| upstream(names[at], 9000 + at)));
     upstreams.extend([upstream("*", 9003), upstream("absent", 9004)]);
     upstreams[4]["fallback"] = json!([{ "service": "web" }]);
-    let jinja = "{% for s in services() %}{{ s.name }}={{ service(s.name)[0].node }} {% endfor %}";
+    let jinja = "{% for s in services() %}{% for i in service(s.name) %}{{ i.name }}={{ i.node }} {% endfor %}{% endfor %}";
     let go =
-        "{{ range services }}{{ .Name }}={{ range service .Name }}{{ .Node }}{{ end }} {{ end }}";
+        "{{ range services }}{{ range service .Name }}{{ .Name }}={{ .Node }} {{ end }}{{ end }}";
     let templates = json!([
         { "contents": jinja, "destination": server.path("jinja") },
-        { "contents": go, "engine": "go", "destination": server.path("go") },
+        { "contents": go, "engine": "consul-template", "destination": server.path("go") },
     ]);
     let config = format!("upstreams: {}\ntemplates: {templates}", json!(upstreams));
     let _caller = Agent::start(spec.with(&config));

@@ -13,7 +13,7 @@ use super::upstream::InstanceTlsSection;
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CheckTlsSection {
-    service: Option<String>,
+    pub(super) service: Option<String>,
     check: Option<String>,
     #[serde(alias = "ca_file")]
     pub(super) ca: Option<PathBuf>,

@@ -143,6 +143,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
         cluster,
         http,
         sidecar: flags.sidecar,
+        namespace: flags.namespace.clone(),
         shutdown_delay: file.shutdown_delay.map_or(Duration::ZERO, |period| period.0),
         kubernetes_sync: file.kubernetes_sync.as_ref().map(SyncSection::resolve).transpose()?,
     };
@@ -154,7 +155,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
     Ok(resolved)
 }
 
-/// Replaces the names of services and upstreams by those of the catalog. The ids of instances stay.
+/// Replaces the names of services by those of the catalog. The ids of instances stay.
 fn qualify_names(file: &mut File, namespace: &Namespace) {
     for Service { def, .. } in &mut file.services {
         def.name = namespace.qualify(&def.name).into();
@@ -162,6 +163,14 @@ fn qualify_names(file: &mut File, namespace: &Namespace) {
     for upstream in &mut file.upstreams {
         upstream.qualify_names(namespace);
     }
+    for name in file.check_tls.iter_mut().filter_map(|section| section.service.as_mut()) {
+        *name = namespace.qualify(name).into_owned();
+    }
+    // A pattern such as `web*` matches the qualified names as it is.
+    let ttls = std::mem::take(&mut file.dns.ttl.services).into_iter().map(|(name, ttl)| {
+        (if name.ends_with('*') { name } else { namespace.qualify(&name).into_owned() }, ttl)
+    });
+    file.dns.ttl.services = ttls.collect();
 }
 
 fn proxy(file: &File, own: &str, node: IpAddr, recovery: Duration) -> Result<remora_proxy::Config> {

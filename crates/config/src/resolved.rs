@@ -30,6 +30,8 @@ pub struct Resolved {
     pub has_routed_address: bool,
     /// True if the agent belongs to one pod, and ends with it.
     pub sidecar: bool,
+    /// The namespace of the service names that the app does not qualify.
+    pub namespace: remora_model::Namespace,
     /// How long the agent serves on after a stop signal, while it reports that it is not ready.
     pub shutdown_delay: std::time::Duration,
     /// The namespaces whose labelled Services the agent registers.

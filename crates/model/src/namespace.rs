@@ -52,16 +52,16 @@ impl Namespace {
 
     /// Returns the shortest name by which an app in this namespace calls a service of the catalog.
     /// It is the inverse of [`Namespace::qualify`].
-    pub fn localize<'a>(&self, name: &'a str) -> Cow<'a, str> {
+    pub fn localize(&self, name: &Arc<str>) -> Arc<str> {
         let Some(own) = self.name().filter(|own| *own != Namespace::DEFAULT) else {
-            return name.into();
+            return name.clone();
         };
         match name.split_once(Namespace::SEPARATOR) {
             Some((service, namespace)) if namespace == own && !is_global(service) => service.into(),
             None if !is_global(name) => {
                 format!("{name}{}{}", Namespace::SEPARATOR, Namespace::DEFAULT).into()
             }
-            _ => name.into(),
+            _ => name.clone(),
         }
     }
 }
@@ -95,9 +95,9 @@ mod tests {
         ] {
             let namespace = Namespace::new(own);
             assert_eq!(namespace.qualify(name), in_catalog, "{name} in {own:?}");
-            let local = namespace.localize(in_catalog);
+            let local = namespace.localize(&in_catalog.into());
             assert_eq!(namespace.qualify(&local), in_catalog, "{local} in {own:?}");
         }
-        assert_eq!(Namespace::new("team-a").localize("web--team-a"), "web");
+        assert_eq!(&*Namespace::new("team-a").localize(&"web--team-a".into()), "web");
     }
 }

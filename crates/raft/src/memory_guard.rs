@@ -99,7 +99,8 @@ impl MemoryGuard {
     /// Returns whether a starting server must stall before it replays the next batch of its log.
     pub(crate) fn must_stall_replay(&self) -> bool {
         // The buffers with which the log was opened take tens of MiB, so on a very small server
-        // even a state that is safe later may not fit now.
+        // even a state that is safe later may not fit now. `RLIMIT_DATA` also counts those that were
+        // freed, for as long as the allocator keeps them reserved.
         !self.is_stalled() && memory::budget().sample_reserved() >= Pressure::Critical
     }
 

@@ -141,7 +141,7 @@ impl Session {
         let namespace = self.namespace();
         if namespace.name().is_some() {
             for (name, _) in &mut services {
-                *name = namespace.localize(name).into();
+                *name = namespace.localize(name);
             }
             services.sort_by_cached_key(|(name, _)| Folded::of(name));
         }

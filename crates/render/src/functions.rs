@@ -79,7 +79,8 @@ fn service(
 ) -> Result<Value, Error> {
     let tag: Option<&str> = options.get("tag")?;
     let health: Option<&str> = options.get("health")?;
-    let name = &*session.namespace().qualify(name);
+    let namespace = session.namespace();
+    let name = &*namespace.qualify(name);
     let read = Dependency::Service(Folded::new(name));
     let state = session.read(datacenter(options)?, read).map_err(fail)?;
     let health_filter = HealthFilter::parse(health)?;
@@ -87,7 +88,7 @@ fn service(
         .instances(name)
         .filter(|view| tag.is_none_or(|tag| view.instance.def.has_tag(tag)))
         .filter(|view| health_filter.matches(view))
-        .map(|view| Value::from_object(Instance::new(&view)))
+        .map(|view| Value::from_object(Instance::new(&view, &namespace)))
         .collect();
     engine.consume_fuel(chosen.len() as u64)?;
     Ok(Value::from(chosen))

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use minijinja::value::{Enumerator, Object, ObjectRepr};
 use minijinja::{Value, context};
 
-use remora_model::{Health, Meta, given_meta};
+use remora_model::{Health, Meta, Namespace, given_meta};
 use remora_state::{CheckRow, InstanceRow, InstanceView, KeyRow, NodeRow};
 
 use super::binary::key_value;
@@ -37,6 +37,8 @@ impl Object for Service {
 /// A row of `service(…)`. Values are created on access: a template rarely needs all of them.
 #[derive(Debug)]
 pub(super) struct Instance {
+    /// The name by which the template can read the service.
+    name: Arc<str>,
     row: Arc<InstanceRow>,
     node: Arc<NodeRow>,
     address: Arc<str>,
@@ -45,8 +47,9 @@ pub(super) struct Instance {
 }
 
 impl Instance {
-    pub(super) fn new(view: &InstanceView<'_>) -> Instance {
+    pub(super) fn new(view: &InstanceView<'_>, namespace: &Namespace) -> Instance {
         Instance {
+            name: namespace.localize(&view.instance.def.name),
             row: view.instance.clone(),
             node: view.node.clone(),
             address: view.host(),
@@ -61,7 +64,7 @@ impl Object for Instance {
         let def = &self.row.def;
         match field.as_str()? {
             "id" => Some(Value::from(def.id.as_ref())),
-            "name" => Some(Value::from(def.name.as_ref())),
+            "name" => Some(Value::from(self.name.as_ref())),
             "address" => Some(Value::from(self.address.as_ref())),
             // Not among the enumerated fields, so that the JSON of an instance doesn't change.
             "host" => Some(Value::from(host(&self.address))),

@@ -88,7 +88,8 @@ fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     if name.is_empty() || !name.chars().all(is_word) {
         return Err(format!("{text:?} does not specify a service: use \"tag.name|status\"").into());
     }
-    let name = &*m.session.namespace().qualify(name);
+    let namespace = m.session.namespace();
+    let name = &*namespace.qualify(name);
     let state = m.session.read(query.datacenter, Dependency::Service(Folded::new(name)))?;
     let mut found: Vec<Rc<Instance>> = Vec::new();
     for view in state.instances(name) {
@@ -96,7 +97,7 @@ fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
         if tag.is_some_and(|tag| !view.instance.def.has_tag(tag)) {
             continue;
         }
-        let instance = Instance::new(&view);
+        let instance = Instance::new(&view, &namespace);
         if accepted.contains(&"any") || accepted.contains(&instance.status) {
             found.push(Rc::new(instance));
         }
@@ -158,7 +159,7 @@ fn node(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
         session.read(query.datacenter, Dependency::Service(Folded::new(&def.name)))?;
         let fields = vec![
             ("ID", Value::text(def.id.clone())),
-            ("Service", Value::text(def.name.clone())),
+            ("Service", Value::text(session.namespace().localize(&def.name))),
             ("Tags", tags_of(&def.tags)),
             ("Meta", meta(&def.meta)),
             ("Port", Value::Int(def.port.into())),

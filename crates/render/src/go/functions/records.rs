@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use remora_model::Namespace;
 use remora_state::{CheckRow, InstanceRow, InstanceView, NodeRow};
 
 use super::catalog::{INSTANCE, map_or_nil, meta, status, tags_of, texts};
@@ -61,16 +62,24 @@ impl<T: FieldTable> Record for T {
 /// An instance of a service with its health.
 pub(super) struct Instance {
     pub(super) status: &'static str,
+    /// The name by which the template can read the service.
+    name: Arc<str>,
     row: Arc<InstanceRow>,
     node: Arc<NodeRow>,
     checks: Vec<Arc<CheckRow>>,
 }
 
 impl Instance {
-    pub(super) fn new(view: &InstanceView<'_>) -> Instance {
+    pub(super) fn new(view: &InstanceView<'_>, namespace: &Namespace) -> Instance {
         let checks: Vec<Arc<CheckRow>> = view.all_checks().cloned().collect();
         let (row, node) = (view.instance.clone(), view.node.clone());
-        Instance { status: status(&checks), row, node, checks }
+        Instance {
+            status: status(&checks),
+            name: namespace.localize(&row.def.name),
+            row,
+            node,
+            checks,
+        }
     }
 
     /// Returns the sort key of an instance.
@@ -94,7 +103,7 @@ impl FieldTable for Instance {
         }),
         ("ServiceTaggedAddresses", |it| it.tagged_addresses()),
         ("ID", |it| Value::text(it.row.def.id.clone())),
-        ("Name", |it| Value::text(it.row.def.name.clone())),
+        ("Name", |it| Value::text(it.name.clone())),
         ("Tags", |it| tags_of(&it.row.def.tags)),
         ("Checks", |it| {
             Value::list_of(CHECKS, it.checks.iter().map(|row| it.check(row)).collect())
