@@ -63,6 +63,18 @@ def check_warnings(apps: Namespace, unlisted: Namespace) -> None:
     metadata = job["spec"]["template"].pop("metadata")
     admit(unlisted, job)
     expect_failure("an annotated workload", partial(admit, apps, job | {"metadata": metadata}), "or its template")
+    probed = [busybox("") | {"readinessProbe": {"exec": {"command": ["true"]}}}]
+    admit(apps, annotated_pod("asks", "services", "web:80/up", containers=probed))
+    for manifest in wrap_in_workloads(annotated_pod("asks", "services", "web:80", containers=probed)):
+        expect_failure("an exec probe", partial(admit, apps, manifest), "cannot run an exec readinessProbe")
+
+
+def check_grace_period(apps: Namespace) -> None:
+    """An injected preStop hook takes no time from the app's own shutdown."""
+    own_hook = busybox("") | {"lifecycle": {"preStop": {"sleep": {"seconds": 1}}}}
+    for container, given, expected in ((busybox(""), 10, 15), (busybox(""), 5, 5), (own_hook, 10, 10)):
+        pod = annotated_pod("app", "upstreams", "db:9000", containers=[container], terminationGracePeriodSeconds=given)
+        expect_equal("the grace period", json.loads(admit(apps, pod))["spec"]["terminationGracePeriodSeconds"], expected)
 
 
 def check_metrics(apps: Namespace) -> None:
@@ -100,6 +112,7 @@ def teams(namespace: Namespace) -> None:
     apps.create()
     check_resources(apps)
     check_warnings(apps, namespace)
+    check_grace_period(apps)
     start_app(release, apps, "first")
     check_metrics(apps)
     release.upgrade()

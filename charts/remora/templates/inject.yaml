@@ -79,6 +79,9 @@ spec:
           object.spec.containers.transformList(i, c, !c.?lifecycle.?preStop.hasValue() && object.spec.terminationGracePeriodSeconds > 5, has(c.lifecycle)
             ? JSONPatch{op: "add", path: "/spec/containers/" + string(i) + "/lifecycle/preStop", value: {"sleep": {"seconds": 5}}}
             : JSONPatch{op: "add", path: "/spec/containers/" + string(i) + "/lifecycle", value: {"preStop": {"sleep": {"seconds": 5}}}}) +
+          // The sleep counts towards the grace period, which the app may need for its own shutdown.
+          (object.spec.containers.all(c, c.?lifecycle.?preStop.hasValue()) || object.spec.terminationGracePeriodSeconds <= 5 ? [] :
+            [JSONPatch{op: "add", path: "/spec/terminationGracePeriodSeconds", value: object.spec.terminationGracePeriodSeconds + 5}]) +
           // First, so that the other init containers have files and upstreams.
           [JSONPatch{op: "add", path: "/spec/initContainers/0", value: {{ include "remora.cel" $agent }}}] +
           [JSONPatch{op: "add", path: "/spec/initContainers/0/env/-", value: {"name": "REMORA_CONTAINERS", "value": variables.containers_json}}] +
