@@ -38,7 +38,7 @@ impl Pressure {
 /// Decides when the values of the state are copied together, in passes of several steps.
 #[derive(Debug, Default)]
 pub(super) struct Defragmentation {
-    /// The lowest resident memory since the last pass began.
+    /// The lowest resident memory beyond the state since the last pass began.
     baseline: usize,
     /// What the current pass has yet to copy.
     remaining: usize,
@@ -47,10 +47,13 @@ pub(super) struct Defragmentation {
 impl Defragmentation {
     /// Returns the bytes to copy next. Call it only once the previous step is done.
     pub(super) fn next_step(&mut self, resident: usize, state: usize, limit: usize) -> usize {
-        self.baseline = self.baseline.min(resident);
+        // New data is no fragmentation. Copying it gains nothing, and while a snapshot is being
+        // written and keeps the originals, that doubles the speed at which the memory fills.
+        let overhead = resident.saturating_sub(state);
+        self.baseline = self.baseline.min(overhead);
         let growth = shares::GROWTH.of(limit);
-        if resident >= self.baseline + growth && resident >= shares::DEFRAGMENT_FROM.of(limit) {
-            self.baseline = resident;
+        if overhead >= self.baseline + growth && resident >= shares::DEFRAGMENT_FROM.of(limit) {
+            self.baseline = overhead;
             // Growth ends a pass. While a backup keeps the old values, copies only add to them.
             self.remaining = if self.remaining == 0 { state } else { 0 };
         }
@@ -81,6 +84,14 @@ mod tests {
     #[test]
     fn a_pass_that_frees_nothing_stops() {
         assert_eq!(steps([130, 146, 146, 146]), [4, 0, 0, 0]);
+    }
+
+    #[test]
+    fn new_data_starts_no_pass() {
+        let mut plan = Defragmentation { baseline: 30 * MIB, remaining: 0 };
+        for state in (100..200).map(|mebibytes| mebibytes * MIB) {
+            assert_eq!(plan.next_step(state + 30 * MIB, state, 256 * MIB), 0);
+        }
     }
 
     #[test]
