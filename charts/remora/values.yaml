@@ -87,7 +87,7 @@ networkPolicy:
   extraIngress: []
 
 # `limits` of the servers' remora.yaml. `quota` bounds the size of the data, and is read when the
-# cluster bootstraps. Give the servers three times the quota in memory, and five times in storage.
+# cluster bootstraps. Give the servers three times the quota in memory, and six times in storage.
 # With `quota: null`, it follows what they can hold.
 limits:
   quota: 128MiB
