@@ -2,4 +2,5 @@
 
 mod app;
 mod pure;
+mod readiness;
 mod running;

@@ -14,14 +14,14 @@ use remora_net::reserve_port;
 use remora_telemetry::Metrics;
 
 use super::app::{App, answer};
-use crate::{CheckUpdate, PodChecks, ReadinessProbe, Runner};
+use crate::{CheckUpdate, PodChecks, Runner};
 
 const INTERVAL: Duration = Duration::from_millis(50);
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 
-struct Harness {
+pub(super) struct Harness {
     context: TaskContext,
-    runner: Runner,
+    pub(super) runner: Runner,
     findings: mpsc::Receiver<CheckUpdate>,
 }
 
@@ -30,21 +30,14 @@ impl Harness {
         Harness::in_pod(PodChecks::default())
     }
 
-    /// Runs the check `c` as a readiness probe.
-    fn with_readiness_probe(address: SocketAddr, initial_delay: Duration) -> Harness {
-        let probe = ReadinessProbe { address: address.to_string(), initial_delay };
-        let readiness_probes = [("c".into(), probe)].into();
-        Harness::in_pod(PodChecks { readiness_probes, ..PodChecks::default() })
-    }
-
-    fn in_pod(pod: PodChecks) -> Harness {
+    pub(super) fn in_pod(pod: PodChecks) -> Harness {
         let context = TaskContext::default();
         let (runner, findings) =
             Runner::new(Default::default(), pod, &context, &Metrics::default()).unwrap();
         Harness { context, runner, findings }
     }
 
-    async fn next(&mut self) -> (Health, String) {
+    pub(super) async fn next(&mut self) -> (Health, String) {
         let next = tokio::time::timeout(Duration::from_secs(30), self.findings.recv());
         let finding = next.await.expect("a finding in time").expect("the runner lives");
         assert!(self.runner.is_current(&finding));
@@ -58,7 +51,7 @@ impl Drop for Harness {
     }
 }
 
-fn http(url: String) -> CheckDef {
+pub(super) fn http(url: String) -> CheckDef {
     probe(Target::Http(HttpTarget::get(&url)))
 }
 
@@ -562,62 +555,4 @@ async fn a_probe_restarts_when_its_rights_change() {
         watched.runner.put(&http(app.url()), None, is_configured);
         assert_eq!(watched.runner.is_current(&finding), is_configured);
     }
-}
-
-#[tokio::test]
-async fn a_readiness_probe_judges_responses_as_the_kubelet_does() {
-    let redirect = |to: &str| format!("HTTP/1.1 302 Found\r\nlocation: {to}\r\n\r\n");
-    for (answers, expected) in [
-        (vec![answer("304 Not Modified", "")], Health::Passing),
-        (vec![answer("429 Too Many Requests", "")], Health::Critical),
-        (vec![redirect("http://127.0.0.2:1/login")], Health::Passing),
-        (vec![redirect("/other"), answer("500 Internal Server Error", "")], Health::Critical),
-    ] {
-        let app = App::start(answers.clone()).await;
-        let mut harness = Harness::with_readiness_probe(app.addr, Duration::ZERO);
-        harness.runner.put(&http(app.url()), None, true);
-        assert_eq!(harness.next().await.0, expected, "{answers:?}");
-    }
-}
-
-#[tokio::test]
-async fn a_readiness_probe_has_its_initial_delay_unless_the_app_listens_already() {
-    let app = App::start(vec![answer("200 OK", "")]).await;
-    let (addr, check, delay) = (app.addr, http(app.url()), Duration::from_secs(3600));
-    let mut harness = Harness::with_readiness_probe(addr, delay);
-    harness.runner.put(&check, None, true);
-    assert_eq!(harness.next().await.0, Health::Passing);
-
-    app.die().await;
-    let mut harness = Harness::with_readiness_probe(addr, delay);
-    harness.runner.put(&check, None, true);
-    let waiting = "Waiting for the probe's initial delay of 3600 s".to_owned();
-    assert_eq!(harness.next().await, (Health::Critical, waiting));
-}
-
-#[tokio::test]
-async fn a_readiness_probe_fails_as_soon_as_its_app_has_exited() {
-    let app = App::start(vec![answer("200 OK", "")]).await;
-    let target = Target::Http(HttpTarget::get(&app.url()));
-    let kind = CheckKind::probe(target, Duration::from_hours(24), TIMEOUT);
-    let flaps = Flaps { fall: 1000, ..Flaps::default() };
-    let mut harness = Harness::with_readiness_probe(app.addr, Duration::ZERO);
-    harness.runner.put(&CheckDef { flaps, ..CheckDef::new("c", "c", kind) }, None, true);
-    assert_eq!(harness.next().await.0, Health::Passing);
-    app.die().await;
-    assert_eq!(harness.next().await.0, Health::Critical);
-}
-
-#[tokio::test]
-async fn a_readiness_probe_that_fails_does_not_wait_for_its_period() {
-    let down = answer("503 Service Unavailable", "");
-    let app = App::start(vec![down.clone(), down, answer("200 OK", "")]).await;
-    let target = Target::Http(HttpTarget::get(&app.url()));
-    let kind = CheckKind::probe(target, Duration::from_hours(24), TIMEOUT);
-    let mut harness = Harness::with_readiness_probe(app.addr, Duration::ZERO);
-    harness.runner.put(&CheckDef::new("c", "c", kind), None, true);
-    // As after the app's start, when an ordinary check is back at its interval.
-    harness.runner.resume("c", Health::Passing);
-    assert_eq!(harness.next().await.0, Health::Critical);
-    assert_eq!(harness.next().await.0, Health::Passing);
 }
