@@ -52,7 +52,7 @@ impl ReadinessProbe {
         }
     }
 
-    async fn is_refused(&self) -> bool {
+    pub(super) async fn is_refused(&self) -> bool {
         let connected = timeout(PORT_INTERVAL, TcpStream::connect(&self.address)).await;
         matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
     }

@@ -218,7 +218,7 @@ fn reason(output: &str) -> String {
 /// probe comes early by a random part of the interval, so that checks that were started together
 /// don't stay in step. Until the check is no longer critical for the first time, probes are more
 /// frequent.
-async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Health>) {
+async fn watch(shared: Shared, running: Running, probe: Probe, mut known: Option<Health>) {
     let Running { def, service, service_permits, start, is_configured, .. } = running;
     let readiness = shared.pod.readiness_probes.get(&def.id).filter(|_| is_configured);
     let client = if readiness.is_some() { HttpClient::Kubelet } else { HttpClient::Consul };
@@ -231,6 +231,7 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
         if shared.findings.send(finding).await.is_err() {
             return;
         }
+        known = Some(status);
         tokio::time::sleep(delay).await;
     }
     let mut filter = FlapFilter::new(def.flaps);
@@ -249,15 +250,12 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
     let mut trigger = shared.trigger.rounds.subscribe();
     loop {
         let due = tokio::time::timeout_at(next, trigger.recv());
-        let _triggered = match readiness.filter(|_| !filter.is_critical()) {
+        let watched_port = readiness.filter(|_| !filter.is_critical());
+        let _triggered = match watched_port {
             None => due.await.ok(),
-            Some(readiness) => tokio::select! {
+            Some(port) => tokio::select! {
                 triggered = due => triggered.ok(),
-                () = readiness.until_refused() => {
-                    // A new filter takes the next result as it is, whatever the threshold.
-                    filter = FlapFilter::new(def.flaps);
-                    None
-                }
+                () = port.until_refused() => None,
             },
         };
         // The semaphores are never closed.
@@ -271,6 +269,13 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
         has_failed = result == Health::Critical && (has_failed || !is_timeout);
         drop(permits);
         shared.probes.inc();
+        if let Some(port) = watched_port
+            && result == Health::Critical
+            && port.is_refused().await
+        {
+            // The app has exited. A new filter takes this result as it is, whatever the threshold.
+            filter = FlapFilter::new(def.flaps);
+        }
         if result != Health::Passing {
             tracing::debug!(check = %def.id, %output, "probe result: {result}");
         }

@@ -49,15 +49,17 @@ async fn a_readiness_probe_has_its_initial_delay_unless_the_app_listens_already(
 
 #[tokio::test]
 async fn a_readiness_probe_fails_as_soon_as_its_app_has_exited() {
-    let app = App::start(vec![answer("200 OK", "")]).await;
-    let target = Target::Http(HttpTarget::get(&app.url()));
-    let kind = CheckKind::probe(target, Duration::from_hours(24), TIMEOUT);
-    let flaps = Flaps { fall: 1000, ..Flaps::default() };
-    let mut harness = in_pod(app.addr, Duration::ZERO);
-    harness.runner.put(&CheckDef { flaps, ..CheckDef::new("c", "c", kind) }, None, true);
-    assert_eq!(harness.next().await.0, Health::Passing);
-    app.die().await;
-    assert_eq!(harness.next().await.0, Health::Critical);
+    for period in [Duration::from_millis(50), Duration::from_hours(24)] {
+        let app = App::start(vec![answer("200 OK", "")]).await;
+        let target = Target::Http(HttpTarget::get(&app.url()));
+        let kind = CheckKind::probe(target, period, TIMEOUT);
+        let flaps = Flaps { fall: u32::MAX, ..Flaps::default() };
+        let mut harness = in_pod(app.addr, Duration::ZERO);
+        harness.runner.put(&CheckDef { flaps, ..CheckDef::new("c", "c", kind) }, None, true);
+        assert_eq!(harness.next().await.0, Health::Passing);
+        app.die().await;
+        assert_eq!(harness.next().await.0, Health::Critical);
+    }
 }
 
 #[tokio::test]
