@@ -127,16 +127,16 @@ impl Pod {
         Ok(added)
     }
 
-    /// Returns the container that serves a port. Kubernetes does not require it to declare that, so
-    /// the last resort is the only container with a probe.
+    /// Returns the container that serves a port. Kubernetes does not require it to declare that.
+    ///
+    /// It does not guess among several: with the probe of a helper, a dead app would stay healthy.
     fn container_of(&self, port: u16) -> Option<&Container> {
         let declares = |it: &&Container| it.ports.iter().any(|it| it.container_port == port);
         let probes = |container: &&Container| {
             let handler = container.readiness_probe.as_ref().and_then(Probe::handler);
             handler.and_then(|handler| container.resolve_port(handler)) == Some(port)
         };
-        let mut probed = self.containers.iter().filter(|it| it.readiness_probe.is_some());
-        let only = probed.next().filter(|_| probed.next().is_none());
+        let only = self.containers.first().filter(|_| self.containers.len() == 1);
         self.containers.iter().find(declares).or(self.containers.iter().find(probes)).or(only)
     }
 
@@ -278,8 +278,7 @@ mod tests {
             let expected = expected.map(|port| format!("tcp 10.0.0.7:{port}"));
             assert_eq!(target(&format!("[{other}, {{name: app, {app}}}]")), expected, "{app}");
         }
-        let only = "[{name: logs}, {name: app, readinessProbe: {tcpSocket: {port: 81}}}]";
-        assert_eq!(target(only).as_deref(), Some("tcp 10.0.0.7:81"));
+        assert_eq!(target(&format!("[{other}, {{name: app}}]")), None);
     }
 
     #[test]
