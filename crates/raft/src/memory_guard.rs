@@ -84,14 +84,19 @@ impl MemoryGuard {
         if is_smaller && deletion_peak(state) > room {
             return false;
         }
-        // Clients and restores take memory only for a while, and a stall lasts.
-        if usage.total() - usage.staged > self.memory.safe_state() {
-            // A smaller server keeps room for a later snapshot. Any other is needed for the quorum.
-            let max = if is_smaller { Pressure::High } else { Pressure::Critical };
-            // A replay outruns the periodic samples. The automatic quota never gets this far.
-            if memory::budget().sample_reserved() >= max {
-                return false;
-            }
+        // A smaller server keeps room for a later snapshot, as soon as the data exceeds what it is
+        // meant for. Any other is needed for the quorum, and the automatic quota never gets it this far.
+        let (safe_size, max_pressure) = if is_smaller {
+            (self.memory.quota(), Pressure::High)
+        } else {
+            (self.memory.safe_state(), Pressure::Critical)
+        };
+        // Below that size the cause is clients or a restore. They pass, and a stall lasts. The
+        // memory is sampled now, because a replay outruns the periodic samples.
+        if usage.total() - usage.staged > safe_size
+            && memory::budget().sample_reserved() >= max_pressure
+        {
+            return false;
         }
         usage.live() <= room && state.can_hold_staged(room, command.reads_staged())
     }
