@@ -116,13 +116,14 @@ impl Pod {
             let Ok(port @ 1..) = u16::try_from(service.def.port) else { continue };
             let Some(container) = self.container_of(port) else { continue };
             let Some(probe) = &container.readiness_probe else { continue };
-            let address = match probe.handler() {
-                Some(handler) => self.address(container, handler)?,
-                None => SocketAddr::new(self.ip, port).to_string(),
+            let (host, port) = match probe.handler() {
+                Some(handler) => (&*handler.host, container.probed_port(handler)?),
+                None => ("", port),
             };
+            let address = self.address(host, port);
             service.checks = name_checks(&service.def, vec![probe.to_check(container, &address)]);
             let initial_delay = Duration::from_secs(probe.initial_delay_seconds.into());
-            added.insert(service.checks[0].id.clone(), ReadinessProbe { address, initial_delay });
+            added.insert(service.checks[0].id.clone(), ReadinessProbe { port, initial_delay });
         }
         Ok(added)
     }
@@ -134,23 +135,19 @@ impl Pod {
         let declares = |it: &&Container| it.ports.iter().any(|it| it.container_port == port);
         let probes = |container: &&Container| {
             let handler = container.readiness_probe.as_ref().and_then(Probe::handler);
-            handler.and_then(|handler| container.resolve_port(handler)) == Some(port)
+            handler.and_then(|handler| container.probed_port(handler).ok()) == Some(port)
         };
         let only = self.containers.first().filter(|_| self.containers.len() == 1);
         self.containers.iter().find(declares).or(self.containers.iter().find(probes)).or(only)
     }
 
     /// Returns the `host:port` that the kubelet would connect to.
-    fn address(&self, container: &Container, handler: &Handler) -> Result<String> {
-        let port = container.resolve_port(handler).ok_or_else(|| {
-            let why = format!("the container {} has no port {}", container.name, handler.port);
-            ConfigError::setting("readinessProbe", why)
-        })?;
-        Ok(match handler.host.parse() {
+    fn address(&self, host: &str, port: u16) -> String {
+        match host.parse() {
             Ok(ip) => SocketAddr::new(ip, port).to_string(),
-            Err(_) if handler.host.is_empty() => SocketAddr::new(self.ip, port).to_string(),
-            Err(_) => format!("{}:{port}", handler.host),
-        })
+            Err(_) if host.is_empty() => SocketAddr::new(self.ip, port).to_string(),
+            Err(_) => format!("{host}:{port}"),
+        }
     }
 }
 
@@ -160,12 +157,18 @@ impl Container {
         self.ports.iter().filter(is_tcp).map(|it| it.container_port)
     }
 
-    fn resolve_port(&self, handler: &Handler) -> Option<u16> {
-        let Some(text) = handler.port.as_str() else {
-            return handler.port.as_u64()?.try_into().ok();
+    fn probed_port(&self, handler: &Handler) -> Result<u16> {
+        let port = match handler.port.as_str() {
+            Some(text) => {
+                let named = self.ports.iter().find(|it| it.name.as_deref() == Some(text));
+                named.map(|it| it.container_port).or_else(|| text.parse().ok())
+            }
+            None => handler.port.as_u64().and_then(|number| number.try_into().ok()),
         };
-        let named = self.ports.iter().find(|it| it.name.as_deref() == Some(text));
-        named.map(|it| it.container_port).or_else(|| text.parse().ok())
+        port.ok_or_else(|| {
+            let why = format!("the container {} has no port {}", self.name, handler.port);
+            ConfigError::setting("readinessProbe", why)
+        })
     }
 }
 

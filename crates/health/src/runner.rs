@@ -16,7 +16,7 @@ use remora_telemetry::Metrics;
 use super::HealthError;
 use super::flap_filter::{FlapFilter, FlapOutcome};
 use super::http::HttpClient;
-use super::pod::PodChecks;
+use super::pod::{Listeners, PodChecks, ReadinessProbe};
 use super::probe::Probe;
 use super::probe_error::ProbeError;
 use super::probe_times::ProbeTimes;
@@ -222,9 +222,7 @@ async fn watch(shared: Shared, running: Running, probe: Probe, mut known: Option
     let Running { def, service, service_permits, start, is_configured, .. } = running;
     let readiness = shared.pod.readiness_probes.get(&def.id).filter(|_| is_configured);
     let client = if readiness.is_some() { HttpClient::Kubelet } else { HttpClient::Consul };
-    if let Some(readiness) = readiness
-        && let Some(delay) = readiness.remaining_delay().await
-    {
+    if let Some(delay) = readiness.and_then(ReadinessProbe::remaining_delay) {
         let output = format!("Waiting for the probe's initial delay of {} s", delay.as_secs());
         let (check, status) = (def.id.clone(), Health::Critical);
         let finding = CheckUpdate { check, status, output, only_timeouts: false, start };
@@ -248,14 +246,15 @@ async fn watch(shared: Shared, running: Running, probe: Probe, mut known: Option
     let mut next = started;
     let mut gap = early;
     let mut trigger = shared.trigger.rounds.subscribe();
+    // For a readiness probe: the app's sockets at the last good result.
+    let mut listeners: Option<Listeners> = None;
     loop {
         let due = tokio::time::timeout_at(next, trigger.recv());
-        let watched_port = readiness.filter(|_| !filter.is_critical());
-        let _triggered = match watched_port {
+        let _triggered = match &listeners {
             None => due.await.ok(),
-            Some(port) => tokio::select! {
+            Some(listeners) => tokio::select! {
                 triggered = due => triggered.ok(),
-                () = port.until_refused() => None,
+                () = listeners.until_gone() => None,
             },
         };
         // The semaphores are never closed.
@@ -269,11 +268,11 @@ async fn watch(shared: Shared, running: Running, probe: Probe, mut known: Option
         has_failed = result == Health::Critical && (has_failed || !is_timeout);
         drop(permits);
         shared.probes.inc();
-        if let Some(port) = watched_port
-            && result == Health::Critical
-            && port.is_refused().await
-        {
-            // The app has exited. A new filter takes this result as it is, whatever the threshold.
+        if result != Health::Critical {
+            listeners = readiness.map(|readiness| Listeners::on(readiness.port));
+        } else if listeners.take_if(|listeners| listeners.are_gone()).is_some() {
+            // The app has exited, and Kubernetes takes its pod out without waiting for the
+            // threshold. So does a new filter.
             filter = FlapFilter::new(def.flaps);
         }
         if result != Health::Passing {

@@ -11,7 +11,7 @@ use crate::{PodChecks, ReadinessProbe};
 
 /// Returns a runner for which the check `c` is a readiness probe.
 fn in_pod(address: SocketAddr, initial_delay: Duration) -> Harness {
-    let probe = ReadinessProbe { address: address.to_string(), initial_delay };
+    let probe = ReadinessProbe { port: address.port(), initial_delay };
     let readiness_probes = [("c".into(), probe)].into();
     Harness::in_pod(PodChecks { readiness_probes, ..PodChecks::default() })
 }
@@ -74,4 +74,19 @@ async fn a_readiness_probe_that_fails_does_not_wait_for_its_period() {
     harness.runner.resume("c", Health::Passing);
     assert_eq!(harness.next().await.0, Health::Critical);
     assert_eq!(harness.next().await.0, Health::Passing);
+}
+
+#[tokio::test]
+async fn a_readiness_probe_notices_a_restart_between_two_of_its_runs() {
+    let app = App::start(vec![answer("200 OK", "")]).await;
+    let (addr, target) = (app.addr, Target::Http(HttpTarget::get(&app.url())));
+    let kind = CheckKind::probe(target, Duration::from_hours(24), TIMEOUT);
+    let flaps = Flaps { fall: u32::MAX, ..Flaps::default() };
+    let mut harness = in_pod(addr, Duration::ZERO);
+    harness.runner.put(&CheckDef { flaps, ..CheckDef::new("c", "c", kind) }, None, true);
+    assert_eq!(harness.next().await.0, Health::Passing);
+
+    app.die().await;
+    let _cold = App::start_at(addr, vec![answer("503 Service Unavailable", "")]).await;
+    assert_eq!(harness.next().await.0, Health::Critical);
 }

@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn a_service_in_a_pod_leaves_its_check_to_the_probe_unless_it_specifies_one() {
-        let containers = "[{name: app, ports: [{containerPort: 80}], readinessProbe: {}}, {name: b, ports: [{containerPort: 81}]}]";
+        let containers =
+            "[{name: app, ports: [{containerPort: 80}], readinessProbe: {}}, {name: b}]";
         let containers = parse_as(Path::new("containers"), containers).unwrap();
         let pod = Pod { ip: [10, 0, 0, 7].into(), containers };
         for (text, port, target) in [
