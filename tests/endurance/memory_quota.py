@@ -197,6 +197,8 @@ def check_small_leader(cluster):
     """Tiny keys cost most to delete, so with them a small server stalls at its smallest state."""
     size = SERVER * 3 // 8
     small, large, _ = start_three(cluster, [size, AMPLE, AMPLE])
+    # The small server may have bootstrapped the cluster, with a quota of its own size.
+    wait_until("the quota follows the majority", lambda: large.status()["quota"] > size)
     filler = Filler(large, keys(100, 0))
     written = 0
     while "stays behind" not in small.log():
