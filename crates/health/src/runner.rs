@@ -296,11 +296,15 @@ async fn watch(shared: Shared, running: Running, probe: Probe, mut known: Option
             }
             FlapOutcome::BelowThreshold => None,
         };
-        let is_unready = readiness.is_some() && filter.is_critical();
-        if is_unready || failed_at.is_some_and(|at| probed - at < shared.pod.recovery) {
-            gap = gap.min(STARTUP_INTERVAL);
-        }
-        next = probed + if starting { gap.min(startup_interval(started.elapsed())) } else { gap };
+        let max_gap = if readiness.is_some() {
+            // Successes count at the probe's period, as they do for the kubelet.
+            (filter.is_critical() && result == Health::Critical).then_some(STARTUP_INTERVAL)
+        } else if failed_at.is_some_and(|at| probed - at < shared.pod.recovery) {
+            Some(STARTUP_INTERVAL)
+        } else {
+            starting.then(|| startup_interval(started.elapsed()))
+        };
+        next = probed + max_gap.map_or(gap, |max| gap.min(max));
         gap = probe.interval;
         shared.times.ran(&def.id, next);
         // The status may differ from the result: a bad result may cause only a warning.

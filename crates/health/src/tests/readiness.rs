@@ -1,7 +1,7 @@
 //! Checks that copy a pod's readiness probe.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use remora_model::{CheckDef, CheckKind, Flaps, Health, HttpTarget, Target};
 
@@ -89,4 +89,26 @@ async fn a_readiness_probe_notices_a_restart_between_two_of_its_runs() {
     app.die().await;
     let _cold = App::start_at(addr, vec![answer("503 Service Unavailable", "")]).await;
     assert_eq!(harness.next().await.0, Health::Critical);
+}
+
+#[tokio::test]
+async fn a_readiness_probe_counts_its_successes_at_its_period() {
+    let app = App::start(vec![answer("503 Service Unavailable", ""), answer("200 OK", "")]).await;
+    let target = Target::Http(HttpTarget::get(&app.url()));
+    let kind = CheckKind::probe(target, Duration::from_hours(24), TIMEOUT);
+    let flaps = Flaps { rise: 3, ..Flaps::default() };
+    let mut harness = in_pod(app.addr, Duration::ZERO);
+    harness.runner.put(&CheckDef { flaps, ..CheckDef::new("c", "c", kind) }, None, true);
+    let waits_for_period = || {
+        let next = harness.runner.times().status().remove(0).next;
+        let soon = SystemTime::now() + Duration::from_hours(1);
+        next.is_some_and(|next| humantime::parse_rfc3339(&next).unwrap() > soon)
+    };
+    let polling = async {
+        while !waits_for_period() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), polling).await.unwrap();
+    assert_eq!(app.requests().len(), 2);
 }
