@@ -172,7 +172,7 @@ async fn start(
         peer_port: 8300,
         exec_checks: false,
         supervises_app: false,
-        pod_checks: Default::default(),
+        recovery: Duration::ZERO,
         lasting_drain: Duration::from_secs(15),
         wan_address: None,
         data_dir: None,

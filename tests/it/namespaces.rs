@@ -1,4 +1,4 @@
-//! Agents of pods: the names in their namespace, and the probes that injection passes to them.
+//! Agents of pods: the names in their namespace, and the readiness that injection passes to them.
 
 use std::fmt::Debug;
 use std::fs;
@@ -89,25 +89,33 @@ fn sidecars_with_a_join_token_report_their_namespace_for_the_warning() {
 }
 
 #[test]
-fn a_service_with_only_a_name_has_the_port_and_the_health_of_its_container() {
+fn a_service_with_only_a_name_has_the_port_and_the_readiness_of_its_pod() {
     let server = Agent::start(AgentSpec::server("server"));
     let spec = edge(&server, "pod");
     let ip = spec.loopback.0;
-    let probe = json!({ "httpGet": { "port": "http", "path": "/who" }, "periodSeconds": 1, "timeoutSeconds": 30 });
-    let ports = json!([{ "name": "http", "containerPort": 8080, "protocol": "TCP" }]);
-    let containers = json!([{ "name": "app", "ports": ports, "readinessProbe": probe }]);
-    let before = format!("export POD_IP={ip} REMORA_SERVICES=web REMORA_CONTAINERS='{containers}'");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("readiness");
+    let report = |readiness: &str| std::fs::write(&file, readiness).unwrap();
+    report("");
+    let containers = json!([{ "name": "app", "ports": [{ "containerPort": 8080 }] }]);
+    let before = format!(
+        "export POD_IP={ip} REMORA_SERVICES=web REMORA_CONTAINERS='{containers}' \
+         REMORA_READINESS_FILE={}",
+        file.display()
+    );
     let _pod = Agent::start(AgentSpec { before, ..spec });
+    // The open port says nothing about the pod's readiness.
+    let _app = App::start("app", ip, 8080);
     let health = || {
         let rows = server.client().get("/v1/health/checks/web")?.json();
-        Ok(json!([rows[0]["Name"], rows[0]["Status"]]))
+        Ok(json!([rows[0]["Status"], rows[0]["Output"]]))
     };
 
-    wait_for(json!(["Readiness probe of app", "critical"]), health);
-    let mut app = App::start("app", ip, 8080);
-    wait_for(json!(["Readiness probe of app", "passing"]), health);
+    wait_for(json!(["critical", "Kubernetes has not reported the pod's readiness"]), health);
+    for (readiness, status) in [("ready", "passing"), ("not ready: app", "critical")] {
+        report(readiness);
+        wait_for(json!([status, readiness]), health);
+    }
     let rows = server.client().get("/v1/catalog/service/web").unwrap().json();
     assert_eq!(rows[0]["ServicePort"], 8080);
-    app.kill();
-    wait_for(json!(["Readiness probe of app", "critical"]), health);
 }

@@ -121,6 +121,37 @@ fn an_updated_server_holds_the_update_while_another_voter_is_down() {
 }
 
 #[test]
+fn a_pod_that_keeps_its_revision_does_not_wait_for_a_voter_that_is_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let revision = dir.path().join("revision");
+    std::fs::write(&revision, "1").unwrap();
+    let before = format!("export POD_REVISION=$(cat {})", revision.display());
+    let mut cluster = Cluster::with(3, |_, spec| AgentSpec { before: before.clone(), ..spec });
+    cluster.servers[0].kill();
+    let restart = |server: &mut Agent, expected| {
+        // Only a server with a leader leaves a mark.
+        eventually("a leader is elected", TIMEOUT, || {
+            let status = server.client().get("/readyz")?.status;
+            if status == 200 { Ok(()) } else { Err(format!("status {status}")) }
+        });
+        assert!(server.stop().success());
+        server.start_again();
+        wait_for_startup_probe(server, expected);
+    };
+    let server = &mut cluster.servers[2];
+    restart(server, "ok");
+    eventually("the mark is removed", TIMEOUT, || {
+        if server.path("data/restarting").exists() { Err("it exists".to_owned()) } else { Ok(()) }
+    });
+
+    // A further restart does not release the update.
+    std::fs::write(&revision, "2").unwrap();
+    for _ in 0..2 {
+        restart(server, "failure_tolerance failed");
+    }
+}
+
+#[test]
 fn without_a_leader_only_a_server_that_is_not_being_updated_passes_its_startup_probe() {
     let mut cluster = Cluster::with(5, |_, spec| spec.with_cluster("voters: 5"));
     assert!(cluster.servers[4].stop().success());

@@ -61,7 +61,7 @@ impl Agent {
             check_tls: Vec::new(),
             exec_checks: false,
             supervises_app: false,
-            pod_checks: Default::default(),
+            recovery: Duration::ZERO,
             lasting_drain: Duration::from_secs(15),
             wan_address: None,
             // Registrations would be persisted on the real disk.

@@ -107,6 +107,7 @@ fn probe_fields(target: &Target) -> Value {
             with_tls(json!({ "H2PING": address }), "H2PingUseTLS", tls.as_ref())
         }
         Target::Exec { argv } => json!({ "Args": argv }),
+        Target::PodReadiness { .. } => json!({}),
     }
 }
 

@@ -68,7 +68,7 @@ fn probed_address(check: &CheckDef) -> Option<SocketAddr> {
         Target::Tcp { address, .. }
         | Target::Grpc { address, .. }
         | Target::H2Ping { address, .. } => address.clone(),
-        Target::Udp { .. } | Target::Exec { .. } => return None,
+        Target::Udp { .. } | Target::Exec { .. } | Target::PodReadiness { .. } => return None,
     };
     address.replace("localhost:", "127.0.0.1:").parse().ok()
 }

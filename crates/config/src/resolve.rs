@@ -74,6 +74,8 @@ pub struct Flags {
     pub namespace: Namespace,
     /// The Kubernetes namespace that a sidecar runs in, whether or not it qualifies names.
     pub pod_namespace: Option<String>,
+    /// The revision of the StatefulSet that has created a server's pod.
+    pub pod_revision: Option<String>,
     /// The pod of an injected sidecar.
     pub pod: Option<Pod>,
     pub run: Option<RunSection>,
@@ -89,7 +91,9 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
     overlay(&mut file.upstreams, &flags.upstreams, |a, b| a.listen == b.listen);
     overlay(&mut file.templates, &flags.templates, |a, b| a.destination == b.destination);
     qualify_names(&mut file, &flags.namespace);
-    let readiness_probes = flags.pod.as_ref().map(|pod| pod.add_probes(&mut file.services));
+    if let Some(pod) = &flags.pod {
+        pod.add_readiness_checks(&mut file.services);
+    }
     let data_dir = flags.data_dir.as_ref().or(file.data_dir.as_ref());
     let previous = PreviousRun::load(data_dir.map(PathBuf::as_path));
     let node = name(flags.node.as_ref().or(file.node.as_ref()), previous.as_ref())?;
@@ -98,7 +102,6 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
     let etcd = etcd(&file.limits)?;
     let mut dns = super::dns::dns(file.dns.clone(), &flags.dns)?;
     let (cluster, mut registration) = members(&file, flags, node, previous.as_ref())?;
-    registration.pod_checks.readiness_probes = readiness_probes.transpose()?.unwrap_or_default();
     dns.datacenter = cluster.datacenter.clone();
     dns.namespace = flags.namespace.clone();
     let http = listeners::resolve(&file.http, &cluster)?;
@@ -109,7 +112,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
         app.qualify_names(&flags.namespace);
     }
     registration.supervises_app = app.as_ref().is_some_and(|app| !app.command.is_empty());
-    let recovery = registration.pod_checks.recovery;
+    let recovery = registration.recovery;
     let own = datacenter.as_deref().unwrap_or_default();
     let resolved = Resolved {
         has_routed_address: cluster.bind.ip().is_unspecified()
@@ -405,10 +408,7 @@ fn members(
         check_tls: super::check_tls::resolve(&file.check_tls)?,
         exec_checks: file.exec_checks,
         supervises_app: false,
-        pod_checks: remora_registration::PodChecks {
-            recovery: if flags.sidecar { POD_RECOVERY } else { Duration::ZERO },
-            ..Default::default()
-        },
+        recovery: if flags.sidecar { POD_RECOVERY } else { Duration::ZERO },
         lasting_drain: if flags.sidecar { LASTING_POD_DRAIN } else { LASTING_DRAIN },
         data_dir: data_dir.clone(),
     };
@@ -439,6 +439,7 @@ fn members(
         settings: settings(file)?,
         acl: acl::enable_command(&file.acl),
         access: acl::configured_access(file)?,
+        pod_revision: flags.pod_revision.clone(),
         backup_key: ca_key.map(listeners::read_backup_key).transpose()?.map(Into::into),
         shared_settings: shared_settings.collect(),
         datacenter: datacenter(file, flags).map(OwnDatacenter::named).unwrap_or_default(),

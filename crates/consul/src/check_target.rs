@@ -122,6 +122,7 @@ impl<M: SerializeMap> CheckFieldsWriter<M> {
                 self.tls("GRPCUseTLS", tls.as_ref())
             }
             Target::Exec { argv } => self.put("ScriptArgs", true, argv),
+            Target::PodReadiness { .. } => Ok(()),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use remora_access::Visibility;
-use remora_model::{Folded, given_meta};
+use remora_model::{Folded, SERVERS, given_meta};
 use remora_state::{InstanceRow, InstanceView, NodeRow, QueryRow, State};
 
 use super::cname::{AnswerBuilder, Host};
@@ -13,13 +13,6 @@ use super::record_set::{Bodies, HostNumbers, RecordSet};
 use super::txt;
 use super::wire::{self, WireName, rtype};
 use super::zone::{Domain, Zone};
-
-/// The service whose instances are the servers.
-const SERVERS: &str = "consul";
-/// Most servers in an NS answer.
-const NAME_SERVERS: usize = 3;
-/// Most names in the answer for one address. With more than that, none of them identifies the host.
-const NAMES: usize = 64;
 
 /// The result of looking up a name.
 #[derive(Debug)]

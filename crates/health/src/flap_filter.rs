@@ -53,10 +53,6 @@ impl FlapFilter {
         }
     }
 
-    pub(super) fn is_critical(&self) -> bool {
-        self.status == Some(Health::Critical)
-    }
-
     /// Handles one more bad result, which never improves the status.
     fn observe_bad(&mut self, status: Health) -> FlapOutcome {
         if status == Health::Critical || self.bad >= self.flaps.fall {

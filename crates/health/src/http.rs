@@ -1,4 +1,4 @@
-//! HTTP health checks.
+//! HTTP health checks: 2xx passes, 429 warns, everything else is critical.
 //!
 //! The client behaves as Go's does, because Consul uses that one: in its headers, its redirects and
 //! its error texts.
@@ -34,15 +34,6 @@ use remora_text::errors::os_error_text;
 /// Most redirects to follow, as in Go's clients, and so in Consul's.
 const REDIRECTS: usize = 10;
 const HTTP_VERSIONS: &[&[u8]] = &[b"http/1.1", b"h2"];
-
-/// The program whose verdicts a check reproduces.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum HttpClient {
-    /// 2xx passes, 429 warns, and everything else is critical.
-    Consul,
-    /// 2xx and 3xx pass. It follows no redirect to another host, such as that of a login page.
-    Kubelet,
-}
 
 /// A request got no response. The text has the format of Go's clients.
 #[derive(Debug, thiserror::Error)]
@@ -91,12 +82,11 @@ enum RequestError {
 /// by then, up to the last `keep` bytes.
 pub(super) async fn run(
     dialer: &Dialer,
-    client: HttpClient,
     target: &HttpTarget,
     keep: usize,
     until: Instant,
 ) -> Result<(Health, String), FetchError> {
-    let response = follow_redirects(dialer, client, target, keep, until).await;
+    let response = follow_redirects(dialer, target, keep, until).await;
     let (status, body) = response.map_err(|cause| FetchError {
         method: capitalize_method(target),
         url: match (&cause, target.url.rsplit_once('@')) {
@@ -107,9 +97,9 @@ pub(super) async fn run(
         cause: Box::new(cause),
     })?;
     let code = status.as_u16();
-    let health = match (code, client) {
-        (200..=299, _) | (300..=399, HttpClient::Kubelet) => Health::Passing,
-        (429, HttpClient::Consul) => Health::Warning,
+    let health = match code {
+        200..=299 => Health::Passing,
+        429 => Health::Warning,
         _ => Health::Critical,
     };
     let reason = status.canonical_reason().unwrap_or_default();
@@ -120,7 +110,6 @@ pub(super) async fn run(
 
 async fn follow_redirects(
     dialer: &Dialer,
-    client: HttpClient,
     target: &HttpTarget,
     keep: usize,
     until: Instant,
@@ -142,7 +131,6 @@ async fn follow_redirects(
             let answer = answer.map_err(|_| RequestError::Timeout)??;
             if target.redirects
                 && let Some(next) = current.redirected(&answer)
-                && (client == HttpClient::Consul || next.url.host() == current.url.host())
             {
                 return Ok::<_, RequestError>(ControlFlow::Continue(next));
             }
@@ -386,7 +374,7 @@ mod tests {
         ];
         let dialer = Dialer::new().unwrap();
         for (target, method, cause) in cases {
-            let fetched = run(&dialer, HttpClient::Consul, &target, 1, Instant::now()).await;
+            let fetched = run(&dialer, &target, 1, Instant::now()).await;
             let text = fetched.unwrap_err().to_string();
             assert_eq!(text, format!("{method} {:?}: {cause}", target.shown_url()));
             assert!(!text.contains("secret"), "{text}");

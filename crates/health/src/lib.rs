@@ -8,7 +8,7 @@ mod flap_filter;
 mod http;
 mod http2;
 mod output;
-mod pod;
+mod pod_readiness;
 mod probe;
 mod probe_error;
 mod probe_times;
@@ -22,7 +22,6 @@ mod tests;
 
 pub use flap_filter::{FlapFilter, FlapOutcome};
 pub use output::expired;
-pub use pod::{PodChecks, ReadinessProbe};
 pub use probe_times::{ProbeTime, ProbeTimes};
 pub use runner::{CheckUpdate, ProbeTrigger, Runner, log_status_change};
 pub use timers::Deadlines;

@@ -8,7 +8,7 @@ use remora_model::{CheckDef, CheckKind, Health, Target};
 use remora_net::dial::Dialer;
 
 use super::probe_error::ProbeError::{self, Timeout};
-use super::{exec, http, http2, udp};
+use super::{exec, http, http2, pod_readiness, udp};
 
 /// A check that this agent runs itself.
 #[derive(Debug, Clone)]
@@ -33,17 +33,14 @@ impl Probe {
     }
 
     /// Runs the probe, which ends within its timeout.
-    pub(super) async fn run(
-        &self,
-        dialer: &Dialer,
-        client: http::HttpClient,
-    ) -> Result<(Health, String), ProbeError> {
+    pub(super) async fn run(&self, dialer: &Dialer) -> Result<(Health, String), ProbeError> {
         let until = Instant::now() + self.timeout;
         match &self.target {
             // `exec` handles the timeout itself: it has to stop the program with all its children.
             Target::Exec { argv } => exec::run(argv, self.timeout, self.keep).await,
             // Only the status has to arrive in time: the body may go on.
-            Target::Http(target) => Ok(http::run(dialer, client, target, self.keep, until).await?),
+            Target::Http(target) => Ok(http::run(dialer, target, self.keep, until).await?),
+            Target::PodReadiness { path } => Ok(pod_readiness::read(path)),
             Target::Tcp { address, tls } => {
                 let open = dialer.open(address, tls.as_ref(), &[]);
                 timeout_at(until, open).await.map_err(|_| Timeout(address.clone()))??;

@@ -15,8 +15,6 @@ use remora_telemetry::Metrics;
 
 use super::HealthError;
 use super::flap_filter::{FlapFilter, FlapOutcome};
-use super::http::HttpClient;
-use super::pod::{Listeners, PodChecks, ReadinessProbe};
 use super::probe::Probe;
 use super::probe_error::ProbeError;
 use super::probe_times::ProbeTimes;
@@ -68,7 +66,7 @@ struct Shared {
     status_changes: Counter,
     times: ProbeTimes,
     trigger: ProbeTrigger,
-    pod: Arc<PodChecks>,
+    recovery: Duration,
     status_board: remora_lifecycle::StatusBoard,
 }
 
@@ -95,10 +93,10 @@ impl ProbeTrigger {
 
 impl Runner {
     /// Creates a runner, and the channel on which the findings arrive. While the channel is full,
-    /// the probes wait.
+    /// the probes wait. A check runs every second for `recovery` after it turns critical.
     pub fn new(
         tls: TlsTable,
-        pod: PodChecks,
+        recovery: Duration,
         context: &TaskContext,
         metrics: &Metrics,
     ) -> Result<(Runner, mpsc::Receiver<CheckUpdate>), HealthError> {
@@ -112,7 +110,7 @@ impl Runner {
             probes: metrics.counter("health_probes", "Health checks run"),
             status_changes: metrics.counter("health_turns", "Health check status changes"),
             times: ProbeTimes::default(),
-            pod: Arc::new(pod),
+            recovery,
             status_board: context.status_board.clone(),
             trigger: ProbeTrigger {
                 rounds: broadcast::Sender::new(1),
@@ -218,20 +216,8 @@ fn reason(output: &str) -> String {
 /// probe comes early by a random part of the interval, so that checks that were started together
 /// don't stay in step. Until the check is no longer critical for the first time, probes are more
 /// frequent.
-async fn watch(shared: Shared, running: Running, probe: Probe, mut known: Option<Health>) {
-    let Running { def, service, service_permits, start, is_configured, .. } = running;
-    let readiness = shared.pod.readiness_probes.get(&def.id).filter(|_| is_configured);
-    let client = if readiness.is_some() { HttpClient::Kubelet } else { HttpClient::Consul };
-    if let Some(delay) = readiness.and_then(ReadinessProbe::remaining_delay) {
-        let output = format!("Waiting for the probe's initial delay of {} s", delay.as_secs());
-        let (check, status) = (def.id.clone(), Health::Critical);
-        let finding = CheckUpdate { check, status, output, only_timeouts: false, start };
-        if shared.findings.send(finding).await.is_err() {
-            return;
-        }
-        known = Some(status);
-        tokio::time::sleep(delay).await;
-    }
+async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Health>) {
+    let Running { def, service, service_permits, start, .. } = running;
     let mut filter = FlapFilter::new(def.flaps);
     if let Some(status) = known {
         filter.observe(status);
@@ -246,35 +232,19 @@ async fn watch(shared: Shared, running: Running, probe: Probe, mut known: Option
     let mut next = started;
     let mut gap = early;
     let mut trigger = shared.trigger.rounds.subscribe();
-    // For a readiness probe: the app's sockets at the last good result.
-    let mut listeners: Option<Listeners> = None;
     loop {
-        let due = tokio::time::timeout_at(next, trigger.recv());
-        let _triggered = match &listeners {
-            None => due.await.ok(),
-            Some(listeners) => tokio::select! {
-                triggered = due => triggered.ok(),
-                () = listeners.until_gone() => None,
-            },
-        };
+        let _triggered = tokio::time::timeout_at(next, trigger.recv()).await;
         // The semaphores are never closed.
         let permits = (service_permits.acquire().await, shared.permits.acquire().await);
         let probed = Instant::now();
         let dialer = shared.tls.dialer(&shared.dialer, service.as_ref(), &def.id).await;
         shared.tls.report(&shared.status_board);
-        let result = probe.run(&dialer, client).await;
+        let result = probe.run(&dialer).await;
         let is_timeout = result.as_ref().is_err_and(ProbeError::is_timeout);
         let (result, output) = result.unwrap_or_else(|error| (Health::Critical, error.to_string()));
         has_failed = result == Health::Critical && (has_failed || !is_timeout);
         drop(permits);
         shared.probes.inc();
-        if result != Health::Critical {
-            listeners = readiness.map(|readiness| Listeners::on(readiness.port));
-        } else if listeners.take_if(|listeners| listeners.are_gone()).is_some() {
-            // The app has exited, and Kubernetes takes its pod out without waiting for the
-            // threshold. So does a new filter.
-            filter = FlapFilter::new(def.flaps);
-        }
         if result != Health::Passing {
             tracing::debug!(check = %def.id, %output, "probe result: {result}");
         }
@@ -296,15 +266,10 @@ async fn watch(shared: Shared, running: Running, probe: Probe, mut known: Option
             }
             FlapOutcome::BelowThreshold => None,
         };
-        let max_gap = if readiness.is_some() {
-            // Successes count at the probe's period, as they do for the kubelet.
-            (filter.is_critical() && result == Health::Critical).then_some(STARTUP_INTERVAL)
-        } else if failed_at.is_some_and(|at| probed - at < shared.pod.recovery) {
-            Some(STARTUP_INTERVAL)
-        } else {
-            starting.then(|| startup_interval(started.elapsed()))
-        };
-        next = probed + max_gap.map_or(gap, |max| gap.min(max));
+        if failed_at.is_some_and(|at| probed - at < shared.recovery) {
+            gap = gap.min(STARTUP_INTERVAL);
+        }
+        next = probed + if starting { gap.min(startup_interval(started.elapsed())) } else { gap };
         gap = probe.interval;
         shared.times.ran(&def.id, next);
         // The status may differ from the result: a bad result may cause only a warning.

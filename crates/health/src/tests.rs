@@ -2,5 +2,4 @@
 
 mod app;
 mod pure;
-mod readiness;
 mod running;

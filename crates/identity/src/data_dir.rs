@@ -29,7 +29,7 @@ const REGISTRATIONS: &str = "registrations";
 const ADDED_REGISTRATIONS: &str = "registrations.added";
 /// An empty file, which even a full disk accepts: the last write of the registrations has failed.
 const UNSAVED_MARK: &str = "registrations.unsaved";
-/// An empty file that a server leaves at a clean stop.
+/// A server leaves this file at a clean stop. It contains the revision of the server's pod, if any.
 const RESTART_MARK: &str = "restarting";
 /// The newest history that an edge or relay has followed.
 const HISTORY: &str = "history";
@@ -354,7 +354,7 @@ impl DataDir {
 
     /// Records whether the stored registrations may lack some that the agent has accepted.
     pub fn store_unsaved_mark(&self, is_set: bool) -> Result<(), IdentityError> {
-        self.store_mark(UNSAVED_MARK, is_set)
+        self.store_mark(UNSAVED_MARK, is_set.then_some(&[]))
     }
 
     pub fn history_path(&self) -> PathBuf {
@@ -399,15 +399,22 @@ impl DataDir {
         self.has(RESTART_MARK)
     }
 
-    pub fn store_restart_mark(&self, is_set: bool) -> Result<(), IdentityError> {
-        self.store_mark(RESTART_MARK, is_set)
+    /// Returns the revision in the restart mark, if it has one.
+    pub fn marked_revision(&self) -> Option<String> {
+        let (_, bytes) = self.read(RESTART_MARK).ok()??;
+        String::from_utf8(bytes.to_vec()).ok().filter(|revision| !revision.is_empty())
     }
 
-    /// Creates or removes an empty file. A mark that does not change costs no fsync.
-    fn store_mark(&self, name: &str, is_set: bool) -> Result<(), IdentityError> {
-        match (self.has(name), is_set) {
-            (false, true) => self.write(name, &[]),
-            (true, false) => self.forget(&[name]),
+    /// Creates the restart mark with a revision, which may be empty, or removes it.
+    pub fn store_restart_mark(&self, revision: Option<&str>) -> Result<(), IdentityError> {
+        self.store_mark(RESTART_MARK, revision.map(str::as_bytes))
+    }
+
+    /// Creates or removes a file. One that exists keeps its content, and costs no fsync.
+    fn store_mark(&self, name: &str, content: Option<&[u8]>) -> Result<(), IdentityError> {
+        match (self.has(name), content) {
+            (false, Some(content)) => self.write(name, content),
+            (true, None) => self.forget(&[name]),
             _ => Ok(()),
         }
     }

@@ -115,5 +115,6 @@ fn target_size(kind: &CheckKind) -> usize {
             address.len() + service.len() + server_name(tls.as_ref())
         }
         Target::Exec { argv } => list(argv),
+        Target::PodReadiness { .. } => 0,
     }
 }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -101,6 +102,11 @@ pub enum Target {
     Exec {
         argv: Vec<String>,
     },
+    /// Passes while the file says that Kubernetes considers this pod ready. Only the config of an
+    /// injected sidecar has this target, and it is never stored or sent.
+    PodReadiness {
+        path: PathBuf,
+    },
 }
 
 /// The request of an HTTP probe.
@@ -171,7 +177,8 @@ impl Target {
             Target::Udp { .. } => Target::Udp { address },
             Target::Grpc { .. } => Target::Grpc { address, service: String::new(), tls: None },
             Target::H2Ping { .. } => Target::H2Ping { address, tls: None },
-            Target::Exec { .. } => Target::Exec { argv: Vec::new() },
+            // The catalog lists a pod's readiness as a script, which every release can decode.
+            Target::Exec { .. } | Target::PodReadiness { .. } => Target::Exec { argv: Vec::new() },
         }
     }
 }
@@ -210,7 +217,8 @@ impl CheckKind {
             Target::Tcp { .. }
             | Target::Udp { .. }
             | Target::Grpc { .. }
-            | Target::H2Ping { .. } => false,
+            | Target::H2Ping { .. }
+            | Target::PodReadiness { .. } => false,
         }
     }
 
@@ -228,6 +236,7 @@ impl CheckKind {
             | Target::Udp { address }
             | Target::Grpc { address, .. }
             | Target::H2Ping { address, .. } => address.len(),
+            Target::PodReadiness { .. } => 0,
         }
     }
 }
@@ -284,7 +293,7 @@ impl CheckDef {
                 Target::Udp { .. } => "udp",
                 Target::Grpc { .. } => "grpc",
                 Target::H2Ping { .. } => "h2ping",
-                Target::Exec { .. } => "script",
+                Target::Exec { .. } | Target::PodReadiness { .. } => "script",
             },
             CheckKind::Alias { .. } | CheckKind::RestrictedAlias { .. } => "alias",
             CheckKind::Maintenance => "maintenance",

@@ -42,7 +42,7 @@ pub use lock_key::{lease_of_lock_key, lock_key};
 pub use log_mark::LogMark;
 pub use member::{Member, Role, ServerFault};
 pub use name::{Folded, NameError, NodeName, fold, validate_service_name};
-pub use namespace::{NAMESPACE_META, Namespace};
+pub use namespace::{NAMESPACE_META, Namespace, SERVERS};
 pub use nanoseconds::{nanos, unix_nanos};
 pub use range::{KeyRange, prefix_end};
 pub use sorted_map::SortedMap;

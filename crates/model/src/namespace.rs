@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 /// The key in the metadata of a synced instance, or of a sidecar's node, that has its namespace.
 pub const NAMESPACE_META: &str = "kubernetes-namespace";
-/// The service of the servers. It has this name in every namespace.
-const SERVERS: &str = "consul";
+/// The id and name of the service whose instances are the servers. It has this name in every namespace.
+pub const SERVERS: &str = "consul";
 
 /// The namespace in which an agent resolves service names. By default it has none, and uses the
 /// names of the catalog.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use remora_health::{CheckTls, PodChecks, TlsTable};
+use remora_health::{CheckTls, TlsTable};
 use remora_model::{CheckDef, Health, NodeName, ServiceDef, SortedMap, Source};
 use remora_state::{NodeDef, PRESENT, State, presence_check};
 
@@ -39,7 +39,8 @@ pub struct Config {
     pub exec_checks: bool,
     /// True if the app starts and stops with the agent.
     pub supervises_app: bool,
-    pub pod_checks: PodChecks,
+    /// For how long a check that has turned critical runs every second.
+    pub recovery: Duration,
     /// The time after which the status reports a drain.
     pub lasting_drain: Duration,
     /// Where services registered by API are persisted; none: they are not.

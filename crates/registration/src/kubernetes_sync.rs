@@ -12,10 +12,10 @@ use tokio::time::timeout;
 use remora_cluster::Cluster;
 use remora_kubernetes::{ALL_NAMESPACES, ApiServer, Instance, Instances, SliceWatch};
 use remora_lifecycle::{Gate, Level, TaskContext};
-use remora_model::{CheckDef, CheckKind, Folded, NAMESPACE_META, Namespace, limits};
+use remora_model::{CheckDef, CheckKind, Folded, NAMESPACE_META, Namespace, SERVERS, limits};
 use remora_state::State;
 
-use crate::{Registration, RegistrationError, SERVERS};
+use crate::{Registration, RegistrationError};
 
 const SUBJECT: &str = "kubernetes";
 /// The interval at which failed writes are retried, and changes by others are undone.

@@ -73,9 +73,8 @@ pub use error::RegistrationError;
 pub use first_probes::have_probes_run;
 pub use handle::Registration;
 pub use kubernetes_sync::KubernetesSync;
-pub use local_state::SERVERS;
 pub use plan::is_drained;
-pub use remora_health::{CheckTls, PodChecks, ReadinessProbe, TlsTable};
+pub use remora_health::{CheckTls, TlsTable};
 pub use restart::{
     RestartPhase, app_instances, is_restarting, replicated_services, service_that_needs,
 };
@@ -91,11 +90,11 @@ pub fn start(
     let (presence_ttl, readiness_gates) = (config.presence_ttl, context.readiness_gates.clone());
     let persisted = persist::PersistedState::open(config.data_dir.clone(), &context);
     let check_tls = TlsTable::load(&config.check_tls)?;
-    let pod_checks = config.pod_checks.clone();
+    let recovery = config.recovery;
     let drain = LastingDrain::new(context.status_board.clone(), config.lasting_drain);
     let mut local = config.local_state()?;
     local.approved_checks = persisted.approved_checks();
-    let (runner, probe_results) = Runner::new(check_tls.clone(), pod_checks, &context, metrics)?;
+    let (runner, probe_results) = Runner::new(check_tls.clone(), recovery, &context, metrics)?;
     let probes = Probes::new(&runner, check_tls);
     let (requests, received) = mpsc::channel(limits::REGISTRATION_QUEUE);
     let presence_lost = Arc::new(Notify::new());

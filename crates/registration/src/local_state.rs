@@ -7,7 +7,9 @@ use tokio::sync::SetOnce;
 use uuid::Uuid;
 
 use remora_identity::SealingKey;
-use remora_model::{CheckDef, CheckKind, Folded, Health, Index, NodeId, Role, ServiceDef, Source};
+use remora_model::{
+    CheckDef, CheckKind, Folded, Health, Index, NodeId, Role, SERVERS, ServiceDef, Source,
+};
 use remora_state::{CatalogOp, HistoryMark, NodeDef, State};
 
 use super::alias_check;
@@ -17,9 +19,6 @@ use super::pending_rows::PendingRows;
 use super::published_checks::publish;
 use super::reload::Configured;
 use super::scope::RowIds;
-
-/// The id and name of the service whose instances are the servers.
-pub const SERVERS: &str = "consul";
 
 /// An instance that this agent runs.
 #[derive(Debug, Clone, PartialEq, Eq)]

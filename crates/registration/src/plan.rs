@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use remora_lifecycle::memory;
 use remora_model::{
-    CheckDef, CheckKind, Feature, Folded, Health, ServiceDef, Source, Target, limits,
+    CheckDef, CheckKind, Feature, Folded, Health, SERVERS, ServiceDef, Source, Target, limits,
 };
 use remora_state::{CatalogOp, CheckKey, LEFT, State, stopped_check};
 
 use super::check_ids::name_checks;
-use super::local_state::{Check, Edit, LocalState, SERVERS, Service};
+use super::local_state::{Check, Edit, LocalState, Service};
 use super::moved_instances::renew_checks;
 use super::reload::{Configured, configure};
 use super::restart::{self, RESTARTING, RestartPhase};

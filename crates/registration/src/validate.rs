@@ -2,11 +2,10 @@
 
 use remora_model::catalog_limits;
 use remora_model::{
-    CheckDef, CheckKind, ServiceDef, SortedMap, given_meta, limits, validate_service_name,
+    CheckDef, CheckKind, SERVERS, ServiceDef, SortedMap, given_meta, limits, validate_service_name,
 };
 
 use super::RegistrationError;
-use super::local_state::SERVERS;
 
 pub(super) fn service(def: &ServiceDef) -> Result<(), RegistrationError> {
     let field = format!("services[{:.1$}]", def.id, limits::SERVICE_NAME);

@@ -178,6 +178,7 @@ fn target_footprint(target: &Target) -> usize {
         Target::Grpc { address, service, tls } => (address.len() + service.len(), tls.as_ref()),
         Target::Udp { address } => (address.len(), None),
         Target::Exec { argv } => (argv.footprint(), None),
+        Target::PodReadiness { .. } => (0, None),
     };
     size + tls.map_or(0, |tls| tls.server_name.footprint())
 }

@@ -238,6 +238,7 @@ impl Args {
             })?,
             namespace: namespace.transpose()?.unwrap_or_default(),
             pod_namespace: variables.text(variables::POD_NAMESPACE).map(str::to_owned),
+            pod_revision: variables.text(variables::POD_REVISION).map(str::to_owned),
             pod,
             upstreams: upstreams.parse(entries::upstream_json)?,
             templates: templates.parse(entries::template_json)?,

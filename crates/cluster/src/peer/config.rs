@@ -75,6 +75,8 @@ pub struct Config {
     pub access: ConfiguredAccess,
     /// Encrypts the certificate authority for backups. Without it, they lack the authority.
     pub backup_key: Option<Arc<SealingKey>>,
+    /// The revision of the StatefulSet that has created this server's pod.
+    pub pod_revision: Option<String>,
     pub shared_settings: SharedSettings,
     pub datacenter: remora_state::OwnDatacenter,
     /// Tokens for this agent's own requests, and for requests without a token.
@@ -193,6 +195,7 @@ impl Config {
             settings: Settings::default(),
             acl: None,
             backup_key: None,
+            pod_revision: None,
             shared_settings: SharedSettings::new(),
             datacenter: remora_state::OwnDatacenter::default(),
             access: ConfiguredAccess::default(),

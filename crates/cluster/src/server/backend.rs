@@ -80,6 +80,8 @@ pub struct Server {
     pub log_deleted: Gauge,
     /// See [`Cluster::may_be_updating`](crate::Cluster::may_be_updating).
     pub may_be_updating: bool,
+    /// True if this server's pod has the revision with which it stopped.
+    pub has_kept_revision: bool,
     pub read_batcher: ReadBatcher,
     /// Constant part of the answer to `Hello`. The method `peer_info` adds the rest.
     peer_info: PeerInfo,
@@ -102,6 +104,7 @@ pub struct ServerParts {
     pub authenticator: Authenticator,
     pub initial_access: Option<InitialAccess>,
     pub may_be_updating: bool,
+    pub has_kept_revision: bool,
     pub sealed_authority: Bytes,
 }
 
@@ -142,6 +145,7 @@ impl Server {
             log_deleted: metrics
                 .gauge("raft_log_deleted", "1 while files of this server's log are missing"),
             may_be_updating: parts.may_be_updating,
+            has_kept_revision: parts.has_kept_revision,
             peer_info,
             heard: Mutex::default(),
             needs_servers: Mutex::default(),

@@ -3,6 +3,9 @@
 //! A server that has just started cannot tell a cluster without a quorum, whose clients need it for
 //! lookups, from one that it cannot reach, where the next stop would end the quorum. So a clean
 //! stop leaves a mark in the data directory, which stays until the update may go on.
+//!
+//! The mark has the revision of the server's pod. A server that returns with the same revision was
+//! restarted or evicted, not updated, so it need not wait for a voter that is down.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,6 +30,9 @@ pub async fn obstacle(server: &Server) -> Option<String> {
     let ClusterStatus { leader, voters, committed, .. } = server.cluster_status();
     if leader.is_none() || voters.is_empty() {
         return Some("no cluster leader".to_owned());
+    }
+    if server.has_kept_revision {
+        return None;
     }
     // Before the calls, which may take a second: two servers must not both appear as the oldest.
     let own = server.report();
@@ -82,12 +88,15 @@ pub async fn clear_mark(server: Arc<Server>, identity_store: IdentityStore) {
     while obstacle(&server).await.is_some() {
         sleep(CHECK_INTERVAL).await;
     }
-    set_mark(&identity_store, false).await;
+    set_mark(&identity_store, None).await;
 }
 
-pub async fn set_mark(identity_store: &IdentityStore, is_set: bool) {
+/// Creates the mark with a revision, which may be empty, or removes it.
+pub async fn set_mark(identity_store: &IdentityStore, revision: Option<String>) {
     let files = identity_store.files().clone();
-    if let Ok(Err(error)) = run_blocking(move || files.store_restart_mark(is_set)).await {
+    if let Ok(Err(error)) =
+        run_blocking(move || files.store_restart_mark(revision.as_deref())).await
+    {
         tracing::warn!(%error, "cannot record the planned restart");
     }
 }

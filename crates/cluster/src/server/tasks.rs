@@ -56,6 +56,7 @@ pub struct ServerTasks {
 impl ServerTasks {
     pub fn spawn(self, closing: Shutdown) {
         let ServerTasks { server, config, identity_store, context, .. } = self;
+        let revision = config.pod_revision.clone().unwrap_or_default();
         // This server's row in the member table, as it should be.
         let own = config.admission(remora_model::Role::Server, 0);
         let Config { timings, join, configured_settings, .. } = config;
@@ -115,7 +116,7 @@ impl ServerTasks {
             shutdown::stop(&server, &self.writes).await;
             closing.begin();
             if has_leader {
-                rolling_update::set_mark(&identity_store, true).await;
+                rolling_update::set_mark(&identity_store, Some(revision)).await;
             }
         });
     }

@@ -71,6 +71,8 @@ impl Startup {
             authenticator,
             initial_access,
             may_be_updating: is_new || identity_store.files().has_restart_mark(),
+            has_kept_revision: self.config.pod_revision.is_some()
+                && self.config.pod_revision == identity_store.files().marked_revision(),
         };
         let server = Server::start(parts, &self.config, &self.metrics, &self.context);
         self.backend_slot.publish(Phase::WaitingForVoters(server.clone()));

@@ -27,11 +27,7 @@ pub(super) fn answer(status: &str, body: &str) -> String {
 
 impl App {
     pub(super) async fn start(answers: Vec<String>) -> App {
-        App::start_at(([127, 0, 0, 1], 0).into(), answers).await
-    }
-
-    pub(super) async fn start_at(addr: SocketAddr, answers: Vec<String>) -> App {
-        let listener = TcpListener::bind(addr).await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let state = Arc::new(AppState { answers, requests: Mutex::default() });
         let serving = tokio::spawn(serve(listener, state.clone()));

@@ -14,30 +14,26 @@ use remora_net::reserve_port;
 use remora_telemetry::Metrics;
 
 use super::app::{App, answer};
-use crate::{CheckUpdate, PodChecks, Runner};
+use crate::{CheckUpdate, Runner};
 
 const INTERVAL: Duration = Duration::from_millis(50);
-pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) struct Harness {
+struct Harness {
     context: TaskContext,
-    pub(super) runner: Runner,
+    runner: Runner,
     findings: mpsc::Receiver<CheckUpdate>,
 }
 
 impl Harness {
     fn new() -> Harness {
-        Harness::in_pod(PodChecks::default())
-    }
-
-    pub(super) fn in_pod(pod: PodChecks) -> Harness {
         let context = TaskContext::default();
         let (runner, findings) =
-            Runner::new(Default::default(), pod, &context, &Metrics::default()).unwrap();
+            Runner::new(Default::default(), Duration::ZERO, &context, &Metrics::default()).unwrap();
         Harness { context, runner, findings }
     }
 
-    pub(super) async fn next(&mut self) -> (Health, String) {
+    async fn next(&mut self) -> (Health, String) {
         let next = tokio::time::timeout(Duration::from_secs(30), self.findings.recv());
         let finding = next.await.expect("a finding in time").expect("the runner lives");
         assert!(self.runner.is_current(&finding));
@@ -51,7 +47,7 @@ impl Drop for Harness {
     }
 }
 
-pub(super) fn http(url: String) -> CheckDef {
+fn http(url: String) -> CheckDef {
     probe(Target::Http(HttpTarget::get(&url)))
 }
 

@@ -43,7 +43,11 @@ fn redact_target(mut target: Target) -> Target {
                 *argument = redacted;
             }
         }
-        Target::Tcp { .. } | Target::Udp { .. } | Target::Grpc { .. } | Target::H2Ping { .. } => {}
+        Target::Tcp { .. }
+        | Target::Udp { .. }
+        | Target::Grpc { .. }
+        | Target::H2Ping { .. }
+        | Target::PodReadiness { .. } => {}
     }
     target
 }

@@ -101,6 +101,7 @@ fn probe(target: &Target) -> Value {
         }
         Target::Udp { address } => (json!({ "udp": address }), None),
         Target::Exec { argv } => (json!({ "exec": argv }), None),
+        Target::PodReadiness { .. } => (json!({}), None),
     };
     if let Some(tls) = tls {
         probe["tls_server_name"] = json!(tls.server_name);

@@ -32,7 +32,7 @@ pub(super) fn config(services: Vec<(ServiceDef, Vec<CheckDef>)>) -> Config {
         check_tls: Vec::new(),
         exec_checks: false,
         supervises_app: false,
-        pod_checks: Default::default(),
+        recovery: Duration::ZERO,
         lasting_drain: Duration::from_secs(15),
         wan_address: None,
         data_dir: None,

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use remora_model::{CheckDef, CheckKind, Health, NodeId, Role, Source, Target, limits};
+use remora_model::{CheckDef, CheckKind, Health, NodeId, Role, SERVERS, Source, Target, limits};
 use remora_state::{CatalogOp, SnapshotScope, State};
 
 use super::harness::{config, service, ttl};
 use crate::catalog_update::{CatalogUpdate, Pending};
 use crate::check_ids::name_checks;
 use crate::check_timers::{CheckTimers, Due, FAILURE_OUTPUTS, OUTPUT_INTERVAL};
-use crate::local_state::{Check, LocalState, SERVERS, node_uuid};
+use crate::local_state::{Check, LocalState, node_uuid};
 use crate::plan::LocalRequest;
 use crate::{Config, RegistrationError, validate};
 

@@ -47,7 +47,8 @@ pub fn service_json(source: &str, text: &str) -> Result<Value> {
 }
 
 /// Like [`service_json`], in an injected pod. There `web` and `web:8080` specify no check, and the
-/// service gets the readiness probe of its container later, together with those of the config.
+/// service later gets one for the pod's readiness, together with those of the config. A pod without
+/// probes is ready before its app listens, so there the port is checked.
 pub fn pod_service_json(source: &str, text: &str, pod: &Pod) -> Result<Value> {
     let (name, port) = match split_at_port(text) {
         Some((name, port, "")) => (name, port),
@@ -56,7 +57,7 @@ pub fn pod_service_json(source: &str, text: &str, pod: &Pod) -> Result<Value> {
         }
         _ => return service_json(source, text),
     };
-    if pod.has_probe(port) {
+    if pod.readiness_file.is_some() {
         return Ok(json!({ "name": name, "port": port }));
     }
     // Not loopback: the app need not listen there.
@@ -144,18 +145,18 @@ mod tests {
     }
 
     #[test]
-    fn a_service_in_a_pod_leaves_its_check_to_the_probe_unless_it_specifies_one() {
-        let containers =
-            "[{name: app, ports: [{containerPort: 80}], readinessProbe: {}}, {name: b}]";
+    fn a_service_in_a_pod_leaves_its_check_to_the_probes_unless_it_specifies_one() {
+        let containers = "[{name: app, ports: [{containerPort: 80}]}, {name: b}]";
         let containers = parse_as(Path::new("containers"), containers).unwrap();
-        let pod = Pod { ip: [10, 0, 0, 7].into(), containers };
-        for (text, port, target) in [
-            ("web", 80, None),
-            ("web:80", 80, None),
-            ("web:81", 81, Some("10.0.0.7:81")),
-            ("web:80/up", 80, Some("http://127.0.0.1:80/up")),
-            ("web:80:timeout=2s", 80, Some("127.0.0.1:80")),
+        let mut pod = Pod { ip: [10, 0, 0, 7].into(), containers, readiness_file: None };
+        for (text, has_probes, port, target) in [
+            ("web", true, 80, None),
+            ("web:81", true, 81, None),
+            ("web", false, 80, Some("10.0.0.7:80")),
+            ("web:80/up", true, 80, Some("http://127.0.0.1:80/up")),
+            ("web:80:timeout=2s", true, 80, Some("127.0.0.1:80")),
         ] {
+            pod.readiness_file = has_probes.then(|| "/ready".into());
             let service = pod_service_json("--service", text, &pod).unwrap();
             let check = &service["checks"][0];
             let found = check.get("http").or(check.get("tcp")).and_then(Value::as_str);

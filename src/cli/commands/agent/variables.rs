@@ -26,14 +26,17 @@ pub(super) const JOIN: &str = "REMORA_JOIN";
 pub(super) const DATACENTER: &str = "REMORA_DATACENTER";
 pub(super) const NAMESPACE: &str = remora_render::OWN_NAMESPACE;
 pub(super) const CONTAINERS: &str = "REMORA_CONTAINERS";
+pub(super) const READINESS_FILE: &str = "REMORA_READINESS_FILE";
 /// The chart sets these two in its sidecars.
 pub(super) const POD_NAMESPACE: &str = "POD_NAMESPACE";
 pub(super) const POD_IP: &str = "POD_IP";
+/// The chart sets this in its servers.
+pub(super) const POD_REVISION: &str = "POD_REVISION";
 
 /// The variables that describe one agent, not its cluster. Its commands do not inherit them: a
 /// nested agent would claim the same name, services and ports, or start the same app again.
 pub(super) const OF_THIS_AGENT: &[&str] =
-    &[NODE, SERVICES, UPSTREAMS, TEMPLATES, SIDECAR, CONFIG_YAML, CONTAINERS];
+    &[NODE, SERVICES, UPSTREAMS, TEMPLATES, SIDECAR, CONFIG_YAML, CONTAINERS, READINESS_FILE];
 
 /// The variables that are set. An empty one counts as unset.
 pub(super) struct Variables(BTreeMap<&'static str, String>);
@@ -64,6 +67,7 @@ impl Variables {
             NAMESPACE,
             POD_NAMESPACE,
             POD_IP,
+            POD_REVISION,
         ]) {
             match env::var(name) {
                 Ok(value) if !value.trim().is_empty() => drop(set.insert(name, value)),
@@ -103,7 +107,8 @@ impl Variables {
         let Some(containers) = self.text(CONTAINERS) else { return Ok(None) };
         let ip = self.text(POD_IP).unwrap_or_default().parse();
         let ip = ip.with_context(|| format!("{CONTAINERS} needs the pod's address in {POD_IP}"))?;
-        Ok(Some(Pod { ip, containers: parse_as(Path::new(CONTAINERS), containers)? }))
+        let containers = parse_as(Path::new(CONTAINERS), containers)?;
+        Ok(Some(Pod { ip, containers, readiness_file: self.text(READINESS_FILE).map(Into::into) }))
     }
 
     pub(super) fn is_true(&self, name: &str) -> Result<bool> {
