@@ -95,7 +95,7 @@ fn a_service_with_only_a_name_has_the_port_and_the_readiness_of_its_pod() {
     let ip = spec.loopback.0;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("readiness");
-    let report = |readiness: &str| std::fs::write(&file, readiness).unwrap();
+    let report = |readiness: &str| fs::write(&file, readiness).unwrap();
     report("");
     let containers = json!([{ "name": "app", "ports": [{ "containerPort": 8080 }] }]);
     let before = format!(

@@ -14,6 +14,11 @@ use super::txt;
 use super::wire::{self, WireName, rtype};
 use super::zone::{Domain, Zone};
 
+/// Most servers in an NS answer.
+const NAME_SERVERS: usize = 3;
+/// Most names in the answer for one address. With more than that, none of them identifies the host.
+const NAMES: usize = 64;
+
 /// The result of looking up a name.
 #[derive(Debug)]
 pub enum Found {

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::nodes::{NodeState, Nodes};
-use super::{Catalog, Failure, Service, list_names};
 use remora_admin_api::{Kind, Level, Problem};
-use remora_model::SERVERS;
 use remora_model::SERVERS;
 use remora_text::shell::remora_command;
 use remora_text::units::count;
+
+use super::nodes::{NodeState, Nodes};
+use super::{Catalog, Failure, Service, list_names};
 
 /// The services that have a problem, by their names in lower case.
 pub(super) struct Services(BTreeMap<String, Causes>);
