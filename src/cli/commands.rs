@@ -2,6 +2,7 @@
 
 mod acl;
 mod agent;
+mod agent_ca;
 mod ca;
 mod check_config;
 mod checks;
@@ -77,6 +78,8 @@ pub(super) enum Command {
     Acl(acl::Args),
     /// Print the CA certificate of the servers' API, for clients
     Ca(ApiArgs),
+    /// Rotate the CA with which agents authenticate each other
+    AgentCa(agent_ca::Args),
     /// Remove an agent from the cluster and revoke its certificate
     Revoke(revoke::Args),
     /// Remove a failed agent
@@ -156,6 +159,7 @@ pub(super) fn run(command: Command) -> Result<Exit> {
         Command::Servers(args) => block_on(servers::run(&args)),
         Command::JoinToken(args) => block_on(join_token::run(&args)),
         Command::Acl(args) => block_on(acl::run(&args)),
+        Command::AgentCa(args) => block_on(agent_ca::run(&args)),
         Command::Ca(args) => block_on(ca::run(&args)),
         Command::Revoke(args) => block_on(revoke::run(&args)),
         Command::Services(args) => block_on(services::run(&args)),

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Service", &["services", "lookup", "watch", "register", "deregister", "maint"]),
     ("Key, lock and template", &["kv", "lock", "elect", "render"]),
     ("Cluster", &["servers", "force-leave", "snapshot", "recover", "kubernetes"]),
-    ("Security", &["join-token", "acl", "ca", "revoke"]),
+    ("Security", &["join-token", "acl", "ca", "agent-ca", "revoke"]),
     ("Migration", &["import", "etcd", "migrate"]),
     ("Other", &["completion", "version"]),
 ];

@@ -4,6 +4,7 @@
 //! that a released agent omits has a default, and an unset field of a request is not sent.
 
 mod agent;
+mod agent_ca;
 mod caller;
 mod cluster;
 mod join_tokens;
@@ -16,6 +17,7 @@ mod template_data;
 mod upstreams;
 
 pub use agent::*;
+pub use agent_ca::*;
 pub use caller::*;
 pub use cluster::*;
 pub use join_tokens::*;

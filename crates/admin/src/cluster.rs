@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod access_matrix;
 pub(super) mod acl;
+mod agent_ca;
 mod join_tokens;
 mod referral;
 mod servers;
@@ -34,7 +35,7 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     router.route_layer(from_fn_with_state(parts.clone(), refer_to_server))
 }
 
-fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 11] {
+fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 14] {
     let limiter = snapshot::limiter();
     let snapshot = get(snapshot::save).put(snapshot::restore).layer(limiter.clone());
     [
@@ -49,6 +50,9 @@ fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 11] {
         ("/admin/servers/{id}", delete(servers::remove)),
         ("/admin/revoke/{node}", post(servers::revoke).delete(servers::undo_revoke)),
         ("/admin/acl", get(acl::show).post(acl::switch)),
+        ("/admin/agent-ca", get(agent_ca::show)),
+        ("/admin/agent-ca/rotate", post(agent_ca::rotate)),
+        ("/admin/agent-ca/finish", post(agent_ca::finish)),
     ]
 }
 

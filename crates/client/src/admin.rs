@@ -5,10 +5,10 @@ use std::fs::File;
 use http::{Method, StatusCode};
 
 use remora_admin_api::{
-    AclRequest, AclSettings, ClusterSettings, DrainResponse, EjectRequest, ImportParams,
-    InstanceName, JoinTokenRequest, JoinTokenSummary, NewJoinToken, RemoveResponse,
-    RestoreResponse, RetireResponse, RevokeResponse, ServerList, SettingsRequest, TransferRequest,
-    TransferResponse,
+    AclRequest, AclSettings, AgentCa, ClusterSettings, DrainResponse, EjectRequest, FinishRequest,
+    ImportParams, InstanceName, JoinTokenRequest, JoinTokenSummary, NewJoinToken, RemoveResponse,
+    RestoreResponse, RetireResponse, RevokeResponse, RotateRequest, ServerList, SettingsRequest,
+    TransferRequest, TransferResponse,
 };
 use remora_model::TokenId;
 use remora_state::ImportSummary;
@@ -38,6 +38,18 @@ impl Client {
 
     pub async fn retire_join_token(&self, id: TokenId) -> Result<Document<RetireResponse>> {
         self.send(Method::DELETE, &format!("/admin/join-tokens/{id}"), Vec::new()).await?.json()
+    }
+
+    pub async fn agent_ca(&self) -> Result<Document<AgentCa>> {
+        self.get("/admin/agent-ca").await
+    }
+
+    pub async fn rotate_agent_ca(&self, request: &RotateRequest) -> Result<Document<AgentCa>> {
+        self.send_json(Method::POST, "/admin/agent-ca/rotate", request).await?.json()
+    }
+
+    pub async fn finish_agent_ca(&self, request: &FinishRequest) -> Result<Document<AgentCa>> {
+        self.send_json(Method::POST, "/admin/agent-ca/finish", request).await?.json()
     }
 
     pub async fn servers(&self) -> Result<Document<ServerList>> {

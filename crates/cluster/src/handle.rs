@@ -23,6 +23,7 @@ pub mod probe;
 mod proposal_metrics;
 pub mod restore;
 mod revocation;
+pub(crate) mod rotation;
 mod server_stability;
 pub(crate) mod shared_settings;
 mod staged_upload;
@@ -325,6 +326,9 @@ impl Cluster {
     /// Lets an issuer of API certificates derive its authority from the cluster's, on a server.
     pub fn share_authority(&self, issuer: &remora_identity::ApiIssuer) {
         let credentials = self.agent_credentials.clone();
+        if issuer.is_derived() {
+            credentials.set_derives_api_authority();
+        }
         issuer.derive_from(Box::new(move || credentials.authority()));
     }
 

@@ -40,6 +40,7 @@ pub use handle::etcd_trailer::{TrailerStripper, padding};
 pub use handle::import::{ImportError, ImportOptions};
 pub use handle::probe::ProbeResult;
 pub use handle::restore::{RestoreError, RestoreOptions, Restored};
+pub use handle::rotation::UnmovedAgent;
 pub use handle::unprivileged::TooManyWaiters;
 pub use handle::{Cluster, Consistency, KeepAlive};
 pub use membership::join_command::JOIN_COMMAND_PREFIX;

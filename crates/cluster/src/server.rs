@@ -24,6 +24,7 @@ pub mod propagation;
 mod refused_joins;
 pub mod removed;
 pub mod rolling_update;
+pub mod rotation;
 pub mod shutdown;
 pub mod tasks;
 pub mod token_comparison;

@@ -26,7 +26,7 @@ use crate::backend::BackendSlot;
 use crate::dispatch::authorizer::RequestAuthorizer;
 use crate::dispatch::handler::{PeerService, services};
 use crate::edge::passthrough::RelayedNetwork;
-use crate::handle::{Cluster, event_log, shared_settings};
+use crate::handle::{Cluster, event_log, rotation, shared_settings};
 use crate::membership::bootstrap_expect::{BootstrapDecision, Discovered, advice, decide};
 use crate::membership::cert_renewal::CertRenewal;
 use crate::membership::credentials::{AgentCredentials, NEEDS_OFFLINE_TOKEN};
@@ -97,10 +97,12 @@ pub fn start(
             context.clone(),
         );
         context.spawn_until_shutdown("shared settings", comparison);
+        context.spawn_until_shutdown("rotation report", rotation::report_move(cluster.clone()));
         let renewal = CertRenewal {
             agent_credentials: agent_credentials.clone(),
             pool: pool.clone(),
             replica: replica.clone(),
+            token_cache: cluster.token_cache.clone(),
             join: config.join.clone(),
             context: context.clone(),
         };

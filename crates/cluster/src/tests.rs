@@ -32,6 +32,7 @@ mod relays;
 mod removal;
 mod retry;
 mod revisions;
+mod rotation;
 mod source_choice;
 mod stored_catalog;
 mod token_expiration;

@@ -67,6 +67,7 @@ pub struct ApiIssuer {
     names: Vec<SanType>,
     lifetimes: Lifetimes,
     authority: OnceLock<ApiAuthority>,
+    is_derived: bool,
     cluster: OnceLock<ClusterAuthority>,
     /// The certificate, and when it was issued.
     current: Mutex<Option<(Arc<CertifiedKey>, SystemTime)>>,
@@ -82,6 +83,7 @@ impl ApiIssuer {
         Ok(ApiIssuer {
             names: CertificateParams::new(names).map_err(failed)?.subject_alt_names,
             lifetimes,
+            is_derived: authority.is_none(),
             authority: authority.map(OnceLock::from).unwrap_or_default(),
             cluster: OnceLock::new(),
             current: Mutex::default(),
@@ -92,6 +94,11 @@ impl ApiIssuer {
     /// a new server gets the cluster's keys only when it joins. Until then, handshakes fail.
     pub fn derive_from(&self, cluster: ClusterAuthority) {
         self.cluster.get_or_init(|| cluster);
+    }
+
+    /// Returns true if the authority is derived from the cluster's, and so would change with it.
+    pub fn is_derived(&self) -> bool {
+        self.is_derived
     }
 
     pub fn authority(&self) -> Result<&ApiAuthority, IdentityError> {

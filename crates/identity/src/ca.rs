@@ -1,5 +1,8 @@
 //! The cluster's certificate authority.
 
+mod rotation;
+
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
@@ -13,13 +16,18 @@ use zeroize::Zeroizing;
 
 use remora_model::{Digest, NodeId, Role, limits};
 
+use super::cluster_keys::ClusterKeys;
 use super::join_token::JoinToken;
 use super::key::{Key, digest_of, random};
 use super::spiffe::Holder;
-use super::{IdentityError, Lifetimes, Trust, verify_chain};
+use super::succession::ROOT_NAME;
+use super::{IdentityError, Lifetimes, verify_chain};
+use rotation::Predecessors;
 
 /// The first byte of a bundle.
 const VERSION: u8 = 1;
+/// That of an authority that has been rotated. Its [`Predecessors`] follow the [`Bundle`].
+const ROTATED_VERSION: u8 = 2;
 const CHECKSUM: usize = 32;
 /// The certificates above the leaves are valid from this year on.
 const FIRST_YEAR: i32 = 2000;
@@ -64,11 +72,15 @@ pub struct CertificateAuthority {
     signing_cert: Vec<u8>,
     bootstrap: Option<BootstrapCertificates>,
     cluster_key: Zeroizing<[u8; 32]>,
+    predecessors: Predecessors,
+    /// Derived from the cluster key and those of the predecessors.
+    keys: Arc<ClusterKeys>,
 }
 
 /// Certificates that are sent in addition while the bootstrap key is valid.
+#[derive(Clone)]
 struct BootstrapCertificates {
-    /// The root's certificate, signed by the bootstrap key.
+    /// The first root's certificate, signed by the bootstrap key.
     cross: Vec<u8>,
     cert: Vec<u8>,
 }
@@ -98,7 +110,9 @@ impl CertificateAuthority {
             root,
             signing,
             bootstrap: certificates,
+            keys: Predecessors::default().keys_with(&cluster_key)?,
             cluster_key,
+            predecessors: Predecessors::default(),
         })
     }
 
@@ -106,15 +120,23 @@ impl CertificateAuthority {
         self.cluster
     }
 
-    /// Returns the digest of the root key. Members pin it, and the cluster's join tokens contain
-    /// it.
+    /// Returns the digest of the root key. Outside a rotation, members pin it, and new join tokens
+    /// contain it.
     pub fn root(&self) -> Digest {
         self.root.digest()
     }
 
-    /// Returns the secret from which servers derive the keys that protect secrets in the state.
-    pub fn cluster_key(&self) -> &Zeroizing<[u8; 32]> {
+    /// Returns the secret from which servers derive further keys.
+    pub(super) fn cluster_key(&self) -> &Zeroizing<[u8; 32]> {
         &self.cluster_key
+    }
+
+    pub fn cluster_keys(&self) -> Arc<ClusterKeys> {
+        self.keys.clone()
+    }
+
+    pub fn try_clone(&self) -> Result<CertificateAuthority, IdentityError> {
+        CertificateAuthority::from_bundle(&self.to_bundle()?)
     }
 
     /// Returns true if chains include the bootstrap key, for agents that know only an offline
@@ -129,10 +151,11 @@ impl CertificateAuthority {
         self.bootstrap = None;
     }
 
-    /// Returns the certificates above every leaf: signing key, root and, while it is valid, the
-    /// bootstrap key.
+    /// Returns the certificates above every leaf: signing key, root, former roots and, while it is
+    /// valid, the bootstrap key.
     fn above(&self) -> Vec<Vec<u8>> {
         let mut chain = vec![self.signing_cert.clone(), self.root_cert.clone()];
+        chain.extend(self.predecessors.links.iter().cloned());
         if let Some(BootstrapCertificates { cross, cert }) = &self.bootstrap {
             chain.extend([cross.clone(), cert.clone()]);
         }
@@ -172,9 +195,13 @@ impl CertificateAuthority {
         };
         // The buffer never grows, so no copy of the keys is left in memory.
         let mut bytes = Zeroizing::new(vec![0; limits::AUTHORITY]);
-        bytes[0] = VERSION;
-        let body = &mut bytes[1..];
-        let len = 1 + postcard::to_slice(&bundle, body).map_err(failed)?.len();
+        // An authority that was never rotated stays readable after a downgrade.
+        let written = if self.predecessors.links.is_empty() {
+            postcard::to_slice(&(VERSION, bundle), &mut bytes)
+        } else {
+            postcard::to_slice(&(ROTATED_VERSION, bundle, &self.predecessors), &mut bytes)
+        };
+        let len = written.map_err(failed)?.len();
         bytes.truncate(len);
         let checksum = digest_of(&bytes).0;
         bytes.extend_from_slice(&checksum);
@@ -187,14 +214,18 @@ impl CertificateAuthority {
         let at = bytes.len().saturating_sub(CHECKSUM);
         let (content, checksum) = bytes.split_at(at);
         let (version, body) = content.split_first().ok_or_else(|| damaged("is cut short"))?;
-        if *version != VERSION {
+        if ![VERSION, ROTATED_VERSION].contains(version) {
             return Err(damaged(&format!("has version {version}, unknown to this release")));
         }
         if digest_of(content).0 != checksum {
             return Err(damaged("is damaged"));
         }
-        let bundle: Bundle<'_> =
-            postcard::from_bytes(body).map_err(|error| damaged(&error.to_string()))?;
+        let decoded = match *version {
+            VERSION => postcard::from_bytes(body).map(|bundle| (bundle, Predecessors::default())),
+            _ => postcard::from_bytes(body),
+        };
+        let (bundle, predecessors): (Bundle<'_>, Predecessors) =
+            decoded.map_err(|error| damaged(&error.to_string()))?;
         let authority = CertificateAuthority {
             cluster: bundle.cluster,
             root: Key::from_pkcs8(bundle.root_key)?,
@@ -206,20 +237,21 @@ impl CertificateAuthority {
                 cert: cert.to_vec(),
             }),
             cluster_key: Zeroizing::new(bundle.cluster_key),
+            keys: predecessors.keys_with(&bundle.cluster_key)?,
+            predecessors,
         };
         authority.self_test().map_err(|why| damaged(&format!("is inconsistent: {why}")))?;
         Ok(authority)
     }
 
-    /// Checks that the certificates which this authority issues lead up to its root.
+    /// Checks that the certificates which this authority issues lead up to the root that it trusts.
     fn self_test(&self) -> Result<(), Box<dyn std::error::Error>> {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000);
         let lifetimes = Lifetimes::default();
         let request = self.signing.request()?;
         let chain = self.issue(&request, Role::Server, NodeId(1), &lifetimes, now)?;
         let chain: Vec<&[u8]> = chain.iter().map(Vec::as_slice).collect();
-        let trust = Trust::Root { root: self.root(), cluster: self.cluster };
-        verify_chain(&chain, &trust, now, Duration::ZERO)?;
+        verify_chain(&chain, &self.trust(), now, Duration::ZERO)?;
         Ok(())
     }
 }
@@ -299,7 +331,7 @@ fn bootstrap_params() -> CertificateParams {
 }
 
 fn root_params(cluster: u128) -> CertificateParams {
-    key_params(format!("remora root {cluster:032x}"), 1)
+    key_params(format!("{ROOT_NAME}{cluster:032x}"), 1)
 }
 
 fn signing_params(cluster: u128) -> CertificateParams {

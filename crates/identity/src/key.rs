@@ -10,6 +10,8 @@ use aws_lc_rs::signature::{
 };
 use rand::RngExt;
 use rcgen::{PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey};
+use rustls::pki_types::CertificateDer;
+use webpki::EndEntityCert;
 use zeroize::Zeroizing;
 
 use remora_lifecycle::rng::{self, Rng};
@@ -32,6 +34,13 @@ impl Key {
     pub fn from_pkcs8(bytes: &[u8]) -> Result<Key, IdentityError> {
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, bytes)
             .map_err(|error| IdentityError::crypto("no P-256 key in PKCS#8", error))?;
+        Ok(Key { pair })
+    }
+
+    /// Like `from_pkcs8`, but also accepts SEC 1, which `openssl ecparam` writes.
+    pub fn from_der(bytes: &[u8]) -> Result<Key, IdentityError> {
+        let pair = EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_ASN1_SIGNING, bytes)
+            .map_err(|error| IdentityError::crypto("expected an ECDSA key on P-256", error))?;
         Ok(Key { pair })
     }
 
@@ -93,6 +102,12 @@ pub fn digest_of(bytes: &[u8]) -> Digest {
     let mut sum = Sha256::default();
     sum.update(bytes);
     Digest(sum.finish())
+}
+
+/// Returns the digest of the key in a certificate. Nothing is verified.
+pub fn certified_key(certificate: &[u8]) -> Option<Digest> {
+    let der = CertificateDer::from(certificate);
+    Some(digest_of(&EndEntityCert::try_from(&der).ok()?.subject_public_key_info()))
 }
 
 /// Fills `bytes` with random bytes of the machine. In a simulation they come from its seed, so that

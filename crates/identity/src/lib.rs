@@ -4,12 +4,14 @@
 //! *root* key, pinned by members, certifies a *signing* key, which signs the *leaf* certificates of
 //! members. If the cluster was bootstrapped with an offline server token, the *bootstrap* key
 //! (`founding` in the state) is derived from that token, and certifies the root as well. So agents
-//! that know only the token's digest can verify the chain.
+//! that know only the token's digest can verify the chain. After a rotation, each former root
+//! certifies its successor in the same way (`succession`).
 
 mod agent_cert;
 mod api_certificates;
 mod ca;
 pub mod checksum;
+mod cluster_keys;
 mod data_dir;
 mod error;
 mod join_proof;
@@ -21,6 +23,7 @@ mod password;
 mod secret_encryption;
 mod sha256;
 mod spiffe;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -30,15 +33,16 @@ use std::time::Duration;
 pub use agent_cert::{AgentCertificate, is_due};
 pub use api_certificates::{ApiAuthority, ApiIssuer};
 pub use ca::{BootstrapAuthority, CertificateAuthority, requested_spki};
+pub use cluster_keys::{ClusterKeys, KeyRing};
 pub use data_dir::{
     BootstrapPledge, BootstrapPromise, DataDir, Identity, LocalMember, LostMembership,
 };
 pub use error::IdentityError;
 pub use join_proof::{Proof, prove, verify_proof};
 pub use join_token::{JoinToken, OfflineTokens, TokenError};
-pub use key::{Key, digest_of};
+pub use key::{Key, certified_key, digest_of};
 pub use key_derivation::Secret;
-pub use login_token::{LoginToken, LoginTokenKey};
+pub use login_token::LoginToken;
 pub use password::{Salt, dummy_hash, hash_password, is_bcrypt_password, is_password};
 pub use secret_encryption::{SealingKey, digest_of_secret};
 pub use sha256::Sha256;

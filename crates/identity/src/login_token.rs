@@ -9,7 +9,6 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
 use remora_model::limits;
 
 use super::IdentityError;
-use super::ca::CertificateAuthority;
 use super::key_derivation::hkdf;
 
 /// The first byte of a token.
@@ -30,16 +29,9 @@ pub struct LoginToken {
 }
 
 /// The key that signs and verifies login tokens.
-pub struct LoginTokenKey(hmac::Key);
+pub(super) struct LoginTokenKey(hmac::Key);
 
 impl LoginTokenKey {
-    /// Derives the key from the cluster's authority. Every server of the cluster has the same one,
-    /// and no other agent can derive it.
-    pub fn of(authority: &CertificateAuthority) -> Result<LoginTokenKey, IdentityError> {
-        LoginTokenKey::derive(authority.cluster_key().as_slice())
-    }
-
-    /// Derives the key from random bytes. A cluster without an authority uses one until it stops.
     pub fn derive(secret: &[u8]) -> Result<LoginTokenKey, IdentityError> {
         let failed = |error| IdentityError::crypto("a key for tokens cannot be derived", error);
         let key = hkdf::<KEY>(&[], secret, &[PURPOSE]).map_err(failed)?;

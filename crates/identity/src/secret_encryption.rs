@@ -6,7 +6,6 @@ use zeroize::Zeroizing;
 use remora_model::Digest;
 
 use super::IdentityError;
-use super::ca::CertificateAuthority;
 use super::key::digest_of;
 use super::key_derivation::{Secret, hkdf};
 
@@ -25,20 +24,8 @@ pub struct SealingKey {
 }
 
 impl SealingKey {
-    /// Derives the key from the cluster's authority. Every server of the cluster has the same one,
-    /// and no other agent can derive it.
-    pub fn of(authority: &CertificateAuthority) -> Result<SealingKey, IdentityError> {
-        SealingKey::derive(authority.cluster_key().as_slice())
-    }
-
-    /// Returns the fixed key of a cluster without an authority. Only the permissions of its one
-    /// server's data directory protect the secrets there.
-    pub fn without_authority() -> Result<SealingKey, IdentityError> {
-        SealingKey::derive(&[])
-    }
-
     /// Returns the secret from which a node derives its own key. `node` identifies it.
-    pub fn node_secret(&self, node: &[u8]) -> Result<Zeroizing<String>, IdentityError> {
+    pub(super) fn node_secret(&self, node: &[u8]) -> Result<Zeroizing<String>, IdentityError> {
         Ok(Secret::new(*self.root.derive(&[b"node: ", &digest_of(node).0])?).reveal())
     }
 

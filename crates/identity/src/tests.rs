@@ -5,6 +5,7 @@ mod files;
 mod join_tokens;
 mod login_tokens;
 mod passwords;
+mod rotation;
 mod verification;
 
 use std::time::{Duration, SystemTime};

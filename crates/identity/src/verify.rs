@@ -10,8 +10,9 @@ use remora_tls::validity;
 
 use super::key::digest_of;
 use super::spiffe::Holder;
+use super::succession;
 
-/// The key that a chain must lead up to.
+/// The key that a chain must lead up to, directly or through its successors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
     /// For an agent that joins: the key that its token names. It is a root or a bootstrap key, of
@@ -22,14 +23,14 @@ pub enum Trust {
 }
 
 /// The contents of a valid chain.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedCertificate {
     pub holder: Holder,
     /// The last second in which the leaf is valid.
     pub ends: SystemTime,
-    /// The cluster's root key, for a joining agent to pin. `None` if the holder is a candidate for
-    /// bootstrapping a cluster.
-    pub root: Option<Digest>,
+    /// The roots that lead to the leaf: first the oldest one that is trusted, last the one that has
+    /// issued it. Empty if the holder is a candidate for bootstrapping a cluster.
+    pub roots: Vec<Digest>,
 }
 
 /// Why a chain is rejected.
@@ -78,8 +79,8 @@ pub fn verify_chain(
     if expired && expired_for > grace {
         return Err(CertificateRejected::Expired);
     }
-    let (holder, root) = verify(leaf, above, trust, if expired { ends } else { now })?;
-    let verified = VerifiedCertificate { holder, ends, root };
+    let (holder, roots) = verify(leaf, above, trust, if expired { ends } else { now })?;
+    let verified = VerifiedCertificate { holder, ends, roots };
     if expired { Err(CertificateRejected::InGrace(verified)) } else { Ok(verified) }
 }
 
@@ -114,17 +115,19 @@ fn verify(
     above: &[&[u8]],
     trust: &Trust,
     at: SystemTime,
-) -> Result<(Holder, Option<Digest>), CertificateRejected> {
+) -> Result<(Holder, Vec<Digest>), CertificateRejected> {
     let trusted = match trust {
         Trust::Token(digest) => digest,
         Trust::Root { root, .. } => root,
     };
+    let mut roots = succession::roots(above, *trusted);
+    let anchor = roots.last().unwrap_or(trusted);
     let above: Vec<CertificateDer<'_>> =
         above.iter().map(|der| CertificateDer::from(*der)).collect();
     let mut anchors = Vec::new();
     for der in &above {
         let cert = EndEntityCert::try_from(der).map_err(unreadable)?;
-        if digest_of(&cert.subject_public_key_info()) == *trusted {
+        if digest_of(&cert.subject_public_key_info()) == *anchor {
             anchors.push(anchor_from_trusted_cert(der).map_err(unreadable)?);
         }
     }
@@ -142,7 +145,10 @@ fn verify(
         _ => return Err(CertificateRejected::NoName),
     };
     let root = root_of(&path, &holder, trust)?;
-    Ok((holder, root))
+    if root != roots.last().copied() {
+        roots = root.into_iter().collect();
+    }
+    Ok((holder, roots))
 }
 
 /// Returns the root key on a path. Three paths are valid: leaf, signing key and root; the same with

@@ -77,6 +77,8 @@ pub enum Feature {
     ImportedTokens,
     /// The quota follows what a majority of the voters can hold, unless an operator has set it.
     MajorityQuota,
+    /// `Command::Rotation`, and chains that lead through former roots.
+    Rotation,
 }
 
 impl Feature {
@@ -101,7 +103,7 @@ impl Feature {
             | Exclusion
             | RestoreKeepsSemaphores
             | ImportedTokens => 7,
-            MajorityQuota => 8,
+            MajorityQuota | Rotation => 8,
         }
     }
 }
@@ -148,6 +150,7 @@ mod tests {
             (RestoreKeepsSemaphores, 7),
             (ImportedTokens, 7),
             (MajorityQuota, 8),
+            (Rotation, 8),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

@@ -551,8 +551,10 @@ pub const STATUS_ENTRIES: usize = 4096;
 pub const HEALTH_CHANGES: usize = 50;
 /// Maximum size of an agent's response that the CLI reads.
 pub const CLI_RESPONSE: usize = 256 * 1024 * 1024;
+/// Maximum former roots that the agents' CA remembers. An older join token no longer recognizes it.
+pub const FORMER_ROOTS: usize = 32;
 /// Maximum certificates in the chain that an agent presents.
-pub const CHAIN: usize = 8;
+pub const CHAIN: usize = 8 + FORMER_ROOTS;
 /// Maximum size of a certificate or a certificate signing request.
 pub const CERTIFICATE: usize = 4 * 1024;
 /// Maximum size of the cluster's encoded CA, which servers store and send to new servers.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::SetOnce;
 use uuid::Uuid;
 
-use remora_identity::SealingKey;
+use remora_identity::KeyRing;
 use remora_model::{
     CheckDef, CheckKind, Folded, Health, Index, NodeId, Role, SERVERS, ServiceDef, Source,
 };
@@ -70,7 +70,7 @@ pub(super) struct LocalState {
     pub(super) unsent_results: Vec<UnsentResult>,
     pub(super) approved_checks: ApprovedChecks,
     /// Encrypts the credentials of checks. None until it is requested.
-    pub(super) key: Option<Arc<SetOnce<SealingKey>>>,
+    pub(super) key: Option<Arc<SetOnce<KeyRing>>>,
     pub(super) former_instances: FormerInstances,
     /// The rows that may have changed since the last comparison with the catalog.
     pub(super) changed: RowIds,

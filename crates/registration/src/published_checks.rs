@@ -17,7 +17,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use remora_identity::SealingKey;
+use remora_identity::KeyRing;
 use remora_model::{CheckDef, CheckKind, Source, Target};
 
 use super::local_state::{Check, LocalState};
@@ -45,8 +45,9 @@ pub(super) fn restore(local: &LocalState, published: &CheckDef) -> Option<CheckD
     }
 }
 
-fn seal(key: &SealingKey, kind: &CheckKind) -> Option<CheckKind> {
-    let sealed = BASE64.encode(key.seal_deterministic(&postcard::to_stdvec(kind).ok()?).ok()?);
+fn seal(key: &KeyRing, kind: &CheckKind) -> Option<CheckKind> {
+    let sealed =
+        BASE64.encode(key.current().seal_deterministic(&postcard::to_stdvec(kind).ok()?).ok()?);
     let mut kind = kind.without_target();
     let CheckKind::Probe { target, .. } = &mut kind else { return None };
     match &mut **target {
@@ -68,6 +69,6 @@ fn ciphertext(kind: &CheckKind) -> Option<&str> {
     }
 }
 
-fn open(key: &SealingKey, sealed: &str) -> Option<CheckKind> {
+fn open(key: &KeyRing, sealed: &str) -> Option<CheckKind> {
     postcard::from_bytes(&key.open(&BASE64.decode(sealed).ok()?)?).ok()
 }

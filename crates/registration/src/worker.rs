@@ -116,6 +116,8 @@ pub(super) struct Worker {
     has_credentials: bool,
     /// The running request for the key that encrypts those credentials.
     key_fetch: Option<BoxFuture<'static, ()>>,
+    /// The cluster's root when that key was requested.
+    key_root: Option<remora_model::Digest>,
     services: Gauge,
     failures: Counter,
 }
@@ -147,6 +149,7 @@ impl Worker {
             withdrawn: false,
             has_credentials: false,
             key_fetch: None,
+            key_root: None,
             services: metrics.gauge("presence_services", services_help),
             failures: metrics.counter("presence_failures", "Failed catalog updates of this agent"),
         };
@@ -246,13 +249,13 @@ impl Worker {
     }
 
     /// Returns the parts of the state whose changes concern the worker: its node and its policies,
-    /// the nodes and ACLs that alias checks read, and the members while it lacks its node key.
+    /// the nodes and ACLs that alias checks read, and the members if it needs its node key.
     fn topics_to_watch(&self) -> BTreeSet<Topic> {
         let own = &self.local.folded;
         let others = self.local.aliases().filter_map(|check| alias_check::subject(&check.def, own));
         let nodes = others.chain([own.clone()]).map(Topic::Node);
         let rights = self.local.aliases().next().map(|_| Topic::Acl);
-        let members = self.lacks_key().then_some(Topic::Members);
+        let members = self.has_credentials.then_some(Topic::Members);
         nodes
             .chain(self.local.node.agent.map(Topic::Policies))
             .chain(members)

@@ -24,7 +24,8 @@ use futures::future::BoxFuture;
 use remora_net::Connection;
 
 pub use auth::identity::{
-    Binding, LocalCertificate, Peer, PeerAuthenticator, PeerCaller, PeerRejected, VerifiedPeer,
+    Binding, LocalCertificate, Peer, PeerAuthenticator, PeerCaller, PeerProof, PeerRejected,
+    VerifiedPeer,
 };
 pub use auth::tls::{ChannelRefused, PeerTls};
 pub use clock::ClockSample;

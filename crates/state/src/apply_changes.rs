@@ -170,6 +170,10 @@ impl State {
                 // Like a change of the settings, it can change the quota.
                 touch.topics.insert(Topic::Members);
             }
+            Change::Rotation(change) => {
+                self.rotation.apply(change);
+                touch.topics.insert(Topic::Members);
+            }
             Change::Datacenter(name) => {
                 self.datacenter = Some(name.clone());
                 touch.topics.insert(Topic::Links);

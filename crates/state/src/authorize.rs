@@ -158,6 +158,7 @@ impl State {
             | Command::Alarm { .. }
             | Command::CompactForQuota
             | Command::Datacenter(_)
+            | Command::Rotation(_)
             | Command::Capacity(..)
             | Command::MajorityCapacity(_)
             | Command::Checkpoint => authorizer.may(RequiredPermission::Root),

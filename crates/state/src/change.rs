@@ -21,6 +21,7 @@ use super::import_record::ImportRecord;
 use super::links::LinkChange;
 use super::mvcc::history::KeyEvent;
 use super::prepared_query::QueryRow;
+use super::rotation::RotationChange;
 use super::rows::{
     CheckKey, CheckRow, Identity, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, LockDelay,
     NodeRow, Piece, SessionRow, TokenRow,
@@ -100,6 +101,8 @@ pub enum Change {
     ImportedToken(AclId, Option<Index>),
     /// Sent from feature level 8 on.
     MajorityCapacity(MajorityCapacity),
+    /// Sent from feature level 8 on.
+    Rotation(RotationChange),
 }
 
 impl Changes {

@@ -24,6 +24,7 @@ use super::import_summary::ImportSummary;
 use super::links::LinkRow;
 use super::names::NameCommand;
 use super::prepared_query::QueryDef;
+use super::rotation::RotationCommand;
 use super::rows::{Key, KeyRow, NodeDef, SessionDef, Settings, TokenDef};
 use super::txn_consul::{ConsulTxnOp, ConsulTxnResult};
 use super::txn_etcd::{Txn, TxnDone};
@@ -194,6 +195,8 @@ pub enum Command {
     Datacenter(Arc<str>),
     /// Records what a majority of the voters can hold. Valid from `Feature::MajorityQuota` on.
     MajorityCapacity(MajorityCapacity),
+    /// Valid from `Feature::Rotation` on.
+    Rotation(RotationCommand),
 }
 
 /// The occasion of a [`Command::Close`], which is applied in the same log entry.
@@ -248,6 +251,7 @@ impl Command {
             Command::Link(_) => Feature::Links.level(),
             Command::Capacity(..) => Feature::Capacity.level(),
             Command::MajorityCapacity(_) => Feature::MajorityQuota.level(),
+            Command::Rotation(_) => Feature::Rotation.level(),
             Command::Datacenter(_) => Feature::Datacenter.level(),
             Command::LeaseExpireGrant { .. } => Feature::ExpireGrant.level(),
             Command::Kv(KvCommand::ReleaseAcquisition { .. }) => {

@@ -57,6 +57,7 @@ mod quota;
 mod replace;
 mod response_budget;
 mod restore;
+mod rotation;
 mod service_limit;
 mod sessions;
 mod take_over;
@@ -212,6 +213,7 @@ fn evaluate(
         Command::Link(update) => links::update(change_set, at, update),
         Command::Capacity(server, capacity) => capacity::put(change_set, *server, *capacity),
         Command::MajorityCapacity(capacity) => capacity::put_majority(change_set, *capacity),
+        Command::Rotation(command) => rotation::evaluate(change_set, command),
         Command::Datacenter(name) => {
             change_set.push(Change::Datacenter(name.clone()));
             Ok(Outcome::Done)

@@ -9,7 +9,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `decode_depth`, `interpolation`, `topic`, `tree` | building blocks |
-//! | `alarms`, `autopilot`, `claims`, `import_record`, `import_summary`, `rows`, `scope` | rows |
+//! | `alarms`, `autopilot`, `claims`, `import_record`, `import_summary`, `rotation`, `rows`, `scope` | rows |
 //! | `State`, `capacity`, `catalog`, `change`, `footprint`, `held_keys`, `links`, `mvcc`, `prepared_query` | the tables, with their lookups and sizes |
 //! | `command`, `names`, `scan_budget`, `space_effect`, `txn_consul`, `txn_etcd` | requests and their outcomes |
 //! | `datacenter`, `history_query`, `key_diff`, `mirror`, `size_limits` | further queries |
@@ -50,6 +50,7 @@ mod mvcc;
 pub mod names;
 mod prepared_query;
 mod replacement;
+pub mod rotation;
 mod rows;
 mod scan_budget;
 mod scope;
@@ -88,6 +89,7 @@ use links::Links;
 use mvcc::key_table::{Keys, Tombstones};
 use mvcc::recent_revisions::RecentRevisions;
 use prepared_query::Queries;
+use rotation::Rotation;
 
 pub use alarms::{Alarm, AlarmKind, RaisedBy};
 pub use authorize::KeyRight;
@@ -198,6 +200,7 @@ pub struct State {
     /// The policies that restrict each edge's view. An edge without any replicates everything.
     member_policies: OrdMap<NodeId, Arc<[AclId]>>,
     names: Names,
+    rotation: Rotation,
     /// On an edge with a view: the part of the state that it replicates.
     view: Option<Arc<View>>,
     /// On an edge with a view: the ranges of keys that it has asked for.
@@ -271,6 +274,7 @@ impl State {
             acl: Acl::default(),
             member_policies: OrdMap::new(),
             names: Names::default(),
+            rotation: Rotation::default(),
             view: None,
             held: None,
             lease_keys: OrdMap::new(),
@@ -430,6 +434,16 @@ impl State {
     /// Returns the encrypted secret of an ACL token, if this is a server's state.
     pub fn secret(&self, accessor: AclId) -> Option<&EncryptedSecret> {
         self.secrets.get(&accessor)
+    }
+
+    /// Returns the encrypted secrets of all ACL tokens. Edges have none.
+    pub fn secrets(&self) -> impl Iterator<Item = (&AclId, &EncryptedSecret)> {
+        self.secrets.iter()
+    }
+
+    /// Returns the progress of the rotation of the agents' CA.
+    pub fn rotation(&self) -> &Rotation {
+        &self.rotation
     }
 
     /// Returns the hash of a user's password, if the user has one and this is a server's state.

@@ -68,6 +68,7 @@ impl Command {
             | Command::Close(..)
             | Command::AddMember(_)
             | Command::UpdateMember { .. }
+            | Command::Rotation(_)
             | Command::RemoveMember(_)
             | Command::Name(_)
             | Command::RaiseFeatureLevel(_)

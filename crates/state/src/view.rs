@@ -29,6 +29,7 @@ use super::State;
 use super::catalog::{Catalog, InstanceEntry};
 use super::held_keys::{HeldRanges, NotHeld};
 use super::links::Link;
+use super::rotation::Rotation;
 use super::rows::{CheckRow, InstanceRow};
 use super::scope::{Extent, View};
 use super::snapshot::head::Head;
@@ -122,6 +123,7 @@ impl View {
             capacities: state.capacities.clone(),
             majority_capacity: state.majority_capacity,
             smallest_bounds: state.smallest_bounds,
+            rotation: Rotation { next_root: state.rotation.next_root, ..Rotation::default() },
             datacenter: state.datacenter.clone(),
             queries: state.queries.clone(),
             events: state.events.clone(),

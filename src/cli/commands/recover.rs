@@ -77,7 +77,7 @@ async fn open_backup(args: &Args, backup: &Path, key: &Path, node: &str) -> Resu
     let (head, state) = read_backup(backup)?;
     let authority = read_authority(key, &head.sealed_authority)
         .with_context(|| format!("--key {}", key.display()))?;
-    if state.identity().root != Some(authority.root()) {
+    if !state.identity().root.is_some_and(|root| authority.has_had_root(root)) {
         return Err(anyhow!("--key {} is of another cluster than the backup", key.display()).into());
     }
     let Some(server) =

@@ -12,7 +12,10 @@ use super::endpoints;
 use super::tests::{Harness, harness};
 
 /// Each endpoint with its methods and a request body.
-const ENDPOINTS: [(&str, &str, &str); 14] = [
+const ENDPOINTS: [(&str, &str, &str); 17] = [
+    ("/admin/agent-ca", "GET", ""),
+    ("/admin/agent-ca/rotate", "POST", "{}"),
+    ("/admin/agent-ca/finish", "POST", "{}"),
     ("/admin/snapshot", "GET PUT", ""),
     ("/admin/import/etcd", "PUT", ""),
     ("/admin/join-token", "POST", "{}"),

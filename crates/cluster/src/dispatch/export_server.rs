@@ -82,8 +82,7 @@ async fn answer(
             let state = retry::read(server, &server.replica).await?;
             check_permission(server, &state, request.caller, RequiredPermission::Backup)?;
             drop(state);
-            let mut backup =
-                scans.back_up(&server.replica, server.sealed_authority.clone()).await?;
+            let mut backup = scans.back_up(&server.replica, server.sealed_authority()).await?;
             let sent = async {
                 send(stream, &Frame::Backup(backup.len)).await?;
                 while let Some(piece) = backup.pieces.next().await {

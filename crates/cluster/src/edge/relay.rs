@@ -75,6 +75,7 @@ impl Relay {
             // The authorizer answers it, which knows the caller.
             PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
             PeerRequest::CheckReachable(_)
+            | PeerRequest::AdoptAuthority(_)
             | PeerRequest::Join(_)
             | PeerRequest::LoginJoin(_)
             | PeerRequest::CheckJoin(_)

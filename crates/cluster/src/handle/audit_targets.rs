@@ -2,6 +2,7 @@
 
 use remora_access::{AclCommand, AuthMethodCommand, UserCommand};
 use remora_state::names::NameCommand;
+use remora_state::rotation::RotationCommand;
 use remora_state::{CatalogOp, Command, ConsulTxnOp};
 
 /// Returns each target as `KIND:NAME`.
@@ -19,6 +20,9 @@ pub(super) fn targets(command: &Command) -> Vec<String> {
             vec![format!("join-token:{}", token.def.id)]
         }
         Command::TokenRetire(id) => vec![format!("join-token:{id}")],
+        Command::Rotation(RotationCommand::Begin(root) | RotationCommand::Finish(root)) => {
+            vec![format!("agent-ca:{root}")]
+        }
         _ => Vec::new(),
     }
 }

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use remora_access::{Caller, PasswordHash};
 use remora_http::AuditEntry;
-use remora_identity::SealingKey;
+use remora_identity::KeyRing;
 use remora_model::{AclId, limits};
 
 use super::{Cluster, Consistency};
@@ -144,11 +144,11 @@ impl Cluster {
         self.backend_slot.backend()?.reveal(accessor, requester).await
     }
 
-    /// Returns a key that only this node and the servers can get, and that outlives the agent's
+    /// Returns the keys that only this node and the servers can get, and that outlive the agent's
     /// disk. `None` if no server is reachable.
-    pub async fn node_key(&self) -> Option<SealingKey> {
+    pub async fn node_key(&self) -> Option<KeyRing> {
         let secret = self.backend_slot.backend()?.node_secret().await?;
-        SealingKey::derive(secret.as_bytes()).ok()
+        KeyRing::of_node(&secret).ok()
     }
 
     /// Hashes a new password.

@@ -61,8 +61,7 @@ impl Cluster {
                 export_client::back_up(&edge, &self.request(requester, ExportKind::Backup)).await?
             } else {
                 self.read(consistency).await?;
-                let sealed =
-                    self.backend_slot.server().map(|server| server.sealed_authority.clone());
+                let sealed = self.backend_slot.server().map(|server| server.sealed_authority());
                 self.peer_service.scans.back_up(&self.replica, sealed.unwrap_or_default()).await?
             };
             let denied =

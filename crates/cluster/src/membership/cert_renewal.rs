@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use remora_lifecycle::{Backoff, Level, Repeats, TaskContext, rng, run_blocking, subject};
 use remora_replica::Replica;
@@ -14,6 +14,7 @@ use remora_telemetry::Metrics;
 
 use super::credentials::AgentCredentials;
 use super::join_client::{JoinRejection, ask_servers, request_renewal};
+use super::token_cache::TokenCache;
 
 const STORE_SUBJECT: &str = "cluster/certificate/file";
 /// Interval at which the clock is checked, because it may jump.
@@ -28,6 +29,7 @@ pub struct CertRenewal {
     pub agent_credentials: Arc<AgentCredentials>,
     pub pool: ConnectionPool,
     pub replica: Replica,
+    pub token_cache: Arc<TokenCache>,
     pub join: Vec<String>,
     pub context: TaskContext,
 }
@@ -44,7 +46,8 @@ impl CertRenewal {
         );
         let context = self.context.clone();
         let tls = self.pool.peer_tls().clone();
-        let members = recheck(tls, self.replica.clone(), self.agent_credentials.clone());
+        let (credentials, token_cache) = (self.agent_credentials.clone(), self.token_cache.clone());
+        let members = recheck(tls, self.replica.clone(), credentials, token_cache);
         context.spawn_until_shutdown("members' certificates", members);
         context.spawn_until_shutdown("own certificate", self.run(left, clock_offset));
     }
@@ -61,7 +64,9 @@ impl CertRenewal {
             // Also after a renewal: by a clock that is days ahead, the new certificate is due too.
             let mut wait = pause.min(CLOCK_CHECK_INTERVAL);
             let mut problem = None;
-            if self.agent_credentials.is_due(jitter) {
+            // Agents check at different moments, which spreads the renewals of a rotation.
+            let must_move = self.agent_credentials.must_move(&self.replica.snapshot());
+            if must_move || self.agent_credentials.is_due(jitter) {
                 match self.renew().await {
                     Ok(()) => {
                         tracing::info!("certificate renewed");
@@ -135,17 +140,31 @@ fn seconds_left(ends: Option<SystemTime>, now: SystemTime) -> i64 {
     }
 }
 
-/// Closes the connections of removed members at once, in both directions. Also removes the
-/// bootstrap key once its token has been retired.
-async fn recheck(tls: PeerTls, replica: Replica, agent_credentials: Arc<AgentCredentials>) {
+/// Stops trusting the keys that the cluster has retired. Closes the connections that rest on those,
+/// and those of removed members, in both directions.
+async fn recheck(
+    tls: PeerTls,
+    replica: Replica,
+    credentials: Arc<AgentCredentials>,
+    token_cache: Arc<TokenCache>,
+) {
     let mut watch = replica.watch([Topic::Members]);
+    let mut root = credentials.pinned_root();
     loop {
+        let updated = credentials.update_trust(&replica.snapshot());
         tls.recheck();
-        if let Err(error) = agent_credentials.update_trust(&replica.snapshot()) {
-            tracing::error!(%error, "cannot retire the bootstrap key");
+        let former = std::mem::replace(&mut root, credentials.pinned_root());
+        if former.is_some() && former != root {
+            tracing::info!("the former root of the agents' CA is no longer trusted");
+            token_cache.clear();
         }
         sleep(RECHECK_PAUSE).await;
-        watch.changed().await;
+        if let Err(error) = updated {
+            tracing::error!(%error, "cannot store the agents' CA without its retired keys");
+            let _changed = timeout(CLOCK_CHECK_INTERVAL, watch.changed()).await;
+        } else {
+            watch.changed().await;
+        }
         sleep(RECHECK_DELAY).await;
     }
 }

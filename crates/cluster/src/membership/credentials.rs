@@ -2,11 +2,13 @@
 
 mod authenticator;
 mod follower_store;
+mod rotation;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -19,10 +21,10 @@ use remora_identity::{
     IdentityError, JoinToken, Key, Lifetimes, LocalMember, Trust, is_due, verify_chain,
 };
 use remora_lifecycle::rng;
-use remora_model::{NodeId, Role};
+use remora_model::{Digest, NodeId, Role};
 use remora_replica::Replica;
 use remora_rpc::{LocalCertificate, Peer, PeerAuthenticator};
-use remora_state::{State, TokenDef};
+use remora_state::TokenDef;
 
 use super::clock_offsets::ClockOffsets;
 use super::identity_store::IdentityStore;
@@ -30,6 +32,8 @@ use crate::peer::config::{Clock, Config, JoinLogin};
 use crate::peer::error::ClusterError;
 use crate::peer::messages::join::JoinResponse;
 use follower_store::{FollowerRecord, FollowerStore};
+
+pub use rotation::AuthorityRefused;
 
 pub const NEEDS_OFFLINE_TOKEN: &str = "servers that bootstrap a cluster together need the server \
     token made by `remora join-token --offline`, in cluster.token_file";
@@ -51,6 +55,10 @@ pub struct AgentCredentials {
     clock: Clock,
     clock_offsets: Mutex<ClockOffsets>,
     held: Mutex<CurrentCredentials>,
+    /// Held while a server's authority is replaced, so that the file and the memory agree.
+    authority_update: Mutex<()>,
+    /// The API's certificates are derived from the authority, which therefore cannot be rotated.
+    derives_api_authority: AtomicBool,
     /// Agents that have rejected this agent's certificate since another one last accepted it.
     rejected_by: watch::Sender<BTreeSet<SocketAddr>>,
     /// Agents that say that this server was removed from the cluster.
@@ -64,6 +72,8 @@ struct CurrentCredentials {
     trust: Option<Trust>,
     me: Option<Peer>,
     key: Option<Key>,
+    /// The keys that rotations have replaced since the start, the newest first.
+    former_keys: Vec<Digest>,
     /// The certificate of a member, or of a bootstrap candidate.
     own: Option<OwnCertificate>,
     /// Only on servers.
@@ -132,6 +142,8 @@ impl AgentCredentials {
             clock: config.environment.clock.clone(),
             clock_offsets: Mutex::default(),
             held: Mutex::default(),
+            authority_update: Mutex::default(),
+            derives_api_authority: AtomicBool::default(),
             rejected_by: watch::Sender::default(),
             reported_removed_by: watch::Sender::default(),
         };
@@ -171,8 +183,7 @@ impl AgentCredentials {
         let known = match (self.dir(), admitted) {
             (Some(dir), Some(admitted)) if self.may_serve => {
                 let authority = dir.require_authority()?;
-                held.trust =
-                    Some(Trust::Root { root: authority.root(), cluster: authority.cluster() });
+                held.trust = Some(authority.trust());
                 held.me = Some(Peer { id: admitted.node, role: Role::Server });
                 held.authority = Some(Arc::new(authority));
                 held.key = dir.load_key()?;
@@ -295,7 +306,7 @@ impl AgentCredentials {
             dir.store_authority(&authority)?;
         }
         let mut held = self.held.lock();
-        held.trust = Some(Trust::Root { root: authority.root(), cluster });
+        held.trust = Some(authority.trust());
         held.me = Some(Peer { id: NodeId(1), role: Role::Server });
         held.authority = Some(Arc::new(authority));
         drop(held);
@@ -368,7 +379,9 @@ impl AgentCredentials {
         let verified = verify_chain(&certificates, &trust, self.now(), Duration::ZERO)
             .map_err(|rejection| wrong(&rejection.to_string()))?;
         let asked = Holder { cluster, role, node: id };
-        let root = verified.root.ok_or_else(|| wrong("no root"))?;
+        let (Some(&oldest), Some(&root)) = (verified.roots.first(), verified.roots.last()) else {
+            return Err(wrong("no root"));
+        };
         if verified.holder != asked {
             return Err(wrong("the certificate belongs to another agent"));
         }
@@ -385,7 +398,9 @@ impl AgentCredentials {
         if let (Some(dir), Some(authority)) = (self.dir(), &authority) {
             dir.store_authority(authority)?;
         }
-        held.trust = Some(Trust::Root { root, cluster });
+        // Only the state tells whether a rotation is over. Until then, some peers have older roots.
+        let trust = Trust::Root { root: oldest, cluster };
+        held.trust = Some(authority.as_ref().map_or(trust, CertificateAuthority::trust));
         held.me = Some(Peer { id, role });
         held.authority = authority.map(Arc::new);
         held.own = Some(own);
@@ -456,27 +471,9 @@ impl AgentCredentials {
         Ok(true)
     }
 
-    /// Removes the bootstrap key from this agent, once its token has been retired.
-    pub fn update_trust(&self, state: &State) -> Result<(), IdentityError> {
-        if !state.is_bootstrapped() || state.identity().founding.is_some() {
-            return Ok(());
-        }
-        let mut held = self.held.lock();
-        let Some(authority) = held.authority.clone().filter(|a| a.includes_bootstrap_key()) else {
-            return Ok(());
-        };
-        let mut without = CertificateAuthority::from_bundle(&authority.to_bundle()?)?;
-        without.retire_bootstrap_key();
-        if let Some(dir) = self.dir() {
-            dir.store_authority(&without)?;
-        }
-        held.authority = Some(Arc::new(without));
-        drop(held);
-        self.sign_own().map(|_| ())
-    }
-
     /// See [`IdentityStore::repair`]. It copies the keys, so that handshakes do not wait for the disk.
     pub fn repair_files(&self) -> Result<(), IdentityError> {
+        let _update = self.authority_update.lock();
         let held = self.held.lock();
         let (Some(store), Some(key), Some(authority)) =
             (&self.identity_store, &held.key, held.authority.clone())

@@ -26,6 +26,10 @@ impl TokenCache {
         (Instant::now() < *until).then(|| caller.clone())
     }
 
+    pub fn clear(&self) {
+        self.known.lock().clear();
+    }
+
     /// Caches a token. If the cache is full, the token that expires first is evicted.
     pub fn insert(&self, token: &str, token_info: &TokenInfo) {
         let now = Instant::now();

@@ -6,6 +6,7 @@ use remora_access::Caller;
 use remora_model::{Folded, NodeId, Role, Source};
 use remora_rpc::{NotHandled, Peer, RpcChannel};
 use remora_state::names::NameCommand;
+use remora_state::rotation::RotationCommand;
 use remora_state::{CatalogOp, Command, ConsulTxnOp, NodeDef, RowOp, State};
 
 use super::messages::{self, Forwarding, Heartbeat, PeerRequest, RequestKind};
@@ -148,7 +149,10 @@ fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> 
         (RpcChannel::Join, RequestKind::Renew) => caller.is_member(),
         (
             RpcChannel::Control,
-            RequestKind::Admin | RequestKind::CheckReachable | RequestKind::ReportChecksum,
+            RequestKind::Admin
+            | RequestKind::AdoptAuthority
+            | RequestKind::CheckReachable
+            | RequestKind::ReportChecksum,
         ) => caller == PeerKind::Server,
         (
             RpcChannel::Control,
@@ -186,6 +190,7 @@ fn describe(request_kind: RequestKind) -> &'static str {
         RequestKind::ReadIndex => "a read-index request",
         RequestKind::Admin => "an operator's request",
         RequestKind::Join | RequestKind::LoginJoin | RequestKind::CheckJoin => "a join request",
+        RequestKind::AdoptAuthority => "a certificate authority",
         RequestKind::Renew => "a certificate renewal",
         RequestKind::CheckReachable => "a reachability check",
         RequestKind::ReportChecksum => "a checksum report",
@@ -297,6 +302,7 @@ fn permission_for(command: &Command) -> CommandPermission {
         // The caller checks the inner command instead. A nested wrapper is rejected.
         Command::OnBehalfOf(_) => CommandPermission::Leader,
         Command::UpdateMember { id, .. }
+        | Command::Rotation(RotationCommand::Move(id, _))
         | Command::Name(
             NameCommand::Claim { id, .. }
             | NameCommand::Write { id, .. }
@@ -313,6 +319,9 @@ fn permission_for(command: &Command) -> CommandPermission {
         )
         | Command::RemoveMember(_)
         | Command::Settings(_)
+        | Command::Rotation(
+            RotationCommand::Begin(_) | RotationCommand::Finish(_) | RotationCommand::Reseal(_),
+        )
         | Command::Datacenter(_)
         | Command::Capacity(..)
         | Command::RaiseFeatureLevel(_)
@@ -408,10 +417,12 @@ pub fn may_report(
     Err(violation)
 }
 
-/// Returns the member whose addresses a command updates.
+/// Returns the member whose addresses or keys a command updates.
 fn contact(command: &Command) -> Option<NodeId> {
     match command {
-        Command::UpdateMember { id, .. } => Some(*id),
+        Command::UpdateMember { id, .. } | Command::Rotation(RotationCommand::Move(id, _)) => {
+            Some(*id)
+        }
         Command::OnBehalfOf(on_behalf) => contact(&on_behalf.command),
         _ => None,
     }

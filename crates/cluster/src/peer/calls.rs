@@ -14,7 +14,9 @@ use remora_state::{Command, Effect, HistoryPage, HistoryQuery, KeyDiff, KnownKey
 
 use super::delivery::{Delivery, is_declined};
 use super::messages::admin::{AdminRequest, AdminResponse};
-use super::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
+use super::messages::auth::{
+    AuthorityBundle, JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo,
+};
 use super::messages::checksum::{ChecksumReport, ChecksumVerdict};
 use super::messages::denial::Denial;
 use super::messages::health::{Liveness, ServerReport};
@@ -198,6 +200,14 @@ fn join_refusal(response: PeerResponse) -> Option<JoinRefusal> {
 pub fn renew(request: Vec<u8>) -> Call<Result<Vec<Vec<u8>>, Denial>> {
     Call::new(PeerRequest::Renew { request }, |response| match response {
         PeerResponse::Renewed(chain) => Some(Ok(chain)),
+        PeerResponse::Denied(denial) => Some(Err(denial)),
+        _ => None,
+    })
+}
+
+pub fn adopt_authority(bundle: AuthorityBundle) -> Call<Result<(), Denial>> {
+    Call::new(PeerRequest::AdoptAuthority(bundle), |response| match response {
+        PeerResponse::Recorded => Some(Ok(())),
         PeerResponse::Denied(denial) => Some(Err(denial)),
         _ => None,
     })

@@ -69,6 +69,7 @@ impl Delivery {
             | PeerRequest::CompareToken(_) => Delivery::FROM_SERVER,
             // Only servers send these, or agents that are not members yet.
             PeerRequest::Admin(_)
+            | PeerRequest::AdoptAuthority(_)
             | PeerRequest::CheckReachable(_)
             | PeerRequest::ReportChecksum(_)
             | PeerRequest::Join(_)

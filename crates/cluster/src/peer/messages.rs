@@ -23,7 +23,7 @@ use remora_state::{
 
 use super::error::ProposeError;
 use admin::{AdminRequest, AdminResponse};
-use auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
+use auth::{AuthorityBundle, JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
 use checksum::{ChecksumReport, ChecksumVerdict};
 use denial::Denial;
 use health::{ClusterHealth, Liveness, ServerReport};
@@ -122,6 +122,8 @@ pub enum PeerRequest {
         report: Bytes,
         share: bool,
     },
+    /// Gives a server the authority of the rotation in progress. Valid from `Feature::Rotation` on.
+    AdoptAuthority(AuthorityBundle),
 }
 
 /// Discriminant of [`PeerRequest`], with the same order. Every request begins with it on the wire.
@@ -151,6 +153,7 @@ pub enum RequestKind {
     CheckJoin,
     ReadNodeSecret,
     ReportProblems,
+    AdoptAuthority,
 }
 
 /// Response to a [`PeerRequest`].

@@ -11,11 +11,13 @@ use remora_access::{
     AclTokenPut, Caller, EncryptedSecret, InitialAccess, InitialAcl, PasswordHash, SecretId,
 };
 use remora_auth_method::KeySets;
-use remora_identity::{CertificateAuthority, IdentityError, LoginToken, LoginTokenKey, SealingKey};
+use remora_identity::{ClusterKeys, IdentityError, LoginToken};
 use remora_lifecycle::rng;
 use remora_model::{AclId, NodeId, limits, unix_nanos};
+use remora_state::rotation::ResealedSecret;
 use remora_state::{Command, State};
 
+use crate::membership::credentials::AgentCredentials;
 use crate::membership::login::{AuthenticatedCaller, Credential, caller_of_secret};
 use crate::membership::password_hasher::PasswordHasher;
 use crate::membership::token_cache::TokenCache;
@@ -28,10 +30,10 @@ const INVALID_TOKEN_TTL: Duration = Duration::from_secs(10);
 
 /// Verifies passwords, signs and verifies login tokens, and encrypts token secrets.
 pub struct Authenticator {
-    /// Signs login tokens.
-    key: LoginTokenKey,
-    /// Encrypts token secrets.
-    sealing: SealingKey,
+    /// They have the current keys, which a rotation replaces.
+    credentials: Option<Arc<AgentCredentials>>,
+    /// The keys at the start, for a server that has no authority, or has given it up.
+    initial_keys: Arc<ClusterKeys>,
     /// The keys that verify JWTs.
     pub key_sets: KeySets,
     clock: Clock,
@@ -40,23 +42,31 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// Derives the keys from the authority that all servers share. Without an authority, login
-    /// tokens are valid until the agent stops, and only the data directory protects the secrets.
+    /// Uses the keys of the authority in `credentials`, which all servers share.
     pub fn new(
-        authority: Option<&CertificateAuthority>,
+        credentials: Option<Arc<AgentCredentials>>,
         clock: Clock,
         token_cache: Arc<TokenCache>,
         password_hasher: Arc<PasswordHasher>,
     ) -> Result<Authenticator, IdentityError> {
-        let (key, sealing) = match authority {
-            Some(authority) => (LoginTokenKey::of(authority)?, SealingKey::of(authority)?),
-            None => (
-                LoginTokenKey::derive(&rng::random::<[u8; 32]>())?,
-                SealingKey::without_authority()?,
-            ),
+        let initial_keys = match credentials.as_ref().and_then(|it| it.authority()) {
+            Some(authority) => authority.cluster_keys(),
+            None => ClusterKeys::without_authority(&rng::random::<[u8; 32]>())?.into(),
         };
         let key_sets = KeySets::default();
-        Ok(Authenticator { key, sealing, key_sets, clock, token_cache, password_hasher })
+        Ok(Authenticator {
+            credentials,
+            initial_keys,
+            key_sets,
+            clock,
+            token_cache,
+            password_hasher,
+        })
+    }
+
+    fn keys(&self) -> Arc<ClusterKeys> {
+        let authority = self.credentials.as_ref().and_then(|it| it.authority());
+        authority.map_or_else(|| self.initial_keys.clone(), |it| it.cluster_keys())
     }
 
     /// Sets whether auth methods may use the service account of this server's pod.
@@ -93,8 +103,20 @@ impl Authenticator {
 
     /// Decrypts a secret that a server encrypted.
     pub fn open(&self, sealed: &EncryptedSecret) -> Option<Zeroizing<String>> {
-        let opened = self.sealing.open(&sealed.0)?;
+        let opened = self.keys().sealing.open(&sealed.0)?;
         Some(Zeroizing::new(std::str::from_utf8(&opened).ok()?.to_owned()))
+    }
+
+    /// Encrypts the secrets again that a replaced key has encrypted.
+    pub fn reseal(&self, state: &State) -> Vec<ResealedSecret> {
+        let keys = self.keys();
+        let resealed = state.secrets().filter_map(|(accessor, old)| {
+            let secret = keys.sealing.open_outdated(&old.0)?;
+            let new = keys.sealing.current().seal(&secret, rng::random()).ok()?;
+            let new = EncryptedSecret(new.into());
+            Some(ResealedSecret { accessor: *accessor, old: old.clone(), new })
+        });
+        resealed.collect()
     }
 
     /// A free name goes to any agent with a join token, so the secret also depends on that token's
@@ -105,7 +127,7 @@ impl Authenticator {
         let policies = state.policies_of(id).map(|all| BTreeSet::from_iter(all.iter()));
         let services = state.member_services(id).map(|all| BTreeSet::from_iter(all.iter()));
         let node = (member.name.folded(), member.role, policies, services);
-        self.sealing.node_secret(&postcard::to_stdvec(&node).ok()?).ok()
+        self.keys().sealing.node_secrets(&postcard::to_stdvec(&node).ok()?).ok()
     }
 
     /// Encrypts the secrets in a command. Servers do this before anything is logged, because only
@@ -130,7 +152,7 @@ impl Authenticator {
     /// authenticates.
     fn sealed(&self, secret: SecretId) -> SecretId {
         let SecretId::Open(text) = &secret else { return secret };
-        let sealed = self.sealing.seal(text.as_bytes(), rng::random());
+        let sealed = self.keys().sealing.current().seal(text.as_bytes(), rng::random());
         let sealed = EncryptedSecret(sealed.unwrap_or_default().into());
         SecretId::Sealed { digest: remora_identity::digest_of_secret(text), sealed }
     }
@@ -153,7 +175,7 @@ impl Authenticator {
     /// etcd, a login token stays valid for as long as it is in use on this server: clients log in
     /// once and keep it.
     pub fn resolve_token(&self, token: &str) -> TokenInfo {
-        let login_token = self.key.verify(token);
+        let login_token = self.keys().verify(token);
         let is_valid = |login_token: &LoginToken| {
             login_token.ends > self.now() || self.token_cache.caller(token).is_some()
         };
@@ -205,6 +227,6 @@ impl Authenticator {
         };
         let ends = self.now() + limits::ACCESS_TOKEN_TTL;
         let login_token = LoginToken { user: name.to_owned(), generation: user.generation, ends };
-        Ok(self.key.sign(&login_token))
+        Ok(self.keys().sign(&login_token))
     }
 }

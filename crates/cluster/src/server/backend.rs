@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use zeroize::Zeroizing;
 
 use remora_access::InitialAccess;
-use remora_identity::LocalMember;
+use remora_identity::{LocalMember, SealingKey};
 use remora_lifecycle::TaskContext;
 use remora_model::{NodeId, Role, ServerFault};
 use remora_raft::RaftHandle;
@@ -32,6 +32,8 @@ use super::liveness::{self, PeerContacts};
 use super::own_node;
 use super::propagation::is_sent_everywhere;
 use super::refused_joins::RefusedJoins;
+use super::rotation;
+use crate::membership::credentials::AgentCredentials;
 use crate::peer::addresses::{PeerAddresses, has_room};
 use crate::peer::config::Config;
 use crate::peer::error::ProposeError;
@@ -70,8 +72,8 @@ pub struct Server {
     pub authenticator: Authenticator,
     /// The credentials in this server's config, if it has any.
     pub initial_access: Option<InitialAccess>,
-    /// The encrypted certificate authority that backups get. Empty without a key for it.
-    pub sealed_authority: Bytes,
+    pub credentials: Arc<AgentCredentials>,
+    backup_key: Option<Arc<SealingKey>>,
     pub settings: SharedSettings,
     pub contacts: PeerContacts,
     pub probes: Mutex<ServerProbes>,
@@ -105,7 +107,7 @@ pub struct ServerParts {
     pub initial_access: Option<InitialAccess>,
     pub may_be_updating: bool,
     pub has_kept_revision: bool,
-    pub sealed_authority: Bytes,
+    pub credentials: Arc<AgentCredentials>,
 }
 
 impl Server {
@@ -136,7 +138,8 @@ impl Server {
             leader_tasks,
             authenticator: parts.authenticator,
             initial_access: parts.initial_access,
-            sealed_authority: parts.sealed_authority,
+            credentials: parts.credentials,
+            backup_key: config.backup_key.clone(),
             settings: config.shared_settings.clone(),
             contacts: PeerContacts::default(),
             probes: Mutex::default(),
@@ -163,6 +166,16 @@ impl Server {
         let leads = self.cluster_status().raft == Some(RaftRole::Leader);
         let help = "1 while this server is the leader";
         Reading { name: "remora_raft_leader", help, value: Value::Gauge(leads.into()) }
+    }
+
+    /// Returns the encrypted certificate authority that backups get. Empty without a key for it.
+    pub fn sealed_authority(&self) -> Bytes {
+        let (Some(key), Some(authority)) = (&self.backup_key, self.credentials.authority()) else {
+            return Bytes::new();
+        };
+        // `snapshot save` reports a backup that lacks the authority.
+        let sealed = authority.to_bundle().and_then(|bundle| key.seal_deterministic(&bundle));
+        sealed.unwrap_or_default().into()
     }
 
     /// Returns a member's name for a message, or its id if it is unknown.
@@ -333,6 +346,7 @@ impl Server {
                 self.record_problems(agent, report, share).await;
                 PeerResponse::Recorded
             }
+            PeerRequest::AdoptAuthority(bundle) => rotation::adopt(self, &bundle).await,
             PeerRequest::ListUnreachable => liveness::liveness(self).into(),
             // The authorizer answers these requests, because it knows the caller.
             PeerRequest::FollowKeys { .. }

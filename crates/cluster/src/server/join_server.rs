@@ -125,9 +125,6 @@ impl JoinServer {
         grant: Option<JoinGrant>,
     ) -> Result<JoinResponse, JoinRefusal> {
         let (admission, request) = join.parts();
-        let Some(authority) = self.agent_credentials.authority() else {
-            return denied("this server has no certificate authority to admit agents with");
-        };
         if let AnyJoinRequest::Token(join) = join
             && join.capacity.is_some_and(|it| !server.replica.snapshot().admits_server(it))
         {
@@ -152,6 +149,10 @@ impl JoinServer {
             }
         }
         let (id, cluster) = propose(server, &admission, grant, caller.peer).await?;
+        // Not earlier: a rotation that has finished before the admission does not wait for the agent.
+        let Some(authority) = self.agent_credentials.authority() else {
+            return denied("this server has no certificate authority to admit agents with");
+        };
         let chain = self.issue(&authority, request, Peer { id, role })?;
         let authority = match role {
             Role::Server => Some(authority.to_bundle()?.to_vec()),
@@ -172,8 +173,9 @@ impl JoinServer {
 
     /// Issues a new certificate for a member. Its old certificate says which member it is.
     pub fn renew(&self, caller: PeerCaller, request: &[u8]) -> PeerResponse {
-        let (Some(peer), Some(authority)) = (caller.peer, self.agent_credentials.authority())
-        else {
+        // A server signs its own. One that asks could exchange a forged certificate during a rotation.
+        let follower = caller.peer.filter(|peer| peer.role.follows());
+        let (Some(peer), Some(authority)) = (follower, self.agent_credentials.authority()) else {
             return PeerResponse::Denied(Denial::other("this agent cannot renew certificates"));
         };
         match self.issue(&authority, request, peer) {

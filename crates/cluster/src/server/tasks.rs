@@ -80,6 +80,8 @@ impl ServerTasks {
         let credentials = self.agent_credentials.clone();
         let files = file_check::run(server.clone(), credentials.clone(), status_board.clone());
         context.spawn_until_shutdown("file check", files);
+        let distribution = super::rotation::distribute(server.clone(), status_board.clone());
+        context.spawn_until_shutdown("rotation", distribution);
         let tokens = expired_tokens::run(server.clone(), credentials);
         context.spawn_until_shutdown("expired tokens", tokens);
         let replica = server.replica.clone();

@@ -36,7 +36,7 @@ impl Startup {
         writer: Writer,
     ) -> Result<(), ClusterError> {
         let authenticator = Authenticator::new(
-            self.agent_credentials.authority().as_deref(),
+            Some(self.agent_credentials.clone()),
             self.config.environment.clock.clone(),
             self.cluster.token_cache.clone(),
             self.cluster.password_hasher.clone(),
@@ -56,12 +56,8 @@ impl Startup {
         };
         let raft = ready.run(writer, Arc::new(raft_transport), &self.metrics).await?;
         let is_new = !self.replica.snapshot().is_bootstrapped();
-        let sealed_authority = match (&self.config.backup_key, self.agent_credentials.authority()) {
-            (Some(key), Some(authority)) => key.seal_deterministic(&authority.to_bundle()?)?,
-            _ => Vec::new(),
-        };
         let parts = ServerParts {
-            sealed_authority: sealed_authority.into(),
+            credentials: self.agent_credentials.clone(),
             me,
             raft,
             replica: self.replica.clone(),

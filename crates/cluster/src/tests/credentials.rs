@@ -404,10 +404,14 @@ impl PeerAuthenticator for NoCertificate {
     }
 
     fn verify(&self, _: &[&[u8]]) -> Result<VerifiedPeer, PeerRejected> {
-        Ok(VerifiedPeer { peer: Peer { id: NodeId(1), role: Role::Server }, late: false })
+        Ok(VerifiedPeer {
+            peer: Peer { id: NodeId(1), role: Role::Server },
+            late: false,
+            proof: None,
+        })
     }
 
-    fn check_peer(&self, _: Peer) -> Result<(), PeerRejected> {
+    fn check_peer(&self, _: &VerifiedPeer) -> Result<(), PeerRejected> {
         Ok(())
     }
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::day;
-use crate::{CertificateAuthority, LoginToken, LoginTokenKey};
+use crate::login_token::LoginTokenKey;
+use crate::{CertificateAuthority, LoginToken};
 
 fn pass() -> LoginToken {
     LoginToken { user: "bob".to_owned(), generation: 7, ends: day() + Duration::from_secs(300) }
@@ -22,9 +23,9 @@ fn a_signed_token_round_trips() {
 fn only_servers_of_the_same_cluster_verify_a_token() {
     let authority = CertificateAuthority::generate(1, None).unwrap();
     let other = CertificateAuthority::from_bundle(&authority.to_bundle().unwrap()).unwrap();
-    let token = LoginTokenKey::of(&authority).unwrap().sign(&pass());
-    assert_eq!(LoginTokenKey::of(&other).unwrap().verify(&token), Some(pass()));
-    let stranger = LoginTokenKey::of(&CertificateAuthority::generate(1, None).unwrap()).unwrap();
+    let token = authority.cluster_keys().sign(&pass());
+    assert_eq!(other.cluster_keys().verify(&token), Some(pass()));
+    let stranger = CertificateAuthority::generate(1, None).unwrap().cluster_keys();
     assert_eq!(stranger.verify(&token), None);
     // A key that is derived from other bytes does not verify the token.
     let raw = LoginTokenKey::derive(&[1; 32]).unwrap();

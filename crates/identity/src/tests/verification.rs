@@ -29,7 +29,7 @@ fn verification_returns_the_holder_of_a_certificate() {
         let expected = VerifiedCertificate {
             holder,
             ends: day() + short().leaf,
-            root: Some(authority.root()),
+            roots: vec![authority.root()],
         };
         assert_eq!(verdict, expected);
         assert_eq!(verified(leaf.chain(), &Trust::Token(authority.root())), Ok(expected));
@@ -46,7 +46,7 @@ fn the_bootstrap_key_certifies_the_root_until_it_is_retired() {
     let leaf = member(&authority, Role::Server, 1);
     for trust in [offline, online, root(&authority)] {
         let verdict = verified(leaf.chain(), &trust).unwrap();
-        assert_eq!(verdict.root, Some(authority.root()), "{trust:?}");
+        assert_eq!(verdict.roots, [authority.root()], "{trust:?}");
     }
     authority.retire_bootstrap_key();
     let leaf = member(&authority, Role::Server, 1);
@@ -64,7 +64,7 @@ fn a_candidate_is_verified_by_the_bootstrap_key_and_is_not_a_member() {
     let chain = bootstrap.candidate(&key, &short(), day()).unwrap();
     let verdict = verified(&chain, &Trust::Token(tokens.server.digest())).unwrap();
     let holder = Holder { cluster: 0, role: Role::Server, node: NodeId(0) };
-    assert_eq!((verdict.holder, verdict.root), (holder, None));
+    assert_eq!((verdict.holder, verdict.roots), (holder, Vec::new()));
 
     let authority = CertificateAuthority::generate(7, Some(&bootstrap)).unwrap();
     assert_eq!(verified(&chain, &root(&authority)), Err(CertificateRejected::UnknownAuthority));

@@ -7,7 +7,7 @@ use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 
 use remora_cluster::Cluster;
-use remora_identity::SealingKey;
+use remora_identity::KeyRing;
 use remora_model::{Feature, Source};
 use remora_state::{Outcome, State};
 
@@ -27,10 +27,6 @@ pub(super) fn has_credentials(request: &LocalRequest) -> bool {
 }
 
 impl Worker {
-    pub(super) fn lacks_key(&self) -> bool {
-        self.has_credentials && self.local.key.is_none()
-    }
-
     /// Notes whether the checks of the last run have credentials.
     pub(super) fn find_credentials(&mut self, state: &State) {
         if !self.sync.compared {
@@ -43,9 +39,13 @@ impl Worker {
     /// Requests the key if it is needed now, and returns what the next update must wait for.
     pub(super) fn fetch_key(&mut self, state: &State) -> Option<PendingProposal> {
         self.find_credentials(state);
-        if !self.lacks_key() || !state.supports(Feature::Rights) {
+        // A rotation of the agents' CA also replaces this key.
+        let root = state.identity().root;
+        let has_key = self.local.key.is_some() && self.key_root == root;
+        if !self.has_credentials || has_key || !state.supports(Feature::Rights) {
             return None;
         }
+        self.key_root = root;
         let key = self.local.key.insert(Arc::default()).clone();
         self.key_fetch = Some(Box::pin(fetch(self.cluster.clone(), key.clone())));
         Some(Box::pin(async move {
@@ -62,7 +62,7 @@ impl Worker {
     }
 }
 
-async fn fetch(cluster: Cluster, key: Arc<SetOnce<SealingKey>>) {
+async fn fetch(cluster: Cluster, key: Arc<SetOnce<KeyRing>>) {
     loop {
         match cluster.node_key().await {
             Some(fetched) => return drop(key.set(fetched)),

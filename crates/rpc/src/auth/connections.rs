@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Peer, PeerRejected};
+use crate::{PeerRejected, VerifiedPeer};
 
 /// The open connections, each with its peer. Clones share the registry.
 #[derive(Clone, Default)]
@@ -18,7 +18,7 @@ pub struct ConnectionRegistry {
 #[derive(Default)]
 struct Rows {
     next: u64,
-    open: BTreeMap<u64, (Peer, CancellationToken)>,
+    open: BTreeMap<u64, (VerifiedPeer, CancellationToken)>,
 }
 
 /// The registry's entry of a connection, removed when this is dropped.
@@ -31,7 +31,7 @@ pub struct ConnectionGuard {
 impl ConnectionRegistry {
     /// Registers a connection. Without a peer it cannot be revoked, because it belongs to no
     /// member.
-    pub fn register(&self, peer: Option<Peer>) -> ConnectionGuard {
+    pub fn register(&self, peer: Option<VerifiedPeer>) -> ConnectionGuard {
         let cut = CancellationToken::new();
         let mut rows = self.rows.lock();
         rows.next += 1;
@@ -44,12 +44,12 @@ impl ConnectionRegistry {
     }
 
     /// Closes the connections of all peers that the given check rejects.
-    pub fn recheck(&self, check_peer: impl Fn(Peer) -> Result<(), PeerRejected>) {
-        let open: Vec<(Peer, CancellationToken)> =
+    pub fn recheck(&self, check_peer: impl Fn(&VerifiedPeer) -> Result<(), PeerRejected>) {
+        let open: Vec<(VerifiedPeer, CancellationToken)> =
             self.rows.lock().open.values().cloned().collect();
-        for (peer, cut) in open {
-            if let Err(why) = check_peer(peer) {
-                let why = why.to_string();
+        for (verified, cut) in open {
+            if let Err(why) = check_peer(&verified) {
+                let (peer, why) = (verified.peer, why.to_string());
                 tracing::info!(id = %peer.id, role = peer.role.as_str(), why, "peer disconnected");
                 cut.cancel();
             }

@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 
-use remora_model::{NodeId, Role};
+use remora_model::{Digest, NodeId, Role};
 
 use crate::{ClockSample, RpcChannel};
 
@@ -83,11 +83,22 @@ impl From<&str> for PeerRejected {
 }
 
 /// The result of verifying a certificate chain.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedPeer {
     pub peer: Peer,
     /// The certificate has expired, or is not valid yet. It is only valid for its renewal.
     pub late: bool,
+    pub proof: Option<PeerProof>,
+}
+
+/// What a member has proved in a handshake. It decides whether the connection outlasts a rotation of
+/// the certificate authority.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerProof {
+    /// The digest of the member's key.
+    pub key: Digest,
+    /// The digests of the roots that led to its certificate.
+    pub roots: Arc<[Digest]>,
 }
 
 /// Provides this agent's certificate, and decides which peers to accept. `net` itself never parses
@@ -105,7 +116,7 @@ pub trait PeerAuthenticator: Send + Sync + 'static {
     fn verify(&self, chain: &[&[u8]]) -> Result<VerifiedPeer, PeerRejected>;
 
     /// Checks whether a peer that was verified before is still accepted.
-    fn check_peer(&self, peer: Peer) -> Result<(), PeerRejected>;
+    fn check_peer(&self, verified: &VerifiedPeer) -> Result<(), PeerRejected>;
 
     /// Returns whether a member may open this channel to this agent. Not called for peers without a
     /// certificate.

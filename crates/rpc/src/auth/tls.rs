@@ -201,16 +201,18 @@ impl PeerTls {
         if calling && verified.is_none() {
             return Err(denied("the peer sent no certificate"));
         }
-        let peer = verified.map(|verified| verified.peer);
-        let guard = self.shared.registry.register(peer);
+        let guard = self.shared.registry.register(verified.clone());
         // The peer may have been removed after its verification, but before its registration.
-        if let Some(peer) = peer {
-            self.shared.authenticator.check_peer(peer).map_err(|why| denied(&why.to_string()))?;
+        if let Some(verified) = &verified {
+            self.shared
+                .authenticator
+                .check_peer(verified)
+                .map_err(|why| denied(&why.to_string()))?;
         }
         Ok(SecuredConnection {
             stream,
-            peer,
-            late: verified.is_some_and(|j| j.late),
+            peer: verified.as_ref().map(|verified| verified.peer),
+            late: verified.is_some_and(|verified| verified.late),
             binding,
             guard,
         })

@@ -44,7 +44,7 @@ impl PeerVerifier {
 
     /// Returns the verified peer; none if it presented no certificate.
     pub fn verified(&self) -> Option<VerifiedPeer> {
-        self.outcome.get()?.as_ref().ok().copied()
+        self.outcome.get()?.as_ref().ok().cloned()
     }
 
     /// Returns why the peer was rejected, if that is why the handshake failed.
@@ -63,7 +63,7 @@ impl PeerVerifier {
             // The caller only compares the clocks, and then closes the connection. The callee must
             // send the alert, which makes an edge join again.
             Err(PeerRejected::Expired { peer, .. }) if self.channel.is_some() => {
-                Ok(VerifiedPeer { peer, late: true })
+                Ok(VerifiedPeer { peer, late: true, proof: None })
             }
             verified => verified,
         };

@@ -116,10 +116,11 @@ impl PeerAuthenticator for TestCredentials {
             _ => Role::Edge,
         };
         let peer = Peer { id: NodeId(id), role };
-        self.check_peer(peer).map(|()| VerifiedPeer { peer, late })
+        let verified = VerifiedPeer { peer, late, proof: None };
+        self.check_peer(&verified).map(|()| verified)
     }
 
-    fn check_peer(&self, peer: Peer) -> Result<(), PeerRejected> {
+    fn check_peer(&self, VerifiedPeer { peer, .. }: &VerifiedPeer) -> Result<(), PeerRejected> {
         match self.gone.lock().contains(&peer.id.0) {
             true => Err(PeerRejected::Retired(peer.id)),
             false => Ok(()),

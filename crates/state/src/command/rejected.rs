@@ -12,6 +12,7 @@ use crate::capacity::Resource;
 use crate::import_summary::ImportRejected;
 use crate::mvcc::range::RangeError;
 use crate::prepared_query::QueryRejected;
+use crate::rotation::RotationRejected;
 use crate::rows::NodeRow;
 
 /// Why a command was rejected without changing the state. API frontends translate these into their
@@ -143,6 +144,8 @@ pub enum CommandRejected {
         "{0} was removed from the cluster: run `remora revoke --undo {0}`, or use a new join token"
     )]
     Excluded(NodeName),
+    #[error(transparent)]
+    Rotation(#[from] RotationRejected),
 }
 
 impl From<RangeError> for CommandRejected {

@@ -186,11 +186,12 @@ fn find_longest_lost(state: &State) -> Option<NodeId> {
     members.min().map(|(_, id)| id)
 }
 
-/// Removes the claim, the limit, the policies and the token of an agent that is no longer known.
+/// Removes all further rows of an agent that is no longer known.
 fn forget(change_set: &mut ChangeSet<'_>, id: NodeId) {
     names::forget(change_set, id);
     service_limit::forget(change_set, id);
     join_tokens::forget(change_set, id);
+    super::rotation::forget(change_set, id);
 }
 
 /// The new addresses and release of a member.

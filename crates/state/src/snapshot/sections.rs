@@ -62,6 +62,8 @@ const CAPACITIES: u8 = 23;
 const DATACENTER: u8 = 24;
 /// Absent below feature level 8.
 const MAJORITY_CAPACITY: u8 = 25;
+/// Absent if the agents' CA was never rotated.
+const ROTATION: u8 = 26;
 /// The server part starts here.
 const HISTORY: u8 = 128;
 /// The versions that a compaction kept. They aren't part of the log, so they have a section of
@@ -138,6 +140,7 @@ pub(super) fn write(
     state.capacities.iter().try_for_each(|row| out.row(CAPACITIES, &row))?;
     state.datacenter.iter().try_for_each(|name| out.row(DATACENTER, name))?;
     state.majority_capacity.iter().try_for_each(|row| out.row(MAJORITY_CAPACITY, row))?;
+    state.rotation.rows().try_for_each(|row| out.row(ROTATION, &row))?;
     match (part, &state.history) {
         (SnapshotScope::Server, Some(history)) => {
             write_history(state, history, out)?;
@@ -262,6 +265,7 @@ impl Tables {
             DATACENTER => each(rows, |name| state.datacenter = Some(name)),
             CAPACITIES => each(rows, |(server, row)| state.put_capacity(server, Some(row))),
             MAJORITY_CAPACITY => each(rows, |row| state.majority_capacity = Some(row)),
+            ROTATION => each(rows, |row| state.rotation.apply(&row)),
             HISTORY.. if part == SnapshotScope::Server => self.take_server_part(kind, rows),
             _ => Ok(()),
         }

@@ -200,6 +200,7 @@ impl Model {
             | Command::Alarm { .. }
             | Command::CompactForQuota
             | Command::Datacenter(_)
+            | Command::Rotation(_)
             | Command::Capacity(..)
             | Command::MajorityCapacity(_)
             | Command::Account(_)

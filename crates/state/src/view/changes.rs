@@ -13,6 +13,7 @@ use crate::State;
 use crate::change::Change;
 use crate::claims::NameChange;
 use crate::links::LinkChange;
+use crate::rotation::RotationChange;
 use crate::rows::CheckKey;
 use crate::scope::View;
 use crate::snapshot::head::Head;
@@ -114,6 +115,8 @@ impl View {
         let services = differing(sides.map(|state| state?.member_services(id)));
         rows.extend(claim.map(|row| Change::Name(NameChange::Claim(id, row))));
         rows.extend(services.map(|row| Change::Name(NameChange::MemberServices(id, row))));
+        let moved = differing(sides.map(|state| state?.rotation.report_of(id)));
+        rows.extend(moved.map(|row| Change::Rotation(RotationChange::Moved(id, row))));
     }
 
     /// Adds the changes on a node: the node before its instances, and these before their checks.

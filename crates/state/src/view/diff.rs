@@ -11,6 +11,7 @@ use crate::State;
 use crate::catalog::Catalog;
 use crate::change::Change;
 use crate::links::{Link, LinkChange};
+use crate::rotation::RotationChange;
 use crate::rows::{CheckKey, Identity, InstanceKey};
 
 /// The differences between two states of one lineage, limited to the tables that views contain.
@@ -52,6 +53,7 @@ impl<'a> StateDiff<'a> {
         members.extend(changed(&old.names.claims, &new.names.claims).map(|(id, _)| *id));
         let limits = changed(&old.names.member_services, &new.names.member_services);
         members.extend(limits.map(|(id, _)| *id));
+        members.extend(changed(&old.rotation.moved, &new.rotation.moved).map(|(id, _)| *id));
 
         let mut nodes: BTreeMap<Folded, NodeDiff> = BTreeMap::new();
         for agent in members.iter().flat_map(|id| [old.agent(*id), new.agent(*id)]).flatten() {
@@ -142,6 +144,9 @@ fn common_changes(old: &State, new: &State) -> Vec<Change> {
     }
     if new.datacenter != old.datacenter {
         rows.extend(new.datacenter.clone().map(Change::Datacenter));
+    }
+    if new.rotation.next_root != old.rotation.next_root {
+        rows.push(Change::Rotation(RotationChange::NextRoot(new.rotation.next_root)));
     }
     if new.autopilot != old.autopilot {
         rows.push(Change::Autopilot(new.autopilot.clone()));

@@ -10,11 +10,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use remora_identity::{
-    CertificateRejected, Trust, stated_holder, verify_chain, verify_for_renewal,
+    CertificateRejected, Trust, certified_key, stated_holder, verify_chain, verify_for_renewal,
 };
 use remora_model::{NodeId, Role};
 use remora_rpc::{
-    ClockSample, LocalCertificate, Peer, PeerAuthenticator, PeerRejected, RpcChannel, VerifiedPeer,
+    ClockSample, LocalCertificate, Peer, PeerAuthenticator, PeerProof, PeerRejected, RpcChannel,
+    VerifiedPeer,
 };
 
 use super::{AgentCredentials, CurrentCredentials};
@@ -136,7 +137,7 @@ impl PeerAuthenticator for AgentCredentials {
         let dated = verify_chain(chain, &trust, now, self.lifetimes.grace);
         // A peer is identified whatever the dates, so that a wrong clock can be attributed to it.
         let identified = match &dated {
-            Ok(verified) | Err(CertificateRejected::InGrace(verified)) => Ok(*verified),
+            Ok(verified) | Err(CertificateRejected::InGrace(verified)) => Ok(verified.clone()),
             Err(CertificateRejected::NotYetValid | CertificateRejected::Expired) => {
                 verify_for_renewal(chain, &trust, now, Duration::MAX)
             }
@@ -156,19 +157,22 @@ impl PeerAuthenticator for AgentCredentials {
             }
         };
         let peer = Peer { id: verified.holder.node, role: verified.holder.role };
-        self.check_peer(peer)?;
+        let key = chain.first().and_then(|leaf| certified_key(leaf));
+        let proof = key.map(|key| PeerProof { key, roots: verified.roots.into() });
+        let verified_peer = VerifiedPeer { peer, late: dated.is_err(), proof };
+        self.check_peer(&verified_peer)?;
         if dated == Err(CertificateRejected::Expired) && !self.has_expired_by_step(verified.ends) {
             let why = explained(&CertificateRejected::Expired, &trust, now);
             return Err(PeerRejected::Expired { peer, why });
         }
-        Ok(VerifiedPeer { peer, late: dated.is_err() })
+        Ok(verified_peer)
     }
 
-    fn check_peer(&self, peer: Peer) -> Result<(), PeerRejected> {
-        match PeerKind::of(Some(peer)) {
+    fn check_peer(&self, verified: &VerifiedPeer) -> Result<(), PeerRejected> {
+        match PeerKind::of(Some(verified.peer)) {
             // Candidates are verified by the bootstrap key alone.
             PeerKind::Candidate => Ok(()),
-            _ => self.check_member(peer),
+            _ => self.check_member(verified.peer).and_then(|()| self.check_root(verified)),
         }
     }
 

@@ -27,6 +27,16 @@ impl fmt::Debug for Secret {
     }
 }
 
+/// An encoded certificate authority, which debug output redacts.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct AuthorityBundle(pub Zeroizing<Vec<u8>>);
+
+impl fmt::Debug for AuthorityBundle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AuthorityBundle(redacted)")
+    }
+}
+
 /// The caller that a token stands for, as a server reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenInfo {
