@@ -214,6 +214,8 @@ backup:
   schedule: "0 3 * * *"
   # The number of files to keep.
   keep: 7
+  # A Secret whose `key` encrypts the agents' CA in all backups. Empty: they lack the CA.
+  keySecret: ""
   # Empty: the claim FULLNAME-backup is created. It is kept when the release is uninstalled.
   existingClaim: ""
   size: 5Gi

@@ -1,10 +1,16 @@
-//! Scheduled backups: dated files, retention, and a restore at installation.
+//! Backups: dated files, retention, a restore at installation, and the key of the agents' CA.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec, Loopback, paths};
+use remora_testkit::{Agent, AgentSpec, Loopback, eventually, paths, run, run_ok};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const SECRET: &str = "5b0ef2b66f4c4b5e9d550c1f3a7e8d21\n";
+const OTHER_SECRET: &str = "9d550c1f3a7e8d215b0ef2b66f4c4b5e\n";
 
 fn snapshot(at: Loopback, args: &str, path: &Path) -> Output {
     let mut command = Command::new(paths::program());
@@ -133,5 +139,78 @@ fn each_new_cluster_continues_above_the_one_before() {
         let revision = write(&new);
         assert!(revision > seen, "{name}: {revision} after {seen}");
         seen = revision;
+    }
+}
+
+fn write_secret(file: &Path, text: &str) {
+    fs::write(file, text).unwrap();
+    fs::set_permissions(file, fs::Permissions::from_mode(0o600)).unwrap();
+}
+
+fn with_key(spec: AgentSpec, file: &Path, secret: &str) -> AgentSpec {
+    write_secret(file, secret);
+    spec.with_cluster(&format!("backup_key_file: {}", file.display()))
+}
+
+fn wait_for(agent: &Agent, path: &str, expected: &str) {
+    eventually(expected, TIMEOUT, || {
+        let text = agent.client().get(path)?.text();
+        if text.contains(expected) { Ok(()) } else { Err(text) }
+    });
+}
+
+#[test]
+fn an_edge_returns_to_a_recovered_cluster_that_has_its_own_api_certificate() {
+    let safe = tempfile::tempdir().unwrap();
+    let file = |name: &str| safe.path().join(name);
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    fs::write(file("api.crt"), own.cert.pem()).unwrap();
+    write_secret(&file("api.key"), &own.signing_key.serialize_pem());
+    write_secret(&file("other-key"), OTHER_SECRET);
+    let dir = safe.path().display();
+    let mut spec = with_key(spec("lost"), &file("key"), SECRET);
+    let ip = spec.loopback.0;
+    spec.http = format!(
+        "listen: ['{ip}:8500', 'https://{ip}:8501'], tls: {{ cert: {dir}/api.crt, key: {dir}/api.key }}"
+    );
+    let lost = Agent::start(spec.clone());
+    let edge = Agent::start(AgentSpec::edge("edge", vec![spec.loopback.peer()]));
+    let output = run_ok(&lost, &format!("remora snapshot save {dir}/backup 2>&1 && remora status"));
+    assert!(!output.contains("agents' CA"), "{output}");
+    drop(lost);
+
+    let recovered = Agent::launch_on(spec, |home| {
+        let recover = |key: &str| {
+            let data_dir = format!("--data-dir={}/data", home.display());
+            let (backup, key) = (format!("--backup={dir}/backup"), format!("--key={dir}/{key}"));
+            run(paths::program(), &["recover", &data_dir, &backup, &key, "--node=lost"])
+        };
+        let error = recover("other-key").unwrap_err();
+        assert!(error.contains("had another key"), "{error}");
+        recover("key").unwrap();
+    });
+    recovered.wait_ready();
+    run_ok(&recovered, "remora kv put color green");
+    wait_for(&edge, "/v1/kv/color?raw&stale", "green");
+}
+
+#[test]
+fn a_backup_without_the_agents_ca_is_reported_but_is_no_failure() {
+    let server = Agent::start(spec("server"));
+    let warning = run_ok(&server, "remora snapshot save backup 2>&1 > /dev/null");
+    assert!(warning.contains("lacks the agents' CA"), "{warning}");
+    assert!(warning.contains("cluster.backup_key_file"), "{warning}");
+    let status = run_ok(&server, "remora status --check");
+    assert!(status.contains("lack the agents' CA"), "{status}");
+}
+
+#[test]
+fn servers_report_different_backup_keys() {
+    let keys = tempfile::tempdir().unwrap();
+    let first = Agent::start(with_key(spec("first"), &keys.path().join("first"), SECRET));
+    let second = spec("second").joining(vec![first.spec.loopback.peer()]);
+    let second = Agent::start(with_key(second, &keys.path().join("second"), OTHER_SECRET));
+    for server in [&first, &second] {
+        wait_for(server, "/status", "`cluster.backup_key_file` must be equal");
     }
 }

@@ -23,6 +23,7 @@
   "dns" (dict "listen" (list "*:8600") "insecure" true)
   "limits" (deepCopy $v.limits) -}}
 {{- with $v.datacenter }}{{ $_ := set $config "datacenter" . }}{{ end -}}
+{{- if $v.backup.keySecret }}{{ $_ := set $config.cluster "backup_key_file" "/etc/remora-secrets/backup-key" }}{{ end -}}
 
 {{- /*
 kube-proxy moves UDP flows only from a pod that fails its readiness probe, so a preStop hook is not enough.

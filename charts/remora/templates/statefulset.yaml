@@ -1,7 +1,7 @@
 {{- $v := include "remora.values" . | fromJson }}
 {{- if $v.servers.enabled }}
 {{- $selector := include "remora.selector" $v | fromYaml }}
-{{- $secrets := or $v.tls.enabled (not $v.insecure) }}
+{{- $secrets := or $v.tls.enabled (not $v.insecure) $v.backup.keySecret }}
 {{- range $v.links }}{{ if .existingSecret }}{{ $secrets = true }}{{ end }}{{ end }}
 {{- /* Imports and restores need temporary files. The cluster autoscaler may discard those. */}}
 {{- $needsTmp := true }}
@@ -130,6 +130,11 @@ spec:
               - secret:
                   name: {{ quote $v.tls.existingSecret }}
                   items: [{ key: tls.crt, path: tls.crt }, { key: tls.key, path: tls.key }{{ if $v.tls.clientAuth }}, { key: ca.crt, path: ca.crt }{{ end }}]
+              {{- end }}
+              {{- with $v.backup.keySecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items: [{ key: key, path: backup-key }]
               {{- end }}
               {{- range $link := $v.links }}
               {{- with $link.existingSecret }}

@@ -32,6 +32,8 @@ pub struct AgentStatus {
     pub insecure: bool,
     /// When this agent's peer certificate expires (RFC 3339, UTC).
     pub certificate_ends: Option<String>,
+    /// True on a server that has no key to add the agents' CA to its backups.
+    pub backups_lack_ca: bool,
     /// 32 hexadecimal digits.
     pub cluster_id: String,
     /// Changes with a restore or a forced recovery, which can undo acknowledged writes.

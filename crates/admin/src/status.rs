@@ -63,6 +63,10 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
         source: status.upstream,
         insecure: parts.listeners.borrow().iter().any(|listener| listener.insecure),
         certificate_ends: expiry.map(|date| date.to_string()),
+        backups_lack_ca: may_read_agent
+            && status.role == Role::Server
+            && state.identity().root.is_some()
+            && !cluster.has_backup_key,
         cluster_id: format!("{:032x}", state.identity().cluster),
         history_id: format!("{:016x}", state.identity().lineage),
         imported_source: state.imported_source(),

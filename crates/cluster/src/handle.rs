@@ -88,6 +88,8 @@ pub struct Cluster {
     /// The names and addresses in `cluster.join`. Its commands are left out: they may not exist on
     /// another host, and their arguments may have credentials.
     pub join: Arc<[String]>,
+    /// True if this agent, as a server, adds the agents' CA to its backups.
+    pub has_backup_key: bool,
     pub(crate) replica: Replica,
     pub(crate) backend_slot: Arc<BackendSlot>,
     pub(crate) peer_service: Arc<PeerService>,
@@ -122,6 +124,7 @@ impl Cluster {
                 .filter(|it| !it.starts_with(JOIN_COMMAND_PREFIX))
                 .cloned()
                 .collect(),
+            has_backup_key: config.backup_key.is_some(),
             replica,
             backend_slot: peer_service.backend_slot.clone(),
             peer_service,

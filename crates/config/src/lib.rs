@@ -5,6 +5,7 @@
 
 mod acl;
 mod app;
+mod backup_key;
 mod check;
 mod check_tls;
 mod client_urls;
@@ -40,13 +41,14 @@ mod yaml_error;
 
 pub use acl::own_tokens;
 pub use app::{AppSpec, Dependency, OnChange, ServiceWatch, Step};
+pub use backup_key::read_backup_key;
 pub use definitions::consul_file::{Definition, DefinitionFile, definitions, definitions_of_items};
 pub use definitions::parse_definitions;
 pub use env_names::EnvNames;
 pub use error::ConfigError;
 pub use host::check_host;
 pub use kubernetes::LoginSection;
-pub use listeners::{is_host, read_backup_key};
+pub use listeners::is_host;
 pub use load::{Origin, load, parse};
 pub use pod::Pod;
 pub use ports::check_app_ports;

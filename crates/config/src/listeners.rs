@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use remora_cluster::ConfiguredRole;
-use remora_identity::{ApiAuthority, ApiIssuer, Key, SealingKey};
+use remora_identity::{ApiAuthority, ApiIssuer, Key};
 use remora_tls::{CertificateSource, TlsFiles, read_private_key};
 
 use super::error::{ConfigError, Result, check_exposure};
@@ -130,12 +130,6 @@ fn issuer(
 /// Returns whether a certificate can be issued for this name.
 pub fn is_host(name: &str) -> bool {
     rustls::pki_types::ServerName::try_from(name).is_ok()
-}
-
-/// Derives the key for the authority in backups from the file of `http.tls.ca_key`.
-pub fn read_backup_key(file: &Path) -> Result<SealingKey> {
-    let key = read_authority(file)?.backup_key();
-    key.map_err(|error| ConfigError::setting("http.tls.ca_key", error))
 }
 
 pub(super) fn read_authority(file: &Path) -> Result<ApiAuthority> {

@@ -1,5 +1,6 @@
 //! Merges flags, config file and defaults, and checks them against each other.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use remora_state::{DEFAULT_DATACENTER, Extent, LEVEL, OwnDatacenter, Settings};
 use remora_telemetry::Tracer;
 
 use super::acl;
+use super::backup_key;
 use super::client_urls;
 use super::error::{ConfigError, Result, check_count};
 use super::file_output::file_outputs;
@@ -412,17 +414,12 @@ fn members(
         lasting_drain: if flags.sidecar { LASTING_POD_DRAIN } else { LASTING_DRAIN },
         data_dir: data_dir.clone(),
     };
-    let auto_tls = file.http.tls.as_ref().filter(|tls| tls.auto);
-    let ca_key = auto_tls.and_then(|tls| tls.ca_key.as_deref());
-    let authority = ca_key.map(listeners::read_authority).transpose()?;
-    let fingerprint = authority.map_or("unset".to_owned(), |it| it.fingerprint());
-    let shared_settings = flags
-        .datacenter
-        .as_ref()
-        .or(file.datacenter.as_ref())
-        .map(|name| ("datacenter".to_owned(), name.to_lowercase()))
-        .into_iter()
-        .chain(auto_tls.map(|_| ("http.tls.ca_key".to_owned(), fingerprint)));
+    let mut shared_settings = shared_settings(file, flags)?;
+    let backup_key = backup_key::resolve(file)?;
+    // A server without a key is not compared: that is valid, and `status` shows it without a warning.
+    if let Some(key) = &backup_key {
+        shared_settings.insert(backup_key::SETTING.to_owned(), backup_key::fingerprint(key)?);
+    }
     let cluster = remora_cluster::Config {
         name: node,
         data_dir,
@@ -440,8 +437,8 @@ fn members(
         acl: acl::enable_command(&file.acl),
         access: acl::configured_access(file)?,
         pod_revision: flags.pod_revision.clone(),
-        backup_key: ca_key.map(listeners::read_backup_key).transpose()?.map(Into::into),
-        shared_settings: shared_settings.collect(),
+        backup_key: backup_key.map(Into::into),
+        shared_settings,
         datacenter: datacenter(file, flags).map(OwnDatacenter::named).unwrap_or_default(),
         own: acl::own_tokens(file)?,
         configured_settings: remora_cluster::ConfiguredSettings {
@@ -457,6 +454,20 @@ fn members(
         tracer: Tracer::default(),
     };
     Ok((cluster, registration))
+}
+
+/// Returns the settings on which agents must agree. A key is represented by its fingerprint.
+fn shared_settings(file: &File, flags: &Flags) -> Result<BTreeMap<String, String>> {
+    let mut settings = BTreeMap::new();
+    if let Some(name) = flags.datacenter.as_ref().or(file.datacenter.as_ref()) {
+        settings.insert("datacenter".to_owned(), name.to_lowercase());
+    }
+    if let Some(tls) = file.http.tls.as_ref().filter(|tls| tls.auto) {
+        let authority = tls.ca_key.as_deref().map(listeners::read_authority).transpose()?;
+        let fingerprint = authority.map_or("unset".to_owned(), |it| it.fingerprint());
+        settings.insert("http.tls.ca_key".to_owned(), fingerprint);
+    }
+    Ok(settings)
 }
 
 fn max_extent(file: &File) -> Extent {

@@ -97,6 +97,7 @@ impl File {
             ("data_dir", self.data_dir.as_mut()),
             ("service_dir", self.service_dir.as_mut()),
             ("cluster.token_file", self.cluster.token_file.as_mut()),
+            ("cluster.backup_key_file", self.cluster.backup_key_file.as_mut()),
             ("acl.token_file", self.acl.token_file.as_mut()),
             ("acl.management_token_file", self.acl.management_token_file.as_mut()),
             ("etcd.root_password_file", self.etcd.root_password_file.as_mut()),
@@ -166,6 +167,8 @@ pub struct ClusterSection {
     pub standbys: Option<u32>,
     pub presence_ttl: Option<Period>,
     pub certificate_ttl: Option<Period>,
+    /// Encrypts the agents' CA in backups.
+    pub backup_key_file: Option<PathBuf>,
     pub keys: Option<KeysSetting>,
 }
 

@@ -51,6 +51,11 @@ pub fn read_private_key(setting: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>
     Ok(Zeroizing::new(pem.private_key()?.1.secret_der().to_vec()))
 }
 
+/// Reads a secret in any format. Its file must be as private as that of a key.
+pub fn read_secret(setting: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>, PemError> {
+    Ok(Pem::read(setting, file)?.check_mode(rustix::process::geteuid().as_raw())?.text)
+}
+
 /// The UTF-8 byte order mark, with which some editors begin a file.
 const BOM: &[u8] = b"\xef\xbb\xbf";
 

@@ -27,8 +27,8 @@ pub(in crate::cli) struct Args {
     /// After the loss of all servers: backup to fill the empty data directory from
     #[arg(long, value_name = "FILE", requires_all = ["key", "node"])]
     backup: Option<PathBuf>,
-    /// The api-ca.key that the servers had when the backup was saved, or a copy of the file
-    /// `authority` from a server's data directory
+    /// The servers' backup key, by default api-ca.key, from when the backup was saved, or a copy of
+    /// the file `authority` from a server's data directory
     #[arg(long, value_name = "FILE", requires = "backup")]
     key: Option<PathBuf>,
     /// Server of the backup that this directory is for

@@ -35,6 +35,11 @@ use crate::cli::polling::retry;
 use crate::cli::{CliError, Result};
 use target::{Target, is_stdio};
 
+const LACKS_CA: &str = "the backup has all data, but lacks the agents' CA. After the loss of all \
+                        servers, it can only fill a new cluster, which agents must join again. To \
+                        include the CA, set cluster.backup_key_file on the servers (Helm: \
+                        backup.keySecret)";
+
 #[derive(clap::Subcommand)]
 pub(in crate::cli) enum Command {
     /// Save everything in the cluster to a file
@@ -130,12 +135,16 @@ async fn save(file: &Path, api: &ApiArgs) -> Result {
         signal = signals.next() => return Err(interrupted(signal, "receiving the response")),
     }
     drop(progress);
-    let (BackupHead { revision, keys, instances, .. }, state) = reader.finish()?;
+    let (BackupHead { revision, keys, instances, sealed_authority, .. }, state) =
+        reader.finish()?;
     if !state.is_restorable(len) {
         note!("remora: warning: only larger servers can restore this much data");
     }
     let is_stream = matches!(target, Target::Stream(_));
     target.finish()?;
+    if sealed_authority.is_empty() && state.identity().root.is_some() {
+        note!("remora: warning: {LACKS_CA}");
+    }
     let contents = [count(keys, "key"), count(instances, "instance")].join(", ");
     let message = format!("{}: revision {revision}, {contents}", target_name(file));
     if is_stream {

@@ -30,6 +30,7 @@ pub(super) fn lines(
     let sections = [
         ("Cluster", vec![quorum(status), population, storage(status)]),
         ("Storage", meters(&status.storage)),
+        ("Backups", backups(status)),
         ("Links", status.links.iter().map(link).collect()),
         ("Agent", vec![identity(status), condition(status, now)]),
         ("Listeners", listeners(status, columns.saturating_sub(TITLE_WIDTH))),
@@ -107,6 +108,14 @@ fn meters(storage: &Storage) -> Vec<String> {
         Some(format!("{name} {} of {}{age}", human_bytes(used), human_bytes(max)))
     });
     texts.collect::<Vec<_>>().chunks(2).map(|pair| pair.join(", ")).collect()
+}
+
+/// Not a problem that fails `--check`: a cluster may do without a recovery of its edges.
+fn backups(status: &AgentStatus) -> Vec<String> {
+    if !status.backups_lack_ca {
+        return Vec::new();
+    }
+    vec!["lack the agents' CA: set cluster.backup_key_file".to_owned()]
 }
 
 fn link(LinkStatus { datacenter, state, age_ms, services, .. }: &LinkStatus) -> String {
