@@ -231,7 +231,15 @@ impl Agent {
             }
         }
         tracing::info!(path = %origin, "config reloaded");
-        Ok(source.changed(&file).join(", "))
+        let mut changed: Vec<&str> = source.changed(&file);
+        // These include fingerprints of keys, whose files can change while the config stays the same.
+        for (key, value) in &resolved.cluster.shared_settings {
+            let section = key.split('.').next().unwrap_or_default();
+            if self.cluster.shared_settings.get(key) != Some(value) && !changed.contains(&section) {
+                changed.push(key);
+            }
+        }
+        Ok(changed.join(", "))
     }
 }
 

@@ -214,3 +214,27 @@ fn servers_report_different_backup_keys() {
         wait_for(server, "/status", "`cluster.backup_key_file` must be equal");
     }
 }
+
+#[test]
+fn a_reload_reports_that_a_replaced_key_needs_a_restart() {
+    let keys = tempfile::tempdir().unwrap();
+    let (ca_key, backup_key) = (keys.path().join("api-ca.key"), keys.path().join("backup-key"));
+    let new_key = || rcgen::KeyPair::generate().unwrap().serialize_pem();
+    write_secret(&ca_key, &new_key());
+    let mut spec = with_key(spec("server"), &backup_key, SECRET);
+    let ip = spec.loopback.0;
+    spec.http = format!(
+        "listen: ['{ip}:8500', 'https://{ip}:8501'], tls: {{ auto: true, ca_key: {} }}",
+        ca_key.display()
+    );
+    let server = Agent::start(spec);
+    for (file, setting) in [(ca_key, "http.tls.ca_key"), (backup_key, "cluster.backup_key_file")] {
+        let original = fs::read_to_string(&file).unwrap();
+        write_secret(&file, &new_key());
+        let output = run_ok(&server, "remora reload 2>&1");
+        assert!(output.contains(&format!("{setting}: changed, but needs a restart")), "{output}");
+        write_secret(&file, &original);
+        let output = run_ok(&server, "remora reload 2>&1");
+        assert!(!output.contains("needs a restart"), "{output}");
+    }
+}

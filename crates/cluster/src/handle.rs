@@ -55,6 +55,7 @@ use crate::membership::token_cache::TokenCache;
 use crate::peer::config::Config;
 use crate::peer::error::{ProposeError, ReadError};
 use crate::peer::messages::Heartbeat;
+use crate::peer::messages::health::SharedSettings;
 use crate::peer::own_tokens::OwnTokens;
 use crate::peer::status::{CatalogAge, ClusterStatus, HeaderInfo, TtlStatus};
 use proposal_metrics::ProposalMetrics;
@@ -88,6 +89,8 @@ pub struct Cluster {
     /// The names and addresses in `cluster.join`. Its commands are left out: they may not exist on
     /// another host, and their arguments may have credentials.
     pub join: Arc<[String]>,
+    /// The settings on which agents must agree, as this agent has read them at its start.
+    pub shared_settings: Arc<SharedSettings>,
     /// True if this agent, as a server, adds the agents' CA to its backups.
     pub has_backup_key: bool,
     pub(crate) replica: Replica,
@@ -124,6 +127,7 @@ impl Cluster {
                 .filter(|it| !it.starts_with(JOIN_COMMAND_PREFIX))
                 .cloned()
                 .collect(),
+            shared_settings: Arc::new(config.shared_settings.clone()),
             has_backup_key: config.backup_key.is_some(),
             replica,
             backend_slot: peer_service.backend_slot.clone(),
