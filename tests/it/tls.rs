@@ -499,7 +499,7 @@ fn the_agent_and_check_config_report_expiring_and_expired_certificates() {
     write(&file, &format!("data_dir: /nowhere\nhttp: {{ {} }}\n", spec.http));
     let check = || run(paths::program(), &["check-config", file.to_str().unwrap()]);
 
-    lasting(40);
+    lasting(33);
     let agent = Agent::start(spec);
     let assert_reported = |part: &str| {
         eventually(part, RELOAD, || {

@@ -107,7 +107,11 @@ groups:
             `remora status` on it says why: no leader, a full disk, or the quota.
           runbook: docs/guides/troubleshooting.md#writes-fail
       - alert: RemoraCertificateNotRenewed
-        expr: remora_cluster_certificate_seconds < 43200
+        # Renewal is due by four fifths of the lifetime. With `unless`, the rule also covers older
+        # agents, which do not report the lifetime.
+        expr: >-
+          remora_cluster_certificate_seconds < 43200
+          unless remora_cluster_certificate_seconds > remora_cluster_certificate_lifetime_seconds / 6
         labels: { severity: ticket }
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
@@ -252,7 +256,9 @@ groups:
             The old ones stay in use. `remora status` on it names the file and the reason.
           runbook: docs/guides/tls.md
       - alert: RemoraTlsCertificateEnds
-        expr: remora_http_tls_certificate_seconds < 1209600
+        expr: >-
+          remora_http_tls_certificate_seconds < 1209600
+          unless remora_http_tls_certificate_seconds > remora_http_tls_certificate_lifetime_seconds / 6
         labels: { severity: ticket }
         annotations:
           summary: "The http.tls certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"

@@ -73,8 +73,8 @@ pub struct ServerTls {
 /// The TLS configuration that was loaded from the files.
 struct LoadedConfig {
     config: ServerConfig,
-    /// When the certificate expires.
-    ends: Option<SystemTime>,
+    /// When the certificate becomes valid, and when it expires.
+    dates: Option<(SystemTime, SystemTime)>,
     /// Other users can read the key's file, which belongs to another user than the agent's.
     exposed: bool,
 }
@@ -103,7 +103,7 @@ impl TlsFiles {
     /// has expired or expires soon.
     pub fn check(&self) -> Result<Option<String>, PemError> {
         let loaded = Contents::read(self)?.load()?;
-        Ok(loaded.ends.and_then(|ends| expiry_warning(ends, SystemTime::now())))
+        Ok(loaded.dates.and_then(|dates| expiry_warning(dates, SystemTime::now())))
     }
 }
 
@@ -115,6 +115,8 @@ struct TlsMetrics {
     stale: Gauge,
     /// Seconds until the certificate expires; negative once expired.
     seconds: Gauge,
+    /// Seconds for which the certificate is valid in all.
+    lifetime: Gauge,
 }
 
 /// Why a TLS handshake failed.
@@ -153,6 +155,13 @@ impl ServerTls {
                     "Seconds until the http.tls certificate expires; negative once expired",
                 ),
                 // Short lifetimes would keep every alert on this metric firing.
+                CertificateSource::Issuer(_) => Gauge::default(),
+            },
+            lifetime: match files.certificate {
+                CertificateSource::Files { .. } => metrics.gauge(
+                    "http_tls_certificate_lifetime_seconds",
+                    "Seconds from the start to the end of the http.tls certificate's validity",
+                ),
                 CertificateSource::Issuer(_) => Gauge::default(),
             },
         };
@@ -231,14 +240,16 @@ impl ServerTls {
     /// Warns if the certificate in use has expired or expires soon. `reported` is the last
     /// warning in the log.
     fn report_expiry(&self, context: &TaskContext, reported: &mut Option<String>) {
-        let Some(ends) = self.current.lock().ends else { return };
+        let Some((begins, ends)) = self.current.lock().dates else { return };
+        let lifetime = ends.duration_since(begins).unwrap_or_default();
+        self.tls_metrics.lifetime.set(i64::try_from(lifetime.as_secs()).unwrap_or(i64::MAX));
         let now = SystemTime::now();
         let seconds = match ends.duration_since(now) {
             Ok(left) => i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
             Err(over) => -i64::try_from(over.duration().as_secs()).unwrap_or(i64::MAX),
         };
         self.tls_metrics.seconds.set(seconds);
-        let text = expiry_warning(ends, now);
+        let text = expiry_warning((begins, ends), now);
         let problem = text.as_ref().map(|text| format!("http.tls.cert: {text}"));
         context.status_board.warn_or_clear(END, problem);
         if *reported != text {
@@ -382,16 +393,15 @@ impl Contents {
 
     fn load(&self) -> Result<LoadedConfig, PemError> {
         let provider = Arc::new(provider::default_provider());
-        let (resolver, ends, exposed): (Arc<dyn ResolvesServerCert>, _, _) = match &self.certificate
-        {
-            Certificate::Files { cert, key } => {
-                let presented = cert.certified(key, &provider)?;
-                let ends =
-                    presented.cert.first().and_then(|leaf| validity(leaf)).map(|(_, ends)| ends);
-                (Arc::new(SingleCertAndKey::from(presented)), ends, key.is_exposed())
-            }
-            Certificate::Issuer(issuer) => (issuer.clone(), None, false),
-        };
+        let (resolver, dates, exposed): (Arc<dyn ResolvesServerCert>, _, _) =
+            match &self.certificate {
+                Certificate::Files { cert, key } => {
+                    let presented = cert.certified(key, &provider)?;
+                    let dates = presented.cert.first().and_then(|leaf| validity(leaf));
+                    (Arc::new(SingleCertAndKey::from(presented)), dates, key.is_exposed())
+                }
+                Certificate::Issuer(issuer) => (issuer.clone(), None, false),
+            };
         let builder = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| PemError::Provider(error.to_string()))?;
@@ -410,7 +420,7 @@ impl Contents {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
-        Ok(LoadedConfig { config, ends, exposed })
+        Ok(LoadedConfig { config, dates, exposed })
     }
 }
 

@@ -46,7 +46,10 @@ const CONDITIONS: [(&str, &[Series]); 28] = [
     ("RemoraWritesFail", &[("remora_cluster_proposal_failures_total", "0+1x20", "3x20")]),
     (
         "RemoraCertificateNotRenewed",
-        &[("remora_cluster_certificate_seconds", "3600x20", "86400x20")],
+        &[
+            ("remora_cluster_certificate_seconds", "3600x20", "18000x20"),
+            ("remora_cluster_certificate_lifetime_seconds", "86400x20", "86400x20"),
+        ],
     ),
     ("RemoraClockSkew", &[("remora_cluster_clock_offset_seconds", "-3600x20", "0x20")]),
     ("RemoraStaleAnswers", &[("remora_dns_staleness_seconds", "30x20", "0x20")]),
@@ -85,7 +88,10 @@ const CONDITIONS: [(&str, &[Series]); 28] = [
     ("RemoraTlsFilesInvalid", &[("remora_http_tls_stale", "1x20", "0x20")]),
     (
         "RemoraTlsCertificateEnds",
-        &[("remora_http_tls_certificate_seconds", "86400x20", "9999999x20")],
+        &[
+            ("remora_http_tls_certificate_seconds", "86400x20", "200000x20"),
+            ("remora_http_tls_certificate_lifetime_seconds", "604800x20", "604800x20"),
+        ],
     ),
     ("RemoraDnsLimited", &[("remora_dns_limited_total", "0+120x20", "0x20")]),
 ];

@@ -38,6 +38,10 @@ impl CertRenewal {
             "cluster_certificate_seconds",
             "Seconds until this agent's certificate expires; negative once expired",
         );
+        let lifetime = metrics.gauge(
+            "cluster_certificate_lifetime_seconds",
+            "Seconds from the start to the end of the validity of this agent's certificate",
+        );
         let clock_offset = metrics.gauge(
             "cluster_clock_offset_seconds",
             "Seconds by which this agent's clock is ahead of the servers'; 0 within 30 s of them",
@@ -46,10 +50,10 @@ impl CertRenewal {
         let tls = self.pool.peer_tls().clone();
         let members = recheck(tls, self.replica.clone(), self.agent_credentials.clone());
         context.spawn_until_shutdown("members' certificates", members);
-        context.spawn_until_shutdown("own certificate", self.run(left, clock_offset));
+        context.spawn_until_shutdown("own certificate", self.run(left, lifetime, clock_offset));
     }
 
-    async fn run(self, left: Gauge, clock_offset: Gauge) {
+    async fn run(self, left: Gauge, lifetime: Gauge, clock_offset: Gauge) {
         let mut jitter: f64 = rng::random();
         let pause = self.agent_credentials.lifetimes().leaf / 50;
         // Without a valid certificate the agent is cut off, and its servers may start later than it
@@ -78,6 +82,9 @@ impl CertRenewal {
             let unstored = self.flush().await;
             self.report(STORE_SUBJECT, unstored, &mut repeats);
             left.set(seconds_left(self.agent_credentials.ends(), self.agent_credentials.now()));
+            if let Some(begins) = self.agent_credentials.begins() {
+                lifetime.set(seconds_left(self.agent_credentials.ends(), begins));
+            }
             clock_offset.set(self.agent_credentials.clock_offset().unwrap_or(0));
             sleep(wait).await;
         }

@@ -493,6 +493,11 @@ impl AgentCredentials {
         self.held.lock().own.as_ref().map(|own| own.ends)
     }
 
+    /// Returns when this agent's certificate becomes valid, or None if it has no certificate.
+    pub fn begins(&self) -> Option<SystemTime> {
+        self.held.lock().own.as_ref().map(|own| own.begins)
+    }
+
     /// Returns the dates of this agent's certificate, if its clock is outside them.
     pub fn unmet_dates(&self) -> Option<RangeInclusive<SystemTime>> {
         let dates = self.held.lock().own.as_ref().map(|own| own.begins..=own.ends);
