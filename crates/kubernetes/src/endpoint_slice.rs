@@ -21,7 +21,7 @@ const STRING_BYTES: usize = 32;
 pub struct Instance {
     pub def: ServiceDef,
     pub is_ready: bool,
-    /// The pod is terminating, but still passes its readiness probe.
+    /// The pod is not ready because it is terminating, but still passes its readiness probe.
     pub is_draining: bool,
 }
 
@@ -145,8 +145,10 @@ impl EndpointSlice {
         }
         let Conditions { ready, serving, terminating } = endpoint.conditions;
         let key = pod.map_or(id, |pod| format!("{owner}/{namespace}/{pod}"));
-        let is_ready = ready != Some(false) && terminating != Some(true);
-        let is_draining = serving == Some(true) && terminating == Some(true);
+        // The defaults are those of `EndpointConditions` in discovery/v1. `ready` already accounts for
+        // `terminating`, except with `publishNotReadyAddresses`, which is meant to override it.
+        let is_ready = ready.unwrap_or(true);
+        let is_draining = !is_ready && serving.unwrap_or(true) && terminating.unwrap_or(false);
         Some((key, Instance { def, is_ready, is_draining }))
     }
 
@@ -222,6 +224,30 @@ mod tests {
             let first = instances("prod", [&slice].into_iter()).pop_first();
             assert_eq!(first.map(|(_, it)| it.def.port), port);
             assert_eq!(slice.problem().is_some(), port.is_none());
+        }
+    }
+
+    #[test]
+    fn conditions_mean_what_the_api_specifies() {
+        let (ready, draining, unready) = ((true, false), (false, true), (false, false));
+        for (conditions, expected) in [
+            (json!({}), ready),
+            (json!({ "ready": false }), unready),
+            (json!({ "ready": false, "terminating": true }), draining),
+            (json!({ "ready": false, "serving": true, "terminating": true }), draining),
+            (json!({ "ready": false, "serving": false, "terminating": true }), unready),
+            // With `publishNotReadyAddresses`.
+            (json!({ "ready": true, "serving": false, "terminating": false }), ready),
+            (json!({ "ready": true, "serving": true, "terminating": true }), ready),
+            (json!({ "ready": true, "serving": false, "terminating": true }), ready),
+        ] {
+            let slice = json!({
+                "metadata": { "labels": { SERVICE_LABEL: "db" } },
+                "endpoints": [{ "addresses": ["127.0.0.1"], "conditions": conditions }],
+            });
+            let slice: EndpointSlice = serde_json::from_value(slice).unwrap();
+            let (_, instance) = instances("prod", [&slice].into_iter()).pop_first().unwrap();
+            assert_eq!((instance.is_ready, instance.is_draining), expected, "{conditions}");
         }
     }
 
