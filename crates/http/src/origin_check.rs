@@ -1,8 +1,9 @@
 //! Checks `Host` and `Origin` against requests from web pages.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use http::header::{HOST, ORIGIN};
+use http::uri::{Authority, Scheme};
 use http::{HeaderName, Method, Request};
 
 use remora_net::is_loopback;
@@ -78,6 +79,31 @@ impl HostRules {
             || bare.parse::<IpAddr>().is_ok()
             || self.names.iter().any(|known| known.eq_ignore_ascii_case(name))
     }
+}
+
+/// Returns whether a `Host` identifies another host or port than the `:authority` of an HTTP/2
+/// request, which makes the request malformed (RFC 9113, section 8.3.1).
+pub(crate) fn has_conflicting_host<B>(request: &Request<B>) -> bool {
+    let uri = request.uri();
+    // The text that a placeholder has replaced is unknown.
+    let Some(authority) = uri.authority().filter(|it| !is_placeholder(it.as_str())) else {
+        return false;
+    };
+    let default_port = if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 };
+    !request.headers().get_all(HOST).iter().all(|host| {
+        Authority::try_from(host.as_bytes())
+            .is_ok_and(|host| normalize(&host, default_port) == normalize(authority, default_port))
+    })
+}
+
+/// Returns a host and port that are equal for equivalent spellings (RFC 3986, section 6.2.3).
+fn normalize(authority: &Authority, default_port: u16) -> (String, u16) {
+    let host = without_trailing_dot(authority.host());
+    let host = match host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
+        Ok(address) => address.to_string(),
+        Err(_) => host.to_ascii_lowercase(),
+    };
+    (host, authority.port_u16().unwrap_or(default_port))
 }
 
 /// Returns whether a web page may write: only to the host that it came from.

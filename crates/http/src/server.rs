@@ -39,7 +39,9 @@ use crate::conn::timeouts::{
 use crate::conn::work::Work;
 use crate::handler::Handler;
 use crate::listener::{HttpListener, IncomingConnection};
-use crate::origin_check::{FromCheck, HostRules, OriginVerdict as Origin, TrustedLocalClient};
+use crate::origin_check::{
+    FromCheck, HostRules, OriginVerdict as Origin, TrustedLocalClient, has_conflicting_host,
+};
 use crate::response::{Backlog, Transport, budgeted};
 use crate::routes::Refusal;
 use crate::tunnel::ClientId;
@@ -463,9 +465,13 @@ fn rejection(verdict: Origin) -> Option<Response<Body>> {
 /// Rejects an HTTP/1 request whose `Host` or `Transfer-Encoding` is invalid although hyper accepts it
 /// (RFC 9112, sections 3.2 and 6.1). A proxy in front may have read such a request differently, so the
 /// connection is closed. The responses are those of Go's servers.
+///
+/// In HTTP/2, only `Host` can be ambiguous, and the other streams of the connection are not affected.
 fn framing_error(request: &Request<Incoming>) -> Option<Response<Body>> {
     if request.version() == Version::HTTP_2 {
-        return None;
+        let text = "400 Bad Request: Host differs from :authority";
+        return has_conflicting_host(request)
+            .then(|| (StatusCode::BAD_REQUEST, text).into_response());
     }
     let mut hosts = request.headers().get_all(HOST).iter();
     let mut codings = request.headers().get_all(TRANSFER_ENCODING).iter();

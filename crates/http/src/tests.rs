@@ -142,6 +142,76 @@ async fn a_request_needs_exactly_one_valid_host() {
 }
 
 #[tokio::test]
+async fn a_host_over_http2_must_be_equivalent_to_the_authority() {
+    let (addr, _context) = serving(Limits::default()).await;
+    let stream = TcpStream::connect(addr).await.unwrap();
+    let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    let cases: [(&str, &[&str], u16); 13] = [
+        ("http://localhost/", &["other.example"], 400),
+        ("http://localhost/", &["127.0.0.1"], 400),
+        ("http://localhost/", &[""], 400),
+        ("http://localhost/", &["localhost", "other.example"], 400),
+        ("http://localhost/", &["localhost:443"], 400),
+        ("http://localhost:8500/", &["localhost"], 400),
+        ("http://localhost/", &[], 200),
+        ("http://localhost:8500/", &["LocalHost:8500"], 200),
+        ("http://localhost/", &["localhost.:80"], 200),
+        ("http://localhost/", &["localhost:"], 200),
+        ("https://localhost:443/", &["localhost"], 200),
+        ("http://[::1]:1/", &["[0:0:0:0:0:0:0:1]:1"], 200),
+        // The placeholder for the invalid authority of an etcd client.
+        ("http://-@--/", &["localhost"], 200),
+    ];
+    for (uri, hosts, status) in cases {
+        let request = hosts.iter().fold(Request::get(uri), |it, host| it.header("host", *host));
+        client = client.ready().await.unwrap();
+        let (response, _) = client.send_request(request.body(()).unwrap(), true).unwrap();
+        assert_eq!(response.await.unwrap().status().as_u16(), status, "{uri} {hosts:?}");
+    }
+}
+
+/// Returns an HTTP/2 frame (RFC 9113, section 4.1).
+fn http2_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+    [&length[1..], &[kind, flags][..], &stream.to_be_bytes()[..], payload].concat()
+}
+
+/// An agent that has stalled reads the calls of a client together with their cancellations.
+#[tokio::test]
+async fn calls_that_are_cancelled_before_they_are_read_do_not_close_the_connection() {
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const GOAWAY: u8 = 7;
+    const END_STREAM_AND_HEADERS: u8 = 5;
+    const CANCEL: [u8; 4] = [0, 0, 0, 8];
+    const GET: &[u8] = b"\x82\x86\x84\x01\x09localhost";
+    const LAST: u32 = 201;
+
+    let (addr, _context) = serving(Limits::default()).await;
+    let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    sent.extend(http2_frame(SETTINGS, 0, 0, &[]));
+    for id in (1..LAST).step_by(2) {
+        sent.extend(http2_frame(HEADERS, END_STREAM_AND_HEADERS, id, GET));
+        sent.extend(http2_frame(RST_STREAM, 0, id, &CANCEL));
+    }
+    sent.extend(http2_frame(HEADERS, END_STREAM_AND_HEADERS, LAST, GET));
+    let mut stream = TcpStream::connect(addr).await.unwrap();
+    stream.write_all(&sent).await.unwrap();
+    loop {
+        let mut head = [0; 9];
+        timeout(TIMEOUT, stream.read_exact(&mut head)).await.unwrap().unwrap();
+        assert_ne!(head[3], GOAWAY);
+        if head[3] == HEADERS && head[5..] == LAST.to_be_bytes() {
+            break;
+        }
+        let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+        stream.read_exact(&mut payload).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn the_only_transfer_coding_is_chunked() {
     let (addr, _context) = serving(Limits::default()).await;
     for (version, coding, status) in [
