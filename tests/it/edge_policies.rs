@@ -90,6 +90,46 @@ impl RestrictedCluster {
     }
 }
 
+#[test]
+fn an_alias_that_was_registered_without_a_token_follows_the_default_token() {
+    let cluster = RestrictedCluster::start();
+    let manager = cluster.manager();
+    let rules = r#"service_prefix "web" { policy = "write" }"#;
+    let [old, new] = ["old", "new"].map(|name| create_token(&manager, name, rules));
+    let set_default = |token: &str| {
+        let body = json!({ "Token": token }).to_string();
+        assert_eq!(manager.put("/v1/agent/token/default", body).unwrap().status, 200);
+    };
+    let await_statuses = |expected: [&str; 2]| {
+        eventually("the aliases", TIMEOUT, || {
+            let checks = manager.get("/v1/agent/checks")?.json();
+            let found = ["service:web-implicit", "service:web-explicit"];
+            let found = found.map(|id| checks[id]["Status"].as_str().unwrap_or_default());
+            if found == expected { Ok(()) } else { Err(checks.to_string()) }
+        });
+    };
+    set_default(&old);
+    let (implicit, explicit) = (cluster.server.client(), cluster.server.client().with_token(&old));
+    let alias = json!({ "AliasService": "web" });
+    for (client, body) in [
+        (&implicit, json!({ "Name": "web" })),
+        (&implicit, json!({ "Name": "web-implicit", "Check": alias })),
+        (&explicit, json!({ "Name": "web-explicit", "Check": alias })),
+    ] {
+        assert_eq!(client.put("/v1/agent/service/register", body.to_string()).unwrap().status, 200);
+    }
+    await_statuses(["passing", "passing"]);
+    let token = explicit.get("/v1/acl/token/self").unwrap().json();
+    let path = format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap());
+    assert_eq!(manager.delete(&path).unwrap().status, 200);
+    await_statuses(["critical", "critical"]);
+    set_default(&new);
+    await_statuses(["passing", "critical"]);
+    // This token may not read the target.
+    set_default(&cluster.app);
+    await_statuses(["critical", "critical"]);
+}
+
 /// Returns whether the memory of a process contains a text.
 fn memory_has(agent: &Agent, text: &str) -> bool {
     const PIECE: usize = 1 << 16;

@@ -30,6 +30,7 @@ use crate::filter::{Filter, schema};
 use crate::http::error::ConsulError;
 use crate::http::params::Options;
 use crate::http::{go_json, response};
+use crate::request::auth::request_token;
 use crate::request::{ConsulRequest, HttpResult, read_body};
 use crate::routes::AgentEndpoint;
 use crate::row_json::{AgentServiceJson, CheckJson, is_registered};
@@ -151,7 +152,9 @@ pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
 }
 
 fn restrict_to_caller(call: &ConsulRequest<'_>, check: &mut CheckDef) -> Result<(), Denied> {
-    restrict_alias(check, &call.requester.caller, &call.node(), &call.own_state())
+    let is_default_token =
+        call.secret.is_some() && request_token(&call.params, call.headers).is_none();
+    restrict_alias(check, &call.requester.caller, is_default_token, &call.node(), &call.own_state())
 }
 
 /// Deregisters an instance. This works from any agent: if the id is not on this agent, and never

@@ -4,13 +4,18 @@
 //! it. It does so at each evaluation, because rights change, and an id can pass to another service.
 
 use remora_access::{Caller, Denied, RequiredPermission, Resource};
-use remora_model::{CheckDef, CheckKind, Feature, Folded, Health};
+use remora_model::{CheckDef, CheckKind, Digest, Feature, Folded, Health};
 use remora_state::{NotHeld, State};
 
 use super::local_state::Check;
 
 /// It is the same for a missing target and a hidden one.
 const OR_HIDDEN: &str = ", or the token that registered this check may not read it";
+
+/// Recorded in place of the agent's default token, whichever that is at an evaluation. The app has
+/// never seen that token, so it cannot know when to register again. No secret has this digest, so
+/// an earlier release takes it for an invalid token.
+const DEFAULT_TOKEN: Digest = Digest([0; 32]);
 
 /// Returns the node and the instance that an alias names; none if the check is no alias.
 pub(super) fn target(def: &CheckDef) -> Option<[Option<&str>; 2]> {
@@ -31,6 +36,7 @@ pub(super) fn subject(def: &CheckDef, own: &Folded) -> Option<Folded> {
 pub fn restrict_alias(
     def: &mut CheckDef,
     caller: &Caller,
+    is_default_token: bool,
     own: &Folded,
     state: &State,
 ) -> Result<(), Denied> {
@@ -54,6 +60,7 @@ pub fn restrict_alias(
     }
     let token = match caller {
         Caller::Host(_) => return Ok(()),
+        _ if is_default_token => Some(Box::new(DEFAULT_TOKEN)),
         Caller::TokenHash(digest) => Some(Box::new(*digest)),
         _ => None,
     };
@@ -62,21 +69,33 @@ pub fn restrict_alias(
 }
 
 /// Returns the status and output of an alias in this state, in Consul's words. The alias itself
-/// does not count.
-pub(super) fn evaluate(check: &Check, own: &Folded, state: &State) -> (Health, String) {
+/// does not count. `default_caller` stands for the agent's current default token.
+pub(super) fn evaluate(
+    check: &Check,
+    own: &Folded,
+    default_caller: &Caller,
+    state: &State,
+) -> (Health, String) {
     let def = &check.def;
     let (Some(node), Some([named, service])) = (subject(def, own), target(def)) else {
         return (def.initial, String::new());
     };
     let named = named.unwrap_or_default();
     let (caller, or_hidden) = match &def.kind {
+        CheckKind::RestrictedAlias { token: Some(token), .. } if **token == DEFAULT_TOKEN => {
+            (default_caller.clone(), OR_HIDDEN)
+        }
         CheckKind::RestrictedAlias { token, .. } => {
             (token.as_deref().copied().map_or(Caller::Nobody, Caller::TokenHash), OR_HIDDEN)
         }
         _ => (Caller::Host(own.as_str().into()), ""),
     };
     let Ok(rights) = state.authorizer_or_anonymous(&caller) else {
-        let output = "The token that registered this check is no longer valid. Register it again";
+        let output = if caller == *default_caller {
+            "The agent's default token, with which this check reads, is no longer valid"
+        } else {
+            "The token that registered this check is no longer valid. Register it again"
+        };
         return (Health::Critical, output.to_owned());
     };
     let sees_node = rights.sees(Resource::Node, node.as_str());
@@ -160,9 +179,12 @@ mod tests {
         for node in [None, Some("other")] {
             let kind = CheckKind::Alias { node: node.map(Arc::from), service: Some("db".into()) };
             let mut def = CheckDef::new("alias", "alias", kind.clone());
-            let result = restrict_alias(&mut def, &Caller::Nobody, &own, &state);
+            let result = restrict_alias(&mut def, &Caller::Nobody, false, &own, &state);
             assert_eq!((result.is_ok(), &def.kind), (node.is_none(), &kind));
-            assert_eq!(evaluate(&Check::new(def, Source::Api), &own, &state).0, Health::Critical);
+            assert_eq!(
+                evaluate(&Check::new(def, Source::Api), &own, &Caller::Nobody, &state).0,
+                Health::Critical
+            );
         }
     }
 
@@ -176,7 +198,8 @@ mod tests {
             for status in [Health::Passing, Health::Critical] {
                 let def = CheckDef::new("alias", "alias", kind.clone());
                 let check = Check::new(def, Source::Api).with_result(status, "");
-                assert_eq!(evaluate(&check, &Folded::new("own"), &state).0, status, "{node}");
+                let (result, _) = evaluate(&check, &Folded::new("own"), &Caller::Nobody, &state);
+                assert_eq!(result, status, "{node}");
             }
         }
     }

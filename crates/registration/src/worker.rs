@@ -48,7 +48,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, SetOnce, mpsc};
 use tokio::time::{Instant, sleep_until};
 
-use remora_cluster::{Cluster, ProposeError};
+use remora_cluster::{Cluster, OwnToken, ProposeError};
 use remora_health::{CheckUpdate, Runner, expired, log_status_change};
 use remora_lifecycle::{Gate, Level, TaskContext, subject};
 use remora_model::{
@@ -170,6 +170,7 @@ impl Worker {
         let shutdown = self.context.shutdown.clone();
         let mut watched = self.topics_to_watch();
         let mut watch = self.cluster.watch(watched.iter().cloned());
+        let mut own_tokens = self.cluster.watch_own_tokens();
         let mut in_flight: Option<(CatalogUpdate, PendingProposal)> = None;
         let (mut requests, mut probe_results) = (Vec::new(), Vec::new());
         loop {
@@ -232,6 +233,7 @@ impl Worker {
                     self.sync.is_dirty = true;
                     self.update_aliases();
                 }
+                Ok(()) = own_tokens.changed() => self.update_aliases(),
                 () = inputs.presence_lost.notified() => {
                     self.sync.is_dirty = true;
                     self.sync.must_reregister = true;
@@ -265,8 +267,9 @@ impl Worker {
         let own = &self.local.folded;
         let state =
             LazyCell::new(|| self.timers.latest.overlay(own, self.cluster.own_node_snapshot()));
+        let default_caller = LazyCell::new(|| self.cluster.own_token_caller(OwnToken::Default));
         let evaluate = |check: &Check| {
-            let (status, output) = alias_check::evaluate(check, own, &state);
+            let (status, output) = alias_check::evaluate(check, own, &default_caller, &state);
             (check.def.id.clone(), status, output)
         };
         let results: Vec<_> = self.local.aliases().map(evaluate).collect();

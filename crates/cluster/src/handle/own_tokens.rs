@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tokio::sync::watch;
+
 use remora_access::Caller;
 use remora_lifecycle::{Level, StatusBoard};
 
@@ -36,6 +38,11 @@ impl Cluster {
             None => return status_board.clear(SUBJECT),
         };
         status_board.set(SUBJECT, Level::Warning, format!("{text}: requests that use it fail"));
+    }
+
+    /// Returns a receiver that is notified whenever one of the agent's own tokens is set.
+    pub fn watch_own_tokens(&self) -> watch::Receiver<()> {
+        self.own.subscribe()
     }
 
     pub fn set_own_token(&self, kind: OwnToken, token: &str) {

@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 /// The purpose of one of the agent's own tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +21,10 @@ pub enum OwnToken {
 
 /// The agent's own ACL tokens by purpose. Clones share the tokens.
 #[derive(Clone, Default)]
-pub struct OwnTokens(Arc<Mutex<BTreeMap<OwnToken, Arc<str>>>>);
+pub struct OwnTokens {
+    tokens: Arc<Mutex<BTreeMap<OwnToken, Arc<str>>>>,
+    changes: watch::Sender<()>,
+}
 
 impl fmt::Debug for OwnTokens {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -30,15 +34,20 @@ impl fmt::Debug for OwnTokens {
 
 impl OwnTokens {
     pub fn get(&self, kind: OwnToken) -> Option<Arc<str>> {
-        self.0.lock().get(&kind).cloned()
+        self.tokens.lock().get(&kind).cloned()
     }
 
     /// Sets a token until the agent stops. An empty token removes it.
     pub fn set(&self, kind: OwnToken, token: &str) {
-        let mut tokens = self.0.lock();
+        let mut tokens = self.tokens.lock();
         match token {
             "" => tokens.remove(&kind),
             token => tokens.insert(kind, token.into()),
         };
+        self.changes.send_replace(());
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 }
