@@ -257,6 +257,58 @@ fn the_remote_policy_and_the_local_ones_limit_what_is_shared() {
 }
 
 #[test]
+fn a_policy_reads_a_linked_catalog_only_if_it_applies_in_that_datacenter() {
+    let remote = remote_server();
+    register(&remote.client(), "vm", "10.0.0.2", "web", "passing");
+    let link = link_to(remote.spec.loopback, "");
+    let cluster =
+        RestrictedCluster::start_with(|spec| if spec.server { spec.with(&link) } else { spec });
+    let (manager, app) = (cluster.manager(), cluster.server.client().with_token(&cluster.app));
+    await_addresses(&manager, "web", &["10.0.0.2"]);
+    let query =
+        json!({ "Name": "q", "Service": { "Service": "web", "Failover": { "NearestN": 1 } } });
+    assert_eq!(manager.post("/v1/query", query.to_string()).unwrap().status, 200);
+    for agent in [&cluster.server, &cluster.edge] {
+        let client = agent.client().with_token(&cluster.manager);
+        let body = json!({ "Token": cluster.app }).to_string();
+        assert_eq!(client.put("/v1/agent/token/default", body).unwrap().status, 200);
+    }
+    // The policy of both the app's token and the edge.
+    let policy = manager.get("/v1/acl/policy/name/web").unwrap().json();
+    let path = format!("/v1/acl/policy/{}", policy["ID"].as_str().unwrap());
+    let rules = r#"node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }"#;
+    let edge = cluster.edge.client().with_token(&cluster.manager);
+    for (datacenters, is_readable) in
+        [(json!([]), true), (json!(["dc1"]), false), (json!(["dc1", "dc2"]), true)]
+    {
+        put(&manager, &path, json!({ "Name": "web", "Rules": rules, "Datacenters": datacenters }));
+        wait_until("the edge's view", || {
+            let status = edge.get("/status").unwrap().json();
+            status["links"][0]["services"].as_u64().is_some_and(|count| (count > 0) == is_readable)
+        });
+        for path in [
+            "/v1/health/service/web?dc=dc2",
+            "/v1/catalog/service/web?dc=dc2",
+            "/v1/catalog/nodes?dc=dc2",
+            "/v1/catalog/node/vm?dc=dc2",
+            "/v1/agent/template-data?service=web&dc=dc2",
+            "/v1/query/q/execute",
+        ] {
+            let text = app.get(path).unwrap().text();
+            assert_eq!(text.contains("10.0.0.2"), is_readable, "{datacenters} {path}: {text}");
+            // The edge forwards what it may not hold.
+            let text = edge.get(path).unwrap().text();
+            assert!(text.contains("10.0.0.2"), "{datacenters} {path}: {text}");
+        }
+        for agent in [&cluster.server, &cluster.edge] {
+            for name in ["web.service.dc2.consul", "vm.node.dc2.consul", "q.query.consul"] {
+                wait_until(name, || dig_in_full(agent, name).contains("10.0.0.2") == is_readable);
+            }
+        }
+    }
+}
+
+#[test]
 fn a_local_token_crosses_a_link_only_if_it_is_declared_as_shared() {
     // Without ACLs, the other side accepts whatever arrives.
     let remote = remote_server();

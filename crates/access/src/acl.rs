@@ -424,22 +424,27 @@ impl Acl {
 
     fn gather(&self, links: &Links, rules: &mut Vec<Arc<Rules>>) {
         rules.extend(links.policies.iter().filter_map(|id| self.rules.get(id)).cloned());
-        for ServiceIdentity { name, .. } in &links.services {
+        for ServiceIdentity { name, datacenters } in &links.services {
             let (template, variable) = Template::of_link(name).unwrap_or((&SERVICE, name));
-            rules.push(Arc::new(template.rules(variable)));
+            rules.push(Arc::new(template.rules(variable).with_datacenters(datacenters)));
         }
-        rules.extend(links.nodes.iter().map(|identity| Arc::new(NODE.rules(&identity.name))));
+        for NodeIdentity { name, datacenter } in &links.nodes {
+            rules.push(Arc::new(
+                NODE.rules(name).with_datacenters(std::slice::from_ref(datacenter)),
+            ));
+        }
     }
 }
 
 /// Parses the rules of a policy. A policy is validated before it is stored, but another release may
 /// have accepted a text that this one cannot parse. Such a policy denies everything.
 fn read(policy: &AclPolicy) -> Rules {
-    match policy.id {
+    let rules = match policy.id {
         MANAGEMENT => everything(Level::Write),
         READ_ONLY => everything(Level::Read),
         _ => policy::parse(&policy.text).unwrap_or_else(|_| everything(Level::Deny)),
-    }
+    };
+    rules.with_datacenters(&policy.datacenters)
 }
 
 fn everything(level: Level) -> Rules {

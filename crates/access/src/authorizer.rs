@@ -216,6 +216,20 @@ impl<'a> Scope<'a> {
 }
 
 impl Authorizer<'_> {
+    /// Returns the authorizer for the catalog of a linked datacenter. `None` is the own datacenter.
+    pub fn in_link(mut self, datacenter: Option<&str>) -> Self {
+        let rules = match &mut self.0 {
+            CallerState::All => None,
+            CallerState::Token(rules) => Some(rules),
+            CallerState::Unauthenticated { anonymous_rules, .. }
+            | CallerState::User { anonymous_rules, .. } => anonymous_rules.as_mut(),
+        };
+        if let Some((rules, datacenter)) = rules.zip(datacenter) {
+            *rules = rules.in_link(datacenter);
+        }
+        self
+    }
+
     /// Checks one permission.
     pub fn may(&self, need: RequiredPermission<'_>) -> Result<(), Denied> {
         match (&self.0, need) {

@@ -1,5 +1,6 @@
 //! Which services and nodes the policies of a join token let an agent hold.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use remora_model::{AclId, Role};
@@ -16,6 +17,8 @@ pub struct CatalogRights {
     alternatives: Vec<EffectiveRules>,
     anonymous: EffectiveRules,
     is_unlimited: bool,
+    /// The permissions for the linked catalogs in which some of these rules do not apply.
+    links: BTreeMap<Arc<str>, CatalogRights>,
 }
 
 impl Acl {
@@ -33,12 +36,7 @@ impl Acl {
             true => self.effective_rules(None, false),
             false => EffectiveRules { default_allow: true, ..self.rules_of(&[]) },
         };
-        let allows_all = |resource| {
-            let otherwise = allows_every(&anonymous.rules, resource, anonymous.default_allow);
-            alternatives.iter().any(|set| allows_every(&set.rules, resource, otherwise))
-        };
-        let is_unlimited = allows_all(Resource::Service) && allows_all(Resource::Node);
-        CatalogRights { alternatives, anonymous, is_unlimited }
+        CatalogRights::new(alternatives, anonymous)
     }
 }
 
@@ -49,21 +47,62 @@ fn allows_every(rules: &[Arc<Rules>], resource: Resource, otherwise: bool) -> bo
 }
 
 impl CatalogRights {
+    fn new(alternatives: Vec<EffectiveRules>, anonymous: EffectiveRules) -> CatalogRights {
+        let allows_all = |resource| {
+            let otherwise = allows_every(&anonymous.rules, resource, anonymous.default_allow);
+            alternatives.iter().any(|set| allows_every(&set.rules, resource, otherwise))
+        };
+        let is_unlimited = allows_all(Resource::Service) && allows_all(Resource::Node);
+        CatalogRights { alternatives, anonymous, is_unlimited, links: BTreeMap::new() }
+    }
+
+    /// Derives the permissions for the catalog of a linked datacenter. Until then, those for the own
+    /// catalog apply to it.
+    pub fn add_link(&mut self, datacenter: &Arc<str>) {
+        let sets = self.alternatives.iter().chain([&self.anonymous]);
+        if sets.flat_map(|set| &set.rules).all(|rules| rules.applies_in(datacenter)) {
+            return;
+        }
+        let alternatives = self.alternatives.iter().map(|set| set.in_link(datacenter)).collect();
+        let rights = CatalogRights::new(alternatives, self.anonymous.in_link(datacenter));
+        self.links.insert(datacenter.clone(), rights);
+    }
+
+    /// Returns the permissions for the catalog of a linked datacenter.
+    pub fn in_link(&self, datacenter: &str) -> &CatalogRights {
+        self.links.get(datacenter).unwrap_or(self)
+    }
+
     /// Returns the permissions that allow every service and node.
     pub fn all() -> CatalogRights {
         let anonymous = EffectiveRules { default_allow: true, ..EffectiveRules::default() };
-        CatalogRights { alternatives: Vec::new(), anonymous, is_unlimited: true }
+        CatalogRights {
+            alternatives: Vec::new(),
+            anonymous,
+            is_unlimited: true,
+            links: BTreeMap::new(),
+        }
     }
 
     /// Returns the permissions that allow no service and no node.
     pub fn none() -> CatalogRights {
         let anonymous = EffectiveRules::default();
-        CatalogRights { alternatives: Vec::new(), anonymous, is_unlimited: false }
+        CatalogRights {
+            alternatives: Vec::new(),
+            anonymous,
+            is_unlimited: false,
+            links: BTreeMap::new(),
+        }
     }
 
     /// Returns whether every service and every node is allowed.
     pub fn is_unlimited(&self) -> bool {
         self.is_unlimited
+    }
+
+    /// Like `is_unlimited`, for the linked catalogs too.
+    pub fn is_unlimited_everywhere(&self) -> bool {
+        self.is_unlimited && self.links.values().all(CatalogRights::is_unlimited)
     }
 
     /// Returns whether the service is allowed, and with it the nodes of its instances.

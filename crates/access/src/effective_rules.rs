@@ -30,6 +30,15 @@ impl EffectiveRules {
         }
     }
 
+    /// Returns the rules for the catalog of a linked datacenter. As in Consul's
+    /// `filterPoliciesByScope`, a policy or identity that lists only other datacenters neither grants
+    /// nor denies anything there. The own datacenter needs no such filter: the API rejects a list
+    /// without it.
+    pub(super) fn in_link(&self, datacenter: &str) -> EffectiveRules {
+        let rules = self.rules.iter().filter(|it| it.applies_in(datacenter)).cloned().collect();
+        EffectiveRules { rules, ..*self }
+    }
+
     /// Returns the level of the most specific rule that matches the name.
     pub(super) fn level(&self, resource: Resource, name: &[u8]) -> Option<Level> {
         let found = self.rules.iter().map(|rules| rules.find(resource, name));

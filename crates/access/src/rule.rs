@@ -144,11 +144,22 @@ pub struct Rules {
     pub(super) reads_backups: bool,
     /// True if all names are case-sensitive, as in Consul.
     keeps_case: bool,
+    /// The datacenters whose linked catalogs the rules apply to. Empty: all.
+    datacenters: Vec<String>,
 }
 
 impl Rules {
     pub(super) fn case_sensitive() -> Rules {
         Rules { keeps_case: true, ..Rules::default() }
+    }
+
+    /// Limits the rules to these datacenters, unless the list is empty.
+    pub(super) fn with_datacenters(self, datacenters: &[String]) -> Rules {
+        Rules { datacenters: datacenters.to_vec(), ..self }
+    }
+
+    pub(super) fn applies_in(&self, datacenter: &str) -> bool {
+        self.datacenters.is_empty() || self.datacenters.iter().any(|name| name == datacenter)
     }
 
     fn stored(&self, resource: Resource, name: &str) -> Vec<u8> {

@@ -47,6 +47,16 @@ impl Visibility {
         self.limit = Some(Box::new(other));
     }
 
+    /// Returns the visibility of the catalog of a linked datacenter. `None` is the own datacenter.
+    pub fn in_link(&self, datacenter: Option<&str>) -> Visibility {
+        let Some(name) = datacenter else { return self.clone() };
+        Visibility {
+            cache_key: self.cache_key,
+            grants: self.grants.as_ref().map(|grants| grants.in_link(name)),
+            limit: self.limit.as_ref().map(|limit| Box::new(limit.in_link(datacenter))),
+        }
+    }
+
     pub fn service(&self, name: &str) -> bool {
         self.sees(Resource::Service, name)
     }

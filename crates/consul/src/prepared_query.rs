@@ -258,6 +258,7 @@ fn visible_instances<'a>(
     target: &QueryTarget,
     acl_filter: &AclFilter<'_>,
 ) -> Vec<InstanceView<'a>> {
+    let acl_filter = acl_filter.for_state(state);
     // Records hidden instances, whether or not the query selects them.
     let _ = state.instances(&target.service).all(|view| acl_filter.instance(view.instance));
     let mut instances = state.execute(target);

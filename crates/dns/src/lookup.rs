@@ -75,14 +75,18 @@ impl<'a> Lookup<'a> {
     ) -> Option<(&'a str, Found)> {
         let target = &query.def.target;
         let visibility = self.query_visibility(name);
-        let lookup = Lookup { visibility: visibility.as_ref().unwrap_or(self.visibility), ..*self };
+        let visibility = visibility.as_ref().unwrap_or(self.visibility);
         let has_result = |state: &State| {
+            let visibility = &visibility.in_link(state.linked_datacenter());
+            let lookup = Lookup { visibility, ..*self };
             state.execute(target).iter().any(|view| lookup.is_visible(view.instance))
         };
         let failover = self.state.fail_over(target, has_result);
         match failover.last.filter(|(_, state)| has_result(state)) {
             Some((datacenter, state)) => {
-                Some((datacenter, Lookup { state: &state, datacenter, ..*self }.find(name, qtype)))
+                let visibility = &self.visibility.in_link(state.linked_datacenter());
+                let lookup = Lookup { visibility, state: &state, datacenter, ..*self };
+                Some((datacenter, lookup.find(name, qtype)))
             }
             None => failover.error.is_none().then_some((self.datacenter, Found::Absent)),
         }

@@ -255,7 +255,8 @@ impl ActiveQuery<'_> {
             && let Some(datacenter) = linked_datacenter(state, labels)
         {
             let Ok(remote) = state.in_datacenter(datacenter) else { return self.no_path(out) };
-            let lookup = Lookup { state: &remote, datacenter, ..lookup };
+            let visibility = &self.visibility.in_link(Some(datacenter));
+            let lookup = Lookup { visibility, state: &remote, datacenter, ..lookup };
             let target = lookup.parse(labels);
             let mut found =
                 lookup.find(&lookup.find_dotted_service(&target).unwrap_or(target), qtype);

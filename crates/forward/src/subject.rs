@@ -21,7 +21,7 @@ impl Subject {
             Subject::Keys => state.view().is_none(),
             Subject::Catalog => state.holds_catalog(),
             Subject::Services(names) => names.iter().all(|name| state.holds_service(name)),
-            Subject::Query(name) => state.holds_query(name),
+            Subject::Query(name) => state.holds_query(name) && state.holds_failover(name),
         }
     }
 }

@@ -75,6 +75,8 @@ pub enum Feature {
     RestoreKeepsSemaphores,
     /// Servers record which ACL tokens were imported.
     ImportedTokens,
+    /// A view has a linked catalog only as far as its policies apply in that datacenter.
+    LinkRights,
     /// The quota follows what a majority of the voters can hold, unless an operator has set it.
     MajorityQuota,
 }
@@ -101,7 +103,7 @@ impl Feature {
             | Exclusion
             | RestoreKeepsSemaphores
             | ImportedTokens => 7,
-            MajorityQuota => 8,
+            LinkRights | MajorityQuota => 8,
         }
     }
 }
@@ -147,6 +149,7 @@ mod tests {
             (Exclusion, 7),
             (RestoreKeepsSemaphores, 7),
             (ImportedTokens, 7),
+            (LinkRights, 8),
             (MajorityQuota, 8),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");

@@ -31,7 +31,7 @@ impl State {
     /// Returns what the caller may do according to this state. While users are enabled, the caller
     /// must be a known user or present a token.
     pub fn authorizer<'a>(&'a self, caller: &'a Caller) -> Result<Authorizer<'a>, Denied> {
-        self.access_scope().authorizer(caller)
+        Ok(self.access_scope().authorizer(caller)?.in_link(self.linked_datacenter()))
     }
 
     /// Returns what the caller may do, without requiring a known user: the catalog may be open to
@@ -40,18 +40,18 @@ impl State {
         &'a self,
         caller: &'a Caller,
     ) -> Result<Authorizer<'a>, Denied> {
-        self.access_scope().authorizer_or_anonymous(caller)
+        Ok(self.access_scope().authorizer_or_anonymous(caller)?.in_link(self.linked_datacenter()))
     }
 
     /// Returns which parts of the catalog the caller may see, or `None` if `known` is still up to
-    /// date.
+    /// date. `known` must be that of the same datacenter.
     pub fn visibility(&self, caller: &Caller, known: &Visibility) -> Option<Visibility> {
-        self.access_scope().visibility(caller, known)
+        Some(self.access_scope().visibility(caller, known)?.in_link(self.linked_datacenter()))
     }
 
     /// Checks that the caller has one permission.
     pub fn authorize(&self, caller: &Caller, need: RequiredPermission<'_>) -> Result<(), Denied> {
-        self.access_scope().authorize(caller, need)
+        self.authorizer_or_anonymous(caller)?.may(need)
     }
 
     /// Returns whether the caller has `level` on anything among these resources.

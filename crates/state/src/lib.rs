@@ -184,6 +184,8 @@ pub struct State {
     datacenter: Option<Arc<str>>,
     /// If `catalog` is that of a link: the only services that it replicates.
     linked_services: Option<LinkedServices>,
+    /// If `catalog` is that of a link: its datacenter, which decides the policies that apply.
+    linked_datacenter: Option<Arc<str>>,
     queries: Queries,
     events: Events,
     autopilot: AutopilotRow,
@@ -261,6 +263,7 @@ impl State {
             links: Links::new(),
             datacenter: None,
             linked_services: None,
+            linked_datacenter: None,
             queries: Queries::default(),
             events: Events::new(),
             autopilot: AutopilotRow::default(),

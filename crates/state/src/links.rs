@@ -189,9 +189,16 @@ impl State {
         self.links.get(name).map(|link| &link.row)
     }
 
-    /// Returns this state with the catalog of a linked datacenter in place of its own.
+    /// Returns the datacenter of the catalog, if this state comes from [`State::in_datacenter`].
+    pub fn linked_datacenter(&self) -> Option<&str> {
+        self.linked_datacenter.as_deref()
+    }
+
+    /// Returns this state with the catalog of a linked datacenter in place of its own. It authorizes
+    /// callers, and limits a view, by the policies that apply in that datacenter.
     pub fn in_datacenter(&self, name: &str) -> Result<State, NoPath> {
-        let link = self.links.get(name).ok_or_else(|| NoPath::Unknown(name.to_owned()))?;
+        let (datacenter, link) =
+            self.links.get_key_value(name).ok_or_else(|| NoPath::Unknown(name.to_owned()))?;
         if link.row.freshness == Freshness::Connecting {
             return Err(NoPath::Connecting(name.to_owned()));
         }
@@ -201,6 +208,8 @@ impl State {
         Ok(State {
             catalog: link.catalog.clone(),
             linked_services: link.row.services.clone(),
+            linked_datacenter: Some(datacenter.clone()),
+            view: self.view().map(|view| Arc::new(view.in_link(name))),
             // A remote node is not the local agent of the same name.
             agent_names: OrdSet::new(),
             upstreams: OrdSet::new(),
@@ -252,7 +261,11 @@ impl State {
     }
 
     /// Returns the rows of a link for a snapshot, in the order in which they must be loaded.
-    pub(crate) fn link_rows<'a>(&'a self, link: &'a Link) -> impl Iterator<Item = LinkChange> + 'a {
+    pub(crate) fn link_rows<'a>(
+        &'a self,
+        name: &'a str,
+        link: &'a Link,
+    ) -> impl Iterator<Item = LinkChange> + 'a {
         let Catalog { nodes, instances, checks, services, indexes, .. } = &link.catalog;
         let node_rows =
             nodes.iter().map(|(name, node)| LinkChange::Node(name.clone(), Some(node.row.clone())));
@@ -263,7 +276,8 @@ impl State {
             .iter()
             .map(|row| LinkChange::Check(CheckKey::new(&row.node, &row.def.id), Some(row.clone())));
         // A view has the servers' indexes of nodes only if it holds all of them.
-        let nodes = nodes.iter().filter(|_| self.holds_catalog());
+        let holds_all = self.view().is_none_or(|view| view.rights.in_link(name).is_unlimited());
+        let nodes = nodes.iter().filter(move |_| holds_all);
         let nodes = nodes.map(|(name, node)| LinkChange::NodeIndexes(name.clone(), node.indexes()));
         let services = services
             .iter()

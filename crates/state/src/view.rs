@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use remora_access::CatalogRights;
-use remora_model::{AclId, Folded, Member, NodeId, Role, Source, fold};
+use remora_model::{AclId, Feature, Folded, Member, NodeId, Role, Source, fold};
 
 use super::State;
 use super::catalog::{Catalog, InstanceEntry};
@@ -50,6 +50,12 @@ enum NodePart {
 }
 
 impl View {
+    /// Returns the view of the catalog of a linked datacenter.
+    pub(crate) fn in_link(&self, datacenter: &str) -> View {
+        let rights = self.rights.in_link(datacenter).clone();
+        View { policies: self.policies.clone(), rights, ..*self }
+    }
+
     /// Returns whether this view includes that of an agent with these policies, or without any.
     fn includes(&self, policies: Option<&Arc<[AclId]>>) -> bool {
         if self.role != Role::Relay || self.extent == Extent::OwnNode {
@@ -59,7 +65,8 @@ impl View {
             (None, _) => true,
             (Some(_), None) => false,
             (Some(own), Some(others)) => {
-                self.rights.is_unlimited() || others.iter().all(|policy| own.contains(policy))
+                self.rights.is_unlimited_everywhere()
+                    || others.iter().all(|policy| own.contains(policy))
             }
         }
     }
@@ -146,7 +153,7 @@ impl View {
         }
         selected.catalog = self.select_catalog(state, &agents);
         for (name, link) in &state.links {
-            let mut catalog = self.select_catalog(&link.to_state(), &BTreeSet::new());
+            let mut catalog = self.in_link(name).select_catalog(&link.to_state(), &BTreeSet::new());
             catalog.indexes = link.catalog.indexes;
             selected.links.insert(name.clone(), Link { row: link.row.clone(), catalog });
         }
@@ -233,7 +240,16 @@ impl State {
         match (extent, policies) {
             (Extent::OwnNode, _) => CatalogRights::none(),
             (_, None) => CatalogRights::all(),
-            (_, Some(policies)) => self.acl.catalog_rights(policies, role),
+            (_, Some(policies)) => {
+                let mut rights = self.acl.catalog_rights(policies, role);
+                // An agent and its source each derive the view, and must agree on it.
+                if self.supports(Feature::LinkRights) {
+                    for name in self.links.keys() {
+                        rights.add_link(name);
+                    }
+                }
+                rights
+            }
         }
     }
 
@@ -310,6 +326,17 @@ impl State {
     /// Returns whether this agent holds the service of a prepared query, if the query exists.
     pub fn holds_query(&self, name: &str) -> bool {
         self.find_query(name).is_none_or(|row| self.holds_service(&row.def.target.service))
+    }
+
+    /// Returns whether this agent's policies let it hold the service of a prepared query in every
+    /// datacenter that the query can fail over to.
+    pub fn holds_failover(&self, name: &str) -> bool {
+        let Some(view) = self.view() else { return true };
+        self.find_query(name).is_none_or(|row| {
+            let target = &row.def.target;
+            let links = self.failover_order(target);
+            links.into_iter().all(|link| view.rights.in_link(link).service(&target.service))
+        })
     }
 
     /// Returns whether this agent can tell if the node exists.

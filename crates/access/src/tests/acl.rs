@@ -86,6 +86,58 @@ fn scope<'a>(accounts: &'a UserTable, acl: &'a Acl) -> Scope<'a> {
 }
 
 #[test]
+fn only_the_policies_and_identities_of_a_linked_datacenter_apply_to_its_catalog() {
+    let (accounts, caller) = (UserTable::default(), holder(20));
+    let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+    let policies = |ids: &[u128]| token(20, ids).links;
+    let service = |names: &[&str]| Links {
+        services: vec![ServiceIdentity { name: "web".into(), datacenters: list(names) }],
+        ..Links::default()
+    };
+    let nodes = vec![NodeIdentity { name: "n1".into(), datacenter: "dc1".to_owned() }];
+    let mut base = enabled_acl(DefaultPolicy::Deny);
+    for (id, level, datacenters) in [
+        (101, "read", list(&[])),
+        (102, "read", list(&["dc1"])),
+        (103, "read", list(&["dc1", "dc2"])),
+        (104, "deny", list(&["dc1"])),
+    ] {
+        let text = format!(r#"service "db" {{ policy = "{level}" }}"#);
+        let put = PolicyPut::made(AclId(id), format!("p{id}").as_str(), text.as_str());
+        apply(&mut base, &C::PolicyPut(PolicyPut { datacenters, ..put })).unwrap();
+    }
+    // Columns: the own datacenter, dc2 and dc3.
+    for (links, expected) in [
+        (policies(&[101]), [true, true, true]),
+        (policies(&[102]), [true, false, false]),
+        (policies(&[103]), [true, true, false]),
+        (policies(&[101, 104]), [false, true, true]),
+        (service(&[]), [true, true, true]),
+        (service(&["dc1", "dc2"]), [true, true, false]),
+        (Links { nodes, ..Links::default() }, [true, false, false]),
+    ] {
+        let mut acl = base.clone();
+        let (name, description) = ("scoped".into(), String::new());
+        let role = RolePut { id: AclId(201), new: true, name, description, links: links.clone() };
+        apply(&mut acl, &C::RolePut(role)).unwrap();
+        for put in [
+            AclTokenPut { links: links.clone(), ..token(20, &[]) },
+            AclTokenPut { roles: vec![AclId(201)], ..token(20, &[]) },
+        ] {
+            let mut acl = acl.clone();
+            apply(&mut acl, &C::TokenPut(put)).unwrap();
+            let scope = scope(&accounts, &acl);
+            let visibility = scope.visibility(&caller, &Visibility::default()).unwrap();
+            for (link, expected) in [None, Some("dc2"), Some("dc3")].into_iter().zip(expected) {
+                let authorizer = scope.authorizer(&caller).unwrap().in_link(link);
+                assert_eq!(authorizer.sees(R::Service, "db"), expected, "{links:?} {link:?}");
+                assert_eq!(visibility.in_link(link).service("db"), expected, "{links:?} {link:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn tokens_get_the_permissions_of_their_policies_identities_and_roles() {
     use Level::{Read, Write};
     let acl = enabled_acl(DefaultPolicy::Deny);

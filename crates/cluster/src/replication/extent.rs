@@ -38,7 +38,8 @@ pub(super) fn choose(state: &State, receiver: NodeId, request: &ReplicationReque
         return Extent::Catalog;
     }
     // Policies may leave out most of the catalog.
-    let view = state.view_of(receiver, Extent::Catalog).filter(|it| !it.rights.is_unlimited());
+    let view =
+        state.view_of(receiver, Extent::Catalog).filter(|it| !it.rights.is_unlimited_everywhere());
     match view.map(|view| view.select(state).usage().without_keys()) {
         Some(size) if fits(request, Extent::Catalog, size) => Extent::Catalog,
         _ => Extent::OwnNode,

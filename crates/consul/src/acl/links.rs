@@ -105,8 +105,8 @@ fn looked_up(text: &str, kind: &str) -> Result<AclId> {
     })
 }
 
-/// Rejects a link that is restricted to other datacenters: it would have no effect, because a
-/// cluster is one datacenter. An empty list means all datacenters.
+/// Rejects a link that is restricted to other datacenters: the state applies every link to its own
+/// data, and filters them only for linked catalogs. An empty list means all datacenters.
 pub(super) fn check_datacenters(write: &Write<'_>, datacenters: &[String]) -> Result<()> {
     let ours = write.datacenter;
     if datacenters.is_empty() || datacenters.iter().any(|name| name == ours) {

@@ -29,9 +29,10 @@ impl<'a> AclFilter<'a> {
         Ok(AclFilter { state, authorizer: state.authorizer_or_anonymous(caller)?, hidden })
     }
 
-    /// Returns this filter for the rows of another state.
+    /// Returns this filter for the rows of another state, which may have a linked catalog.
     pub fn for_state<'b>(&'b self, state: &'b State) -> AclFilter<'b> {
-        AclFilter { state, authorizer: self.authorizer.clone(), hidden: self.hidden }
+        let authorizer = self.authorizer.clone().in_link(state.linked_datacenter());
+        AclFilter { state, authorizer, hidden: self.hidden }
     }
 
     pub fn may(&self, need: RequiredPermission<'_>) -> Result<(), ConsulError> {

@@ -133,7 +133,7 @@ pub(super) fn write(
     state.member_policies.iter().try_for_each(|row| out.row(MEMBER_POLICIES, &row))?;
     state.names.shared_rows().try_for_each(|row| out.row(NAMES, &row))?;
     for (name, link) in &state.links {
-        state.link_rows(link).try_for_each(|row| out.row(LINKS, &(name, row)))?;
+        state.link_rows(name, link).try_for_each(|row| out.row(LINKS, &(name, row)))?;
     }
     state.capacities.iter().try_for_each(|row| out.row(CAPACITIES, &row))?;
     state.datacenter.iter().try_for_each(|name| out.row(DATACENTER, name))?;

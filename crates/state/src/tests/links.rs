@@ -22,7 +22,7 @@ pub fn update_link(ops: Vec<CatalogOp>, row: Option<LinkRow>) -> Command {
     Command::Link(Box::new(LinkUpdate { name: "dc2".into(), term: 1, ops, row: row.map(Arc::new) }))
 }
 
-fn web_at(address: &str) -> Vec<CatalogOp> {
+pub fn web_at(address: &str) -> Vec<CatalogOp> {
     let node = NodeDef {
         name: "a".into(),
         agent: None,

@@ -9,13 +9,13 @@ use proptest::sample::select;
 
 use remora_access::{AclChange, AclCommand, AclPolicy, DefaultPolicy};
 use remora_model::{
-    AclId, Applied, CheckDef, CheckKind, ClusterTime, Folded, Health, HttpTarget, Member, NodeId,
-    NodeName, Role, Source, Target,
+    AclId, Applied, CheckDef, CheckKind, ClusterTime, Feature, Folded, Health, HttpTarget, Member,
+    NodeId, NodeName, Role, Source, Target,
 };
 
 use super::TestStore;
 use super::commands::{NODES, SERVICES, catalog_op, command};
-use super::links::{link_row, update_link};
+use super::links::{link_row, update_link, web_at};
 use super::replication::dump;
 use crate::{
     CatalogOp, Change, Changes, Command, Extent, LinkRow, SnapshotScope, State, StateDiff,
@@ -219,6 +219,40 @@ fn without_a_matching_rule_the_default_policy_decides_the_view() {
         let edge = first_state(&cluster(default, "edge", [&rules, ""]).state, EDGE);
         let held = [edge.holds_service("web"), edge.holds_service("db"), edge.holds_catalog()];
         assert_eq!(held, expected, "{default:?} {rules}");
+    }
+}
+
+#[test]
+fn a_view_has_a_linked_catalog_only_by_the_policies_that_apply_there() {
+    let all = rule("service_prefix:", "read") + &rule("node_prefix:", "read");
+    let (level, other) = (Feature::LinkRights.level(), NodeId(72));
+    for (level, datacenters, is_held) in [
+        (level, vec![], true),
+        (level, vec!["dc1", "dc2"], true),
+        (level, vec!["dc1"], false),
+        (level - 1, vec!["dc1"], true),
+    ] {
+        let mut store = cluster(DefaultPolicy::Deny, "edge", [&all, ""]);
+        store.apply(ClusterTime(0), update_link(web_at("first"), Some(link_row())));
+        let mut scoped = AclPolicy::clone(store.state.acl().policy(POLICIES[0]).unwrap());
+        scoped.datacenters = datacenters.into_iter().map(str::to_owned).collect();
+        let mut identity = store.state.identity().clone();
+        identity.level = level;
+        let scoped = Change::Acl(AclChange::Policy(POLICIES[0], Some(Arc::new(scoped))));
+        let mut rows = vec![scoped, Change::Identity(identity)];
+        rows.extend(agent(other, "other", Role::Edge, &[AclId(10)]));
+        apply(&mut store.state, rows);
+
+        let (old, mut edge) = (store.state.clone(), first_state(&store.state, EDGE));
+        store.apply(ClusterTime(0), update_link(web_at("second"), Some(link_row())));
+        follow(&mut edge, &old, &store.state);
+        let expected = edge.view().unwrap().select(&store.state);
+        assert_eq!(edge.checksum(SnapshotScope::Shared), expected.checksum(SnapshotScope::Shared));
+        assert!(edge.holds_catalog());
+        assert_eq!(edge.link_catalog("dc2").has_service("web"), is_held);
+        assert_eq!(edge.catalog_for("dc2", "web").is_ok(), is_held);
+        let relay = store.state.view_of(RELAY, Extent::All);
+        assert_eq!(store.state.can_serve(relay.as_ref(), other), is_held);
     }
 }
 

@@ -92,7 +92,7 @@ impl View {
 
     fn diff_link(&self, old: &State, new: &State, name: &Arc<str>, rows: &mut Vec<Change>) {
         let (old, new) = (old.link_catalog(name), new.link_catalog(name));
-        let changes = self.changes(StateDiff::between(&old, &new));
+        let changes = self.in_link(name).changes(StateDiff::between(&old, &new));
         rows.extend(changes.rows.into_iter().filter_map(|change| change.in_link(name)));
         let services = changes.service_indexes.into_iter();
         let services = services.map(|(name, indexes)| LinkChange::ServiceIndexes(name, indexes));

@@ -33,6 +33,14 @@ pub(super) struct LinkDiff<'a> {
     services: Vec<Folded>,
 }
 
+impl LinkDiff<'_> {
+    fn concerns(&self, rights: &CatalogRights) -> bool {
+        rights.is_unlimited()
+            || rights.may_allow_nodes()
+            || self.services.iter().any(|name| rights.service(name.as_str()))
+    }
+}
+
 /// The changed rows of one node.
 #[derive(Default, Clone)]
 pub(super) struct NodeDiff {
@@ -102,9 +110,8 @@ impl<'a> StateDiff<'a> {
 
     /// Returns whether a changed row is visible with these permissions.
     pub fn concerns(&self, rights: &CatalogRights) -> bool {
-        let linked = self.links.iter().flat_map(|link| &link.services);
-        self.services.iter().copied().chain(linked).any(|name| rights.service(name.as_str()))
-            || !self.links.is_empty() && (rights.is_unlimited() || rights.may_allow_nodes())
+        self.services.iter().any(|name| rights.service(name.as_str()))
+            || self.links.iter().any(|link| link.concerns(rights.in_link(link.name)))
             || self.changed_nodes().any(|name| rights.node(name.as_str()))
             || rights.is_unlimited() && !self.old.catalog.nodes.ptr_eq(&self.new.catalog.nodes)
     }
