@@ -75,6 +75,8 @@ pub enum Feature {
     RestoreKeepsSemaphores,
     /// Servers record which ACL tokens were imported.
     ImportedTokens,
+    /// A view has a linked catalog only as far as its policies apply in that datacenter.
+    LinkRights,
     /// The quota follows what a majority of the voters can hold, unless an operator has set it.
     MajorityQuota,
     /// `Command::Rotation`, and chains that lead through former roots.
@@ -103,7 +105,7 @@ impl Feature {
             | Exclusion
             | RestoreKeepsSemaphores
             | ImportedTokens => 7,
-            MajorityQuota | Rotation => 8,
+            LinkRights | MajorityQuota | Rotation => 8,
         }
     }
 }
@@ -149,6 +151,7 @@ mod tests {
             (Exclusion, 7),
             (RestoreKeepsSemaphores, 7),
             (ImportedTokens, 7),
+            (LinkRights, 8),
             (MajorityQuota, 8),
             (Rotation, 8),
         ] {
