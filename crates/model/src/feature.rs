@@ -77,6 +77,8 @@ pub enum Feature {
     ImportedTokens,
     /// The quota follows what a majority of the voters can hold, unless an operator has set it.
     MajorityQuota,
+    /// A join token that lists services cannot take over a node that has other services.
+    NodeGuard,
 }
 
 impl Feature {
@@ -101,7 +103,7 @@ impl Feature {
             | Exclusion
             | RestoreKeepsSemaphores
             | ImportedTokens => 7,
-            MajorityQuota => 8,
+            MajorityQuota | NodeGuard => 8,
         }
     }
 }
@@ -148,6 +150,7 @@ mod tests {
             (RestoreKeepsSemaphores, 7),
             (ImportedTokens, 7),
             (MajorityQuota, 8),
+            (NodeGuard, 8),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

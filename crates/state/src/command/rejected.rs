@@ -143,6 +143,11 @@ pub enum CommandRejected {
         "{0} was removed from the cluster: run `remora revoke --undo {0}`, or use a new join token"
     )]
     Excluded(NodeName),
+    #[error(
+        "the name {0} is in use by a node with services that this join token does not allow \
+         (`remora force-leave {0}` removes a node that is gone)"
+    )]
+    NodeHasOtherServices(NodeName),
 }
 
 impl From<RangeError> for CommandRejected {

@@ -86,6 +86,10 @@ fn join(
         put(change_set, holder.id, row);
         return Ok(outcome);
     }
+    // After the contest, which tells the servers of a conflict with a live holder.
+    if grant.is_none() {
+        service_limit::check_replacement(base, holder, admission)?;
+    }
     forget(change_set, holder.id);
     Ok(admitted)
 }

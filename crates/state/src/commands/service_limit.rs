@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use remora_model::{AclId, CheckDef, Folded, Member, NodeId, Role};
+use remora_model::{AclId, CheckDef, Feature, Folded, Member, NodeId, Role};
 
 use super::change_set::ChangeSet;
 use super::{catalog, join_tokens, txn_consul};
@@ -49,6 +49,25 @@ pub(super) fn give(
     for row in base.instances_on_node(&node).filter(|row| !allows(services, &row.def.name)) {
         catalog::remove_instance(change_set, &node, &row.def.id);
     }
+}
+
+/// Fails if replacing the holder of a name would remove instances that the join token does not allow.
+/// The holder may only be rebooting. It may narrow its own token, though.
+pub(super) fn check_replacement(
+    state: &State,
+    holder: &Member,
+    admission: &Admission,
+) -> Result<(), CommandRejected> {
+    let services = admission.token.and_then(|token| state.token_services(token));
+    let Some(services) = services else { return Ok(()) };
+    let node = holder.name.folded();
+    if state.supports(Feature::NodeGuard)
+        && holder.nonce != admission.nonce
+        && state.instances_on_node(&node).any(|row| !allows(services, &row.def.name))
+    {
+        return Err(CommandRejected::NodeHasOtherServices(holder.name.clone()));
+    }
+    Ok(())
 }
 
 /// Removes the limit of an agent that is no longer known.

@@ -284,6 +284,41 @@ fn a_limited_edge_inherits_no_other_service() {
 }
 
 #[test]
+fn a_limited_token_replaces_no_node_with_other_services() {
+    let guarded = Feature::NodeGuard.level();
+    for (level, service, nonce, token, may_join) in [
+        (guarded, "db", 8, LIMITED, false),
+        (guarded, "WEB", 8, LIMITED, true),
+        (guarded, "db", 8, ANY, true),
+        // The holder itself, with another token.
+        (guarded, "db", 7, LIMITED, true),
+        (guarded - 1, "db", 8, LIMITED, true),
+    ] {
+        for has_stopped in [true, false] {
+            let mut store = with_edge(ANY);
+            store.state.identity.level = level;
+            let ops = vec![instance("vm", "one", service)];
+            assert_eq!(store.apply(at(1), write(FIRST, ops, has_stopped)), Outcome::Done);
+            let Command::Name(NameCommand::Join(admission)) = join("VM", nonce, token) else {
+                panic!()
+            };
+            let rival = Command::Name(NameCommand::Join(Admission { level, ..admission }));
+            if !has_stopped {
+                assert_eq!(store.apply(at(1), rival.clone()), Outcome::Challenged(EDGE));
+            }
+            let outcome = store.apply(at(9), rival);
+            assert_eq!(is_admitted(&outcome), may_join, "{level} {service} {nonce}: {outcome:?}");
+            if !may_join {
+                let refusal = CommandRejected::NodeHasOtherServices(NodeName::new("vm").unwrap());
+                assert_eq!(outcome, Outcome::Refused(refusal));
+                assert_eq!(store.state.instances(service).count(), 1);
+                assert_eq!(store.apply(at(10), claim(SECOND)), Outcome::Done, "the holder returns");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_limited_edge_passes_on_no_change_of_another_service() {
     let mut store = with_edge(LIMITED);
     let check_of = |instance: Option<&str>| CheckDef {

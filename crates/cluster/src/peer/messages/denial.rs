@@ -57,6 +57,7 @@ impl From<CommandRejected> for Denial {
         match &refusal {
             CommandRejected::NameTaken(_)
             | CommandRejected::NameHeld { .. }
+            | CommandRejected::NodeHasOtherServices(_)
             | CommandRejected::ExternalNode(_) => Denial::NameConflict(refusal.to_string()),
             _ => Denial::other(&refusal),
         }
