@@ -121,6 +121,7 @@ METRICS = ("/metrics", "/v1/agent/metrics")
 # Writes, and reads that one permission allows or denies as a whole.
 WITHOUT_ROWS = """
 / /admin/acl /admin/agent/drain /admin/agent/eject /admin/agent/readmit /admin/agent/render
+/admin/exclusions
 /admin/import/etcd /admin/join-token /admin/join-tokens /admin/join-tokens/ /admin/revoke/
 /admin/servers /admin/servers/ /admin/servers/set /admin/servers/transfer-leader /health /livez
 /livez/ /readyz /readyz/ /status/ca /status/caller /status/syntax /status/traffic /ui/

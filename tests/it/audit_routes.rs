@@ -48,6 +48,7 @@ const ADMIN: [(&str, &str); 28] = [
     ("DELETE", "/admin/servers/9"),
     ("POST", "/admin/revoke/none"),
     ("DELETE", "/admin/revoke/none"),
+    ("GET", "/admin/exclusions"),
     ("GET", "/admin/acl"),
 ];
 

@@ -140,13 +140,15 @@ fn commands_print_tables_and_json_and_exit_as_documented() {
         &["servers", "remove", "told"][..],
         &["servers", "transfer-leader"],
         &["servers", "transfer-leader", "nobody"],
-        &["revoke", "nobody"],
+        &["revoke", "99"],
         &["revoke", "told"],
         &["join-token", "retire", "0123456789abcdef"],
     ] {
         let output = run_remora(refused);
         assert_eq!(output.status.code(), Some(1), "{refused:?}: {output:?}");
     }
+    assert!(run_ok(&["revoke", "nobody"]).contains("no agent is called nobody"));
+    assert!(run_ok(&["revoke", "--list"]).contains("nobody"));
     assert!(run_ok(&["join-token", "list"]).contains("USES LEFT"));
     assert!(json(&["join-token", "list", "--json"]).is_array());
     for usage in [

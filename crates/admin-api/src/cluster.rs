@@ -73,10 +73,19 @@ pub struct RemoveResponse {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RevokeResponse {
+    /// 0 if no agent had the name.
     pub revoked: u64,
     /// False if it can join again with its token.
     #[serde(default)]
     pub excluded: bool,
+}
+
+/// A name that is kept from joining.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ExcludedName {
+    pub name: String,
+    /// True if a member has the name nevertheless, for example by a newer join token.
+    pub member: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

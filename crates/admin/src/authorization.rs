@@ -38,7 +38,9 @@ impl Right {
             "agent/drain" => Right::Drain,
             "agent/eject" | "agent/readmit" | "agent/render" => Right::ControlAgent,
             "servers" if method == Method::GET => Right::List(Resource::Operator),
-            "acl" | "join-tokens" if method == Method::GET => Right::List(Resource::Acl),
+            "acl" | "exclusions" | "join-tokens" if method == Method::GET => {
+                Right::List(Resource::Acl)
+            }
             "snapshot" if method == Method::GET => Right::Backup,
             _ => Right::Operator,
         })

@@ -34,7 +34,7 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     router.route_layer(from_fn_with_state(parts.clone(), refer_to_server))
 }
 
-fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 11] {
+fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 12] {
     let limiter = snapshot::limiter();
     let snapshot = get(snapshot::save).put(snapshot::restore).layer(limiter.clone());
     [
@@ -48,6 +48,7 @@ fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 11] {
         ("/admin/servers/set", post(servers::set)),
         ("/admin/servers/{id}", delete(servers::remove)),
         ("/admin/revoke/{node}", post(servers::revoke).delete(servers::undo_revoke)),
+        ("/admin/exclusions", get(servers::list_exclusions)),
         ("/admin/acl", get(acl::show).post(acl::switch)),
     ]
 }

@@ -5,8 +5,8 @@ use std::fs::File;
 use http::{Method, StatusCode};
 
 use remora_admin_api::{
-    AclRequest, AclSettings, ClusterSettings, DrainResponse, EjectRequest, ImportParams,
-    InstanceName, JoinTokenRequest, JoinTokenSummary, NewJoinToken, RemoveResponse,
+    AclRequest, AclSettings, ClusterSettings, DrainResponse, EjectRequest, ExcludedName,
+    ImportParams, InstanceName, JoinTokenRequest, JoinTokenSummary, NewJoinToken, RemoveResponse,
     RestoreResponse, RetireResponse, RevokeResponse, ServerList, SettingsRequest, TransferRequest,
     TransferResponse,
 };
@@ -70,6 +70,10 @@ impl Client {
     pub async fn revoke(&self, agent: &str) -> Result<Document<RevokeResponse>> {
         let path = format!("/admin/revoke/{}", escape(agent));
         self.send(Method::POST, &path, Vec::new()).await?.json()
+    }
+
+    pub async fn exclusions(&self) -> Result<Document<Vec<ExcludedName>>> {
+        self.get("/admin/exclusions").await
     }
 
     pub async fn undo_revoke(&self, name: &str) -> Result {

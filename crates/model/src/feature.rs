@@ -79,6 +79,8 @@ pub enum Feature {
     MajorityQuota,
     /// A join token that lists services cannot take over a node that has other services.
     NodeGuard,
+    /// `NameCommand::ExcludeName`.
+    ExcludeName,
 }
 
 impl Feature {
@@ -103,7 +105,7 @@ impl Feature {
             | Exclusion
             | RestoreKeepsSemaphores
             | ImportedTokens => 7,
-            MajorityQuota | NodeGuard => 8,
+            MajorityQuota | NodeGuard | ExcludeName => 8,
         }
     }
 }
@@ -151,6 +153,7 @@ mod tests {
             (ImportedTokens, 7),
             (MajorityQuota, 8),
             (NodeGuard, 8),
+            (ExcludeName, 8),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

@@ -242,6 +242,7 @@ impl Command {
             Command::Name(NameCommand::Exclude(_) | NameCommand::Readmit(_)) => {
                 Feature::Exclusion.level()
             }
+            Command::Name(NameCommand::ExcludeName(_)) => Feature::ExcludeName.level(),
             Command::Name(_) => Feature::Names.level(),
             Command::ImportEtcd { .. } => Feature::EtcdImport.level(),
             Command::Replace(_) => Feature::Replace.level(),

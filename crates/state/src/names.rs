@@ -16,7 +16,9 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use remora_access::table_diff::changed;
-use remora_model::{AclId, Feature, Folded, Health, Index, Member, NodeId, Source, TokenId};
+use remora_model::{
+    AclId, Feature, Folded, Health, Index, Member, NodeId, NodeName, Source, TokenId,
+};
 
 use super::State;
 use super::catalog::agent_health::{LEFT, STOPPED_CHECK, stopped_check};
@@ -53,6 +55,8 @@ pub enum NameCommand {
     Exclude(NodeId),
     /// Lets an excluded name join again.
     Readmit(Folded),
+    /// Keeps a name that no agent has from joining. Valid from `Feature::ExcludeName` on.
+    ExcludeName(NodeName),
 }
 
 /// The rights of an edge that joins without a join token.
@@ -81,6 +85,11 @@ impl State {
     /// Returns true if an operator has removed an agent of this name. Only servers know that.
     pub fn is_excluded(&self, name: &Folded) -> bool {
         self.names.exclusions.contains_key(name)
+    }
+
+    /// Returns the excluded names in order. Only servers know them.
+    pub fn excluded_names(&self) -> impl Iterator<Item = &Folded> {
+        self.names.exclusions.keys()
     }
 
     pub fn claim(&self, id: NodeId) -> Option<&Arc<NameClaim>> {

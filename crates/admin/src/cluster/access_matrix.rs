@@ -12,7 +12,7 @@ use super::endpoints;
 use super::tests::{Harness, harness};
 
 /// Each endpoint with its methods and a request body.
-const ENDPOINTS: [(&str, &str, &str); 14] = [
+const ENDPOINTS: [(&str, &str, &str); 15] = [
     ("/admin/snapshot", "GET PUT", ""),
     ("/admin/import/etcd", "PUT", ""),
     ("/admin/join-token", "POST", "{}"),
@@ -24,6 +24,7 @@ const ENDPOINTS: [(&str, &str, &str); 14] = [
     ("/admin/servers/{id}", "DELETE", ""),
     ("/admin/revoke/{node}", "POST", ""),
     ("/admin/revoke/{node}", "DELETE", ""),
+    ("/admin/exclusions", "GET", ""),
     ("/admin/acl", "GET", ""),
     // Both bodies are invalid, so ACLs stay enabled for the requests that follow.
     ("/admin/acl", "POST", "{\"enabled\": \"perhaps\"}"),
@@ -208,7 +209,7 @@ async fn with_acls_enabled_the_status_is_filtered() {
 async fn a_rule_for_reading_opens_only_its_lists() {
     for (rules, expected) in [
         (r#"operator = "read""#, &["GET /admin/servers"][..]),
-        (r#"acl = "read""#, &["GET /admin/join-tokens", "GET /admin/acl"]),
+        (r#"acl = "read""#, &["GET /admin/join-tokens", "GET /admin/exclusions", "GET /admin/acl"]),
         (r#"backup = "read""#, &["GET /admin/snapshot"]),
     ] {
         let harness = harness();

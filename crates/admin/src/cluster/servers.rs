@@ -5,8 +5,8 @@ use std::time::Duration;
 use axum::extract::Path;
 
 use remora_admin_api::{
-    ClusterSettings, RemoveResponse, RevokeResponse, Server, ServerList, SettingsRequest,
-    TransferRequest, TransferResponse,
+    ClusterSettings, ExcludedName, RemoveResponse, RevokeResponse, Server, ServerList,
+    SettingsRequest, TransferRequest, TransferResponse,
 };
 use remora_cluster::{AdminRequest, Consistency};
 use remora_model::{Feature, Folded, NodeId, Role, limits};
@@ -128,7 +128,18 @@ pub(super) async fn revoke(
     Path(node): Path<String>,
 ) -> Result<Json<RevokeResponse>> {
     let id = parts.cluster.revoke(&node).await?;
-    Ok(Json(RevokeResponse { revoked: id.0, excluded: parts.cluster.excludes_removed() }))
+    let revoked = id.map_or(0, |id| id.0);
+    Ok(Json(RevokeResponse { revoked, excluded: parts.cluster.excludes_removed() }))
+}
+
+pub(super) async fn list_exclusions(parts: AdminState) -> Result<Json<Vec<ExcludedName>>> {
+    parts.cluster.require_server()?;
+    let state = parts.cluster.read(Consistency::Linearizable).await?;
+    let rows = state.excluded_names().map(|name| ExcludedName {
+        name: name.to_string(),
+        member: state.member_named(name.as_str()).is_some(),
+    });
+    Ok(Json(rows.collect()))
 }
 
 pub(super) async fn undo_revoke(parts: AdminState, Path(node): Path<String>) -> Result<Json<()>> {

@@ -244,7 +244,32 @@ async fn an_agent_is_revoked_by_name() {
     let (status, response) = harness.ask("POST", "/admin/revoke/E1", "").await;
     assert_eq!((status, response), (200, json!({"revoked": id.0, "excluded": true})));
     assert!(harness.cluster.snapshot().member(id).is_none());
-    assert_eq!(harness.ask("POST", "/admin/revoke/e1", "").await.0, 404);
+    for unknown in [id.0.to_string(), "no%20name".to_owned()] {
+        assert_eq!(harness.ask("POST", &format!("/admin/revoke/{unknown}"), "").await.0, 404);
+    }
     let (status, response) = harness.ask("POST", "/admin/revoke/n1", "").await;
     assert_eq!(status, 409, "{response}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_without_an_agent_is_excluded_and_listed() {
+    let harness = harness();
+    let older = &harness.offline.edge;
+    let Outcome::Admitted { id, .. } = harness.admit("e1", 60, older).await else {
+        panic!("the agent is not admitted");
+    };
+    // As `force-leave --prune` does.
+    harness.cluster.propose(Command::RemoveMember(id)).await.expect("an outcome");
+    let response = harness.ask("POST", "/admin/revoke/E1", "").await;
+    assert_eq!(response, (200, json!({"revoked": 0, "excluded": true})));
+    assert!(matches!(harness.admit("e1", 61, older).await, Outcome::Refused(_)));
+    let list = async || harness.ask("GET", "/admin/exclusions", "").await.1;
+    assert_eq!(list().await, json!([{"name": "e1", "member": false}]));
+
+    let (_, created) = harness.ask("POST", "/admin/join-token", "").await;
+    let newer = JoinToken::parse(created["token"].as_str().expect("a token")).expect("a token");
+    assert!(matches!(harness.admit("e1", 62, &newer).await, Outcome::Admitted { .. }));
+    assert_eq!(list().await, json!([{"name": "e1", "member": true}]));
+    assert_eq!(harness.ask("DELETE", "/admin/revoke/e1", "").await.0, 200);
+    assert_eq!(list().await, json!([]));
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use remora_model::{ClusterTime, Feature, Member, NodeId, Role};
+use remora_model::{ClusterTime, Feature, Member, NodeId, NodeName, Role};
 use remora_state::names::NameCommand;
 use remora_state::{Command, Outcome};
 
@@ -52,13 +52,15 @@ impl Cluster {
     }
 
     /// Removes an agent by its name or id, and keeps it from joining again. Its certificate is
-    /// rejected from then on.
-    pub async fn revoke(&self, agent: &str) -> Result<NodeId, AdminError> {
+    /// rejected from then on. Returns `None` if no agent has the name, which is excluded anyway.
+    pub async fn revoke(&self, agent: &str) -> Result<Option<NodeId>, AdminError> {
         self.require_server()?;
-        let member = match self.agent(agent) {
-            Ok(member) => member,
-            // The certificate of an agent that was removed for its silence is still accepted.
-            Err(unknown) => self.snapshot().lost_member_named(agent).cloned().ok_or(unknown)?,
+        // The certificate of an agent that was removed for its silence is still accepted.
+        let member =
+            self.agent(agent).ok().or_else(|| self.snapshot().lost_member_named(agent).cloned());
+        let Some(member) = member else {
+            self.exclude_name(agent).await?;
+            return Ok(None);
         };
         if member.role == Role::Server {
             self.remove_server(member.id).await?;
@@ -68,7 +70,16 @@ impl Cluster {
             self.refuse_if_returning(member.id).await?;
             self.decide(Command::RemoveMember(member.id)).await?;
         }
-        Ok(member.id)
+        Ok(Some(member.id))
+    }
+
+    async fn exclude_name(&self, text: &str) -> Result<(), AdminError> {
+        let is_id = text.parse::<u64>().is_ok();
+        let is_supported = self.snapshot().supports(Feature::ExcludeName);
+        let name = NodeName::new(text).ok().filter(|_| is_supported && !is_id);
+        let name = name.ok_or_else(|| AdminError::NoAgent(text.to_owned()))?;
+        self.decide(Command::Name(NameCommand::ExcludeName(name))).await?;
+        Ok(())
     }
 
     /// Removes a server, and keeps it from joining again.

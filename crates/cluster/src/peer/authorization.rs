@@ -307,6 +307,7 @@ fn permission_for(command: &Command) -> CommandPermission {
             NameCommand::Join(_)
             | NameCommand::LoginJoin(..)
             | NameCommand::Exclude(_)
+            | NameCommand::ExcludeName(_)
             | NameCommand::Readmit(_)
             | NameCommand::ReportRival { .. }
             | NameCommand::TokenPut { .. },

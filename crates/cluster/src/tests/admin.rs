@@ -139,10 +139,10 @@ async fn an_edge_refers_operators_to_a_server_and_can_be_removed() {
     assert!(error.to_string().contains("s1"), "{error}");
     assert!(edge.cluster.revoke("e1").await.is_err());
     let known = id(&edge);
-    assert_eq!(servers[0].cluster.revoke("E1").await, Ok(known));
+    assert_eq!(servers[0].cluster.revoke("E1").await, Ok(Some(known)));
     assert!(servers[0].cluster.snapshot().member(known).is_none());
-    let nobody = servers[0].cluster.revoke("nobody").await;
-    assert_eq!(nobody, Err(AdminError::NoAgent("nobody".to_owned())));
+    let nobody = servers[0].cluster.revoke("99").await;
+    assert_eq!(nobody, Err(AdminError::NoAgent("99".to_owned())));
     let alone =
         servers[0].cluster.admin_request(AdminRequest::TransferLeader(None)).await.unwrap_err();
     assert!(matches!(alone, AdminError::Refused(_)), "{alone:?}");

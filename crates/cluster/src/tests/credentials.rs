@@ -187,7 +187,7 @@ async fn an_edge_that_was_cut_off_for_long_needs_no_token_unless_it_was_revoked(
     edges.iter().for_each(|edge| test_network.cut_both_ways("s1", edge.name()));
     let members = || server.cluster.snapshot().members().count();
     until("they are no members any more", || members() == 1).await;
-    assert_eq!(server.cluster.revoke("e2").await, Ok(ids[1]));
+    assert_eq!(server.cluster.revoke("e2").await, Ok(Some(ids[1])));
     test_network.heal();
     until("one is back", || server.cluster.snapshot().member(ids[0]).is_some()).await;
     until("it follows", || edges[0].cluster.cluster_status().upstream.is_some()).await;

@@ -113,6 +113,8 @@ async fn below_the_feature_level_a_removal_that_would_not_last_is_refused() {
     assert!(refusal.contains("it would join again"), "{refusal}");
     first.cluster.decide(Command::TokenRetire(world.tokens.server.id())).await.unwrap();
     first.cluster.revoke("s2").await.unwrap();
+    let unknown = first.cluster.revoke("e1").await.unwrap_err().to_string();
+    assert_eq!(unknown, "there is no agent e1");
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 //!
 //! This guards against accidents. Whoever has a valid token can join under another name.
 
-use remora_model::{Folded, NodeId, Role, TokenId, limits};
+use remora_model::{Folded, NodeId, NodeName, Role, TokenId, limits};
 
 use super::change_set::ChangeSet;
 use super::members;
@@ -17,16 +17,34 @@ type Decision = Result<Outcome, CommandRejected>;
 pub(super) fn exclude(change_set: &mut ChangeSet<'_>, id: NodeId) -> Decision {
     let base = change_set.base();
     let member = base.agent(id).ok_or(CommandRejected::NoMember(id))?;
-    if base.names.exclusions.len() >= limits::EXCLUDED_NAMES
-        && let Some((oldest, _)) = base.names.exclusions.iter().min_by_key(|(_, row)| row.index)
-    {
-        readmit(change_set, oldest);
-    }
     let is_server = member.role == Role::Server;
-    let row = Exclusion { index: change_set.index(), server: is_server.then_some(id) };
-    change_set.push(Change::Name(NameChange::Exclusion(member.name.folded(), Some(row))));
+    put(change_set, member.name.folded(), is_server.then_some(id));
     // A server has to leave Raft first.
     if is_server { Ok(Outcome::Done) } else { members::remove(change_set, id) }
+}
+
+pub(super) fn exclude_name(change_set: &mut ChangeSet<'_>, name: &NodeName) -> Decision {
+    // An agent has joined since the proposal. It would stay a member.
+    if change_set.base().agent_named(&name.folded()).is_some() {
+        return Err(CommandRejected::NameTaken(name.clone()));
+    }
+    // Repeating an exclusion needs no room, and must not evict another one.
+    readmit(change_set, &name.folded());
+    put(change_set, name.folded(), None);
+    Ok(Outcome::Done)
+}
+
+fn put(change_set: &mut ChangeSet<'_>, name: Folded, server: Option<NodeId>) {
+    let exclusions = &change_set.state().names.exclusions;
+    if exclusions.len() >= limits::EXCLUDED_NAMES {
+        let oldest = exclusions.iter().min_by_key(|(_, row)| row.index);
+        let oldest = oldest.map(|(name, _)| name.clone());
+        if let Some(oldest) = oldest {
+            readmit(change_set, &oldest);
+        }
+    }
+    let row = Exclusion { index: change_set.index(), server };
+    change_set.push(Change::Name(NameChange::Exclusion(name, Some(row))));
 }
 
 pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome {

@@ -48,6 +48,7 @@ pub(super) fn evaluate(
             Ok(Outcome::Done)
         }
         NameCommand::Exclude(id) => exclusions::exclude(change_set, *id),
+        NameCommand::ExcludeName(name) => exclusions::exclude_name(change_set, name),
         NameCommand::Readmit(name) => Ok(exclusions::readmit(change_set, name)),
         NameCommand::TokenPut { token, policies, services } => {
             service_limit::put_token(change_set, token, policies.as_ref(), services)
