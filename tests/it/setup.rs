@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
+use serde_json::{Value, json};
+
 use remora_testkit::{Agent, AgentSpec, JoinToken, dig, eventually, fails, run_ok};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -172,6 +174,51 @@ fn the_host_of_an_app_has_its_current_rights_and_no_more() {
     assert_eq!(fails(&edge, &on_host("render web.j2")).0, Some(1));
 }
 
+/// Starts the server `s1` with the secrets of the directory `cluster`, and writes a second directory
+/// with the same names, `other`.
+fn initialized(shell: &Agent, issues_certificates: bool) -> Agent {
+    run_ok(shell, "remora init s1 && remora init s1 --dir other");
+    let file = |name: &str| shell.path("cluster/s1").join(name);
+    let token = JoinToken::parse(&fs::read_to_string(file("join-token")).unwrap());
+    let mut spec = AgentSpec { token, ..AgentSpec::server("s1") };
+    if issues_certificates {
+        spec.http = format!(
+            r#"listen: ["{}", "https://{}:8501"], tls: {{ auto: true, ca_key: "{}" }}"#,
+            spec.loopback.http(),
+            spec.loopback.0,
+            file("api-ca.key").display()
+        );
+    }
+    let server = Agent::start(spec.with(&format!(
+        r#"acl: {{ enabled: true, management_token_file: "{}" }}"#,
+        file("management-token").display()
+    )));
+    let from = shell.path("").display().to_string();
+    run_ok(&server, &format!("cp -a '{from}'/{{cluster,other}} ."));
+    run_ok(&server, "cp cluster/admin/management-token management");
+    server
+}
+
+#[test]
+fn servers_add_leaves_one_short_lived_token() {
+    let shell = Agent::start(AgentSpec::server("shell"));
+    let server = initialized(&shell, false);
+    for host in ["s1", "s2", "s1", "s2"] {
+        run_ok(&server, &as_admin(&format!("remora servers add {host}")));
+    }
+    let list = run_ok(&server, &as_admin("remora join-token list --json"));
+    let list: Vec<Value> = serde_json::from_str(&list).unwrap();
+    assert_eq!(list.iter().filter(|row| row["offline"] == false).count(), 2, "{list:?}");
+    assert!(list.iter().any(|row| row["founding"] == true), "{list:?}");
+    for (host, members) in [("s1", json!(["s1"])), ("s2", json!([]))] {
+        let token = JoinToken::parse(&run_ok(&server, &format!("cat cluster/{host}/join-token")));
+        let row = list.iter().find(|row| row["id"] == token.id()).unwrap();
+        assert_eq!(row["name"], format!("servers-add-{host}"));
+        assert_eq!((&row["members"], &row["uses_left"]), (&members, &json!(1)));
+        assert!(row["expires_in_s"].as_u64().is_some_and(|left| left <= 86_400), "{row}");
+    }
+}
+
 #[test]
 fn app_replaces_nothing_that_it_has_not_written() {
     let server = secured(AgentSpec::server("server"));
@@ -181,6 +228,10 @@ fn app_replaces_nothing_that_it_has_not_written() {
         &as_admin(
             "remora app web:81; grep meta: app-web/remora.yaml; grep 'port: 81' app-web/*.new",
         ),
+    );
+    assert!(
+        run_ok(&server, &as_admin("remora join-token list --json"))
+            .contains(r#""name": "app-web""#)
     );
     run_ok(&server, &as_admin("remora acl policy create --name app-db"));
     for (command, expected) in [

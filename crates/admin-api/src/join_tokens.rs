@@ -6,7 +6,7 @@ use remora_model::Role;
 use remora_state::names::ServiceNames;
 
 /// The body of a request to create a join token.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JoinTokenRequest {
     #[serde(default = "edge")]
@@ -21,6 +21,12 @@ pub struct JoinTokenRequest {
     /// The only services that edges which join with the token may register. None: any.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub services: Option<Vec<String>>,
+    /// For people; it need not be unique. Ignored below `Feature::NamedTokens`, as is `server`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The name of a server that counts as having joined with the token, if it is a member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server: Option<String>,
 }
 
 /// Decodes a list that must not be null: only its absence lifts a restriction.
@@ -35,6 +41,7 @@ fn edge() -> Role {
 #[derive(Serialize, Deserialize)]
 pub struct NewJoinToken {
     pub id: String,
+    pub name: Option<String>,
     pub role: Role,
     /// The secret token. No other response contains it.
     pub token: String,
@@ -48,6 +55,7 @@ pub struct NewJoinToken {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct JoinTokenSummary {
     pub id: String,
+    pub name: Option<String>,
     pub role: Role,
     /// In cluster time, which does not advance without a leader. 0: the token has expired.
     pub expires_in_s: Option<u64>,
@@ -61,6 +69,9 @@ pub struct JoinTokenSummary {
     pub policies: Vec<String>,
     /// The only services that its edges may register. None: any.
     pub services: Option<ServiceNames>,
+    /// The names of the agents that last joined with it, in lower case.
+    #[serde(default)]
+    pub members: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use remora_admin_api::{
     RestoreResponse, RetireResponse, RevokeResponse, ServerList, SettingsRequest, TransferRequest,
     TransferResponse,
 };
-use remora_model::TokenId;
+use remora_model::{Feature, TokenId};
 use remora_state::ImportSummary;
 
 use crate::stream::TRANSFER_TIMEOUT;
@@ -25,11 +25,23 @@ impl Client {
         self.send_json(Method::POST, "/admin/acl", request).await?.json()
     }
 
+    /// Returns whether the cluster's feature level has the feature.
+    pub async fn supports(&self, feature: Feature) -> Result<bool> {
+        Ok(self.acl_settings().await?.feature_level >= Some(feature.level()))
+    }
+
+    /// During an upgrade, omits `name` and `server`, which an older server would reject.
     pub async fn create_join_token(
         &self,
         request: &JoinTokenRequest,
     ) -> Result<Document<NewJoinToken>> {
-        self.send_json(Method::POST, "/admin/join-token", request).await?.json()
+        let mut request = request.clone();
+        let has_new_fields = request.name.is_some() || request.server.is_some();
+        if has_new_fields && !self.supports(Feature::NamedTokens).await? {
+            request.name = None;
+            request.server = None;
+        }
+        self.send_json(Method::POST, "/admin/join-token", &request).await?.json()
     }
 
     pub async fn join_tokens(&self) -> Result<Document<Vec<JoinTokenSummary>>> {

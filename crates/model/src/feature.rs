@@ -81,6 +81,10 @@ pub enum Feature {
     NodeGuard,
     /// `NameCommand::ExcludeName`.
     ExcludeName,
+    /// `NameCommand::NamedTokenPut`.
+    NamedTokens,
+    /// A server may join again with its own expired or used-up token.
+    ReturningServers,
 }
 
 impl Feature {
@@ -105,7 +109,7 @@ impl Feature {
             | Exclusion
             | RestoreKeepsSemaphores
             | ImportedTokens => 7,
-            MajorityQuota | NodeGuard | ExcludeName => 8,
+            MajorityQuota | NodeGuard | ExcludeName | NamedTokens | ReturningServers => 8,
         }
     }
 }
@@ -154,6 +158,8 @@ mod tests {
             (MajorityQuota, 8),
             (NodeGuard, 8),
             (ExcludeName, 8),
+            (NamedTokens, 8),
+            (ReturningServers, 8),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

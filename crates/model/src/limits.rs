@@ -247,6 +247,8 @@ pub const CLOCKS: usize = 64;
 pub const NAME_RIVALS: usize = 8;
 /// Maximum number of service names in one join token.
 pub const JOIN_TOKEN_SERVICES: usize = 256;
+/// Maximum bytes in the name of a join token.
+pub const JOIN_TOKEN_NAME: usize = 256;
 /// Maximum size of a frame from a peer without a certificate. Such a peer only discovers the
 /// cluster and asks to join.
 pub const PEER_UNAUTHENTICATED_FRAME: usize = 64 * 1024;

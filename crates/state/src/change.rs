@@ -125,6 +125,7 @@ impl Changes {
                     | Change::Name(NameChange::TokenTracked(..))
                     | Change::Name(NameChange::LostAt(..))
                     | Change::Name(NameChange::Exclusion(..) | NameChange::TokenCreated(..))
+                    | Change::Name(NameChange::TokenName(..) | NameChange::FormerServer(..))
             )
         };
         if !self.rows.iter().any(is_secret) {

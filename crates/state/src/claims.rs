@@ -104,6 +104,11 @@ pub enum NameChange {
     /// The index at which a token was created, if any name was excluded then. The row is deleted
     /// with `TokenTracked`. Servers only.
     TokenCreated(TokenId, Index),
+    /// The row is deleted with `TokenTracked`. Servers only, from `Feature::NamedTokens` on.
+    TokenName(TokenId, Arc<str>),
+    /// The id and the token of a removed server, until a server joins under its name. The row is
+    /// deleted with the token. Servers only, from `Feature::ReturningServers` on.
+    FormerServer(Folded, Option<(NodeId, TokenId)>),
 }
 
 /// The tables of claims, of service limits, and of the tokens that members joined with.
@@ -118,6 +123,8 @@ pub(super) struct Names {
     pub lost_at: OrdMap<NodeId, Index>,
     pub exclusions: OrdMap<Folded, Exclusion>,
     pub token_indexes: OrdMap<TokenId, Index>,
+    pub token_names: OrdMap<TokenId, Arc<str>>,
+    pub former_servers: OrdMap<Folded, (NodeId, TokenId)>,
 }
 
 impl Names {
@@ -141,10 +148,15 @@ impl Names {
             NameChange::TokenTracked(id, false) => {
                 self.tracked_tokens.remove(id);
                 self.token_indexes.remove(id);
+                self.token_names.remove(id);
             }
             NameChange::TokenCreated(id, index) => _ = self.token_indexes.insert(*id, *index),
             NameChange::Exclusion(name, row) => {
                 _ = put_row(&mut self.exclusions, name, row.as_ref())
+            }
+            NameChange::TokenName(id, name) => _ = self.token_names.insert(*id, name.clone()),
+            NameChange::FormerServer(name, row) => {
+                put_row(&mut self.former_servers, name, row.as_ref());
             }
             NameChange::LostAt(id, index) => _ = self.lost_at.insert(*id, *index),
         }

@@ -243,6 +243,7 @@ impl Command {
                 Feature::Exclusion.level()
             }
             Command::Name(NameCommand::ExcludeName(_)) => Feature::ExcludeName.level(),
+            Command::Name(NameCommand::NamedTokenPut(_)) => Feature::NamedTokens.level(),
             Command::Name(_) => Feature::Names.level(),
             Command::ImportEtcd { .. } => Feature::EtcdImport.level(),
             Command::Replace(_) => Feature::Replace.level(),

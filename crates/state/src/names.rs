@@ -8,6 +8,7 @@
 //! This costs nothing while no name is contested. The holder has 3 s to answer, so an agent that
 //! restarts after a crash registers that much later.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +58,20 @@ pub enum NameCommand {
     Readmit(Folded),
     /// Keeps a name that no agent has from joining. Valid from `Feature::ExcludeName` on.
     ExcludeName(NodeName),
+    /// Creates a join token of any kind. Valid from `Feature::NamedTokens` on.
+    NamedTokenPut(Box<NamedTokenPut>),
+}
+
+/// A join token with all its options.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedTokenPut {
+    pub token: TokenPut,
+    pub policies: Option<Arc<[AclId]>>,
+    pub services: Option<ServiceNames>,
+    pub name: Option<Arc<str>>,
+    /// If a server has this name, it counts as having joined with the new token. A running server
+    /// never presents a token that it is given, but needs it once it loses its log.
+    pub server: Option<Folded>,
 }
 
 /// The rights of an edge that joins without a join token.
@@ -115,6 +130,24 @@ impl State {
     /// Returns the limit that a join token gives to its edges, if this is a server's state.
     pub fn token_services(&self, id: TokenId) -> Option<&ServiceNames> {
         self.names.token_services.get(&id)
+    }
+
+    /// Returns the name of a join token, if it has one and this is a server's state.
+    pub fn token_name(&self, id: TokenId) -> Option<&Arc<str>> {
+        self.names.token_names.get(&id)
+    }
+
+    /// Returns the names of the agents that last joined with each token, in order. That includes
+    /// lost members, and removed servers whose token is remembered. Only servers know this.
+    pub fn members_by_token(&self) -> BTreeMap<TokenId, BTreeSet<Folded>> {
+        let mut members: BTreeMap<TokenId, BTreeSet<Folded>> = BTreeMap::new();
+        for (id, token) in &self.names.member_tokens {
+            members.entry(*token).or_default().extend(self.agent(*id).map(|it| it.name.folded()));
+        }
+        for (name, (_, token)) in &self.names.former_servers {
+            members.entry(*token).or_default().insert(name.clone());
+        }
+        members
     }
 
     /// Returns true if the member is an edge or relay that has stopped cleanly. A server is

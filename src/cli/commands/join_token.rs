@@ -12,11 +12,17 @@ use remora_text::units::human_duration;
 use crate::cli::console::output::{self, CommonArgs};
 use crate::cli::{CliError, Result};
 
+/// Maximum number of members in a row of the table. `--json` has all.
+const MAX_LISTED_MEMBERS: usize = 5;
+
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(in crate::cli) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
+    /// Name that `list` shows, such as the token's purpose
+    #[arg(long, value_name = "NAME", conflicts_with = "offline")]
+    name: Option<String>,
     /// Role of the agents that can join with the token
     #[arg(long, value_enum, default_value = "edge")]
     role: RoleArg,
@@ -62,7 +68,7 @@ impl From<RoleArg> for Role {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// List the tokens without their secrets
+    /// List the tokens and their members, without their secrets
     List(CommonArgs),
     /// Retire a token: no agent can join with it any more
     Retire {
@@ -89,8 +95,13 @@ async fn create(args: &Args) -> Result {
         uses: args.uses,
         policies: Some(args.policies.clone()).filter(|names| !names.is_empty()),
         services: Some(args.services.clone()).filter(|names| !names.is_empty()),
+        name: args.name.clone(),
+        server: None,
     };
     let created = args.common.api.open()?.create_join_token(&request).await?;
+    if created.name != args.name {
+        note!("remora: warning: the token has no name, because some agents run an older release");
+    }
     args.common.output.print(&created, &created.token)
 }
 
@@ -111,11 +122,21 @@ fn offline(args: &Args) -> Result {
 
 async fn list(common: &CommonArgs) -> Result {
     let tokens = common.api.open()?.join_tokens().await?;
-    let titles = ["ID", "ROLE", "EXPIRES", "USES LEFT", "CREATED", "POLICIES", "SERVICES"];
+    let titles = [
+        "ID",
+        "NAME",
+        "ROLE",
+        "EXPIRES",
+        "USES LEFT",
+        "CREATED",
+        "POLICIES",
+        "SERVICES",
+        "MEMBERS",
+    ];
     common.output.print(&tokens, &output::table(titles, tokens.iter().map(row).collect()))
 }
 
-fn row(row: &JoinTokenSummary) -> [String; 7] {
+fn row(row: &JoinTokenSummary) -> [String; 9] {
     let expires = match row.expires_in_s {
         None => "never".to_owned(),
         Some(0) => "expired".to_owned(),
@@ -133,7 +154,19 @@ fn row(row: &JoinTokenSummary) -> [String; 7] {
         Some(names) => names.iter().map(Folded::as_str).collect::<Vec<_>>().join(" "),
     };
     let role = row.role.as_str().to_owned();
-    [row.id.clone(), role, expires, uses, made.to_owned(), row.policies.join(" "), services]
+    let name = row.name.clone().unwrap_or_default();
+    let policies = row.policies.join(" ");
+    let members = abbreviate(&row.members);
+    [row.id.clone(), name, role, expires, uses, made.to_owned(), policies, services, members]
+}
+
+fn abbreviate(members: &[String]) -> String {
+    match members.split_at_checked(MAX_LISTED_MEMBERS) {
+        Some((listed, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", listed.join(" "), rest.len())
+        }
+        _ => members.join(" "),
+    }
 }
 
 async fn retire(common: &CommonArgs, text: &str) -> Result {
@@ -165,18 +198,22 @@ mod tests {
                 r#"{"id": "0123456789abcdef", "role": "edge", "expires_in_s": null,
                     "uses_left": null, "offline": true, "founding": false}"#
             ),
-            "0123456789abcdef|edge|never|any|offline||(any)"
+            "0123456789abcdef||edge|never|any|offline||(any)|"
         );
         assert_eq!(
             listed(
                 r#"{"id": "1", "role": "server", "expires_in_s": 3660, "uses_left": 2,
                     "offline": true, "founding": true}"#
             ),
-            "1|server|in 1h 1m|2|offline, bootstrapped the cluster||(any)"
+            "1||server|in 1h 1m|2|offline, bootstrapped the cluster||(any)|"
         );
         let over = r#"{"id": "1", "role": "relay", "expires_in_s": 0, "uses_left": 0,
                        "offline": false, "founding": false, "policies": ["web", "db"],
-                       "services": ["api", "web"]}"#;
-        assert_eq!(listed(over), "1|relay|expired|0|online|web db|api web");
+                       "services": ["api", "web"], "name": "shop",
+                       "members": ["a", "b", "c", "d", "e", "f", "g"]}"#;
+        assert_eq!(
+            listed(over),
+            "1|shop|relay|expired|0|online|web db|api web|a b c d e and 2 more"
+        );
     }
 }

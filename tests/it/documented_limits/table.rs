@@ -190,6 +190,7 @@ pub fn documented() -> Vec<Limit> {
         RELAYED_CONNECTIONS "Connections to servers through one relay"
         JOIN_TOKENS "Join tokens, including expired ones"
         JOIN_TOKEN_SERVICES "Services per join token"
+        JOIN_TOKEN_NAME "Name of a join token"
         IMPORTED_TOKENS "Records of imported ACL tokens"
         EXCLUDED_NAMES "Removed agents that are kept out"
         EDGE_PROBLEMS "Problems that an edge reports to the servers"

@@ -9,8 +9,10 @@ use axum::extract::Path;
 use remora_admin_api::{JoinTokenRequest, JoinTokenSummary, NewJoinToken, RetireResponse};
 use remora_cluster::{Cluster, Consistency};
 use remora_identity::JoinToken;
-use remora_model::{AclId, ClusterTime, Folded, Role, TokenId, limits, validate_service_name};
-use remora_state::names::{NameCommand, ServiceNames};
+use remora_model::{
+    AclId, ClusterTime, Feature, Folded, Role, TokenId, limits, validate_service_name,
+};
+use remora_state::names::{NameCommand, NamedTokenPut, ServiceNames};
 use remora_state::{Command, State, TokenDef, TokenPut, TokenRow};
 
 use super::{ApiError, Json, Result, parse};
@@ -29,6 +31,7 @@ pub(super) async fn create(parts: AdminState, body: RequestBody) -> Result<Json<
     let cluster = &parts.cluster;
     cluster.require_server()?;
     let (ttl, uses) = ttl_and_uses(&request)?;
+    check_name_and_server(&request)?;
     let policies = policies(&cluster.snapshot(), &request)?;
     let services = services(&cluster.snapshot(), &request)?;
     let root = cluster.snapshot().identity().root.ok_or_else(|| {
@@ -42,7 +45,19 @@ pub(super) async fn create(parts: AdminState, body: RequestBody) -> Result<Json<
     let def = TokenDef { id: token.id(), role: request.role, public };
     check_token_limit(cluster)?;
     let put = TokenPut { def, ttl, uses };
+    let has_names = cluster.snapshot().supports(Feature::NamedTokens);
+    let name = request.name.filter(|_| has_names);
     let command = match (services.clone(), policies) {
+        (services, policies) if has_names => {
+            let named = NamedTokenPut {
+                token: put,
+                policies,
+                services,
+                name: name.as_deref().map(Arc::from),
+                server: request.server.as_deref().map(Folded::new),
+            };
+            Command::Name(NameCommand::NamedTokenPut(Box::new(named)))
+        }
         (None, None) => Command::TokenPut(put),
         (None, Some(policies)) => Command::PolicyTokenPut(put, policies),
         (Some(services), policies) => {
@@ -53,6 +68,7 @@ pub(super) async fn create(parts: AdminState, body: RequestBody) -> Result<Json<
     tracing::info!(id = %token.id(), role = request.role.as_str(), "join token created");
     Ok(Json(NewJoinToken {
         id: token.id().to_string(),
+        name,
         role: request.role,
         token: token.reveal().to_string(),
         expires_in_s: ttl.map(|ttl| ttl.as_secs()),
@@ -60,6 +76,20 @@ pub(super) async fn create(parts: AdminState, body: RequestBody) -> Result<Json<
         policies: request.policies.unwrap_or_default(),
         services,
     }))
+}
+
+fn check_name_and_server(request: &JoinTokenRequest) -> Result<()> {
+    let max = limits::JOIN_TOKEN_NAME;
+    if let Some(name) = &request.name
+        && (name.is_empty() || name.len() > max || name.contains(char::is_control))
+    {
+        let why = format!("name: must have 1 to {max} bytes, and no control characters");
+        return Err(ApiError::Request(why));
+    }
+    if request.server.is_some() && request.role != Role::Server {
+        return Err(ApiError::Request("server: needs the role server".to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns the services to which the request limits the token, if it does.
@@ -167,10 +197,17 @@ pub(super) async fn list(parts: AdminState) -> Result<Json<Vec<JoinTokenSummary>
     let read = parts.cluster.read(Consistency::Linearizable).await;
     let state = read.map_err(|error| ApiError::Failed(error.to_string()))?;
     let now = parts.cluster.now();
-    Ok(Json(state.tokens().map(|row| describe(&state, row, now)).collect()))
+    let members = state.members_by_token();
+    let rows = state.tokens().map(|row| describe(&state, row, members.get(&row.def.id), now));
+    Ok(Json(rows.collect()))
 }
 
-fn describe(state: &State, row: &TokenRow, now: ClusterTime) -> JoinTokenSummary {
+fn describe(
+    state: &State,
+    row: &TokenRow,
+    members: Option<&BTreeSet<Folded>>,
+    now: ClusterTime,
+) -> JoinTokenSummary {
     let name = |id: &AclId| {
         state.acl().policy(*id).map_or_else(|| id.to_string(), |policy| policy.name.to_string())
     };
@@ -178,7 +215,9 @@ fn describe(state: &State, row: &TokenRow, now: ClusterTime) -> JoinTokenSummary
     JoinTokenSummary {
         policies: policies.map(name).collect(),
         services: state.token_services(row.def.id).cloned(),
+        members: members.into_iter().flatten().map(ToString::to_string).collect(),
         id: row.def.id.to_string(),
+        name: state.token_name(row.def.id).map(ToString::to_string),
         role: row.def.role,
         expires_in_s: row.ends.map(|ends| ends.since(now).as_millis().div_ceil(1000) as u64),
         uses_left: row.left,

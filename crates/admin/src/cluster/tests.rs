@@ -86,7 +86,7 @@ impl Harness {
 #[tokio::test(start_paused = true)]
 async fn a_join_token_is_revealed_once_and_admits_an_agent() {
     let harness = harness();
-    let request = r#"{"role": "relay", "ttl": "2h", "uses": 2}"#;
+    let request = r#"{"role": "relay", "ttl": "2h", "uses": 2, "name": "rack 1"}"#;
     let (status, made) = harness.ask("POST", "/admin/join-token", request).await;
     assert_eq!(status, 200, "{made}");
     let token = JoinToken::parse(made["token"].as_str().expect("a token")).expect("a token");
@@ -102,6 +102,8 @@ async fn a_join_token_is_revealed_once_and_admits_an_agent() {
     assert_eq!(all.len(), 4);
     let ours = all.iter().find(|row| row["id"] == made["id"]).expect("it is listed");
     assert_eq!((&ours["role"], &ours["uses_left"]), (&json!("relay"), &json!(1)));
+    assert_eq!((&ours["name"], &ours["members"]), (&json!("rack 1"), &json!(["r1"])));
+    assert_eq!(all.iter().filter(|row| row["members"] == json!([])).count(), 3);
     assert!(ours["expires_in_s"].as_u64().is_some_and(|s| (7000..=7200).contains(&s)), "{ours}");
     let text = listed.to_string();
     for token in harness.offline.all().into_iter().chain([&token]) {
@@ -123,6 +125,9 @@ async fn ttl_and_uses_default_by_role_and_are_validated() {
     for (bad, word) in [
         (r#"{"role": "voter"}"#, "voter"),
         (r#"{"ttl": "soon"}"#, "ttl"),
+        (r#"{"name": ""}"#, "name"),
+        (r#"{"name": "a\nb"}"#, "name"),
+        (r#"{"server": "n1"}"#, "role server"),
         (r#"{"ttl": "0s"}"#, "ttl"),
         (r#"{"ttl": "11years"}"#, "ttl"),
         (r#"{"uses": 0}"#, "uses"),

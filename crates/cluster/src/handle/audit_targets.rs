@@ -18,6 +18,9 @@ pub(super) fn targets(command: &Command) -> Vec<String> {
         | Command::Name(NameCommand::TokenPut { token, .. }) => {
             vec![format!("join-token:{}", token.def.id)]
         }
+        Command::Name(NameCommand::NamedTokenPut(named)) => {
+            vec![format!("join-token:{}", named.token.def.id)]
+        }
         Command::TokenRetire(id) => vec![format!("join-token:{id}")],
         _ => Vec::new(),
     }

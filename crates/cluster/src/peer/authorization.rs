@@ -309,6 +309,7 @@ fn permission_for(command: &Command) -> CommandPermission {
             | NameCommand::Exclude(_)
             | NameCommand::ExcludeName(_)
             | NameCommand::Readmit(_)
+            | NameCommand::NamedTokenPut(_)
             | NameCommand::ReportRival { .. }
             | NameCommand::TokenPut { .. },
         )

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use remora_identity::{DataDir, Identity};
+use remora_identity::{DataDir, Identity, JoinToken};
 use remora_lifecycle::Level;
 use remora_lifecycle::disk::RealDisk;
-use remora_model::{LogMark, NodeId, NodeName};
-use remora_state::Command;
+use remora_model::{LogMark, NodeId, NodeName, Role};
+use remora_state::{Command, TokenDef, TokenPut};
 
 use super::world::{Agent, World, until};
 use crate::backend::Backend;
@@ -47,6 +47,28 @@ async fn a_server_without_its_log_joins_again_as_a_new_one() {
     let config = agents.remove(2).stop().await;
     let mark = identity(&world, "s3").log.unwrap();
     assert!(mark.floor > 0, "{mark:?}");
+    std::fs::remove_dir_all(world.path("s3").join("wal")).unwrap();
+    rejoins_as_new(&world, &mut agents, config).await;
+    for agent in agents {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_without_its_log_joins_again_with_its_used_up_token() {
+    let world = World::new();
+    let mut agents = world.servers(2).await;
+    let root = agents[0].cluster.snapshot().identity().root.unwrap();
+    let token = JoinToken::generate(Role::Server, root).unwrap();
+    let public = token.key().unwrap().public().to_vec().into();
+    let def = TokenDef { id: token.id(), role: Role::Server, public };
+    let put = Command::TokenPut(TokenPut { def, ttl: None, uses: Some(1) });
+    agents[0].cluster.decide(put).await.unwrap();
+    agents[0].put("kept", "v").await;
+    let config = crate::Config { token: Some(token), ..world.server("s3", &[agents[0].addr()]) };
+    let third = Agent::start(config).await;
+    until("it votes", || third.cluster.cluster_status().voters.len() == 3).await;
+    let config = third.stop().await;
     std::fs::remove_dir_all(world.path("s3").join("wal")).unwrap();
     rejoins_as_new(&world, &mut agents, config).await;
     for agent in agents {

@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_model::{AclId, ClusterTime, Feature, Member, NodeId, Role, TokenId, limits};
+use remora_model::{AclId, ClusterTime, Feature, Folded, Member, NodeId, Role, TokenId, limits};
 
 use super::change_set::{ChangeSet, change_identity};
+use super::service_limit;
 use crate::State;
 use crate::change::Change;
 use crate::claims::NameChange;
 use crate::command::{Admission, CommandRejected, Outcome, TokenPut, Trust};
+use crate::names::NamedTokenPut;
 use crate::rows::TokenRow;
 
 /// Returns the bootstrap join token: the one whose key the cluster was created with, if any.
@@ -64,7 +66,9 @@ impl TokenRow {
 fn retire_spent(change_set: &mut ChangeSet<'_>) -> Result<(), CommandRejected> {
     let base = change_set.base();
     let now = change_set.stamp();
-    let in_use: BTreeSet<&TokenId> = base.names.member_tokens.values().collect();
+    let of_former_servers = base.names.former_servers.values().map(|(_, token)| token);
+    let in_use: BTreeSet<&TokenId> =
+        base.names.member_tokens.values().chain(of_former_servers).collect();
     for (id, row) in &base.tokens {
         if row.is_spent(now) && base.names.tracked_tokens.contains(id) && !in_use.contains(id) {
             retire(change_set, *id)?;
@@ -88,6 +92,62 @@ pub(super) fn put_for(
     let outcome = put(change_set, token)?;
     change_set.push(Change::TokenPolicies(token.def.id, Some(policies.clone())));
     Ok(outcome)
+}
+
+pub(super) fn put_named(
+    change_set: &mut ChangeSet<'_>,
+    named: &NamedTokenPut,
+) -> Result<Outcome, CommandRejected> {
+    let NamedTokenPut { token, policies, services, name, server } = named;
+    let outcome = match (policies, services) {
+        (_, Some(services)) => {
+            service_limit::put_token(change_set, token, policies.as_ref(), services)?
+        }
+        (Some(policies), None) => put_for(change_set, token, policies)?,
+        (None, None) => put(change_set, token)?,
+    };
+    if let Some(name) = name {
+        change_set.push(Change::Name(NameChange::TokenName(token.def.id, name.clone())));
+    }
+    let base = change_set.base();
+    let member = server.as_ref().and_then(|name| base.member_named(name.as_str()));
+    if let Some(member) = member.filter(|member| member.role == Role::Server) {
+        if token.def.role != Role::Server {
+            return Err(CommandRejected::TokenRole { token: token.def.role, asked: Role::Server });
+        }
+        give(change_set, member.id, token.def.id);
+    }
+    Ok(outcome)
+}
+
+/// Remembers the token of a server that is being removed. A server that has lost its log is removed
+/// before it joins again, and any time can pass in between.
+pub(super) fn remember_server(change_set: &mut ChangeSet<'_>, id: NodeId) {
+    let base = change_set.base();
+    let Some(server) = base.member(id).filter(|member| member.role == Role::Server) else { return };
+    let token = base.names.member_tokens.get(&id).and_then(|token| base.token(*token));
+    // An offline token is never spent.
+    let Some(token) = token.filter(|row| !row.offline && base.supports(Feature::ReturningServers))
+    else {
+        return;
+    };
+    let former = &base.names.former_servers;
+    if former.len() >= limits::JOIN_TOKENS
+        && let Some((oldest, _)) = former.iter().min_by_key(|(_, (id, _))| *id)
+    {
+        change_set.push(Change::Name(NameChange::FormerServer(oldest.clone(), None)));
+    }
+    let row = Some((id, token.def.id));
+    change_set.push(Change::Name(NameChange::FormerServer(server.name.folded(), row)));
+}
+
+/// Forgets the token of the removed server whose name another server gets.
+pub(super) fn forget_former_server(change_set: &mut ChangeSet<'_>, admission: &Admission) {
+    let name = admission.name.folded();
+    if admission.role == Role::Server && change_set.base().names.former_servers.contains_key(&name)
+    {
+        change_set.push(Change::Name(NameChange::FormerServer(name, None)));
+    }
 }
 
 /// Records the join token that a member presents, and gives the member its policies.
@@ -134,6 +194,11 @@ pub(super) fn retire(
         }
         if has_policies {
             change_set.push(Change::TokenPolicies(id, None));
+        }
+        for (name, (_, token)) in &change_set.base().names.former_servers {
+            if *token == id {
+                change_set.push(Change::Name(NameChange::FormerServer(name.clone(), None)));
+            }
         }
         return Ok(Outcome::Done);
     }
@@ -185,6 +250,9 @@ fn is_returning(
     token: &TokenRow,
     known: Option<&Member>,
 ) -> bool {
+    if known.is_none() && admission.role == Role::Server {
+        return is_returning_server(state, &admission.name.folded(), token.def.id);
+    }
     let name = admission.name.as_str();
     let namesake = state.member_named(name).or_else(|| state.lost_member_named(name));
     let namesake = namesake.map(|member| &**member);
@@ -197,6 +265,21 @@ fn is_returning(
     let mut affected = known.into_iter().chain(namesake);
     !state.supports(Feature::MemberTokens)
         || affected.all(|member| joined_with(state, member, token.def.id, admission.role))
+}
+
+/// Returns true if the last server of this name joined with this token, and no operator has removed
+/// it. The answer is the same before and after its successor has had it removed.
+fn is_returning_server(state: &State, name: &Folded, token: TokenId) -> bool {
+    let last = match state.member_named(name.as_str()) {
+        Some(member) if member.role == Role::Server => {
+            state.names.member_tokens.get(&member.id).map(|own| (member.id, *own))
+        }
+        Some(_) => None,
+        None => state.names.former_servers.get(name).copied(),
+    };
+    let excluded = state.names.exclusions.get(name).and_then(|row| row.server);
+    state.supports(Feature::ReturningServers)
+        && last.is_some_and(|(id, own)| own == token && excluded != Some(id))
 }
 
 /// Returns true if the member joined with this token. That is unknown if both are older than

@@ -73,6 +73,7 @@ pub(super) fn add(
         id
     };
     put(change_set, member(id, admission));
+    join_tokens::forget_former_server(change_set, admission);
     if let Some(JoinGrant { policies, services }) = grant {
         join_tokens::forget(change_set, id);
         change_set.push(Change::MemberPolicies(id, Some(policies.clone())));
@@ -257,6 +258,7 @@ pub(super) fn remove(
     };
     remove_nodes_of(change_set, id);
     change_set.push(gone);
+    join_tokens::remember_server(change_set, id);
     forget(change_set, id);
     Ok(Outcome::Done)
 }

@@ -7,7 +7,7 @@ use remora_access::Denied;
 use remora_model::{ClusterTime, Feature, Folded, Health, Member, NodeId, Source};
 
 use super::change_set::ChangeSet;
-use super::{catalog, exclusions, members, service_limit};
+use super::{catalog, exclusions, join_tokens, members, service_limit};
 use crate::State;
 use crate::catalog::agent_health::PRESENCE_CHECK;
 use crate::change::Change;
@@ -50,6 +50,7 @@ pub(super) fn evaluate(
         NameCommand::Exclude(id) => exclusions::exclude(change_set, *id),
         NameCommand::ExcludeName(name) => exclusions::exclude_name(change_set, name),
         NameCommand::Readmit(name) => Ok(exclusions::readmit(change_set, name)),
+        NameCommand::NamedTokenPut(named) => join_tokens::put_named(change_set, named),
         NameCommand::TokenPut { token, policies, services } => {
             service_limit::put_token(change_set, token, policies.as_ref(), services)
         }

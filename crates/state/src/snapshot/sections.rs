@@ -89,6 +89,9 @@ const LOST_AT: u8 = 141;
 const EXCLUSIONS: u8 = 142;
 const TOKEN_INDEXES: u8 = 143;
 const IMPORTED_TOKENS: u8 = 144;
+/// Both are absent below feature level 8.
+const TOKEN_NAMES: u8 = 145;
+const FORMER_SERVERS: u8 = 146;
 
 /// Writes every row of a part of the state.
 pub(super) fn write(
@@ -150,6 +153,8 @@ pub(super) fn write(
             state.names.exclusions.iter().try_for_each(|row| out.row(EXCLUSIONS, &row))?;
             state.names.token_indexes.iter().try_for_each(|row| out.row(TOKEN_INDEXES, &row))?;
             state.imported_tokens.iter().try_for_each(|row| out.row(IMPORTED_TOKENS, &row))?;
+            state.names.token_names.iter().try_for_each(|row| out.row(TOKEN_NAMES, &row))?;
+            state.names.former_servers.iter().try_for_each(|row| out.row(FORMER_SERVERS, &row))?;
             if let Some(record) = &state.import {
                 out.row(IMPORT, &record.head)?;
                 record.own_keys.iter().try_for_each(|key| out.row(IMPORT_OWN_KEYS, key))?;
@@ -283,6 +288,8 @@ impl Tables {
             LOST_AT => load(rows, &mut self.state.names.lost_at),
             EXCLUSIONS => load(rows, &mut self.state.names.exclusions),
             TOKEN_INDEXES => load(rows, &mut self.state.names.token_indexes),
+            TOKEN_NAMES => load(rows, &mut self.state.names.token_names),
+            FORMER_SERVERS => load(rows, &mut self.state.names.former_servers),
             IMPORT => each(rows, |head| self.import.get_or_insert_default().head = head),
             IMPORT_OWN_KEYS => each(rows, |key: Key| {
                 self.import.get_or_insert_default().own_keys.insert(key);

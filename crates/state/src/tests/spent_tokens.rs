@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use remora_model::{AclId, ClusterTime, Folded, NodeId, NodeName, Role, TokenId};
+use remora_model::{AclId, ClusterTime, Feature, Folded, NodeId, NodeName, Role, TokenId};
 
 use super::{TestStore, founder};
 use crate::claims::NameChange;
-use crate::names::NameCommand;
+use crate::names::{NameCommand, NamedTokenPut};
 use crate::{
     Admission, Change, Command, CommandRejected, Outcome, SnapshotScope, State, TokenDef, TokenPut,
 };
@@ -181,6 +181,99 @@ fn edges_do_not_learn_the_tokens_of_members() {
     join(&mut store, "a", NONCE, token(OWN, Role::Edge, End::Expired));
     assert!(store.entries.iter().any(|entry| entry.rows.iter().any(is_token_record)));
     assert!(!store.entries.iter().any(|entry| entry.shared().rows.iter().any(is_token_record)));
+}
+
+fn cluster_at(level: u32) -> TestStore {
+    let mut store = cluster();
+    store.state.identity.level = level;
+    store
+}
+
+fn server(name: &str, nonce: u128, token: TokenId) -> Admission {
+    Admission { level: crate::LEVEL, ..admission(name, nonce, Role::Server, token) }
+}
+
+/// Returns a cluster whose servers `a` and `b` have joined with `OWN` and `FOREIGN`, and the id of `a`.
+fn with_servers(level: u32, end: End) -> (TestStore, NodeId) {
+    let mut store = cluster_at(level);
+    for id in [OWN, FOREIGN] {
+        store.apply(START, Command::TokenPut(token(id, Role::Server, end)));
+    }
+    admit(&mut store, START, server("b", 30, FOREIGN));
+    let id = admit(&mut store, START, server("a", NONCE, OWN));
+    (store, id)
+}
+
+fn reload(store: &mut TestStore) {
+    let snapshot = store.state.encode(SnapshotScope::Server);
+    store.state = State::decode(&snapshot, SnapshotScope::Server).unwrap();
+}
+
+#[test]
+fn a_server_that_has_lost_its_log_returns_with_its_spent_token() {
+    for end in [End::Expired, End::UsedUp] {
+        let (mut store, mut id) = with_servers(Feature::ReturningServers.level(), end);
+        for nonce in [21, 22] {
+            // This rejection makes the responding server remove the old member.
+            let taken = CommandRejected::NameTaken(NodeName::new("A").unwrap());
+            let join = Command::Name(NameCommand::Join(server("A", nonce, OWN)));
+            assert_eq!(store.apply(LATE, join), Outcome::Refused(taken));
+            assert_spent(&store, server("a", nonce, FOREIGN));
+            store.apply(LATE, Command::RemoveMember(id));
+            reload(&mut store);
+            for (name, token) in [("a", FOREIGN), ("b", OWN), ("n1", OWN), ("new", OWN)] {
+                assert_spent(&store, server(name, nonce, token));
+            }
+            assert_spent(&store, Admission { role: Role::Edge, ..server("a", nonce, OWN) });
+            id = admit(&mut store, LATE, server("A", nonce, OWN));
+            assert!(store.state.names.former_servers.is_empty());
+        }
+        store.apply(LATE, Command::RemoveMember(id));
+        store.apply(LATE, Command::TokenRetire(OWN));
+        assert!(store.state.names.former_servers.is_empty());
+        let is_former = |row: &Change| matches!(row, Change::Name(NameChange::FormerServer(..)));
+        assert!(!store.entries.iter().any(|entry| entry.shared().rows.iter().any(is_former)));
+    }
+}
+
+#[test]
+fn below_the_feature_level_a_new_server_needs_a_valid_token() {
+    let (mut store, id) = with_servers(Feature::ReturningServers.level() - 1, End::UsedUp);
+    assert_spent(&store, server("a", 21, OWN));
+    store.apply(LATE, Command::RemoveMember(id));
+    assert!(store.state.names.former_servers.is_empty());
+}
+
+#[test]
+fn a_spent_token_does_not_undo_the_removal_by_an_operator() {
+    let (mut store, id) = with_servers(Feature::ReturningServers.level(), End::Expired);
+    store.apply(START, Command::Name(NameCommand::Exclude(id)));
+    store.apply(START, Command::RemoveMember(id));
+    assert_spent(&store, server("a", 21, OWN));
+    store.apply(LATE, Command::Name(NameCommand::Readmit(Folded::new("a"))));
+    admit(&mut store, LATE, server("a", 21, OWN));
+}
+
+#[test]
+fn a_running_server_can_return_with_a_token_that_was_created_for_it() {
+    let renewed = TokenId(12);
+    let (mut store, id) = with_servers(Feature::NamedTokens.level(), End::Expired);
+    let named = NamedTokenPut {
+        token: token(renewed, Role::Server, End::Expired),
+        policies: None,
+        services: None,
+        name: Some("for a".into()),
+        server: Some(Folded::new("a")),
+    };
+    let put = Command::Name(NameCommand::NamedTokenPut(Box::new(named)));
+    assert_eq!(store.apply(START, put), Outcome::Done);
+    store.apply(LATE, Command::RemoveMember(id));
+    reload(&mut store);
+    assert_eq!(store.state.token_name(renewed), Some(&Arc::from("for a")));
+    assert_spent(&store, server("a", 21, OWN));
+    admit(&mut store, LATE, server("a", 21, renewed));
+    store.apply(LATE, Command::TokenRetire(renewed));
+    assert_eq!(store.state.token_name(renewed), None);
 }
 
 fn is_token_record(change: &Change) -> bool {

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, ensure};
 use serde_json::{Value, json};
 
-use remora_admin_api::JoinTokenRequest;
-use remora_model::Role;
+use remora_admin_api::{JoinTokenRequest, JoinTokenSummary};
+use remora_client::Client;
+use remora_identity::JoinToken;
+use remora_model::{Feature, Role, TokenId};
 
 use super::init::{ADMIN, MANAGEMENT_TOKEN, Server};
 use super::{CONFIG, JOIN_TOKEN, install_commands, read, write, write_installer};
@@ -16,10 +18,10 @@ use crate::cli::connection::ApiArgs;
 use crate::cli::console::output;
 
 const CA_KEY: &str = "api-ca.key";
-/// A server needs its token again whenever it loses its log. A short-lived one would protect nothing,
-/// because the management token lies beside it.
-const TOKEN_TTL: &str = "3650d";
-const TOKEN_USES: u64 = 1000;
+/// A server needs its token again whenever it loses its log. Below `Feature::ReturningServers`, the
+/// token must then still be valid.
+const UPGRADE_TOKEN_TTL: &str = "3650d";
+const UPGRADE_TOKEN_USES: u64 = 1000;
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
@@ -63,26 +65,84 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     set_addresses(&mut config, server, own.is_none(), addresses)
         .context("cluster.join is not a list")?;
 
-    let request = JoinTokenRequest {
-        role: Role::Server,
-        ttl: Some(TOKEN_TTL.to_owned()),
-        uses: Some(TOKEN_USES),
-        policies: None,
-        services: None,
-    };
-    let token = api.create_join_token(&request).await?;
+    let node = config["node"].as_str().context("the config has no `node`")?.to_lowercase();
+    let earlier = find_earlier_tokens(&api, &configs, &target, &node).await?;
+    let token = create_token(&api, &node).await?;
     for name in [MANAGEMENT_TOKEN, CA_KEY] {
         write(&target, name, read(&source.join(name))?)?;
     }
-    write(&target, JOIN_TOKEN, format!("{}\n", token.token))?;
+    write(&target, JOIN_TOKEN, format!("{token}\n"))?;
     write_installer(&target)?;
     write(&target, CONFIG, serde_saphyr::to_string(&config).context(CONFIG)?)?;
     let admin = dir.join(ADMIN);
     if let Ok(env) = read(&admin.join("env")) {
         write(&admin, "env", add_host(&env, &server.url_host()))?;
     }
+    // Last, so that an interrupted run leaves no retired token in the directory.
+    for id in earlier {
+        api.retire_join_token(id).await?;
+        output::print(&format!("retired the server's earlier join token {id}"))?;
+    }
     let install = install_commands(&target, &server.address());
     output::print(&format!("wrote {}. Install it:\n{install}", target.display()))
+}
+
+fn token_name(node: &str) -> String {
+    format!("servers-add-{node}")
+}
+
+/// Returns a new token, by default for one use within a day.
+async fn create_token(api: &Client, node: &str) -> Result<String> {
+    let is_upgrading = !api.supports(Feature::ReturningServers).await?;
+    let request = JoinTokenRequest {
+        role: Role::Server,
+        ttl: is_upgrading.then(|| UPGRADE_TOKEN_TTL.to_owned()),
+        uses: is_upgrading.then_some(UPGRADE_TOKEN_USES),
+        policies: None,
+        services: None,
+        name: Some(token_name(node)),
+        server: Some(node.to_owned()),
+    };
+    let token = api.create_join_token(&request).await?.value.token;
+    if is_upgrading {
+        note!(
+            "remora: warning: the join token is valid for ten years, because some agents run an older release: repeat this command after the upgrade"
+        );
+    }
+    Ok(token)
+}
+
+/// Returns the tokens that earlier runs have created for this server.
+async fn find_earlier_tokens(
+    api: &Client,
+    configs: &[(PathBuf, Value)],
+    target: &Path,
+    node: &str,
+) -> Result<Vec<TokenId>> {
+    let others = configs.iter().filter(|(dir, _)| dir.as_path() != target);
+    let shared: Vec<TokenId> = others.filter_map(|(dir, _)| read_token_id(dir)).collect();
+    let stored = read_token_id(target);
+    let tokens = api.join_tokens().await?;
+    let earlier = tokens.iter().filter(|token| is_earlier(token, stored, node));
+    let ids = earlier.filter_map(|token| TokenId::parse(&token.id));
+    Ok(ids.filter(|id| !shared.contains(id)).collect())
+}
+
+fn read_token_id(dir: &Path) -> Option<TokenId> {
+    let text = read(&dir.join(JOIN_TOKEN)).ok()?;
+    JoinToken::parse(&text).ok().map(|token| token.id())
+}
+
+/// `stored` is the token in the server's directory. Only that identifies a token without a name.
+fn is_earlier(token: &JoinTokenSummary, stored: Option<TokenId>, node: &str) -> bool {
+    let is_own = match &token.name {
+        Some(name) => *name == token_name(node),
+        None => stored.is_some_and(|id| id.to_string() == token.id),
+    };
+    is_own
+        && token.role == Role::Server
+        && !token.offline
+        && token.members.iter().all(|member| member == node)
 }
 
 /// Returns the directory and the config of each server, in the order of their names.
@@ -131,4 +191,31 @@ fn add_host(env: &str, host: &str) -> String {
         _ => format!("{line}\n"),
     });
     lines.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_token_of_this_server_alone_is_retired() {
+        let id = TokenId(7);
+        for (field, value, stored, expected) in [
+            ("name", json!("servers-add-s4"), None, true),
+            ("name", json!("servers-add-s5"), Some(id), false),
+            ("name", Value::Null, Some(id), true),
+            ("name", Value::Null, Some(TokenId(8)), false),
+            ("members", json!(["s4", "s5"]), Some(id), false),
+            ("offline", json!(true), Some(id), false),
+            ("role", json!("edge"), Some(id), false),
+        ] {
+            let mut token = json!({
+                "id": id.to_string(), "role": "server", "members": ["s4"],
+                "offline": false, "founding": false,
+            });
+            token[field] = value;
+            let token: JoinTokenSummary = serde_json::from_value(token).unwrap();
+            assert_eq!(is_earlier(&token, stored, "s4"), expected, "{token:?}");
+        }
+    }
 }

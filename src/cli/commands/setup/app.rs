@@ -14,7 +14,7 @@ use remora_admin_api::JoinTokenRequest;
 use remora_client::{Client, ObjectKind};
 use remora_config::Advertise;
 use remora_identity::{JoinToken, digest_of};
-use remora_model::{Role, host_of};
+use remora_model::{Role, host_of, limits};
 
 use super::app_plan::{Description, Plan};
 use super::{CONFIG, JOIN_TOKEN, install_commands, write, write_installer};
@@ -93,6 +93,9 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     }
     if !has_token {
         let request = JoinTokenRequest {
+            name: Some(format!("app-{}", services.join("+")))
+                .filter(|name| name.len() <= limits::JOIN_TOKEN_NAME),
+            server: None,
             role: Role::Edge,
             ttl: None,
             uses: None,
