@@ -220,6 +220,42 @@ fn servers_add_leaves_one_short_lived_token() {
 }
 
 #[test]
+fn servers_add_needs_the_directory_of_the_cluster_that_it_calls() {
+    let new_key = "cp other/s1/api-ca.key copy/s1/";
+    let stale_token = "cp other/s1/management-token copy/s1/; cp other/admin/m* copy/admin/";
+    let same_token = "cp other/s1/api-ca.key copy/s1/; cp other/admin/ca.crt copy/admin/";
+    // Whether the copy is accepted with the server's own certificate or none, and with an issued one.
+    let table = [
+        ("true", [true, true]),
+        ("cp -a other/. copy", [false, false]),
+        ("cp other/s1/join-token copy/s1/", [true, true]),
+        ("sed -i s/dc1/dc2/ copy/s1/remora.yaml", [false, false]),
+        (new_key, [true, true]),
+        (stale_token, [false, true]),
+        (same_token, [true, false]),
+    ];
+    for issues_certificates in [false, true] {
+        let shell = Agent::start(AgentSpec::server("shell"));
+        let server = initialized(&shell, issues_certificates);
+        let effects = as_admin(
+            "find copy -type f | sort | xargs sha256sum; remora join-token list | cut -c -16",
+        );
+        for (change, is_accepted) in table {
+            run_ok(&server, &format!("set -e; rm -rf copy; cp -a cluster copy; {change}"));
+            let add = as_admin("remora servers add s2 --dir copy");
+            if is_accepted[usize::from(issues_certificates)] {
+                run_ok(&server, &add);
+                continue;
+            }
+            let before = run_ok(&server, &effects);
+            let (code, error) = fails(&server, &add);
+            assert!(code == Some(1) && error.contains("another cluster"), "{change}: {error}");
+            assert_eq!(run_ok(&server, &effects), before, "{change}");
+        }
+    }
+}
+
+#[test]
 fn app_replaces_nothing_that_it_has_not_written() {
     let server = secured(AgentSpec::server("server"));
     run_ok(&server, &as_admin("remora app web:80; echo 'meta: { a: b }' >> app-web/remora.yaml"));

@@ -21,5 +21,5 @@ pub use client_files::ClientFiles;
 pub use client_name::ClientName;
 pub use connector::{HandshakeError, TlsConnector};
 pub use error_text::{certificate_fault, is_alert, is_not_tls, tls_error_text};
-pub use pem::{PemError, read_private_key};
+pub use pem::{PemError, certified_keys, read_private_key};
 pub use server::{AcceptError, CertificateSource, ServerTls, TlsFiles};

@@ -51,6 +51,13 @@ pub fn read_private_key(setting: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>
     Ok(Zeroizing::new(pem.private_key()?.1.secret_der().to_vec()))
 }
 
+/// Returns the public key of each certificate in a PEM text, in DER. An invalid text has none.
+pub fn certified_keys(text: &str) -> Vec<Vec<u8>> {
+    let certificates = Pem::of_text("", text).certificates().unwrap_or_default();
+    let keys = certificates.iter().filter_map(|(_, der)| public_key(der).ok());
+    keys.map(|key| key.as_ref().to_vec()).collect()
+}
+
 /// The UTF-8 byte order mark, with which some editors begin a file.
 const BOM: &[u8] = b"\xef\xbb\xbf";
 

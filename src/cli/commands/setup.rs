@@ -3,6 +3,7 @@
 pub(super) mod add_server;
 pub(super) mod app;
 mod app_plan;
+mod cluster_dir;
 pub(super) mod init;
 
 use std::fs::Permissions;

@@ -1,9 +1,8 @@
 //! `remora servers add`: prepares the directory of a new or replaced server of `remora init`.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow};
 use serde_json::{Value, json};
 
 use remora_admin_api::{JoinTokenRequest, JoinTokenSummary};
@@ -11,13 +10,13 @@ use remora_client::Client;
 use remora_identity::JoinToken;
 use remora_model::{Feature, Role, TokenId};
 
+use super::cluster_dir::{CA_KEY, ClusterDir};
 use super::init::{ADMIN, MANAGEMENT_TOKEN, Server};
 use super::{CONFIG, JOIN_TOKEN, install_commands, read, write, write_installer};
 use crate::cli::Result;
 use crate::cli::connection::ApiArgs;
 use crate::cli::console::output;
 
-const CA_KEY: &str = "api-ca.key";
 /// A server needs its token again whenever it loses its log. Below `Feature::ReturningServers`, the
 /// token must then still be valid.
 const UPGRADE_TOKEN_TTL: &str = "3650d";
@@ -39,15 +38,11 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     let Args { server, dir, api } = args;
     let api = api.open()?;
     let members = api.servers().await?.value.servers;
-    let configs = read_configs(dir)?;
+    let ClusterDir { configs, member: (source, model) } =
+        ClusterDir::open(dir, &api, &members).await?;
     let target = dir.join(server.dir_name());
     let own = configs.iter().find(|(path, _)| *path == target);
-    // The directory of a removed server may have outdated secrets.
-    let member =
-        configs.iter().find(|(_, it)| members.iter().any(|member| it["node"] == *member.name));
-    let (source, model) =
-        member.with_context(|| format!("{} has no server of this cluster", dir.display()))?;
-    let mut config = own.map_or(model, |(_, config)| config).clone();
+    let mut config = own.map_or(model, |(_, config)| config.clone());
     if own.is_none() {
         let node = server.node(std::slice::from_ref(server));
         if let Some((other, _)) = configs.iter().find(|(_, config)| config["node"] == *node) {
@@ -143,24 +138,6 @@ fn is_earlier(token: &JoinTokenSummary, stored: Option<TokenId>, node: &str) -> 
         && token.role == Role::Server
         && !token.offline
         && token.members.iter().all(|member| member == node)
-}
-
-/// Returns the directory and the config of each server, in the order of their names.
-fn read_configs(dir: &Path) -> anyhow::Result<Vec<(PathBuf, Value)>> {
-    let mut configs = Vec::new();
-    for entry in
-        fs::read_dir(dir).with_context(|| format!("--dir: cannot read {}", dir.display()))?
-    {
-        let server = entry?.path();
-        let path = server.join(CONFIG);
-        if path.exists() {
-            let config: Value = remora_config::parse_as(&path, &read(&path)?)?;
-            ensure!(config["http"].is_object(), "{} is no config of `remora init`", path.display());
-            configs.push((server, config));
-        }
-    }
-    configs.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-    Ok(configs)
 }
 
 /// Adds the running servers to `join`, because all that it lists may have been replaced.
