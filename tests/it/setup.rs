@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
+use serde_json::{Value, json};
+
 use remora_testkit::{Agent, AgentSpec, JoinToken, dig, eventually, fails, run_ok};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -172,6 +174,87 @@ fn the_host_of_an_app_has_its_current_rights_and_no_more() {
     assert_eq!(fails(&edge, &on_host("render web.j2")).0, Some(1));
 }
 
+/// Starts the server `s1` with the secrets of the directory `cluster`, and writes a second directory
+/// with the same names, `other`.
+fn initialized(shell: &Agent, issues_certificates: bool) -> Agent {
+    run_ok(shell, "remora init s1 && remora init s1 --dir other");
+    let file = |name: &str| shell.path("cluster/s1").join(name);
+    let token = JoinToken::parse(&fs::read_to_string(file("join-token")).unwrap());
+    let mut spec = AgentSpec { token, ..AgentSpec::server("s1") };
+    if issues_certificates {
+        spec.http = format!(
+            r#"listen: ["{}", "https://{}:8501"], tls: {{ auto: true, ca_key: "{}" }}"#,
+            spec.loopback.http(),
+            spec.loopback.0,
+            file("api-ca.key").display()
+        );
+    }
+    let server = Agent::start(spec.with(&format!(
+        r#"acl: {{ enabled: true, management_token_file: "{}" }}"#,
+        file("management-token").display()
+    )));
+    let from = shell.path("").display().to_string();
+    run_ok(&server, &format!("cp -a '{from}'/{{cluster,other}} ."));
+    run_ok(&server, "cp cluster/admin/management-token management");
+    server
+}
+
+#[test]
+fn servers_add_leaves_one_short_lived_token() {
+    let shell = Agent::start(AgentSpec::server("shell"));
+    let server = initialized(&shell, false);
+    for host in ["s1", "s2", "s1", "s2"] {
+        run_ok(&server, &as_admin(&format!("remora servers add {host}")));
+    }
+    let list = run_ok(&server, &as_admin("remora join-token list --json"));
+    let list: Vec<Value> = serde_json::from_str(&list).unwrap();
+    assert_eq!(list.iter().filter(|row| row["offline"] == false).count(), 2, "{list:?}");
+    assert!(list.iter().any(|row| row["founding"] == true), "{list:?}");
+    for (host, members) in [("s1", json!(["s1"])), ("s2", json!([]))] {
+        let token = JoinToken::parse(&run_ok(&server, &format!("cat cluster/{host}/join-token")));
+        let row = list.iter().find(|row| row["id"] == token.id()).unwrap();
+        assert_eq!(row["name"], format!("servers-add-{host}"));
+        assert_eq!((&row["members"], &row["uses_left"]), (&members, &json!(1)));
+        assert!(row["expires_in_s"].as_u64().is_some_and(|left| left <= 86_400), "{row}");
+    }
+}
+
+#[test]
+fn servers_add_needs_the_directory_of_the_cluster_that_it_calls() {
+    let new_key = "cp other/s1/api-ca.key copy/s1/";
+    let stale_token = "cp other/s1/management-token copy/s1/; cp other/admin/m* copy/admin/";
+    let same_token = "cp other/s1/api-ca.key copy/s1/; cp other/admin/ca.crt copy/admin/";
+    // Whether the copy is accepted with the server's own certificate or none, and with an issued one.
+    let table = [
+        ("true", [true, true]),
+        ("cp -a other/. copy", [false, false]),
+        ("cp other/s1/join-token copy/s1/", [true, true]),
+        ("sed -i s/dc1/dc2/ copy/s1/remora.yaml", [false, false]),
+        (new_key, [true, true]),
+        (stale_token, [false, true]),
+        (same_token, [true, false]),
+    ];
+    for issues_certificates in [false, true] {
+        let shell = Agent::start(AgentSpec::server("shell"));
+        let server = initialized(&shell, issues_certificates);
+        let effects = as_admin(
+            "find copy -type f | sort | xargs sha256sum; remora join-token list | cut -c -16",
+        );
+        for (change, is_accepted) in table {
+            run_ok(&server, &format!("set -e; rm -rf copy; cp -a cluster copy; {change}"));
+            let add = as_admin("remora servers add s2 --dir copy");
+            if is_accepted[usize::from(issues_certificates)] {
+                run_ok(&server, &add);
+                continue;
+            }
+            let before = run_ok(&server, &effects);
+            let (code, error) = fails(&server, &add);
+            assert!(code == Some(1) && error.contains("another cluster"), "{change}: {error}");
+            assert_eq!(run_ok(&server, &effects), before, "{change}");
+        }
+    }
+}
+
 #[test]
 fn app_replaces_nothing_that_it_has_not_written() {
     let server = secured(AgentSpec::server("server"));
@@ -181,6 +264,10 @@ fn app_replaces_nothing_that_it_has_not_written() {
         &as_admin(
             "remora app web:81; grep meta: app-web/remora.yaml; grep 'port: 81' app-web/*.new",
         ),
+    );
+    assert!(
+        run_ok(&server, &as_admin("remora join-token list --json"))
+            .contains(r#""name": "app-web""#)
     );
     run_ok(&server, &as_admin("remora acl policy create --name app-db"));
     for (command, expected) in [

@@ -81,6 +81,14 @@ pub enum Feature {
     MajorityQuota,
     /// `Command::Rotation`, and chains that lead through former roots.
     Rotation,
+    /// A join token that lists services cannot take over a node that has other services.
+    NodeGuard,
+    /// `NameCommand::ExcludeName`.
+    ExcludeName,
+    /// `NameCommand::NamedTokenPut`.
+    NamedTokens,
+    /// A server may join again with its own expired or used-up token.
+    ReturningServers,
 }
 
 impl Feature {
@@ -105,7 +113,8 @@ impl Feature {
             | Exclusion
             | RestoreKeepsSemaphores
             | ImportedTokens => 7,
-            LinkRights | MajorityQuota | Rotation => 8,
+            LinkRights | MajorityQuota | Rotation | NodeGuard | ExcludeName | NamedTokens
+            | ReturningServers => 8,
         }
     }
 }
@@ -154,6 +163,10 @@ mod tests {
             (LinkRights, 8),
             (MajorityQuota, 8),
             (Rotation, 8),
+            (NodeGuard, 8),
+            (ExcludeName, 8),
+            (NamedTokens, 8),
+            (ReturningServers, 8),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

@@ -313,7 +313,9 @@ fn permission_for(command: &Command) -> CommandPermission {
             NameCommand::Join(_)
             | NameCommand::LoginJoin(..)
             | NameCommand::Exclude(_)
+            | NameCommand::ExcludeName(_)
             | NameCommand::Readmit(_)
+            | NameCommand::NamedTokenPut(_)
             | NameCommand::ReportRival { .. }
             | NameCommand::TokenPut { .. },
         )

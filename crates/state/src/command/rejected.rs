@@ -146,6 +146,11 @@ pub enum CommandRejected {
     Excluded(NodeName),
     #[error(transparent)]
     Rotation(#[from] RotationRejected),
+    #[error(
+        "the name {0} is in use by a node with services that this join token does not allow \
+         (`remora force-leave {0}` removes a node that is gone)"
+    )]
+    NodeHasOtherServices(NodeName),
 }
 
 impl From<RangeError> for CommandRejected {
