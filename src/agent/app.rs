@@ -19,4 +19,4 @@ pub use forwarded_signals::ForwardedSignals;
 pub(super) use listing::Listing;
 
 /// Entry on the status board.
-const SUBJECT: &str = "run";
+const SUBJECT: &str = remora_lifecycle::subject::APP;

@@ -1,14 +1,19 @@
 //! The loop of a running agent: stop, leave, and reload of the config.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use bytes::Bytes;
 use tokio::time::timeout;
 
 use remora_cluster::OwnToken;
 use remora_config::{Advertise, ConfigError, File, Flags, Origin, Resolved};
-use remora_lifecycle::{ControlRequest, Gate, Level, Signal, StatusBoard, TaskContext, subject};
+use remora_lifecycle::{
+    ControlRequest, DETAIL_HINT, Detail, Gate, Level, Signal, StatusBoard, TaskContext, subject,
+};
+use remora_model::KeyRange;
 use remora_registration::TlsTable;
 
 use super::Agent;
@@ -167,7 +172,9 @@ impl Agent {
         // An error is logged, and is on the status board, as are the keys that need a restart.
         let _ = self.reload(source).await;
         if let Some(reply) = reply {
-            reply.send(self.core.status_board.get(subject::CONFIG).map(|entry| entry.text));
+            // Whoever may signal the agent may also read its config.
+            let entry = self.core.status_board.get(subject::CONFIG);
+            reply.send(entry.map(|it| it.detail.map_or(it.text, |detail| detail.text.clone())));
         }
     }
 
@@ -187,10 +194,24 @@ impl Agent {
                 board.set_with_advice(subject::CONFIG, Level::Warning, text, "Restart the agent.");
             }
             Err(error) => {
+                const FAILED: &str = "the last reload failed, and the old config stays in use";
+                let summary = error.downcast_ref::<ConfigError>().and_then(ConfigError::summary);
+                // No rule covers the credentials in a config, so they count as any key's value.
+                let detail = summary.is_some().then(|| {
+                    let text = format!("{FAILED}: {error}");
+                    let keys = vec![KeyRange::prefix(&Bytes::new())];
+                    Arc::new(Detail { text, keys, may_quote_files: false })
+                });
+                let error =
+                    summary.map_or_else(|| error.to_string(), |it| format!("{it} {DETAIL_HINT}"));
                 tracing::error!(%path, %error, "cannot reload the config: the old one stays in use");
-                let text =
-                    format!("the last reload failed, and the old config stays in use: {error}");
-                self.core.status_board.set(subject::CONFIG, Level::Warning, text);
+                let text = format!("{FAILED}: {error}");
+                self.core.status_board.set_with_detail(
+                    subject::CONFIG,
+                    Level::Warning,
+                    text,
+                    detail,
+                );
             }
         }
         applied.map(drop)

@@ -13,6 +13,7 @@ use remora_admin_api::{InstanceName, UpstreamInstance, UpstreamTotal};
 use remora_dns::QueryTotals;
 use remora_files::{Progress, Renders};
 use remora_lifecycle::Gate;
+use remora_model::KeyRange;
 use remora_proxy::{Proxy, Traffic};
 use remora_registration::Registration;
 use remora_state::State;
@@ -64,14 +65,22 @@ impl remora_admin::Frontends for Frontends {
         self.upstreams.readmit(parts(instance)).map_err(|error| error.to_string())
     }
 
-    fn files(&self, is_visible: &dyn Fn(Resource, &str) -> bool) -> Value {
-        let mut files = self.renders.status();
+    fn files(
+        &self,
+        is_visible: &dyn Fn(Resource, &str) -> bool,
+        may_read: &dyn Fn(&[KeyRange]) -> bool,
+    ) -> Value {
+        let mut files = self.renders.status(may_read);
         for file in &mut files {
             file.keys.retain(|key| is_visible(Resource::Key, key));
             file.prefixes.retain(|prefix| is_visible(Resource::Key, prefix));
             file.services.retain(|service| is_visible(Resource::Service, service));
         }
         json(files)
+    }
+
+    fn keys_of_files(&self) -> Vec<KeyRange> {
+        self.renders.keys()
     }
 
     fn has_pending_files(&self) -> bool {

@@ -111,9 +111,10 @@ fn the_old_app_stays_while_its_variables_or_files_cannot_be_built() {
         put(&server, "common/mode", mode);
         control.wait_for_output(mode);
     }
-    for (app, (_, key, good, _)) in apps.iter().zip(faults) {
+    for (app, (config, key, good, _)) in apps.iter().zip(faults) {
         assert_eq!(app.read("out"), "one\n", "{key}: {}", app.read("log"));
-        app.wait_for_text("log", key);
+        // Of a template or a command, only the status has the details.
+        app.wait_for_text("log", if config.is_empty() { key } else { "is not restarted: " });
         wait_for_status(app, key, true);
         set(key, good);
     }
@@ -170,16 +171,13 @@ fn a_failed_command_is_reported_in_the_exit_code() {
     };
     // The config, the exit code if it is specified, and a part of the log.
     let cases = [
-        (
-            "reload",
-            (once("reload: [sh, -c, 'echo refused $((6 * 7)); exit 3']"), None, "refused 42"),
-        ),
+        ("reload", (once("reload: [sh, -c, 'echo refused; exit 3']"), None, "exit status: 3")),
         ("missing reload", (once("reload: [no-such-command]"), None, "no-such-command")),
         (
             "slow reload",
             (once("reload: { command: [sleep, '600'], timeout: 100ms }"), None, "sleep 600"),
         ),
-        ("check", (once("check: [sh, -c, 'echo refused $((6 * 7)); exit 3']"), None, "refused 42")),
+        ("check", (once("check: [sh, -c, 'echo refused; exit 3']"), None, "exit status: 3")),
         ("missing step before", (step("before", "no-such-command"), Some(127), "no-such-command")),
         ("missing step after", (step("after", "no-such-command"), Some(127), "no-such-command")),
         ("step is not executable", (step("before", "./remora.yaml"), Some(126), "./remora.yaml")),

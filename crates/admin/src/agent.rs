@@ -23,10 +23,12 @@ use remora_admin_api::{
     DrainResponse, EjectRequest, InstanceName, UpstreamInstance, UpstreamTotal,
 };
 use remora_dns::QueryTotals;
+use remora_model::KeyRange;
 use remora_proxy::Traffic;
 
 use super::cluster::{ApiError, Json, Result, parse};
 use super::credentials::Reader;
+use super::key_access::may_read_all;
 use super::request_body::RequestBody;
 use super::{AdminParts, AdminState, json, traffic};
 
@@ -52,8 +54,15 @@ pub trait Frontends: Send + Sync {
     fn eject(&self, instance: &InstanceName, period: Duration) -> Result<(), String>;
     /// Ends the ejection of an instance.
     fn readmit(&self, instance: &InstanceName) -> Result<(), String>;
-    /// Returns the dependencies of each written file, as far as `is_visible` accepts their names.
-    fn files(&self, is_visible: &dyn Fn(Resource, &str) -> bool) -> Value;
+    /// Returns the dependencies of each written file, as far as `is_visible` accepts their names,
+    /// and `may_read` the keys whose values the file has read.
+    fn files(
+        &self,
+        is_visible: &dyn Fn(Resource, &str) -> bool,
+        may_read: &dyn Fn(&[KeyRange]) -> bool,
+    ) -> Value;
+    /// Returns the keys whose values may be in the written files.
+    fn keys_of_files(&self) -> Vec<KeyRange>;
     /// Returns whether a file is yet to be rendered, or its reload is yet to finish.
     fn has_pending_files(&self) -> bool;
     /// Renders a file now. Returns false if this agent does not write it.
@@ -103,7 +112,8 @@ async fn authorize_read(
 async fn files(parts: AdminState, caller: Extension<Caller>) -> Result<Json<Value>> {
     let state = parts.cluster.snapshot();
     let rights = state.authorizer_or_anonymous(&caller.0)?;
-    Ok(Json(parts.frontends.files(&|kind, name| rights.sees(kind, name))))
+    let may_read = |keys: &[KeyRange]| may_read_all(&rights, keys);
+    Ok(Json(parts.frontends.files(&|kind, name| rights.sees(kind, name), &may_read)))
 }
 
 async fn checks(parts: AdminState, caller: Extension<Caller>) -> Response {

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use remora_admin_api::{AgentStatus, Kind, Level, Problem};
 use remora_cluster::{Cluster, MAX_REPORT, REPORT_TTL};
-use remora_lifecycle::Gate;
+use remora_lifecycle::{DETAIL_HINT, Gate, subject};
 use remora_model::limits;
 use remora_telemetry::{Reading, Value};
 use remora_text::shell::remora_command;
@@ -19,6 +20,33 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// a problem.
 pub const SYNC_META: &str = "remora-kubernetes-sync";
 const NO_PROBLEMS: &[u8] = b"[]";
+
+/// A problem in a report. Servers before 0.4.0 ignore the additional field.
+#[derive(Serialize, Deserialize)]
+struct Reported {
+    #[serde(flatten)]
+    problem: Problem,
+    /// False from agents before 0.4.0, which report values of keys and parts of their config.
+    #[serde(default)]
+    is_public: bool,
+}
+
+impl Reported {
+    fn into_problem(self, may_read_all_keys: bool) -> Problem {
+        let Reported { problem, is_public } = self;
+        let may_quote = problem.kind == Kind::File
+            || matches!(problem.name.as_str(), subject::APP | subject::CONFIG);
+        if is_public || may_read_all_keys || !may_quote {
+            return problem;
+        }
+        Problem::new(
+            problem.level,
+            problem.kind,
+            &problem.name,
+            format!("has a problem {DETAIL_HINT}"),
+        )
+    }
+}
 
 pub(super) fn start(parts: &Arc<AdminParts>) {
     parts.context.spawn_until_shutdown("problem reports", report(parts.clone()));
@@ -41,7 +69,7 @@ async fn report(parts: Arc<AdminParts>) {
             (sent, sent_at) = (Some(report), Instant::now());
         }
         sleep(INTERVAL).await;
-        let board = Some(status::status_board(&parts));
+        let board = Some(status::status_board(&parts, |_| false));
         let upstreams = Some(parts.frontends.upstreams());
         let problems = diagnosis::find_own(AgentStatus { upstreams, board, ..Default::default() });
         report = encode(problems).unwrap_or(idle.to_vec());
@@ -49,22 +77,28 @@ async fn report(parts: Arc<AdminParts>) {
 }
 
 /// Encodes the first problems, as many as fit.
-fn encode(mut problems: Vec<Problem>) -> Option<Vec<u8>> {
-    problems.truncate(limits::EDGE_PROBLEMS);
+fn encode(problems: Vec<Problem>) -> Option<Vec<u8>> {
+    let problems = problems.into_iter().take(limits::EDGE_PROBLEMS);
+    let problems: Vec<_> = problems.map(|problem| Reported { problem, is_public: true }).collect();
     let mut reports =
         (1..=problems.len()).rev().flat_map(|len| serde_json::to_vec(&problems[..len]));
     reports.find(|report| report.len() <= MAX_REPORT)
 }
 
+fn decode(report: &[u8], may_read_all_keys: bool) -> Option<Vec<Problem>> {
+    let problems: Vec<Reported> = serde_json::from_slice(report).ok()?;
+    Some(problems.into_iter().map(|it| it.into_problem(may_read_all_keys)).collect())
+}
+
 /// Returns the reported problems by the name of their agent.
-pub(super) fn read(cluster: &Cluster) -> Vec<(String, Vec<Problem>)> {
+pub(super) fn read(cluster: &Cluster, may_read_all_keys: bool) -> Vec<(String, Vec<Problem>)> {
     let Some((reports, is_complete)) = cluster.reported_problems() else { return Vec::new() };
     let state = cluster.snapshot();
     let followers = state.members().filter(|it| it.role.follows() && !state.has_left(it));
     let problems = followers.filter_map(|member| {
         let name = member.name.as_str();
         if let Some(report) = reports.get(&member.id) {
-            return Some((name.to_owned(), serde_json::from_slice(report).ok()?));
+            return Some((name.to_owned(), decode(report, may_read_all_keys)?));
         }
         state.node(name)?.def.meta.get(SYNC_META).filter(|_| is_complete)?;
         // `force-leave` refuses a node until its TTL has passed. Of a report, only the summary is shown.
@@ -80,7 +114,7 @@ pub(super) fn read(cluster: &Cluster) -> Vec<(String, Vec<Problem>)> {
 
 fn readings(cluster: &Cluster) -> Vec<Reading> {
     let levels: Vec<_> =
-        read(cluster).iter().map(|(_, all)| all.iter().map(|it| it.level).max()).collect();
+        read(cluster, false).iter().map(|(_, all)| all.iter().map(|it| it.level).max()).collect();
     let gauges = [
         ("remora_edges_critical", "Edges and relays with a critical problem", Level::Critical),
         ("remora_edges_warning", "Edges and relays with only warnings", Level::Warning),
@@ -90,4 +124,35 @@ fn readings(cluster: &Cluster) -> Vec<Reading> {
         Reading { name, help, value: Value::Gauge(count) }
     });
     readings.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_from_released_agents_need_the_right_to_read_all_keys() {
+        for (kind, name, may_quote) in [
+            (Kind::File, "/etc/a", true),
+            (Kind::File, "reload/nginx", true),
+            (Kind::Agent, "run", true),
+            (Kind::Agent, "config", true),
+            (Kind::Agent, "cluster/certificate", false),
+            (Kind::Upstream, "web", false),
+        ] {
+            let problem = Problem::new(Level::Critical, kind, name, "hunter2".to_owned());
+            let problems = vec![problem.with_output("hunter2")];
+            let shows = |report: &[u8], may_read_all_keys| {
+                let problems = decode(report, may_read_all_keys).unwrap();
+                assert_eq!((problems[0].level, problems[0].name.as_str()), (Level::Critical, name));
+                format!("{problems:?}").contains("hunter2")
+            };
+            let released = serde_json::to_vec(&problems).unwrap();
+            assert_eq!(shows(&released, false), !may_quote, "{name}");
+            assert!(shows(&released, true), "{name}");
+            let current = encode(problems).unwrap();
+            assert!(shows(&current, false), "{name}");
+            assert!(serde_json::from_slice::<Vec<Problem>>(&current).is_ok(), "a released server");
+        }
+    }
 }

@@ -67,6 +67,11 @@ pub fn may_read(authorizer: &Authorizer<'_>, key: &Key) -> bool {
     authorizer.may(RequiredPermission::Read(&KeyRange::one(key.clone()))).is_ok()
 }
 
+/// Returns whether the caller may read every key of the ranges.
+pub fn may_read_all(authorizer: &Authorizer<'_>, ranges: &[KeyRange]) -> bool {
+    ranges.iter().all(|range| authorizer.may(RequiredPermission::Read(range)).is_ok())
+}
+
 /// Returns whether the caller may write a key.
 pub fn may_write(authorizer: &Authorizer<'_>, key: &Key) -> bool {
     authorizer.may(RequiredPermission::Write(&KeyRange::one(key.clone()))).is_ok()

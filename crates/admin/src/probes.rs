@@ -11,7 +11,7 @@ use http::{HeaderValue, Method, StatusCode};
 use tokio::time::Instant;
 
 use remora_cluster::{Cluster, Consistency, OTHER_CLUSTER, OUT_OF_MEMORY, ReadError};
-use remora_lifecycle::{Gate, Level, Subject, TaskContext, subject};
+use remora_lifecycle::{Gate, Level, StatusEntry, Subject, TaskContext, subject};
 use remora_state::AlarmKind;
 
 use super::{AdminState, Counted, TEXT, build_response};
@@ -25,6 +25,8 @@ const STARTUP_LEADER_WAIT: Duration = Duration::from_secs(20);
 
 /// etcd's text for this error.
 const NO_LEADER: &str = "etcdserver: request timed out";
+
+const IN_PROGRESS: &str = "still in progress";
 
 /// The only check that needs a leader.
 const LINEARIZABLE: &str = "linearizable_read";
@@ -110,6 +112,8 @@ pub async fn ready(
             Gate::Registered if is_open => problem(&parts.context, subject::NAME_CONFLICT),
             Gate::Registered if may_be_unregistered => refusal(&parts.context),
             _ if is_open => None,
+            // A probe needs no token.
+            Gate::Rendered => Some(list_unwritten(&parts.context, |_| "not written".to_owned())),
             _ => Some(closed_reason(&parts.context, gate)),
         }
     };
@@ -144,7 +148,9 @@ pub async fn ready(
 /// Explains why a gate is closed, with the first files that are not written yet, their status, and
 /// how long they have had it.
 pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
-    const MAX_LISTED: usize = 8;
+    if gate == Gate::Rendered {
+        return list_unwritten(context, |entry| entry.text);
+    }
     if gate == Gate::Registered
         && let Some(why) = refusal(context)
     {
@@ -163,16 +169,21 @@ pub fn closed_reason(context: &TaskContext, gate: Gate) -> String {
             return entry.text.replace('\n', " ");
         }
     }
+    IN_PROGRESS.to_owned()
+}
+
+fn list_unwritten(context: &TaskContext, describe: impl Fn(StatusEntry) -> String) -> String {
+    const MAX_LISTED: usize = 8;
     let mut unwritten = Vec::new();
     for (subject, entry) in context.status_board.entries() {
         let Subject::File(file) = Subject::parse(&subject) else { continue };
-        if gate == Gate::Rendered && entry.level != Level::Ok {
+        if entry.level != Level::Ok {
             let seconds = entry.since.elapsed().as_secs();
-            unwritten.push(format!("{file}: {} (for {seconds} s)", entry.text));
+            unwritten.push(format!("{file}: {} (for {seconds} s)", describe(entry)));
         }
     }
     if unwritten.is_empty() {
-        return "still in progress".to_owned();
+        return IN_PROGRESS.to_owned();
     }
     let listed =
         unwritten.iter().take(MAX_LISTED).map(String::as_str).collect::<Vec<_>>().join("; ");

@@ -37,8 +37,8 @@ pub async fn show(
             let read = RequiredPermission::Rule(Resource::Agent, node, Level::Read);
             matches!(caller, Caller::Host(_)) || visibility.node(node) && rights.may(read).is_ok()
         };
-        catalog.reported =
-            edge_problems::read(&parts.cluster).into_iter().filter(|it| may_read(&it.0)).collect();
+        let reported = edge_problems::read(&parts.cluster, rights.sees_all(Resource::Key));
+        catalog.reported = reported.into_iter().filter(|it| may_read(&it.0)).collect();
         catalog.shared_services = shared_services(&state, &visibility);
         catalog.is_filtered |=
             state.members().any(|it| it.role.follows() && !may_read(it.name.as_str()));

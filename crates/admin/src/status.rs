@@ -1,14 +1,17 @@
 //! `/status`: one JSON page about this agent, its readiness, and the cluster's members.
 
+use std::cell::LazyCell;
+
 use axum::response::Response;
 
 use remora_access::{Caller, RequiredPermission, Resource, Visibility};
 use remora_admin_api::{AgentStatus, BoardEntry, LinkStatus, ListenerInfo, Member};
 use remora_cluster::{ClusterStatus, Liveness, RaftRole};
-use remora_lifecycle::{Gate, Level};
+use remora_lifecycle::{Detail, Gate, Level};
 use remora_model::{Folded, Role};
 
 use super::credentials::Reader;
+use super::key_access::may_read_all;
 use super::{AdminParts, AdminState, CLUSTER, json, storage};
 
 /// Responds even before the state is synced. ACLs restrict the page once the state defines them.
@@ -91,7 +94,7 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
         upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),
         links: if may_read_agent { links(&state) } else { Vec::new() },
         members: members.collect(),
-        board: may_read_agent.then(|| status_board(parts)),
+        board: may_read_agent.then(|| status_board_for(parts, &state, caller)),
     }
 }
 
@@ -164,7 +167,25 @@ pub(super) fn raft_role(
     }
 }
 
-pub(super) fn status_board(parts: &AdminParts) -> Vec<BoardEntry> {
+/// Returns the status board with the details that quote only what the caller may read. No other
+/// route shows a detail.
+fn status_board_for(
+    parts: &AdminParts,
+    state: &remora_state::State,
+    caller: &Caller,
+) -> Vec<BoardEntry> {
+    let Ok(rights) = state.authorizer(caller) else { return status_board(parts, |_| false) };
+    let may_read_files = LazyCell::new(|| may_read_all(&rights, &parts.frontends.keys_of_files()));
+    status_board(parts, |detail| {
+        may_read_all(&rights, &detail.keys) && (!detail.may_quote_files || *may_read_files)
+    })
+}
+
+/// Returns the status board, with the details that `may_show` accepts.
+pub(super) fn status_board(
+    parts: &AdminParts,
+    may_show: impl Fn(&Detail) -> bool,
+) -> Vec<BoardEntry> {
     let entries = parts.context.status_board.entries().into_iter();
     entries
         .map(|(subject, entry)| BoardEntry {
@@ -175,7 +196,10 @@ pub(super) fn status_board(parts: &AdminParts) -> Vec<BoardEntry> {
                 Level::Failed => "failed",
             }
             .to_owned(),
-            text: entry.text,
+            text: match entry.detail {
+                Some(detail) if may_show(&detail) => detail.text.clone(),
+                _ => entry.text,
+            },
             advice: entry.advice.to_owned(),
             for_s: entry.since.elapsed().as_secs(),
         })

@@ -78,13 +78,16 @@ async fn readiness_lists_closed_gates() {
         "waiting for the key \"db/password\"",
     );
     let (_, _, text) = get(&pages, "/readyz").await;
-    let expected = "[-]rendered failed: /etc/b.conf: waiting for the key \"db/password\" (for ";
+    let expected = "[-]rendered failed: /etc/b.conf: not written (for ";
     assert!(text.contains(expected), "{text}");
     for name in ["c", "d"] {
         context.status_board.set(&format!("files/{name}"), Level::Failed, "no space");
     }
     let (_, _, text) = get(&pages, "/readyz").await;
-    assert!(text.contains("; c: no space (for ") && text.contains("; d: no space (for "), "{text}");
+    assert!(
+        text.contains("; c: not written (for ") && text.contains("; d: not written (for "),
+        "{text}"
+    );
     assert_eq!(get(&pages, "/readyz?exclude=rendered").await.0, 200);
     assert_eq!(get(&pages, "/readyz/rendered").await.0, 503);
     assert_eq!(get(&pages, "/readyz/nope").await.0, 404);

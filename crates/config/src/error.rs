@@ -35,6 +35,19 @@ impl ConfigError {
         ConfigError::Setting { key: key.into(), message: message.to_string() }
     }
 
+    /// Returns where the error is, if its text may quote the config, which can hold credentials.
+    pub fn summary(&self) -> Option<String> {
+        match self {
+            Self::Invalid { file, place, key, .. } => {
+                Some(format!("{}{place}: {key}invalid", file.display()))
+            }
+            Self::Setting { key, .. } => Some(format!("{key}: invalid")),
+            Self::Read { .. } | Self::Large { .. } | Self::Missing { .. } | Self::Address(_) => {
+                None
+            }
+        }
+    }
+
     /// Returns whether another start may succeed with the same config, because a file or the
     /// network was late.
     pub fn is_transient(&self) -> bool {

@@ -247,7 +247,7 @@ impl StagedFile {
             return Err(WriteError::io("write in place", path)(error));
         }
         if let Some(Err(error)) = mode.map(|mode| set_mode(path, mode)) {
-            tracing::warn!("{error}");
+            tracing::warn!("{}", error.message().summary());
         }
         Ok(())
     }
@@ -297,7 +297,8 @@ fn is_stage(file: &str) -> bool {
 }
 
 fn remove_leftover(path: &Path) {
-    tracing::info!(file = %path.display(), "removing a temporary file left by a crash");
+    // The names in a directory of `for_each` may be made of values, so none is logged.
+    tracing::info!("removing a temporary file left by a crash");
     let _ = remove(path);
 }
 
@@ -313,7 +314,7 @@ fn remove(to_remove: &Path) -> io::Result<()> {
 /// change has already happened, and some file systems cannot sync a directory (fsync(2), EINVAL).
 pub(super) fn sync_directory(directory: &Path) {
     if let Err(error) = File::open(directory).and_then(|directory| sync(&directory)) {
-        tracing::warn!(directory = %directory.display(), %error, "cannot sync a directory");
+        tracing::warn!(%error, "cannot sync a directory");
     }
 }
 

@@ -15,16 +15,15 @@ pub(super) async fn run(
     staged: Option<&Path>,
     limit: Duration,
 ) -> Result<String, CommandError> {
-    let argv: Vec<String> = argv.iter().map(|arg| substitute(arg, staged)).collect();
+    // Errors have the command as it is configured: the name of a staged file may be made of values.
     let command = argv.join(" ");
+    let program = argv.first().cloned().unwrap_or_default();
+    let argv: Vec<String> = argv.iter().map(|arg| substitute(arg, staged)).collect();
     // Only a check has a staged file.
     let leftovers = if staged.is_some() { Leftovers::Stop } else { Leftovers::Release };
     let ended = match process::run(&argv, limit, limits::COMMAND_OUTPUT, leftovers).await {
         Ok(ended) => ended,
-        Err(error) => {
-            let program = argv.into_iter().next().unwrap_or_default();
-            return Err(CommandError::Start { program, error });
-        }
+        Err(error) => return Err(CommandError::Start { program, error }),
     };
     let output = ended.said.into_text().trim().to_owned();
     match ended.status {

@@ -10,6 +10,7 @@ use super::atomic_write::{self, InPlaceReason, RequiredAttributes, StagedFile, W
 use super::error::WriteError;
 use super::layout::{Layout, LayoutError};
 use super::manifest::{self, Manifest};
+use super::message::Message;
 use super::pending_reload::PendingReload;
 
 /// A directory, with the list of files that Remora wrote to it.
@@ -29,7 +30,7 @@ pub(super) struct StagedUpdate {
     pub(super) staged: Vec<(String, StagedFile)>,
     pub(super) refused: BTreeMap<String, LayoutError>,
     /// Errors that a retry may resolve.
-    pub(super) problems: Vec<String>,
+    pub(super) problems: Vec<Message>,
     wanted: Manifest,
     /// Old files whose entries may still exist. They are removed only once all new ones are written.
     spared: BTreeSet<String>,
@@ -46,7 +47,7 @@ pub(super) struct UpdateResult {
     pub(super) in_place: Option<InPlaceReason>,
     /// True if the files are from another cluster and were kept, as this one has no keys for them.
     pub(super) kept: bool,
-    pub(super) problems: Vec<String>,
+    pub(super) problems: Vec<Message>,
 }
 
 impl Directory {
@@ -91,12 +92,14 @@ impl Directory {
             match self.check_destination(&file) {
                 Ok(()) => match atomic_write::stage(&destination, &value, required, scratch_dir) {
                     Ok(staged) => prepared.staged.extend(staged.map(|it| (file.clone(), it))),
-                    Err(error) => prepared.problems.push(error.to_string()),
+                    Err(error) => prepared.problems.push(error.message()),
                 },
                 // If it is a file of Remora whose key was deleted, `finish` removes it.
                 Err(LayoutError::NotADirectory(parent)) if self.owned.files.contains(&parent) => {
                     let why = format!("{parent:?} must be removed before {file:?} can be written");
-                    prepared.problems.push(why);
+                    prepared.problems.push(
+                        Message::public("a file is in the way of a directory").with_detail(why),
+                    );
                 }
                 Err(refused) => _ = prepared.refused.insert(file.clone(), refused),
             }
@@ -160,7 +163,7 @@ impl Directory {
             && !(staged.is_empty() && gone.is_empty())
             && let Err(error) = pending_reload.mark(None)
         {
-            finished.problems.push(error.to_string());
+            finished.problems.push(error.message());
             return finished;
         }
         let mut owned = Manifest { cluster: wanted.cluster, files: self.owned.files.clone() };
@@ -170,7 +173,7 @@ impl Directory {
             // No new file may be written before the manifest lists it. Otherwise no later run would
             // remove it.
             if let Err(error) = manifest::store(&self.root, &owned) {
-                finished.problems.push(error.to_string());
+                finished.problems.push(error.message());
                 return finished;
             }
             self.owned = owned;
@@ -183,7 +186,7 @@ impl Directory {
                         finished.in_place = Some(why);
                     }
                 }
-                Err(error) => finished.problems.push(error.to_string()),
+                Err(error) => finished.problems.push(error.message()),
             }
         }
         gone.retain(|file| finished.problems.is_empty() || !spared.contains(file));
@@ -200,11 +203,11 @@ impl Directory {
                     finished.removed += u64::from(removed);
                     self.owned.files.remove(&file);
                 }
-                Err(error) => finished.problems.push(error.to_string()),
+                Err(error) => finished.problems.push(error.message()),
             }
         }
         if let Err(error) = manifest::store(&self.root, &self.owned) {
-            finished.problems.push(error.to_string());
+            finished.problems.push(error.message());
         }
     }
 

@@ -12,6 +12,7 @@ use super::config::{Argv, Attributes};
 use super::directory::{Directory, StagedUpdate, UpdateResult};
 use super::error::WriteError;
 use super::layout::{Layout, LayoutError};
+use super::message::Message;
 use super::pending_reload::PendingReload;
 use super::watch_loop::RunResult;
 use super::{command, writers};
@@ -44,7 +45,7 @@ impl DirectoryWriter {
     ) -> Option<(u64, RunResult)> {
         let (mut directory, mut prepared) = match self.prepare(state, layout).await {
             Ok(prepared) => prepared,
-            Err(error) => return Some((0, RunResult::Failed(error.to_string()))),
+            Err(error) => return Some((0, RunResult::Failed(error.message()))),
         };
         let refused = std::mem::take(&mut prepared.refused);
         stop.or(self.check(&mut prepared)).await?;
@@ -53,7 +54,7 @@ impl DirectoryWriter {
             writers::run(move || (directory.finish(prepared, pending_reload.as_ref()), directory));
         let (finished, directory) = match finishing.await {
             Ok(finished) => finished,
-            Err(error) => return Some((0, RunResult::Failed(error.to_string()))),
+            Err(error) => return Some((0, RunResult::Failed(error.message()))),
         };
         self.directory = Some(directory);
         let UpdateResult { written, removed, .. } = finished;
@@ -90,7 +91,10 @@ impl DirectoryWriter {
             match command::run(check, Some(staged.path()), limits::CHECK_TIMEOUT).await {
                 Ok(_) => prepared.staged.push((file, staged)),
                 Err(error) => {
-                    prepared.problems.push(format!("the check refused {file:?}: {error}"));
+                    let message = error.message();
+                    let detail = format!("the check refused {file:?}: {}", message.reveal());
+                    let message = message.map(|why| format!("the check refused a file: {why}"));
+                    prepared.problems.push(message.with_detail(detail));
                 }
             }
         }
@@ -103,25 +107,27 @@ fn run_result(
     noun: &str,
 ) -> RunResult {
     if let Some(first) = finished.problems.first() {
-        return RunResult::Failed(and_more(first, finished.problems.len()));
+        return RunResult::Failed(and_more(first.clone(), finished.problems.len()));
     }
     if finished.kept {
         let text = format!("no {noun}s to write: the files of the previous cluster are kept");
-        return RunResult::Warned(text);
+        return RunResult::Warned(Message::public(text));
     }
     if let Some((key, why)) = refused.first_key_value() {
-        let first = format!("the {noun} {key:?} is not written: {why}");
-        return RunResult::Warned(and_more(&first, refused.len()));
+        let detail = format!("the {noun} {key:?} is not written: {why}");
+        let first = Message::public(format!("a {noun} is not written because of its name"));
+        return RunResult::Warned(and_more(first.with_detail(detail), refused.len()));
     }
     if let Some(why) = finished.in_place {
-        return RunResult::Warned(format!("a file was written in place, not replaced: {why}"));
+        let text = format!("a file was written in place, not replaced: {why}");
+        return RunResult::Warned(Message::public(text));
     }
     RunResult::Done
 }
 
-pub(super) fn and_more(first: &str, count: usize) -> String {
+pub(super) fn and_more(first: Message, count: usize) -> Message {
     match count.saturating_sub(1) {
-        0 => first.to_owned(),
-        more => format!("{first} (and {more} more)"),
+        0 => first,
+        more => first.map(|text| format!("{text} (and {more} more)")),
     }
 }

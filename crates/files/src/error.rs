@@ -7,6 +7,8 @@ use std::time::Duration;
 use remora_lifecycle::Signal;
 use remora_text::errors::os_error_text;
 
+use super::message::Message;
+
 /// An invalid configuration of templates or files.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -47,21 +49,42 @@ impl WriteError {
         let path = path.to_owned();
         move |error| WriteError::Io { action, path, error }
     }
+
+    /// Describes the error for a file whose path may be made of values.
+    pub(super) fn message(&self) -> Message {
+        let public = match self {
+            WriteError::Io { error, .. } => format!("cannot write a file: {}", error.kind()),
+            WriteError::NoAccount { .. } => self.to_string(),
+            _ => "cannot write a file".to_owned(),
+        };
+        Message::public(public).with_detail(self.to_string())
+    }
 }
 
-/// A check or reload command failed.
+/// A check or reload command failed. Its text omits the output, which may quote any file.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CommandError {
     #[error("{program} cannot be started: {}", os_error_text(error))]
     Start { program: String, error: io::Error },
-    #[error("{command} ended with {status}{}", after(output))]
+    #[error("{command} ended with {status}")]
     Status { command: String, status: String, output: String },
-    #[error("{command} was stopped after {limit:?}{}", after(output))]
+    #[error("{command} was stopped after {limit:?}")]
     TimedOut { command: String, limit: Duration, output: String },
     #[error("cannot send {signal} to the process of {}: {}", path.display(), os_error_text(error))]
     Signal { signal: Signal, path: PathBuf, error: io::Error },
 }
 
-fn after(output: &str) -> String {
-    if output.is_empty() { String::new() } else { format!(": {output}") }
+impl CommandError {
+    /// Returns the error with the command's output as its detail.
+    pub(super) fn message(&self) -> Message {
+        let message = Message::public(self.to_string()).quoting_files();
+        match self {
+            CommandError::Status { output, .. } | CommandError::TimedOut { output, .. }
+                if !output.is_empty() =>
+            {
+                message.with_detail(format!("{self}: {output}"))
+            }
+            _ => message,
+        }
+    }
 }

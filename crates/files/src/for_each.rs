@@ -17,7 +17,8 @@ use super::directory_writer::{DirectoryWriter, and_more};
 use super::guard::missing_instances;
 use super::host::LocalHost;
 use super::layout::{Layout, LayoutError, check_path};
-use super::template::{missing, topics};
+use super::message::Message;
+use super::template::{failure, missing, topics};
 use super::watch_loop::{FileJob, RunReport, RunResult};
 use super::{manifest, writers};
 
@@ -40,8 +41,8 @@ struct Batch {
     reads: BTreeSet<Dependency>,
     bytes: usize,
     endless: usize,
-    failures: Vec<String>,
-    waits: Vec<String>,
+    failures: Vec<Message>,
+    waits: Vec<Message>,
 }
 
 impl Batch {
@@ -49,17 +50,18 @@ impl Batch {
     const MAX_ENDLESS: usize = 8;
 
     /// Records a rendering, and returns its text.
-    fn add(&mut self, subject: &str, rendering: Rendering) -> Option<Vec<u8>> {
+    fn add(&mut self, template: &Template, subject: &str, rendering: Rendering) -> Option<Vec<u8>> {
         self.reads.extend(rendering.reads);
         match rendering.outcome {
             Outcome::Text(text) => {
                 self.bytes += text.len();
                 return Some(text);
             }
-            Outcome::Waiting(keys) => self.waits.push(format!("{subject:?}: {}", missing(&keys))),
+            Outcome::Waiting(keys) => self.waits.push(missing(template, &keys).about(subject)),
             Outcome::Failed(error) => {
                 self.endless += usize::from(matches!(error, Error::Endless { .. }));
-                self.failures.push(format!("{subject:?}: {error}"));
+                self.failures
+                    .push(failure(template, &error, rendering.denied.is_some()).about(subject));
             }
         }
         None
@@ -77,15 +79,15 @@ impl Batch {
         } else {
             return (self.endless < Self::MAX_ENDLESS).then_some(());
         };
-        self.failures.insert(0, excess);
+        self.failures.insert(0, Message::public(excess));
         None
     }
 
     fn result(&self, of_writing: RunResult) -> RunResult {
         match (self.failures.first(), self.waits.first()) {
             _ if matches!(of_writing, RunResult::Failed(_)) => of_writing,
-            (Some(first), _) => RunResult::Failed(and_more(first, self.failures.len())),
-            (None, Some(first)) => RunResult::Waiting(and_more(first, self.waits.len())),
+            (Some(first), _) => RunResult::Failed(and_more(first.clone(), self.failures.len())),
+            (None, Some(first)) => RunResult::Waiting(and_more(first.clone(), self.waits.len())),
             (None, None) => of_writing,
         }
     }
@@ -100,13 +102,13 @@ impl Templates {
         batch: &mut Batch,
     ) -> Option<Layout> {
         let (items, listing) = self.each.list(state, &self.environment, host);
-        self.add_guarded("for_each", listing, state, batch)?;
+        self.add_guarded(&self.each.list, "for_each", listing, state, batch)?;
         let entries = Some(items.iter().filter_map(Item::identity).collect());
         let mut layout = Layout { entries, ..Layout::default() };
         let mut named: BTreeMap<String, Vec<Item>> = BTreeMap::new();
         for item in items {
             let name = self.each.file_name.render_item(&item, state, &self.environment, host);
-            match batch.add(&item.label(), name).map(String::from_utf8) {
+            match batch.add(&self.each.file_name, &item.label(), name).map(String::from_utf8) {
                 Some(Ok(name)) => {
                     named.entry(name.trim_end_matches('\n').to_owned()).or_default().push(item)
                 }
@@ -142,27 +144,29 @@ impl Templates {
     ) -> Option<Vec<u8>> {
         if let [first, second, ..] = items {
             let (first, second) = (first.label(), second.label());
+            let detail = format!("{name:?} is the file name of both {first:?} and {second:?}");
             batch
                 .failures
-                .push(format!("{name:?} is the file name of both {first:?} and {second:?}"));
+                .push(Message::public("two entries have the same file name").with_detail(detail));
             return None;
         }
         let rendering = self.content.render_item(items.first()?, state, &self.environment, host);
-        self.add_guarded(name, rendering, state, batch)
+        self.add_guarded(&self.content, name, rendering, state, batch)
     }
 
     /// Like [`Batch::add`], but withholds a text that was rendered from too few instances.
     fn add_guarded(
         &self,
+        template: &Template,
         name: &str,
         rendering: Rendering,
         state: &State,
         batch: &mut Batch,
     ) -> Option<Vec<u8>> {
-        let shortage = missing_instances(self.min_instances, &rendering.reads, state);
-        let text = batch.add(name, rendering)?;
+        let shortage = missing_instances(template, self.min_instances, &rendering.reads, state);
+        let text = batch.add(template, name, rendering)?;
         let Some(shortage) = shortage else { return Some(text) };
-        batch.waits.push(format!("{name:?}: {shortage}"));
+        batch.waits.push(shortage.about(name));
         None
     }
 }
@@ -189,7 +193,7 @@ impl FileJob for ForEachJob {
             (templates.render(&snapshot, &shared_host, &mut batch), batch)
         });
         let (layout, batch) = stop.or(rendered).await?.unwrap_or_else(|error| {
-            (None, Batch { failures: vec![error.to_string()], ..Batch::default() })
+            (None, Batch { failures: vec![error.message()], ..Batch::default() })
         });
         let (written, result) = match layout {
             Some(layout) => self.writer.update(state, || layout, "file", stop).await?,

@@ -4,17 +4,19 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use remora_render::Dependency;
+use remora_render::{Dependency, Template};
 use remora_state::State;
 
 use super::config::ShrinkLimit;
+use super::message::Message;
 
 /// Returns a status message if a service that the template has read has too few healthy instances.
 pub(super) fn missing_instances(
+    template: &Template,
     min: usize,
     reads: &BTreeSet<Dependency>,
     state: &State,
-) -> Option<String> {
+) -> Option<Message> {
     if min == 0 {
         return None;
     }
@@ -23,7 +25,13 @@ pub(super) fn missing_instances(
         let remote = datacenter.map(|datacenter| state.link_catalog(datacenter));
         let has = remote.as_ref().unwrap_or(state).healthy(name.as_str(), None).count();
         (has < min).then(|| {
-            format!("waiting for {min} healthy instances of {:?}: there are {has}", name.as_str())
+            let text = |what: &str| {
+                format!("waiting for {min} healthy instances of {what}: there are {has}")
+            };
+            let quoted = format!("{:?}", name.as_str());
+            let public =
+                if template.has_literal(name.as_str()) { quoted.as_str() } else { "a service" };
+            Message::public(text(public)).with_detail(text(&quoted))
         })
     })
 }

@@ -174,6 +174,10 @@ impl Destinations {
 }
 
 impl ReadFiles {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns when a file has changed, appeared or disappeared. Never returns if there are none.
     pub(super) async fn changed(&self) {
         if self.0.is_empty() {

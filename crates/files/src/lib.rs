@@ -15,6 +15,7 @@ mod guard;
 mod host;
 mod layout;
 mod manifest;
+mod message;
 mod metrics;
 mod old_text;
 mod pending_reload;
@@ -65,6 +66,7 @@ pub use config::{
 pub use definition::check;
 pub use error::Error;
 pub use host::LocalHost;
+pub use message::Message;
 pub use progress::{Obstacle, Outdated, Progress};
 pub use renders::{RenderStatus, Renders};
 

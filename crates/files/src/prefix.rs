@@ -11,6 +11,7 @@ use super::config::Attributes;
 use super::directory_writer::DirectoryWriter;
 use super::host::ReadFiles;
 use super::layout::{Layout, lay_out};
+use super::message::Message;
 use super::watch_loop::{FileJob, RunReport, RunResult};
 
 /// The job that writes the keys below one prefix to a directory.
@@ -45,8 +46,10 @@ impl FileJob for PrefixJob {
                 self.writer.update(state, move || layout_of(&folder, &keys), "key", stop).await?
             }
             // The keys come once this job has subscribed to them.
-            Err(why @ NotHeld::Pending(_)) => (0, RunResult::Waiting(why.to_string())),
-            Err(why) => (0, RunResult::Failed(why.to_string())),
+            Err(why @ NotHeld::Pending(_)) => {
+                (0, RunResult::Waiting(Message::public(why.to_string())))
+            }
+            Err(why) => (0, RunResult::Failed(Message::public(why.to_string()))),
         };
         let topics = self.folder.watched().into_iter().map(Topic::from).collect();
         Some(RunReport { topics, files: ReadFiles::default(), result, written, digest: None })

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::watch;
 
+use super::message::Message;
+
 /// What has been written, and what is still open.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Progress {
@@ -21,7 +23,7 @@ pub struct Progress {
     /// The number of requests for a reload that a run has covered, successful or not.
     pub finished_reloads: u64,
     /// The error of the last reload that has failed, even if a retry or a rollback has succeeded.
-    pub reload_error: Option<String>,
+    pub reload_error: Option<Message>,
 }
 
 /// An update of a file, which is open until this is dropped.
@@ -51,7 +53,7 @@ impl Drop for OpenUpdate {
 /// Why a file is not up to date.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outdated {
-    pub reason: String,
+    pub reason: Message,
     pub obstacle: Obstacle,
 }
 

@@ -14,6 +14,7 @@ use remora_lifecycle::{Backoff, Level, StatusBoard, Subject, TaskContext, rng, r
 
 use super::config::{ReloadAction, ReloadSpec};
 use super::error::CommandError;
+use super::message::Message;
 use super::metrics::FileMetrics;
 use super::pending_reload::PendingReload;
 use super::progress::{Obstacle, Outdated, Progress};
@@ -62,7 +63,7 @@ struct Demand {
 pub(super) struct Rollback {
     /// The last request that the failed run has covered.
     handled: u64,
-    pub(super) error: String,
+    pub(super) error: Message,
     /// Receives whether the old text is back.
     pub(super) done: oneshot::Sender<bool>,
 }
@@ -212,7 +213,7 @@ impl ReloadTask {
         let name = format!("the reload {}", self.reload.spec.title());
         self.reload.progress.send_modify(|progress| match error {
             Some(error) => {
-                let outdated = Outdated { reason: error.to_string(), obstacle: Obstacle::Failure };
+                let outdated = Outdated { reason: error.message(), obstacle: Obstacle::Failure };
                 progress.outdated.insert(name, outdated);
             }
             None if progress.outdated.remove(&name).is_some() => {
@@ -257,7 +258,15 @@ impl ReloadTask {
             self.record_failure(ended.as_ref().err());
             // Whoever waits for the run must find its failure on the status board.
             if let Err(error) = &ended {
-                self.report(Level::Failed, format!("reload failed: {error}"));
+                let message = error.message().map(|why| format!("reload failed: {why}"));
+                // The command belongs to no single file, so the keys of all files count.
+                let detail = message.detail(Vec::new);
+                self.status_board.set_with_detail(
+                    &self.subject,
+                    Level::Failed,
+                    message.to_string(),
+                    detail,
+                );
             }
             self.finish(handled);
             let Err(error) = ended else {
@@ -266,7 +275,7 @@ impl ReloadTask {
                 continue;
             };
             let delay = backoff.next_delay();
-            tracing::warn!(%error, retry_in = ?delay, "reload failed");
+            tracing::warn!(error = %error.message(), retry_in = ?delay, "reload failed");
             self.reload.changed.lock().extend(changed);
             if timeout(delay, demand.wait_for(|demand| demand.files == 0)).await.is_ok() {
                 // The marks stay, so the next start runs the reload.
@@ -308,17 +317,17 @@ impl ReloadTask {
         let mut ended = self.act().await;
         if let Err(error) = &ended
             && spec.rollback
-            && roll_back(changed, handled, &error.to_string()).await
+            && roll_back(changed, handled, &error.message()).await
         {
             tracing::warn!(%error, "reload failed: the old files are back");
             ended = self.act().await;
         }
         let output = ended?;
-        tracing::info!(reload = spec.title(), output, "reloaded");
         let text = match &spec.action {
             ReloadAction::Command(_) => "the last reload succeeded".to_owned(),
             ReloadAction::Signal { .. } => output,
         };
+        tracing::info!(reload = spec.title(), result = text, "reloaded");
         self.report(Level::Ok, text);
         Ok(())
     }
@@ -327,7 +336,7 @@ impl ReloadTask {
         let ended = reload_action::run(&self.reload.spec).await;
         if let Err(error) = &ended {
             self.file_metrics.reload_failures.inc();
-            self.reload.progress.send_modify(|it| it.reload_error = Some(error.to_string()));
+            self.reload.progress.send_modify(|it| it.reload_error = Some(error.message()));
         } else {
             self.file_metrics.reloads.inc();
         }
@@ -344,11 +353,11 @@ impl ReloadTask {
 }
 
 /// Requests a rollback of all changed files. Returns whether any file was restored.
-async fn roll_back(changed: &ChangedFiles, handled: u64, error: &str) -> bool {
+async fn roll_back(changed: &ChangedFiles, handled: u64, error: &Message) -> bool {
     let mut any = false;
     for sender in changed.values() {
         let (done, answer) = oneshot::channel();
-        let rollback = Rollback { handled, error: error.to_owned(), done };
+        let rollback = Rollback { handled, error: error.clone(), done };
         // A file that is no longer managed keeps its text.
         any |= sender.send(rollback).await.is_ok() && answer.await.unwrap_or(false);
     }

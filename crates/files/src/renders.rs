@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::Notify;
 
-use remora_state::Topic;
+use remora_model::KeyRange;
+use remora_state::{State, Topic};
 
 /// The render state of all files of this agent, by path.
 #[derive(Clone, Default)]
@@ -27,6 +28,10 @@ pub(super) struct Render {
 struct LastRender {
     at: Option<SystemTime>,
     topics: BTreeSet<Topic>,
+    /// The keys whose values the last rendering has read.
+    keys: Arc<[KeyRange]>,
+    /// The same for the last rendering that left the file up to date.
+    written_keys: Arc<[KeyRange]>,
     /// This file's share of `Progress::digest`.
     digest: u64,
 }
@@ -69,20 +74,44 @@ impl Renders {
         self.0.lock().values().flat_map(|render| render.last.lock().topics.clone()).collect()
     }
 
-    /// Returns the status of each file.
-    pub fn status(&self) -> Vec<RenderStatus> {
-        self.0.lock().iter().map(|(file, render)| render.status(file)).collect()
+    /// Returns the keys whose values may be in any file, or in a text that waits for its check.
+    pub fn keys(&self) -> Vec<KeyRange> {
+        self.0.lock().values().flat_map(|render| render.keys()).collect()
+    }
+
+    /// Returns the status of each file. A template can compute names from values, so its
+    /// dependencies are listed only if `may_read` accepts the keys of those values.
+    pub fn status(&self, may_read: &dyn Fn(&[KeyRange]) -> bool) -> Vec<RenderStatus> {
+        self.0.lock().iter().map(|(file, render)| render.status(file, may_read)).collect()
     }
 }
 
 impl Render {
     /// Records a rendering with its dependencies.
-    pub(super) fn done(&self, topics: &BTreeSet<Topic>) {
+    pub(super) fn done(&self, topics: &BTreeSet<Topic>, state: &State, is_written: bool) {
+        let ranges = topics.iter().filter_map(|topic| match topic {
+            Topic::Key(key) => Some(KeyRange::one(key.clone())),
+            Topic::Prefix(prefix) => Some(KeyRange::prefix(prefix)),
+            _ => None,
+        });
+        // A template also watches spellings of a path that have no keys, and that no policy lists.
+        let keys = ranges.filter(|range| state.keys_in(range).next().is_some()).collect();
         let mut last = self.last.lock();
+        last.keys = keys;
+        if is_written {
+            last.written_keys = Arc::clone(&last.keys);
+        }
         last.at = Some(SystemTime::now());
         if last.topics != *topics {
             last.topics.clone_from(topics);
         }
+    }
+
+    /// Returns the keys whose values may be in the file, or in the last rendering.
+    pub(super) fn keys(&self) -> Vec<KeyRange> {
+        let last = self.last.lock();
+        let written = if last.written_keys == last.keys { &[][..] } else { &*last.written_keys };
+        last.keys.iter().chain(written).cloned().collect()
     }
 
     /// Records the digest of the file's content. Returns the bits in which it has changed.
@@ -90,12 +119,15 @@ impl Render {
         std::mem::replace(&mut self.last.lock().digest, digest) ^ digest
     }
 
-    fn status(&self, file: &str) -> RenderStatus {
+    fn status(&self, file: &str, may_read: &dyn Fn(&[KeyRange]) -> bool) -> RenderStatus {
         let last = self.last.lock();
         let at = last.at.map(|at| humantime::format_rfc3339_seconds(at).to_string());
         let (keys, prefixes, services) = Default::default();
         let mut status =
             RenderStatus { file: file.to_owned(), rendered: at, keys, prefixes, services };
+        if !may_read(&last.keys) {
+            return status;
+        }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         for topic in &last.topics {
             match topic {

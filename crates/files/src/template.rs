@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use remora_lifecycle::Shutdown;
 use remora_model::limits;
-use remora_render::{Dependency, Host, Outcome, Template};
+use remora_render::{Dependency, Error, Host, Outcome, Template};
 use remora_state::{State, Topic};
 
 use super::atomic_write::{self, RequiredAttributes, StagedFile, WriteMethod};
@@ -20,6 +20,7 @@ use super::config::{Attributes, ShrinkLimit, TemplateSpec};
 use super::error::WriteError;
 use super::guard::{ShrinkGuard, missing_instances};
 use super::host::{LocalHost, ReadFiles};
+use super::message::Message;
 use super::old_text;
 use super::pending_reload::PendingReload;
 use super::watch_loop::{FileJob, RunReport, RunResult};
@@ -58,14 +59,14 @@ pub(super) enum WriteOutcome {
     Staged(StagedFile),
     Committed(WriteMethod),
     /// Keys or instances are missing, and the text says which.
-    Waiting(String),
+    Waiting(Message),
     /// The new text is too small. It has `new` bytes, and the old one `old`.
     TooSmall {
         old: u64,
         new: u64,
         limit: ShrinkLimit,
     },
-    Failed(String),
+    Failed(Message),
 }
 
 impl TemplateJob {
@@ -111,14 +112,19 @@ impl TemplateJob {
                 Reads { rows: rendering.reads, files: host.take_files(), ..Reads::default() };
             let text = match rendering.outcome {
                 Outcome::Text(text) => Bytes::from(text),
-                Outcome::Waiting(keys) => return (reads, WriteOutcome::Waiting(missing(&keys))),
-                Outcome::Failed(error) => return (reads, failed(&error)),
+                Outcome::Waiting(keys) => {
+                    return (reads, WriteOutcome::Waiting(missing(&template, &keys)));
+                }
+                Outcome::Failed(error) => {
+                    let message = failure(&template, &error, rendering.denied.is_some());
+                    return (reads, WriteOutcome::Failed(message));
+                }
             };
             let hasher = BuildHasherDefault::<DefaultHasher>::new();
             reads.digest = Some(hasher.hash_one((&spec.destination, &*text)));
             reads.text = Some(text.clone());
             let min = spec.guard.min_instances;
-            if let Some(missing) = missing_instances(min, &reads.rows, &state) {
+            if let Some(missing) = missing_instances(&template, min, &reads.rows, &state) {
                 return (reads, WriteOutcome::Waiting(missing));
             }
             if let Some(limit) = shrink
@@ -147,9 +153,9 @@ impl TemplateJob {
         if let Some(check) = &self.spec.check {
             let check = command::run(check, Some(staged.path()), limits::CHECK_TIMEOUT);
             if let Err(error) = stop.or(check).await? {
-                return Some(WriteOutcome::Failed(format!(
-                    "the check refused the new text: {error}"
-                )));
+                let message =
+                    error.message().map(|why| format!("the check refused the new text: {why}"));
+                return Some(WriteOutcome::Failed(message));
             }
         }
         let (spec, pending_reload) = (self.spec.clone(), self.pending_reload.clone());
@@ -187,7 +193,7 @@ impl FileJob for TemplateJob {
             }
             WriteOutcome::Failed(what) => (RunResult::Failed(what), 0),
             WriteOutcome::Staged(_) => {
-                (RunResult::Failed("the check gave no result".to_owned()), 0)
+                (RunResult::Failed(Message::public("the check gave no result")), 0)
             }
         };
         let topics = reads.rows.into_iter().flat_map(topics).collect();
@@ -213,8 +219,15 @@ impl FileJob for TemplateJob {
     }
 }
 
-fn failed(error: &impl ToString) -> WriteOutcome {
-    WriteOutcome::Failed(error.to_string())
+/// The error is public, because the config specifies the path of the file.
+fn failed(error: &WriteError) -> WriteOutcome {
+    WriteOutcome::Failed(Message::public(error.to_string()))
+}
+
+/// Describes why a rendering has failed. `is_denied`: it has read a key that the agent may not hold.
+pub(super) fn failure(template: &Template, error: &Error, is_denied: bool) -> Message {
+    let cause = if is_denied { ": this agent's policies do not let it read a key" } else { "" };
+    Message::public(template.summarize(error) + cause).with_detail(error.to_string())
 }
 
 /// Stages the new text. Returns `None` if the file has it already.
@@ -259,28 +272,38 @@ fn restore(
     Ok(staged.map(StagedFile::commit).transpose()?.map(|_| old.into()))
 }
 
-fn too_small(old: u64, new: u64, limit: ShrinkLimit) -> String {
-    format!(
+fn too_small(old: u64, new: u64, limit: ShrinkLimit) -> Message {
+    Message::public(format!(
         "the new text has {new} bytes, the old one {old}: the old file stays until this has lasted \
          {}, or until you remove it",
         humantime::format_duration(limit.wait)
-    )
+    ))
 }
 
 fn write_result(method: WriteMethod) -> RunResult {
     match method {
         WriteMethod::Renamed => RunResult::Done,
-        WriteMethod::InPlace(why) => RunResult::Warned(format!(
+        WriteMethod::InPlace(why) => RunResult::Warned(Message::public(format!(
             "written in place, not replaced: {why}; a crash during the write can corrupt the file"
-        )),
+        ))),
     }
 }
 
-/// Lists the first few missing keys, and the number of the others.
-pub(super) fn missing(keys: &BTreeSet<String>) -> String {
+/// Describes the missing keys. A name that the template has computed is only in the detail.
+pub(super) fn missing(template: &Template, keys: &BTreeSet<String>) -> Message {
+    let public = list_missing(keys, |key| template.has_literal(key));
+    Message::public(public).with_detail(list_missing(keys, |_| true))
+}
+
+/// Lists those of the first few missing keys that `may_show` accepts, and counts the others.
+fn list_missing(keys: &BTreeSet<String>, may_show: impl Fn(&str) -> bool) -> String {
     const SHOWN: usize = 8;
-    let shown: Vec<String> = keys.iter().take(SHOWN).map(|key| format!("{key:?}")).collect();
-    let more = keys.len().saturating_sub(SHOWN);
+    let shown = keys.iter().take(SHOWN).filter(|key| may_show(key.as_str()));
+    let shown: Vec<String> = shown.map(|key| format!("{key:?}")).collect();
+    if shown.is_empty() {
+        return "waiting for a key".to_owned();
+    }
+    let more = keys.len() - shown.len();
     let more = if more == 0 { String::new() } else { format!(" and {more} more") };
     let noun = if keys.len() == 1 { "the key" } else { "the keys" };
     format!("waiting for {noun} {}{more}", shown.join(", "))

@@ -12,6 +12,7 @@ mod reload;
 mod reload_turn;
 mod replacement;
 mod rollback;
+mod secrecy;
 mod start;
 mod template;
 mod tried_commands;
@@ -107,7 +108,7 @@ impl World {
         self.context = context();
     }
 
-    /// Returns the level and text of a file on the status board.
+    /// Returns the level and text of a file on the status board, as the control socket shows it.
     fn status(&self, name: &str) -> (Level, String) {
         let subject = format!("files/{}", self.path(name).display());
         self.board_at(&subject)
@@ -116,7 +117,8 @@ impl World {
     fn board_at(&self, subject: &str) -> (Level, String) {
         let entries = self.context.status_board.entries();
         let entry = entries.into_iter().find(|(of, _)| of == subject);
-        entry.map_or((Level::Ok, String::new()), |(_, entry)| (entry.level, entry.text))
+        let Some((_, entry)) = entry else { return (Level::Ok, String::new()) };
+        (entry.level, entry.detail.map_or(entry.text, |detail| detail.text.clone()))
     }
 
     fn names_in(&self, directory: &str) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! The loop of one template or prefix: wait for a change, render, report.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,6 +19,7 @@ use super::config::{Argv, Attributes, Wait};
 use super::debounce::Debounce;
 use super::error::WriteError;
 use super::host::{Destinations, ReadFiles};
+use super::message::Message;
 use super::metrics::FileMetric;
 use super::progress::{Obstacle, OpenUpdate, Outdated, Progress};
 use super::readiness::Readiness;
@@ -84,16 +85,26 @@ pub(super) enum RunResult {
     /// The files are up to date.
     Done,
     /// The files are up to date, but there is a warning for the operator.
-    Warned(String),
+    Warned(Message),
     /// No file was changed, because a key or an instance is missing.
-    Waiting(String),
+    Waiting(Message),
     /// The old file is still in place, although there is a new text. It is written at `until`.
-    Held { why: String, until: Instant },
+    Held { why: Message, until: Instant },
     /// The old files are still in place. The run is retried, whether the state changes or not.
-    Failed(String),
+    Failed(Message),
 }
 
 impl RunResult {
+    /// Marks the result of a template that has read files, which may be those of other templates.
+    fn quoting_files(self) -> RunResult {
+        match self {
+            RunResult::Warned(message) => RunResult::Warned(message.quoting_files()),
+            RunResult::Waiting(message) => RunResult::Waiting(message.quoting_files()),
+            RunResult::Failed(message) => RunResult::Failed(message.quoting_files()),
+            RunResult::Done | RunResult::Held { .. } => self,
+        }
+    }
+
     fn outdated(&self) -> Option<Outdated> {
         let (reason, obstacle) = match self {
             RunResult::Done | RunResult::Warned(_) => return None,
@@ -155,6 +166,9 @@ impl Runner {
             if self.new_check.is_some() && report.result.outdated().is_none() {
                 stop.or(self.try_new_check(job.destinations().0, &mut report)).await;
             }
+            if !report.files.is_empty() {
+                report.result = report.result.quoting_files();
+            }
             self.metrics.durations.observe(begun.elapsed().as_secs_f64());
             self.destinations = Destinations::default();
             if report.result.outdated().is_none() || job.writes_partially() {
@@ -166,6 +180,7 @@ impl Runner {
                 reload_handle.request();
                 overdue = false;
             }
+            self.render.done(&report.topics, &state, report.result.outdated().is_none());
             // After the request, so that an agent that is ready has all its reloads pending.
             self.report(&mut last, &report);
             drop(pending_write.take());
@@ -211,7 +226,9 @@ impl Runner {
         if report.written == 0
             && let Err(error) = command::run(check, Some(file), limits::CHECK_TIMEOUT).await
         {
-            report.result = RunResult::Failed(format!("the new check refused the file: {error}"));
+            report.result = RunResult::Failed(
+                error.message().map(|why| format!("the new check refused the file: {why}")),
+            );
             return;
         }
         untried.record();
@@ -274,15 +291,7 @@ impl Runner {
                 () = watch.changed() => {}
                 () = report.files.changed(), if !file_changed => file_changed = true,
                 path = self.destinations.changed(), if !is_reported => {
-                    let path = path.display();
-                    let text = format!("{path} was edited or deleted: `remora reload` restores it");
-                    tracing::warn!(subject = self.subject, "{text}");
-                    // From the last run, or from a rollback after it.
-                    let outdated = self.progress.borrow().outdated.get(&self.file).cloned();
-                    let is_failed = outdated.as_ref().is_some_and(|it| it.obstacle == Obstacle::Failure);
-                    let level = if is_failed { Level::Failed } else { Level::Warning };
-                    let other = outdated.map(|it| it.reason + "; ");
-                    self.status_board.set(&self.subject, level, other.unwrap_or_default() + &text);
+                    self.report_edit(path);
                     is_reported = true;
                     continue;
                 }
@@ -307,23 +316,47 @@ impl Runner {
         }
     }
 
+    /// Reports that another program has changed one of the files.
+    fn report_edit(&self, path: &Path) {
+        const EDITED: &str = "was edited or deleted: `remora reload` restores it";
+        // The config specifies only the directory of the other files.
+        let name = if path == Path::new(&self.file) { self.file.as_str() } else { "a file" };
+        let edit = Message::public(format!("{name} {EDITED}"));
+        let edit = edit.with_detail(format!("{} {EDITED}", path.display()));
+        tracing::warn!(subject = self.subject, "{edit}");
+        // From the last run, or from a rollback after it.
+        let outdated = self.progress.borrow().outdated.get(&self.file).cloned();
+        let Some(Outdated { reason, obstacle }) = outdated else {
+            return self.set_status(Level::Warning, &edit);
+        };
+        let level = if obstacle == Obstacle::Failure { Level::Failed } else { Level::Warning };
+        self.set_status(level, &reason.and(&edit));
+    }
+
+    fn set_status(&self, level: Level, message: &Message) {
+        let detail = message.detail(|| self.render.keys());
+        self.status_board.set_with_detail(&self.subject, level, message.to_string(), detail);
+    }
+
     /// Brings the old text back. The next change tries a new one.
     async fn roll_back(&mut self, job: &mut impl FileJob, rollback: Rollback) {
         let Rollback { error, done, .. } = rollback;
         let restored = job.restore().await;
         let text = match &restored {
             Ok(false) => None,
-            Ok(true) => Some(format!(
-                "the reload with the new text failed, so the old text is back until the next \
-                 change: {error}"
-            )),
-            Err(failure) => {
-                Some(format!("the reload failed, and the old text is not back: {failure}"))
-            }
+            Ok(true) => Some(error.map(|why| {
+                format!(
+                    "the reload with the new text failed, so the old text is back until the next \
+                     change: {why}"
+                )
+            })),
+            Err(failure) => Some(Message::public(format!(
+                "the reload failed, and the old text is not back: {failure}"
+            ))),
         };
         if let Some(text) = text {
             tracing::warn!(subject = self.subject, "{text}");
-            self.status_board.set(&self.subject, Level::Failed, text.as_str());
+            self.set_status(Level::Failed, &text);
             let outdated = Outdated { reason: text, obstacle: Obstacle::Failure };
             self.progress.send_modify(|it| _ = it.outdated.insert(self.file.clone(), outdated));
         }
@@ -364,7 +397,6 @@ impl Runner {
     /// Updates metrics and status board. `last` is the last reported result, so that nothing is
     /// logged twice.
     fn report(&mut self, last: &mut Option<RunResult>, report: &RunReport) {
-        self.render.done(&report.topics);
         self.metrics.renders.inc();
         self.metrics.writes.inc_by(report.written);
         self.progress.send_modify(|progress| {
@@ -378,14 +410,15 @@ impl Runner {
         });
         let waits = matches!(report.result, RunResult::Waiting(_) | RunResult::Held { .. });
         self.metrics.waiting.set(i64::from(waits));
+        let up_to_date = Message::public("up to date");
         let (level, text) = match &report.result {
-            RunResult::Done => (Level::Ok, "up to date"),
+            RunResult::Done => (Level::Ok, &up_to_date),
             RunResult::Warned(text)
             | RunResult::Waiting(text)
-            | RunResult::Held { why: text, .. } => (Level::Warning, text.as_str()),
-            RunResult::Failed(text) => (Level::Failed, text.as_str()),
+            | RunResult::Held { why: text, .. } => (Level::Warning, text),
+            RunResult::Failed(text) => (Level::Failed, text),
         };
-        self.status_board.set(&self.subject, level, text);
+        self.set_status(level, text);
         if last.as_ref() != Some(&report.result) {
             match level {
                 Level::Ok => tracing::debug!(subject = self.subject, "{text}"),

@@ -30,6 +30,6 @@ pub use repeats::Repeats;
 pub use self_wakes::absorb_self_wakes;
 pub use shutdown::Shutdown;
 pub use signal::Signal;
-pub use status_board::{Level, StatusBoard, StatusEntry};
+pub use status_board::{DETAIL_HINT, Detail, Level, StatusBoard, StatusEntry};
 pub use subject::Subject;
 pub use tasks::Tasks;

@@ -1,13 +1,17 @@
 //! The status board: each part of the agent reports its state, `status` shows it.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use remora_model::limits;
+use remora_model::{KeyRange, limits};
+
+/// Ends the text of an entry that has a [`Detail`].
+pub const DETAIL_HINT: &str = "(for details, run `remora status` on the agent's host)";
 
 /// The severity of a status entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -24,11 +28,28 @@ pub enum Level {
 #[derive(Debug, Clone)]
 pub struct StatusEntry {
     pub level: Level,
+    /// Reaches logs, servers and callers who may read no key, so it must not quote a value.
     pub text: String,
+    pub detail: Option<Arc<Detail>>,
     /// What the operator should do, or empty.
     pub advice: &'static str,
     /// When the entry got this level, text and advice.
     pub since: Instant,
+}
+
+/// A text that may quote values. It replaces an entry's text for callers who may read their keys.
+pub struct Detail {
+    pub text: String,
+    /// The keys whose values the text may quote.
+    pub keys: Vec<KeyRange>,
+    /// True if it may also quote any file that the agent writes, as the output of a command does.
+    pub may_quote_files: bool,
+}
+
+impl fmt::Debug for Detail {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Detail(redacted)")
+    }
 }
 
 /// The status entries of an agent, by subject. Clones share them.
@@ -46,18 +67,39 @@ impl StatusBoard {
 
     /// Like [`StatusBoard::set`], with a sentence that tells the operator what to do.
     pub fn set_with_advice(&self, subject: &str, level: Level, text: String, advice: &'static str) {
+        self.insert(
+            subject,
+            StatusEntry { level, text, detail: None, advice, since: Instant::now() },
+        );
+    }
+
+    /// Like [`StatusBoard::set`], with a text for callers who may read the keys behind it.
+    pub fn set_with_detail(
+        &self,
+        subject: &str,
+        level: Level,
+        text: String,
+        detail: Option<Arc<Detail>>,
+    ) {
+        self.insert(
+            subject,
+            StatusEntry { level, text, detail, advice: "", since: Instant::now() },
+        );
+    }
+
+    fn insert(&self, subject: &str, entry: StatusEntry) {
         let mut entries = self.entries.lock();
-        if let Some(entry) = entries.get(subject)
-            && entry.level == level
-            && entry.text == text
-            && entry.advice == advice
+        if let Some(old) = entries.get_mut(subject)
+            && old.level == entry.level
+            && old.text == entry.text
+            && old.advice == entry.advice
         {
+            old.detail = entry.detail;
             return;
         }
         if entries.len() >= limits::STATUS_ENTRIES && !entries.contains_key(subject) {
             return;
         }
-        let entry = StatusEntry { level, text, advice, since: Instant::now() };
         entries.insert(subject.to_owned(), entry);
     }
 

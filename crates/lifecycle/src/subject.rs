@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+/// The app of `remora run`.
+pub const APP: &str = "run";
 /// The agent's attempts to join.
 pub const CLUSTER: &str = "cluster";
 pub const CERTIFICATE: &str = "cluster/certificate";

@@ -38,15 +38,17 @@ impl fmt::Display for Place {
     }
 }
 
-/// Why a template cannot be compiled or rendered.
+/// Why a template cannot be compiled or rendered. Its text may quote values, unlike that of
+/// [`crate::Template::summarize`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The template is invalid and can never be rendered.
     #[error("{place}: {what}{}", quoted(.place))]
     Syntax { place: Place, what: String },
     /// The template can't be rendered with this state or environment.
+    /// `what` may quote values. `kind` is a constant, or has the name of a function.
     #[error("{place}: {what}{}", quoted(.place))]
-    Evaluation { place: Place, what: String },
+    Evaluation { place: Place, kind: String, what: String },
     #[error("{template}: the rendered text exceeds {max} bytes")]
     TooLarge { template: String, max: usize },
     #[error("{place}: stopped after {fuel} steps: is there an endless loop?{}", quoted(.place))]
@@ -82,8 +84,31 @@ impl Error {
             ErrorKind::SyntaxError | ErrorKind::BadEscape | ErrorKind::InvalidDelimiter => {
                 Error::Syntax { place, what: message(innermost) }
             }
-            _ => Error::Evaluation { place, what: message(innermost) },
+            kind => Error::Evaluation { place, kind: kind.to_string(), what: message(innermost) },
         }
+    }
+
+    /// Returns the line and the kind of the error. `name` is the template that was rendered.
+    pub(super) fn summarize(&self, name: &str) -> String {
+        let (place, kind) = match self {
+            Error::Syntax { place, .. } => (place, "syntax error"),
+            Error::Evaluation { place, kind, .. } => (place, kind.as_str()),
+            Error::Endless { place, .. } => (place, "too many steps: is there an endless loop?"),
+            Error::TooLarge { max, .. } => {
+                return format!("{name}: the rendered text exceeds {max} bytes");
+            }
+            Error::WrongEngine { error, engine } => {
+                return format!(
+                    "{}: this looks like a template for {engine}",
+                    error.summarize(name)
+                );
+            }
+        };
+        if place.template == name {
+            return format!("{place}: {kind}");
+        }
+        // A template can compute the name of a file that it includes.
+        format!("{name}: {kind} in an included file")
     }
 }
 

@@ -17,7 +17,7 @@ use super::{Error, Host, Rendering, Template};
 #[derive(Clone, PartialEq)]
 pub struct ForEach {
     /// A loop instead of an expression, so that it has a template's limits and can end with an `if`.
-    list: Template,
+    pub list: Template,
     pub file_name: Template,
 }
 

@@ -85,7 +85,9 @@ impl GoTemplate {
         text.map(Builder::into_bytes).map_err(|(line, stop)| {
             let place = Place::of(name, source, Some(line));
             match stop {
-                Stop::Failed(failure) => Error::Evaluation { place, what: failure.what },
+                Stop::Failed(failure) => {
+                    Error::Evaluation { place, kind: failure.kind(), what: failure.what }
+                }
                 Stop::OutOfFuel => Error::Endless { place, fuel: limits::TEMPLATE_FUEL },
                 Stop::TooLarge => {
                     Error::TooLarge { template: place.template, max: limits::RENDERED_FILE }

@@ -133,6 +133,19 @@ impl Template {
         &self.name
     }
 
+    /// Describes an error of a rendering without anything that the template has read or computed.
+    pub fn summarize(&self, error: &Error) -> String {
+        error.summarize(&self.name)
+    }
+
+    /// Returns whether the template has the name of a key or a service in quotes. Any other name
+    /// that it reads may be made of values.
+    pub fn has_literal(&self, name: &str) -> bool {
+        let source = String::from_utf8_lossy(&self.source);
+        let name = name.trim_matches('/');
+        source.split(['"', '\'', '`']).any(|literal| literal.trim_matches('/') == name)
+    }
+
     /// Returns an error if a function, filter or test doesn't exist, here or in a file that the
     /// template includes. A rendering finds only those in the branches that it takes.
     pub fn check(&self, host: &Arc<dyn Host>) -> Result<(), Error> {
@@ -243,7 +256,10 @@ impl Template {
         });
         result.map_err(|error| self.explain(&error, &record))?;
         match record.refusal() {
-            Some(what) => Err(Error::Evaluation { place: Place::of(&self.name, b"", None), what }),
+            Some(what) => {
+                let place = Place::of(&self.name, b"", None);
+                Err(Error::Evaluation { place, kind: "a value is not UTF-8".to_owned(), what })
+            }
             None => Ok(text.bytes),
         }
     }
@@ -251,9 +267,9 @@ impl Template {
     /// Converts an error of the Jinja engine, and adds its likely cause.
     fn explain(&self, error: &minijinja::Error, record: &Record) -> Error {
         let converted = match Error::from_engine(&self.name, &self.source, error) {
-            Error::Evaluation { place, what } => {
+            Error::Evaluation { place, kind, what } => {
                 let what = record.refusal().unwrap_or_else(|| record.explain(what));
-                Error::Evaluation { place, what }
+                Error::Evaluation { place, kind, what }
             }
             other => other,
         };

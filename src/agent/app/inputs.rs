@@ -1,6 +1,7 @@
 //! The inputs of the app: its files, and the variables that come from keys.
 
 use std::collections::BTreeSet;
+use std::io::{IsTerminal as _, stderr};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -9,7 +10,7 @@ use tokio::time::timeout;
 
 use remora_cluster::Cluster;
 use remora_config::AppSpec;
-use remora_files::{Obstacle, Progress, Renders};
+use remora_files::{Message, Obstacle, Progress, Renders};
 use remora_registration::is_restarting;
 use remora_state::Topic;
 
@@ -99,7 +100,9 @@ impl InputSource {
         let failure = |files: &Progress| {
             let mut failed =
                 files.outdated.iter().filter(|(_, it)| it.obstacle == Obstacle::Failure);
-            failed.next().map(|(file, outdated)| format!("{file}: {}", outdated.reason))
+            failed
+                .next()
+                .map(|(file, outdated)| format!("{file}: {}", exit_reason(&outdated.reason)))
         };
         let mut files = self.files.clone();
         loop {
@@ -120,13 +123,24 @@ impl InputSource {
         };
         let files = self.files.wait_for(is_over).await?;
         if let Some(error) = &files.reload_error {
-            bail!("the reload failed: {error}");
+            bail!("the reload failed: {}", exit_reason(error));
         }
         match files.outdated.first_key_value() {
-            Some((file, outdated)) => bail!("{file} is not up to date: {}", outdated.reason),
+            Some((file, outdated)) => {
+                bail!("{file} is not up to date: {}", exit_reason(&outdated.reason))
+            }
             None => Ok(()),
         }
     }
+}
+
+/// Returns the text with which `--once` exits. No status is left to show the detail then, so a
+/// terminal gets it. Anything else is a log.
+fn exit_reason(message: &Message) -> String {
+    if stderr().is_terminal() || message.reveal() == message.summary() {
+        return message.reveal().to_owned();
+    }
+    format!("{} (for details, run this in a terminal)", message.summary())
 }
 
 impl Inputs {

@@ -14,6 +14,7 @@ use tower::ServiceExt as _;
 
 use remora_access::{Resource, Visibility};
 use remora_admin_api::{InstanceName, UpstreamInstance, UpstreamTotal};
+use remora_model::KeyRange;
 
 use super::Frontends;
 use crate::tests::{get, pages_with, solo};
@@ -58,8 +59,12 @@ impl Frontends for Recorder {
         self.record(instance, "readmit")
     }
 
-    fn files(&self, _: &dyn Fn(Resource, &str) -> bool) -> Value {
+    fn files(&self, _: &dyn Fn(Resource, &str) -> bool, _: &dyn Fn(&[KeyRange]) -> bool) -> Value {
         json!([{ "file": "/f" }])
+    }
+
+    fn keys_of_files(&self) -> Vec<KeyRange> {
+        Vec::new()
     }
 
     fn has_pending_files(&self) -> bool {

@@ -19,7 +19,9 @@ async fn both_outputs_are_kept() {
 #[tokio::test]
 async fn the_end_of_a_long_output_is_kept() {
     let script = "i=0; while [ $i -lt 3000 ]; do echo line $i; i=$((i+1)); done; exit 3";
-    let error = run(&shell(script), None, LONG).await.expect_err("it fails").to_string();
+    let error = run(&shell(script), None, LONG).await.expect_err("it fails");
+    assert!(error.to_string().ends_with("exit status: 3"), "{error}");
+    let error = error.message().reveal().to_owned();
     assert!(error.contains("exit status: 3: "), "{error}");
     assert!(error.ends_with("line 2999"), "{error}");
     assert!(error.len() < limits::COMMAND_OUTPUT + 200);
@@ -45,7 +47,8 @@ async fn a_command_and_its_children_die_at_the_limit() {
     let pid = dir.path().join("pid");
     let script = format!("sleep 600 & echo $! > {}; echo started; wait", pid.display());
     let limit = Duration::from_secs(3);
-    let error = run(&shell(&script), None, limit).await.expect_err("it is stopped").to_string();
+    let error = run(&shell(&script), None, limit).await.expect_err("it is stopped");
+    let error = error.message().reveal().to_owned();
     assert!(error.contains("was stopped after 3s: started"), "{error}");
     let child = std::fs::read_to_string(&pid).expect("the child's pid");
     super::until("the child is dead", || {

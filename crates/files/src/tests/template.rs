@@ -250,7 +250,7 @@ async fn an_operator_sees_what_a_file_reads_and_has_it_rendered() {
     let files = world.start(vec![world.template(source, "out")], vec![]);
     world.rendered().await;
     let (renders, path) = (files.renders(), world.path("out").display().to_string());
-    let [status] = &renders.status()[..] else { panic!("one file") };
+    let [status] = &renders.status(&|_| true)[..] else { panic!("one file") };
     assert_eq!((&status.file, &status.keys[..]), (&path, &["limit".to_owned()][..]));
     assert_eq!(
         (&status.prefixes[..], &status.services[..]),

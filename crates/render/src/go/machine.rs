@@ -58,6 +58,16 @@ pub(super) struct Failure {
     origins: Vec<Origin>,
 }
 
+impl Failure {
+    /// Returns the outermost call that has failed. Its name is in the template, so it is no value.
+    pub(super) fn kind(&self) -> String {
+        match self.function.as_str() {
+            "" => "invalid operation".to_owned(),
+            function => format!("{function} failed"),
+        }
+    }
+}
+
 impl Stop {
     pub(super) fn not_utf8(origin: &Origin) -> Stop {
         let origins = vec![origin.clone()];

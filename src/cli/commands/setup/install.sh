@@ -255,6 +255,10 @@ await_agent() {
         esac
         if read_status && ! printf '%s\n' "$status" | grep -q '^  "files_pending": true'; then
             failures=$(board 'failed files/') && reason=$failures && return
+            # The probe names only the files.
+            case $reason in
+            *": not written "*) reason=$(board 'warning files/' | grep -v 'the first sync$' || echo "$reason") ;;
+            esac
             # An agent stays ready while the servers refuse it or its new token, or a new template lacks data.
             [ -n "$reason" ] || reason=$(board 'warning cluster/(token|admission)$' ||
                 board 'warning files/' | grep ': waiting for ') || { outcome=ready && return; }
