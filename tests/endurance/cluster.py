@@ -223,8 +223,8 @@ class Cluster:
         path.write_text(text)
         return str(path)
 
-    def cli(self, *arguments):
-        env = os.environ | ({"REMORA_TOKEN": self.token} if self.token else {})
+    def cli(self, *arguments, has_token=True):
+        env = os.environ | ({"REMORA_TOKEN": self.token} if self.token and has_token else {})
         command = [self.program, *arguments]
         return subprocess.run(
             command, env=env, capture_output=True, text=True, timeout=DEADLINE, check=False

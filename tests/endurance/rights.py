@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 from harness.wait import require
 
-from . import rights_bounds, rights_lending
+from . import rights_bounds, rights_lending, rights_values
 from . import rights_routes as routes
 from .cluster import DEADLINE, Cluster, Refused, wait_until
 from .memory_load import encode
@@ -376,4 +376,4 @@ def cells():
         api = expand(request)[1].split("/")[1]
         for end in ("deleted", "policy-narrowed"):
             table[f"rights/streams/backup-{api}/{end}"] = partial(check_backup, request, end)
-    return table | rights_lending.cells() | rights_bounds.cells()
+    return table | rights_lending.cells() | rights_bounds.cells() | rights_values.cells()

@@ -64,6 +64,12 @@ fn callers_without_rights_use_up_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn values_and_credentials_stay_secret() {
+    run_sample("rights/values");
+}
+
+#[test]
 #[ignore = "needs root and nft"]
 fn apps_keep_working_whatever_happens_to_the_cluster() {
     run_sample("apps");
