@@ -28,6 +28,7 @@ mod replacement;
 mod replication;
 mod restore;
 mod restored_locks;
+mod rotation;
 mod scan_budget;
 mod sessions;
 mod snapshots;

@@ -11,6 +11,7 @@ use remora_model::{
     NodeId, NodeName, Role, Source, TokenId,
 };
 use remora_rpc::{NotHandled, Peer, RpcChannel};
+use remora_state::rotation::{MovedAgent, RotationCommand};
 use remora_state::{
     Admission, Alarm, AlarmKind, CatalogOp, ClusterBootstrap, Command, ConsulTxnOp, DeleteRange,
     HistoryQuery, KvCommand, NodeDef, Outcome, Proposal, Put, RowOp, Settings, SnapshotScope,
@@ -19,7 +20,7 @@ use remora_state::{
 
 use crate::peer::authorization::{PeerKind, decode_permitted, may_open, may_report, may_serve};
 use crate::peer::messages::admin::AdminRequest;
-use crate::peer::messages::auth::Secret;
+use crate::peer::messages::auth::{AuthorityBundle, Secret};
 use crate::peer::messages::checksum::{ChecksumReport, StateChecksum};
 use crate::peer::messages::join::JoinRequest;
 use crate::peer::messages::{self, Forwarding, Heartbeat, PeerInfo, PeerRequest};
@@ -81,6 +82,12 @@ fn contact(id: NodeId) -> Command {
     Command::UpdateMember { id, peer_addr, client_urls, version, level: 1 }
 }
 
+/// Returns the commands with which an agent reports about itself.
+fn reports(id: NodeId) -> [Command; 2] {
+    let moved = MovedAgent { root: Digest([1; 32]), keys: Vec::new() };
+    [contact(id), Command::Rotation(RotationCommand::Move(id, moved))]
+}
+
 /// Returns one of each command, grouped by purpose. A new variant does not compile until it is in a
 /// group.
 fn commands() -> [(&'static str, Vec<Command>); 5] {
@@ -124,6 +131,9 @@ fn commands() -> [(&'static str, Vec<Command>); 5] {
             safeguards: remora_state::Safeguards::default(),
         })),
         Command::ImportEtcd { id: 1, lineage: 1, force: true },
+        Command::Rotation(RotationCommand::Begin(Digest([1; 32]))),
+        Command::Rotation(RotationCommand::Finish(Digest([1; 32]))),
+        Command::Rotation(RotationCommand::Reseal(Vec::new())),
     ];
     let leader = vec![
         Command::Bootstrap(ClusterBootstrap {
@@ -149,7 +159,7 @@ fn commands() -> [(&'static str, Vec<Command>); 5] {
         Command::Checkpoint,
         Command::CompactForQuota,
     ];
-    let own = vec![contact(ME), contact(OTHER)];
+    let own = [reports(ME), reports(OTHER)].concat();
     [
         ("applications", applications),
         ("agents", agents),
@@ -237,12 +247,13 @@ fn agents_report_only_their_own_nodes_and_relays_also_those_of_followers() {
         assert_eq!(permitted_senders(&request), expected, "{request:?}");
     }
     for (id, expected) in [(1, "s"), (2, "ers")] {
-        let command = contact(NodeId(id));
-        assert_eq!(permitted_senders(&proposal(&command, Forwarding::Cluster)), expected);
-        assert_eq!(
-            permitted_senders(&proposal(&command.by(Caller::Nobody), Forwarding::Cluster)),
-            expected
-        );
+        for command in reports(NodeId(id)) {
+            assert_eq!(permitted_senders(&proposal(&command, Forwarding::Cluster)), expected);
+            assert_eq!(
+                permitted_senders(&proposal(&command.by(Caller::Nobody), Forwarding::Cluster)),
+                expected
+            );
+        }
         let heartbeats = vec![Heartbeat::Lease(LeaseId(1)), Heartbeat::Presence(NodeId(id))];
         assert_eq!(
             permitted_senders(&PeerRequest::ReadIndex { heartbeats, reach: Forwarding::Cluster }),
@@ -295,7 +306,7 @@ fn each_command_is_permitted_only_to_its_kinds_of_peer() {
                 let expected = match (group, kind) {
                     (_, PeerKind::Unauthenticated | PeerKind::Candidate) | ("leader", _) => false,
                     (_, PeerKind::Server) | ("agents", _) | ("own", PeerKind::Relay) => true,
-                    ("own", PeerKind::Edge) => *command == contact(ME),
+                    ("own", PeerKind::Edge) => reports(ME).contains(command),
                     _ => false,
                 };
                 assert_eq!(may(kind, command), expected, "{kind:?}: {command:?}");
@@ -319,7 +330,8 @@ fn each_command_is_permitted_only_to_its_kinds_of_peer() {
                     _ if proved => false,
                     ("agents" | "applications", _) | ("own", PeerKind::Relay) => true,
                     ("own", PeerKind::Edge) => matches!(
-                        &command, Command::OnBehalfOf(on_behalf) if on_behalf.command == contact(ME)
+                        &command,
+                        Command::OnBehalfOf(on_behalf) if reports(ME).contains(&on_behalf.command)
                     ),
                     _ => false,
                 };
@@ -390,11 +402,13 @@ fn each_request_is_permitted_only_to_its_kinds_of_peer_and_channels() {
     let reveal = PeerRequest::ReadTokenSecret { accessor: AclId(1), token: secret() };
     let query = HistoryQuery::Rows { range: KeyRange::one(Bytes::new()), revision: 1, after: None };
     let promote = AdminRequest::Promote(OTHER);
-    let all: [(&str, PeerRequest, &[RpcChannel], &[PeerKind]); 14] = [
+    let adopt = PeerRequest::AdoptAuthority(AuthorityBundle(Vec::new().into()));
+    let all: [(&str, PeerRequest, &[RpcChannel], &[PeerKind]); 15] = [
         ("who", PeerRequest::Hello(peer_info), &[RpcChannel::Control, RpcChannel::Join], &KINDS),
         ("join", PeerRequest::Join(Box::new(join_request)), &[RpcChannel::Join], &KINDS),
         ("renew", PeerRequest::Renew { request: Vec::new() }, &[RpcChannel::Join], &KINDS[2..]),
         ("operate", PeerRequest::Admin(promote), &[RpcChannel::Control], &[PeerKind::Server]),
+        ("adopt", adopt, &[RpcChannel::Control], &[PeerKind::Server]),
         ("past", PeerRequest::ReadHistory { query, seen: 1 }, &[RpcChannel::Control], &KINDS[2..]),
         ("probe", PeerRequest::CheckReachable(OTHER), &[RpcChannel::Control], &[PeerKind::Server]),
         ("own sum", compare(ME), &[RpcChannel::Control], &[PeerKind::Server]),

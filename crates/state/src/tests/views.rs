@@ -68,7 +68,7 @@ pub fn first_state(upstream: &State, id: NodeId) -> State {
 }
 
 /// Applies the view changes that an upstream would send: rows only if the diff concerns the agent.
-fn follow(agent: &mut State, old: &State, new: &State) {
+pub fn follow(agent: &mut State, old: &State, new: &State) {
     let (view, diff) = (agent.view().unwrap(), StateDiff::between(old, new));
     let is_woken = view.role == Role::Relay
         || diff.concerns_all()
