@@ -26,6 +26,7 @@ mod pipe;
 mod quorum_loss;
 mod restores;
 mod rolling_update;
+mod rotation;
 mod run;
 mod slow;
 mod tasks;

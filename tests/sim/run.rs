@@ -506,7 +506,8 @@ impl World {
     }
 }
 
-fn rows(state: &State) -> Vec<(String, String, u64)> {
+/// Returns the clients' keys, in the form of their history.
+pub fn rows(state: &State) -> Vec<(String, String, u64)> {
     let all = state.keys_with_prefix(b"k");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     all.map(|(key, row)| (text(key), text(&row.value), at(row.modified))).collect()

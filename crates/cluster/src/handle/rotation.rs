@@ -108,6 +108,12 @@ impl Cluster {
         })
     }
 
+    /// Returns the root that this agent verifies its peers by.
+    #[cfg(feature = "test-util")]
+    pub fn pinned_root(&self) -> Option<remora_model::Digest> {
+        self.agent_credentials.pinned_root()
+    }
+
     async fn read_for_rotation(&self) -> Result<(Arc<Server>, Arc<State>), AdminError> {
         self.require_server()?;
         let state = self.read(Consistency::Linearizable).await.map_err(refused)?;
