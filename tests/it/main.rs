@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may fail")]
 
 mod acl;
+mod agent_ca;
 mod agent_control;
 mod audit;
 mod audit_routes;
