@@ -147,6 +147,24 @@ stop_calls() { # HOST: fails if one of them has failed
     ssh "$1" 'systemctl is-active --quiet calls && ! grep -B 1 failed calls.log && systemctl stop calls'
 }
 
+start_writes() { # HOST: keeps writing a key through its agent, with the management token
+    scp cluster/admin/management-token "$1:writes.token"
+    ssh "$1" 'cat >writes.sh && systemd-run --quiet --unit writes -p StandardOutput=truncate:/root/writes.log sh /root/writes.sh' <<END
+while sleep 0.1; do
+    curl -fsS -m 30 -w '\\n' -H "X-Consul-Token: \$(cat /root/writes.token)" -X PUT -d yes localhost:8500/v1/kv/writes/$1 ||
+        date '+%T failed write'
+    [ ! -e /root/writes.stop ] || exit 0
+done
+END
+    await ssh "$1" grep true writes.log
+}
+
+stop_writes() { # HOST: after one more write. Fails if one has failed, and deletes the key
+    ssh "$1" 'systemctl is-active --quiet writes && touch writes.stop' || return
+    await ssh "$1" '! systemctl is-active --quiet writes' || return
+    ssh "$1" '! grep -B 1 failed writes.log && rm writes.*' && remora kv del "writes/$1"
+}
+
 define_push() { # the shell functions of docs/guides/operations.md, which other guides refer to
     eval "$(sed -nE '/^(push|settled)\(\)/,/^}/p' "$REPO/docs/guides/operations.md")"
 }
