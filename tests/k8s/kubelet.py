@@ -7,6 +7,7 @@ from k8s.client import Client
 from k8s.cluster import KUBE, local
 from k8s.commands import expect_equal, run, wait_for
 from k8s.namespace import Namespace
+from k8s.probes import EXEC_PROBE, check_health
 from k8s.release import Release
 
 
@@ -19,15 +20,18 @@ def wait_for_kubelet(pod: Client) -> None:
 
 
 def kubelet(namespace: Namespace) -> None:
-    """A restart of the kubelet leaves a pod with a sidecar ready, like its twin without one."""
+    """A restart of the kubelet leaves a pod with a sidecar ready, like its twin without one. Health still follows probes."""
     local(namespace.cluster.directory)
-    Release(namespace).install(replicas=1, inject={"enabled": True})
+    release = Release(namespace)
+    release.install(replicas=1, inject={"enabled": True})
+    deploy(namespace, "api", {"services": "api"}, web_server() | EXEC_PROBE)
     # A restarted kubelet reports a container with a probe as unready, which would hide the sidecar's effect.
     container = web_server()
     del container["readinessProbe"]
     deploy(namespace, "twin", {}, container)
     deploy(namespace, "web", {"services": "web:8080"}, container)
     pods = [get_pod(namespace, name) for name in ("twin", "web")]
+    api = get_pod(namespace, "api")
     # Unlike Ready, only the kubelet sets it. Its lastTransitionTime reveals even the shortest interruption.
     before = [pod.condition("ContainersReady") for pod in pods]
 
@@ -37,3 +41,5 @@ def kubelet(namespace: Namespace) -> None:
         actual = pod.condition("ContainersReady")
         for field in ("status", "lastTransitionTime"):
             expect_equal(f"the {field} of {pod.pod}'s readiness", actual[field], expected[field])
+    wait_for_kubelet(api)
+    check_health(release, "api", api)

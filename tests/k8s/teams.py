@@ -63,10 +63,7 @@ def check_warnings(apps: Namespace, unlisted: Namespace) -> None:
     metadata = job["spec"]["template"].pop("metadata")
     admit(unlisted, job)
     expect_failure("an annotated workload", partial(admit, apps, job | {"metadata": metadata}), "or its template")
-    probed = [busybox("") | {"readinessProbe": {"exec": {"command": ["true"]}}}]
-    admit(apps, annotated_pod("asks", "services", "web:80/up", containers=probed))
-    for manifest in wrap_in_workloads(annotated_pod("asks", "services", "web:80", containers=probed)):
-        expect_failure("an exec probe", partial(admit, apps, manifest), "cannot run an exec readinessProbe")
+    admit(apps, annotated_pod("copy", "readiness", "ready"))
 
 
 def check_grace_period(apps: Namespace) -> None:

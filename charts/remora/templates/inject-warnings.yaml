@@ -19,8 +19,9 @@ spec:
   variables:
     - name: pod
       expression: dyn(object).spec.?jobTemplate.orValue(dyn(object)).spec.?template.orValue(dyn(object))
+    # The chart itself sets remora.io/readiness, so a copy of a pod has it.
     - name: keys
-      expression: variables.pod.?metadata.?annotations.orValue({}).filter(key, key.matches("(?i)^remora([.][a-z]+)?/"))
+      expression: variables.pod.?metadata.?annotations.orValue({}).filter(key, key.matches("(?i)^remora([.][a-z]+)?/") && key != "remora.io/readiness")
     - name: unknown
       expression: variables.keys.filter(key, !(key in {{ toJson $known }}))
     - name: asks
@@ -38,11 +39,6 @@ spec:
       {{- else }}
       message: "this release of Remora injects no sidecar: the namespace is not in sidecar.namespaces"
       {{- end }}
-    # A path specifies a check of its own.
-    - expression: |
-        variables.pod.?metadata.?annotations[?"remora.io/services"].orValue("/").contains("/") ||
-        !variables.pod.spec.containers.exists(c, c.?readinessProbe.?exec.hasValue())
-      message: "Remora cannot run an exec readinessProbe, and sends calls as soon as the port is open: use an httpGet, tcpSocket or grpc probe, or specify a check such as web:8080/healthz"
     - expression: |
         variables.asks || variables.has_agent ||
         size(variables.keys) == 0 && !object.metadata.?annotations.orValue({}).exists(key, key in {{ $triggers }})

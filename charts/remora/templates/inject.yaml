@@ -7,6 +7,17 @@ dyn(
 )
 {{- end }}
 
+{{- define "remora.mutatingPolicyVersion" -}}
+{{- $version := "" }}
+{{- range list "admissionregistration.k8s.io/v1beta1" "admissionregistration.k8s.io/v1" }}
+  {{- if $.Capabilities.APIVersions.Has (printf "%s/MutatingAdmissionPolicy" .) }}{{ $version = . }}{{ end }}
+{{- end }}
+{{- if not $version }}
+  {{- fail "inject.enabled needs the API MutatingAdmissionPolicy: Kubernetes 1.36, or 1.34 with its feature gate and beta API. Without it, use the template remora.sidecar with sidecar.auth=serviceAccount. For `helm template`, add --api-versions admissionregistration.k8s.io/v1/MutatingAdmissionPolicy" }}
+{{- end }}
+{{- $version }}
+{{- end }}
+
 {{- define "remora.annotatedPods" -}}
 failurePolicy: Fail
 matchConstraints:
@@ -19,13 +30,7 @@ matchConditions:
 
 {{- $v := include "remora.values" . | fromJson }}
 {{- if $v.inject.enabled }}
-{{- $version := "" }}
-{{- range list "admissionregistration.k8s.io/v1beta1" "admissionregistration.k8s.io/v1" }}
-  {{- if $.Capabilities.APIVersions.Has (printf "%s/MutatingAdmissionPolicy" .) }}{{ $version = . }}{{ end }}
-{{- end }}
-{{- if not $version }}
-  {{- fail "inject.enabled needs the API MutatingAdmissionPolicy: Kubernetes 1.36, or 1.34 with its feature gate and beta API. Without it, use the template remora.sidecar with sidecar.auth=serviceAccount. For `helm template`, add --api-versions admissionregistration.k8s.io/v1/MutatingAdmissionPolicy" }}
-{{- end }}
+{{- $version := include "remora.mutatingPolicyVersion" . }}
 {{- $name := printf "%s.%s" $v.names.full $v.names.namespace }}
 {{- $metadata := include "remora.metadata" (dict "v" $v "name" $name "clusterScoped" true) }}
 {{- /* The agent reads the annotations itself, so the policy parses nothing. */}}
@@ -50,6 +55,10 @@ spec:
     {{- include "remora.containersVariable" . | nindent 4 }}
     - name: image
       expression: object.metadata.annotations[?"remora.io/image"].orValue("")
+    # Otherwise a running pod is always ready, and a TCP check of the port is the better test.
+    - name: has_readiness
+      expression: |
+        variables.containers.exists(c, has(c.readinessProbe) || has(c.startupProbe)) || size(object.spec.?readinessGates.orValue([])) > 0
     # Names must be unique in a pod. There is one more candidate than there are names that could be in the way.
     - name: taken_names
       expression: variables.containers.map(c, string(c.name)).filter(name, name.startsWith("remora-wait"))
@@ -85,6 +94,16 @@ spec:
           // First, so that the other init containers have files and upstreams.
           [JSONPatch{op: "add", path: "/spec/initContainers/0", value: {{ include "remora.cel" $agent }}}] +
           [JSONPatch{op: "add", path: "/spec/initContainers/0/env/-", value: {"name": "REMORA_CONTAINERS", "value": variables.containers_json}}] +
+          {{- $item := dict "path" "readiness" "fieldRef" (dict "fieldPath" "metadata.annotations['remora.io/readiness']") }}
+          {{- $volume := dict "name" "remora-readiness" "downwardAPI" (dict "items" (list $item)) }}
+          {{- $readinessMount := dict "name" $volume.name "mountPath" "/run/remora-readiness" "readOnly" true }}
+          // The policy of inject-readiness.yaml maintains the annotation. A manifest copied from a pod may have a stale one.
+          (!variables.has_readiness ? [] : [
+            JSONPatch{op: "add", path: "/metadata/annotations/remora.io~1readiness", value: "not ready: no status yet"},
+            JSONPatch{op: "add", path: "/spec/initContainers/0/volumeMounts/-", value: {{ include "remora.cel" $readinessMount }}},
+            JSONPatch{op: "add", path: "/spec/initContainers/0/env/-", value: {"name": "REMORA_READINESS_FILE", "value": "{{ $readinessMount.mountPath }}/{{ $item.path }}"}}]) +
+          (!variables.has_readiness || object.spec.?volumes.orValue([]).exists(volume, volume.name == {{ quote $volume.name }}) ? [] :
+            [JSONPatch{op: "add", path: "/spec/volumes/-", value: {{ include "remora.cel" $volume }}}]) +
           (variables.image == "" ? [] : [JSONPatch{op: "add", path: "/spec/initContainers/0/image", value: variables.image}]) +
           {{- include "remora.resourcePatches" $v | trim | nindent 10 }}
           // The agent has the pod's user, unless that is root.
