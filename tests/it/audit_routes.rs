@@ -20,7 +20,7 @@ use crate::edge_routes::requests::{self, Outcome, Sample};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const NO_SESSION: &str = "00000000-0000-0000-0000-0000000000fe";
-const ADMIN: [(&str, &str); 28] = [
+const ADMIN: [(&str, &str); 32] = [
     ("GET", "/"),
     ("GET", "/ui/"),
     ("GET", "/livez"),

@@ -54,6 +54,10 @@ spec:
             - name: REMORA_JOIN_TOKEN
               valueFrom:
                 secretKeyRef: { name: {{ quote $v.names.serverSecret }}, key: token }
+            {{- /* Tells a restart from an update, for which alone the startup probe waits. */}}
+            - name: POD_REVISION
+              valueFrom:
+                fieldRef: { fieldPath: "metadata.labels['controller-revision-hash']" }
             {{- /* The others are for commands in `kubectl exec`. */}}
             {{- if not $v.insecure }}
             - { name: REMORA_TOKEN_FILE, value: /etc/remora-secrets/management-token }

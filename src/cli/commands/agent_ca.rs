@@ -70,10 +70,15 @@ async fn rotate(args: &RotateArgs) -> Result {
     let api = args.common.api.open()?;
     let begun = Instant::now();
     let mut ca = api.rotate_agent_ca(&RotateRequest { key }).await?;
+    let next_root = ca.next_root;
     let is_awaited = |agent: &PendingAgent| agent.running || agent.role == Role::Server;
     while ca.pending.iter().any(is_awaited) && begun.elapsed() < args.wait {
         sleep(POLL_INTERVAL).await;
         ca = api.agent_ca().await?;
+        if ca.next_root != next_root && ca.root != next_root {
+            let why = "another command has replaced this rotation: see `remora agent-ca status`";
+            return Err(anyhow!(why).into());
+        }
     }
     args.common.output.print(&ca, &describe(&ca))?;
     if ca.pending.iter().any(is_awaited) {

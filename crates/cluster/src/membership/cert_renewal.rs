@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use remora_lifecycle::{Backoff, Level, Repeats, TaskContext, rng, run_blocking, subject};
 use remora_replica::Replica;
@@ -158,7 +158,9 @@ async fn recheck(
     let mut watch = replica.watch([Topic::Members]);
     let mut root = credentials.pinned_root();
     loop {
-        let updated = credentials.update_trust(&replica.snapshot());
+        if let Err(error) = credentials.update_trust(&replica.snapshot()) {
+            tracing::error!(%error, "cannot store the agents' CA without its retired keys");
+        }
         tls.recheck();
         let former = std::mem::replace(&mut root, credentials.pinned_root());
         if former.is_some() && former != root {
@@ -166,11 +168,11 @@ async fn recheck(
             token_cache.clear();
         }
         sleep(RECHECK_PAUSE).await;
-        if let Err(error) = updated {
-            tracing::error!(%error, "cannot store the agents' CA without its retired keys");
-            let _changed = timeout(CLOCK_CHECK_INTERVAL, watch.changed()).await;
-        } else {
-            watch.changed().await;
+        // An edge that was away may learn of the new root before its certificate proves it.
+        tokio::select! {
+            biased;
+            _ = watch.changed() => {}
+            () = credentials.certificate_replaced() => {}
         }
         sleep(RECHECK_DELAY).await;
     }

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use remora_identity::{
@@ -57,6 +57,8 @@ pub struct AgentCredentials {
     held: Mutex<CurrentCredentials>,
     /// Held while a server's authority is replaced, so that the file and the memory agree.
     authority_update: Mutex<()>,
+    /// Notified when this agent gets a certificate from a server, which may prove a newer root.
+    certificate_replaced: Notify,
     /// The API's certificates are derived from the authority, which therefore cannot be rotated.
     derives_api_authority: AtomicBool,
     /// Agents that have rejected this agent's certificate since another one last accepted it.
@@ -143,6 +145,7 @@ impl AgentCredentials {
             clock_offsets: Mutex::default(),
             held: Mutex::default(),
             authority_update: Mutex::default(),
+            certificate_replaced: Notify::new(),
             derives_api_authority: AtomicBool::default(),
             rejected_by: watch::Sender::default(),
             reported_removed_by: watch::Sender::default(),
@@ -407,6 +410,7 @@ impl AgentCredentials {
         drop(held);
         self.store_follower();
         self.certificate_accepted();
+        self.certificate_replaced.notify_one();
         Ok(())
     }
 
@@ -444,6 +448,7 @@ impl AgentCredentials {
         drop(held);
         self.store_follower();
         self.certificate_accepted();
+        self.certificate_replaced.notify_one();
         Ok(())
     }
 

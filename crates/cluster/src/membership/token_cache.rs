@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -11,11 +12,15 @@ use remora_model::limits;
 
 use crate::peer::messages::auth::TokenInfo;
 
+/// The time within which all servers have stopped accepting the tokens of a retired key.
+const RETIREMENT_DELAY: Duration = Duration::from_secs(10);
+
 /// Recently used tokens, each with the time until which it is valid. A server has verified them;
 /// any other agent has asked a server about them.
 #[derive(Default)]
 pub struct TokenCache {
     known: Mutex<BTreeMap<Arc<str>, (Caller, Instant)>>,
+    cleared_at: Mutex<Option<Instant>>,
 }
 
 impl TokenCache {
@@ -26,14 +31,21 @@ impl TokenCache {
         (Instant::now() < *until).then(|| caller.clone())
     }
 
+    /// Forgets all tokens, because the key that signed them is retired.
     pub fn clear(&self) {
+        *self.cleared_at.lock() = Some(Instant::now());
         self.known.lock().clear();
     }
 
     /// Caches a token. If the cache is full, the token that expires first is evicted.
     pub fn insert(&self, token: &str, token_info: &TokenInfo) {
         let now = Instant::now();
-        let Some(until) = now.checked_add(token_info.left) else { return };
+        let mut left = token_info.left;
+        // The answer may come from a server that has yet to retire the key.
+        if self.cleared_at.lock().is_some_and(|at| now < at + RETIREMENT_DELAY) {
+            left = left.min(RETIREMENT_DELAY);
+        }
+        let Some(until) = now.checked_add(left) else { return };
         let mut known = self.known.lock();
         if let Some(known) = known.get_mut(token) {
             *known = (token_info.caller.clone(), until);

@@ -63,6 +63,21 @@ async fn the_token_cache_expires_entries_and_is_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_late_answer_does_not_cache_a_token_of_a_retired_key_for_long() {
+    let token_cache = TokenCache::default();
+    let info = TokenInfo { caller: bob(), left: Duration::from_secs(3600) };
+    token_cache.insert("early", &info);
+    token_cache.clear();
+    assert_eq!(token_cache.caller("early"), None);
+    token_cache.insert("late", &info);
+    tokio::time::advance(Duration::from_secs(10)).await;
+    assert_eq!(token_cache.caller("late"), None);
+    token_cache.insert("new", &info);
+    tokio::time::advance(Duration::from_secs(60)).await;
+    assert_eq!(token_cache.caller("new"), Some(bob()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_login_token_stays_valid_while_it_is_in_use() {
     let world = World::new();
     let (ahead, clock) = clock();

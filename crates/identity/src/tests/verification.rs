@@ -117,11 +117,11 @@ fn dates_count_to_the_second_and_grace_is_for_renewal_only() {
     let renewal = |now| verify_for_renewal(&chain, &root(&authority), now, short().grace);
     assert_eq!(at(begins - seconds(1)), Err(CertificateRejected::NotYetValid));
     let good = at(begins).unwrap();
-    assert_eq!(renewal(begins - seconds(1)), Ok(good));
-    assert_eq!(at(ends), Ok(good));
+    assert_eq!(renewal(begins - seconds(1)), Ok(good.clone()));
+    assert_eq!(at(ends), Ok(good.clone()));
     for late in [seconds(1), seconds(5), short().grace] {
-        assert_eq!(at(ends + late), Err(CertificateRejected::InGrace(good)), "{late:?}");
-        assert_eq!(renewal(ends + late), Ok(good), "{late:?}");
+        assert_eq!(at(ends + late), Err(CertificateRejected::InGrace(good.clone())), "{late:?}");
+        assert_eq!(renewal(ends + late), Ok(good.clone()), "{late:?}");
     }
     let over = ends + short().grace + seconds(1);
     assert_eq!(
@@ -232,7 +232,7 @@ fn malformed_chains_are_rejected_with_a_reason() {
         chain[0][at] ^= 1;
         assert!(
             verified(&chain, &trust)
-                .is_err_and(|error| error != CertificateRejected::InGrace(good)),
+                .is_err_and(|error| error != CertificateRejected::InGrace(good.clone())),
             "{at}"
         );
     }

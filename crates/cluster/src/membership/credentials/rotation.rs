@@ -62,6 +62,11 @@ impl AgentCredentials {
         self.held.lock().pinned_root()
     }
 
+    /// Waits until a server has issued this agent a certificate. It is for a single task.
+    pub async fn certificate_replaced(&self) {
+        self.certificate_replaced.notified().await;
+    }
+
     /// Returns true if this is an edge or relay that needs a certificate of the next root.
     pub fn must_move(&self, state: &State) -> bool {
         let Some(next_root) = state.rotation().next_root() else { return false };
@@ -98,7 +103,13 @@ impl AgentCredentials {
         retire_keys(&mut new, &state)?;
         // The server's key lies beside the authority, so it has leaked with it. Its certificate is
         // public, and would make that key valid under the new root.
-        Ok(self.store_authority(new, Some(Key::generate()?))?)
+        let key = Key::generate()?;
+        // After a crash in between, any key suits any authority: a server signs its own certificate.
+        if let Some(dir) = self.dir() {
+            dir.store_key(&key)?;
+            dir.store_authority(&new)?;
+        }
+        Ok(self.use_authority(Arc::new(new), Some(key))?)
     }
 
     /// Stops trusting the keys that the cluster has retired: former roots, and the bootstrap key.
@@ -117,9 +128,11 @@ impl AgentCredentials {
         }
         let mut updated = authority.try_clone()?;
         retire_keys(&mut updated, state)?;
-        // Also if the disk fails: the retired keys must not stay valid because of that.
-        self.held.lock().trust = Some(updated.trust());
-        self.store_authority(updated, None)
+        // The memory comes first, so that the keys are retired even if the disk fails. The next
+        // start then retires them again.
+        let updated = Arc::new(updated);
+        self.use_authority(updated.clone(), None)?;
+        self.dir().map_or(Ok(()), |dir| dir.store_authority(&updated))
     }
 
     fn pin_successor(&self, root: Digest) {
@@ -134,24 +147,18 @@ impl AgentCredentials {
         }
     }
 
-    /// Writes the files without the lock that handshakes need, and then uses their content. After a
-    /// crash in between, any key suits any authority, because a server signs its own certificate.
-    fn store_authority(
+    fn use_authority(
         &self,
-        authority: CertificateAuthority,
+        authority: Arc<CertificateAuthority>,
         key: Option<Key>,
     ) -> Result<(), IdentityError> {
-        if let Some(dir) = self.dir() {
-            key.iter().try_for_each(|key| dir.store_key(key))?;
-            dir.store_authority(&authority)?;
-        }
         let mut held = self.held.lock();
         if let Some(former) = key.and_then(|key| held.key.replace(key)) {
             held.former_keys.insert(0, former.digest());
             held.former_keys.truncate(limits::FORMER_ROOTS);
         }
         held.trust = Some(authority.trust());
-        held.authority = Some(Arc::new(authority));
+        held.authority = Some(authority);
         drop(held);
         self.sign_own().map(|_| ())
     }
