@@ -136,8 +136,10 @@ fn verify(
     let at = UnixTime::since_unix_epoch(at.duration_since(UNIX_EPOCH).unwrap_or_default());
     let usage = KeyUsage::client_auth();
     let algs = &[webpki::aws_lc_rs::ECDSA_P256_SHA256];
+    // Without an anchor, a search among the former roots would end with a misleading error.
+    let issuers = if anchors.is_empty() { &[] } else { above.as_slice() };
     let path = cert
-        .verify_for_usage(algs, &anchors, &above, at, usage, None, None)
+        .verify_for_usage(algs, &anchors, issuers, at, usage, None, None)
         .map_err(from_webpki)?;
     let mut names = path.end_entity().valid_uri_names();
     let holder = match (names.next(), names.next()) {

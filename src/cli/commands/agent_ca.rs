@@ -39,7 +39,7 @@ struct RotateArgs {
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
     /// How long to wait for the agents
-    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = crate::cli::flags::duration)]
     wait: Duration,
     #[command(flatten)]
     common: CommonArgs,

@@ -13,9 +13,6 @@ use super::tests::{Harness, harness};
 
 /// Each endpoint with its methods and a request body.
 const ENDPOINTS: [(&str, &str, &str); 18] = [
-    ("/admin/agent-ca", "GET", ""),
-    ("/admin/agent-ca/rotate", "POST", "{}"),
-    ("/admin/agent-ca/finish", "POST", "{}"),
     ("/admin/snapshot", "GET PUT", ""),
     ("/admin/import/etcd", "PUT", ""),
     ("/admin/join-token", "POST", "{}"),
@@ -32,6 +29,9 @@ const ENDPOINTS: [(&str, &str, &str); 18] = [
     // Both bodies are invalid, so ACLs stay enabled for the requests that follow.
     ("/admin/acl", "POST", "{\"enabled\": \"perhaps\"}"),
     ("/admin/acl", "POST", "["),
+    ("/admin/agent-ca", "GET", ""),
+    ("/admin/agent-ca/rotate", "POST", "{}"),
+    ("/admin/agent-ca/finish", "POST", "{}"),
 ];
 
 /// The endpoints that control one agent, with a request body.

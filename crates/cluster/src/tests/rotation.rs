@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use remora_identity::{CertificateAuthority, Key, Lifetimes};
 use remora_lifecycle::{Shutdown, Tasks};
 use remora_model::{Digest, NodeId, Role};
 use remora_rpc::{
-    ConnectionPool, DedicatedConnection, LocalCertificate, Peer, PeerAuthenticator, PeerRejected,
+    ConnectionPool, LocalCertificate, Peer, PeerAuthenticator, PeerRejected,
     PeerTls, RpcChannel, VerifiedPeer,
 };
 use remora_state::Command;
@@ -77,8 +78,14 @@ impl PeerAuthenticator for Forger {
     }
 }
 
-async fn is_served(connection: &mut DedicatedConnection) -> bool {
-    calls::hello_as_edge().send_over(connection, SOON).await.is_ok()
+/// Calls over one connection, in a task that ends with the first failure.
+async fn keep_calling(pool: &ConnectionPool, addr: SocketAddr) -> JoinHandle<()> {
+    let mut connection = pool.exchange(addr, RpcChannel::Control).await.unwrap();
+    tokio::spawn(async move {
+        while calls::hello_as_edge().send_over(&mut connection, SOON).await.is_ok() {
+            sleep(Duration::from_millis(200)).await;
+        }
+    })
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,29 +102,26 @@ async fn the_end_of_a_rotation_closes_forged_connections_and_no_others() {
         for agent in [&servers[1], &relay, &edge] {
             let credentials = &agent.cluster.agent_credentials;
             let pool = Forger::pool(&world, &leaked, credentials.me().unwrap());
-            forged.push((pool.exchange(addr, RpcChannel::Control).await.unwrap(), pool));
+            forged.push((keep_calling(&pool, addr).await, pool));
             let (network, tls) =
                 (agent.config.environment.network.clone(), PeerTls::new(credentials.clone()));
             let pool = ConnectionPool::new(&Tasks::default(), &Shutdown::default(), network, &tls);
-            genuine.push((pool.exchange(addr, RpcChannel::Control).await.unwrap(), pool));
+            genuine.push((keep_calling(&pool, addr).await, pool));
         }
 
         begin(&servers[2], &[]).await;
-        for (connection, _) in &mut forged {
-            assert!(is_served(connection).await);
-        }
+        assert!(forged.iter().all(|(calls, _)| !calls.is_finished()));
         servers[1].cluster.finish_rotation(false).await.unwrap();
         for agent in servers.iter().chain([&relay, &edge]) {
             pins(agent, root(&servers[1])).await;
         }
         assert_ne!(root(&servers[1]), leaked.root());
-        for (connection, pool) in &mut forged {
-            assert!(!is_served(connection).await);
+        for (calls, pool) in &forged {
+            until("the forged connection is closed", || calls.is_finished()).await;
             assert!(pool.exchange(addr, RpcChannel::Control).await.is_err());
         }
-        for (connection, _) in &mut genuine {
-            assert!(is_served(connection).await);
-        }
+        sleep(Duration::from_secs(2)).await;
+        assert!(genuine.iter().all(|(calls, _)| !calls.is_finished()));
     }
 }
 

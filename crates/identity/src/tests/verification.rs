@@ -219,7 +219,7 @@ fn malformed_chains_are_rejected_with_a_reason() {
         verify_chain(&[b"no"], &trust, day(), short().grace),
         Err(CertificateRejected::Unreadable(_))
     ));
-    let many = vec![leaf.chain()[0].clone(); 20];
+    let many = vec![leaf.chain()[0].clone(); remora_model::limits::CHAIN + 1];
     assert!(matches!(verified(&many, &trust), Err(CertificateRejected::Unreadable(_))));
     let alone = &leaf.chain()[..1];
     assert_eq!(verified(alone, &trust), Err(CertificateRejected::UnknownAuthority));
