@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use bytes::Bytes;
 use tokio::time::timeout;
 
 use remora_cluster::OwnToken;
@@ -13,7 +12,6 @@ use remora_config::{Advertise, ConfigError, File, Flags, Origin, Resolved};
 use remora_lifecycle::{
     ControlRequest, DETAIL_HINT, Detail, Gate, Level, Signal, StatusBoard, TaskContext, subject,
 };
-use remora_model::KeyRange;
 use remora_registration::TlsTable;
 
 use super::Agent;
@@ -197,11 +195,8 @@ impl Agent {
                 const FAILED: &str = "the last reload failed, and the old config stays in use";
                 let summary = error.downcast_ref::<ConfigError>().and_then(ConfigError::summary);
                 // No rule covers the credentials in a config, so they count as any key's value.
-                let detail = summary.is_some().then(|| {
-                    let text = format!("{FAILED}: {error}");
-                    let keys = vec![KeyRange::prefix(&Bytes::new())];
-                    Arc::new(Detail { text, keys, may_quote_files: false })
-                });
+                let detail = summary.is_some().then(|| format!("{FAILED}: {error}"));
+                let detail = detail.map(|text| Arc::new(Detail::of_all_keys(text)));
                 let error =
                     summary.map_or_else(|| error.to_string(), |it| format!("{it} {DETAIL_HINT}"));
                 tracing::error!(%path, %error, "cannot reload the config: the old one stays in use");

@@ -79,10 +79,6 @@ impl remora_admin::Frontends for Frontends {
         json(files)
     }
 
-    fn keys_of_files(&self) -> Vec<KeyRange> {
-        self.renders.keys()
-    }
-
     fn has_pending_files(&self) -> bool {
         let files = self.files.borrow();
         !files.open_updates.is_empty() || files.finished_reloads < files.requested_reloads

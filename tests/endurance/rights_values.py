@@ -189,7 +189,10 @@ def check_templates(kind):
         templates = [it | {"destination": f"out/{n}"} for n, it in enumerate(list_templates(kind))]
         site.edge.config["templates"] = templates
         site.edge.start()
-        reader = cluster.add_policy("reader", f'{OBSERVER}key_prefix "app/" {{ policy = "read" }}')
+        # A command, or a template that reads a file, may quote what was made from any key.
+        prefix = "" if kind in ("commands", "names") else "app/"
+        rules = f'{OBSERVER}key_prefix "{prefix}" {{ policy = "read" }}'
+        reader = cluster.add_policy("reader", rules)
 
         def list_problems(token=None):
             files = [it for it in site.read_board(token) if it["subject"].startswith("files/")]
@@ -209,6 +212,26 @@ def check_templates(kind):
         summaries = list_problems(site.strangers["an observer"])
         site.require_secret(MARKER, encode(MARKER))
         require(all("remora status" in it for it in summaries), f"no hint: {summaries[:9]}")
+
+
+def check_earlier_file():
+    """A command quotes a file that an earlier run has made from a key that is gone."""
+    with Cluster(acl=True) as cluster:
+        site = Site(cluster)
+        site.server.must("PUT", f"/v1/kv/{KEY}", MARKER)
+        reload = ["sh", "-c", "cat out/0; exit 3"]
+        template = {"contents": f'{{{{ key("{KEY}") }}}}', "destination": "out/0", "reload": reload}
+        site.edge.config["templates"] = [template]
+
+        def start():
+            site.edge.start()
+            wait_until("the reload has failed", lambda: MARKER in json.dumps(site.read_board()))
+
+        start()
+        site.edge.stop()
+        site.server.must("DELETE", f"/v1/kv/{KEY}")
+        start()
+        site.require_secret(MARKER, encode(MARKER))
 
 
 def check_credentials():
@@ -266,4 +289,7 @@ def check_credentials():
 
 def cells():
     table = {f"rights/values/{kind}": partial(check_templates, kind) for kind in KINDS}
-    return table | {"rights/values/credentials": check_credentials}
+    return table | {
+        "rights/values/earlier-file": check_earlier_file,
+        "rights/values/credentials": check_credentials,
+    }

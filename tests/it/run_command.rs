@@ -19,7 +19,7 @@ fn a_job_gets_its_files_and_variables_and_its_exit_code_is_returned() {
     let mut job = RunProcess::start(&server, config, &options, &["sh", "-c", script]);
     let client = Client::new(&job.http());
     eventually("the agent waits for the key", TIMEOUT, || {
-        let answer = client.get("/readyz")?;
+        let answer = client.get("/status")?;
         let text = answer.text();
         if text.contains("app/name") { Ok(()) } else { Err(text) }
     });
@@ -28,7 +28,7 @@ fn a_job_gets_its_files_and_variables_and_its_exit_code_is_returned() {
         let address = address.each_ref().map(String::as_str);
         run(paths::program(), &[&["ready"], &address[..], more].concat())
     };
-    assert!(ready(&[]).unwrap_err().contains("app/name"));
+    assert!(ready(&[]).unwrap_err().contains("name: not written"));
     server.client().put("/v1/kv/app/name", "shop").unwrap();
     ready(&["--wait", "60s"]).unwrap();
     assert_eq!(job.read("out"), "", "it waits for a service");

@@ -61,8 +61,6 @@ pub trait Frontends: Send + Sync {
         is_visible: &dyn Fn(Resource, &str) -> bool,
         may_read: &dyn Fn(&[KeyRange]) -> bool,
     ) -> Value;
-    /// Returns the keys whose values may be in the written files.
-    fn keys_of_files(&self) -> Vec<KeyRange>;
     /// Returns whether a file is yet to be rendered, or its reload is yet to finish.
     fn has_pending_files(&self) -> bool;
     /// Renders a file now. Returns false if this agent does not write it.

@@ -1,7 +1,5 @@
 //! `/status`: one JSON page about this agent, its readiness, and the cluster's members.
 
-use std::cell::LazyCell;
-
 use axum::response::Response;
 
 use remora_access::{Caller, RequiredPermission, Resource, Visibility};
@@ -179,10 +177,7 @@ fn status_board_for(
     caller: &Caller,
 ) -> Vec<BoardEntry> {
     let Ok(rights) = state.authorizer(caller) else { return status_board(parts, |_| false) };
-    let may_read_files = LazyCell::new(|| may_read_all(&rights, &parts.frontends.keys_of_files()));
-    status_board(parts, |detail| {
-        may_read_all(&rights, &detail.keys) && (!detail.may_quote_files || *may_read_files)
-    })
+    status_board(parts, |detail| may_read_all(&rights, &detail.keys))
 }
 
 /// Returns the status board, with the details that `may_show` accepts.

@@ -15,7 +15,8 @@ use remora_model::KeyRange;
 pub struct Message {
     public: String,
     detail: Option<String>,
-    /// True if the detail may quote other files than the one that it is about.
+    /// True if the detail may quote a file on the disk. That may be of an earlier run of the agent,
+    /// so nobody knows from which keys it was made.
     may_quote_files: bool,
 }
 
@@ -65,10 +66,13 @@ impl Message {
         &self.public
     }
 
-    /// Returns the detail for the status board. `keys` are those that the file was made from.
+    /// Returns the detail for the status board. `keys` are those that the rendering has read.
     pub(super) fn detail(&self, keys: impl FnOnce() -> Vec<KeyRange>) -> Option<Arc<Detail>> {
         let text = self.detail.clone()?;
-        Some(Arc::new(Detail { text, keys: keys(), may_quote_files: self.may_quote_files }))
+        if self.may_quote_files {
+            return Some(Arc::new(Detail::of_all_keys(text)));
+        }
+        Some(Arc::new(Detail { text, keys: keys() }))
     }
 }
 

@@ -259,7 +259,6 @@ impl ReloadTask {
             // Whoever waits for the run must find its failure on the status board.
             if let Err(error) = &ended {
                 let message = error.message().map(|why| format!("reload failed: {why}"));
-                // The command belongs to no single file, so the keys of all files count.
                 let detail = message.detail(Vec::new);
                 self.status_board.set_with_detail(
                     &self.subject,

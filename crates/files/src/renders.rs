@@ -29,9 +29,7 @@ struct LastRender {
     at: Option<SystemTime>,
     topics: BTreeSet<Topic>,
     /// The keys whose values the last rendering has read.
-    keys: Arc<[KeyRange]>,
-    /// The same for the last rendering that left the file up to date.
-    written_keys: Arc<[KeyRange]>,
+    keys: Vec<KeyRange>,
     /// This file's share of `Progress::digest`.
     digest: u64,
 }
@@ -74,11 +72,6 @@ impl Renders {
         self.0.lock().values().flat_map(|render| render.last.lock().topics.clone()).collect()
     }
 
-    /// Returns the keys whose values may be in any file, or in a text that waits for its check.
-    pub fn keys(&self) -> Vec<KeyRange> {
-        self.0.lock().values().flat_map(|render| render.keys()).collect()
-    }
-
     /// Returns the status of each file. A template can compute names from values, so its
     /// dependencies are listed only if `may_read` accepts the keys of those values.
     pub fn status(&self, may_read: &dyn Fn(&[KeyRange]) -> bool) -> Vec<RenderStatus> {
@@ -88,7 +81,7 @@ impl Renders {
 
 impl Render {
     /// Records a rendering with its dependencies.
-    pub(super) fn done(&self, topics: &BTreeSet<Topic>, state: &State, is_written: bool) {
+    pub(super) fn done(&self, topics: &BTreeSet<Topic>, state: &State) {
         let ranges = topics.iter().filter_map(|topic| match topic {
             Topic::Key(key) => Some(KeyRange::one(key.clone())),
             Topic::Prefix(prefix) => Some(KeyRange::prefix(prefix)),
@@ -98,20 +91,15 @@ impl Render {
         let keys = ranges.filter(|range| state.keys_in(range).next().is_some()).collect();
         let mut last = self.last.lock();
         last.keys = keys;
-        if is_written {
-            last.written_keys = Arc::clone(&last.keys);
-        }
         last.at = Some(SystemTime::now());
         if last.topics != *topics {
             last.topics.clone_from(topics);
         }
     }
 
-    /// Returns the keys whose values may be in the file, or in the last rendering.
+    /// Returns the keys whose values the last rendering has read.
     pub(super) fn keys(&self) -> Vec<KeyRange> {
-        let last = self.last.lock();
-        let written = if last.written_keys == last.keys { &[][..] } else { &*last.written_keys };
-        last.keys.iter().chain(written).cloned().collect()
+        self.last.lock().keys.clone()
     }
 
     /// Records the digest of the file's content. Returns the bits in which it has changed.

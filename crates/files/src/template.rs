@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use remora_lifecycle::Shutdown;
 use remora_model::limits;
 use remora_render::{Dependency, Error, Host, Outcome, Template};
-use remora_state::{State, Topic};
+use remora_state::{NotHeld, State, Topic};
 
 use super::atomic_write::{self, RequiredAttributes, StagedFile, WriteMethod};
 use super::command;
@@ -116,7 +116,7 @@ impl TemplateJob {
                     return (reads, WriteOutcome::Waiting(missing(&template, &keys)));
                 }
                 Outcome::Failed(error) => {
-                    let message = failure(&template, &error, rendering.denied.is_some());
+                    let message = failure(&template, &error, rendering.denied.as_deref());
                     return (reads, WriteOutcome::Failed(message));
                 }
             };
@@ -224,10 +224,14 @@ fn failed(error: &WriteError) -> WriteOutcome {
     WriteOutcome::Failed(Message::public(error.to_string()))
 }
 
-/// Describes why a rendering has failed. `is_denied`: it has read a key that the agent may not hold.
-pub(super) fn failure(template: &Template, error: &Error, is_denied: bool) -> Message {
-    let cause = if is_denied { ": this agent's policies do not let it read a key" } else { "" };
-    Message::public(template.summarize(error) + cause).with_detail(error.to_string())
+/// Describes why a rendering has failed. `denied` is as in [`remora_render::Rendering`].
+pub(super) fn failure(template: &Template, error: &Error, denied: Option<&str>) -> Message {
+    let cause = denied.map_or_else(String::new, |keys| {
+        let name = keys.split_once('"').and_then(|(_, rest)| rest.strip_suffix('"'));
+        let keys = if name.is_some_and(|name| template.has_literal(name)) { keys } else { "a key" };
+        format!(": {}", NotHeld::Denied(keys.to_owned()))
+    });
+    Message::public(template.summarize(error) + &cause).with_detail(error.to_string())
 }
 
 /// Stages the new text. Returns `None` if the file has it already.

@@ -180,7 +180,7 @@ impl Runner {
                 reload_handle.request();
                 overdue = false;
             }
-            self.render.done(&report.topics, &state, report.result.outdated().is_none());
+            self.render.done(&report.topics, &state);
             // After the request, so that an agent that is ready has all its reloads pending.
             self.report(&mut last, &report);
             drop(pending_write.take());
@@ -320,9 +320,12 @@ impl Runner {
     fn report_edit(&self, path: &Path) {
         const EDITED: &str = "was edited or deleted: `remora reload` restores it";
         // The config specifies only the directory of the other files.
-        let name = if path == Path::new(&self.file) { self.file.as_str() } else { "a file" };
-        let edit = Message::public(format!("{name} {EDITED}"));
-        let edit = edit.with_detail(format!("{} {EDITED}", path.display()));
+        let text = format!("{} {EDITED}", path.display());
+        let edit = if path == Path::new(&self.file) {
+            Message::public(text)
+        } else {
+            Message::public(format!("a file {EDITED}")).with_detail(text).quoting_files()
+        };
         tracing::warn!(subject = self.subject, "{edit}");
         // From the last run, or from a rollback after it.
         let outdated = self.progress.borrow().outdated.get(&self.file).cloned();

@@ -42,8 +42,13 @@ pub struct Detail {
     pub text: String,
     /// The keys whose values the text may quote.
     pub keys: Vec<KeyRange>,
-    /// True if it may also quote any file that the agent writes, as the output of a command does.
-    pub may_quote_files: bool,
+}
+
+impl Detail {
+    /// For a text of unknown origin, such as the output of a command.
+    pub fn of_all_keys(text: String) -> Detail {
+        Detail { text, keys: vec![KeyRange::prefix(&Default::default())] }
+    }
 }
 
 impl fmt::Debug for Detail {

@@ -63,10 +63,6 @@ impl Frontends for Recorder {
         json!([{ "file": "/f" }])
     }
 
-    fn keys_of_files(&self) -> Vec<KeyRange> {
-        Vec::new()
-    }
-
     fn has_pending_files(&self) -> bool {
         false
     }

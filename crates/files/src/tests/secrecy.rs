@@ -49,7 +49,7 @@ async fn only_the_detail_has_the_value() {
     world.put("app/k", VALUE).await;
     let cases = cases(&world);
     let files = world.start(cases.iter().map(|(spec, ..)| spec.clone()).collect(), vec![]);
-    let key = KeyRange::one("app/k".into());
+    let (key, all) = (KeyRange::one("app/k".into()), KeyRange::prefix(&"".into()));
     for (spec, public, may_quote_files) in cases {
         let subject = format!("files/{}", spec.destination.display());
         let entry = || world.context.status_board.get(&subject);
@@ -58,10 +58,9 @@ async fn only_the_detail_has_the_value() {
         assert!(entry.text.ends_with(DETAIL_HINT), "{}", entry.text);
         let detail = entry.detail.unwrap();
         assert!(detail.text.contains(VALUE), "{subject}: {}", detail.text);
-        assert_eq!(detail.keys.first(), Some(&key), "{subject}");
-        assert_eq!(detail.may_quote_files, may_quote_files, "{subject}");
+        let needed = if may_quote_files { &all } else { &key };
+        assert_eq!(detail.keys.first(), Some(needed), "{subject}");
     }
-    assert!(files.renders().keys().contains(&key));
     let board = world.context.status_board.entries();
     let dependencies = files.renders().status(&|keys| keys.is_empty());
     let printed = format!("{board:?} {dependencies:?} {:?}", *files.progress().borrow());
