@@ -261,6 +261,11 @@ fn a_member_gets_the_restrictions_of_its_configured_join_token() {
         );
         restart(token, &applied);
     };
+    change_token(json!({ "services": ["a", "b"], "name": "same rights" }));
+    let tokens = manager.get("/admin/join-tokens").unwrap().json();
+    let held = tokens.as_array().unwrap().iter().filter(|token| token["members"] == json!(["vm"]));
+    assert_eq!(Vec::from_iter(held.map(|token| &token["name"])), ["same rights"]);
+
     change_token(json!({ "services": ["b"] }));
     wait_for_text("the service is denied", "does not allow the service", report);
     assert_eq!(instances(), "[]");

@@ -150,6 +150,11 @@ impl State {
         members
     }
 
+    /// Returns the join token with which an agent has last joined, if that is recorded.
+    pub fn token_of(&self, id: NodeId) -> Option<TokenId> {
+        self.names.member_tokens.get(&id).copied()
+    }
+
     /// Returns true if the member is an edge or relay that has stopped cleanly. A server is
     /// expected to return until it is removed.
     pub fn has_left(&self, member: &Member) -> bool {

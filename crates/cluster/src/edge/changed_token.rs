@@ -1,8 +1,8 @@
-//! Applies a configured join token whose restrictions differ from those of this member.
+//! Applies a configured join token that is not the one with which this member has joined.
 //!
 //! A member with a data directory starts without presenting its token, and only servers know the
-//! restrictions of a token. The agent therefore asks a server to compare them, and joins again if
-//! they differ. It keeps its id, and replication follows the new policies.
+//! restrictions of a token. The agent therefore asks a server to compare the tokens, and joins again
+//! if they differ. It keeps its id, and replication follows the new policies.
 
 use std::time::Duration;
 

@@ -206,7 +206,7 @@ pub enum PeerResponse {
     Recorded,
 }
 
-/// Result of comparing the restrictions of a join token with those of a member.
+/// Result of comparing a join token with the one that a member has joined with.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum TokenComparison {
     Equal,

@@ -1,15 +1,15 @@
-//! Tells a member whether a join token has the member's policies and services.
+//! Tells a member whether it has to join again with the token in its config.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_model::{NodeId, TokenId};
+use remora_model::{Feature, NodeId, TokenId};
 
 use super::Server;
 use crate::peer::messages::{PeerResponse, TokenComparison};
 use crate::peer::retry;
 
-/// Compares the restrictions of a join token with those of a member.
+/// Compares a join token with the one that a member has joined with.
 pub async fn compare(server: &Server, member: NodeId, token: TokenId) -> PeerResponse {
     let mut state = server.replica.snapshot();
     // The token or the member may be newer than this server's state.
@@ -24,8 +24,14 @@ pub async fn compare(server: &Server, member: NodeId, token: TokenId) -> PeerRes
     }
     let is_equal = as_set(state.token_policies(token)) == as_set(state.policies_of(member))
         && as_set(state.token_services(token)) == as_set(state.member_services(member));
+    // The list of tokens, and the end of a rotation, rely on the record of who holds which token.
+    let is_unrecorded =
+        state.supports(Feature::NamedTokens) && state.token_of(member) != Some(token);
     PeerResponse::TokenComparison(match state.token(token) {
         None => TokenComparison::Unknown,
+        Some(row) if is_unrecorded && !row.is_spent(server.raft.now()) => {
+            TokenComparison::Different
+        }
         Some(_) if is_equal => TokenComparison::Equal,
         Some(_) => TokenComparison::Different,
     })

@@ -56,7 +56,8 @@ pub(super) fn put(
 }
 
 impl TokenRow {
-    pub(super) fn is_spent(&self, now: ClusterTime) -> bool {
+    /// Returns true if the token has expired or is used up.
+    pub fn is_spent(&self, now: ClusterTime) -> bool {
         self.left == Some(0) || self.ends.is_some_and(|ends| ends <= now)
     }
 }
