@@ -25,10 +25,9 @@ for arguments in '' --force '--remove other'; do
 done
 [ "$(footprint $host)" = "$before" ]
 
-# The installed token is that of another cluster.
-ssh $host sed -i s/edge-/edge-0/ /etc/remora/join-token
-fails 'another join token' deploy app-web $host
-scp app-web/join-token $host:/etc/remora/
+cp -r app-web app-foreign
+printf '%032d\n' 7 >app-foreign/cluster-id
+fails 'another join token' deploy app-foreign $host
 
 # Apps are read from the config, so those of older installers and of edited files count.
 for services in '\n  - name: "A" # first\n    checks:\n      - name: c\n  - { meta: { name: d }, name: b }' \
@@ -38,16 +37,18 @@ for services in '\n  - name: "A" # first\n    checks:\n      - name: c\n  - { me
 done
 scp app-web/remora.yaml $host:/etc/remora/
 
-# A second app comes and goes, and a token is rotated.
+# A second app comes and goes, and a token is replaced by one of another CA.
 echo '{ service: "web:8080/", keys: [web/] }' >web.yaml
 remora app --file web.yaml --file api.yaml
 deploy app-api+web $host
 on $host 'grep large /etc/api/api.conf; await remora lookup api; await remora lookup web'
 deploy app-web $host --remove api
 await fails api remora lookup api
+remora agent-ca rotate
+remora agent-ca finish
 rm app-web/join-token
 remora app --file web.yaml
-deploy app-web $host --force
+deploy app-web $host
 
 # A reload is not done while a template lacks its key.
 echo '{{ key("web/late") }}' >late.j2

@@ -72,7 +72,8 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         // Host names also lead to servers that were recovered at new addresses.
         join.extend(list.join.into_iter().filter(|it| host_of(it).parse::<IpAddr>().is_err()));
     }
-    let config = plan.config(&api.status().await?.datacenter, &join, &args.advertise)?;
+    let status = api.status().await?;
+    let config = plan.config(&status.datacenter, &join, &args.advertise)?;
     plan.check(&config).map_err(CliError::usage)?;
     let has_token = has_token(&api, &dir, &names).await?;
     let mut changes = Vec::new();
@@ -109,6 +110,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     for (file, contents) in &plan.sources {
         write(&dir.join("templates"), file, contents)?;
     }
+    write(&dir, "cluster-id", format!("{}\n", status.cluster_id))?;
     write(&dir, "directories", String::from_iter(plan.directories))?;
     write_config(&dir, &config)?;
     output::print(&format!(

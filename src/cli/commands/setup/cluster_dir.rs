@@ -40,7 +40,10 @@ impl ClusterDir {
             .with_context(|| format!("{} has no server of this cluster", dir.display()))?;
         if let Some(why) = find_mismatch(api, &dir.join(ADMIN), &member.0, &member.1).await? {
             let dir = dir.display();
-            return Err(anyhow!("{dir} belongs to another cluster: {why}. Check --dir").into());
+            return Err(anyhow!(
+                "{dir} belongs to another cluster, or is outdated: {why}. Check --dir"
+            )
+            .into());
         }
         Ok(ClusterDir { configs, member })
     }

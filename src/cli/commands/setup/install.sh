@@ -92,15 +92,14 @@ To keep them, write one directory for all apps of the host: remora app --file A.
 To drop them, add$(echo "$lost" | sed 's/ / --remove /g')"
 }
 
-# An edge may get any token of its cluster, which the third part identifies.
-token_identity() {
-    [ ! -e "$1" ] || sed -E 's/^(rmr1-edge-[^-]+)-.*/\1/' "$1"
-}
-
-# A server's tokens differ in that part, but it has other secrets of its cluster.
+# An app's directory has the id of its cluster. A server's has secrets, which are rotated one at a time.
 is_same_cluster() {
-    [ "$(token_identity join-token)" = "$(token_identity $etc/join-token)" ] ||
-        cmp -s api-ca.key $etc/api-ca.key || cmp -s management-token $etc/management-token
+    if [ -e cluster-id ]; then
+        ! grep -qs '"cluster":' $data/identity || grep -qF "\"$(cat cluster-id)\"" $data/identity
+    else
+        cmp -s join-token $etc/join-token || cmp -s api-ca.key $etc/api-ca.key ||
+            cmp -s management-token $etc/management-token
+    fi
 }
 
 check_identity() {
