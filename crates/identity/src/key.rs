@@ -40,7 +40,7 @@ impl Key {
     /// Like `from_pkcs8`, but also accepts SEC 1, which `openssl ecparam` writes.
     pub fn from_der(bytes: &[u8]) -> Result<Key, IdentityError> {
         let pair = EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_ASN1_SIGNING, bytes)
-            .map_err(|error| IdentityError::crypto("expected an ECDSA key on P-256", error))?;
+            .map_err(|_| IdentityError::Crypto("expected an ECDSA key on P-256".to_owned()))?;
         Ok(Key { pair })
     }
 

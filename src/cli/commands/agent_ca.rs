@@ -91,9 +91,14 @@ async fn rotate(args: &RotateArgs) -> Result {
 
 async fn finish(args: &FinishArgs) -> Result {
     let api = args.common.api.open()?;
+    let was_in_progress = api.agent_ca().await?.next_root.is_some();
     let ca = api.finish_agent_ca(&FinishRequest { force: args.force }).await?;
-    let advice = "Agents accept no older CA. If you have no backup since the rotation, save one now: \
-                  after the loss of all servers, only that brings the agents back.";
+    let advice = if was_in_progress {
+        "Agents accept no older CA. Save a backup now: after the loss of all servers, an earlier one \
+         does not bring the agents back."
+    } else {
+        "This command has replaced no CA. `remora agent-ca rotate` begins a rotation."
+    };
     args.common.output.print(&ca, &format!("{}\n{advice}", describe(&ca)))
 }
 

@@ -80,7 +80,7 @@ async fn open_backup(args: &Args, backup: &Path, key: &Path, node: &str) -> Resu
     if !state.identity().root.is_some_and(|root| authority.has_had_root(root)) {
         return Err(anyhow!("--key {} is of another cluster than the backup", key.display()).into());
     }
-    if state.identity().root != Some(authority.root()) {
+    if ![state.identity().root, state.rotation().next_root()].contains(&Some(authority.root())) {
         note!(
             "the backup is older than the last rotation of the agents' CA, so new agents would \
              accept the old CA. After the recovery, run `remora agent-ca rotate` and `finish` again"

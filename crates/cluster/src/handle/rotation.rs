@@ -23,7 +23,7 @@ use remora_state::rotation::{RotationCommand, RotationRejected};
 use remora_state::{Command, CommandRejected, State, Topic};
 
 use super::{Cluster, Consistency};
-use crate::AdminError;
+use crate::server::leader::admin::AdminError;
 use crate::server::{Server, rotation};
 
 /// How often an agent looks whether it has moved, during a rotation.

@@ -11,8 +11,8 @@ use remora_identity::{CertificateAuthority, Key, Lifetimes};
 use remora_lifecycle::{Shutdown, Tasks};
 use remora_model::{Digest, NodeId, Role};
 use remora_rpc::{
-    ConnectionPool, LocalCertificate, Peer, PeerAuthenticator, PeerRejected,
-    PeerTls, RpcChannel, VerifiedPeer,
+    ConnectionPool, LocalCertificate, Peer, PeerAuthenticator, PeerRejected, PeerTls, RpcChannel,
+    VerifiedPeer,
 };
 use remora_state::Command;
 
@@ -158,6 +158,26 @@ async fn a_rotation_waits_for_a_server_that_is_down_even_with_force() {
     begin(&returned, &[]).await;
     returned.cluster.finish_rotation(false).await.unwrap();
     assert_eq!(Some(root(&returned)), next_root);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_was_removed_for_a_rotation_learns_of_that() {
+    let world = World::new();
+    let mut servers = world.servers(3).await;
+    let id = servers[2].cluster.cluster_status().id;
+    let config = servers.pop().unwrap().stop().await;
+    until("there is a leader", || {
+        servers[0].cluster.cluster_status().leader.is_some_and(|it| it != id)
+    })
+    .await;
+    servers[0].cluster.remove_server(id).await.unwrap();
+    begin(&servers[0], &[]).await;
+    servers[0].cluster.finish_rotation(false).await.unwrap();
+    pins(&servers[1], root(&servers[0])).await;
+
+    let returned = Agent::start(config).await;
+    until("it stops", || returned.context.shutdown.has_begun()).await;
+    assert!(returned.status_board().contains("was removed"), "{}", returned.status_board());
 }
 
 #[tokio::test(start_paused = true)]

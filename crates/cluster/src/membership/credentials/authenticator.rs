@@ -97,6 +97,13 @@ fn is_of_other_cluster(chain: &[&[u8]], trust: &Trust) -> bool {
     holder.is_some_and(|holder| holder.cluster != 0 && holder.cluster != *cluster)
 }
 
+/// Returns the id in a chain that states that it belongs to a server of this member's cluster.
+fn stated_server(chain: &[&[u8]], trust: &Trust) -> Option<NodeId> {
+    let Trust::Root { cluster, .. } = trust else { return None };
+    let holder = stated_holder(chain.first()?)?;
+    (holder.cluster == *cluster && holder.role == Role::Server).then_some(holder.node)
+}
+
 /// Explains why a certificate chain is rejected, and what to do about it.
 fn explained(rejection: &CertificateRejected, trust: &Trust, now: SystemTime) -> String {
     match (rejection, trust) {
@@ -149,6 +156,14 @@ impl PeerAuthenticator for AgentCredentials {
                 if self.login.is_some() && matches!(trust, Trust::Token(_)) =>
             {
                 return Err(format!("{rejection}: cluster.login.root is of another cluster").into());
+            }
+            // A server cannot catch up on a rotation that has ended without it. As a removed one, it
+            // gives up its old data and joins again, instead of reporting that the quorum is lost.
+            Err(CertificateRejected::UnknownAuthority)
+                if self.authority().is_some()
+                    && let Some(server) = stated_server(chain, &trust) =>
+            {
+                return Err(PeerRejected::Retired(server));
             }
             Err(rejection) => {
                 let why = explained(&rejection, &trust, now);
