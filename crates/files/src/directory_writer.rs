@@ -107,7 +107,8 @@ fn run_result(
     noun: &str,
 ) -> RunResult {
     if let Some(first) = finished.problems.first() {
-        return RunResult::Failed(and_more(first.clone(), finished.problems.len()));
+        // It may name a file of an earlier rendering, whose keys are gone.
+        return RunResult::Failed(and_more(first.clone().quoting_files(), finished.problems.len()));
     }
     if finished.kept {
         let text = format!("no {noun}s to write: the files of the previous cluster are kept");
@@ -129,5 +130,22 @@ pub(super) fn and_more(first: Message, count: usize) -> Message {
     match count.saturating_sub(1) {
         0 => first,
         more => first.map(|text| format!("{text} (and {more} more)")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use remora_model::KeyRange;
+
+    use super::*;
+
+    #[test]
+    fn the_name_of_an_earlier_file_needs_the_right_to_read_all_keys() {
+        let problem = Message::public("cannot write a file").with_detail("cannot remove hunter2");
+        let finished = UpdateResult { problems: vec![problem], ..UpdateResult::default() };
+        let RunResult::Failed(message) = run_result(&finished, &BTreeMap::new(), "file") else {
+            panic!("the run has not failed");
+        };
+        assert_eq!(message.detail(Vec::new).unwrap().keys, [KeyRange::prefix(&"".into())]);
     }
 }
