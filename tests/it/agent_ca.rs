@@ -99,12 +99,13 @@ fn the_commands_show_the_progress_and_an_absent_edge_returns() {
     let new = begun["next_root"].as_str().unwrap();
     let pending = json!({ "name": "absent", "role": "edge", "running": false, "can_rejoin": true });
     assert_eq!(begun, json!({ "root": old, "next_root": new, "moved": 2, "pending": [pending] }));
-    for part in [old, new, "2 agents", "absent", "joins again when it returns"] {
+    for part in [old, new, "2 agents", "absent", "must join again"] {
         assert!(output.contains(part), "{part}: {output}");
     }
     assert_eq!(agent_ca(&server, "rotate"), begun, "a repetition continues the rotation");
 
-    let output = run_ok(&server, "remora agent-ca finish");
+    assert_refused(&server, "finish", "have not moved to the new CA: absent.");
+    let output = run_ok(&server, "remora agent-ca finish --force");
     assert!(output.starts_with(&format!("Root: {new}\nNo rotation")), "{output}");
     let finished = json!({ "root": new, "next_root": null, "moved": 0, "pending": [] });
     assert_eq!(agent_ca(&server, "finish"), finished);

@@ -275,7 +275,7 @@ fn a_member_gets_the_restrictions_of_its_configured_join_token() {
     wait_for_text("the policies apply", r#""key_policies":["web"]"#, || {
         at_edge.get("/status").unwrap().json().to_string()
     });
-    assert!(!report().contains("do not apply"), "{}", report());
+    assert!(!report().contains("not in effect"), "{}", report());
 }
 
 #[test]

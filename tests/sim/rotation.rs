@@ -278,8 +278,9 @@ impl Drill<'_> {
         }
         let present = self.present_hosts();
         repeat(self.world, Step::Begin, |world| have_moved(world, &present))?;
-        self.interrupt(Step::Finish)?;
-        repeat(self.world, Step::Finish, |_| true)
+        // The edge that is away requires force.
+        self.interrupt(Step::ForceFinish)?;
+        repeat(self.world, Step::ForceFinish, |_| true)
     }
 }
 

@@ -22,7 +22,7 @@ pub struct PendingAgent {
     pub name: NodeName,
     pub role: Role,
     pub running: bool,
-    /// True if it can join again with its token or login after it has missed the rotation.
+    /// True if the cluster still accepts the token or login with which it has last joined.
     pub can_rejoin: bool,
 }
 

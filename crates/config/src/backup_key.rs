@@ -28,7 +28,7 @@ pub fn read_backup_key(file: &Path) -> Result<SealingKey> {
     // Other PEM is an error and not a secret: it may be a certificate, which is public.
     if contents.windows(PEM_MARKER.len()).any(|part| part == PEM_MARKER) {
         let der = read_private_key("backup_key_file", file).map_err(unreadable)?;
-        let key = Key::from_pkcs8(&der).and_then(ApiAuthority::new).and_then(|it| it.backup_key());
+        let key = Key::from_der(&der).and_then(ApiAuthority::new).and_then(|it| it.backup_key());
         return key.map_err(|error| invalid(file, &error.to_string()));
     }
     // Editors and secret stores add or drop a line break. In binary data, every byte counts.

@@ -47,7 +47,7 @@ struct RotateArgs {
 
 #[derive(clap::Args)]
 struct FinishArgs {
-    /// Also disconnect running agents that have not moved, and lock out those without a valid token
+    /// Finish although some edges or relays have not moved. They must then join again
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -126,11 +126,10 @@ fn describe(ca: &AgentCa) -> String {
 }
 
 fn row(agent: &PendingAgent) -> [String; 4] {
-    let consequence = match (agent.role, agent.can_rejoin, agent.running) {
-        (Role::Server, ..) => "refused: start or remove it",
-        (_, false, _) => "needs a new join token",
-        (_, true, true) => "is disconnected, and joins again",
-        (_, true, false) => "joins again when it returns",
+    let consequence = match (agent.role, agent.can_rejoin) {
+        (Role::Server, _) => "refused: start or remove it",
+        (_, false) => "needs a new join token",
+        (_, true) => "must join again",
     };
     let state = if agent.running { "running" } else { "down" };
     [agent.name.as_str(), agent.role.as_str(), state, consequence].map(str::to_owned)

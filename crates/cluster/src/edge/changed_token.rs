@@ -89,8 +89,8 @@ async fn join(rejoin: &Rejoin, token: TokenId) -> Result<(), Denial> {
 
 fn warn(rejoin: &Rejoin, token: TokenId, why: &str) {
     let text = format!(
-        "the policies and services of the configured join token ({token}) do not apply, and this \
-         agent keeps those of its former token: {why}"
+        "the configured join token ({token}) is not in effect, and this agent keeps the policies and \
+         services of its former token: {why}"
     );
     tracing::warn!("{text}");
     rejoin.status_board.set(SUBJECT, Level::Warning, text);

@@ -40,6 +40,7 @@ pub struct UnmovedAgent {
     pub is_running: bool,
     /// The cluster still has the join token or the login with which it has joined.
     pub can_rejoin: bool,
+    is_pod: bool,
 }
 
 impl UnmovedAgent {
@@ -50,13 +51,15 @@ impl UnmovedAgent {
                 && !state.has_left(member)
                 && !state.is_failed(&member.name.folded()),
             can_rejoin: state.admits_again(member),
+            is_pod: state.has_joined_by_login(member.id),
         };
         state.unmoved_agents().map(describe).collect()
     }
 
-    /// Returns whether the end of the rotation would interrupt the agent, or lock it out.
-    pub fn would_be_harmed(&self) -> bool {
-        self.is_running || !self.can_rejoin
+    /// Returns whether the end of the rotation may interrupt the agent, or lock it out. Nobody knows
+    /// whether a host that is away still has its token, or reaches a server. A stopped pod is gone.
+    fn may_be_harmed(&self) -> bool {
+        self.is_running || !self.is_pod
     }
 }
 
@@ -87,7 +90,7 @@ impl Cluster {
     }
 
     /// Retires the old root, and encrypts the secrets in the state with the new key. Without `force`,
-    /// it fails if that would harm an edge or relay.
+    /// it fails if that may harm an edge or relay.
     pub fn finish_rotation(&self, force: bool) -> BoxFuture<'_, Result<(), AdminError>> {
         Box::pin(async move {
             let (server, state) = self.read_for_rotation().await?;
@@ -132,15 +135,16 @@ fn refused(why: impl std::fmt::Display) -> AdminError {
 
 /// Leaves the servers to the command, which rejects them also with `--force`.
 fn check_harmless(unmoved: &[UnmovedAgent]) -> Result<(), AdminError> {
-    let harmed = unmoved.iter().filter(|it| it.member.role.follows() && it.would_be_harmed());
+    let harmed = unmoved.iter().filter(|it| it.member.role.follows() && it.may_be_harmed());
     let names: Vec<&str> = harmed.map(|agent| agent.member.name.as_str()).collect();
     if names.is_empty() {
         return Ok(());
     }
     let more = if names.len() > MAX_NAMED { " and others" } else { "" };
     Err(refused(format!(
-        "these agents have not moved to the new CA: {}{more}. `remora agent-ca status` lists them; \
-         with --force they are disconnected, and need a valid join token to return",
+        "these agents have not moved to the new CA: {}{more}. `remora agent-ca status` lists them. \
+         Start them, or add --force: each then needs a valid join token, and a direct connection to \
+         a server",
         names[..names.len().min(MAX_NAMED)].join(", ")
     )))
 }

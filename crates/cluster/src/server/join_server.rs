@@ -109,8 +109,8 @@ impl JoinServer {
                 // Such an agent has proved its token, and must not lock out others at its address.
                 if !matches!(denial, Denial::NameConflict(_)) {
                     self.rate_limiter.lock().record_rejection(from.ip(), self.since.elapsed());
-                    server.refused_joins.lock().record(name.folded(), why);
                 }
+                server.refused_joins.lock().record(name.folded(), why);
                 PeerResponse::Denied(denial)
             }
             Err(JoinRefusal::NotYet(error)) => PeerResponse::Failed(error),

@@ -192,6 +192,8 @@ async fn old_tokens_and_edges_that_were_away_outlast_rotations() {
     let config = away.stop().await;
     for _ in 0..2 {
         begin(&server, &["away"]).await;
+        let refusal = server.cluster.finish_rotation(false).await.unwrap_err().to_string();
+        assert!(refusal.contains("have not moved to the new CA: away."), "{refusal}");
         server.cluster.finish_rotation(true).await.unwrap();
     }
     pins(&stays, root(&server)).await;
@@ -206,7 +208,7 @@ async fn old_tokens_and_edges_that_were_away_outlast_rotations() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_edge_that_could_not_return_holds_up_the_end() {
+async fn an_edge_with_a_retired_token_cannot_return_after_the_end() {
     let world = World::new();
     let server = Agent::start(world.server("s1", &[])).await;
     let edge = Agent::start(world.edge_with_disk("e1", &[server.addr()])).await;
@@ -214,8 +216,7 @@ async fn an_edge_that_could_not_return_holds_up_the_end() {
     let config = edge.stop().await;
     server.cluster.propose(Command::TokenRetire(world.tokens.edge.id())).await.unwrap();
     begin(&server, &["e1"]).await;
-    let refusal = server.cluster.finish_rotation(false).await.unwrap_err().to_string();
-    assert!(refusal.contains("have not moved to the new CA: e1."), "{refusal}");
+    assert!(!UnmovedAgent::all_of(&server.cluster.snapshot())[0].can_rejoin);
 
     server.cluster.finish_rotation(true).await.unwrap();
     let edge = Agent::start(config).await;

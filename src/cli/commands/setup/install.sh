@@ -95,6 +95,7 @@ To drop them, add$(echo "$lost" | sed 's/ / --remove /g')"
 # An app's directory has the id of its cluster. A server's has secrets, which are rotated one at a time.
 is_same_cluster() {
     if [ -e cluster-id ]; then
+        case $(setting role $etc/remora.yaml) in server | relay) return 1 ;; esac
         ! grep -qs '"cluster":' $data/identity || grep -qF "\"$(cat cluster-id)\"" $data/identity
     else
         cmp -s join-token $etc/join-token || cmp -s api-ca.key $etc/api-ca.key ||
