@@ -32,13 +32,25 @@ def wait_for_check(release: Release, service: str, output: str) -> None:
     wait_for(f"the checks of {service}", list_checks, [("Kubernetes readiness", "critical", output)])
 
 
+def read_annotation(pod: Client) -> str:
+    return str(pod.namespace.get("pod", pod.pod)["metadata"]["annotations"].get("remora.io/readiness"))
+
+
+def check_edit(pod: Client, edit: str, expected: str) -> None:
+    """An update of the pod cannot change the annotation."""
+    pod.namespace.kubectl("annotate", "--overwrite", "pod", pod.pod, edit)
+    expect_equal(f"the annotation after {edit}", read_annotation(pod), expected)
+
+
 def check_health(release: Release, service: str, pod: Client, container: str = "app") -> None:
     """Fails a container's probe, and lets it pass again. The service's port stays open."""
     release.wait_for_instances(service, [pod])
     pod.namespace.kubectl("exec", pod.pod, "-c", container, "--", "rm", "/tmp/up")
     wait_for_check(release, service, f"not ready: {container}")
+    check_edit(pod, "remora.io/readiness=ready", f"not ready: {container}")
     pod.namespace.kubectl("exec", pod.pod, "-c", container, "--", "touch", "/tmp/up")
     release.wait_for_instances(service, [pod])
+    check_edit(pod, "remora.io/readiness-", "ready")
 
 
 def check_initial_delay(release: Release, pod: Client) -> None:
@@ -141,11 +153,7 @@ def check_uninstalled(release: Release, pod: Client) -> None:
     """The pod outlasts the release, and its sidecar may join the next one."""
     release.uninstall()
     pod.shell("rm /tmp/up")
-
-    def get_annotation() -> str:
-        return str(pod.namespace.get("pod", pod.pod)["metadata"]["annotations"]["remora.io/readiness"])
-
-    wait_for("the readiness without a release", get_annotation, "not ready: app")
+    wait_for("the readiness without a release", lambda: read_annotation(pod), "not ready: app")
 
 
 def probes(namespace: Namespace) -> None:

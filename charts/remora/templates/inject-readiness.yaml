@@ -3,7 +3,7 @@
 {{- $version := include "remora.mutatingPolicyVersion" . }}
 {{- $name := printf "%s.%s.readiness" $v.names.full $v.names.namespace }}
 {{- $metadata := include "remora.metadata" (dict "v" $v "name" $name "clusterScoped" true "annotations" (dict "helm.sh/resource-policy" "keep")) }}
-# Writes a pod's readiness to an annotation, as a part of each update of its status. The sidecar reads it from a
+# Writes a pod's readiness to an annotation, as a part of each update of the pod. The sidecar reads it from a
 # downwardAPI volume, which can hold annotations but not the status. So the sidecar needs no access to the API server.
 # It is kept, because pods outlast an uninstallation or a rollback, and their health would no longer change.
 apiVersion: {{ $version }}
@@ -15,22 +15,25 @@ spec:
   failurePolicy: Ignore
   matchConstraints:
     namespaceSelector: {{ include "remora.sidecarNamespaces" $v }}
-    resourceRules: [{ apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [pods/status] }]
+    resourceRules: [{ apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [pods, pods/status] }]
   matchConditions:
     - name: with-volume
       expression: object.spec.?volumes.orValue([]).exists(volume, volume.name == "remora-readiness")
-  # The kubelet's rule for the condition Ready, but without the agent, whose restart must not fail the app's check.
-  # As in that rule, other init containers count only if they are sidecars: no container starts before the rest have completed.
   variables:
+    # Other updates could remove the annotation, or bring back an old one. The API server ignores their status.
+    - name: pod
+      expression: 'request.?subResource.orValue("") == "status" ? object : oldObject'
+    # The kubelet's rule for the condition Ready, but without the agent, whose restart must not fail the app's check.
+    # As in that rule, other init containers count only if they are sidecars: no container starts before the rest have completed.
     - name: containers
       expression: |
         object.spec.containers.map(c, c.name) +
         object.spec.?initContainers.orValue([]).filter(c, c.?restartPolicy.orValue("") == "Always" && c.name != "remora").map(c, c.name)
     - name: ready_containers
       expression: |
-        (object.status.?containerStatuses.orValue([]) + object.status.?initContainerStatuses.orValue([])).filter(status, status.ready).map(status, status.name)
+        (variables.pod.status.?containerStatuses.orValue([]) + variables.pod.status.?initContainerStatuses.orValue([])).filter(status, status.ready).map(status, status.name)
     - name: true_conditions
-      expression: object.status.?conditions.orValue([]).filter(condition, condition.status == "True").map(condition, condition.type)
+      expression: variables.pod.status.?conditions.orValue([]).filter(condition, condition.status == "True").map(condition, condition.type)
     - name: unready
       expression: |
         variables.containers.filter(name, !(name in variables.ready_containers)) +
