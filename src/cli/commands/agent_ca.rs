@@ -122,7 +122,8 @@ fn describe(ca: &AgentCa) -> String {
     }
     let titles = ["NOT MOVED", "ROLE", "STATE", "IF YOU FINISH NOW"];
     let table = output::table(titles, ca.pending.iter().map(row).collect());
-    format!("{head}\n\n{table}\n\n{next_step}")
+    let removal = "`remora force-leave --prune NAME` removes an edge or relay that is gone.";
+    format!("{head}\n\n{table}\n\n{removal}\n{next_step}")
 }
 
 fn row(agent: &PendingAgent) -> [String; 4] {

@@ -78,6 +78,14 @@ for level in err:ERROR warning:WARN info:INFO; do
     [ "$(grep -owE 'ERROR|WARN|INFO' journal | sort -u)" = "${level#*:}" ]
 done
 
+# The restore below needs this key.
+openssl rand -hex 32 >backup.key
+copy_backup_key() { ssh s1.example install -D -g remora -m 0640 /dev/stdin /etc/remora/backup.key <backup.key; }
+copy_backup_key
+sed -i '/^cluster:/a\  backup_key_file: /etc/remora/backup.key' cluster/s1.example/remora.yaml
+deploy cluster/s1.example s1.example
+fails 'runs a server' deploy app-web s1.example
+
 # Removed agents stay out after a restart. The server exits, so systemd restarts it.
 remora snapshot save last.backup
 remora servers remove s3
@@ -97,6 +105,7 @@ scp last.backup s1.example:
 fails 'needs an empty server' deploy cluster/s1.example s1.example --force --restore last.backup
 remove_host s1.example
 add_host s1.example
+copy_backup_key
 scp last.backup s1.example:
 fails 'split the cluster' deploy cluster/s1.example s1.example --restore last.backup
 for server in s{2,3}.example; do remove_host "$server"; done

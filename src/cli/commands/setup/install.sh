@@ -95,7 +95,6 @@ To drop them, add$(echo "$lost" | sed 's/ / --remove /g')"
 # An app's directory has the id of its cluster. A server's has secrets, which are rotated one at a time.
 is_same_cluster() {
     if [ -e cluster-id ]; then
-        case $(setting role $etc/remora.yaml) in server | relay) return 1 ;; esac
         ! grep -qs '"cluster":' $data/identity || grep -qF "\"$(cat cluster-id)\"" $data/identity
     else
         cmp -s join-token $etc/join-token || cmp -s api-ca.key $etc/api-ca.key ||
@@ -104,6 +103,10 @@ is_same_cluster() {
 }
 
 check_identity() {
+    role=$(setting role $etc/remora.yaml)
+    if [ -e cluster-id ] && { [ "$role" = server ] || [ "$role" = relay ]; }; then
+        fail "this host runs a $role, which an app's edge would replace: install the app on another host"
+    fi
     if ! is_same_cluster || [ "$(setting node remora.yaml)" != "$(setting node $etc/remora.yaml)" ]; then
         fail "this host has an agent with another join token or name. If it belongs to another cluster, stop it and move
 $data away. To give it these files and keep its data, add --force"
@@ -168,10 +171,11 @@ check_restore() {
 
 restore() {
     install -d -o remora -g remora -m 0700 $data
-    for key in authority api-ca.key; do
-        [ -e $key ] || continue
+    configured=$(section cluster remora.yaml | sed -nE 's/.*backup_key_file: *([^,}]*[^ ,}]).*/\1/p')
+    for key in authority "$configured" api-ca.key; do
+        [ -e "$key" ] || continue
         section cluster remora.yaml | grep -oE '([[:alnum:].-]+|\[[[:xdigit:]:]+\]):[0-9]+' | sed 's/^/--join=/' |
-            xargs remora recover --data-dir $data --backup "$backup" --key $key --node "$(setting node remora.yaml)" >/dev/null &&
+            xargs remora recover --data-dir $data --backup "$backup" --key "$key" --node "$(setting node remora.yaml)" >/dev/null &&
             return
     done
     fail "the backup was not restored, and nothing was installed"
