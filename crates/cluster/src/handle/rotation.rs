@@ -123,7 +123,10 @@ impl Cluster {
         let server = self.backend_slot.server();
         let server = server.ok_or_else(|| refused("this cluster uses no certificates"))?;
         if !state.supports(Feature::Rotation) {
-            return Err(refused("some agents run an older release: upgrade them first"));
+            return Err(refused(
+                "some agents run an older release, as `remora members` shows: upgrade them first, or \
+                 remove those that are gone with `remora force-leave --prune NAME`",
+            ));
         }
         Ok((server, state))
     }
