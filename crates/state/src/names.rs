@@ -168,6 +168,13 @@ impl State {
             && self.claim(member.id).map_or_else(has_said_so, |claim| claim.released)
     }
 
+    /// Returns true if the agent is a member that has neither stopped nor failed.
+    pub fn is_running(&self, agent: &Member) -> bool {
+        self.member(agent.id).is_some()
+            && !self.has_left(agent)
+            && !self.is_failed(&agent.name.folded())
+    }
+
     /// Returns what the leader writes before it expires an agent that has stopped cleanly, if that
     /// would remove instances. Their apps may still run, but to upstreams a removal looks like a
     /// deregistration, after which they close their connections. With this check, the node first

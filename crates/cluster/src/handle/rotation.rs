@@ -47,9 +47,7 @@ impl UnmovedAgent {
     pub fn all_of(state: &State) -> Vec<UnmovedAgent> {
         let describe = |member: &Arc<Member>| UnmovedAgent {
             member: member.clone(),
-            is_running: state.member(member.id).is_some()
-                && !state.has_left(member)
-                && !state.is_failed(&member.name.folded()),
+            is_running: state.is_running(member),
             can_rejoin: state.admits_again(member),
             is_pod: state.has_joined_by_login(member.id),
         };

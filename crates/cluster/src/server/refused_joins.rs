@@ -2,12 +2,11 @@
 //! their apps are missing.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use remora_model::{Folded, Member};
+use remora_model::Folded;
 use remora_state::State;
 
 pub const SUBJECT: &str = "cluster/refused";
@@ -28,11 +27,10 @@ impl RefusedJoins {
     /// Returns the warning, with the first agent's reason. An agent may have joined through another
     /// server since, and one that an operator has removed is no problem.
     pub fn describe(&mut self, state: &State) -> Option<String> {
-        let is_running = |member: &Arc<Member>| state.is_alive(member) && !state.has_left(member);
         self.0.retain(|name, (at, _)| {
             at.elapsed() < TTL
                 && !state.is_excluded(name)
-                && !state.member_named(name.as_str()).is_some_and(is_running)
+                && !state.member_named(name.as_str()).is_some_and(|member| state.is_running(member))
         });
         let (_, why) = self.0.values().next()?;
         let names: Vec<&str> = self.0.keys().map(Folded::as_str).collect();

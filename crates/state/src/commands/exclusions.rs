@@ -60,7 +60,7 @@ impl State {
         let member = self.member(id).filter(|member| !self.has_left(member))?;
         // The first server has not joined.
         let founding = self.identity.founding.filter(|_| member.role == Role::Server);
-        let token = self.names.member_tokens.get(&id).copied().or(founding)?;
+        let token = self.token_of(id).or(founding)?;
         self.token(token).filter(|row| !row.is_spent(self.stamp)).map(|_| token)
     }
 

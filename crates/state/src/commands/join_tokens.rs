@@ -126,7 +126,7 @@ pub(super) fn put_named(
 pub(super) fn remember_server(change_set: &mut ChangeSet<'_>, id: NodeId) {
     let base = change_set.base();
     let Some(server) = base.member(id).filter(|member| member.role == Role::Server) else { return };
-    let token = base.names.member_tokens.get(&id).and_then(|token| base.token(*token));
+    let token = base.token_of(id).and_then(|token| base.token(token));
     // An offline token is never spent.
     let Some(token) = token.filter(|row| !row.offline && base.supports(Feature::ReturningServers))
     else {
@@ -158,7 +158,7 @@ pub(super) fn give(change_set: &mut ChangeSet<'_>, id: NodeId, token: TokenId) {
     if base.member_policies.get(&id) != policies {
         change_set.push(Change::MemberPolicies(id, policies.cloned()));
     }
-    let is_recorded = base.names.member_tokens.get(&id) == Some(&token);
+    let is_recorded = base.token_of(id) == Some(token);
     if base.supports(Feature::MemberTokens) && !is_recorded {
         change_set.push(Change::Name(NameChange::MemberToken(id, Some(token))));
     }
@@ -169,7 +169,7 @@ pub(super) fn forget(change_set: &mut ChangeSet<'_>, id: NodeId) {
     if change_set.state().member_policies.contains_key(&id) {
         change_set.push(Change::MemberPolicies(id, None));
     }
-    if change_set.state().names.member_tokens.contains_key(&id) {
+    if change_set.state().token_of(id).is_some() {
         change_set.push(Change::Name(NameChange::MemberToken(id, None)));
     }
 }
@@ -273,7 +273,7 @@ fn is_returning(
 fn is_returning_server(state: &State, name: &Folded, token: TokenId) -> bool {
     let last = match state.member_named(name.as_str()) {
         Some(member) if member.role == Role::Server => {
-            state.names.member_tokens.get(&member.id).map(|own| (member.id, *own))
+            state.token_of(member.id).map(|own| (member.id, own))
         }
         Some(_) => None,
         None => state.names.former_servers.get(name).copied(),
@@ -287,8 +287,8 @@ fn is_returning_server(state: &State, name: &Folded, token: TokenId) -> bool {
 /// `Feature::MemberTokens`. The token then counts as the member's if it changes none of its rights,
 /// given that the agent asks for `role`.
 fn joined_with(state: &State, member: &Member, token: TokenId, role: Role) -> bool {
-    if let Some(recorded) = state.names.member_tokens.get(&member.id) {
-        return *recorded == token;
+    if let Some(recorded) = state.token_of(member.id) {
+        return recorded == token;
     }
     !state.names.tracked_tokens.contains(&token)
         && member.role == role

@@ -110,7 +110,7 @@ impl State {
     /// then `POD.NAMESPACE`. Only servers know that.
     pub fn has_joined_by_login(&self, id: NodeId) -> bool {
         // The token of an old member is not recorded, but a login always limits the services.
-        !self.names.member_tokens.contains_key(&id) && self.member_services(id).is_some()
+        self.token_of(id).is_none() && self.member_services(id).is_some()
     }
 }
 

@@ -89,7 +89,7 @@ impl State {
 
     /// Returns whether the cluster would admit an edge or relay again without its certificate.
     pub fn admits_again(&self, agent: &Member) -> bool {
-        let token = self.names.member_tokens.get(&agent.id).and_then(|id| self.token(*id));
+        let token = self.token_of(agent.id).and_then(|id| self.token(id));
         agent.role.follows() && (token.is_some() || self.has_joined_by_login(agent.id))
     }
 }
