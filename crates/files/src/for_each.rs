@@ -61,7 +61,7 @@ impl Batch {
             Outcome::Failed(error) => {
                 self.endless += usize::from(matches!(error, Error::Endless { .. }));
                 self.failures
-                    .push(failure(template, &error, rendering.denied.as_deref()).about(subject));
+                    .push(failure(template, &error, rendering.denied.as_ref()).about(subject));
             }
         }
         None

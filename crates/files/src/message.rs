@@ -67,12 +67,12 @@ impl Message {
     }
 
     /// Returns the detail for the status board. `keys` are those that the rendering has read.
-    pub(super) fn detail(&self, keys: impl FnOnce() -> Vec<KeyRange>) -> Option<Arc<Detail>> {
+    pub(super) fn detail(&self, keys: &[KeyRange]) -> Option<Arc<Detail>> {
         let text = self.detail.clone()?;
         if self.may_quote_files {
             return Some(Arc::new(Detail::of_all_keys(text)));
         }
-        Some(Arc::new(Detail { text, keys: keys() }))
+        Some(Arc::new(Detail { text, keys: keys.to_vec() }))
     }
 }
 

@@ -259,7 +259,7 @@ impl ReloadTask {
             // Whoever waits for the run must find its failure on the status board.
             if let Err(error) = &ended {
                 let message = error.message().map(|why| format!("reload failed: {why}"));
-                let detail = message.detail(Vec::new);
+                let detail = message.detail(&[]);
                 self.status_board.set_with_detail(
                     &self.subject,
                     Level::Failed,

@@ -8,8 +8,11 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::Notify;
 
+use remora_lifecycle::Detail;
 use remora_model::KeyRange;
 use remora_state::{State, Topic};
+
+use super::message::Message;
 
 /// The render state of all files of this agent, by path.
 #[derive(Clone, Default)]
@@ -97,9 +100,9 @@ impl Render {
         }
     }
 
-    /// Returns the keys whose values the last rendering has read.
-    pub(super) fn keys(&self) -> Vec<KeyRange> {
-        self.last.lock().keys.clone()
+    /// Returns the detail of a message about the last rendering, for the readers of its keys.
+    pub(super) fn detail_of(&self, message: &Message) -> Option<Arc<Detail>> {
+        message.detail(&self.last.lock().keys)
     }
 
     /// Records the digest of the file's content. Returns the bits in which it has changed.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use remora_lifecycle::Shutdown;
 use remora_model::limits;
-use remora_render::{Dependency, Error, Host, Outcome, Template};
+use remora_render::{DeniedKeys, Dependency, Error, Host, Outcome, Template};
 use remora_state::{NotHeld, State, Topic};
 
 use super::atomic_write::{self, RequiredAttributes, StagedFile, WriteMethod};
@@ -116,7 +116,7 @@ impl TemplateJob {
                     return (reads, WriteOutcome::Waiting(missing(&template, &keys)));
                 }
                 Outcome::Failed(error) => {
-                    let message = failure(&template, &error, rendering.denied.as_deref());
+                    let message = failure(&template, &error, rendering.denied.as_ref());
                     return (reads, WriteOutcome::Failed(message));
                 }
             };
@@ -224,11 +224,10 @@ fn failed(error: &WriteError) -> WriteOutcome {
     WriteOutcome::Failed(Message::public(error.to_string()))
 }
 
-/// Describes why a rendering has failed. `denied` is as in [`remora_render::Rendering`].
-pub(super) fn failure(template: &Template, error: &Error, denied: Option<&str>) -> Message {
-    let cause = denied.map_or_else(String::new, |keys| {
-        let name = keys.split_once('"').and_then(|(_, rest)| rest.strip_suffix('"'));
-        let keys = if name.is_some_and(|name| template.has_literal(name)) { keys } else { "a key" };
+/// Describes why a rendering has failed. A name that the template has computed is only in the detail.
+pub(super) fn failure(template: &Template, error: &Error, denied: Option<&DeniedKeys>) -> Message {
+    let cause = denied.map_or_else(String::new, |DeniedKeys { name, description }| {
+        let keys = if template.has_literal(name) { description.as_str() } else { "a key" };
         format!(": {}", NotHeld::Denied(keys.to_owned()))
     });
     Message::public(template.summarize(error) + &cause).with_detail(error.to_string())

@@ -337,7 +337,7 @@ impl Runner {
     }
 
     fn set_status(&self, level: Level, message: &Message) {
-        let detail = message.detail(|| self.render.keys());
+        let detail = self.render.detail_of(message);
         self.status_board.set_with_detail(&self.subject, level, message.to_string(), detail);
     }
 

@@ -62,7 +62,16 @@ pub(super) struct RecordedReads {
     /// Keys that the template requires and that don't exist.
     pub(super) missing: BTreeSet<String>,
     /// The keys whose denial has ended the rendering.
-    pub(super) denied: Option<String>,
+    pub(super) denied: Option<DeniedKeys>,
+}
+
+/// Keys that the policies of this agent do not let it read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeniedKeys {
+    /// The key or prefix, as the template has specified it.
+    pub name: String,
+    /// For a sentence, such as `the key "a"`.
+    pub description: String,
 }
 
 /// Why a template may not read something.
@@ -160,7 +169,8 @@ impl Session {
     pub(super) fn keys(&self, path: &KeyPath) -> Result<KeyListing<Arc<KeyRow>>, ReadRejected> {
         let listing = self.try_keys(path);
         if let Err(ReadRejected::NotHeld(NotHeld::Denied(keys))) = &listing {
-            self.recorded.lock().denied = Some(keys.clone());
+            let denied = DeniedKeys { name: path.name().to_owned(), description: keys.clone() };
+            self.recorded.lock().denied = Some(denied);
         }
         listing
     }

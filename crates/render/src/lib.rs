@@ -35,7 +35,7 @@ mod whitespace;
 mod wrong_engine;
 mod yaml_merges;
 
-pub use dependencies::{Dependency, OWN_DATACENTER, OWN_NAMESPACE};
+pub use dependencies::{DeniedKeys, Dependency, OWN_DATACENTER, OWN_NAMESPACE};
 pub use error::{Error, Place};
 pub use for_each::{ForEach, Item};
 pub use formats::{Format, key_as_is};

@@ -11,7 +11,7 @@ use remora_model::limits;
 use remora_state::{SnapshotScope, State};
 
 use super::binary::tracker::{self, Record};
-use super::dependencies::{Dependency, Session};
+use super::dependencies::{DeniedKeys, Dependency, Session};
 use super::go::GoTemplate;
 use super::host::Host;
 use super::syntax::{Engine, Syntax};
@@ -40,8 +40,8 @@ pub struct Template {
 pub struct Rendering {
     pub outcome: Outcome,
     pub reads: BTreeSet<Dependency>,
-    /// The keys whose denial has ended the rendering, such as `the key "a"`.
-    pub denied: Option<String>,
+    /// The keys whose denial has ended the rendering.
+    pub denied: Option<DeniedKeys>,
 }
 
 /// The text of a rendering, or the reason why there is none.
