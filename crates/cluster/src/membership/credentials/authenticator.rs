@@ -89,19 +89,20 @@ impl AgentCredentials {
     }
 }
 
-/// Returns true if a chain states a cluster other than this member's. A bootstrap candidate, such
-/// as a server that has lost its disk, states none.
-fn is_of_other_cluster(chain: &[&[u8]], trust: &Trust) -> bool {
-    let Trust::Root { cluster, .. } = trust else { return false };
-    let holder = chain.first().and_then(|leaf| stated_holder(leaf));
-    holder.is_some_and(|holder| holder.cluster != 0 && holder.cluster != *cluster)
+/// Whose certificate a chain claims to be, although it cannot be verified.
+enum Claim {
+    OwnServer(NodeId),
+    OtherCluster,
 }
 
-/// Returns the id in a chain that states that it belongs to a server of this member's cluster.
-fn stated_server(chain: &[&[u8]], trust: &Trust) -> Option<NodeId> {
+/// A bootstrap candidate, such as a server that has lost its disk, claims no cluster.
+fn claim_of(chain: &[&[u8]], trust: &Trust) -> Option<Claim> {
     let Trust::Root { cluster, .. } = trust else { return None };
     let holder = stated_holder(chain.first()?)?;
-    (holder.cluster == *cluster && holder.role == Role::Server).then_some(holder.node)
+    if holder.cluster == *cluster {
+        return (holder.role == Role::Server).then_some(Claim::OwnServer(holder.node));
+    }
+    (holder.cluster != 0).then_some(Claim::OtherCluster)
 }
 
 /// Explains why a certificate chain is rejected, and what to do about it.
@@ -157,18 +158,21 @@ impl PeerAuthenticator for AgentCredentials {
             {
                 return Err(format!("{rejection}: cluster.login.root is of another cluster").into());
             }
-            // A server cannot catch up on a rotation that has ended without it. As a removed one, it
-            // gives up its old data and joins again, instead of reporting that the quorum is lost.
-            Err(CertificateRejected::UnknownAuthority)
-                if self.authority().is_some()
-                    && let Some(server) = stated_server(chain, &trust) =>
-            {
-                return Err(PeerRejected::Retired(server));
-            }
             Err(rejection) => {
                 let why = explained(&rejection, &trust, now);
-                let is_foreign = is_of_other_cluster(chain, &trust);
-                return Err(if is_foreign { PeerRejected::OtherCluster(why) } else { why.into() });
+                return Err(match claim_of(chain, &trust) {
+                    // A server cannot catch up on a rotation that has ended without it. As a
+                    // removed one, it gives up its old data and joins again, instead of reporting
+                    // that the quorum is lost.
+                    Some(Claim::OwnServer(server))
+                        if rejection == CertificateRejected::UnknownAuthority
+                            && self.authority().is_some() =>
+                    {
+                        PeerRejected::Retired(server)
+                    }
+                    Some(Claim::OtherCluster) => PeerRejected::OtherCluster(why),
+                    _ => why.into(),
+                });
             }
         };
         let peer = Peer { id: verified.holder.node, role: verified.holder.role };
