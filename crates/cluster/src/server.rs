@@ -23,6 +23,7 @@ mod own_node;
 pub mod propagation;
 mod refused_joins;
 pub mod removed;
+mod requests;
 pub mod rolling_update;
 pub mod rotation;
 pub mod shutdown;

@@ -2,8 +2,8 @@
 //!
 //! A second check with its own rules would sooner or later disagree with the kubelet. So a service
 //! without a check follows the kubelet's verdict. The sidecar has no right to read its pod's status.
-//! Instead, an admission policy of the chart copies the verdict into an annotation whenever the
-//! status changes, and the downward API keeps that annotation in a file.
+//! Instead, an admission policy of the chart copies the verdict into an annotation at every update
+//! of the pod, and the downward API keeps that annotation in a file.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

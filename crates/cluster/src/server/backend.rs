@@ -9,8 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::time::{Instant, sleep, timeout};
-use zeroize::Zeroizing;
+use tokio::time::{Instant, sleep};
 
 use remora_access::InitialAccess;
 use remora_identity::{LocalMember, SealingKey};
@@ -25,39 +24,30 @@ use remora_telemetry::{Metrics, Reading, Value};
 use super::authenticator::Authenticator;
 use super::edge_reports::EdgeReports;
 use super::health::ServerProbes;
-use super::join_server::is_reachable;
-use super::leader::consistency_check;
 use super::leader::expiry_loop::LeaderTasks;
-use super::liveness::{self, PeerContacts};
+use super::liveness::PeerContacts;
 use super::own_node;
-use super::propagation::is_sent_everywhere;
 use super::refused_joins::RefusedJoins;
-use super::rotation;
 use crate::membership::credentials::AgentCredentials;
 use crate::peer::addresses::{PeerAddresses, has_room};
 use crate::peer::config::Config;
 use crate::peer::error::ProposeError;
-use crate::peer::messages::auth::Secret;
-use crate::peer::messages::denial::Denial;
 use crate::peer::messages::health::{ServerReport, SharedSettings};
 use crate::peer::messages::{
-    Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex, ReadIndexUnavailable,
+    Forwarding, Heartbeat, PeerInfo, ReadIndex, ReadIndexUnavailable,
 };
 use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{Overlap, ReadIndexBatcher, Urgency, route_through};
-use crate::peer::retry::{self, DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
+use crate::peer::retry::{DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, LEADERLESS, RaftRole};
 use crate::peer::{calls, raft_transport};
 use crate::replication::messages::SourceStatus;
-use crate::replication::propagation::is_sent;
 
 /// Timeout of a proposal that was forwarded to the leader. It is longer than the leader's own
 /// timeout for the log.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of one read-index request: three round trips between servers that are far apart.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time to apply as much of the log as a reader of past revisions has. The request is retried.
-const HISTORY_CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The backend of an agent that holds the Raft log.
 pub struct Server {
@@ -282,88 +272,7 @@ impl Server {
         Ok(self.raft.handle(&message))
     }
 
-    /// Answers a request of another agent.
-    pub async fn answer(&self, request: PeerRequest) -> PeerResponse {
-        match request {
-            PeerRequest::Hello(other) => {
-                self.record_peer(&other);
-                self.probes.lock().record_request(other.id, Instant::now());
-                PeerResponse::Hello(self.peer_info(), Some(self.report().into()))
-            }
-            PeerRequest::Propose { command, reach: Forwarding::Leader } => {
-                match self.propose_here(&command).await {
-                    ProposeAttempt::Done(effect, index) => PeerResponse::proposed(effect, index),
-                    ProposeAttempt::NotYet | ProposeAttempt::Failed(ProposeError::Stopped(_)) => {
-                        PeerResponse::NotLeader
-                    }
-                    ProposeAttempt::Failed(error) => PeerResponse::Failed(error),
-                }
-            }
-            PeerRequest::Propose { command, reach: Forwarding::Cluster } => {
-                // Resolve the token before the command is forwarded: no token enters the log.
-                let command = self.authenticator.resolve(command);
-                retry::propose_for_peer(self, &command).await
-            }
-            PeerRequest::ReadIndex { heartbeats, reach: Forwarding::Leader } => {
-                self.leader_tasks.batches_answered.inc();
-                self.confirm_here(heartbeats).await.into()
-            }
-            PeerRequest::Admin(request) => PeerResponse::Admin(self.admin_request(request).await),
-            PeerRequest::ReportChecksum(report) if self.raft.status().leads() => {
-                PeerResponse::ChecksumVerdict(consistency_check::take(self, report))
-            }
-            PeerRequest::ReportChecksum(_) => PeerResponse::NotLeader,
-            // An edge or a relay retries by itself.
-            PeerRequest::ReadIndex { heartbeats, reach: Forwarding::Cluster } => {
-                self.confirm_with(heartbeats, Urgency::Merged).await.into()
-            }
-            PeerRequest::ReadHistory { query, seen } => {
-                let reached = timeout(HISTORY_CATCH_UP, self.replica.wait_for(seen)).await;
-                reached.ok().map(|()| self.replica.snapshot().read_history(&query)).into()
-            }
-            PeerRequest::ResolveToken(token) => {
-                PeerResponse::TokenInfo(self.authenticator.resolve_token(&token.0))
-            }
-            PeerRequest::Login { name, password } => {
-                let done = self.login(&name, password.0).await;
-                PeerResponse::LoggedIn(done.map(|token| Secret(Zeroizing::new(token))))
-            }
-            PeerRequest::ReadTokenSecret { accessor, token } => {
-                let caller = self.authenticator.resolve_token(&token.0).caller;
-                PeerResponse::TokenSecret(self.reveal(accessor, &caller).map(Secret))
-            }
-            PeerRequest::JwtLogin(login) => PeerResponse::JwtLogin(self.jwt_login(&login).await),
-            PeerRequest::CheckReachable(id) => {
-                PeerResponse::Reachable(is_reachable(self, id).await)
-            }
-            PeerRequest::WaitReplicated { index, everywhere: false } => {
-                PeerResponse::Replicated(is_sent(&self.replica, index).await)
-            }
-            PeerRequest::WaitReplicated { index, everywhere: true } => {
-                PeerResponse::Replicated(is_sent_everywhere(self, index).await)
-            }
-            PeerRequest::ReportProblems { agent, report, share } => {
-                self.record_problems(agent, report, share).await;
-                PeerResponse::Recorded
-            }
-            PeerRequest::AdoptAuthority(bundle) => rotation::adopt(self, &bundle).await,
-            PeerRequest::ListUnreachable => liveness::liveness(self).into(),
-            // The authorizer answers these requests, because it knows the caller.
-            PeerRequest::FollowKeys { .. }
-            | PeerRequest::FollowKeyDiff { .. }
-            | PeerRequest::ReadNodeSecret
-            | PeerRequest::CompareToken(_)
-            | PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
-            PeerRequest::Join(_)
-            | PeerRequest::LoginJoin(_)
-            | PeerRequest::CheckJoin(_)
-            | PeerRequest::Renew { .. } => PeerResponse::Denied(Denial::other(
-                "join and renewal requests belong on the join channel",
-            )),
-        }
-    }
-
-    async fn propose_here(&self, command: &Command) -> ProposeAttempt {
+    pub(super) async fn propose_here(&self, command: &Command) -> ProposeAttempt {
         let state = self.replica.snapshot();
         if !command.is_bootstrap() && !state.is_bootstrapped() {
             return ProposeAttempt::NotYet;
@@ -431,7 +340,7 @@ impl Server {
         }
     }
 
-    async fn confirm_here(
+    pub(super) async fn confirm_here(
         &self,
         heartbeats: Vec<Heartbeat>,
     ) -> Result<ReadIndex, ReadIndexUnavailable> {
@@ -471,7 +380,7 @@ impl Server {
         }
     }
 
-    async fn confirm_with(
+    pub(super) async fn confirm_with(
         &self,
         heartbeats: Vec<Heartbeat>,
         urgency: Urgency,

@@ -24,7 +24,7 @@ pub async fn compare(server: &Server, member: NodeId, token: TokenId) -> PeerRes
     }
     let is_equal = as_set(state.token_policies(token)) == as_set(state.policies_of(member))
         && as_set(state.token_services(token)) == as_set(state.member_services(member));
-    // The list of tokens, and the end of a rotation, rely on the record of who holds which token.
+    // The tables of `join-token list` and `agent-ca status` show who holds which token.
     let is_unrecorded =
         state.supports(Feature::NamedTokens) && state.token_of(member) != Some(token);
     PeerResponse::TokenComparison(match state.token(token) {
