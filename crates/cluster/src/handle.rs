@@ -27,6 +27,7 @@ pub(crate) mod rotation;
 mod server_stability;
 pub(crate) mod shared_settings;
 mod staged_upload;
+pub mod survey;
 pub mod unprivileged;
 
 use std::sync::{Arc, OnceLock};
@@ -37,7 +38,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use remora_http::AuditEntry;
-use remora_model::{LeaseId, NodeId, NodeName, Revision, SessionId, limits};
+use remora_model::{LeaseId, NodeId, NodeName, Position, Revision, SessionId, limits};
 use remora_net::PeerNetwork;
 use remora_replica::{Replica, Watch};
 use remora_rpc::ConnectionPool;
@@ -166,6 +167,12 @@ impl Cluster {
     /// Returns the state for templates. It lags shortly after a recovery.
     pub fn template_snapshot(&self) -> Arc<State> {
         self.replica.template_snapshot()
+    }
+
+    /// Returns the position of [`Cluster::template_snapshot`]. A subscription that has not been woken
+    /// is unaffected by all writes up to it.
+    pub fn template_position(&self) -> Position {
+        self.replica.template_position()
     }
 
     /// Returns the state for DNS and upstreams: that of templates, or else the last catalog that

@@ -41,6 +41,7 @@ pub use handle::import::{ImportError, ImportOptions};
 pub use handle::probe::ProbeResult;
 pub use handle::restore::{RestoreError, RestoreOptions, Restored};
 pub use handle::rotation::UnmovedAgent;
+pub use handle::survey::Respondent;
 pub use handle::unprivileged::TooManyWaiters;
 pub use handle::{Cluster, Consistency, KeepAlive};
 pub use membership::join_command::JOIN_COMMAND_PREFIX;
@@ -58,9 +59,10 @@ pub use peer::settings_drift::ConfiguredSettings;
 pub use peer::status::{
     CatalogAge, ClusterStatus, HeaderInfo, OTHER_CLUSTER, OUT_OF_MEMORY, RaftRole, TtlStatus,
 };
-pub use server::edge_reports::{MAX_REPORT, REPORT_TTL};
 pub use server::force_recovery::ForceRecovery;
 pub use server::leader::admin::AdminError;
 pub use server::leader::majority_capacity::{is_clearly_below, largest_quota};
+pub use server::problem_reports::{MAX_REPORT, REPORT_TTL};
+pub use server::surveys::Answers;
 pub use startup::start;
 pub use startup::successor::wait_for_successor;

@@ -18,4 +18,5 @@ pub mod read_index_batch;
 pub mod retry;
 pub mod settings_drift;
 pub mod status;
+pub mod survey;
 pub mod traced;

@@ -186,8 +186,8 @@ impl Operations for SingleNode {
 fn refusal_of(request: AdminRequest) -> String {
     match request {
         AdminRequest::TransferLeader(Some(id)) | AdminRequest::RemoveServer(id) => match id {
-            NodeId(1) => RemovalError::LastVoter(id).to_string(),
-            _ => RemovalError::Unknown(id).to_string(),
+            NodeId(1) => RemovalError::LastVoter.explain(&id.to_string()),
+            _ => RemovalError::Unknown.explain(&id.to_string()),
         },
         AdminRequest::TransferLeader(None) | AdminRequest::Promote(_) => NO_OTHER_VOTER.to_owned(),
     }

@@ -89,6 +89,8 @@ pub enum Feature {
     NamedTokens,
     /// A server may join again with its own expired or used-up token.
     ReturningServers,
+    /// Agents answer the surveys of servers.
+    Surveys,
 }
 
 impl Feature {
@@ -114,7 +116,7 @@ impl Feature {
             | RestoreKeepsSemaphores
             | ImportedTokens => 7,
             LinkRights | MajorityQuota | Rotation | NodeGuard | ExcludeName | NamedTokens
-            | ReturningServers => 8,
+            | ReturningServers | Surveys => 8,
         }
     }
 }
@@ -167,6 +169,7 @@ mod tests {
             (ExcludeName, 8),
             (NamedTokens, 8),
             (ReturningServers, 8),
+            (Surveys, 8),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

@@ -565,10 +565,22 @@ pub const AUTHORITY: usize = 32 * 1024;
 pub const LOST_MEMBERS: usize = 4096;
 /// Maximum names of removed agents that are kept from joining again.
 pub const EXCLUDED_NAMES: usize = 4096;
-/// Maximum problems that one edge or relay reports to the servers.
+/// Maximum problems that one agent reports to the servers.
 pub const EDGE_PROBLEMS: usize = 16;
-/// Maximum size of the reports of all edges and relays at one server.
+/// Maximum size of the problem reports of all agents at one server.
 pub const EDGE_REPORTS: usize = 4 * 1024 * 1024;
+/// Maximum size of one agent's answer to a survey of traffic or files.
+pub const SURVEY_ANSWER: usize = 256 * 1024;
+/// Maximum size of all answers to one survey.
+pub const SURVEY_ANSWERS: usize = 16 * 1024 * 1024;
+/// Time for which a server waits for the answers to a survey.
+pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum instances of one upstream that an agent lists in a survey.
+pub const SURVEY_INSTANCES: usize = 250;
+/// Maximum calls or files in a response about all agents.
+pub const SURVEY_ROWS: usize = 5000;
+/// Maximum agents that such a response names for one file, or as missing.
+pub const SURVEY_NAMES: usize = 100;
 /// Maximum join tokens of a cluster.
 pub const JOIN_TOKENS: usize = 4096;
 /// Maximum key ranges that an edge with policies replicates.

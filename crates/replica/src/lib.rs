@@ -21,12 +21,13 @@ use std::time::SystemTime;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use remora_access::WallClock;
 use remora_lifecycle::memory;
-use remora_model::{Applied, KeyRange, Revision, unix_nanos};
+use remora_model::{Applied, KeyRange, Position, Revision, unix_nanos};
 use remora_state::{Changes, KeyDiff, Outcome, Proposal, SnapshotScope, State, Topic, ViewChanges};
 
 use last_catalog::LastCatalog;
@@ -34,7 +35,7 @@ use subscriptions::Subscriptions;
 
 pub use backlog::Backlog;
 pub use feed::{Feed, Fetch, Published, SentPosition};
-pub use subscriptions::Watch;
+pub use subscriptions::{Watch, WatchMark};
 pub use view_subscriptions::{ViewSubscriptions, ViewUpdate, ViewWatch};
 
 /// The readers' side. Cheap to clone, and never blocks the writer.
@@ -59,6 +60,8 @@ struct Shared {
     changed_rows: AtomicU64,
     applied: watch::Sender<Applied>,
     topics: Subscriptions,
+    /// Held from the moment at which readers see a state until its subscribers are woken.
+    publishing: Mutex<()>,
     feed: Feed,
     checkpoint: watch::Sender<Option<Arc<State>>>,
     agreed: watch::Sender<Option<Checksum>>,
@@ -117,6 +120,13 @@ impl Replica {
         self.shared.frozen.load_full().unwrap_or_else(|| self.snapshot())
     }
 
+    /// Returns the position of the state that templates follow. The subscribers of all changes up
+    /// to it have been woken, so what has not been woken is unaffected by them.
+    pub fn template_position(&self) -> Position {
+        let _publishing = self.shared.publishing.lock();
+        self.template_snapshot().position()
+    }
+
     /// Keeps templates, DNS and upstreams on the state that they have now.
     pub fn freeze_lookups(&self) {
         self.shared.frozen.store(Some(self.template_snapshot()));
@@ -126,6 +136,7 @@ impl Replica {
     pub async fn thaw_lookups(&self, delay: impl Future<Output = ()>) {
         if self.shared.frozen.load().is_some() {
             delay.await;
+            let _publishing = self.shared.publishing.lock();
             self.shared.frozen.store(None);
             self.shared.topics.notify_all(Revision::MAX);
         }
@@ -322,6 +333,7 @@ impl Writer {
                 self.state.relocate_values(self.relocation_cursor.take(), bytes);
         }
         let state = self.copy_for_readers();
+        let _publishing = self.shared.publishing.lock();
         let before = self.shared.root.swap(state.clone()).revision();
         if self.feed_enabled {
             self.shared.feed.push(entries);
@@ -348,6 +360,7 @@ impl Writer {
         self.touched.clear();
         self.state = state.with_wall_clock(WallClock(None));
         let state = self.copy_for_readers();
+        let _publishing = self.shared.publishing.lock();
         let before = self.shared.root.swap(state.clone()).revision();
         if state.has_catalog() && !self.replica().is_catching_up() {
             self.shared.last_catalog.store(None);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -22,9 +22,18 @@ pub struct Watch {
     waiting: Arc<SharedTable>,
 }
 
+/// A moment in the life of a subscription. Other tasks can ask whether its topics have changed since.
+#[derive(Debug, Clone)]
+pub struct WatchMark {
+    signal: Arc<Wakeup>,
+    wakeups: u64,
+}
+
 #[derive(Debug)]
 struct Wakeup {
     notify: Notify,
+    /// The number of wake-ups so far.
+    count: AtomicU64,
     /// Last revision before the first change that the subscriber has not looked at yet.
     before: AtomicI64,
 }
@@ -58,12 +67,21 @@ pub(super) struct Subscriptions {
 
 impl Wakeup {
     fn new() -> Wakeup {
-        Wakeup { notify: Notify::new(), before: AtomicI64::new(Revision::MAX) }
+        let before = AtomicI64::new(Revision::MAX);
+        Wakeup { notify: Notify::new(), count: AtomicU64::new(0), before }
     }
 
     fn wake(&self, before: Revision) {
         self.before.fetch_min(before, Ordering::AcqRel);
+        self.count.fetch_add(1, Ordering::AcqRel);
         self.notify.notify_one();
+    }
+}
+
+impl WatchMark {
+    /// Returns false once a topic has changed, or the subscription has ended.
+    pub fn is_unchanged(&self) -> bool {
+        self.signal.count.load(Ordering::Acquire) == self.wakeups
     }
 }
 
@@ -81,6 +99,12 @@ impl Watch {
         async move { signal.notify.notified().await }
     }
 
+    /// Marks this moment. Call this before reading the state.
+    pub fn mark(&self) -> WatchMark {
+        let wakeups = self.signal.count.load(Ordering::Acquire);
+        WatchMark { signal: self.signal.clone(), wakeups }
+    }
+
     /// Returns a revision up to which the topics have not changed, apart from changes that were in
     /// the state at the last call. Call this before reading the state.
     pub fn unchanged_through(&self) -> Revision {
@@ -95,8 +119,7 @@ impl Drop for Watch {
         for topic in &self.topics {
             table.remove(self.id, topic);
         }
-        drop(table);
-        self.signal.notify.notify_one();
+        self.signal.wake(Revision::MAX);
     }
 }
 

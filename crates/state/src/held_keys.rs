@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use remora_model::{AclId, KeyRange, NodeId, Revision, TokenId, limits};
+use remora_model::{AclId, KeyRange, NodeId, Position, Revision, TokenId, limits};
 
 use super::State;
 use super::mvcc::quota_usage;
@@ -180,6 +180,11 @@ impl State {
     /// other changes, so its keys may be older or newer than the rest of its state.
     pub fn keys_revision(&self) -> Revision {
         self.held.as_ref().map_or(self.revision, |held| held.position.revision)
+    }
+
+    /// Returns the writes that this state includes.
+    pub fn position(&self) -> Position {
+        Position { index: self.index, revision: self.keys_revision() }
     }
 
     /// Checks that this agent holds all keys of a range. Otherwise a key that is missing here may

@@ -53,6 +53,11 @@ impl KnownKeys {
         KeyDiff { base: Some(self.position), position, grants: None, rows: Vec::new() }
     }
 
+    /// Returns the revision of the keys that the edge has.
+    pub fn revision(&self) -> Revision {
+        self.position.revision
+    }
+
     /// Returns the requested ranges that a server considers.
     pub fn ranges(&self) -> impl Iterator<Item = &KeyRange> {
         self.ranges.keys().take(limits::HELD_RANGES)

@@ -73,6 +73,17 @@ impl BackendSlot {
         self.with_backend(Backend::clone)
     }
 
+    /// Waits until this agent serves clients.
+    pub async fn until_serving(&self) -> Backend {
+        loop {
+            let changed = self.phase_changed.notified();
+            match self.backend() {
+                Some(backend) => return backend,
+                None => changed.await,
+            }
+        }
+    }
+
     /// Returns the server if this agent is one, and serves clients.
     pub fn server(&self) -> Option<Arc<Server>> {
         match self.backend()? {

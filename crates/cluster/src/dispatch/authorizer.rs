@@ -86,14 +86,15 @@ impl RequestAuthorizer {
                 ready(Ok(messages::encode(&self.join_server.renew(caller, &request)))).boxed()
             }
             PeerRequest::FollowKeys { asked, held, seen } => {
-                self.follow_keys(caller, move |replica, edge| async move {
-                    let (index, keys) = changed_keys(&replica, edge, &asked, (held, seen)).await?;
+                self.follow_keys(caller, move |server, edge| async move {
+                    let (index, keys) =
+                        changed_keys(&server.replica, edge, &asked, (held, seen)).await?;
                     Ok(PeerResponse::Keys(index, keys))
                 })
             }
             PeerRequest::FollowKeyDiff { known, seen } => {
-                self.follow_keys(caller, move |replica, edge| async move {
-                    let (index, diff) = next_key_diff(&replica, edge, known, seen).await?;
+                self.follow_keys(caller, move |server, edge| async move {
+                    let (index, diff) = next_key_diff(&server, edge, known, seen).await?;
                     Ok(PeerResponse::KeyDiff(index, diff))
                 })
             }
@@ -138,7 +139,11 @@ impl RequestAuthorizer {
     }
 
     /// Answers an edge with the keys that its policies let it hold.
-    fn follow_keys<F>(&self, caller: PeerCaller, poll: impl FnOnce(Replica, NodeId) -> F) -> Answer
+    fn follow_keys<F>(
+        &self,
+        caller: PeerCaller,
+        poll: impl FnOnce(Arc<Server>, NodeId) -> F,
+    ) -> Answer
     where
         F: Future<Output = Result<PeerResponse, NotHandled>> + Send + 'static,
     {
@@ -146,7 +151,7 @@ impl RequestAuthorizer {
             let why = "an agent without a certificate has no policies".to_owned();
             return ready(Err(NotHandled(why))).boxed();
         };
-        self.at_server(|server| poll(server.replica.clone(), edge))
+        self.at_server(|server| poll(server, edge))
     }
 
     /// Records that the caller is alive, and so are the agents whose heartbeats it forwards.

@@ -36,6 +36,7 @@ use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{Overlap, ReadIndexBatcher, Urgency, route_through};
 use crate::peer::retry::{self, LeaderClient, ProposeAttempt};
 use crate::peer::status::{ClusterStatus, LEADERLESS, SUBJECT};
+use crate::peer::survey::{OpenSurveys, SurveyAnswer};
 use crate::replication::downstream::SourceState;
 use crate::replication::messages::{SERVERS_REPLACED, SOURCE_LOST, SourceStatus};
 
@@ -72,6 +73,7 @@ pub struct Edge {
     pub pool: ConnectionPool,
     pub selector: Arc<Selector>,
     pub token_cache: Arc<TokenCache>,
+    pub surveys: OpenSurveys,
     pub read_batcher: ReadBatcher,
     pub read_index_batcher: ReadIndexBatcher,
     since: Instant,
@@ -84,6 +86,7 @@ impl Edge {
         pool: ConnectionPool,
         selector: Arc<Selector>,
         token_cache: Arc<TokenCache>,
+        surveys: OpenSurveys,
         context: &TaskContext,
     ) -> Arc<Edge> {
         Arc::new_cyclic(|edge| Edge {
@@ -104,6 +107,7 @@ impl Edge {
             pool,
             selector,
             token_cache,
+            surveys,
             since: Instant::now(),
         })
     }
@@ -178,6 +182,16 @@ impl Edge {
         self.call(&call, PROPAGATION_TIMEOUT).await.unwrap_or(false)
     }
 
+    /// Passes an answer to the source. The selector does not learn the result: an operator's
+    /// question must not make this agent suspect or leave its source.
+    pub async fn send_answer(&self, answer: SurveyAnswer) {
+        let call = calls::answer_survey(answer, true);
+        if let Some(source) = self.selector.choose(call.delivery().0) {
+            // The server that has asked reports a missing answer.
+            let _ = call.send(&self.pool, source, limits::SURVEY_TIMEOUT).await;
+        }
+    }
+
     /// Returns whether this agent has had no agent to send its heartbeats to for `CUT_OFF`.
     pub fn is_cut_off(&self) -> bool {
         if self.selector.choose(Recipient::Contact).is_some() {
@@ -208,6 +222,7 @@ impl Edge {
             last_contact: cluster_status.last_contact,
             applied: self.replica.snapshot().applied(),
             path,
+            surveys: self.surveys.current(),
         };
         Some(SourceState { status, closed })
     }

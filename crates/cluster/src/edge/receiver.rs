@@ -19,6 +19,7 @@ use super::selector::Contact;
 use super::source_review::{Reason, SourceReview};
 use super::source_search::{Offer, Setback, SourceError, Sources, next_frame};
 use crate::peer::status::{LEADERLESS, OTHER_CLUSTER, OUT_OF_MEMORY};
+use crate::peer::survey::OpenSurveys;
 use crate::replication::apply_stream::{StreamApplier, StreamError};
 use crate::replication::checksum::compute_checksums;
 use crate::replication::messages::SourceStatus;
@@ -69,6 +70,7 @@ pub struct ReplicationReceiver {
     sources: Arc<Sources>,
     applier: StreamApplier,
     upstream: watch::Sender<Option<CurrentSource>>,
+    surveys: OpenSurveys,
     has_left_leader: bool,
     memory_report: MemoryReport,
     repeats: Repeats,
@@ -81,6 +83,7 @@ impl ReplicationReceiver {
         sources: Sources,
         applier: StreamApplier,
         upstream: watch::Sender<Option<CurrentSource>>,
+        surveys: OpenSurveys,
     ) -> ReplicationReceiver {
         ReplicationReceiver {
             memory_report: MemoryReport::new(context.status_board.clone()),
@@ -88,6 +91,7 @@ impl ReplicationReceiver {
             sources: Arc::new(sources),
             applier,
             upstream,
+            surveys,
             has_left_leader: false,
             repeats: Repeats::default(),
         }
@@ -313,7 +317,7 @@ impl ReplicationReceiver {
     }
 
     /// Publishes the status of a heartbeat, and whether this agent has caught up.
-    fn record_status(&mut self, session: &mut Session, status: SourceStatus) {
+    fn record_status(&mut self, session: &mut Session, mut status: SourceStatus) {
         let (addr, state) = (session.source.addr, self.applier.state());
         // The age of an older state says nothing about this agent's. The next frame ends the
         // stream, or begins the snapshot of another lineage.
@@ -322,9 +326,11 @@ impl ReplicationReceiver {
         }
         let losses = self.upstream.borrow().as_ref().map_or(0, |last| last.losses);
         let heard = Instant::now();
+        let surveys = std::mem::take(&mut status.surveys);
         let upstream =
             CurrentSource { addr, status, heard, lost: false, is_replaced: false, losses };
         self.upstream.send_replace(Some(upstream));
+        surveys.iter().for_each(|survey| self.surveys.record(survey));
         let board = &self.context.status_board;
         if !state.is_bootstrapped() {
             let text = format!("waiting for the first snapshot from {addr}");

@@ -67,6 +67,10 @@ impl Relay {
             PeerRequest::WaitReplicated { index, everywhere: true } => {
                 PeerResponse::Replicated(self.edge.is_sent_everywhere(index).await)
             }
+            PeerRequest::AnswerSurvey { answer, .. } => {
+                self.edge.send_answer(answer).await;
+                PeerResponse::Recorded
+            }
             // Only the leader can answer these requests, and a relay never leads.
             PeerRequest::Propose { reach: Forwarding::Leader, .. }
             | PeerRequest::ReadIndex { reach: Forwarding::Leader, .. }
@@ -76,6 +80,7 @@ impl Relay {
             PeerRequest::AdvanceView(_) => PeerResponse::NotYet,
             PeerRequest::CheckReachable(_)
             | PeerRequest::AdoptAuthority(_)
+            | PeerRequest::OpenSurvey(_)
             | PeerRequest::Join(_)
             | PeerRequest::LoginJoin(_)
             | PeerRequest::CheckJoin(_)

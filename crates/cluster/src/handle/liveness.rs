@@ -12,8 +12,8 @@ use remora_model::{Feature, NodeId, limits};
 use super::Cluster;
 use crate::peer::calls;
 use crate::peer::messages::health::Liveness;
-use crate::server::edge_reports::REPORT_TTL;
 use crate::server::liveness::{liveness, reaches_quorum};
+use crate::server::problem_reports::REPORT_TTL;
 use crate::server::rolling_update;
 
 /// Interval at which a stopping agent checks whether the cluster is reachable.
@@ -43,23 +43,27 @@ impl Cluster {
         })
     }
 
-    /// Replaces the problems of this edge or relay at the servers. Returns whether one has them.
+    /// Replaces the problems of this agent at the servers. Returns false if that must be repeated.
     pub fn report_problems(&self, report: Bytes) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            let Some(edge) = self.backend_slot.edge().filter(|_| self.takes_reports()) else {
+            if !self.takes_reports() {
                 return false;
-            };
+            }
+            if let Some(server) = self.backend_slot.server() {
+                return server.share_problems(server.id(), report).await;
+            }
+            let Some(edge) = self.backend_slot.edge() else { return false };
             let call = calls::report_problems(edge.id(), report, true);
             edge.call(&call, limits::LEADER_TIMEOUT).await.is_some()
         })
     }
 
-    /// Returns what edges and relays have reported, if this agent is a server, and whether every
+    /// Returns what other agents have reported, if this agent is a server, and whether every
     /// report has had time to arrive.
     pub fn reported_problems(&self) -> Option<(BTreeMap<NodeId, Bytes>, bool)> {
         let server = self.backend_slot.server()?;
         let is_complete = self.takes_reports() && server.report().uptime >= REPORT_TTL;
-        Some((server.edge_reports.lock().current().into_iter().collect(), is_complete))
+        Some((server.problem_reports.lock().current().into_iter().collect(), is_complete))
     }
 
     fn takes_reports(&self) -> bool {

@@ -63,6 +63,8 @@ pub enum Forbidden {
     ForeignChecksum(PeerKind),
     #[error("an edge or relay may report only its own problems")]
     ForeignProblems,
+    #[error("an edge may answer a survey only for itself, and a relay not for a server")]
+    ForeignAnswer,
     #[error("the heartbeat of another agent is not for {0}")]
     ForeignHeartbeat(PeerKind),
     #[error("a request to the leader alone is not for {0}")]
@@ -151,6 +153,7 @@ fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> 
             RpcChannel::Control,
             RequestKind::Admin
             | RequestKind::AdoptAuthority
+            | RequestKind::OpenSurvey
             | RequestKind::CheckReachable
             | RequestKind::ReportChecksum,
         ) => caller == PeerKind::Server,
@@ -176,6 +179,7 @@ fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> 
             | RequestKind::ReadTokenSecret
             | RequestKind::ListUnreachable
             | RequestKind::ReportProblems
+            | RequestKind::AnswerSurvey
             | RequestKind::JwtLogin
             | RequestKind::WaitReplicated,
         ) => caller.is_member(),
@@ -195,6 +199,8 @@ fn describe(request_kind: RequestKind) -> &'static str {
         RequestKind::CheckReachable => "a reachability check",
         RequestKind::ReportChecksum => "a checksum report",
         RequestKind::ReportProblems => "a report of problems",
+        RequestKind::OpenSurvey => "a survey",
+        RequestKind::AnswerSurvey => "an answer to a survey",
         RequestKind::ReadHistory => "a read of past revisions",
         RequestKind::ListUnreachable => "a list of unreachable members",
         RequestKind::WaitReplicated => "a wait for replication",
@@ -220,6 +226,9 @@ fn may_ask(caller: Option<Peer>, request: &PeerRequest) -> Result<(), Forbidden>
             if kind != PeerKind::Server && caller.is_none_or(|peer| peer.id != *agent) =>
         {
             Err(Forbidden::ForeignProblems)
+        }
+        PeerRequest::AnswerSurvey { answer, .. } if !may_act_for(caller, answer.agent) => {
+            Err(Forbidden::ForeignAnswer)
         }
         PeerRequest::Propose { command, reach } => {
             may_reach(kind, *reach)?;
@@ -402,6 +411,9 @@ pub fn may_report(
             if !may_client_request(state, &on_behalf.command) =>
         {
             Forbidden::ClientAsAgent
+        }
+        PeerRequest::AnswerSurvey { answer, .. } if is_server(answer.agent) => {
+            Forbidden::ForeignAnswer
         }
         PeerRequest::ReadHistory { .. } if !state.may_hold_all(peer.id) => Forbidden::History,
         PeerRequest::Propose { command, .. } if contact(command).is_some_and(is_server) => {

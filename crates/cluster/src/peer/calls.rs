@@ -26,6 +26,7 @@ use super::messages::{
     ReadIndexUnavailable, TokenComparison, decode, encode,
 };
 use super::retry::ProposeAttempt;
+use super::survey::{Survey, SurveyAnswer};
 use super::traced;
 
 /// Why a call has no response that its caller can use.
@@ -257,7 +258,18 @@ pub fn read_token_secret(accessor: AclId, token: Secret) -> Call<Option<Secret>>
 }
 
 pub fn report_problems(agent: NodeId, report: Bytes, share: bool) -> Call<()> {
-    let request = PeerRequest::ReportProblems { agent, report, share };
+    recorded(PeerRequest::ReportProblems { agent, report, share })
+}
+
+pub fn open_survey(survey: Survey) -> Call<()> {
+    recorded(PeerRequest::OpenSurvey(survey))
+}
+
+pub fn answer_survey(answer: SurveyAnswer, may_forward: bool) -> Call<()> {
+    recorded(PeerRequest::AnswerSurvey { answer, may_forward })
+}
+
+fn recorded(request: PeerRequest) -> Call<()> {
     Call::new(request, |response| matches!(response, PeerResponse::Recorded).then_some(()))
 }
 

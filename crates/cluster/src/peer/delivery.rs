@@ -61,6 +61,7 @@ impl Delivery {
             PeerRequest::ReadHistory { .. }
             | PeerRequest::ListUnreachable
             | PeerRequest::WaitReplicated { .. }
+            | PeerRequest::AnswerSurvey { .. }
             | PeerRequest::AdvanceView(_) => Delivery(Recipient::Source, Repetition::Safe),
             PeerRequest::Hello(_)
             | PeerRequest::FollowKeys { .. }
@@ -70,6 +71,7 @@ impl Delivery {
             // Only servers send these, or agents that are not members yet.
             PeerRequest::Admin(_)
             | PeerRequest::AdoptAuthority(_)
+            | PeerRequest::OpenSurvey(_)
             | PeerRequest::CheckReachable(_)
             | PeerRequest::ReportChecksum(_)
             | PeerRequest::Join(_)

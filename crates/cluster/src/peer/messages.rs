@@ -22,6 +22,7 @@ use remora_state::{
 };
 
 use super::error::ProposeError;
+use super::survey::{Survey, SurveyAnswer};
 use admin::{AdminRequest, AdminResponse};
 use auth::{AuthorityBundle, JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
 use checksum::{ChecksumReport, ChecksumVerdict};
@@ -116,7 +117,7 @@ pub enum PeerRequest {
     CheckJoin(AnyJoinRequest),
     /// Reads the secret of the caller's node. Valid from `Feature::Rights` on.
     ReadNodeSecret,
-    /// Replaces the problems of an edge or relay. With `share`, at the other servers too.
+    /// Replaces the problems of an agent. With `share`, at the other servers too.
     ReportProblems {
         agent: NodeId,
         report: Bytes,
@@ -124,6 +125,15 @@ pub enum PeerRequest {
     },
     /// Gives a server the authority of the rotation in progress. Valid from `Feature::Rotation` on.
     AdoptAuthority(AuthorityBundle),
+    /// Has a server answer a survey, and announce it to its receivers. Like the next request, it
+    /// is valid from `Feature::Surveys` on.
+    OpenSurvey(Survey),
+    /// Passes an answer toward the server that has asked.
+    AnswerSurvey {
+        answer: SurveyAnswer,
+        /// False from a server, so that a wrong address cannot make the answer circle.
+        may_forward: bool,
+    },
 }
 
 /// Discriminant of [`PeerRequest`], with the same order. Every request begins with it on the wire.
@@ -154,6 +164,8 @@ pub enum RequestKind {
     ReadNodeSecret,
     ReportProblems,
     AdoptAuthority,
+    OpenSurvey,
+    AnswerSurvey,
 }
 
 /// Response to a [`PeerRequest`].

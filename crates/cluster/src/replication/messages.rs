@@ -13,6 +13,7 @@ use remora_replica::Checksum;
 use remora_state::{Extent, HistoryMark, State, ViewChanges};
 
 use crate::peer::messages::{encode, if_sent};
+use crate::peer::survey::Survey;
 
 /// Why a source declines a receiver whose `max_state` is too small. Receivers compare this text.
 pub const STATE_TOO_LARGE: &str = "the cluster's data does not fit into this agent's memory";
@@ -99,6 +100,9 @@ pub struct SourceStatus {
     pub applied: Applied,
     /// Relays that the changes have passed, the upstream included. Empty if it is a server.
     pub path: Vec<NodeId>,
+    /// The surveys that the receiver should answer. Older releases neither send nor read them.
+    #[serde(deserialize_with = "if_sent")]
+    pub surveys: Vec<Survey>,
 }
 
 /// The start of the snapshot of a view.

@@ -22,20 +22,19 @@ use remora_state::{Command, CommandRejected, Proposal, SnapshotScope};
 use remora_telemetry::{Metrics, Reading, Value};
 
 use super::authenticator::Authenticator;
-use super::edge_reports::EdgeReports;
 use super::health::ServerProbes;
 use super::leader::expiry_loop::LeaderTasks;
 use super::liveness::PeerContacts;
 use super::own_node;
+use super::problem_reports::ProblemReports;
 use super::refused_joins::RefusedJoins;
+use super::surveys::Surveys;
 use crate::membership::credentials::AgentCredentials;
 use crate::peer::addresses::{PeerAddresses, has_room};
 use crate::peer::config::Config;
 use crate::peer::error::ProposeError;
 use crate::peer::messages::health::{ServerReport, SharedSettings};
-use crate::peer::messages::{
-    Forwarding, Heartbeat, PeerInfo, ReadIndex, ReadIndexUnavailable,
-};
+use crate::peer::messages::{Forwarding, Heartbeat, PeerInfo, ReadIndex, ReadIndexUnavailable};
 use crate::peer::read_batch::ReadBatcher;
 use crate::peer::read_index_batch::{Overlap, ReadIndexBatcher, Urgency, route_through};
 use crate::peer::retry::{DEPOSED_LEADER_GRACE, LeaderClient, ProposeAttempt};
@@ -67,7 +66,8 @@ pub struct Server {
     pub settings: SharedSettings,
     pub contacts: PeerContacts,
     pub probes: Mutex<ServerProbes>,
-    pub edge_reports: Mutex<EdgeReports>,
+    pub problem_reports: Mutex<ProblemReports>,
+    pub surveys: Surveys,
     pub refused_joins: Mutex<RefusedJoins>,
     pub log_deleted: Gauge,
     /// See [`Cluster::may_be_updating`](crate::Cluster::may_be_updating).
@@ -133,7 +133,8 @@ impl Server {
             settings: config.shared_settings.clone(),
             contacts: PeerContacts::default(),
             probes: Mutex::default(),
-            edge_reports: Mutex::default(),
+            problem_reports: Mutex::default(),
+            surveys: Surveys::default(),
             refused_joins: Mutex::default(),
             log_deleted: metrics
                 .gauge("raft_log_deleted", "1 while files of this server's log are missing"),
@@ -335,7 +336,8 @@ impl Server {
         tokio::select! {
             answer = answer => self.note_answer(leader, answer).unwrap_or_else(ProposeAttempt::from),
             () = deposed => ProposeAttempt::Failed(ProposeError::Unknown(format!(
-                "server {leader} lost the leadership before it responded"
+                "server {} lost the leadership before it responded",
+                self.name_of(leader)
             ))),
         }
     }
@@ -479,6 +481,7 @@ impl Server {
             last_contact: self.raft.disk_hung_for().unwrap_or(cluster_status.last_contact),
             applied: self.replica.snapshot().applied(),
             path: Vec::new(),
+            surveys: self.surveys.open.current(),
         }
     }
 }

@@ -10,6 +10,7 @@ use remora_replica::{Replica, Watch};
 use remora_rpc::NotHandled;
 use remora_state::{KeyDiff, KnownKeys, Topic};
 
+use super::Server;
 use crate::peer::messages::FollowedKeys;
 
 /// How long a server waits for a change before it answers that there was none.
@@ -18,27 +19,35 @@ const LONG_POLL: Duration = Duration::from_secs(10);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns what an edge lacks, and the log index at which it was read. Waits for a while if it
-/// lacks nothing.
+/// lacks nothing. A survey ends the wait, because only the response tells the edge that its keys are
+/// still current at the survey's revision.
 pub async fn next_key_diff(
-    replica: &Replica,
+    server: &Server,
     edge: NodeId,
     mut known: KnownKeys,
     seen: u64,
 ) -> Result<(u64, KeyDiff), NotHandled> {
+    let replica = &server.replica;
     catch_up(replica, seen).await?;
     let mut watch = subscribe(replica, edge, known.ranges());
+    let mut surveyed = server.surveys.revision.subscribe();
     let deadline = Instant::now() + LONG_POLL;
     loop {
         let is_over = Instant::now() >= deadline;
         let state = replica.snapshot();
         let diff = state.key_diff(edge, &known);
-        if is_over || !diff.is_empty() {
+        let revision = *surveyed.borrow_and_update();
+        let is_surveyed = known.revision() < revision && revision <= state.revision();
+        if is_over || is_surveyed || !diff.is_empty() {
             return Ok((state.applied().index, diff));
         }
         drop(state);
         // It has just been verified.
         known.checksum = None;
-        let _ = timeout_at(deadline, watch.changed()).await;
+        tokio::select! {
+            _ = timeout_at(deadline, watch.changed()) => {}
+            Ok(()) = surveyed.changed() => {}
+        }
     }
 }
 

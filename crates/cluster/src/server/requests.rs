@@ -84,6 +84,14 @@ impl Server {
                 self.record_problems(agent, report, share).await;
                 PeerResponse::Recorded
             }
+            PeerRequest::OpenSurvey(survey) => {
+                self.announce_survey(&survey).await;
+                PeerResponse::Recorded
+            }
+            PeerRequest::AnswerSurvey { answer, may_forward } => {
+                self.route_answer(answer, may_forward).await;
+                PeerResponse::Recorded
+            }
             PeerRequest::AdoptAuthority(bundle) => rotation::adopt(self, &bundle).await,
             PeerRequest::ListUnreachable => liveness::liveness(self).into(),
             // The authorizer answers these requests, because it knows the caller.

@@ -28,6 +28,7 @@ use crate::edge::source_search::Sources;
 use crate::membership::identity_store::IdentityStore;
 use crate::membership::lost_files;
 use crate::peer::status::SUBJECT;
+use crate::peer::survey::OpenSurveys;
 use crate::replication::apply_stream::{RequestOptions, StreamApplier};
 use crate::replication::checksum::ChecksumComparison;
 use crate::replication::messages::FollowedHistory;
@@ -45,13 +46,16 @@ impl Startup {
             self.listening.begin();
         }
         let history = self.keep_history();
-        let (receiver, selector) = self.build_receiver(me.clone(), writer, history);
+        let surveys = OpenSurveys::default();
+        let (receiver, selector) =
+            self.build_receiver(me.clone(), writer, history, surveys.clone());
         let edge = Edge::start(
             me,
             self.replica.clone(),
             self.pool.clone(),
             selector,
             self.cluster.token_cache.clone(),
+            surveys,
             &self.context,
         );
         let backend = if relays {
@@ -79,6 +83,7 @@ impl Startup {
         me: Arc<LocalNode>,
         writer: Writer,
         history: Option<FollowedHistory>,
+        surveys: OpenSurveys,
     ) -> (ReplicationReceiver, Arc<Selector>) {
         let differed = self.metrics.counter(
             "cluster_edge_differed",
@@ -99,7 +104,8 @@ impl Startup {
             requests: self.pool.clone(),
             join: self.config.join.clone(),
         };
-        (ReplicationReceiver::new(self.context.clone(), sources, applier, upstream), selector)
+        let context = self.context.clone();
+        (ReplicationReceiver::new(context, sources, applier, upstream, surveys), selector)
     }
 
     /// Serves the stored catalog until the first sync, and stores the next ones.

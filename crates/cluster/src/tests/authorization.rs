@@ -24,6 +24,7 @@ use crate::peer::messages::auth::{AuthorityBundle, Secret};
 use crate::peer::messages::checksum::{ChecksumReport, StateChecksum};
 use crate::peer::messages::join::JoinRequest;
 use crate::peer::messages::{self, Forwarding, Heartbeat, PeerInfo, PeerRequest};
+use crate::peer::survey::{Survey, SurveyAnswer, SurveyId};
 
 const ME: NodeId = NodeId(7);
 const OTHER: NodeId = NodeId(8);
@@ -403,7 +404,16 @@ fn each_request_is_permitted_only_to_its_kinds_of_peer_and_channels() {
     let query = HistoryQuery::Rows { range: KeyRange::one(Bytes::new()), revision: 1, after: None };
     let promote = AdminRequest::Promote(OTHER);
     let adopt = PeerRequest::AdoptAuthority(AuthorityBundle(Vec::new().into()));
-    let all: [(&str, PeerRequest, &[RpcChannel], &[PeerKind]); 15] = [
+    let id = SurveyId { server: NodeId(1), number: 1 };
+    let survey = Survey { id, position: Default::default(), question: Bytes::new() };
+    let answer = |agent| PeerRequest::AnswerSurvey {
+        answer: SurveyAnswer { survey: id, agent, body: Bytes::new() },
+        may_forward: true,
+    };
+    let all: [(&str, PeerRequest, &[RpcChannel], &[PeerKind]); 18] = [
+        ("survey", PeerRequest::OpenSurvey(survey), &[RpcChannel::Control], &[PeerKind::Server]),
+        ("own answer", answer(ME), &[RpcChannel::Control], &KINDS[2..]),
+        ("other's answer", answer(OTHER), &[RpcChannel::Control], &KINDS[3..]),
         ("who", PeerRequest::Hello(peer_info), &[RpcChannel::Control, RpcChannel::Join], &KINDS),
         ("join", PeerRequest::Join(Box::new(join_request)), &[RpcChannel::Join], &KINDS),
         ("renew", PeerRequest::Renew { request: Vec::new() }, &[RpcChannel::Join], &KINDS[2..]),

@@ -53,12 +53,12 @@ fn the_leader_transfers_leadership_before_its_removal() {
 #[test]
 fn the_last_voter_and_voters_that_the_quorum_needs_are_not_removed() {
     let one = servers(&[1], &[2], &[1, 2]);
-    assert_eq!(decide(&one, NodeId(1)), Err(RemovalError::LastVoter(NodeId(1))));
-    assert_eq!(decide(&one, NodeId(7)), Err(RemovalError::Unknown(NodeId(7))));
+    assert_eq!(decide(&one, NodeId(1)), Err(RemovalError::LastVoter));
+    assert_eq!(decide(&one, NodeId(7)), Err(RemovalError::Unknown));
     let weak = servers(&[1, 2, 3], &[], &[1, 2]);
-    let expected = RemovalError::NoQuorum { id: NodeId(2), left: 2, answer: 1 };
+    let expected = RemovalError::NoQuorum { left: 2, answer: 1 };
     assert_eq!(decide(&weak, NodeId(2)), Err(expected));
     let weak = servers(&[1, 2], &[], &[1]);
-    let expected = RemovalError::NoQuorum { id: NodeId(1), left: 1, answer: 0 };
+    let expected = RemovalError::NoQuorum { left: 1, answer: 0 };
     assert_eq!(decide(&weak, NodeId(1)), Err(expected));
 }

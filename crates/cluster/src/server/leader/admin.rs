@@ -147,7 +147,8 @@ impl Server {
         }
         let status = self.raft.status();
         if !status.learners.contains(&id) || !is_caught_up(&status, id) {
-            return AdminResponse::Refused(format!("server {id} does not have the log yet"));
+            let name = self.name_of(id);
+            return AdminResponse::Refused(format!("server {name} does not have the log yet"));
         }
         let mut settings = self.replica.snapshot().identity().settings.clone();
         let voters = u32::try_from(servers.voters.len()).unwrap_or(u32::MAX).saturating_add(1);
@@ -223,7 +224,7 @@ impl Server {
         }
         let _leaving = self.peer_addresses.remove(id);
         match removal_plan::decide(&servers, id) {
-            Err(stays) => return AdminResponse::Refused(stays.to_string()),
+            Err(stays) => return AdminResponse::Refused(stays.explain(&self.name_of(id))),
             Ok(RemovalPlan::TransferFirst) => {
                 return match self.transfer(None).await {
                     AdminResponse::Done => AdminResponse::Elsewhere,

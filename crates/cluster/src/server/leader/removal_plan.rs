@@ -28,37 +28,45 @@ pub enum RemovalPlan {
 }
 
 /// The reason why a server cannot be removed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RemovalError {
-    #[error("there is no server {0}")]
-    Unknown(NodeId),
-    #[error(
-        "server {0} is the only one that votes: without it there is no cluster; \
-         add another server first"
-    )]
-    LastVoter(NodeId),
-    #[error(
-        "without server {id}, {left} would vote and only {answer} of them are alive: \
-         the cluster would lose its quorum; restart the others, or remove the failed ones first"
-    )]
-    NoQuorum { id: NodeId, left: usize, answer: usize },
+    Unknown,
+    LastVoter,
+    NoQuorum { left: usize, answer: usize },
+}
+
+impl RemovalError {
+    /// Returns the message for the operator who has tried to remove the server `name`.
+    pub fn explain(&self, name: &str) -> String {
+        match self {
+            RemovalError::Unknown => format!("there is no server {name}"),
+            RemovalError::LastVoter => format!(
+                "server {name} is the only one that votes: without it there is no cluster; \
+                 add another server first"
+            ),
+            RemovalError::NoQuorum { left, answer } => format!(
+                "without server {name}, {left} would vote and only {answer} of them are alive: \
+                 the cluster would lose its quorum; restart the others, or remove the failed ones first"
+            ),
+        }
+    }
 }
 
 pub fn decide(servers: &Servers, id: NodeId) -> Result<RemovalPlan, RemovalError> {
     let known = servers.voters.contains(&id) || servers.learners.contains(&id);
     if !known && !servers.members.contains(&id) {
-        return Err(RemovalError::Unknown(id));
+        return Err(RemovalError::Unknown);
     }
     if !servers.voters.contains(&id) {
         return Ok(if known { RemovalPlan::RemoveFromRaft } else { RemovalPlan::RemoveMember });
     }
     let left = servers.voters.len() - 1;
     if left == 0 {
-        return Err(RemovalError::LastVoter(id));
+        return Err(RemovalError::LastVoter);
     }
     let answer = servers.voters.intersection(&servers.answering).filter(|it| **it != id).count();
     if answer * 2 <= left {
-        return Err(RemovalError::NoQuorum { id, left, answer });
+        return Err(RemovalError::NoQuorum { left, answer });
     }
     Ok(if id == servers.leader { RemovalPlan::TransferFirst } else { RemovalPlan::RemoveFromRaft })
 }

@@ -1,5 +1,6 @@
-//! The problems that edges and relays have reported. They stay in memory, out of the log: an agent
-//! repeats its report while it has problems, and the server that gets it passes it to the others.
+//! The problems that other agents have reported. They stay in memory, out of the log: an agent
+//! repeats its report while it has problems. A server sends its own to the other servers, and also
+//! those that it gets from edges and relays.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,13 +22,13 @@ const SHARE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Each agent's last report. Its encoding is up to the frontend that writes and reads it.
 #[derive(Default)]
-pub struct EdgeReports {
+pub struct ProblemReports {
     reports: BTreeMap<NodeId, (Instant, Bytes)>,
     size: usize,
     pruned: Option<Instant>,
 }
 
-impl EdgeReports {
+impl ProblemReports {
     /// Replaces a report; an empty one deletes it. Returns whether the agent has or had one.
     fn put(&mut self, agent: NodeId, report: &Bytes) -> bool {
         if self.pruned.is_none_or(|at| at.elapsed() >= REPORT_TTL) {
@@ -55,11 +56,20 @@ impl EdgeReports {
 impl Server {
     /// Stores a report. A server that misses it gets the next one.
     pub(super) async fn record_problems(&self, agent: NodeId, report: Bytes, share: bool) {
-        if self.edge_reports.lock().put(agent, &report) && share {
-            let call = calls::report_problems(agent, report, false);
-            let others = self.peer_addresses.others(self.id()).into_iter();
-            join_all(others.map(|(_, addr)| call.send(&self.pool, addr, SHARE_TIMEOUT))).await;
+        if self.problem_reports.lock().put(agent, &report) && share {
+            self.share_problems(agent, report).await;
         }
+    }
+
+    /// Sends a report to the other servers. Returns whether all that are reachable have it.
+    pub async fn share_problems(&self, agent: NodeId, report: Bytes) -> bool {
+        let call = &calls::report_problems(agent, report, false);
+        let others = self.peer_addresses.others(self.id()).into_iter();
+        let sends = others.map(|(id, addr)| async move {
+            call.send(&self.pool, addr, SHARE_TIMEOUT).await.is_ok()
+                || self.contacts.silence_of(id).is_some()
+        });
+        join_all(sends).await.into_iter().all(|is_settled| is_settled)
     }
 }
 
@@ -69,7 +79,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reports_are_bounded_and_expire() {
-        let mut table = EdgeReports::default();
+        let mut table = ProblemReports::default();
         assert!(!table.put(NodeId(0), &Bytes::new()));
         assert!(!table.put(NodeId(0), &vec![0; MAX_REPORT + 1].into()));
         let largest = Bytes::from(vec![0; MAX_REPORT]);
