@@ -20,7 +20,7 @@ pub struct Report {
     pub headline: String,
     /// False if ACLs hide something from the caller.
     pub complete: bool,
-    /// Causes come first.
+    /// The worst come first.
     pub problems: Vec<Problem>,
     pub omitted: usize,
 }
@@ -118,9 +118,14 @@ impl Problem {
         format!("{kind}{}: {}", self.name, self.summary)
     }
 
+    /// Returns the worst level of this problem and its effects.
+    pub fn worst_level(&self) -> Level {
+        self.effects.iter().map(|effect| effect.level).fold(self.level, Level::max)
+    }
+
     /// A cause is as bad as the worst of its effects.
     pub fn adopt_level_of_effects(&mut self) {
-        self.level = self.effects.iter().map(|effect| effect.level).fold(self.level, Level::max);
+        self.level = self.worst_level();
     }
 
     /// Sorts the worst first. The agent's own problems often explain the others of a level.

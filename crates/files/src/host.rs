@@ -31,11 +31,11 @@ pub struct LocalHost {
 }
 
 /// The files that a template has read, as they were before it read them.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ReadFiles(BTreeMap<PathBuf, Option<FileStamp>>);
 
 /// File metadata that differs after nearly every change of the file.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct FileStamp {
     inode: u64,
     len: u64,
@@ -178,12 +178,16 @@ impl ReadFiles {
         self.0.is_empty()
     }
 
+    pub(super) fn are_unchanged(&self) -> bool {
+        self.0.iter().all(|(path, stamp)| FileStamp::of_content(path) == *stamp)
+    }
+
     /// Returns when a file has changed, appeared or disappeared. Never returns if there are none.
     pub(super) async fn changed(&self) {
         if self.0.is_empty() {
             return std::future::pending().await;
         }
-        while self.0.iter().all(|(path, stamp)| FileStamp::of_content(path) == *stamp) {
+        while self.are_unchanged() {
             tokio::time::sleep(FILE_POLL).await;
         }
     }

@@ -11,8 +11,10 @@ mod directory;
 mod directory_writer;
 mod error;
 mod for_each;
+mod freshness;
 mod guard;
 mod host;
+mod key_reads;
 mod layout;
 mod manifest;
 mod message;
@@ -49,6 +51,7 @@ use remora_telemetry::Metrics;
 use definition::{Definition, definitions};
 use directory_writer::DirectoryWriter;
 use for_each::{ForEachJob, Templates};
+use freshness::Freshness;
 use host::Destinations;
 use metrics::FileMetrics;
 use pending_reload::PendingReload;
@@ -193,6 +196,7 @@ impl Files {
                 (&spec.directory, &spec.attributes, &spec.check, &spec.reload, spec.wait)
             }
         };
+        let freshness = Freshness::default();
         let reload_handle = reload.as_ref().map(|spec| {
             let pending = match &definition {
                 Definition::Template(..) => {
@@ -200,12 +204,12 @@ impl Files {
                 }
                 _ => PendingReload::for_directory(path, &self.scratch_dir),
             };
-            self.reload_handle(path, spec, pending)
+            self.reload_handle(path, spec, pending, freshness.clone())
         });
         let pending_reload = reload_handle.as_ref().map(|handle| handle.pending.clone());
         let scratch_dir = check.as_ref().map(|_| self.scratch_dir.clone());
         let environment = self.environment.clone();
-        let runner = self.runner(path, wait, check.as_ref(), reload_handle, &stop);
+        let runner = self.runner(path, wait, check.as_ref(), reload_handle, freshness, &stop);
         let writer = || DirectoryWriter {
             root: path.clone(),
             attributes: attributes.clone(),
@@ -242,13 +246,14 @@ impl Files {
         path: &Path,
         spec: &ReloadSpec,
         pending: PendingReload,
+        freshness: Freshness,
     ) -> ReloadHandle {
         if let Some(untried) = self.tried.untried(path, "reload", &spec.action.describe())
             && (!path.exists() || pending.mark(None).is_ok())
         {
             untried.record();
         }
-        self.reloads.handle(spec, pending)
+        self.reloads.handle(spec, pending, freshness)
     }
 
     fn runner(
@@ -257,6 +262,7 @@ impl Files {
         wait: Wait,
         check: Option<&Argv>,
         reload_handle: Option<ReloadHandle>,
+        freshness: Freshness,
         stop: &Shutdown,
     ) -> Runner {
         let file = path.display().to_string();
@@ -271,7 +277,8 @@ impl Files {
             metrics: self.file_metrics.of(&file),
             unwritten: self.readiness.upgrade(),
             progress: self.progress.clone(),
-            render: self.renders.add(&file),
+            render: self.renders.add(&file, freshness.clone()),
+            freshness,
             reload_handle,
             stop: stop.clone(),
             file,

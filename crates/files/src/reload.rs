@@ -14,6 +14,7 @@ use remora_lifecycle::{Backoff, Level, StatusBoard, Subject, TaskContext, rng, r
 
 use super::config::{ReloadAction, ReloadSpec};
 use super::error::CommandError;
+use super::freshness::Freshness;
 use super::message::Message;
 use super::metrics::FileMetrics;
 use super::pending_reload::PendingReload;
@@ -38,8 +39,14 @@ pub(super) struct Reloads {
     progress: watch::Sender<Progress>,
 }
 
-/// Changed files that wait for a run, each with the channel for its rollback requests.
-type ChangedFiles = BTreeMap<PendingReload, mpsc::Sender<Rollback>>;
+/// Changed files that wait for a run.
+type ChangedFiles = BTreeMap<PendingReload, ChangedFile>;
+
+#[derive(Clone)]
+struct ChangedFile {
+    rollback: mpsc::Sender<Rollback>,
+    freshness: Freshness,
+}
 
 /// A reload, and the files that need it to run.
 pub(super) struct Reload {
@@ -79,12 +86,18 @@ impl Reloads {
     }
 
     /// Returns the reload handle of a file.
-    pub(super) fn handle(&mut self, spec: &ReloadSpec, pending: PendingReload) -> ReloadHandle {
+    pub(super) fn handle(
+        &mut self,
+        spec: &ReloadSpec,
+        pending: PendingReload,
+        freshness: Freshness,
+    ) -> ReloadHandle {
         self.by_spec.retain(|_, reload| reload.demand.borrow().files > 0);
         let known = self.by_spec.get(spec).filter(|reload| reload.add_file());
         let reload = known.cloned().unwrap_or_else(|| self.start(spec));
         let (rollback, rollbacks) = mpsc::channel(1);
-        ReloadHandle { reload, pending, last_request: 0, rollback, rollbacks }
+        let file = ChangedFile { rollback, freshness };
+        ReloadHandle { reload, pending, last_request: 0, file, rollbacks }
     }
 
     fn start(&mut self, spec: &ReloadSpec) -> Arc<Reload> {
@@ -115,7 +128,7 @@ pub(super) struct ReloadHandle {
     reload: Arc<Reload>,
     pub(super) pending: PendingReload,
     last_request: u64,
-    rollback: mpsc::Sender<Rollback>,
+    file: ChangedFile,
     rollbacks: mpsc::Receiver<Rollback>,
 }
 
@@ -123,7 +136,7 @@ impl ReloadHandle {
     /// Requests a reload after the file has changed. The mark is removed once the reload has
     /// succeeded.
     pub(super) fn request(&mut self) {
-        self.reload.changed.lock().insert(self.pending.clone(), self.rollback.clone());
+        self.reload.changed.lock().insert(self.pending.clone(), self.file.clone());
         self.last_request = self.reload.request();
     }
 
@@ -249,6 +262,7 @@ impl ReloadTask {
             handled = demand.borrow_and_update().requests;
             // Taken before the action runs: a change during the run requests another one.
             let changed = std::mem::take(&mut *self.reload.changed.lock());
+            changed.values().for_each(|file| file.freshness.begin_reload());
             self.schedule.began(Instant::now());
             let attempt = self.attempt(&changed, handled);
             let ended = match slot {
@@ -257,8 +271,10 @@ impl ReloadTask {
             };
             self.record_failure(ended.as_ref().err());
             // Whoever waits for the run must find its failure on the status board.
-            if let Err(error) = &ended {
-                let message = error.message().map(|why| format!("reload failed: {why}"));
+            let error = ended.as_ref().err().map(CommandError::message);
+            let failure = error.map(|error| error.map(|why| format!("reload failed: {why}")));
+            changed.values().for_each(|file| file.freshness.end_reload(failure.clone()));
+            if let Some(message) = failure {
                 let detail = message.detail(&[]);
                 self.status_board.set_with_detail(
                     &self.subject,
@@ -275,7 +291,10 @@ impl ReloadTask {
             };
             let delay = backoff.next_delay();
             tracing::warn!(error = %error.message(), retry_in = ?delay, "reload failed");
-            self.reload.changed.lock().extend(changed);
+            for (pending, file) in changed {
+                // A request since the run began may be of a newer configuration of the file.
+                self.reload.changed.lock().entry(pending).or_insert(file);
+            }
             if timeout(delay, demand.wait_for(|demand| demand.files == 0)).await.is_ok() {
                 // The marks stay, so the next start runs the reload.
                 return;
@@ -354,11 +373,11 @@ impl ReloadTask {
 /// Requests a rollback of all changed files. Returns whether any file was restored.
 async fn roll_back(changed: &ChangedFiles, handled: u64, error: &Message) -> bool {
     let mut any = false;
-    for sender in changed.values() {
+    for file in changed.values() {
         let (done, answer) = oneshot::channel();
         let rollback = Rollback { handled, error: error.clone(), done };
         // A file that is no longer managed keeps its text.
-        any |= sender.send(rollback).await.is_ok() && answer.await.unwrap_or(false);
+        any |= file.rollback.send(rollback).await.is_ok() && answer.await.unwrap_or(false);
     }
     any
 }

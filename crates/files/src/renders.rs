@@ -8,11 +8,17 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::Notify;
 
+use remora_admin_api::FileProgress;
 use remora_lifecycle::Detail;
-use remora_model::KeyRange;
+use remora_model::{KeyRange, Position};
 use remora_state::{State, Topic};
 
+use super::freshness::Freshness;
+use super::key_reads;
 use super::message::Message;
+
+/// The keys that the progress of all files lists. Each file gets an equal share.
+const MAX_LISTED_READS: usize = 1024;
 
 /// The render state of all files of this agent, by path.
 #[derive(Clone, Default)]
@@ -35,6 +41,7 @@ struct LastRender {
     keys: Vec<KeyRange>,
     /// This file's share of `Progress::digest`.
     digest: u64,
+    freshness: Freshness,
 }
 
 /// The time and the dependencies of a file's last rendering.
@@ -49,8 +56,10 @@ pub struct RenderStatus {
 }
 
 impl Renders {
-    pub(super) fn add(&self, file: &str) -> Arc<Render> {
-        self.0.lock().entry(file.to_owned()).or_default().clone()
+    pub(super) fn add(&self, file: &str, freshness: Freshness) -> Arc<Render> {
+        let render = self.0.lock().entry(file.to_owned()).or_default().clone();
+        render.last.lock().freshness = freshness;
+        render
     }
 
     pub(super) fn remove(&self, file: &str) {
@@ -73,6 +82,25 @@ impl Renders {
     /// Returns everything that the files have read.
     pub fn topics(&self) -> BTreeSet<Topic> {
         self.0.lock().values().flat_map(|render| render.last.lock().topics.clone()).collect()
+    }
+
+    /// Returns how far each file has followed the writes. `now` is from
+    /// [`Cluster::template_position`](remora_cluster::Cluster::template_position).
+    pub fn progress(&self, now: Position, with_reads: bool) -> Vec<FileProgress> {
+        let files = self.0.lock().clone();
+        let max_reads = MAX_LISTED_READS / files.len().max(1);
+        let records = files.into_iter().map(|(file, render)| {
+            let last = render.last.lock();
+            let reads = with_reads.then(|| key_reads::list(&last.topics, &last.keys, max_reads));
+            (file, last.freshness.record(), reads.unwrap_or_default())
+        });
+        // A template may read the file of another. All records are taken before any file is
+        // examined, so a write that one record includes is found by the files that read it.
+        let records: Vec<_> = records.collect();
+        let progress = records.into_iter();
+        progress
+            .map(|(file, record, reads)| FileProgress { file, reads, ..record.progress(now) })
+            .collect()
     }
 
     /// Returns the status of each file. A template can compute names from values, so its

@@ -3,6 +3,7 @@
 mod command;
 mod debounce;
 mod for_each;
+mod freshness;
 mod go_template;
 mod guard;
 mod kill;

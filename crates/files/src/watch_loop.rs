@@ -12,12 +12,13 @@ use remora_cluster::{Cluster, Consistency};
 use remora_lifecycle::{Backoff, Gate, Level, ReadinessGates, Shutdown, StatusBoard};
 use remora_model::{Folded, limits};
 use remora_registration::{app_instances, have_probes_run};
-use remora_replica::Watch;
+use remora_replica::{Watch, WatchMark};
 use remora_state::{State, Topic};
 
 use super::config::{Argv, Attributes, Wait};
 use super::debounce::Debounce;
 use super::error::WriteError;
+use super::freshness::{Freshness, Run};
 use super::host::{Destinations, ReadFiles};
 use super::message::Message;
 use super::metrics::FileMetric;
@@ -79,6 +80,18 @@ pub(super) struct RunReport {
     pub(super) digest: Option<u64>,
 }
 
+impl RunReport {
+    fn to_run(&self, state: &State, mark: Option<WatchMark>) -> Run {
+        Run {
+            position: state.position(),
+            reads_keys: self.topics.iter().any(|it| matches!(it, Topic::Key(_) | Topic::Prefix(_))),
+            mark,
+            files: self.files.clone(),
+            outdated: self.result.outdated(),
+        }
+    }
+}
+
 /// The state of a job's files after a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RunResult {
@@ -133,6 +146,7 @@ pub(super) struct Runner {
     pub(super) progress: watch::Sender<Progress>,
     pub(super) update: Option<OpenUpdate>,
     pub(super) render: Arc<Render>,
+    pub(super) freshness: Freshness,
     pub(super) stop: Shutdown,
     /// Empty while no file is up to date.
     pub(super) destinations: Destinations,
@@ -160,6 +174,7 @@ impl Runner {
             self.reload_handle.as_ref().is_some_and(|reload| reload.pending.is_marked());
         let mut pending_write = self.reload_handle.as_ref().map(ReloadHandle::begin_write);
         loop {
+            let mark = watch.mark();
             let state = stop.or(self.state(&topics)).await?;
             let begun = Instant::now();
             let mut report = job.act(&state, &stop).await?;
@@ -174,13 +189,14 @@ impl Runner {
             if report.result.outdated().is_none() || job.writes_partially() {
                 self.record_destinations(job.destinations()).await;
             }
-            if let Some(reload_handle) = &mut self.reload_handle
-                && (report.written > 0 || overdue)
-            {
+            self.render.done(&report.topics, &state);
+            let needs_reload = self.reload_handle.is_some() && (report.written > 0 || overdue);
+            let mark = (report.topics == topics).then_some(mark);
+            self.freshness.record_run(report.to_run(&state, mark), needs_reload);
+            if let Some(reload_handle) = self.reload_handle.as_mut().filter(|_| needs_reload) {
                 reload_handle.request();
                 overdue = false;
             }
-            self.render.done(&report.topics, &state);
             // After the request, so that an agent that is ready has all its reloads pending.
             self.report(&mut last, &report);
             drop(pending_write.take());
@@ -189,10 +205,12 @@ impl Runner {
             if report.topics != topics {
                 topics.clone_from(&report.topics);
                 watch = self.cluster.watch(topics.iter().cloned());
+                let mark = watch.mark();
                 // A change before the new watch began did not wake it.
                 if !Arc::ptr_eq(&state, &self.cluster.template_snapshot()) {
                     continue;
                 }
+                self.freshness.record_mark(mark);
             }
             // The wait may be long, and must not keep old keys in memory.
             drop(state);
@@ -330,10 +348,13 @@ impl Runner {
         // From the last run, or from a rollback after it.
         let outdated = self.progress.borrow().outdated.get(&self.file).cloned();
         let Some(Outdated { reason, obstacle }) = outdated else {
-            return self.set_status(Level::Warning, &edit);
+            self.set_status(Level::Warning, &edit);
+            return self.freshness.record_loss(edit);
         };
         let level = if obstacle == Obstacle::Failure { Level::Failed } else { Level::Warning };
-        self.set_status(level, &reason.and(&edit));
+        let both = reason.and(&edit);
+        self.set_status(level, &both);
+        self.freshness.record_loss(both);
     }
 
     fn set_status(&self, level: Level, message: &Message) {
@@ -360,6 +381,7 @@ impl Runner {
         if let Some(text) = text {
             tracing::warn!(subject = self.subject, "{text}");
             self.set_status(Level::Failed, &text);
+            self.freshness.record_loss(text.clone());
             let outdated = Outdated { reason: text, obstacle: Obstacle::Failure };
             self.progress.send_modify(|it| _ = it.outdated.insert(self.file.clone(), outdated));
         }

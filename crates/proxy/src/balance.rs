@@ -19,5 +19,5 @@ pub use hash_ring::hash;
 pub use locality::{Distance, LocalitySet, PrioritySet, Tier};
 pub use passive_health::{PassiveHealth, most_ejected};
 pub use peak_ewma::{InFlight, PeakEwma};
-pub use recent_requests::{RecentRequests, RecentSummary};
+pub use recent_requests::{RecentCounts, RecentRequests, RecentSummary};
 pub use retry_budget::RetryBudget;

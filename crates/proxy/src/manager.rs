@@ -35,6 +35,7 @@
 //! and closes 9002. New connections to 9001 reach `db-v2` at once, while the open connections to
 //! `db` and `cache` have their `drain` time to finish.
 
+mod calls;
 mod error;
 mod manual_ejection;
 mod status;

@@ -54,6 +54,26 @@ pub struct RecentSummary {
     pub p99: Option<Duration>,
 }
 
+/// The counts of [`RecentRequests`] at one moment.
+#[derive(Debug)]
+pub struct RecentCounts {
+    pub requests: u64,
+    /// Requests per second.
+    pub rate: f64,
+    /// Failed requests, including the unserved ones.
+    pub failed: u64,
+    unserved: u64,
+    latencies: [u64; BUCKETS],
+}
+
+impl RecentCounts {
+    /// Returns each latency that occurred, with its number of responses.
+    pub fn histogram(&self) -> impl Iterator<Item = (Duration, u64)> {
+        let buckets = self.latencies.iter().enumerate().filter(|(_, count)| **count > 0);
+        buckets.map(|(bucket, count)| (middle(bucket), *count))
+    }
+}
+
 impl RecentRequests {
     /// Records a request that had a response after this time.
     pub fn responded(&self, now: Duration, latency: Duration) {
@@ -92,6 +112,12 @@ impl RecentRequests {
     }
 
     pub fn summary(&self, now: Duration) -> RecentSummary {
+        let RecentCounts { rate, failed, unserved, latencies, .. } = self.counts(now);
+        let (p50, p99) = (quantile(&latencies, 50), quantile(&latencies, 99));
+        RecentSummary { rate, failed, unserved, p50, p99 }
+    }
+
+    pub fn counts(&self, now: Duration) -> RecentCounts {
         let current = number(now);
         let mut failed = 0_u64;
         let mut unserved = 0_u64;
@@ -109,13 +135,9 @@ impl RecentRequests {
         }
         let begun = WINDOW * u32::try_from(current.saturating_sub(2)).unwrap_or(u32::MAX);
         let seconds = now.saturating_sub(begun).as_secs_f64().max(1.0);
-        RecentSummary {
-            rate: (latencies.iter().sum::<u64>() + unserved + untimed) as f64 / seconds,
-            failed: failed + unserved,
-            unserved,
-            p50: quantile(&latencies, 50),
-            p99: quantile(&latencies, 99),
-        }
+        let requests = latencies.iter().sum::<u64>() + unserved + untimed;
+        let rate = requests as f64 / seconds;
+        RecentCounts { requests, rate, failed: failed + unserved, unserved, latencies }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::balance::{RecentRequests, RecentSummary};
+use crate::balance::{RecentCounts, RecentRequests, RecentSummary};
 
 /// The traffic of an upstream between two calls of `Proxy::take_traffic`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -53,6 +53,10 @@ impl UpstreamRequests {
 
     pub(crate) fn summary(&self, now: Duration) -> RecentSummary {
         self.recent.summary(now)
+    }
+
+    pub(crate) fn counts(&self, now: Duration) -> RecentCounts {
+        self.recent.counts(now)
     }
 
     pub(crate) fn take(&self) -> Traffic {

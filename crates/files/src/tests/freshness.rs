@@ -1,0 +1,148 @@
+//! Which writes a file counts as having, for `remora files`.
+
+use std::time::Duration;
+
+use remora_admin_api::{FileProgress, ReadScope};
+use remora_model::Position;
+
+use super::{World, reload, shell, until};
+use crate::{Files, ReloadSpec, Wait};
+
+const VALUE: &str = "{{ key(\"k\") }}";
+
+fn progress(world: &World, files: &Files, name: &str) -> FileProgress {
+    let all = files.renders().progress(world.cluster.template_position(), true);
+    all.into_iter().find(|it| it.file.ends_with(name)).expect("a file")
+}
+
+/// Writes a key, and returns the position of that write.
+async fn write(world: &World, key: &str, value: &str) -> Position {
+    world.put(key, value).await;
+    world.cluster.snapshot().position()
+}
+
+/// Returns a reload that ends only once the file `flag` exists.
+fn reload_after(world: &World, flag: &str) -> ReloadSpec {
+    let (flag, log) = (world.path(flag), world.path("log"));
+    let (flag, log) = (flag.display(), log.display());
+    reload(shell(&format!("echo >> {log}; until rm {flag}; do sleep 0.01; done")))
+}
+
+#[tokio::test]
+async fn a_file_has_a_write_at_once_unless_it_reads_the_key() {
+    let world = World::new();
+    let first = write(&world, "k", "0").await;
+    let mut template = world.template(VALUE, "out");
+    template.wait = Wait { min: Duration::from_secs(3600), max: Duration::from_secs(3600) };
+    let files = world.start(vec![template], vec![]);
+    let live = || progress(&world, &files, "out").live;
+    until("the first rendering", || live().includes(first)).await;
+
+    let unrelated = write(&world, "other", "1").await;
+    assert!(live().includes(unrelated));
+    // The file's task has not even seen this change yet.
+    let related = write(&world, "k", "1").await;
+    assert!(!live().includes(related) && live().includes(first));
+    files.renders().render(&world.path("out").display().to_string());
+    until("the second rendering", || live().includes(related)).await;
+    assert_eq!(world.read("out"), "1");
+}
+
+#[tokio::test]
+async fn a_write_counts_once_a_reload_that_began_after_it_has_succeeded() {
+    let world = World::new();
+    let first = write(&world, "k", "0").await;
+    let mut template = world.template(VALUE, "out");
+    template.reload = Some(reload_after(&world, "flag"));
+    let files = world.start(vec![template], vec![]);
+    let live = || progress(&world, &files, "out").live;
+    until("the first reload runs", || world.lines_of("log") == 1).await;
+    assert!(!live().includes(first));
+    assert_eq!(progress(&world, &files, "out").waiting, "waiting for its reload");
+
+    let second = write(&world, "k", "1").await;
+    until("the file changes again", || world.read("out") == "1").await;
+    world.write("flag", "");
+    until("the second reload runs", || world.lines_of("log") == 2).await;
+    assert!(live().includes(first) && !live().includes(second));
+    world.write("flag", "");
+    until("it has succeeded", || live().includes(second)).await;
+}
+
+#[tokio::test]
+async fn every_failure_is_reported_without_values_until_a_write_repairs_it() {
+    for case in ["template", "check", "reload", "rollback"] {
+        let world = World::new();
+        let first = write(&world, "k", "1").await;
+        let refuse = |file: &str| shell(&format!("! grep hunter2 {file}"));
+        let out = world.path("out").display().to_string();
+        let mut template = world.template(VALUE, "out");
+        match case {
+            "template" => template = world.template("{{ key(\"k\") | int }}", "out"),
+            "check" => template.check = Some(refuse("{staged}")),
+            _ => {
+                let rollback = case == "rollback";
+                template.reload = Some(ReloadSpec { rollback, ..reload(refuse(&out)) });
+            }
+        }
+        let files = world.start(vec![template], vec![]);
+        let current = || progress(&world, &files, "out");
+        until(case, || current().live.includes(first)).await;
+
+        let bad = write(&world, "k", "hunter2").await;
+        let fails_at = |at| current().failure.is_some_and(|it| it.position.includes(at));
+        until(case, || fails_at(bad)).await;
+        let unrelated = write(&world, "other", "1").await;
+        assert!(fails_at(unrelated) && !current().live.includes(bad), "{case}: {:?}", current());
+        assert!(!format!("{:?}", current()).contains("hunter2"), "{case}");
+
+        let repair = write(&world, "k", "1").await;
+        assert!(!fails_at(repair), "{case}");
+        until(case, || current().live.includes(repair) && current().failure.is_none()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_reads_another_has_a_write_only_after_both() {
+    let world = World::new();
+    world.put("k", "0").await;
+    let mut outer = world.template(&format!("{{{{ file {:?} }}}}", world.path("z-inner")), "outer");
+    outer.syntax.engine = remora_render::Engine::ConsulTemplate;
+    let files = world.start(vec![world.template(VALUE, "z-inner"), outer], vec![]);
+    for value in ["1", "2"] {
+        let written = write(&world, "k", value).await;
+        until("both are current", || {
+            let all = files.renders().progress(world.cluster.template_position(), false);
+            all.iter().all(|file| file.live.includes(written))
+        })
+        .await;
+        assert_eq!(world.read("outer"), value);
+    }
+}
+
+#[tokio::test]
+async fn an_edited_file_has_failed() {
+    let world = World::new();
+    let written = write(&world, "k", "0").await;
+    let files = world.start(vec![world.template(VALUE, "out")], vec![]);
+    let current = || progress(&world, &files, "out");
+    until("it is current", || current().live.includes(written)).await;
+    world.write("out", "by hand");
+    until("it has failed", || current().failure.is_some_and(|it| it.cause.contains("edited")))
+        .await;
+    assert!(!current().live.includes(written));
+}
+
+#[tokio::test]
+async fn too_many_reads_are_listed_as_their_common_prefix() {
+    let world = World::new();
+    world.put("k", "0").await;
+    let many = "{% for n in range(2000) %}{{ key_or('app/' ~ n, '') }}{% endfor %}";
+    let files =
+        world.start(vec![world.template(many, "many"), world.template(VALUE, "one")], vec![]);
+    world.rendered().await;
+    let [read] = &progress(&world, &files, "many").reads[..] else { panic!("not one read") };
+    assert!(read.scope == ReadScope::PartOfPrefix && "app/".starts_with(&read.name), "{read:?}");
+    let reads = progress(&world, &files, "one").reads;
+    assert!(reads.iter().any(|it| it.name == "k" && it.has_values), "{reads:?}");
+}
